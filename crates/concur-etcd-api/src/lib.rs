@@ -26,9 +26,6 @@ mod convert;
 mod election;
 pub mod errors;
 pub mod frontend;
-#[cfg(fuzzing)]
-#[doc(hidden)]
-pub mod fuzzing;
 mod gateway;
 mod health;
 mod kv;
@@ -46,7 +43,6 @@ mod read_levels;
 mod request_context;
 mod snapshot;
 mod split_txn;
-pub mod storage_format;
 mod transactions;
 mod unary;
 mod wait_budget;

@@ -5,8 +5,8 @@
 //! in etcd.
 
 use super::{ETCD_VERSION, Etcd, full_read_footprint, kv_error_status, rejection_status};
-use crate::storage_format::{ExportError, ExportMetadata, Exporter};
 use bytes::Bytes;
+use concur_backup::etcd::{ExportError, ExportMetadata, Exporter};
 use concur_bolt::BoltError;
 use concur_http::chunked_response::{self, ProducerError};
 use concur_kv::{Kv, KvError, Ordering};

@@ -10,16 +10,13 @@
 //!                   concur-node               groups of any kind, the driver, the log, the engine and peer links
 //! ```
 //!
-//! [`NodeOptions`] holds the options of all these parts, and [`ClientFrontend`] serves both APIs on the same ports. The `offline` module
-//! works on the files of a node that is not running. Without the `serve` feature there are no frontends.
+//! [`NodeOptions`] holds the options of all these parts, and [`ClientFrontend`] serves both APIs on the same ports.
+//! Without the `serve` feature there are no frontends.
 
 #[cfg(feature = "serve")]
 mod client_frontend;
 #[cfg(feature = "serve")]
 mod namespace_ports;
-
-#[cfg(feature = "serve")]
-pub mod offline;
 mod options;
 #[cfg(feature = "serve")]
 mod rescue_socket;

@@ -10,9 +10,8 @@ use concur_typed::Machine;
 #[cfg(feature = "serve")]
 use {
     crate::ServeOptions,
-    crate::backup::{MergedBackup, SavedBackup},
     crate::cluster::RunningMember,
-    concur_server::offline::{FileOptions, RecoveryOptions, RecoveryReport, RestoredBackup},
+    concur_backup::{FileOptions, MergedBackup, RecoveryOptions, RecoveryReport, RestoredBackup, SavedBackup},
     std::path::{Path, PathBuf},
 };
 

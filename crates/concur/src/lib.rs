@@ -33,8 +33,6 @@
 
 mod aliases;
 mod assembly;
-#[cfg(feature = "serve")]
-mod backup;
 mod builder;
 mod byte_machine;
 #[cfg(feature = "serve")]
@@ -52,6 +50,8 @@ mod need;
 mod node_list;
 #[cfg(feature = "serve")]
 mod observers;
+#[cfg(feature = "serve")]
+pub mod offline;
 pub mod places;
 mod prediction;
 mod prices;
@@ -60,9 +60,6 @@ mod registry;
 mod regulation;
 mod round_trips;
 mod run_error;
-#[cfg(feature = "serve")]
-#[doc(hidden)]
-pub mod saved_files;
 mod scenario;
 mod schema;
 mod security;
@@ -152,24 +149,10 @@ pub use concur_node::{log_loss, restart_risk};
 #[cfg(feature = "serve")]
 pub use concur_server::{RootResetError, reset_root_password};
 
-/// Operations on files that no node is using: inspecting snapshots, restoring data directories, importing etcd's data, and recovering from
-/// the permanent loss of a quorum.
-///
-/// These operations bypass consensus. The operator is responsible for any data loss.
 #[cfg(feature = "serve")]
-pub mod offline {
-    pub use crate::backup::{
-        BackupLocation, BackupSeries, BackupStorage, BackupUpload, DownloadOptions, LocalStorage, Manifest, ManifestEntry, MergedBackup,
-        PrunedBackups, SavedBackup, SeriesListing, StoredBackup, prune_backups,
-    };
-    #[doc(hidden)]
-    pub use crate::backup::{SharedCuts, prune_backups_sparing};
-    pub use concur_server::offline::*;
-    #[doc(hidden)]
-    pub use concur_server::offline::{
-        RecoveredGroup as Forced, RestoredNamespace as Restored, SnapshotInfo as Held, inspect_file as look, inspect_snapshot as examine,
-        recover_as_sole_member as go_on_alone, reject_etcd_directory as refuse_etcd,
-    };
+#[doc(hidden)]
+pub mod saved_files {
+    pub use concur_backup::files::{Access, PendingDirectory, PendingFile, StagingArea, write_report};
 }
 
 /// The options with which a member serves trees to ZooKeeper's clients.

@@ -3,10 +3,10 @@
 use crate::RunError;
 use crate::byte_machine::{IsolatedKind, MachineContext, SharedFilesKind};
 use crate::known_strategies::find_or_insert;
+#[cfg(feature = "serve")]
+use concur_backup::{RecoveryOptions, RecoveryReport, recover_with_kinds};
 use concur_core::{Ordering, Protocol, StateMachine, Strategy};
 use concur_node::{GroupOptions, Kind, Kinds};
-#[cfg(feature = "serve")]
-use concur_server::offline::{RecoveryOptions, RecoveryReport, recover_with_kinds};
 use std::io::{Error, ErrorKind};
 use std::path::Path;
 use std::sync::Arc;

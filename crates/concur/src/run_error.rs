@@ -1,8 +1,8 @@
 //! [`RunError`] says why a system or one of its members cannot run.
 
-use concur_node::NodeError;
 #[cfg(feature = "serve")]
-use concur_server::offline::OfflineError;
+use concur_backup::OfflineError;
+use concur_node::NodeError;
 
 /// The error for a system that cannot start, or a member that failed.
 #[derive(Debug, thiserror::Error)]

@@ -11,7 +11,6 @@ use concur_kv::Kv;
 use concur_node::etcd_guard::reject_etcd_directory;
 use concur_node::start::StopSignal;
 use concur_node::{InProcessTransport, NodeError, PeerTransport, StreamProtocol};
-use concur_server::offline::{self, Backup, FileOptions, RestoredBackup, RestoredNamespace};
 use concur_server::{NodeOptions, SPLIT_TXN_OPS_MAX};
 use std::cell::Cell;
 use std::path::PathBuf;
@@ -61,7 +60,7 @@ impl System {
             let data_dir = member.options.data_dir.clone();
             if serve_options.force_new_cluster {
                 let kinds = serve_options.registry.kinds(Default::default(), &data_dir);
-                for recovered_group in offline::force_new_cluster_with_kinds(&data_dir, member.options.strategies, &kinds)? {
+                for recovered_group in concur_backup::force_new_cluster_with_kinds(&data_dir, member.options.strategies, &kinds)? {
                     let (members, revision) = (recovered_group.before.members.len(), recovered_group.revision);
                     tracing::warn!(
                         members,
@@ -231,92 +230,6 @@ impl System {
         F: Fn(&str) -> M + Send + Sync + 'static,
     {
         self.member(name).registry(&Registry::of_factory(factory)).join().start_as().await
-    }
-
-    /// Creates the data directory of a new cluster's member from snapshots, at most one per namespace.
-    ///
-    /// Restore every member from the same snapshots. `data_dir` overrides the system's directory, and `file_options` controls how etcd
-    /// snapshots are read.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the system is invalid or `name` is not a member, and with [`RunError::Offline`] if a snapshot or the directory is unusable,
-    /// or a voter is outside a snapshot's residency rule.
-    ///
-    /// # Examples
-    ///
-    /// ```no_run
-    /// # fn example() -> Result<(), Box<dyn std::error::Error>> {
-    /// use concur::{System, offline::FileOptions};
-    ///
-    /// let system = System::from_toml(&std::fs::read_to_string("system.toml")?)?;
-    /// for restored in system.restore("n1", None, &["backup.db".into()], FileOptions::default())? {
-    ///     println!("restored {}", restored.namespace);
-    /// }
-    /// # Ok(())
-    /// # }
-    /// ```
-    pub fn restore(
-        &self,
-        name: &str,
-        data_dir: Option<PathBuf>,
-        snapshots: &[PathBuf],
-        file_options: FileOptions,
-    ) -> Result<Vec<RestoredNamespace>, RunError> {
-        self.restore_with_overrides(name, data_dir, snapshots, file_options, &offline::RuleOverrides::default())
-    }
-
-    /// Like [`restore`](Self::restore), with changes to the residency rules that the snapshots carry.
-    ///
-    /// # Errors
-    ///
-    /// The same as for [`restore`](Self::restore).
-    pub fn restore_with_overrides(
-        &self,
-        name: &str,
-        data_dir: Option<PathBuf>,
-        snapshots: &[PathBuf],
-        file_options: FileOptions,
-        overrides: &offline::RuleOverrides,
-    ) -> Result<Vec<RestoredNamespace>, RunError> {
-        Ok(self.restore_snapshots(name, data_dir, snapshots, file_options, overrides)?.namespaces)
-    }
-
-    /// Like [`restore_with_overrides`](Self::restore_with_overrides), and also returns warnings.
-    #[doc(hidden)]
-    pub fn restore_snapshots(
-        &self,
-        name: &str,
-        data_dir: Option<PathBuf>,
-        snapshots: &[PathBuf],
-        file_options: FileOptions,
-        overrides: &offline::RuleOverrides,
-    ) -> Result<RestoredBackup, RunError> {
-        self.validate()?;
-        let mut options = self.node_options(name)?;
-        options.data_dir = data_dir.unwrap_or(options.data_dir);
-        Ok(offline::restore_snapshots(&options, snapshots, file_options, overrides)?)
-    }
-
-    /// Like [`restore`](Self::restore), but also restores the namespaces that this system does not list; see
-    /// [`offline::restore_backup`].
-    ///
-    /// # Errors
-    ///
-    /// The same as for [`restore`](Self::restore).
-    pub fn restore_backup(
-        &self,
-        name: &str,
-        data_dir: Option<PathBuf>,
-        backup: &Backup,
-        file_options: FileOptions,
-    ) -> Result<RestoredBackup, RunError> {
-        self.validate()?;
-        let mut options = self.node_options(name)?;
-        options.data_dir = data_dir.unwrap_or(options.data_dir);
-        let mut backup = backup.clone();
-        backup.regions.extend(self.jurisdictions_by_region().into_iter().filter(|(_, jurisdictions)| !jurisdictions.is_empty()));
-        Ok(offline::restore_backup(&options, &backup, file_options)?)
     }
 
     /// The protocol with which a member dials its peers. A member that runs by itself uses the default even if the network is in-process.

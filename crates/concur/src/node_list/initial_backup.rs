@@ -2,12 +2,11 @@
 
 use super::{NodeList, known_jurisdictions, refusal};
 use crate::System;
-use crate::backup::{MergedBackup, SavedBackup};
+use concur_backup::{Backup, FileOptions, MergedBackup, OfflineError, RootPassword, SavedBackup, SnapshotInfo};
 use concur_core::internal::hash_field;
 use concur_kv_service::auth::reproducible_hash;
 use concur_node::start::InitialData;
 use concur_node::{NodeConfig, group_id, io};
-use concur_server::offline::{self, Backup, FileOptions, OfflineError, RootPassword, SnapshotInfo};
 use std::collections::BTreeSet;
 use std::io::BufReader;
 
@@ -39,12 +38,12 @@ impl InitialData for InitialBackup<'_> {
         let Some(path) = &self.list.root_password_file else { return Ok(hash) };
         let what = format!("cannot use the root password in {}", path.display());
         if let Some(primary) = self.backup.namespaces.iter().find(|saved| group_id(&saved.namespace) == config.primary_group)
-            && !matches!(offline::inspect_file(&primary.file, FileOptions::default())?, SnapshotInfo::Concur(it) if it.is_protected())
+            && !matches!(concur_backup::inspect_file(&primary.file, FileOptions::default())?, SnapshotInfo::Concur(it) if it.is_protected())
         {
             let reason = "the backup has authentication off. Restore it without the password, and then run `concur auth enable`";
             return Err(refusal(&what, reason.into()).into());
         }
-        let password = std::fs::File::open(path).map(BufReader::new).and_then(offline::read_password_line).map_err(io(&what))?;
+        let password = std::fs::File::open(path).map(BufReader::new).and_then(concur_backup::read_password_line).map_err(io(&what))?;
         // Peers see the result, so it must be as slow to guess as a stored password.
         let password_hash = reproducible_hash(&password, hash).filter(|_| !password.is_empty());
         self.backup.rule_overrides.root_password = Some(RootPassword::new(password));
@@ -54,7 +53,7 @@ impl InitialData for InitialBackup<'_> {
     fn install(&mut self, config: &NodeConfig) -> Result<(), OfflineError> {
         let regions = known_jurisdictions(self.system, config);
         self.backup.regions.extend(regions.into_iter().filter(|(_, jurisdictions)| !jurisdictions.is_empty()));
-        let restored = offline::restore_backup_as(config.clone(), &self.backup, FileOptions::default())?;
+        let restored = concur_backup::restore_backup(config.clone(), &self.backup, FileOptions::default())?;
         restored.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
         for restored in restored.namespaces.iter().filter(|restored| restored.from.is_some()) {
             tracing::info!(namespace = restored.namespace, "restored from the backup");

@@ -2,14 +2,14 @@
 
 #![no_main]
 
+use concur_backup::FileOptions;
+use concur_backup::fuzzing::{count_unapplied_entries, import_etcd_file};
 use concur_bolt::{BoltError, PAGE_BYTES, Reader, Writer};
 use concur_core::wire::put_varint;
-use concur_etcd_api::fuzzing::{count_unapplied_entries, import_etcd_file};
 use concur_kv::Ordering;
 use concur_parser_fuzz::input::{join, pad_blocks, split, trim_blocks};
 use concur_parser_fuzz::store;
 use concur_proto::{authpb, etcdserverpb, leasepb, mvccpb};
-use concur_server::offline::FileOptions;
 use prost::Message;
 use std::collections::BTreeMap;
 use std::io::{Cursor, Write};

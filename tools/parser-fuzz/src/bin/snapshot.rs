@@ -34,7 +34,7 @@ fn run(input: &[u8]) -> bool {
 }
 
 fn load(file: &[u8]) -> bool {
-    let is_restorable = concur_server::offline::inspect_snapshot(file).is_ok();
+    let is_restorable = concur_backup::inspect_snapshot(file).is_ok();
     let Ok(entries) = SnapshotReader::new(file).and_then(Iterator::collect) else {
         assert!(!is_restorable);
         return false;

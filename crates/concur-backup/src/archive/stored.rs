@@ -7,12 +7,11 @@ use super::residency::region_may_hold;
 use super::saved::SavedBackup;
 use super::series::BackupSeries;
 use super::{invalid, with_context};
-use crate::System;
-use crate::saved_files::{Access, PendingDirectory, PendingFile, StagingArea};
+use crate::files::{Access, PendingDirectory, PendingFile, StagingArea};
+use crate::restore::RuleOverrides;
 use concur_directory::keyspace_of_shard;
-use concur_server::offline::RuleOverrides;
 use flate2::read::MultiGzDecoder;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind, Read, Result};
 use std::path::{Path, PathBuf};
 
@@ -30,7 +29,6 @@ pub struct StoredBackup {
 
 /// The keys for a download, and its choice of snapshots. It always has the manifest and the audit log.
 #[derive(Debug, Clone, Default)]
-#[non_exhaustive]
 pub struct DownloadOptions {
     /// Files with private keys for `age`.
     pub identities: Vec<PathBuf>,
@@ -42,8 +40,8 @@ pub struct DownloadOptions {
     pub keyspace: Option<String>,
     /// Leaves out the snapshots that this region may not hold.
     pub region: Option<String>,
-    /// The new cluster, which may give that region a jurisdiction.
-    pub system: System,
+    /// The jurisdictions that the new cluster gives that region, in lower case.
+    pub jurisdictions: BTreeSet<String>,
     /// The restore's changes to the residency rules.
     pub rule_overrides: RuleOverrides,
 }
@@ -157,7 +155,7 @@ impl StoredBackup {
         let selected = manifest.namespaces.iter().zip(&backup.namespaces).filter(|(entry, saved)| {
             options.namespace.as_ref().is_none_or(|name| *name == entry.name)
                 && options.keyspace.as_deref().is_none_or(|name| keyspace_of_shard(&entry.name) == Some(name))
-                && options.region.as_ref().is_none_or(|region| region_may_hold(&options.system, region, &backup, saved))
+                && options.region.as_ref().is_none_or(|region| region_may_hold(&options.jurisdictions, region, &backup, saved))
         });
         let audit_log = (manifest.audit_entries > 0).then_some(Manifest::AUDIT_FILE_NAME);
         Ok(selected.map(|(entry, _)| entry.file.as_str()).chain(audit_log).chain([Manifest::FILE_NAME]).map(String::from).collect())

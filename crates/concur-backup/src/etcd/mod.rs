@@ -9,7 +9,7 @@
 //! | `members`, `members_removed`, `cluster` | the membership, which a restored cluster discards |
 //! | `auth`, `authUsers`, `authRoles` | whether auth is enabled; users; roles |
 //!
-//! `Exporter` writes a file from a view of the engine. [`inspect`] and [`Importer`] read one. Both directions preserve the whole history
+//! [`Exporter`] writes a file from a view of the engine. [`inspect`] and [`Importer`] read one. Both directions preserve the whole history
 //! since the last compaction: versions, tombstones, create revisions, leases with their remaining TTL, alarms, users and roles.
 //!
 //! An exported file has no cluster version and the storage version of etcd 3.6, so that etcd 3.4 and later accept it.
@@ -26,13 +26,14 @@ mod tests;
 #[cfg(fuzzing)]
 pub(crate) use data_dir::DataDirectory;
 pub use data_dir::DirectoryError;
-pub(crate) use export::{ExportError, ExportMetadata, Exporter};
+pub use export::{ExportError, ExportMetadata, Exporter};
 pub use import::{FileError, FileOptions, Summary};
 pub use import::{Importer, inspect, is_bbolt_file};
 pub use member_choice::{EtcdChoice, EtcdImportError, EtcdMember, choose_etcd};
 pub use wal::LogError;
 
 use concur_kv::Revision;
+use concur_proto::mvccpb;
 
 const KEY: &[u8] = b"key";
 const LEASE: &[u8] = b"lease";
@@ -58,6 +59,18 @@ fn revision_key(revision: Revision, sub_revision: u64) -> [u8; REVISION_BYTES] {
     key[..8].copy_from_slice(&revision.0.to_be_bytes());
     key[9..].copy_from_slice(&sub_revision.to_be_bytes());
     key
+}
+
+/// Converts a version of a key to its record in the bucket `key`.
+fn key_value(kv: concur_kv::KeyValue) -> mvccpb::KeyValue {
+    mvccpb::KeyValue {
+        key: kv.key,
+        create_revision: kv.create_revision.0,
+        mod_revision: kv.mod_revision.0,
+        version: kv.version,
+        value: kv.value,
+        lease: kv.lease.0,
+    }
 }
 
 /// Decodes a key into its revision, its sub-revision and whether it is a tombstone.

@@ -3,7 +3,7 @@
 use super::manifest::{Manifest, ManifestEntry};
 use super::saved::SavedBackup;
 use super::with_context;
-use crate::saved_files::StagingArea;
+use crate::files::StagingArea;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::Result;

@@ -17,7 +17,7 @@ use std::path::Path;
 
 const READ_BUFFER_BYTES: usize = 256 << 10;
 /// The kind of an application's own state machine, if its configuration names none.
-pub(super) const CUSTOM_KIND: &str = "custom";
+pub(crate) const CUSTOM_KIND: &str = "custom";
 
 /// A summary of a Concur snapshot.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -319,7 +319,7 @@ impl NamespaceBackup {
     }
 }
 
-pub(super) fn kind_name(kind: &str) -> &str {
+pub(crate) fn kind_name(kind: &str) -> &str {
     if kind.is_empty() { "store" } else { kind }
 }
 

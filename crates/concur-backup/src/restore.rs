@@ -1,5 +1,4 @@
-//! Offline operations on files that no node is using: inspecting a snapshot, restoring data directories from snapshots, and making a node
-//! that has permanently lost its quorum the only member of its groups.
+//! Offline operations on files that no node is using: inspecting a snapshot, and restoring data directories from snapshots.
 //!
 //! A snapshot is in Concur's format or in etcd's, which is detected from its first bytes. Both a restore and a forced recovery start an
 //! epoch far above the one in which the state was saved, so messages from members of the old cluster belong to an earlier epoch.
@@ -10,35 +9,26 @@
 
 mod backup;
 mod etcd;
-mod force_new_cluster;
-mod inspection;
+pub(crate) mod inspection;
 mod installation;
 mod machine_state;
-mod ownership;
+pub(crate) mod ownership;
 mod planning;
 mod residency;
-mod root_password;
+pub(crate) mod root_password;
 mod staging;
 mod state_writer;
 mod tree;
 
+pub use crate::etcd::{DirectoryError as EtcdDirectoryError, FileError, FileOptions, LogError as EtcdLogError, Summary as EtcdSummary};
+pub use crate::etcd::{EtcdChoice, EtcdImportError, EtcdMember, choose_etcd};
 pub use backup::{Backup, NamespaceBackup, SnapshotOutline};
-pub use concur_etcd_api::storage_format::{
-    DirectoryError as EtcdDirectoryError, FileError, FileOptions, LogError as EtcdLogError, Summary as EtcdSummary,
-};
-pub use concur_etcd_api::storage_format::{EtcdChoice, EtcdImportError, EtcdMember, choose_etcd};
 pub use concur_node::etcd_guard::{EtcdDirectory, reject_etcd_directory};
 pub use concur_node::{SavedPlacement, group_id};
-pub use force_new_cluster::{
-    RecoveredGroup, RecoveryOptions, RecoveryReport, force_new_cluster, force_new_cluster_with_kinds, recover, recover_and_report,
-    recover_as_sole_member, recover_with, recover_with_kinds,
-};
 pub use inspection::{SnapshotInfo, Summary, inspect_file, inspect_snapshot};
 pub use installation::RestoredNamespace;
 pub use machine_state::check_machine_state;
-pub use planning::{RestoredBackup, restore, restore_backup, restore_with_overrides};
-#[doc(hidden)]
-pub use planning::{restore_backup_as, restore_snapshots};
+pub use planning::{RestoredBackup, restore_backup, restore_snapshots};
 pub use residency::RuleOverrides;
 pub use root_password::{RootPassword, read_password_line};
 pub use tree::{read_tree_snapshot, write_tree_snapshot};
@@ -54,7 +44,7 @@ use concur_store::engine::EngineError;
 use concur_store::snapshot::SnapshotError;
 use std::path::{Path, PathBuf};
 
-const CACHE_BYTES: usize = 16 << 20;
+pub(crate) const CACHE_BYTES: usize = 16 << 20;
 
 /// Why an offline operation failed. Each message says what to do.
 #[derive(Debug, thiserror::Error)]
@@ -183,12 +173,12 @@ pub fn namespace_name(data_dir: &Path, group: GroupId) -> String {
 }
 
 /// The first configuration of a history that begins offline. Its members take the next epoch from the clock.
-fn begin_history(members: Configuration, last_epoch: Epoch, last_term: u64, epoch_min: Epoch) -> Configuration {
+pub(crate) fn begin_history(members: Configuration, last_epoch: Epoch, last_term: u64, epoch_min: Epoch) -> Configuration {
     Configuration { is_provisional: members.level >= RESTORE_LEVEL, ..members.into_new_history(last_epoch, last_term, epoch_min) }
 }
 
 /// The ordering and the revision of a state of this kind, if this entry of its machine holds them. A tree's revision is its zxid.
-fn state_summary(kind: &str, key: &Bytes, value: &Bytes) -> Result<Option<(concur_kv::Ordering, i64)>, Corrupt> {
+pub(crate) fn state_summary(kind: &str, key: &Bytes, value: &Bytes) -> Result<Option<(concur_kv::Ordering, i64)>, Corrupt> {
     Ok(match kind {
         "" | "store" => concur_kv::state_summary(key, value)?.map(|(ordering, revision)| (ordering, revision.0)),
         concur_tree::KIND => concur_tree::state_zxid(key, value)?.map(|zxid| (concur_kv::Ordering::Total, zxid.0 as i64)),

@@ -3,9 +3,9 @@
 use super::index::INDEX_NAME;
 use super::manifest::{Manifest, ManifestEntry};
 use super::{archive, invalid, with_context};
-use crate::saved_files::StagingArea;
+use crate::files::StagingArea;
+use crate::restore::{Summary, check_machine_state, inspect_snapshot};
 use concur_directory::{AuditChain, AuditEntry};
-use concur_server::offline::{Summary, check_machine_state, inspect_snapshot};
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read, Result, Write};
 use std::path::{Path, PathBuf};

@@ -1,12 +1,12 @@
 //! The manifest lists the namespaces and regions of a backup. It is written last, so a directory without one is not a backup.
 
+use crate::restore::{Backup, NamespaceBackup, SavedPlacement, SnapshotOutline, Summary};
 use concur_core::GroupId;
 use concur_directory::{
     ClusterIdentity, ClusterView, NamespaceSettings, NamespaceView, OperatorRole, Placement, RegionRule, RouteOrigin, Survival,
     keyspace_of_shard,
 };
 use concur_kv::cross_txn::FenceState;
-use concur_server::offline::{Backup, NamespaceBackup, SavedPlacement, SnapshotOutline, Summary};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -231,7 +231,7 @@ impl Manifest {
         summary
     }
 
-    /// Reads the manifest in a backup's directory. Also returns the input of [`System::restore_backup`](crate::System::restore_backup).
+    /// Reads the manifest in a backup's directory. Also returns the input of `System::restore_backup`.
     ///
     /// # Errors
     ///

@@ -6,9 +6,9 @@
 use super::manifest::ManifestEntry;
 use super::saved::{SavedBackup, read_audit_file};
 use super::{invalid, with_context};
-use crate::shard_names::fold_shard_messages;
+use crate::restore::Backup;
+use concur_directory::shard_names::fold_shard_messages;
 use concur_directory::{AuditEntry, AuditEvent, RestoreGap, RestoreGapKind};
-use concur_server::offline::Backup;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Result;
 use std::path::Path;
@@ -87,7 +87,7 @@ impl<'a> MergedBackup<'a> {
         Ok(Self { backups, chosen, removed, missing, audit_entries: Vec::new() })
     }
 
-    /// The input of [`System::restore_backup`](crate::System::restore_backup). It refers to the backups' files, so keep them open.
+    /// The input of `System::restore_backup`. It refers to the backups' files, so keep them open.
     pub fn to_backup(&self) -> Backup {
         let mut merged = Backup::default();
         merged.is_protected = self.backups.iter().any(|backup| backup.manifest.protected);

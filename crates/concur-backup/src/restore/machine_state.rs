@@ -47,7 +47,7 @@ mod tests {
                 writer.write_entry(&key, &value).unwrap();
             }
             writer.finish().unwrap();
-            let summary = crate::offline::inspect_snapshot(File::open(&path).unwrap()).unwrap();
+            let summary = crate::restore::inspect_snapshot(File::open(&path).unwrap()).unwrap();
             assert_eq!(check_machine_state(&path, &summary).is_ok(), record.is_none());
         }
     }

@@ -11,7 +11,6 @@ use super::installation::{InspectedFile, RestorePlan, RestoredNamespace};
 use super::residency::{RuleOverrides, check_voters, members_in, override_hint, regions_of};
 use super::staging::Staging;
 use super::{FileOptions, OfflineError, ordering_name, reject_etcd_directory};
-use crate::options::NodeOptions;
 use concur_core::internal::hash_field;
 use concur_core::{Corrupt, Ordering, ReplicaSet};
 use concur_node::{
@@ -43,33 +42,12 @@ pub struct RestoredBackup {
 /// Fails if the directory is not empty or belongs to etcd, if a snapshot is corrupt, names no namespace or has another
 /// ordering than its namespace, if two snapshots belong to the same namespace, if a voter is outside a snapshot's residency rule, if a `root` needs a
 /// [new password](RuleOverrides::root_password), or on an I/O error.
-pub fn restore(options: &NodeOptions, snapshots: &[PathBuf], file_options: FileOptions) -> Result<Vec<RestoredNamespace>, OfflineError> {
-    restore_with_overrides(options, snapshots, file_options, &RuleOverrides::default())
-}
-
-/// Like [`restore`], with changes to the snapshots' residency rules.
-///
-/// # Errors
-///
-/// The same as for [`restore`].
-pub fn restore_with_overrides(
-    options: &NodeOptions,
-    snapshots: &[PathBuf],
-    file_options: FileOptions,
-    overrides: &RuleOverrides,
-) -> Result<Vec<RestoredNamespace>, OfflineError> {
-    Ok(restore_snapshots(options, snapshots, file_options, overrides)?.namespaces)
-}
-
-/// Like [`restore_with_overrides`], and also returns warnings.
-#[doc(hidden)]
 pub fn restore_snapshots(
-    options: &NodeOptions,
+    mut config: NodeConfig,
     snapshots: &[PathBuf],
     file_options: FileOptions,
     overrides: &RuleOverrides,
 ) -> Result<RestoredBackup, OfflineError> {
-    let mut config = options.node_config();
     check_available(&config.data_dir)?;
 
     let mut plan = RestorePlan { file_options, root_password: overrides.root_password.as_ref(), ..RestorePlan::default() };
@@ -112,21 +90,15 @@ pub fn restore_snapshots(
     Ok(RestoredBackup { namespaces: plan.install(&config)?, warnings })
 }
 
-/// Like [`restore`], for files whose namespaces are named. A namespace that the configuration lists gets the configured voters and
+/// Like [`restore_snapshots`], for files whose namespaces are named. A namespace that the configuration lists gets the configured voters and
 /// strategy. Any other keeps its strategy. Placements are kept where the members can satisfy them; a namespace without one is pinned to
 /// the first nine members in its regions. If no member is in its regions and the configuration does not list it, it is left out, with a
 /// warning.
 ///
 /// # Errors
 ///
-/// The same as for [`restore`]. Also fails if a snapshot does not have the expected hash, or uses a strategy that this binary lacks.
-pub fn restore_backup(options: &NodeOptions, backup: &Backup, file_options: FileOptions) -> Result<RestoredBackup, OfflineError> {
-    restore_backup_as(options.node_config(), backup, file_options)
-}
-
-/// Like [`restore_backup`], for a node that may have a bootstrap record.
-#[doc(hidden)]
-pub fn restore_backup_as(mut config: NodeConfig, backup: &Backup, file_options: FileOptions) -> Result<RestoredBackup, OfflineError> {
+/// The same as for [`restore_snapshots`]. Also fails if a snapshot does not have the expected hash, or uses a strategy that this binary lacks.
+pub fn restore_backup(mut config: NodeConfig, backup: &Backup, file_options: FileOptions) -> Result<RestoredBackup, OfflineError> {
     check_available(&config.data_dir)?;
     let overrides = &backup.rule_overrides;
     let mut plan = RestorePlan {

@@ -10,10 +10,10 @@
 //! Every group is checked before the first is rewritten. From then until the end, a marker file keeps the node from starting, and each step
 //! may be repeated.
 
-use super::inspection::{CUSTOM_KIND, kind_name};
-use super::ownership::OwnerGuard;
-use super::root_password::{RootPassword, RootState, check_no_references, replace_reference};
-use super::{CACHE_BYTES, OfflineError, begin_history, state_summary};
+use crate::restore::inspection::{CUSTOM_KIND, kind_name};
+use crate::restore::ownership::OwnerGuard;
+use crate::restore::root_password::{RootPassword, RootState, check_no_references, replace_reference};
+use crate::restore::{CACHE_BYTES, OfflineError, begin_history, group_id, namespace_name, state_summary};
 use bytes::Bytes;
 use concur_core::{BootCount, Config, Corrupt, Epoch, GroupId, Ordering, ReplicaId, StateMachine, Strategy};
 use concur_kv::{Kv, Revision};
@@ -239,16 +239,16 @@ fn recover_groups(
         match node.replay_group(group, custom_replay)? {
             Some(replayed) => {
                 if !accepts_divergence && is_diverged(&replayed.entries).map_err(|error| node.corruption_error(group, error))? {
-                    return Err(divergence_error(&super::namespace_name(data_dir, group)).into());
+                    return Err(divergence_error(&namespace_name(data_dir, group)).into());
                 }
                 kept_groups.insert(group, replayed.configuration.clone());
                 stored_configurations.insert(group, replayed.result.before.clone());
                 let mut root = RootState::default();
                 replayed.entries.iter().for_each(|(key, value)| root.observe(key, value));
                 has_operator |= root.provides_operator() && !replayed.configuration.directory_founders.is_empty();
-                referring_namespaces.extend(root.needs_operator().then(|| super::namespace_name(data_dir, group)));
+                referring_namespaces.extend(root.needs_operator().then(|| namespace_name(data_dir, group)));
                 if root_hash.is_some() && kind_name(&replayed.configuration.kind) == "store" {
-                    warnings.extend(root.unused_password_warning(&super::namespace_name(data_dir, group)));
+                    warnings.extend(root.unused_password_warning(&namespace_name(data_dir, group)));
                 }
                 last_replayed = Some(replayed);
             }
@@ -329,8 +329,7 @@ fn check_quorum_loss(
     groups: BTreeMap<GroupId, Configuration>,
     find_strategy: fn(&str) -> Option<Strategy>,
 ) -> Result<(), NodeError> {
-    let describe =
-        |(group, voters): (GroupId, Vec<String>)| format!("{} ({})", super::namespace_name(dir.root(), group), voters.join(", "));
+    let describe = |(group, voters): (GroupId, Vec<String>)| format!("{} ({})", namespace_name(dir.root(), group), voters.join(", "));
     let quorums: Vec<String> = find_running_quorums(dir, groups, find_strategy)?.into_iter().map(describe).collect();
     if quorums.is_empty() {
         return Ok(());
@@ -424,7 +423,7 @@ impl<'a> StoppedNode<'a> {
         // Only the latest copy of a namespace is recovered. An unfinished successor has no record.
         let history = |group: &GroupId| match self.hosted.groups.get(group) {
             Some(record) => Some(record.configuration.history),
-            None => (super::group_id(&super::namespace_name(self.dir.root(), *group)) == *group).then_some(Epoch(0)),
+            None => (group_id(&namespace_name(self.dir.root(), *group)) == *group).then_some(Epoch(0)),
         };
         let rank = |group: &GroupId| (history(group), self.hosted.seals.contains_key(group));
         let has_state = |group: &&GroupId| reader.mark(**group).is_ok_and(|mark| mark.is_some_and(|mark| !mark.is_empty()));
@@ -456,7 +455,7 @@ impl<'a> StoppedNode<'a> {
         for (&id, configuration) in kept_groups {
             let replicas = configuration.voters().iter().count() as u32;
             if replicas > 1 && configuration.directory_founders.is_empty() {
-                let name = super::namespace_name(self.dir.root(), id);
+                let name = namespace_name(self.dir.root(), id);
                 let placement = Placement::Planned { replicas, survive: Survival::Node };
                 let message = format!("the recovery has pinned {name} to one voter, in place of {replicas}");
                 gaps.push(RestoreGap::new(&name, RestoreGapKind::Placement(placement), &message));
@@ -494,7 +493,7 @@ impl<'a> StoppedNode<'a> {
             (None, None) => return Err(corruption_error(Corrupt::new("the state has no membership"))),
         };
 
-        let (namespace, kind) = (super::namespace_name(self.dir.root(), group), kind_name(&before.kind));
+        let (namespace, kind) = (namespace_name(self.dir.root(), group), kind_name(&before.kind));
         let custom_replay = custom_replay.filter(|custom| custom.kinds.contains(&registered_name(&before.kind)));
         if custom_replay.is_none() && !["store", concur_tree::KIND].contains(&kind) {
             let reason =
@@ -540,7 +539,7 @@ impl<'a> StoppedNode<'a> {
         let added = added_namespaces::read(self.dir.root())?;
         let joined = self.join_record.iter().flat_map(|record| &record.groups).chain(&added).find(|joined| joined.id == group);
         let is_per_key = self.hosted.groups.get(&group).map(|record| record.is_per_key).or(joined.map(|joined| joined.is_per_key));
-        let is_configured_per_key = || stored_namespaces(self.dir.root()).contains(&(super::namespace_name(self.dir.root(), group), true));
+        let is_configured_per_key = || stored_namespaces(self.dir.root()).contains(&(namespace_name(self.dir.root(), group), true));
         Ok(if is_per_key.unwrap_or_else(is_configured_per_key) { concur_kv::Ordering::PerKey } else { concur_kv::Ordering::Total })
     }
 
@@ -548,14 +547,14 @@ impl<'a> StoppedNode<'a> {
         let reason = format!(
             "{} cannot be read as a store ({}). If it is an application's own state machine, only that can apply its log: call \
              `concur::offline::recover_with` from that program",
-            super::namespace_name(self.dir.root(), group),
+            namespace_name(self.dir.root(), group),
             cause.what
         );
         NodeError::Io { what: "nothing was recovered".into(), source: std::io::Error::other(reason) }.into()
     }
 
     fn corruption_error(&self, group: GroupId, error: Corrupt) -> OfflineError {
-        NodeError::Corrupt { group: super::namespace_name(self.dir.root(), group), error }.into()
+        NodeError::Corrupt { group: namespace_name(self.dir.root(), group), error }.into()
     }
 }
 

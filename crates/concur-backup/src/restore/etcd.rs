@@ -6,7 +6,6 @@
 use super::state_writer::StateWriter;
 use super::{EtcdSummary, FileError, FileOptions, OfflineError};
 use bytes::Bytes;
-use concur_etcd_api::storage_format;
 use concur_replica::stored_key;
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
@@ -17,12 +16,12 @@ pub(super) fn is_etcd_snapshot(file: &mut File) -> std::io::Result<bool> {
     let mut prefix = Vec::new();
     file.take(32).read_to_end(&mut prefix)?;
     file.seek(SeekFrom::Start(0))?;
-    Ok(storage_format::is_bbolt_file(&prefix))
+    Ok(crate::etcd::is_bbolt_file(&prefix))
 }
 
 /// Reads an entire file and summarises it.
 pub(super) fn inspect(path: &Path, file: File, options: FileOptions) -> Result<EtcdSummary, OfflineError> {
-    storage_format::inspect(file, options).map_err(|error| OfflineError::Etcd { path: path.to_owned(), error })
+    crate::etcd::inspect(file, options).map_err(|error| OfflineError::Etcd { path: path.to_owned(), error })
 }
 
 /// Writes a file's store. Remaining lease TTLs count from `logged_ms`.
@@ -33,5 +32,5 @@ pub(super) fn import(writer: &mut StateWriter<'_>, path: &Path, summary: &EtcdSu
         writer.write(stored_key(&key), &value);
         Ok(())
     };
-    storage_format::Importer::new(file, summary).map_err(to_error)?.emit_entries(logged_ms, emit).map_err(to_error)
+    crate::etcd::Importer::new(file, summary).map_err(to_error)?.emit_entries(logged_ms, emit).map_err(to_error)
 }

@@ -26,21 +26,22 @@ pub(crate) const STORAGE_VERSION: &str = "3.6.0";
 
 /// The cluster metadata to record in the file.
 #[derive(Debug, Clone)]
-pub(crate) struct ExportMetadata {
-    pub(crate) members: Vec<Member>,
+pub struct ExportMetadata {
+    /// The members.
+    pub members: Vec<Member>,
     /// The leader's term.
-    pub(crate) term: u64,
+    pub term: u64,
     /// The applied index.
-    pub(crate) applied_index: u64,
+    pub applied_index: u64,
     /// The time from which remaining lease TTLs are computed.
-    pub(crate) now_ms: u64,
+    pub now_ms: u64,
     /// The password hash of a `root` that refers to the operator's.
-    pub(crate) root_hash: Bytes,
+    pub root_hash: Bytes,
 }
 
 /// An error in exporting a store.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum ExportError {
+pub enum ExportError {
     /// The engine cannot be read.
     #[error(transparent)]
     Engine(#[from] EngineError),
@@ -56,7 +57,7 @@ pub(crate) enum ExportError {
 }
 
 /// A prepared export of a store.
-pub(crate) struct Exporter {
+pub struct Exporter {
     view: StateView,
     metadata: ExportMetadata,
     layout: Layout,
@@ -64,18 +65,18 @@ pub(crate) struct Exporter {
 
 impl Exporter {
     /// Scans the state to compute the file's layout.
-    pub(crate) fn measure(view: StateView, metadata: ExportMetadata) -> Result<Self, ExportError> {
+    pub fn measure(view: StateView, metadata: ExportMetadata) -> Result<Self, ExportError> {
         let (layout, _) = write_buckets(Writer::measure(), &view, &metadata)?;
         Ok(Self { view, metadata, layout })
     }
 
     /// The size of the database.
-    pub(crate) fn size_bytes(&self) -> u64 {
+    pub fn size_bytes(&self) -> u64 {
         self.layout.bytes()
     }
 
     /// Writes the database, and returns the hash to append to it.
-    pub(crate) fn write(&self, out: impl Write) -> Result<[u8; HASH_BYTES], ExportError> {
+    pub fn write(&self, out: impl Write) -> Result<[u8; HASH_BYTES], ExportError> {
         let writer = Writer::new(HashingWriter::new(out), self.layout)?;
         let (_, hashing_writer) = write_buckets(writer, &self.view, &self.metadata)?;
         Ok(hashing_writer.finish().0)
@@ -117,7 +118,7 @@ fn version_entry(PortableVersion { kv, sub, deleted }: PortableVersion) -> (Vec<
         key.push(TOMBSTONE);
         return (key, mvccpb::KeyValue { key: kv.key, ..Default::default() }.encode_to_vec());
     }
-    (key, crate::key_value(kv).encode_to_vec())
+    (key, super::key_value(kv).encode_to_vec())
 }
 
 fn put_leases<W: Write>(

@@ -1,6 +1,6 @@
 //! Entry points for `tools/parser-fuzz`.
 
-use crate::storage_format::{DataDirectory, DirectoryError, FileError, FileOptions, Importer, inspect};
+use crate::etcd::{DataDirectory, DirectoryError, FileError, FileOptions, Importer, inspect};
 use bytes::Bytes;
 use std::io::Cursor;
 use std::path::Path;

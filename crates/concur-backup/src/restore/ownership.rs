@@ -10,14 +10,14 @@ use std::path::Path;
 const DEPTH_MAX: u32 = 3;
 
 /// Hands the files over when it is dropped, so after a refusal too.
-pub(super) struct OwnerGuard {
+pub(crate) struct OwnerGuard {
     directory: File,
     owner: Metadata,
 }
 
 impl OwnerGuard {
     /// `None` unless this process is root's, and the directory is another user's. The file `lock` shows who has run the node.
-    pub(super) fn new(data_dir: &Path) -> Option<Self> {
+    pub(crate) fn new(data_dir: &Path) -> Option<Self> {
         let directory = File::open(data_dir).ok()?;
         let owner = data_dir.join("lock").symlink_metadata().or_else(|_| directory.metadata()).ok()?;
         (rustix::process::geteuid().is_root() && owner.uid() != 0).then(|| Self { directory, owner })

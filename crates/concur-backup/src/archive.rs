@@ -4,6 +4,7 @@
 //! removes old ones. A `series` keeps compressed and encrypted backups in a `storage`:
 //! `upload` writes one, `listing` finds it, and `stored` reads it.
 
+#[expect(clippy::module_inception)]
 mod archive;
 mod consistency;
 mod encryption;

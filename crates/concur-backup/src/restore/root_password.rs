@@ -27,7 +27,7 @@ impl RootPassword {
     }
 
     /// Members that are restored separately need the same hash, so its salt comes from `seed`.
-    pub(super) fn hash(&self, seed: u64) -> Result<Bytes, OfflineError> {
+    pub(crate) fn hash(&self, seed: u64) -> Result<Bytes, OfflineError> {
         let hash = reproducible_hash(&self.0, seed).filter(|_| !self.0.is_empty());
         hash.ok_or_else(|| refusal("the password of `root` must have 1 to 72 bytes".into()))
     }
@@ -52,13 +52,13 @@ pub fn read_password_line(input: impl BufRead) -> io::Result<String> {
 
 /// What a store's entries say about its `root`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct RootState {
+pub(crate) struct RootState {
     pub(super) is_auth_enabled: bool,
     is_reference: bool,
 }
 
 impl RootState {
-    pub(super) fn observe(&mut self, key: &Bytes, value: &Bytes) {
+    pub(crate) fn observe(&mut self, key: &Bytes, value: &Bytes) {
         match auth_entry(key, value) {
             Some(PortableAuth::Summary { enabled, .. }) => self.is_auth_enabled = enabled,
             Some(PortableAuth::User { name, password, .. }) if name == ROOT => self.is_reference = password == ROOT_REFERENCE,
@@ -67,17 +67,17 @@ impl RootState {
     }
 
     /// Whether its `root` can log in only if the cluster has an operator.
-    pub(super) fn needs_operator(self) -> bool {
+    pub(crate) fn needs_operator(self) -> bool {
         self.is_auth_enabled && self.is_reference
     }
 
     /// Whether its `root` is an operator if it is the primary namespace.
-    pub(super) fn provides_operator(self) -> bool {
+    pub(crate) fn provides_operator(self) -> bool {
         self.is_auth_enabled && !self.is_reference
     }
 
     /// A warning if a [`RootPassword`] does not become the password that protects this store.
-    pub(super) fn unused_password_warning(self, name: &str) -> Option<String> {
+    pub(crate) fn unused_password_warning(self, name: &str) -> Option<String> {
         if !self.is_auth_enabled {
             return Some(format!("{name} has authentication off, so the new password of `root` does not protect it"));
         }
@@ -87,7 +87,7 @@ impl RootState {
 }
 
 /// The value of a stored entry, with `hash` in place of a reference.
-pub(super) fn replace_reference(key: &Bytes, value: Bytes, hash: Option<&Bytes>) -> Bytes {
+pub(crate) fn replace_reference(key: &Bytes, value: Bytes, hash: Option<&Bytes>) -> Bytes {
     match hash.and_then(|hash| Some((hash, auth_entry(key, &value)?))) {
         Some((hash, PortableAuth::User { name, password, no_password, roles })) if name == ROOT && password == ROOT_REFERENCE => {
             let user = PortableAuth::User { name, password: hash.clone(), no_password, roles };
@@ -98,7 +98,7 @@ pub(super) fn replace_reference(key: &Bytes, value: Bytes, hash: Option<&Bytes>)
 }
 
 /// Fails unless no namespace needs a new password.
-pub(super) fn check_no_references(namespaces: &[String], remedy: &str) -> Result<(), OfflineError> {
+pub(crate) fn check_no_references(namespaces: &[String], remedy: &str) -> Result<(), OfflineError> {
     if namespaces.is_empty() {
         return Ok(());
     }

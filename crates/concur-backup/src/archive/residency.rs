@@ -1,20 +1,18 @@
 //! The residency checks of uploads and downloads.
 
 use super::invalid;
-use crate::regions::{self, CloudRegion};
-use crate::{Member, System};
+use crate::restore::{Backup, NamespaceBackup};
 use concur_directory::RegionRule;
-use concur_server::offline::{Backup, NamespaceBackup};
+use concur_regions::{self as regions, CloudRegion};
+use std::collections::BTreeSet;
 
 /// Several providers' regions within this distance count as one place.
 const SAME_PLACE_KM: f64 = 100.0;
 
-/// Whether a restore of `system` may place a namespace in `region`.
-pub(super) fn region_may_hold(system: &System, region: &str, backup: &Backup, saved: &NamespaceBackup) -> bool {
-    let member = Member { region: region.into(), ..Member::new("", "", "") };
-    let configured = System { members: vec![member], ..system.clone() }.jurisdictions_by_region().remove(region);
+/// Whether a restore may place a namespace in `region`, to which the new cluster gives the jurisdictions `configured`.
+pub(super) fn region_may_hold(configured: &BTreeSet<String>, region: &str, backup: &Backup, saved: &NamespaceBackup) -> bool {
     let recorded = backup.renamed_regions().remove(region);
-    backup.rule_of(saved).allows(region, configured.iter().chain(&recorded).flatten())
+    backup.rule_of(saved).allows(region, configured.iter().chain(recorded.iter().flatten()))
 }
 
 /// Refuses a bucket that the catalog places outside a saved namespace's rule.

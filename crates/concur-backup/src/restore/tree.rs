@@ -11,7 +11,7 @@ use std::io::{BufReader, BufWriter};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-/// Writes `tree` as a snapshot of `namespace`, for [`restore`](super::restore). Equal trees give equal files.
+/// Writes `tree` as a snapshot of `namespace`, for a restore. Equal trees give equal files.
 ///
 /// # Errors
 ///

@@ -1,6 +1,6 @@
 //! [`BackupStorage`] is the interface of a bucket, and [`LocalStorage`] gives it to a directory.
 
-use crate::saved_files::{Access, PendingFile};
+use crate::files::{Access, PendingFile};
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind, Read, Result};
