@@ -3,8 +3,9 @@
 use crate::backup_storage::{StorageArgs, abort_upload};
 use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use clap::Args;
-use concur::offline::{BackupLocation, DownloadOptions, SavedBackup, StoredBackup};
-use concur::saved_files::StagingArea;
+use concur::offline::DownloadOptions;
+use concur_backup::files::StagingArea;
+use concur_backup::{BackupLocation, SavedBackup, StoredBackup};
 use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
 use tokio::signal::unix::{SignalKind, signal};
@@ -67,7 +68,7 @@ impl BackupReaderArgs {
             return Err(Failure::new(ExitStatus::UsageError, message));
         }
         let open = |location: &BackupLocation, stored: Option<StoredBackup>| match (stored, location) {
-            (Some(stored), _) => stored.download(options),
+            (Some(stored), _) => stored.download(&options.clone().into()),
             (None, BackupLocation::Path(path)) if !path.is_dir() && path.exists() => {
                 let name = path.display().to_string();
                 let file = std::fs::File::open(path).map_err(|error| io::Error::other(format!("cannot read {name}: {error}")))?;

@@ -3,7 +3,7 @@
 use crate::exit::{CliResult, ExitStatus, Failure};
 use clap::builder::{PathBufValueParser, TypedValueParser};
 use clap::{Arg, Args, Command};
-use concur::offline::{BackupLocation, BackupSeries, BackupStorage, LocalStorage};
+use concur_backup::{BackupLocation, BackupSeries, BackupStorage, LocalStorage};
 use concur_client::admin::check_local_path;
 use std::ffi::OsStr;
 use std::io;

@@ -6,7 +6,7 @@ use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::output::OutputArgs;
 use crate::snapshot::{BumpRevisionArgs, NewMemberArgs, RestoredMember};
 use clap::{Args, Subcommand};
-use concur::offline::{EtcdChoice, EtcdDirectoryError, EtcdImportError, EtcdLogError, EtcdMember, FileOptions, choose_etcd};
+use concur_backup::{EtcdChoice, EtcdDirectoryError, EtcdImportError, EtcdLogError, EtcdMember, FileOptions, choose_etcd};
 use serde_json::json;
 use std::path::PathBuf;
 

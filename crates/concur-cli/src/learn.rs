@@ -4,7 +4,7 @@ use crate::exit::{CliResult, ExitStatus, Failure};
 use crate::output::{OutputArgs, Table};
 use crate::serve::parse_strategy;
 use clap::Args;
-use concur::saved_files::write_report;
+use concur_backup::files::write_report;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 

@@ -65,7 +65,7 @@ impl RootPasswordArgs {
 }
 
 fn read_line(input: impl BufRead) -> CliResult<String> {
-    concur::offline::read_password_line(input).map_err(|error| invalid_input(&format!("cannot read the password: {error}")))
+    concur_backup::read_password_line(input).map_err(|error| invalid_input(&format!("cannot read the password: {error}")))
 }
 
 fn check_length(password: String) -> CliResult<String> {

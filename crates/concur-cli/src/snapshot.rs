@@ -17,8 +17,8 @@ use crate::output::OutputArgs;
 use crate::password::RootPasswordArgs;
 use crate::serve;
 use clap::{Args, Subcommand};
-use concur::offline::{self, FileOptions, OfflineError, RecoveryOptions, RestoredNamespace, RootPassword, RuleOverrides, SnapshotInfo};
 use concur::{Member, RunError, System};
+use concur_backup::{FileOptions, OfflineError, RecoveryOptions, RestoredNamespace, RootPassword, RuleOverrides, SnapshotInfo};
 use save::SaveArgs;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
@@ -190,7 +190,7 @@ impl SnapshotStatusArgs {
         let size_bytes = std::fs::metadata(&self.file).map_err(|error| read_failure(&self.file, &error))?.len();
         let options = FileOptions { skip_hash: self.skip_hash_check, ..FileOptions::default() };
         let contents =
-            offline::inspect_file(&self.file, options).map_err(|error| Failure::new(ExitStatus::InvalidInput, error.to_string()))?;
+            concur_backup::inspect_file(&self.file, options).map_err(|error| Failure::new(ExitStatus::InvalidInput, error.to_string()))?;
         let file = self.file.display();
         match &contents {
             SnapshotInfo::Concur(summary) => self.output.print(&concur_json(summary, &self.file, size_bytes), |_| {

@@ -53,9 +53,9 @@ mod verdict;
 
 pub use backup::{BackupOptions, IncompleteBackup};
 pub use concur::membership::{ChangeError, Configuration, Newcomer};
-pub use concur::offline::{Manifest, SavedBackup, SnapshotInfo};
 #[doc(hidden)]
-pub use concur::saved_files::write_report;
+pub use concur_backup::files::write_report;
+pub use concur_backup::{Manifest, SavedBackup, SnapshotInfo};
 pub use concur_core::MemberState;
 pub use concur_directory::Goal;
 pub use concur_directory::alarms::divergence_alarm;

@@ -1,7 +1,7 @@
 //! [`Bucket`] gives an `object_store` client a blocking interface, with bounded memory and time.
 
 use bytes::Bytes;
-use concur::offline::BackupStorage;
+use concur_backup::BackupStorage;
 use futures_util::TryStreamExt;
 use futures_util::stream::BoxStream;
 use object_store::multipart::MultipartStore;

@@ -4,7 +4,7 @@
 //! branches of its builders that precede this fallback, so compare them again when that crate changes.
 
 use crate::bucket::Bucket;
-use concur::offline::BackupStorage;
+use concur_backup::BackupStorage;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
 use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};

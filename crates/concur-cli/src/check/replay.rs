@@ -1,7 +1,7 @@
 //! `concur check --out`: writes the run of one seed as an HTML page.
 
 use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
-use concur::saved_files::write_report;
+use concur_backup::files::write_report;
 use concur_replay::Replay;
 use concur_sim::{CheckMode, Options};
 use std::path::Path;

@@ -7,7 +7,7 @@ use crate::connection::{ConnectArgs, block_on};
 use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::output::{OutputArgs, own_variable, write_stdout};
 use clap::{Args, Subcommand};
-use concur::saved_files::{Access, PendingFile, write_report};
+use concur_backup::files::{Access, PendingFile, write_report};
 use concur_client::directory::{AuditChain, VerifiedLog};
 use concur_core::internal::pluralise;
 use serde_json::{Value, json};

@@ -26,7 +26,7 @@ pub(super) fn node_spec(settings: &Settings) -> Result<NodeSpec, String> {
         path => path.into(),
     };
     // The node reports a damaged identity when it opens the directory.
-    let stored_name = concur::offline::member_name(&data_dir).unwrap_or_else(|_| Some(name.clone()));
+    let stored_name = concur_backup::member_name(&data_dir).unwrap_or_else(|_| Some(name.clone()));
     let is_discovered = settings.is_set("discovery-srv");
     let display_name = Some(name.clone());
     let (members, name) =

@@ -14,7 +14,7 @@ use crate::directory::evidence::{date, timestamp};
 use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::output::{OutputArgs, Table};
 use clap::{Args, Subcommand};
-use concur::offline::{BackupLocation, MergedBackup, SavedBackup, StoredBackup};
+use concur_backup::{BackupLocation, MergedBackup, SavedBackup, StoredBackup};
 use save::BackupSaveArgs;
 use serde_json::json;
 use std::path::PathBuf;

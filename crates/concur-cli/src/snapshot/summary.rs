@@ -1,7 +1,7 @@
 //! Text and JSON summaries of snapshots, restores and recoveries.
 
 use concur::membership::Configuration;
-use concur::offline::{EtcdSummary, RecoveredGroup, RestoredNamespace, SnapshotInfo, Summary};
+use concur_backup::{EtcdSummary, RecoveredGroup, RestoredNamespace, SnapshotInfo, Summary};
 use serde_json::{Value, json};
 use std::path::Path;
 
@@ -102,7 +102,7 @@ pub(super) fn restored_text(name: &str, data_dir: &Path, restored: &[RestoredNam
 
 pub(super) fn recovery_json(data_dir: &Path, recovered: &RecoveredGroup) -> Value {
     json!({
-        "namespace": concur::offline::namespace_name(data_dir, recovered.group),
+        "namespace": concur_backup::namespace_name(data_dir, recovered.group),
         "group": format!("{:x}", recovered.group.0),
         "epoch_before": recovered.before.epoch.0,
         "epoch": recovered.after.epoch.0,
@@ -119,14 +119,14 @@ pub(super) fn recovery_json(data_dir: &Path, recovered: &RecoveredGroup) -> Valu
 pub(super) fn residency_warning(data_dir: &Path, RecoveredGroup { group, after, .. }: &RecoveredGroup) -> Option<String> {
     let regions = after.allowed_regions.as_ref()?;
     let member = after.members.iter().find(|member| !regions.contains(&member.region))?;
-    let (namespace, name) = (concur::offline::namespace_name(data_dir, *group), &member.name);
+    let (namespace, name) = (concur_backup::namespace_name(data_dir, *group), &member.name);
     Some(format!("{namespace} must stay in {}, but {name} is outside: add a member there, then remove {name}", regions.join(", ")))
 }
 
 pub(super) fn recovery_text(data_dir: &Path, recovered: &[RecoveredGroup]) -> String {
     let mut text = String::new();
     for RecoveredGroup { group, before, after, revision, kept_revision } in recovered {
-        let namespace = concur::offline::namespace_name(data_dir, *group);
+        let namespace = concur_backup::namespace_name(data_dir, *group);
         let epochs = format!("epoch {} → {}", before.epoch.0, after.epoch.0);
         text += &format!("{namespace}: {epochs}, {} → {}\n", format_members(before), format_members(after));
         let checkpoint_note = if kept_revision < revision && after.kind.is_empty() {
@@ -138,7 +138,7 @@ pub(super) fn recovery_text(data_dir: &Path, recovered: &[RecoveredGroup]) -> St
     }
     let name = recovered.first().and_then(|recovered| recovered.after.members.first()).map_or("NAME", |member| &member.name);
     let has_directory = |recovered: &RecoveredGroup| {
-        let is_created = concur::offline::group_id(&concur::offline::namespace_name(data_dir, recovered.group)) != recovered.group;
+        let is_created = concur_backup::group_id(&concur_backup::namespace_name(data_dir, recovered.group)) != recovered.group;
         is_created || !recovered.before.directory_founders.is_empty()
     };
     let command = if recovered.iter().any(has_directory) {

@@ -85,7 +85,7 @@ fn every_output_path_is_named_out() {
         let help = argument.get_help().map(ToString::to_string).unwrap_or_default().to_lowercase();
         let parsed_type = argument.get_value_parser().type_id();
         (parsed_type == std::any::TypeId::of::<std::path::PathBuf>()
-            || parsed_type == std::any::TypeId::of::<concur::offline::BackupLocation>())
+            || parsed_type == std::any::TypeId::of::<concur_backup::BackupLocation>())
             && help.split(|c: char| !c.is_alphabetic()).any(|word| ["write", "output"].contains(&word))
     };
     assert_eq!(

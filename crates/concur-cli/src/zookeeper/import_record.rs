@@ -6,7 +6,7 @@
 use super::data_files::{DataEnd, io_failure};
 use super::settings::invalid;
 use crate::exit::{CliResult, Failure};
-use concur::saved_files::{Access, PendingFile};
+use concur_backup::files::{Access, PendingFile};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fs::{DirBuilder, File};
@@ -55,7 +55,7 @@ impl ImportRecord {
             Ok(bytes) => serde_json::from_slice(&bytes).map_err(|error| io_failure(&path, &error.into())),
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 // Opening the directory reports a damaged identity.
-                let time_ms = concur::offline::creation_time_ms(data_dir).ok().flatten().unwrap_or(u64::MAX);
+                let time_ms = concur_backup::creation_time_ms(data_dir).ok().flatten().unwrap_or(u64::MAX);
                 Ok(Self { end: DataEnd { zxid: u64::MAX, time_ms }, ..Self::default() })
             }
             Err(error) => Err(io_failure(&path, &error)),

@@ -8,7 +8,7 @@
 
 use super::ensemble::{Address, Ensemble, is_host};
 use crate::exit::{CliResult, ExitStatus, Failure};
-use concur::saved_files::{Access, PendingFile};
+use concur_backup::files::{Access, PendingFile};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream, ToSocketAddrs};
 use std::path::Path;

@@ -17,7 +17,7 @@ use super::handle::Admin;
 use super::shard_messages::{fold_shard_messages, join_namespaces};
 use crate::directory::{ClusterView, DirectoryRequest, History, NamespaceSettings, NamespaceUpdate, NamespaceView, RegionRule};
 use crate::scope::Scope;
-use concur::offline::{Backup, MergedBackup, SavedBackup};
+use concur_backup::{Backup, MergedBackup, SavedBackup};
 use concur_directory::{RestoreGap, RestoreGapKind, keyspace_of_shard};
 use concur_proto::concur::admin::v1::{OperatorRole, SavedOperator, SavedOperators};
 use copies::CopyChecker;

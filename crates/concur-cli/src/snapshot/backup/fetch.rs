@@ -5,7 +5,7 @@ use crate::backup_storage::LocationParser;
 use crate::exit::{CliResult, ExitStatus, Failure};
 use crate::output::OutputArgs;
 use clap::Args;
-use concur::offline::BackupLocation;
+use concur_backup::BackupLocation;
 use serde_json::json;
 use std::path::PathBuf;
 
@@ -38,7 +38,7 @@ pub(crate) struct BackupFetchArgs {
 impl BackupFetchArgs {
     pub(super) fn run(self) -> CliResult {
         // The node itself reports an unreadable directory.
-        if self.unless_started.is_some_and(|data_dir| !matches!(concur::offline::member_name(&data_dir), Ok(None))) {
+        if self.unless_started.is_some_and(|data_dir| !matches!(concur_backup::member_name(&data_dir), Ok(None))) {
             return self.output.print(&json!({ "files": [] }), |_| "fetched nothing, because the node has data\n".into());
         }
 
@@ -53,7 +53,7 @@ impl BackupFetchArgs {
             return Err(Failure::new(ExitStatus::InvalidInput, format!("{} is neither a URL nor an encrypted backup", self.backup)));
         };
         let directory = self.directory.or(self.out).unwrap_or_default();
-        let files = backup.download_to(&directory, &options).map_err(input_failure)?;
+        let files = backup.download_to(&directory, &options.into()).map_err(input_failure)?;
 
         let (count, total) = (files.iter().filter(|name| name.ends_with(".snapshot")).count(), backup.summary().namespaces.len());
         let value = json!({ "backup": backup.location(), "directory": directory.display().to_string(), "files": files });

@@ -9,7 +9,7 @@ use crate::directory::evidence::timestamp;
 use crate::exit::{CliResult, MessageKind, print_message};
 use crate::output::records_table;
 use clap::Args;
-use concur::offline::{BackupLocation, StoredBackup};
+use concur_backup::{BackupLocation, StoredBackup};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 

@@ -9,8 +9,9 @@ use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::output::{OutputArgs, Table, write_stdout};
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
-use concur::offline::{BackupLocation, BackupSeries, BackupUpload, Manifest, PrunedBackups, SharedCuts, prune_backups_sparing};
+use concur::offline::{BackupSeries, BackupUpload, SharedCuts};
 use concur::shard_names::{fold_shard_messages, join_namespaces};
+use concur_backup::{BackupLocation, Manifest, PrunedBackups, prune_backups_sparing};
 use concur_client::admin::{BackupOptions, CutId, IncompleteBackup};
 use serde_json::json;
 use std::collections::BTreeSet;
@@ -85,7 +86,7 @@ impl BackupSaveArgs {
     pub(super) async fn run(self) -> CliResult {
         let ((path, destination), admin) = (self.destination()?, self.connect_args.admin()?);
         // Another jurisdiction's outage must not prevent this backup.
-        let cuts_place = self.share_cuts.as_ref().map(|place| self.storage.open_series(place)).transpose()?;
+        let cuts_place = self.share_cuts.as_ref().map(|place| self.storage.open_series(place)).transpose()?.map(BackupSeries::from);
         let cuts = match &cuts_place {
             Some(place) => admin.share_cuts(place, self.region.as_deref(), self.cut_ttl).await,
             None => Ok(self.cut.clone()),
@@ -185,7 +186,7 @@ impl BackupSaveArgs {
             _ => {}
         }
 
-        let series = self.storage.open_series(location)?;
+        let series = BackupSeries::from(self.storage.open_series(location)?);
         if self.recipients.is_empty() && !self.unencrypted {
             return refusal("a backup has all data and the password hashes: pass --recipients FILE to encrypt it, or --unencrypted");
         }

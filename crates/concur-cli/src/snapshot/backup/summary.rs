@@ -1,7 +1,7 @@
 //! A backup's snapshots and state as text.
 
 use crate::output::escape_bytes;
-use concur::offline::{Manifest, ManifestEntry};
+use concur_backup::{Manifest, ManifestEntry};
 
 pub(super) const ENTRY_HEADERS: [&str; 6] = ["NAMESPACE", "STRATEGY", "ORDER", "REVISION", "BYTES", "STATE"];
 

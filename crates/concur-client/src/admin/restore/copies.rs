@@ -9,7 +9,7 @@ use crate::admin::copy_fences::{copy_target, is_in_use, origin_of};
 use crate::admin::error::{Error, Result};
 use crate::admin::handle::Admin;
 use crate::admin::shard_messages::fold_shard_messages;
-use concur::offline::Summary;
+use concur_backup::Summary;
 use concur_directory::{RestoreGap, RestoreGapKind, RouteOrigin, keyspace_of_shard};
 use concur_kv::cross_txn::{Fence, FenceState};
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,6 +1,6 @@
 //! `RestoreOptions` selects what a restore brings back, and what it may replace.
 
-use concur::offline::{Backup, MergedBackup};
+use concur_backup::{Backup, MergedBackup};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;

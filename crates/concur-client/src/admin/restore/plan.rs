@@ -5,7 +5,7 @@ use crate::admin::error::{Error, Result};
 use crate::directory::{
     ClusterView, DirectoryRequest, History, NamespaceSettings, NamespaceView, NewNamespace, NodeView, Placement, RegionRule,
 };
-use concur::offline::{self, FileOptions, ManifestEntry, NamespaceBackup, SnapshotInfo};
+use concur_backup::{FileOptions, ManifestEntry, NamespaceBackup, SnapshotInfo};
 use concur_core::GroupId;
 use concur_directory::proto::creation_to_proto;
 use concur_proto::concur::admin::v1::RestoreTarget;
@@ -25,7 +25,7 @@ pub(super) struct RestorePlan<'a> {
     pub(super) keeps_open: bool,
     pub(super) cluster: &'a ClusterView,
     /// The result of [`verify_file`](Self::verify_file), which reads the whole snapshot.
-    pub(super) verified_file: OnceLock<Result<(u64, offline::Summary)>>,
+    pub(super) verified_file: OnceLock<Result<(u64, concur_backup::Summary)>>,
 }
 
 impl RestorePlan<'_> {
@@ -49,17 +49,17 @@ impl RestorePlan<'_> {
     }
 
     /// Checks the snapshot against the manifest, on which the rule rests, and returns its size and its summary.
-    pub(super) fn verify_file(&self) -> Result<&(u64, offline::Summary)> {
+    pub(super) fn verify_file(&self) -> Result<&(u64, concur_backup::Summary)> {
         self.verified_file.get_or_init(|| self.inspect_file()).as_ref().map_err(Error::clone)
     }
 
     /// The snapshot's summary, if it is a keyspace's store that accepts writes. Manifests of earlier releases do not show that.
-    pub(super) fn writable_shard(&self) -> Option<&offline::Summary> {
+    pub(super) fn writable_shard(&self) -> Option<&concur_backup::Summary> {
         self.store_shard().filter(|summary| !summary.fence().is_read_only())
     }
 
     /// The snapshot's summary, if it is a keyspace's store.
-    pub(super) fn store_shard(&self) -> Option<&offline::Summary> {
+    pub(super) fn store_shard(&self) -> Option<&concur_backup::Summary> {
         concur_directory::keyspace_of_shard(self.name)?;
         let (_, summary) = self.verify_file().ok()?;
         (!summary.is_custom()).then_some(summary)
@@ -70,9 +70,12 @@ impl RestorePlan<'_> {
         self.check_rule().is_ok() && self.verify_file().is_ok()
     }
 
-    fn inspect_file(&self) -> Result<(u64, offline::Summary)> {
+    fn inspect_file(&self) -> Result<(u64, concur_backup::Summary)> {
         let file = &self.saved.file;
-        match (offline::inspect_file(file, FileOptions::default()).map_err(|error| Error::invalid(error.to_string()))?, file.metadata()) {
+        match (
+            concur_backup::inspect_file(file, FileOptions::default()).map_err(|error| Error::invalid(error.to_string()))?,
+            file.metadata(),
+        ) {
             (SnapshotInfo::Concur(summary), Ok(metadata)) if self.entry.describes(&summary) => Ok((metadata.len(), summary)),
             _ => Err(Error::invalid(format!("{} is not the file that the backup lists", file.display()))),
         }

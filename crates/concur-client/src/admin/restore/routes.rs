@@ -6,7 +6,7 @@ use crate::admin::error::{Error, Result};
 use crate::admin::handle::Admin;
 use crate::admin::shard_messages::missing_shards;
 use crate::directory::{ClusterView, DirectoryRequest, KeyspaceChange, NewRoute};
-use concur::offline::{MergedBackup, SavedBackup};
+use concur_backup::{MergedBackup, SavedBackup};
 use concur_directory::{Progress, keyspace_of_shard};
 use std::collections::BTreeSet;
 use std::time::Duration;

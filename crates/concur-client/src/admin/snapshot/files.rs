@@ -1,7 +1,7 @@
 //! The paths and the errors of saved files.
 
 use crate::admin::error::{Error, Result};
-use concur::saved_files::{Access, PendingFile};
+use concur_backup::files::{Access, PendingFile};
 use std::path::Path;
 
 /// Refuses a path that is meant for another machine, such as `s3://bucket/key` or `host:/path`.

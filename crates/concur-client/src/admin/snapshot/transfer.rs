@@ -7,8 +7,8 @@ use crate::admin::connector::{Connector, Notice, Purpose};
 use crate::admin::cut::CutId;
 use crate::admin::error::{Error, Result};
 use crate::scope::Scope;
-use concur::offline::{self, FileOptions, SnapshotInfo};
-use concur::saved_files::{Access, PendingFile};
+use concur_backup::files::{Access, PendingFile};
+use concur_backup::{FileOptions, SnapshotInfo};
 use concur_proto::concur::v1::concur_client::ConcurClient;
 use concur_proto::concur::v1::{SnapshotPart, SnapshotRequest};
 use concur_proto::etcdserverpb::{self, SnapshotResponse, cluster_client::ClusterClient, maintenance_client::MaintenanceClient};
@@ -144,7 +144,7 @@ impl Transfer<'_> {
         let file = pending.file().try_clone().map_err(|error| io_failure("write", self.file, &error))?;
         let (sender, receiver) = mpsc::channel(BUFFERED_CHUNKS_MAX);
         let verifier = tokio::task::spawn_blocking(move || {
-            offline::inspect_snapshot(TeeReader { chunks: receiver, current_chunk: bytes::Bytes::new(), file })
+            concur_backup::inspect_snapshot(TeeReader { chunks: receiver, current_chunk: bytes::Bytes::new(), file })
         });
         let mut progress = Progress::start(self.connector);
         while let Some(chunk) = next_chunk(connection, &mut chunks).await? {
@@ -153,7 +153,7 @@ impl Transfer<'_> {
             }
             progress.add(chunk.payload.len());
             if progress.received_bytes > self.bytes_max {
-                return Err(Error::failed(offline::SavedBackup::spool_error(self.bytes_max).to_string()).into());
+                return Err(Error::failed(concur_backup::SavedBackup::spool_error(self.bytes_max).to_string()).into());
             }
             // The verifier drops the receiver on an error, and reports the error itself.
             if sender.send(chunk.payload).await.is_err() {
@@ -178,7 +178,7 @@ impl Transfer<'_> {
             progress.add(chunk.blob.len());
             pending.file().write_all(&chunk.blob).map_err(|error| io_failure("write", self.file, &error))?;
         }
-        match offline::inspect_file(&pending.temporary_path(), FileOptions::default()) {
+        match concur_backup::inspect_file(&pending.temporary_path(), FileOptions::default()) {
             Ok(info @ SnapshotInfo::Etcd(_)) => Ok((info, progress.received_bytes)),
             Ok(SnapshotInfo::Concur(_)) => Err(Error::failed(format!("{} did not send an etcd snapshot", connection.endpoint)).into()),
             Err(error) => Err(Error::failed(format!("cannot save the snapshot from {}: {error}", connection.endpoint)).into()),
