@@ -3,7 +3,7 @@
 //! A protocol that is not HTTP needs no route here: it implements [`Frontend`] in its own crate, with its own listener.
 
 use crate::namespace_ports::NamespacePorts;
-use crate::options::NodeOptions;
+use crate::plan::FrontendOptions;
 use crate::rescue_socket::bind_after_disk_loss;
 use crate::root_reset::serve_root_resets;
 use concur_core::Freshness;
@@ -56,27 +56,27 @@ pub struct ClientFrontend {
 }
 
 impl ClientFrontend {
-    /// Creates a frontend that serves clients on these listeners.
+    /// Creates a frontend that serves clients, and metrics and health checks, on these listeners.
     ///
     /// # Errors
     ///
     /// Fails if the authentication options are malformed, or name a key that cannot be read.
-    pub fn new(options: &NodeOptions, client_listeners: Listeners) -> Result<Self, NodeError> {
+    pub fn new(options: &FrontendOptions, client_listeners: Listeners, admin_listeners: Listeners) -> Result<Self, NodeError> {
         let authenticator =
             Authenticator::new(&options.auth).map_err(|error| AuthSetupError::from(Box::<dyn Error + Send + Sync>::from(error)))?;
         Ok(Self {
             client_listeners,
-            admin_listeners: Listeners::default(),
-            default_read_levels: BTreeMap::new(),
-            unrestricted_namespaces: BTreeSet::new(),
-            trees: None,
+            admin_listeners,
+            default_read_levels: options.default_read_levels.clone(),
+            unrestricted_namespaces: options.unrestricted_namespaces.clone(),
+            trees: Some(ConfiguredTrees(options.trees.clone())),
             tree_logins: Arc::default(),
-            private_metrics: false,
-            strategies: &[],
-            region_catalog: RegionCatalog::default(),
+            private_metrics: options.private_metrics,
+            strategies: options.strategies,
+            region_catalog: RegionCatalog { jurisdictions: catalog_jurisdictions, canonical_name: concur_regions::canonical_name },
             authenticator: Arc::new(authenticator),
             rules: options.http.clone(),
-            limits: options.serve.clone(),
+            limits: options.limits.clone(),
             txn_ops_max: options.txn_ops_max,
         })
     }
@@ -173,6 +173,14 @@ impl Frontend for ClientFrontend {
         client_tasks.spawn(ports.run(groups.clone(), client_close_signal.clone()));
         let listeners = self.client_listeners.with_dispatch(dispatch);
         listeners.serve(client_tasks, router, limits, etcd.traffic(), client_close_signal).map_err(io("cannot listen"))
+    }
+}
+
+/// The jurisdictions of a region, or why its name is ambiguous.
+fn catalog_jurisdictions(name: &str) -> Result<Vec<String>, String> {
+    match concur_regions::ambiguity(name) {
+        Some(ambiguity) => Err(ambiguity),
+        None => Ok(concur_regions::find(name).map(|region| region.jurisdictions()).unwrap_or_default()),
     }
 }
 

@@ -1,6 +1,5 @@
 //! In-process members. Each runs on its own thread with its own runtime.
 
-use crate::assembly::{NodeHandles, Owner};
 use crate::group_observer::GroupObserver;
 use crate::{Registry, RunError, System};
 use concur_core::{Freshness, StateMachine};
@@ -9,6 +8,7 @@ use concur_node::handle::Handle;
 #[cfg(feature = "serve")]
 use concur_node::start::StopSignal;
 use concur_node::{DirectoryHandle, GroupEntry, InProcessTransport, NodeError};
+use concur_server::{NodeHandles, Owner};
 #[cfg(feature = "serve")]
 use concur_tls::InProcessEndpoint;
 use std::collections::BTreeMap;
@@ -224,7 +224,7 @@ impl<M> RunningMember<M> {
         let run_member = move || {
             let mut owner = Owner {
                 #[cfg(feature = "serve")]
-                stop: StopSignal::new(Box::pin(crate::assembly::wait_for_stop(stop_receiver.clone()))),
+                stop: StopSignal::new(Box::pin(concur_server::wait_for_stop(stop_receiver.clone()))),
                 #[cfg(not(feature = "serve"))]
                 stop: stop_receiver.clone(),
                 #[cfg(feature = "serve")]

@@ -1,7 +1,7 @@
 //! `GroupObserver` reports the changes of a member's role, leader and members in one namespace.
 
-use crate::assembly::NodeHandles;
 use concur_node::GroupView;
+use concur_server::NodeHandles;
 use tokio::sync::watch;
 
 /// A stream of [`GroupView`]s. A slow reader skips to the latest view, so it never delays the member.

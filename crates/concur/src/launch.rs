@@ -2,29 +2,15 @@
 //!
 //! Each member has its own thread and runtime, so a cluster is independent of the caller's runtime, and handles work from any runtime.
 
-use crate::assembly::BoundMember;
 use crate::cluster::{Cluster, RunningMember, create_temp_dir};
-use crate::group_spec::GroupSpec;
-use crate::{Execution, Member, Order, PeerManagement, Registry, RunError, System};
-use concur_core::{GroupId, Ordering, ReplicaId, StateMachine};
-use concur_kv::{Kv, Retention};
-use concur_kv_service::watch::WatchLimits;
+use crate::{Registry, RunError, System};
+use concur_core::StateMachine;
+use concur_kv::Kv;
+use concur_node::InProcessTransport;
 #[cfg(not(feature = "serve"))]
 use concur_node::PeerTransport;
-use concur_node::{GroupOptions, InProcessTransport, NodeMember, group_id};
-use concur_server::NodeOptions;
+use concur_server::NodeListeners;
 use std::path::PathBuf;
-
-use std::time::Duration;
-
-/// The log segment size of in-process members. It is small because they are numerous and short-lived.
-const IN_PROCESS_SEGMENT_BYTES: u64 = 4 << 20;
-const STANDALONE_SEGMENT_BYTES: u64 = 16 << 20;
-/// The disk space reserved for when the disk fills up.
-const RESERVE_BYTES: u64 = 32 << 20;
-
-/// How long a leaderless group runs without an absent voter before demoting it. The voter is promoted again when it returns.
-const ABSENT_VOTER_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl System {
     /// Runs all members in this process, with a key-value store in each namespace.
@@ -82,95 +68,9 @@ impl System {
         self.cluster().registry(&Registry::of_factory(factory)).start_as().await
     }
 
-    /// Returns the node options of the member `name`.
-    ///
-    /// # Errors
-    ///
-    /// Returns [`RunError::NoSuchMember`] if no member has that name.
-    pub fn node_options(&self, name: &str) -> Result<NodeOptions, RunError> {
-        let members = self.numbered_members();
-        let own_index = members.iter().position(|member| member.name == name).ok_or_else(|| {
-            let members = members.iter().map(|member| member.name.as_str()).collect::<Vec<_>>().join(", ");
-            RunError::NoSuchMember { name: name.into(), members }
-        })?;
-        // Joins, reconfigurations and recoveries look a group's strategy up by name.
-        for group in self.groups() {
-            crate::known_strategies::find_or_insert(group.strategy.0);
-        }
-
-        let data_dir = self.data_dir_of(name);
-        Ok(NodeOptions {
-            cluster_token: self.cluster_token.clone(),
-            members: members.into_iter().map(to_node_member).collect(),
-            me: ReplicaId(own_index as u8),
-            joins: false,
-            described_once: false,
-            dynamic: self.peer_management == PeerManagement::Dynamic,
-            strategies: crate::find,
-            lead: self.lead.clone(),
-            absence_max: (self.peer_management == PeerManagement::Dynamic).then_some(ABSENT_VOTER_TIMEOUT),
-            data_dir,
-            groups: self.group_options(),
-            etcd_group: self.etcd_group_id(),
-            heartbeat: self.timeouts.heartbeat,
-            election: self.timeouts.election,
-            request_time_max: self.timeouts.request,
-            stop_time_max: self.timeouts.stop,
-            request_bytes_max: self.limits.request_bytes_max,
-            batch_bytes_max: self.limits.batch_bytes_max,
-            batches_in_flight_max: self.limits.batches_in_flight_max,
-            pending_commands_max: self.limits.pending_commands_max,
-            retained_bytes_max: self.limits.retained_bytes_max,
-            value_cache_bytes: self.limits.value_cache_bytes,
-            checkpoint_bytes: self.limits.checkpoint_bytes,
-            segment_bytes: STANDALONE_SEGMENT_BYTES,
-            log_dsync: false,
-            reserve_bytes: RESERVE_BYTES,
-            retention: Retention::Everything,
-            #[cfg(feature = "serve")]
-            dialer: concur_tls::Dialer::default(),
-            #[cfg(feature = "serve")]
-            distances: std::collections::BTreeMap::new(),
-            #[cfg(feature = "serve")]
-            http: concur_http::HttpRules::default(),
-            #[cfg(feature = "serve")]
-            serve: concur_http::ServeLimits::default(),
-            txn_ops_max: concur_kv::TXN_OPS_MAX,
-            notify_interval: WatchLimits::default().notify_interval,
-            #[cfg(feature = "serve")]
-            auth: concur_kv_service::auth::AuthOptions::default(),
-        })
-    }
-
     /// Returns the default data directory of a member.
     pub fn data_dir_of(&self, name: &str) -> PathBuf {
         if self.data_dir.as_os_str().is_empty() { PathBuf::from(format!("{name}.concur")) } else { self.data_dir.join(name) }
-    }
-
-    fn etcd_group_id(&self) -> GroupId {
-        group_id(if self.etcd_namespace.is_empty() { "default" } else { &self.etcd_namespace })
-    }
-
-    fn group_options(&self) -> Vec<GroupOptions> {
-        let members = self.numbered_members();
-        let options = |group: GroupSpec| GroupOptions {
-            id: group_id(&group.name),
-            kind: group.kind.clone(),
-            strategy: group.strategy.0,
-            order: match group.order {
-                Order::Total => Ordering::Total,
-                // A strategy with a single lane is totally ordered even if per-key order is requested.
-                Order::PerKey => group.strategy.0.traits.order,
-            },
-            quorums: group.quorum_system(&members),
-            observers: group.observers,
-            volume: group.volume,
-            executes_everywhere: group.execution == Execution::Everywhere,
-            settings: group.settings(),
-            checkpoint_bytes: self.limits.checkpoint_bytes,
-            name: group.name,
-        };
-        self.groups().map(options).collect()
     }
 
     /// Starts every member.
@@ -184,11 +84,11 @@ impl System {
         }
         self.members = self.numbered_members();
         let network = InProcessTransport::default();
-        let bound_members = (0..self.members.len()).map(|index| self.bind_local_member(index, &network)).collect::<Result<Vec<_>, _>>()?;
+        let listeners = (0..self.members.len()).map(|index| self.bind_local_member(index, &network)).collect::<Result<Vec<_>, _>>()?;
 
         let mut cluster = Cluster { members: Vec::new(), system: self, registry, network, _temp_dir: temp_dir };
-        for member in bound_members {
-            let member = cluster.spawn_member(member, None).await?;
+        for (index, listeners) in listeners.into_iter().enumerate() {
+            let member = cluster.spawn_member(index, listeners, None).await?;
             cluster.members.push(member);
         }
         Ok(cluster)
@@ -196,13 +96,12 @@ impl System {
 
     /// Connects a member to the in-process network.
     #[cfg(not(feature = "serve"))]
-    fn bind_local_member(&self, index: usize, network: &InProcessTransport) -> Result<BoundMember, RunError> {
+    fn bind_local_member(&self, _index: usize, network: &InProcessTransport) -> Result<NodeListeners, RunError> {
         if self.network != crate::Network::InProcess {
             let what = "`network` is a stream network, but this binary was built without the `serve` feature".to_owned();
             return Err(RunError::Io { what, source: std::io::ErrorKind::Unsupported.into() });
         }
-        let name = self.members[index].name.clone();
-        Ok(BoundMember { options: self.node_options(&name)?, name, transport: PeerTransport::InProcess(network.clone()) })
+        Ok(NodeListeners { peers: PeerTransport::InProcess(network.clone()) })
     }
 }
 
@@ -227,34 +126,35 @@ impl<M> Cluster<M> {
         self.stop_member(name).await?;
 
         let index = self.index_of(name)?;
-        let member = self.system.bind_local_member(index, &self.network)?;
-        self.members[index] = self.spawn_member(member, Some(&self.members[index])).await?;
+        let listeners = self.system.bind_local_member(index, &self.network)?;
+        self.members[index] = self.spawn_member(index, listeners, Some(&self.members[index])).await?;
         Ok(())
     }
 
     fn index_of(&self, name: &str) -> Result<usize, RunError> {
-        Ok(self.system.node_options(name)?.me.0.into())
+        Ok(self.system.node_config(name)?.me.0.into())
     }
 
-    async fn spawn_member(&self, mut member: BoundMember, previous: Option<&RunningMember<M>>) -> Result<RunningMember<M>, RunError> {
-        // Other members may have got their ports after this one was bound.
-        let members = self.system.members.iter().cloned().map(to_node_member).collect();
-        member.options = NodeOptions { members, segment_bytes: IN_PROCESS_SEGMENT_BYTES, reserve_bytes: 0, ..member.options };
-
-        let (system, name, registry) = (self.system.clone(), member.name.clone(), self.registry.clone());
-        RunningMember::spawn(system, name, previous, move |system, _, owner| system.run_node(member, &registry, owner).map(drop)).await
+    async fn spawn_member(
+        &self,
+        index: usize,
+        listeners: NodeListeners,
+        previous: Option<&RunningMember<M>>,
+    ) -> Result<RunningMember<M>, RunError> {
+        let name = self.system.members[index].name.clone();
+        let registry = self.registry.clone();
+        RunningMember::spawn(self.system.clone(), name, previous, move |system, name, owner| {
+            let plan = system.local_server_plan(name, registry, listeners)?;
+            concur_server::run_local(plan, owner).map_err(|error| RunError::Node { name: name.into(), error })
+        })
+        .await
     }
-}
-
-/// Normalises a member's addresses to `host:port` or `https://host:port`, because members compare addresses as text.
-fn to_node_member(member: Member) -> NodeMember {
-    let address = |address: &str| concur_tls::address(address);
-    NodeMember { name: member.name, region: member.region, peer: address(&member.peer), client: address(&member.client) }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::Member;
 
     #[test]
     fn node_addresses_are_normalised() {

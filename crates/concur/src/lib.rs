@@ -32,11 +32,8 @@
 //! This crate does not simulate systems or search for the best one. [`Scenario`] describes the input of that search; `concur-lab` runs it.
 
 mod aliases;
-mod assembly;
 mod builder;
 mod byte_machine;
-#[cfg(feature = "serve")]
-mod certificates;
 mod cluster;
 pub mod directory;
 mod explanations;
@@ -48,8 +45,7 @@ mod launch;
 mod need;
 #[cfg(feature = "serve")]
 mod node_list;
-#[cfg(feature = "serve")]
-mod observers;
+mod node_options;
 #[cfg(feature = "serve")]
 pub mod offline;
 pub mod places;
@@ -66,6 +62,7 @@ mod security;
 mod serialize;
 #[cfg(feature = "serve")]
 mod serve_options;
+mod server_plan;
 mod settings;
 mod spelling;
 #[cfg(feature = "serve")]
@@ -103,7 +100,6 @@ pub use concur_node::handle::{
     Session, SnapshotSource, Stamp, TokenRefused,
 };
 pub use concur_node::{GroupView, NodeError};
-pub use concur_server::NodeOptions;
 
 #[doc(hidden)]
 pub use concur_directory::shard_names;
@@ -117,6 +113,7 @@ pub use known_strategies::{all_strategies, find, strategies};
 pub use need::{Need, WriteMethod};
 #[cfg(feature = "serve")]
 pub use node_list::NodeList;
+pub use node_options::NodeOptions;
 pub use prediction::{FailureOutcomes, Latency, Prediction};
 pub use prices::Prices;
 pub use registry::Registry;

@@ -2,10 +2,10 @@
 
 mod initial_backup;
 
-use crate::{Member, PeerManagement, Quorums, RunError, ServeOptions, System};
-use concur_http::Listeners;
-use concur_node::start::{Clearance, Enrolment, EnrolmentRecord, EnrolmentStage, StopSignal, WaitingRoom};
+use crate::{Member, PeerManagement, Quorums, ServeOptions, System};
+use concur_node::start::EnrolmentRecord;
 use concur_node::{NodeConfig, NodeError, io};
+use concur_server::EnrolmentPlan;
 use initial_backup::InitialBackup;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Error, ErrorKind};
@@ -93,46 +93,19 @@ impl NodeList {
         Err(refusal("cannot use the list of nodes", reason))
     }
 
-    /// Waits until the node may start, and completes its configuration.
-    pub(crate) fn enrol(
-        &self,
-        system: &System,
-        config: &mut NodeConfig,
-        peers: &Listeners,
-        probes: [&Listeners; 2],
-        stop: &mut StopSignal,
-    ) -> Result<Clearance, RunError> {
-        let name = config.members[usize::from(config.me.0)].name.clone();
-        let node_error = |error| RunError::Node { name: name.clone(), error };
-        let nodes = BTreeMap::from_iter(self.nodes.iter().map(|(name, address)| (name.clone(), concur_tls::address(address))));
-        config.jurisdictions = known_jurisdictions(system, config);
-
-        // A node that has just met its cluster must not found another.
-        config.join_existing |= concur_node::set_aside::finish(&config.data_dir).map_err(node_error)?;
-        let enrolment = Enrolment::open(config, nodes).map_err(node_error)?;
-        let room = WaitingRoom::open(peers, probes, None).map_err(node_error)?;
-        let mut initial_data = InitialBackup::new(self, system);
-        let result = stop.block_on(enrolment.run(&room, &mut initial_data)).map_err(node_error)?;
-        if let Some(listing) = &mut config.listing {
-            listing.has_root_password = self.root_password_file.is_some();
-            listing.has_strict_access = self.strict_access.is_some();
-        }
-        Ok(result.transpose()?.map_or(Clearance::Denied, |()| Clearance::Granted(Some(room))))
-    }
-
-    /// Fails if a listed node has learned of its removal only after its start, so that its supervisor restarts it.
-    pub(crate) fn check_exit(&self, name: &str, data_dir: &Path) -> Result<(), NodeError> {
-        match EnrolmentRecord::read(data_dir) {
-            Ok(Some(record)) if record.stage == EnrolmentStage::Retired && self.nodes.contains_key(name) => {
-                Err(NodeError::Join { why: "the cluster has removed it after its retirement. Start it again".into() })
-            }
-            _ => Ok(()),
+    /// The inputs of this node's search for its cluster.
+    pub(crate) fn enrolment_plan<'a>(&'a self, system: &'a System) -> EnrolmentPlan<InitialBackup<'a>> {
+        EnrolmentPlan {
+            nodes: BTreeMap::from_iter(self.nodes.iter().map(|(name, address)| (name.clone(), concur_tls::address(address)))),
+            initial_data: InitialBackup::new(self, system),
+            has_root_password: self.root_password_file.is_some(),
+            has_strict_access: self.strict_access.is_some(),
         }
     }
 }
 
 /// The jurisdictions of the file's regions, and of those that the members have only in their flags.
-fn known_jurisdictions(system: &System, config: &NodeConfig) -> BTreeMap<String, BTreeSet<String>> {
+pub(crate) fn known_jurisdictions(system: &System, config: &NodeConfig) -> BTreeMap<String, BTreeSet<String>> {
     let members = config.members.iter().map(|member| Member { region: member.region.clone(), ..Member::new(&member.name, "", "") });
     System { members: members.collect(), ..system.clone() }.jurisdictions_by_region()
 }

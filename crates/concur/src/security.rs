@@ -4,6 +4,7 @@
 //! and peers have separate files, so that a certificate from the client CA cannot be used to vote.
 
 use crate::Finding;
+use concur_server::ListenerKind;
 use concur_tls::{TlsOptions, TlsPolicy};
 
 /// The TLS settings for client and peer connections.
@@ -23,16 +24,6 @@ impl Default for Security {
     fn default() -> Self {
         Self { client: TlsOptions::default(), peer: TlsOptions::default(), rules: TlsPolicy::default(), self_signed_years: 1 }
     }
-}
-
-/// Whom a listener serves. All but peers use the settings for clients.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[cfg_attr(not(feature = "serve"), allow(dead_code))]
-pub(crate) enum ListenerKind {
-    Client,
-    Peer,
-    Metrics,
-    ZooKeeper,
 }
 
 impl Security {

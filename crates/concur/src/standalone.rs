@@ -1,17 +1,14 @@
 //! Runs a single member with network listeners, either as a standalone process or embedded in an application.
 
-use crate::assembly::{BoundMember, Owner, Services};
-use crate::certificates::NodeTls;
 use crate::cluster::RunningMember;
-use crate::security::ListenerKind;
-use crate::{Network, NodeList, Registry, RunError, ServeOptions, System, Transport};
+use crate::{Finding, Member, Network, NodeList, Registry, RunError, Security, ServeOptions, System, Transport};
 use concur_core::StateMachine;
-use concur_http::Listeners;
 use concur_kv::Kv;
-use concur_node::etcd_guard::reject_etcd_directory;
 use concur_node::start::StopSignal;
-use concur_node::{InProcessTransport, NodeError, PeerTransport, StreamProtocol};
-use concur_server::{NodeOptions, SPLIT_TXN_OPS_MAX};
+use concur_node::{InProcessTransport, Kinds, NodeConfig, NodeMember, StreamProtocol};
+use concur_server::{
+    ListenAddresses, ListenerKind, ListenerSecurity, LocalTransport, NodeListeners, Owner, ServerError, ServerPlan, StartPolicy,
+};
 use std::cell::Cell;
 use std::path::PathBuf;
 use std::rc::Rc;
@@ -55,31 +52,19 @@ impl System {
     /// Runs a member until its final shutdown. It is not generic, so that the node's code is compiled at this crate's optimisation level.
     pub(crate) fn serve_until(&self, name: &str, serve_options: &ServeOptions, owner: &mut Owner) -> Result<(), RunError> {
         serve_options.registry.install()?;
-        loop {
-            let member = self.bind_member(name, serve_options)?;
-            let data_dir = member.options.data_dir.clone();
-            if serve_options.force_new_cluster {
-                let kinds = serve_options.registry.kinds(Default::default(), &data_dir);
-                for recovered_group in concur_backup::force_new_cluster_with_kinds(&data_dir, member.options.strategies, &kinds)? {
-                    let (members, revision) = (recovered_group.before.members.len(), recovered_group.revision);
-                    tracing::warn!(
-                        members,
-                        revision,
-                        "forced a new single-member cluster: writes that this member never received are lost"
-                    );
-                }
-            }
-            let must_restart = member.services.must_restart.clone();
-            let has_opened = self.run_node(member, &serve_options.registry, owner)?;
 
-            match &serve_options.node_list {
-                _ if !has_opened || owner.stop.is_set() => return Ok(()),
-                _ if *must_restart.borrow() => {}
-                Some(_) if concur_node::set_aside::is_requested(&data_dir) => {}
-                Some(list) => return list.check_exit(name, &data_dir).map_err(|error| RunError::Node { name: name.into(), error }),
-                None => return Ok(()),
-            }
-        }
+        let make_plan = || {
+            let plan = self.prepare_start(name, serve_options)?;
+            let policy = match &serve_options.node_list {
+                Some(list) => StartPolicy::Enrol(list.enrolment_plan(self)),
+                None => StartPolicy::CheckMembers,
+            };
+            Ok::<_, RunError>((plan, policy))
+        };
+        concur_server::run(make_plan, owner).map_err(|error| match error {
+            ServerError::Node(error) => RunError::Node { name: name.into(), error },
+            ServerError::Caller(error) => error,
+        })
     }
 
     pub(crate) fn member_data_dir(&self, name: &str, options: &ServeOptions) -> PathBuf {
@@ -90,68 +75,33 @@ impl System {
         }
     }
 
-    /// Validates the system, and binds the addresses of a member whose peers run elsewhere.
-    fn bind_member(&self, name: &str, serve_options: &ServeOptions) -> Result<BoundMember, RunError> {
+    /// Validates the system, binds the addresses of a member whose peers run elsewhere, and returns its plan.
+    fn prepare_start(&self, name: &str, options: &ServeOptions) -> Result<ServerPlan, RunError> {
         let node_error = |error| RunError::Node { name: name.into(), error };
-        let mut options = if let Some(list) = &serve_options.node_list {
-            list.check(self, serve_options).map_err(node_error)?;
+        let config = if let Some(list) = &options.node_list {
+            list.check(self, options).map_err(node_error)?;
             // The preferred leaders cannot be validated, because the other nodes' regions are unknown.
             let system = Self { lead: Vec::new(), ..self.clone() };
             system.validate()?;
-            NodeOptions { lead: self.lead.clone(), ..system.node_options(name)? }
+            NodeConfig { preferred_leaders: self.lead.clone(), ..system.node_config(name)? }
         } else {
             self.validate()?;
-            self.node_options(name)?
+            self.node_config(name)?
         };
+        let config = NodeConfig { data_dir: self.member_data_dir(name, options), ..config };
 
-        options.data_dir = self.member_data_dir(name, serve_options);
-        options.retention = serve_options.retention;
-        options.auth = serve_options.auth.clone();
-        options.joins = serve_options.joins;
-        options.described_once = serve_options.described_once;
-        options.http = serve_options.http.clone();
-        options.serve = serve_options.serve.clone();
-        options.distances = serve_options.distances.clone();
-        options.txn_ops_max = serve_options.txn_ops_max.unwrap_or(options.txn_ops_max).min(SPLIT_TXN_OPS_MAX);
-        options.notify_interval = serve_options.notify_interval.unwrap_or(options.notify_interval);
-        options.log_dsync = serve_options.log_dsync;
-        options.segment_bytes = serve_options.segment_bytes.unwrap_or(options.segment_bytes);
-        let own_member = &mut options.members[usize::from(options.me.0)];
-        if own_member.region.is_empty() {
-            own_member.region = serve_options.region.clone().unwrap_or_default();
-        }
-        let own_member = &options.members[usize::from(options.me.0)];
-        let listen_addresses = |requested_addresses: &[String], own_member: &String| {
-            let own_member = Some(own_member.clone()).filter(|own_member| !own_member.is_empty() && requested_addresses.is_empty());
-            requested_addresses.iter().cloned().chain(own_member).collect::<Vec<_>>()
-        };
-        if own_member.peer.is_empty() && serve_options.listen_peer.is_empty() && options.members.len() > 1 {
+        let addresses = listen_addresses(&config.members[usize::from(config.me.0)], options);
+        if addresses.peers.is_empty() && config.members.len() > 1 {
             return Err(RunError::NoAddress { name: name.into() });
         }
+        let bind = |security: ListenerSecurity<'_>| concur_server::bind_member(security, &config, &addresses, self.stream_protocol());
+        let listeners = self.security.with_warnings(bind).map_err(node_error)?;
 
-        let (peer, client) = (
-            listen_addresses(&serve_options.listen_peer, &own_member.peer),
-            listen_addresses(&serve_options.listen_client, &own_member.client),
-        );
-        let mut client_and_admin_addresses = [&client[..], &serve_options.listen_metrics].concat();
-        client_and_admin_addresses.extend(serve_options.trees.values().flat_map(|tree| tree.listen.clone()));
-        let tls = self.open_tls(name, &options, &client_and_admin_addresses, &peer)?;
-        options.dialer = tls.dialer.clone();
-        let peers = tls.bind_peers(&peer).map_err(node_error)?;
-        let clients = tls.bind_clients(&client).map_err(node_error)?;
-        let metrics = tls.bind(ListenerKind::Metrics, &serve_options.listen_metrics).map_err(node_error)?;
-        serve_options.trees.values().for_each(|tree| tls.warn_about_open_listeners(ListenerKind::ZooKeeper, &tree.listen));
-
-        let services = Services {
-            options: serve_options.clone(),
-            clients,
-            metrics,
-            client_tls: tls.client,
-            has_remote_peers: true,
-            ..Services::default()
-        };
-        let transport = PeerTransport::Streams(peers, self.stream_protocol());
-        Ok(BoundMember { name: name.into(), transport, options, services })
+        // A node that cannot bind its addresses keeps its members.
+        if options.force_new_cluster {
+            force_new_cluster(&config, &options.registry)?;
+        }
+        self.server_plan(config, options, listeners)
     }
 
     /// Runs one member in this process, with key-value stores. The other members run elsewhere.
@@ -240,49 +190,64 @@ impl System {
         }
     }
 
-    /// Loads the certificates that a node with these addresses needs.
-    fn open_tls(&self, name: &str, options: &NodeOptions, client: &[String], peer: &[String]) -> Result<NodeTls, RunError> {
-        // Self-signed certificates are written to the data directory, so check first that it is not etcd's.
-        reject_etcd_directory(&options.data_dir).map_err(|error| RunError::Node { name: name.into(), error })?;
-        let members: Vec<String> = options.members.iter().map(|member| member.peer.clone()).collect();
-        let tls_result = self.security.load_tls(&options.data_dir, client, peer, &members);
-        tls_result.map_err(|error| RunError::Node { name: name.into(), error: error.into() })
-    }
-
     /// Binds the listeners of a member whose peers run in this process. If it has no addresses, it gets free ports.
-    pub(crate) fn bind_local_member(&mut self, index: usize, network: &InProcessTransport) -> Result<BoundMember, RunError> {
-        let name = self.members[index].name.clone();
-        let node_error = |error| RunError::Node { name: name.clone(), error };
-        let (client, peer) = self.members.iter().map(|member| (member.client.clone(), member.peer.clone())).collect::<(Vec<_>, Vec<_>)>();
-        reject_etcd_directory(&self.data_dir).map_err(node_error)?;
-        let tls = self.security.load_tls(&self.data_dir, &client, &peer, &[]).map_err(|error| node_error(error.into()))?;
-
-        let (is_in_process, protocol) = (self.network == Network::InProcess, self.stream_protocol());
-        let member = &mut self.members[index];
-        let transport = if is_in_process {
-            PeerTransport::InProcess(network.clone())
-        } else {
-            PeerTransport::Streams(bind_and_update_address(&mut member.peer, |peer| tls.bind_peers(peer)).map_err(node_error)?, protocol)
+    pub(crate) fn bind_local_member(&mut self, index: usize, network: &InProcessTransport) -> Result<NodeListeners, RunError> {
+        let transport = match self.network {
+            Network::InProcess => LocalTransport::Channels(network.clone()),
+            Network::Stream { .. } => LocalTransport::Streams(self.stream_protocol()),
         };
-        let mut services = Services::default();
-        if !is_in_process || !member.client.is_empty() {
-            services.clients = bind_and_update_address(&mut member.client, |client| tls.bind_clients(client)).map_err(node_error)?;
-        }
+        let as_written = |Member { name, region, peer, client, .. }| NodeMember { name, region, peer, client };
+        let mut members = Vec::from_iter(self.members.iter().cloned().map(as_written));
 
-        let options = NodeOptions { dialer: tls.dialer, ..self.node_options(&name)? };
-        Ok(BoundMember { name, transport, options, services })
+        let bind =
+            |security: ListenerSecurity<'_>| concur_server::bind_local_member(security, &self.data_dir, &mut members, index, transport);
+        let result = self.security.with_warnings(bind);
+
+        let NodeMember { name, peer, client, .. } = members.swap_remove(index);
+        self.members[index].peer = peer;
+        self.members[index].client = client;
+        result.map_err(|error| RunError::Node { name, error })
     }
 }
 
-/// Binds `address`, or a free port if it is empty, and writes the bound address back.
-fn bind_and_update_address(address: &mut String, bind: impl Fn(&[String]) -> Result<Listeners, NodeError>) -> Result<Listeners, NodeError> {
-    let requested_addresses = if address.is_empty() { "127.0.0.1:0" } else { address.as_str() };
-    let listeners = bind(&[requested_addresses.to_owned()])?;
-    if let Some(bound_address) = listeners.addresses().first() {
-        // Take only the port from the socket: certificates may name the requested host rather than the bound IP address.
-        let host = concur_tls::host_port(requested_addresses).rsplit_once(':').map_or(requested_addresses, |(host, _)| host);
-        let scheme = if concur_tls::is_tls(requested_addresses) { concur_tls::HTTPS } else { "" };
-        *address = format!("{scheme}{host}:{}", bound_address.port());
+impl Security {
+    /// Calls `bind` with these settings, and logs a warning for each of its listeners that ignores them.
+    fn with_warnings<T>(&self, bind: impl FnOnce(ListenerSecurity<'_>) -> T) -> T {
+        let warn_if_open = |kind: ListenerKind, address: &str| {
+            if let Some(Finding { code, what, why, fix, .. }) = self.listener_warning(kind, address, "") {
+                tracing::warn!("warning[{code}]: {what}: {why}; {fix}");
+            }
+        };
+        bind(ListenerSecurity {
+            client: &self.client,
+            peer: &self.peer,
+            rules: &self.rules,
+            self_signed_years: self.self_signed_years,
+            warn_if_open: &warn_if_open,
+        })
     }
-    Ok(listeners)
+}
+
+/// The addresses in the options, or else the member's own.
+fn listen_addresses(member: &NodeMember, options: &ServeOptions) -> ListenAddresses {
+    let requested_or = |requested: &[String], own: &str| {
+        if requested.is_empty() && !own.is_empty() { vec![own.to_owned()] } else { requested.to_vec() }
+    };
+    ListenAddresses {
+        peers: requested_or(&options.listen_peer, &member.peer),
+        clients: requested_or(&options.listen_client, &member.client),
+        metrics: options.listen_metrics.clone(),
+        trees: options.trees.values().flat_map(|tree| tree.listen.clone()).collect(),
+    }
+}
+
+/// Removes all other members from the stored configurations.
+fn force_new_cluster(config: &NodeConfig, registry: &Registry) -> Result<(), RunError> {
+    let kinds = registry.kinds(Kinds::default(), &config.data_dir);
+    for group in concur_backup::force_new_cluster_with_kinds(&config.data_dir, config.find_strategy, &kinds)? {
+        let members = group.before.members.len();
+        let revision = group.revision;
+        tracing::warn!(members, revision, "forced a new single-member cluster: writes that this member never received are lost");
+    }
+    Ok(())
 }

@@ -9,11 +9,11 @@ mod observers;
 use crate::regions::canonical_name;
 use crate::registry::{CUSTOM_KIND, RESERVED_KINDS};
 use crate::schema::{self, Field};
-use crate::security::ListenerKind;
 use crate::spelling::closest_match;
 use crate::system::{DURATION_MAX, VOTERS_MAX};
 use crate::{Execution, Finding, NamespaceKind, Network, Order, Prediction, Quorums, RoundTripSource, System, ValidationError};
 use concur_core::{Ordering, Phase, ReplicaId, ReplicaSet, duration_to_string};
+use concur_server::ListenerKind;
 use std::collections::BTreeMap;
 use std::time::Duration;
 

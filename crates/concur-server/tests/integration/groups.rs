@@ -10,7 +10,7 @@ use concur_http::Listeners;
 use concur_node::handle::Refused;
 use concur_node::{GroupError, GroupOptions, Groups, Node, NodeConfig, NodeControl, NodeError, PeerTransport, group_id};
 use concur_proto::etcdserverpb::{RangeRequest, kv_client::KvClient};
-use concur_server::ClientFrontend;
+use concur_server::{ClientFrontend, FrontendOptions};
 use concur_testkit::{TIMEOUT, TempDir, free_address, http, wait_for};
 use futures_util::future::join_all;
 use std::sync::Arc;
@@ -105,7 +105,7 @@ impl TestCluster {
         let bind = |address: &String| Listeners::bind([address.as_str()], None).unwrap();
         let (transport, frontend) = (
             PeerTransport::Streams(bind(&member.peer), concur_node::StreamProtocol::Tcp),
-            ClientFrontend::new(&options, bind(&member.client)).unwrap(),
+            ClientFrontend::new(&FrontendOptions::default(), bind(&member.client), Listeners::default()).unwrap(),
         );
         let ((stop_sender, stop_receiver), (sender, receiver)) = (watch::channel(false), std::sync::mpsc::channel());
         let thread = std::thread::spawn(move || {

@@ -12,7 +12,7 @@ use std::io::BufReader;
 
 /// Every founder restores its data directory, from an empty backup if it has no other. A password is thus part of the first state, and no
 /// request can precede it.
-pub(super) struct InitialBackup<'a> {
+pub(crate) struct InitialBackup<'a> {
     list: &'a NodeList,
     system: &'a System,
     /// Keeps unpacked archives.

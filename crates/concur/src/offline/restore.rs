@@ -91,7 +91,7 @@ impl System {
     /// Validates the system, and returns the configuration of the member to restore.
     fn restore_config(&self, name: &str, data_dir: Option<PathBuf>) -> Result<NodeConfig, RunError> {
         self.validate()?;
-        let config = self.node_options(name)?.node_config();
+        let config = self.node_config(name)?;
         Ok(NodeConfig { data_dir: data_dir.unwrap_or(config.data_dir), ..config })
     }
 }

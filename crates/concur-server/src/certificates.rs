@@ -1,22 +1,36 @@
-//! Builds a node's TLS listeners and dialer from the files that [`Security`] names.
+//! Builds a node's TLS listeners and dialer from the files that [`ListenerSecurity`] names.
 
-use crate::security::ListenerKind;
-use crate::{Finding, Security};
+use crate::plan::ListenerKind;
 use concur_http::Listeners;
 use concur_node::NodeError;
-use concur_tls::{Dialer, ServerTls, TlsError, TlsOptions, host_port, is_tls, self_signed, unix_path};
+use concur_tls::{Dialer, ServerTls, TlsError, TlsOptions, TlsPolicy, host_port, is_tls, self_signed, unix_path};
 use std::path::Path;
 use std::sync::Arc;
 
+/// The TLS settings of a node's listeners and dialer.
+#[derive(Clone, Copy)]
+pub struct ListenerSecurity<'a> {
+    /// The settings for client connections.
+    pub client: &'a TlsOptions,
+    /// The settings for peer connections.
+    pub peer: &'a TlsOptions,
+    /// The allowed TLS versions and cipher suites.
+    pub rules: &'a TlsPolicy,
+    /// The validity period of self-signed certificates, in years.
+    pub self_signed_years: u32,
+    /// Called with each listen address, to warn if it admits more callers than the settings suggest.
+    pub warn_if_open: &'a dyn Fn(ListenerKind, &str),
+}
+
 /// The TLS state of a node's listeners and outgoing connections.
-pub(crate) struct NodeTls {
+pub(crate) struct NodeTls<'a> {
     pub(crate) client: Option<Arc<ServerTls>>,
     peer: Option<Arc<ServerTls>>,
     pub(crate) dialer: Dialer,
-    security: Security,
+    security: ListenerSecurity<'a>,
 }
 
-impl Security {
+impl<'a> ListenerSecurity<'a> {
     /// Loads the certificate files, and generates any self-signed certificates in `directory`. No file is needed if no address uses TLS.
     pub(crate) fn load_tls(
         &self,
@@ -24,7 +38,7 @@ impl Security {
         client_addresses: &[String],
         peer_addresses: &[String],
         member_addresses: &[String],
-    ) -> Result<NodeTls, TlsError> {
+    ) -> Result<NodeTls<'a>, TlsError> {
         let mut peer_options = self.peer.clone();
         let peer_addresses = self.listener_tls(&mut peer_options, "peers", "peer-", peer_addresses, directory)?;
         let mut client_options = self.client.clone();
@@ -39,7 +53,7 @@ impl Security {
             }
             dialer => dialer?.unwrap_or_default(),
         };
-        Ok(NodeTls { client: client_addresses, peer: peer_addresses, dialer, security: self.clone() })
+        Ok(NodeTls { client: client_addresses, peer: peer_addresses, dialer, security: *self })
     }
 
     fn listener_tls(
@@ -63,7 +77,7 @@ impl Security {
     }
 }
 
-impl NodeTls {
+impl NodeTls<'_> {
     pub(crate) fn bind_clients(&self, addresses: &[String]) -> Result<Listeners, NodeError> {
         self.bind(ListenerKind::Client, addresses)
     }
@@ -79,8 +93,8 @@ impl NodeTls {
     }
 
     pub(crate) fn warn_about_open_listeners(&self, kind: ListenerKind, addresses: &[String]) {
-        for Finding { code, what, why, fix, .. } in addresses.iter().filter_map(|it| self.security.listener_warning(kind, it, "")) {
-            tracing::warn!("warning[{code}]: {what}: {why}; {fix}");
+        for address in addresses {
+            (self.security.warn_if_open)(kind, address);
         }
     }
 }

@@ -1,5 +1,6 @@
-//! `NodeOptions` holds the options of a node, its stores and its frontends.
+//! [`NodeOptions`] is the public form of a member's configuration, which offline restores accept. No node starts from it.
 
+use crate::{RunError, System};
 use concur_core::{GroupId, ReplicaId, Strategy};
 #[cfg(feature = "serve")]
 use concur_http::{HttpRules, ServeLimits};
@@ -94,6 +95,59 @@ pub struct NodeOptions {
     pub auth: AuthOptions,
 }
 
+impl System {
+    /// Returns the node options of the member `name`.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`RunError::NoSuchMember`] if no member has that name.
+    pub fn node_options(&self, name: &str) -> Result<NodeOptions, RunError> {
+        let config = self.node_config(name)?;
+        let stores = StoreOptions::default();
+        Ok(NodeOptions {
+            cluster_token: config.cluster_token,
+            members: config.members,
+            me: config.me,
+            joins: config.join_existing,
+            described_once: config.initial_cluster_only_at_bootstrap,
+            dynamic: config.dynamic_membership,
+            strategies: config.find_strategy,
+            lead: config.preferred_leaders,
+            absence_max: config.absence_timeout,
+            data_dir: config.data_dir,
+            groups: config.groups,
+            etcd_group: config.primary_group,
+            heartbeat: config.heartbeat_interval,
+            election: config.election_timeout,
+            request_time_max: config.request_timeout,
+            stop_time_max: config.shutdown_timeout,
+            request_bytes_max: config.request_bytes_max,
+            batch_bytes_max: config.batch_bytes_max,
+            batches_in_flight_max: config.batches_in_flight_max,
+            pending_commands_max: config.pending_commands_max,
+            retained_bytes_max: config.retained_bytes_max,
+            value_cache_bytes: config.value_cache_bytes,
+            checkpoint_bytes: config.checkpoint_bytes,
+            segment_bytes: config.segment_bytes,
+            log_dsync: config.log_dsync,
+            reserve_bytes: config.reserve_bytes,
+            retention: stores.retention,
+            #[cfg(feature = "serve")]
+            dialer: config.dialer,
+            #[cfg(feature = "serve")]
+            distances: config.emulated_rtts,
+            #[cfg(feature = "serve")]
+            http: HttpRules::default(),
+            #[cfg(feature = "serve")]
+            serve: ServeLimits::default(),
+            txn_ops_max: concur_kv::TXN_OPS_MAX,
+            notify_interval: stores.notify_interval,
+            #[cfg(feature = "serve")]
+            auth: AuthOptions::default(),
+        })
+    }
+}
+
 impl NodeOptions {
     /// The id of the cluster that these members bootstrap, derived from the token, the member names and the peer addresses.
     pub fn cluster_id(&self) -> u64 {
@@ -106,7 +160,7 @@ impl NodeOptions {
     }
 
     /// The node's part of the options. Users build `NodeOptions` with a struct literal, so it cannot gain fields: newer settings get
-    /// their defaults here, and callers set them on the result.
+    /// their defaults here.
     #[doc(hidden)]
     pub fn node_config(&self) -> NodeConfig {
         NodeConfig {
@@ -162,5 +216,33 @@ impl NodeOptions {
             #[cfg(not(feature = "serve"))]
             token_ttl: concur_kv_service::TOKEN_TTL,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Limits, Timeouts};
+
+    #[test]
+    fn node_options_describe_the_configuration_of_the_system() {
+        // Distinct values reveal two fields that are swapped.
+        let seconds = Duration::from_secs;
+        let timeouts = Timeouts { heartbeat: seconds(1), election: seconds(2), request: seconds(3), stop: seconds(4) };
+        let limits = Limits {
+            request_bytes_max: 5,
+            batch_bytes_max: 6,
+            batches_in_flight_max: 7,
+            pending_commands_max: 8,
+            retained_bytes_max: 9,
+            value_cache_bytes: 10,
+            checkpoint_bytes: 11,
+            ..Limits::default()
+        };
+        let system = System { timeouts, limits, lead: vec!["n3".into()], ..System::default() };
+
+        let direct = system.node_config("n2").unwrap();
+        let converted = system.node_options("n2").unwrap().node_config();
+        assert_eq!(format!("{converted:?}"), format!("{direct:?}"));
     }
 }

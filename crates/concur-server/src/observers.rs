@@ -1,19 +1,18 @@
 //! `ObserverRegistration` adds a system's observers to its namespaces once those have a quorum.
 //!
-//! Unlike [`System::observers`](crate::System::observers), they are not among the founders.
+//! Unlike `System::observers`, they are not among the founders.
 //! Each voter that knows of the observers proposes their addition, and all but the first proposal fail.
 
-use crate::Member;
 use concur_core::Wire;
 use concur_node::handle::MemberState;
-use concur_node::{Frontend, FrontendContext, GroupEntry, Groups, NodeError};
+use concur_node::{Frontend, FrontendContext, GroupEntry, Groups, NodeError, NodeMember};
 use concur_peers::{Change, ChangeError, Newcomer, Outcome};
 use std::time::Duration;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The observers to add. It runs as a frontend, because those get the node's groups.
-pub(crate) struct ObserverRegistration(pub(crate) Vec<Member>);
+pub(crate) struct ObserverRegistration(pub(crate) Vec<NodeMember>);
 
 impl Frontend for ObserverRegistration {
     fn start(self: Box<Self>, context: FrontendContext<'_>) -> Result<(), NodeError> {
@@ -46,9 +45,9 @@ impl ObserverRegistration {
 }
 
 /// Returns whether nothing remains to be done. An observer that an operator has removed stays removed.
-async fn try_to_add(group: &GroupEntry, observer: &Member, timeout: Duration) -> bool {
+async fn try_to_add(group: &GroupEntry, observer: &NodeMember, timeout: Duration) -> bool {
     let Ok(status) = group.any_handle().status().await else { return false };
-    let Member { name, region, peer, client, .. } = observer.clone();
+    let NodeMember { name, region, peer, client } = observer.clone();
     if status.configuration.member_by_name(&name).is_some() || status.configuration.removed_members.iter().any(|(it, _)| *it == name) {
         return true;
     }
