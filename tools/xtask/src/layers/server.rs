@@ -10,8 +10,19 @@ type Boundary = (&'static str, &'static [&'static str], &'static [&'static str])
 /// The messages of the client protocols, which share `concur-proto` with those of the peer links.
 const ETCD_MESSAGES: &str = "etcdserverpb mvccpb authpb leasepb v3lockpb v3electionpb";
 const NATIVE_MESSAGES: &str = "concur::v1";
+/// The types that bind addresses.
+const LISTENERS: &str = "Listeners TcpListener UnixListener ServerTls";
+/// The libraries that read and write backups and etcd's files.
+const BACKUP_FORMATS: &str = "concur_bolt flate2 sha2 tar";
 
-const BOUNDARIES: [Boundary; 6] = [
+const BOUNDARIES: [Boundary; 9] = [
+    ("concur", &[], &[LISTENERS, BACKUP_FORMATS]),
+    ("concur-server", &["concur"], &["concur_backup concur_store concur_replica", BACKUP_FORMATS]),
+    (
+        "concur-backup",
+        &["concur", "concur-kv-grpc", "concur-etcd-api", "concur-native-api", "concur-tree-service"],
+        &["concur_http tonic hyper"],
+    ),
     ("concur-node", &["concur-kv", "concur-bolt"], &[ETCD_MESSAGES, NATIVE_MESSAGES]),
     ("concur-http", &["concur-core", "concur-proto", "concur-bolt"], &[]),
     ("concur-kv-service", &["concur-bolt"], &["concur_proto concur_http tonic prost hyper"]),
