@@ -30,6 +30,7 @@ mod pipelined_writes;
 mod protection;
 mod recovered_copies;
 mod recovery;
+mod restore_entry_points;
 mod restore_policy;
 mod returning_nodes;
 mod root_reference;
