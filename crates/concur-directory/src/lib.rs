@@ -24,6 +24,7 @@
 //! - [`Erasure`] and [`UnscrubbedCopy`] tell a node when to scrub its files.
 //! - [`Route`] makes namespaces the shards of a keyspace.
 //! - [`Succession`] replaces a namespace that is recovered or restored.
+//! - [`PlacementPlanner`] places a restored namespace, and [`RestorePolicy`] holds the differences between restores.
 //! - [`Lineage`] tells a node which peers belong to its own history.
 //! - [`recovery::plan_recovery`] orders the steps after any loss of nodes.
 //! - [`plan_directory_recovery`] replaces a directory that has lost its quorum.
@@ -68,6 +69,8 @@ mod redaction;
 mod request;
 mod restore_gap;
 mod restore_gap_changes;
+mod restore_plan;
+mod restore_policy;
 mod route;
 mod route_origin;
 mod scrub;
@@ -112,6 +115,10 @@ pub use planner::{Availability, Plan, PlannedMove, plan, plan_step};
 pub use reconcile::{next_change, next_directory_change};
 pub use request::{DirectoryRequest, NewNamespace, NewNode};
 pub use restore_gap::{RestoreGap, RestoreGapChange, RestoreGapKind};
+pub use restore_plan::{
+    NewClusterPlan, NewClusterPlanner, PlacementGap, PlacementPlanner, RestoredGroup, SavedPlacement, drop_unknown_leaders,
+};
+pub use restore_policy::{PlacementFallback, RestorePolicy, RevisionPolicy, RootPasswordScope};
 pub use route::{NewRoute, Route, SHARDS_PER_ROUTE_MAX, keyspace_of_shard};
 pub use route_origin::RouteOrigin;
 pub use spec::{NamespaceSettings, NamespaceSpec, Placement, RegionRule, Survival};

@@ -21,7 +21,6 @@ mod operators;
 mod pending_gaps;
 #[cfg(feature = "serve")]
 mod recovery;
-mod restore_planner;
 mod restored_operators;
 mod upload;
 
@@ -38,7 +37,6 @@ pub use hosted_groups::{HostedGroups, HostedRecord};
 pub(crate) use kind::load_stored_copy;
 pub(crate) use kind::{DirectoryKind, load_previous_copy};
 pub use pending_gaps::add_pending_gaps;
-pub use restore_planner::{RestorePlanner, SavedPlacement};
 pub use restored_operators::RestoredOperators;
 pub use upload::Upload;
 

@@ -91,8 +91,8 @@ pub use concur_directory::{
 pub use config::{GroupOptions, NodeConfig, NodeListing, NodeMember};
 pub use control::{GroupError, NodeControl};
 pub use directory::{
-    AccessMode, AdminError, DirectoryHandle, HostedGroups, HostedRecord, LeaseStart, PendingPlacements, RestorePlanner, RestoredOperators,
-    SavedPlacement, Upload, add_pending_gaps, directory_id, load_strict_access, store_strict_access,
+    AccessMode, AdminError, DirectoryHandle, HostedGroups, HostedRecord, LeaseStart, PendingPlacements, RestoredOperators, Upload,
+    add_pending_gaps, directory_id, load_strict_access, store_strict_access,
 };
 pub use driver::{GroupTasks, LocalReplica, Urgency};
 #[cfg(feature = "serve")]

@@ -1,7 +1,8 @@
 //! [`Backup`] is the input of every restore: the snapshots of a cluster, with what its directory knew about them.
 
 use super::residency::RuleOverrides;
-use concur_node::{NamespaceSettings, NodeError, OperatorRole, RegionRule, RestoreGap, RestoredOperators, SavedPlacement};
+use concur_directory::SavedPlacement;
+use concur_node::{NamespaceSettings, NodeError, OperatorRole, RegionRule, RestoreGap, RestoredOperators};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 

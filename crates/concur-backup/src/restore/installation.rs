@@ -12,6 +12,7 @@ use super::{CACHE_BYTES, FileOptions, OfflineError, begin_history, etcd};
 use bytes::Bytes;
 use concur_core::internal::hash_field;
 use concur_core::{Corrupt, Epoch, GroupId};
+use concur_directory::{RestorePolicy, RevisionPolicy, RootPasswordScope};
 use concur_node::ids::{member_id, restored_cluster_id};
 use concur_node::random::random;
 use concur_node::{
@@ -187,7 +188,7 @@ impl RestorePlan<'_> {
                 match file.map(|file| (file.path, &file.info)) {
                     Some((path, SnapshotInfo::Concur(summary))) => {
                         let own_password = root_hash.filter(|_| !self.keeps_references(config, group));
-                        copy_snapshot(&mut writer, path, summary, bootstrap_ms(config), own_password)
+                        copy_snapshot(&mut writer, path, summary, revision_clock_ms(config), own_password)
                             .map_err(|error| NodeError::Corrupt { group: group.name.clone(), error })?
                     }
                     Some((path, SnapshotInfo::Etcd(summary))) => etcd::import(&mut writer, path, summary, logged_ms)?,
@@ -211,7 +212,7 @@ impl RestorePlan<'_> {
             SnapshotInfo::Concur(summary) => summary.root.is_some_and(|root| root.is_auth_enabled),
             SnapshotInfo::Etcd(_) => false,
         });
-        config.listing.is_some() && group.id != config.primary_group && has_operator
+        policy_of(config).root_password == RootPasswordScope::Operator && group.id != config.primary_group && has_operator
     }
 
     /// The password of `root` in a store without a snapshot; `None` if that starts open.
@@ -223,7 +224,7 @@ impl RestorePlan<'_> {
             Some(root_hash.clone())
         } else {
             // Like a store that is created in a protected cluster.
-            config.listing.is_some().then(|| Bytes::from(concur_kv_service::ROOT_REFERENCE))
+            (policy_of(config).root_password == RootPasswordScope::Operator).then(|| Bytes::from(concur_kv_service::ROOT_REFERENCE))
         }
     }
 
@@ -241,9 +242,19 @@ impl RestorePlan<'_> {
     }
 }
 
-/// The time at which the last founder of a list got its disk, on which all founders agree.
-fn bootstrap_ms(config: &NodeConfig) -> Option<u64> {
-    let primary = config.groups.iter().find(|group| group.id == config.primary_group && config.listing.is_some())?;
+/// The policy of a member's restore. Only a node with a list restores its own data directory.
+pub(super) fn policy_of(config: &NodeConfig) -> RestorePolicy {
+    if config.listing.is_some() { RestorePolicy::ONLINE } else { RestorePolicy::OFFLINE }
+}
+
+/// The time from which revisions continue, if the policy takes them from the clock. All founders must agree on it, so it is the time at
+/// which the last of them got its disk.
+fn revision_clock_ms(config: &NodeConfig) -> Option<u64> {
+    if policy_of(config).revisions == RevisionPolicy::FromSnapshot {
+        return None;
+    }
+
+    let primary = config.groups.iter().find(|group| group.id == config.primary_group)?;
     config.initial_configuration(primary).members.iter().map(|founder| founder.incarnation).max()
 }
 

@@ -7,16 +7,18 @@
 
 use super::backup::{Backup, NamespaceBackup};
 use super::inspection::{SnapshotInfo, Summary, inspect_file, kind_name};
-use super::installation::{InspectedFile, RestorePlan, RestoredNamespace};
-use super::residency::{RuleOverrides, check_voters, members_in, override_hint, regions_of};
+use super::installation::{InspectedFile, RestorePlan, RestoredNamespace, policy_of};
+use super::residency::{Regions, RuleOverrides, check_voters, members_in, override_hint, regions_of};
 use super::staging::Staging;
 use super::{FileOptions, OfflineError, ordering_name, reject_etcd_directory};
 use concur_core::internal::hash_field;
 use concur_core::{Corrupt, Ordering, ReplicaSet};
+use concur_directory::{NewClusterPlanner, PlacementFallback, RestoredGroup, SavedPlacement};
 use concur_node::{
-    GroupOptions, HostedGroups, HostedRecord, NamespaceSettings, NodeConfig, NodeError, RegionRule, RestoreGap, RestoreGapKind,
-    RestorePlanner, SavedPlacement, group_id,
+    GroupOptions, HostedGroups, HostedRecord, NamespaceSettings, NodeConfig, NodeError, NodeMember, PendingPlacements, RegionRule,
+    RestoreGap, RestoreGapKind, group_id,
 };
+use concur_peers::Newcomer;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
@@ -113,7 +115,8 @@ pub fn restore_backup(mut config: NodeConfig, backup: &Backup, file_options: Fil
 
     let mut omissions = Vec::new();
     let regions = backup.renamed_regions();
-    let mut planner = RestorePlanner::new(&config, &regions);
+    let fallback = policy_of(&config).placement_fallback;
+    let mut planner = new_planner(&config, &regions, fallback);
     for saved @ NamespaceBackup { namespace, file, settings, placement, .. } in &backup.namespaces {
         let (id, (summary, missing_file_error)) = (group_id(namespace), saved.inspect(file_options)?);
         let configured_group = config.groups.iter().find(|group| group.id == id).cloned();
@@ -122,11 +125,12 @@ pub fn restore_backup(mut config: NodeConfig, backup: &Backup, file_options: Fil
         let listed_rule = placement.as_ref().map_or(RegionRule::Anywhere, |placement| placement.regions.clone());
         let rule = overrides.rule(namespace, summary.configuration.allowed_regions.as_ref(), &listed_rule, &regions);
         let allowed_regions = regions_of(&rule, &regions);
-        let default_placement = (config.listing.is_some() && !is_configured).then(SavedPlacement::default);
+        let default_placement = (fallback == PlacementFallback::Planned && !is_configured).then(SavedPlacement::default);
         let voters = match placement.clone().or(default_placement) {
             Some(mut placement) => {
                 placement.regions = rule.clone();
-                planner.place(&group, &placement)
+                let configured_voters = is_configured.then_some(group.quorums.voters);
+                planner.place(RestoredGroup { id, name: &group.name, strategy: group.strategy.traits.name, configured_voters }, &placement)
             }
             None => members_in(&config, allowed_regions.as_ref()).iter().take(VOTERS_MAX).collect(),
         };
@@ -149,17 +153,33 @@ pub fn restore_backup(mut config: NodeConfig, backup: &Backup, file_options: Fil
         missing_file_error.filter(|_| is_held_here).map_or(Ok(()), Err)?;
     }
 
-    let (placements, mut warnings, placement_gaps) = planner.finish();
+    let placed = planner.finish();
+    let mut warnings = placed.warnings;
     warnings.extend(omissions.into_iter().chain(backup.unmatched_overrides()));
-    plan.placements = placements;
+    plan.placements = PendingPlacements { regions, namespaces: placed.placements };
     plan.is_protected = backup.is_protected || plan.files.iter().any(|file| file.info.is_protected());
-    plan.gaps.extend(placement_gaps);
+    plan.gaps.extend(placed.gaps);
     for gap in plan.gaps.iter_mut().filter(|gap| gap.kind == RestoreGapKind::Missing(None)) {
         let empty_group = config.groups.iter().find(|group| group.name == gap.namespace);
         gap.kind = RestoreGapKind::Missing(empty_group.map(|group| group.id));
     }
 
     Ok(RestoredBackup { namespaces: plan.install(&config)?, warnings })
+}
+
+/// A planner for the members of which the new directory will learn: those that share a namespace with a member of the primary one.
+fn new_planner(config: &NodeConfig, regions: &Regions, fallback: PlacementFallback) -> NewClusterPlanner {
+    let primary = config.groups.iter().find(|group| group.id == config.primary_group);
+    let meets_primary =
+        |group: &&GroupOptions| primary.is_some_and(|primary| group.members().iter().any(|id| primary.members().contains(id)));
+    let ids: ReplicaSet = config.groups.iter().filter(meets_primary).flat_map(|group| group.members().iter()).collect();
+
+    let mut members = Vec::new();
+    for id in ids.iter() {
+        let NodeMember { name, peer, region, .. } = config.members[usize::from(id.0)].clone();
+        members.push((id, Newcomer { name, peer, client: String::new(), region }));
+    }
+    NewClusterPlanner::new(members, regions, config.primary_group, config.find_strategy, fallback)
 }
 
 /// Adds a namespace that the configuration lacks.

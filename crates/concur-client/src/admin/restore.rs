@@ -18,7 +18,7 @@ use super::shard_messages::{fold_shard_messages, join_namespaces};
 use crate::directory::{ClusterView, DirectoryRequest, History, NamespaceSettings, NamespaceUpdate, NamespaceView, RegionRule};
 use crate::scope::Scope;
 use concur_backup::{Backup, MergedBackup, SavedBackup};
-use concur_directory::{RestoreGap, RestoreGapKind, keyspace_of_shard};
+use concur_directory::{PlacementGap, RestoreGap, RestoreGapKind, keyspace_of_shard};
 use concur_proto::concur::admin::v1::{OperatorRole, SavedOperator, SavedOperators};
 use copies::CopyChecker;
 use plan::{RestorePlan, latest_rule};
@@ -217,19 +217,27 @@ impl Admin {
         plan.check_rule()?;
         let (name, &(size_bytes, ref summary)) = (plan.name, plan.verify_file()?);
         Box::pin(copy_checker.check(plan, report)).await?;
-        let mut target = plan.target(plan.saved_namespace(), size_bytes)?;
-        let receivers = match self.find_receivers(&target).await {
-            Err(error) if error.is(ErrorKind::InvalidInput) && plan.replaced.is_none() => {
-                let namespace = plan.fallback_namespace();
-                let warning = format!("{name} gets {} in place of its saved placement: {error}", namespace.placement);
-                target = plan.target(namespace, size_bytes)?;
-                let receivers = self.find_receivers(&target).await?;
-                report.warn(self, &warning);
-                report.gaps.extend(plan.saved.placement.iter().map(|saved| saved.gap(name, &warning)));
-                receivers
+
+        let mut planner = plan.placement_planner();
+        let (target, receivers) = loop {
+            let target = plan.target(planner.propose(plan.saved_namespace()), size_bytes)?;
+            let error = match self.find_receivers(&target).await {
+                Ok(receivers) => break (target, receivers),
+                Err(error) => error,
+            };
+            // A namespace that is replaced keeps its own placement.
+            let is_placement_refused = error.is(ErrorKind::InvalidInput) && plan.replaced.is_none();
+            if !is_placement_refused || !planner.fall_back(&error) {
+                return Err(error);
             }
-            result => result?,
         };
+        if let Some(PlacementGap { warning, gap, .. }) = planner.gap(name) {
+            report.warn(self, &warning);
+            if plan.saved.placement.is_some() {
+                report.gaps.push(gap);
+            }
+        }
+
         let id = self.upload(plan, target, &receivers).await?;
         let namespace = self.await_restore(name, id, options.wait_time).await?;
         // A member's probe returns once it serves. The restore has succeeded even if this client reaches none.

@@ -25,8 +25,9 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PendingPlacements {
     /// The jurisdictions of each region.
-    pub(super) regions: BTreeMap<String, BTreeSet<String>>,
-    pub(super) namespaces: BTreeMap<GroupId, (Placement, RegionRule)>,
+    pub regions: BTreeMap<String, BTreeSet<String>>,
+    /// The placement and the rule of each namespace.
+    pub namespaces: BTreeMap<GroupId, (Placement, RegionRule)>,
 }
 
 wire_struct!(PendingPlacements { regions, namespaces });

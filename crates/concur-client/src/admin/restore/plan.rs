@@ -8,6 +8,7 @@ use crate::directory::{
 use concur_backup::{FileOptions, ManifestEntry, NamespaceBackup, SnapshotInfo};
 use concur_core::GroupId;
 use concur_directory::proto::creation_to_proto;
+use concur_directory::{PlacementPlanner, RestorePolicy, drop_unknown_leaders};
 use concur_proto::concur::admin::v1::RestoreTarget;
 use std::sync::OnceLock;
 
@@ -101,21 +102,21 @@ impl RestorePlan<'_> {
         warnings
     }
 
-    /// The namespace as it was saved.
-    pub(super) fn saved_namespace(&self) -> NewNamespace {
-        let mut namespace = self.fallback_namespace();
-        match self.saved.placement.clone() {
-            Some(saved) if saved.placement == Placement::Pinned => namespace.members = saved.voters,
-            Some(saved) => namespace.placement = saved.placement,
-            None => {}
+    /// The planner of the namespace's placement. If the backup has none, it gets as many of the default replicas as fit.
+    pub(super) fn placement_planner(&self) -> PlacementPlanner {
+        let node_count = self.allowed_nodes().count();
+        let mut saved = self.saved.placement.clone().unwrap_or_default();
+        let lacks_voters = saved.placement == Placement::Pinned && saved.voters.is_empty();
+        if self.saved.placement.is_none() || lacks_voters {
+            saved.placement = saved.fallback(node_count);
         }
-        namespace
+        PlacementPlanner::new(saved, RestorePolicy::ONLINE.placement_fallback, node_count)
     }
 
-    /// The namespace with as many of its replicas as the cluster has room for.
-    pub(super) fn fallback_namespace(&self) -> NewNamespace {
-        let (mut namespace, outline) = (NewNamespace::new(self.name), self.saved.outline.clone().unwrap_or_default());
-        namespace.placement = self.saved.placement.clone().unwrap_or_default().fallback(self.allowed_nodes().count());
+    /// The namespace as it was saved, apart from its placement.
+    pub(super) fn saved_namespace(&self) -> NewNamespace {
+        let mut namespace = NewNamespace::new(self.name);
+        let outline = self.saved.outline.clone().unwrap_or_default();
         namespace.kind = match outline.kind.as_str() {
             // A machine of this name is its cluster's default kind.
             "custom" => String::new(),
@@ -133,9 +134,7 @@ impl RestorePlan<'_> {
     /// The saved settings, without unknown leaders. A copy leaves the ports to the original.
     pub(super) fn settings(&self) -> NamespaceSettings {
         let mut settings = self.saved.settings.clone();
-        if let Some(leaders) = &mut settings.lead {
-            leaders.retain(|leader| self.cluster.node(leader).is_some() || self.allows(&self.rule, leader));
-        }
+        drop_unknown_leaders(&mut settings, |leader| self.cluster.node(leader).is_some() || self.allows(&self.rule, leader));
         if self.name != self.entry.name {
             (settings.etcd_port, settings.zookeeper_port) = (None, None);
         }
