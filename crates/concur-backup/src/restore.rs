@@ -3,11 +3,14 @@
 //! A snapshot is in Concur's format or in etcd's, which is detected from its first bytes. Both a restore and a forced recovery start an
 //! epoch far above the one in which the state was saved, so messages from members of the old cluster belong to an earlier epoch.
 //!
-//! A restore has three phases: `inspection`, `planning` and `installation`.
+//! A restore has three phases: `inspection`, `planning` and `installation`. It shares three parts with online restores:
+//! [`PlacementPlanner`](concur_directory::PlacementPlanner), [`UserPolicy`](concur_kv_service::UserPolicy) and
+//! [`write_first_state`](concur_node::write_first_state). [`RestorePolicy`](concur_directory::RestorePolicy) has their differences.
 //!
 //! These operations bypass consensus. The operator is responsible for any data loss.
 
 mod backup;
+pub(crate) mod engine_sink;
 mod etcd;
 pub(crate) mod inspection;
 mod installation;
@@ -17,7 +20,6 @@ mod planning;
 mod residency;
 pub(crate) mod root_password;
 mod staging;
-mod state_writer;
 mod tree;
 
 pub use crate::etcd::{DirectoryError as EtcdDirectoryError, FileError, FileOptions, LogError as EtcdLogError, Summary as EtcdSummary};

@@ -7,7 +7,7 @@ use crate::{
 };
 use DirectoryError::{AlreadyExists, Conflict, Impossible, Invalid, NotFound, NotReady};
 use concur_core::{GroupId, wire_enum};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// The first feature level with strict access.
@@ -48,6 +48,12 @@ pub fn checked_grace_s(grace: Duration) -> Result<u32, DirectoryError> {
 }
 
 impl Directory {
+    /// The names of all operators that it has ever had. A restore leaves these alone, so that a revoked one stays revoked.
+    pub fn past_and_present_operators(&self) -> BTreeSet<String> {
+        let name_of = |event| if let AuditEvent::OperatorSet { name, .. } = event { Some(name) } else { None };
+        self.audit.entries_from(0).filter_map(|entry| name_of(entry.event)).collect()
+    }
+
     /// Whether a namespace's `root` has a copy of a present or former password hash of the operator `root`.
     pub fn has_copied_root_hash(&self, id: GroupId, hash: Option<RootHash>) -> bool {
         let operators = &self.operators;

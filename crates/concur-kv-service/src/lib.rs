@@ -17,6 +17,7 @@ mod lease_expiry;
 mod loader;
 mod per_key_maintenance;
 mod quota;
+mod restored_users;
 mod root_inheritance;
 mod serving_state;
 mod status;
@@ -29,6 +30,9 @@ pub mod watch;
 pub use auth_cache::{AuthCache, TOKEN_TTL};
 pub use handle::{StoreHandle, StoreRequestError, WatchRequests, full_read_footprint};
 pub use kind::{StoreOptions, store_kinds};
+pub use restored_users::{
+    NewClusterUsers, RestoredUsersError, RootState, RunningClusterUsers, USERS_END_KEY, UserPolicy, replace_root_reference,
+};
 pub use root_inheritance::{PASSWORD_HASH_BYTES, ROOT, ROOT_REFERENCE, reference_commands, root_hash};
 pub use serving_state::ServingState;
 pub use status::{Member, Status, alarm_name};

@@ -15,7 +15,6 @@ mod members;
 mod operation;
 mod requests;
 mod restore;
-mod restored_users;
 mod tree_erasure;
 mod usage;
 mod users;

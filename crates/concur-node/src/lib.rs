@@ -116,6 +116,7 @@ pub use peers::{InProcessTransport, PeerTransport};
 pub use protection_query::{ProtectionSurvey, ReportedProtection};
 #[cfg(feature = "serve")]
 pub use recorders::{RequestRecorder, measurement_time};
+pub use seeding::{EntryWriter, StateSink, copy_state, scan_snapshot, write_first_state};
 pub use snapshot_namespace::{mark_with_namespace, snapshot_namespace};
 #[cfg(feature = "serve")]
 pub use surveyor::Surveyor;

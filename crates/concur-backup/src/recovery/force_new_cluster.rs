@@ -10,21 +10,23 @@
 //! Every group is checked before the first is rewritten. From then until the end, a marker file keeps the node from starting, and each step
 //! may be repeated.
 
+use crate::restore::engine_sink::EngineSink;
 use crate::restore::inspection::{CUSTOM_KIND, kind_name};
 use crate::restore::ownership::OwnerGuard;
-use crate::restore::root_password::{RootPassword, RootState, check_no_references, replace_reference};
+use crate::restore::root_password::{RootPassword, check_no_references};
 use crate::restore::{CACHE_BYTES, OfflineError, begin_history, group_id, namespace_name, state_summary};
 use bytes::Bytes;
 use concur_core::{BootCount, Config, Corrupt, Epoch, GroupId, Ordering, ReplicaId, StateMachine, Strategy};
 use concur_kv::{Kv, Revision};
+use concur_kv_service::{RootState, replace_root_reference};
 use concur_node::join::{JoinRecord, added_namespaces, find_running_quorums};
 use concur_node::metadata_files::{
     begin_recovery, check_state_file, finish_recovery, is_recovery_unfinished, last_alive_ms, record_last_alive, stored_namespaces,
 };
 use concur_node::random::random_id;
 use concur_node::{
-    GroupOptions, HostedGroups, HostedRecord, Kinds, NodeError, PendingPlacements, Placement, ReplayedState, RestoreGap, RestoreGapKind,
-    Survival, add_pending_gaps, directory_id, is_directory_id, record_forced_recovery, replay_state,
+    EntryWriter, GroupOptions, HostedGroups, HostedRecord, Kinds, NodeError, PendingPlacements, Placement, ReplayedState, RestoreGap,
+    RestoreGapKind, Survival, add_pending_gaps, directory_id, is_directory_id, record_forced_recovery, replay_state, write_first_state,
 };
 use concur_peers::{Configuration, Role};
 use concur_replica::{RecoveredState, Settings, configuration_of, is_diverged, machine_key, read_replica_entries, rebase_to_epoch};
@@ -244,7 +246,11 @@ fn recover_groups(
                 kept_groups.insert(group, replayed.configuration.clone());
                 stored_configurations.insert(group, replayed.result.before.clone());
                 let mut root = RootState::default();
-                replayed.entries.iter().for_each(|(key, value)| root.observe(key, value));
+                for (key, value) in &replayed.entries {
+                    if let Some(key) = machine_key(key) {
+                        root.observe(&key, value);
+                    }
+                }
                 has_operator |= root.provides_operator() && !replayed.configuration.directory_founders.is_empty();
                 referring_namespaces.extend(root.needs_operator().then(|| namespace_name(data_dir, group)));
                 if root_hash.is_some() && kind_name(&replayed.configuration.kind) == "store" {
@@ -301,8 +307,7 @@ fn recover_groups(
         let Some(replayed) = replayed.map_or_else(|| node.replay_group(group, custom_replay), |replayed| Ok(Some(replayed)))? else {
             continue;
         };
-        let entries = replayed.entries.into_iter().map(|(key, value)| (key.clone(), replace_reference(&key, value, root_hash.as_ref())));
-        install_state(&mut node.engine, group, entries.collect(), replayed.changed_entries)?;
+        install_state(&mut node.engine, group, replayed.entries, &replayed.result.after, root_hash.as_ref())?;
         recovered_groups.push(replayed.result);
     }
     recovered_groups.reverse();
@@ -314,7 +319,7 @@ fn recover_groups(
         for id in node.directory_ids.iter().copied().chain([directory_id()]).chain(former_copies) {
             log.remove_group(id);
             log.write().and_then(|_| log.sync()).map_err(NodeError::from)?;
-            install_state(&mut node.engine, id, Vec::new(), Vec::new())?;
+            erase_state(&mut node.engine, id)?;
             dropped_groups.push(id);
         }
         node.hosted.seals.retain(|group, _| !kept_groups.contains_key(group) && !is_former_copy(group));
@@ -391,8 +396,6 @@ struct ReplayedGroup {
     /// The configuration at the end of the log.
     configuration: Configuration,
     entries: StateEntries,
-    /// The entries that start the forced epoch.
-    changed_entries: StateEntries,
     result: RecoveredGroup,
 }
 
@@ -528,10 +531,10 @@ impl<'a> StoppedNode<'a> {
         if !is_member {
             return Err(corruption_error(Corrupt::new(format!("{} is not among its members", identity.name))));
         }
-        let (after, changed_entries) =
+        let (after, _) =
             rebase_to_epoch(&entries, |configuration| survivor.sole_member_configuration(configuration, term)).map_err(corruption_error)?;
         let result = RecoveredGroup { group, before, after, revision, kept_revision };
-        Ok(Some(ReplayedGroup { configuration, entries, changed_entries, result }))
+        Ok(Some(ReplayedGroup { configuration, entries, result }))
     }
 
     /// The ordering with which the node runs a group.
@@ -563,12 +566,33 @@ fn registered_name(kind: &str) -> &str {
     if kind.is_empty() { CUSTOM_KIND } else { kind }
 }
 
-/// Replaces the engine's state with a snapshot. The last changed entry is the mark. Without entries, this erases the group.
-fn install_state(engine: &mut RedbEngine, group: GroupId, entries: StateEntries, changed_entries: StateEntries) -> Result<(), EngineError> {
-    let mark = changed_entries.last().map(|(_, mark)| mark.clone()).unwrap_or_default();
+/// Replaces a group's state with these entries, at the start of the configuration's epoch.
+fn install_state(
+    engine: &mut RedbEngine,
+    group: GroupId,
+    entries: StateEntries,
+    configuration: &Configuration,
+    root_hash: Option<&Bytes>,
+) -> Result<(), OfflineError> {
+    let source = |write: &mut EntryWriter<'_>| -> Result<(), OfflineError> {
+        for (key, mut value) in entries {
+            if let Some(hash) = root_hash
+                && let Some(key) = machine_key(&key)
+            {
+                replace_root_reference(&key, &mut value, hash);
+            }
+            write(key, value);
+        }
+        Ok(())
+    };
+    write_first_state(source, configuration, EngineSink { engine, group })
+}
+
+/// An empty state with an empty mark counts as erased.
+fn erase_state(engine: &mut RedbEngine, group: GroupId) -> Result<(), EngineError> {
     engine.begin_install(group)?;
-    engine.install(group, &entries.into_iter().chain(changed_entries).map(|(key, value)| (key, Some(value))).collect())?;
-    engine.finish_install(group, &mark)
+    engine.install(group, &Vec::new())?;
+    engine.finish_install(group, &Bytes::new())
 }
 
 /// The store's ordering and revision. `record` supplies them for a new namespace that has stored nothing yet.

@@ -3,9 +3,9 @@
 //! The store continues at the next revision, in a new epoch. The lease clock starts when the new cluster first has a leader, and each lease
 //! then has the TTL that remained in the snapshot.
 
-use super::state_writer::StateWriter;
 use super::{EtcdSummary, FileError, FileOptions, OfflineError};
 use bytes::Bytes;
+use concur_node::EntryWriter;
 use concur_replica::stored_key;
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
@@ -25,11 +25,11 @@ pub(super) fn inspect(path: &Path, file: File, options: FileOptions) -> Result<E
 }
 
 /// Writes a file's store. Remaining lease TTLs count from `logged_ms`.
-pub(super) fn import(writer: &mut StateWriter<'_>, path: &Path, summary: &EtcdSummary, logged_ms: u64) -> Result<(), OfflineError> {
+pub(super) fn import(write: &mut EntryWriter<'_>, path: &Path, summary: &EtcdSummary, logged_ms: u64) -> Result<(), OfflineError> {
     let to_error = |error: FileError| OfflineError::Etcd { path: path.to_owned(), error };
     let file = File::open(path).map_err(|error| to_error(error.into()))?;
     let emit = |key: Bytes, value: Bytes| -> Result<(), FileError> {
-        writer.write(stored_key(&key), &value);
+        write(stored_key(&key), value);
         Ok(())
     };
     crate::etcd::Importer::new(file, summary).map_err(to_error)?.emit_entries(logged_ms, emit).map_err(to_error)

@@ -1,12 +1,12 @@
 //! The first phase of a restore: it verifies and summarises snapshot files.
 
 use super::backup::{NamespaceBackup, SnapshotOutline};
-use super::root_password::RootState;
 use super::{EtcdSummary, FileOptions, OfflineError, bumped_revision, etcd, ordering_name, state_summary};
 use bytes::Bytes;
 use concur_core::internal::{FNV_OFFSET_BASIS, hash_field};
 use concur_core::{Corrupt, Epoch, GroupId, Wire};
 use concur_kv::cross_txn::{FENCE_STATE_KEY, Fence, FenceState};
+use concur_kv_service::RootState;
 use concur_node::group_id;
 use concur_peers::Configuration;
 use concur_replica::{configuration_of, is_replica_key, logged_ms_of, machine_key};
@@ -217,11 +217,11 @@ fn summarise(stream: impl Read) -> Result<Summary, SnapshotError> {
     let mut fence = Fence::default();
     for entry in reader.by_ref() {
         let (key, value) = entry?;
-        root.observe(&key, &value);
         entry_count += 1;
         bytes += (key.len() + value.len()) as u64;
         hash = hash_field(hash_field(hash, &key), &value);
         if let Some(key) = machine_key(&key) {
+            root.observe(&key, &value);
             if key == FENCE_STATE_KEY {
                 fence = Fence::from_bytes(&value).unwrap_or_default();
             }

@@ -3,27 +3,29 @@
 //! Every member of the new cluster is restored from the same files, and all derive the same cluster id. That id differs from any earlier
 //! cluster's, because it depends on the files' contents as well as on the member names and the token.
 
+use super::engine_sink::EngineSink;
 use super::inspection::{CUSTOM_KIND, SnapshotInfo, Summary};
 use super::ownership::OwnerGuard;
-use super::root_password::{RootPassword, RootState, check_no_references, open_cluster_error, protected_store, refusal, replace_reference};
+use super::root_password::{RootPassword, check_no_references, open_cluster_error, refusal};
 use super::staging::Staging;
-use super::state_writer::StateWriter;
 use super::{CACHE_BYTES, FileOptions, OfflineError, begin_history, etcd};
 use bytes::Bytes;
 use concur_core::internal::hash_field;
-use concur_core::{Corrupt, Epoch, GroupId};
+use concur_core::{Corrupt, Epoch, GroupId, Ordering};
 use concur_directory::{RestorePolicy, RevisionPolicy, RootPasswordScope};
+use concur_kv::Kv;
+use concur_kv_service::{NewClusterUsers, RootState, USERS_END_KEY, UserPolicy};
 use concur_node::ids::{member_id, restored_cluster_id};
 use concur_node::random::random;
 use concur_node::{
-    EntryVisitor, GroupOptions, HostedGroups, NodeConfig, NodeError, PendingPlacements, RestoreGap, RestoredOperators, add_pending_gaps,
-    group_id, metadata_files, restored_revision,
+    EntryScan, EntryVisitor, EntryWriter, GroupOptions, HostedGroups, NodeConfig, NodeError, PendingPlacements, RestoreGap,
+    RestoredOperators, add_pending_gaps, copy_state, group_id, metadata_files, restored_revision, scan_snapshot, write_first_state,
 };
 use concur_peers::{Configuration, FEATURE_LEVEL};
 use concur_replica::{machine_key, stored_key};
 use concur_store::dir::{DataDir, Owner};
 use concur_store::engine::{Engine, RedbEngine};
-use concur_store::snapshot::{SnapshotError, SnapshotReader};
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::UNIX_EPOCH;
 
@@ -181,20 +183,27 @@ impl RestorePlan<'_> {
         for group in config.groups.iter().filter(|group| group.members().contains(config.me)) {
             let mut after = Configuration { cluster_id: config.mix_in_addresses(cluster), ..config.initial_configuration(group) };
             let file = self.file_of(group.id);
-            let empty_root_hash = root_hash.and_then(|hash| self.root_of_empty_store(config, group, hash));
-            if file.is_some() || empty_root_hash.is_some() {
-                after = self.first_configuration(after, file);
-                let mut writer = StateWriter::begin(&mut engine, group.id)?;
-                match file.map(|file| (file.path, &file.info)) {
-                    Some((path, SnapshotInfo::Concur(summary))) => {
-                        let own_password = root_hash.filter(|_| !self.keeps_references(config, group));
-                        copy_snapshot(&mut writer, path, summary, revision_clock_ms(config), own_password)
-                            .map_err(|error| NodeError::Corrupt { group: group.name.clone(), error })?
+            let users = self.users_of(config, group, root_hash);
+            let corruption_error = |error| OfflineError::from(NodeError::Corrupt { group: group.name.clone(), error });
+            let sink = EngineSink { engine: &mut engine, group: group.id };
+            if let Some(file) = file {
+                after = self.first_configuration(after, Some(file));
+                let source = |write: &mut EntryWriter<'_>| match &file.info {
+                    SnapshotInfo::Concur(summary) => {
+                        copy_snapshot(write, file.path, summary, revision_clock_ms(config), users).map_err(corruption_error)
                     }
-                    Some((path, SnapshotInfo::Etcd(summary))) => etcd::import(&mut writer, path, summary, logged_ms)?,
-                    None => writer.write_all(empty_root_hash.iter().flat_map(|hash| protected_store(group, hash))),
-                }
-                writer.finish(&after)?;
+                    SnapshotInfo::Etcd(summary) => etcd::import(write, file.path, summary, logged_ms),
+                };
+                write_first_state(source, &after, sink)?;
+            } else if self.is_store(group)
+                && let Some(users) = users.of_empty_store().map_err(corruption_error)?
+            {
+                after = self.first_configuration(after, None);
+                let source = |write: &mut EntryWriter<'_>| {
+                    write_empty_store(write, group, users);
+                    Ok(())
+                };
+                write_first_state(source, &after, sink)?;
             }
             restored_namespaces.push(RestoredNamespace { namespace: group.name.clone(), from: file.map(|file| file.info.clone()), after });
         }
@@ -205,27 +214,20 @@ impl RestorePlan<'_> {
         Ok(restored_namespaces)
     }
 
-    /// Whether a tenant's `root` keeps its reference to the operator's password. A copy of the node's password file would stay valid after
-    /// that password has changed.
-    fn keeps_references(&self, config: &NodeConfig, group: &GroupOptions) -> bool {
-        let has_operator = self.file_of(config.primary_group).is_none_or(|file| match &file.info {
-            SnapshotInfo::Concur(summary) => summary.root.is_some_and(|root| root.is_auth_enabled),
-            SnapshotInfo::Etcd(_) => false,
-        });
-        policy_of(config).root_password == RootPasswordScope::Operator && group.id != config.primary_group && has_operator
+    fn users_of(&self, config: &NodeConfig, group: &GroupOptions, root_hash: Option<&Bytes>) -> NewClusterUsers {
+        NewClusterUsers {
+            new_hash: root_hash.cloned(),
+            is_primary: group.id == config.primary_group,
+            prefers_references: policy_of(config).root_password == RootPasswordScope::Operator,
+            // Without a snapshot, the new password protects the primary namespace.
+            has_operator: self.file_of(config.primary_group).is_none_or(|file| file.info.is_protected()),
+        }
     }
 
-    /// The password of `root` in a store without a snapshot; `None` if that starts open.
-    fn root_of_empty_store(&self, config: &NodeConfig, group: &GroupOptions, root_hash: &Bytes) -> Option<Bytes> {
+    /// Whether a group without a snapshot is a store. The default kind is an application's machine if any snapshot holds that.
+    fn is_store(&self, group: &GroupOptions) -> bool {
         let is_custom = |file: &InspectedFile<'_>| matches!(&file.info, SnapshotInfo::Concur(summary) if summary.kind() == CUSTOM_KIND);
-        if !group.kind.is_empty() || self.files.iter().any(is_custom) {
-            None
-        } else if group.id == config.primary_group {
-            Some(root_hash.clone())
-        } else {
-            // Like a store that is created in a protected cluster.
-            (policy_of(config).root_password == RootPasswordScope::Operator).then(|| Bytes::from(concur_kv_service::ROOT_REFERENCE))
-        }
+        group.kind.is_empty() && !self.files.iter().any(is_custom)
     }
 
     fn first_configuration(&self, mut initial: Configuration, file: Option<&InspectedFile<'_>>) -> Configuration {
@@ -260,34 +262,62 @@ fn revision_clock_ms(config: &NodeConfig) -> Option<u64> {
 
 /// Writes a snapshot's entries. A store's revisions rise as the operator has asked, or as in an online restore at the time `wall_ms`.
 fn copy_snapshot(
-    writer: &mut StateWriter<'_>,
+    write: &mut EntryWriter<'_>,
     path: &Path,
     summary: &Summary,
     wall_ms: Option<u64>,
-    root_hash: Option<&Bytes>,
+    cluster: NewClusterUsers,
 ) -> Result<(), Corrupt> {
-    writer.write_all(summary.replica_entries.iter().cloned());
+    let is_store = summary.kind() == "store";
+    let description = path.display().to_string();
 
+    // The replica's entries and a store's users are small, and precede all others.
+    let mut head = BTreeMap::from_iter(summary.replica_entries.iter().cloned());
+    if is_store {
+        let mut users = read_users(path, &description)?;
+        UserPolicy::NewCluster(cluster).apply(&mut users).map_err(|error| Corrupt::new(error.to_string()))?;
+        head.extend(users.into_iter().map(|(key, value)| (stored_key(&key), value)));
+    }
     let scan = |visit: &mut EntryVisitor<'_>| -> Result<(), Corrupt> {
-        let unreadable = |error: SnapshotError| Corrupt::new(format!("{}: {error}", path.display()));
-        for entry in SnapshotReader::open(path).map_err(unreadable)? {
-            let (key, value) = entry.map_err(unreadable)?;
-            if !machine_key(&key).map_or(Ok(true), |key| visit(key, value))? {
-                break;
+        for (key, value) in &head {
+            if !visit(key.clone(), value.clone())? {
+                return Ok(());
             }
         }
-        Ok(())
-    };
-    let mut emit = |key: Bytes, value: Bytes| {
-        let key = stored_key(&key);
-        let value = replace_reference(&key, value, root_hash);
-        Ok(writer.write(key, &value))
+        scan_snapshot(path, &description, &mut |key, value| if head.contains_key(&key) { Ok(true) } else { visit(key, value) })
     };
 
-    let wall_ms = wall_ms.filter(|_| summary.kind() == "store");
-    if wall_ms.is_none() && !summary.is_bumped {
-        return scan(&mut emit);
-    }
+    let wall_ms = wall_ms.filter(|_| is_store);
     let raise = |revision| wall_ms.map_or(summary.revision.cast_unsigned(), |wall_ms| restored_revision(revision, wall_ms));
-    concur_kv::write_successor_state(scan, raise, 0, false, &mut emit).map(drop)
+    let rewrite = |scan: &EntryScan<'_>, emit: &mut EntryVisitor<'_>| {
+        if wall_ms.is_none() && !summary.is_bumped {
+            return scan(emit);
+        }
+        concur_kv::write_successor_state(scan, raise, 0, false, emit).map(drop)
+    };
+    copy_state(&scan, rewrite, write)
+}
+
+/// The users and roles in a store's snapshot.
+fn read_users(path: &Path, description: &str) -> Result<BTreeMap<Bytes, Bytes>, Corrupt> {
+    let mut users = BTreeMap::new();
+    scan_snapshot(path, description, &mut |key, value| {
+        let Some(key) = machine_key(&key) else { return Ok(true) };
+        let is_user = key[..] < *USERS_END_KEY;
+        if is_user {
+            users.insert(key, value);
+        }
+        Ok(is_user)
+    })?;
+    Ok(users)
+}
+
+/// Writes a store that has only these users.
+fn write_empty_store(write: &mut EntryWriter<'_>, group: &GroupOptions, users: BTreeMap<Bytes, Bytes>) {
+    let ordering = if group.order == Ordering::Total { concur_kv::Ordering::Total } else { concur_kv::Ordering::PerKey };
+    let mut state: BTreeMap<Bytes, Bytes> = Kv::new(concur_kv::Config { ordering, ..Default::default() }).image().collect();
+    state.extend(users);
+    for (key, value) in state {
+        write(stored_key(&key), value);
+    }
 }

@@ -1,6 +1,5 @@
 //! The calls that restore a namespace from an uploaded snapshot. Nothing changes until this node has stored and loaded all of it.
 
-use super::restored_users::{UserPolicy, users_end_key};
 use super::{CallResult, Reason, pb};
 use crate::NativeFrontend;
 use crate::access::credentials_of;
@@ -11,11 +10,12 @@ use concur_directory::{AdminRequest, RestoreRequest};
 use concur_kv::cross_txn::SHARD_STATE_KEY;
 use concur_kv::keyspace::ShardAssignment;
 use concur_kv_grpc::{AdminScope, Caller, directory_error_status, rejection};
+use concur_kv_service::{RunningClusterUsers, USERS_END_KEY, UserPolicy};
 use concur_node::handle::Level;
 use concur_node::random::random_id;
 use concur_node::{AdminError, Upload};
 use concur_peers::Configuration;
-use concur_replica::{configuration_of, stored_key};
+use concur_replica::{configuration_of, machine_key, stored_key};
 use concur_store::snapshot::SnapshotReader;
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -61,7 +61,7 @@ impl NativeFrontend {
             }
             replaced => replaced.is_some(),
         };
-        let policy = UserPolicy {
+        let cluster = RunningClusterUsers {
             directory: copy,
             is_replaced_protected,
             replaces: restore.replaces,
@@ -71,7 +71,7 @@ impl NativeFrontend {
         let mut received_bytes = chunk.len();
         let (sender, chunks) = mpsc::channel(BUFFERED_CHUNKS_MAX);
         let stream = ChunkReader { chunk, chunks }.take(target.size_bytes);
-        let writer = tokio::task::spawn_blocking(move || store_snapshot(&mut upload, stream, &restore.name, &policy).map(|()| upload));
+        let writer = tokio::task::spawn_blocking(move || store_snapshot(&mut upload, stream, &restore.name, cluster).map(|()| upload));
         while let Some(pb::RestoreNamespaceRequest { target: later_target, chunk }) =
             revocation.unless_revoked(next_message(&mut messages)).await??
         {
@@ -145,15 +145,24 @@ impl NativeFrontend {
 }
 
 /// A snapshot begins with the replica's entries and a store's users. Only those are held in memory.
-fn store_snapshot(upload: &mut Upload, stream: impl Read, name: &str, policy: &UserPolicy) -> Result<(), Box<dyn Error + Send + Sync>> {
+fn store_snapshot(
+    upload: &mut Upload,
+    stream: impl Read,
+    name: &str,
+    cluster: RunningClusterUsers,
+) -> Result<(), Box<dyn Error + Send + Sync>> {
     let (mut entries, is_store) = (SnapshotReader::new(stream)?.peekable(), upload.kind() == "store");
-    let end_key = if is_store { users_end_key() } else { stored_key(&[]) };
+    let is_store_shard = cluster.directory.route_of(name).is_some_and(|(route, _)| route.has_stores);
+    let end_key = if is_store { stored_key(USERS_END_KEY) } else { stored_key(&[]) };
     let head = std::iter::from_fn(|| entries.next_if(|entry| !entry.as_ref().is_ok_and(|(key, _)| *key >= end_key)));
     let head = head.collect::<Result<Vec<_>, _>>()?;
     let configuration = configuration_of(&head)?.ok_or("the snapshot has no membership")?;
     let mut head = BTreeMap::from_iter(head);
     if is_store {
-        policy.apply(&mut head)?;
+        let mut users = head.iter().filter_map(|(key, value)| Some((machine_key(key)?, value.clone()))).collect();
+        UserPolicy::RunningCluster(cluster).apply(&mut users)?;
+        head.retain(|key, _| machine_key(key).is_none());
+        head.extend(users.into_iter().map(|(key, value)| (stored_key(&key), value)));
     }
     let (shard_key, mut is_same_shard) = (stored_key(SHARD_STATE_KEY), false);
     let entries = entries.inspect(|entry| {
@@ -164,7 +173,7 @@ fn store_snapshot(upload: &mut Upload, stream: impl Read, name: &str, policy: &U
         }
     });
     upload.write(configuration, head.into_iter().map(Ok).chain(entries))?;
-    if !is_same_shard && policy.directory.route_of(name).is_some_and(|(route, _)| route.has_stores) {
+    if !is_same_shard && is_store_shard {
         return Err(format!("`{name}` is a shard, and another namespace's snapshot would give it foreign keys").into());
     }
     Ok(())

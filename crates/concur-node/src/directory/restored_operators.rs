@@ -4,7 +4,7 @@ use super::{AdminError, DirectoryHandle};
 use crate::error::{NodeError, io};
 use bytes::Bytes;
 use concur_core::Wire;
-use concur_directory::{AuditEvent, Command, Credential, OperatorChange, OperatorRole};
+use concur_directory::{Command, Credential, OperatorChange, OperatorRole};
 use concur_store::dir::{read_checksummed, write_checksummed};
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -55,10 +55,8 @@ impl DirectoryHandle {
     ) -> Result<Vec<String>, AdminError> {
         self.require_operators().await?;
         let (mut directory, mut added) = (self.0.read().await?, Vec::new());
-        for entry in directory.audit.entries_from(0) {
-            if let AuditEvent::OperatorSet { name, .. } = entry.event {
-                operators.remove(&name);
-            }
+        for name in directory.past_and_present_operators() {
+            operators.remove(&name);
         }
         for (name, (role, credential)) in operators {
             let change = OperatorChange::Add { name: name.clone(), role, credential };
