@@ -14,14 +14,22 @@ mod adoption;
 mod agent;
 mod backup_times;
 mod backups;
+#[cfg(feature = "serve")]
+mod group_call;
 mod hosted_groups;
 mod kind;
 mod leader_duties;
+#[cfg(feature = "serve")]
+mod missed_recoveries;
 mod operators;
 mod pending_gaps;
 #[cfg(feature = "serve")]
+mod protection;
+#[cfg(feature = "serve")]
 mod recovery;
 mod restored_operators;
+#[cfg(feature = "serve")]
+mod settings;
 mod upload;
 
 pub use crate::ids::directory_id;
@@ -37,11 +45,13 @@ pub use hosted_groups::{HostedGroups, HostedRecord};
 pub(crate) use kind::load_stored_copy;
 pub(crate) use kind::{DirectoryKind, load_previous_copy};
 pub use pending_gaps::add_pending_gaps;
+#[cfg(feature = "serve")]
+pub use protection::{ProtectionSurvey, ReportedProtection};
 pub use restored_operators::RestoredOperators;
 pub use upload::Upload;
 
-use crate::control::NodeControl;
-use crate::group_table::Groups;
+use crate::groups::control::NodeControl;
+use crate::groups::group_table::Groups;
 use crate::handle::{Handle, Level, Refused};
 use crate::kind::GroupContext;
 use concur_core::{Footprint, GroupId};
@@ -98,7 +108,7 @@ impl DirectoryContext {
         &self.node.local_identity.name
     }
 
-    fn entry(&self) -> Option<Arc<crate::group_table::GroupEntry>> {
+    fn entry(&self) -> Option<Arc<crate::groups::group_table::GroupEntry>> {
         self.groups.get_including_hidden(DIRECTORY_NAME)
     }
 

@@ -3,7 +3,7 @@
 use crate::config::NodeConfig;
 use crate::directory::DirectoryHandle;
 use crate::error::NodeError;
-use crate::group_table::Groups;
+use crate::groups::group_table::Groups;
 use crate::ids::Identity;
 use tokio::sync::watch;
 use tokio::task::JoinSet;

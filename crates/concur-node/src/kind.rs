@@ -1,18 +1,18 @@
 //! Kinds of groups. A kind supplies everything about a group that depends on its state machine, so the node is not generic.
 
-use crate::cluster_level::ClusterLevel;
 use crate::config::{GroupOptions, NodeConfig};
+use crate::data_dir::engine::catch_state_read_error;
+use crate::data_dir::lineage::LineageStore;
+use crate::data_dir::skip_file::SkipFile;
 use crate::driver::{Clock, GroupTasks, LocalReplica, ReplicaGroup, StartedGroup, full_state_batch};
-use crate::engine::catch_state_read_error;
 use crate::error::{NodeError, io};
-use crate::group_table::GroupEntry;
+use crate::groups::cluster_level::ClusterLevel;
+use crate::groups::group_table::GroupEntry;
+use crate::groups::memory_budget::MemoryShare;
+use crate::groups::serving_gate::ServingGate;
 use crate::handle::{Handle, InFlightBudget};
-use crate::lineage::LineageStore;
-use crate::memory_budget::MemoryShare;
 use crate::peers::LocalIdentity;
 use crate::random::random;
-use crate::serving_gate::ServingGate;
-use crate::skip_file::SkipFile;
 use bytes::Bytes;
 use concur_core::{Corrupt, Rng, StateMachine};
 use concur_directory::{CopyPosition, Seed};

@@ -15,73 +15,33 @@
 // Some items are used only by listeners and dialling, which need the `serve` feature.
 #![cfg_attr(not(feature = "serve"), allow(dead_code))]
 
-#[cfg(feature = "serve")]
-mod certificate_watch;
-mod cluster_level;
 mod config;
-mod control;
-mod data_dir_watch;
+mod data_dir;
 mod directory;
 mod driver;
-mod engine;
-#[cfg(feature = "serve")]
-mod enrolment_record;
 mod error;
-pub mod etcd_guard;
-#[cfg(feature = "serve")]
-pub mod failed_logins;
 mod frontend;
-#[cfg(feature = "serve")]
-mod group_call;
-mod group_table;
-mod group_view;
+mod groups;
 pub mod handle;
 pub mod ids;
 pub mod join;
 mod kind;
-mod launcher;
-mod lineage;
-#[cfg(feature = "serve")]
-pub mod log_loss;
-mod machine_service;
-mod memberships;
-mod memory_budget;
-pub mod metadata_files;
 #[cfg(feature = "serve")]
 pub mod metrics;
 #[cfg(feature = "serve")]
 pub mod monitor;
 mod node;
-#[cfg(feature = "serve")]
-mod node_report;
-#[cfg(feature = "serve")]
-mod peer_queries;
 mod peers;
 #[cfg(feature = "serve")]
-mod protection_query;
+mod queries;
 pub mod random;
-#[cfg(feature = "serve")]
-mod recorders;
-#[cfg(feature = "serve")]
-mod recovery_query;
-mod region;
 pub mod requests;
-#[cfg(feature = "serve")]
-pub mod restart_risk;
 mod seeding;
-mod serving_gate;
-#[cfg(feature = "serve")]
-pub mod set_aside;
-#[cfg(feature = "serve")]
-mod settings_query;
-mod skip_file;
 mod snapshot_namespace;
 #[cfg(feature = "serve")]
 pub mod start;
-mod startup;
 #[cfg(feature = "serve")]
 mod surveyor;
-mod sync_observer;
 
 pub use concur_directory::NamespaceSettings;
 pub use concur_directory::finding;
@@ -89,22 +49,33 @@ pub use concur_directory::{
     Directory, OperatorRole, Placement, RegionRule, RestoreGap, RestoreGapKind, RootHash, Seed, Survival, restored_revision,
 };
 pub use config::{GroupOptions, NodeConfig, NodeListing, NodeMember};
-pub use control::{GroupError, NodeControl};
+pub use data_dir::lineage::record_forced_recovery;
+#[cfg(feature = "serve")]
+pub use data_dir::set_aside;
+pub use data_dir::{etcd_guard, metadata_files};
 pub use directory::{
     AccessMode, AdminError, DirectoryHandle, HostedGroups, HostedRecord, LeaseStart, PendingPlacements, RestoredOperators, Upload,
     add_pending_gaps, directory_id, load_strict_access, store_strict_access,
 };
+#[cfg(feature = "serve")]
+pub use directory::{ProtectionSurvey, ReportedProtection};
 pub use driver::{GroupTasks, LocalReplica, Urgency};
 #[cfg(feature = "serve")]
 pub use error::AuthSetupError;
 pub use error::{NodeError, io};
 pub use frontend::{Frontend, FrontendContext};
-pub use group_table::{GroupCallHandler, GroupEntry, Groups};
-pub use group_view::GroupView;
+pub use groups::control::{GroupError, NodeControl};
+pub use groups::group_table::{GroupCallHandler, GroupEntry, Groups};
+pub use groups::group_view::GroupView;
+pub use groups::machine_service::MachineService;
 pub use ids::{Identity, group_id, is_directory_id};
 pub use kind::{Attachment, EntryScan, EntryVisitor, GroupContext, Kind, Kinds, ReplayedState, replay_state};
-pub use lineage::record_forced_recovery;
-pub use machine_service::MachineService;
+#[cfg(feature = "serve")]
+pub use metrics::recorders::{RequestRecorder, measurement_time};
+#[cfg(feature = "serve")]
+pub use metrics::{failed_logins, log_loss};
+#[cfg(feature = "serve")]
+pub use monitor::restart_risk;
 pub use node::Node;
 #[cfg(feature = "serve")]
 pub use peers::StreamProtocol;
@@ -112,10 +83,6 @@ pub use peers::StreamProtocol;
 #[doc(hidden)]
 pub use peers::read_frames;
 pub use peers::{InProcessTransport, PeerTransport};
-#[cfg(feature = "serve")]
-pub use protection_query::{ProtectionSurvey, ReportedProtection};
-#[cfg(feature = "serve")]
-pub use recorders::{RequestRecorder, measurement_time};
 pub use seeding::{EntryWriter, StateSink, copy_state, scan_snapshot, write_first_state};
 pub use snapshot_namespace::{mark_with_namespace, snapshot_namespace};
 #[cfg(feature = "serve")]

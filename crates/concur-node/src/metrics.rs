@@ -5,17 +5,20 @@
 
 mod buckets;
 mod epoch_totals;
+pub mod failed_logins;
 mod groups;
+pub mod log_loss;
 mod peers;
 mod process;
 mod prometheus_text;
+pub(crate) mod recorders;
 
 pub use epoch_totals::EpochTotals;
 pub(crate) use groups::{GroupSample, Scrape};
 pub(crate) use peers::{ConnectedGuard, OutboundMetrics, PeerMetrics, RoundTripObserver};
 pub(crate) use prometheus_text::from_open_metrics;
 
-use crate::sync_observer::SyncTarget;
+use crate::data_dir::sync_observer::SyncTarget;
 use buckets::DurationBuckets;
 use concur_core::GroupId;
 use process::ProcessMetrics;

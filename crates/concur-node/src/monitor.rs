@@ -2,19 +2,22 @@
 //!
 //! A *redacted* monitor shows every namespace but the primary one under its id, and without its counts and sizes.
 
+pub(crate) mod certificate_watch;
 mod node_readiness;
+pub(crate) mod node_report;
 mod probes;
+pub mod restart_risk;
 
-use crate::certificate_watch::CertificateWatch;
-use crate::control::NodeSnapshot;
+use crate::data_dir::sync_observer::SyncObserver;
 use crate::directory::DirectoryHandle;
-use crate::group_table::{GroupEntry, Groups};
+use crate::groups::control::NodeSnapshot;
+use crate::groups::group_table::{GroupEntry, Groups};
 use crate::handle::{GroupStatus, InFlightBudget, MemberState};
 use crate::ids::{is_directory_id, member_id};
+use crate::metrics::recorders::{ResourceRecorder, measurement_time};
 use crate::metrics::{GroupSample, NodeMetrics, PeerMetrics, Scrape, from_open_metrics};
-use crate::node_report::NodeReport;
-use crate::recorders::{ResourceRecorder, measurement_time};
-use crate::sync_observer::SyncObserver;
+use crate::monitor::certificate_watch::CertificateWatch;
+use crate::monitor::node_report::NodeReport;
 use concur_core::{GroupId, Phase};
 use concur_directory::Availability;
 use concur_http::probe::{self, HealthQuery, PLAIN_TEXT};

@@ -10,9 +10,10 @@
 //!
 //! A joining node requests the cluster's identity from existing members (`join.rs`) and follows as a learner until it is promoted.
 
+mod startup;
+
 use crate::config::NodeConfig;
-use crate::control::{ControlRequest, NodeControl};
-use crate::data_dir_watch::DataDirWatch;
+use crate::data_dir::data_dir_watch::DataDirWatch;
 use crate::directory::{Agent, DIRECTORY_KIND, DirectoryContext, DirectoryHandle, DirectoryKind, HostedGroups};
 use crate::driver::{
     Driver, GroupPlacement, Host, HostLink, HostResources, LogWriter, NodeLog, SharedWriteBehind, WriteBehindQueue, spawn_idle_driver,
@@ -20,18 +21,19 @@ use crate::driver::{
 };
 use crate::error::{NodeError, io};
 use crate::frontend::{Frontend, FrontendContext};
-use crate::group_table::Groups;
+use crate::groups::control::{ControlRequest, NodeControl};
+use crate::groups::group_table::Groups;
+use crate::groups::launcher::GroupLauncher;
 use crate::ids::Identity;
 use crate::kind::Kinds;
-use crate::launcher::GroupLauncher;
 #[cfg(feature = "serve")]
 use crate::monitor::Monitor;
 use crate::peers::{LocalIdentity, PeerTransport, Peers};
-use crate::startup::{OpenedStorage, open_storage};
 use bytes::Bytes;
 use concur_core::GroupId;
 use concur_store::dir::DataDir;
 use concur_store::engine::EngineEvent;
+use startup::{OpenedStorage, open_storage};
 use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -265,7 +267,7 @@ impl Node {
                     self.directory.subscribe(),
                 );
                 let (listeners, limits) = (listeners.for_peers(acceptor.interceptor()), crate::peers::listener_limits());
-                let service = crate::peer_queries::QueryRouter { queries, peers: acceptor };
+                let service = crate::queries::QueryRouter { queries, peers: acceptor };
                 let service = crate::start::EnrolmentRouter { directory: self.directory.clone(), next: service };
                 listeners
                     .serve(&mut listener_tasks, service, limits, &Default::default(), close_sender.subscribe())

@@ -4,10 +4,10 @@
 //! [succeeds](concur_directory::Succession) another. Its methods block. A copy is the engine's state with the changes of its log on top. It
 //! is read and installed in chunks, which take turns with the running groups' writes.
 
-use crate::control::{GroupError, NodeControl};
 use crate::error::NodeError;
+use crate::groups::control::{GroupError, NodeControl};
+use crate::groups::launcher::GroupLauncher;
 use crate::kind::{EntryScan, EntryVisitor, SealedCopy};
-use crate::launcher::GroupLauncher;
 use bytes::Bytes;
 use concur_core::{Corrupt, GroupId, StoredState};
 use concur_directory::{CopyPosition, Seed};

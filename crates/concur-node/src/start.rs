@@ -13,7 +13,7 @@ mod stop_signal;
 mod stored_cluster;
 mod waiting_room;
 
-pub use crate::enrolment_record::{EnrolmentRecord, EnrolmentStage};
+pub use crate::data_dir::enrolment_record::{EnrolmentRecord, EnrolmentStage};
 pub(crate) use address_change::commit_own_address;
 pub(crate) use concur_directory::Presence;
 pub use enrolment::{Enrolment, InitialData};

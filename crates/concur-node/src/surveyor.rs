@@ -5,15 +5,15 @@
 mod absence;
 mod status;
 
-use crate::certificate_watch::CertificateWatch;
-use crate::control::{LocalGroup, NodeSnapshot};
 use crate::directory::DirectoryHandle;
+use crate::groups::control::{LocalGroup, NodeSnapshot};
 use crate::handle::GroupStatus;
 use crate::ids::{group_id, member_id};
+use crate::metrics::recorders::{ResourceRecorder, ThreadTimes, measurement_time};
 use crate::monitor::Monitor;
-use crate::node_report::own_region;
-use crate::peer_queries::respond;
-use crate::recorders::{ResourceRecorder, ThreadTimes, measurement_time};
+use crate::monitor::certificate_watch::CertificateWatch;
+use crate::monitor::node_report::own_region;
+use crate::queries::respond;
 use concur_core::{GroupId, MemberState};
 use concur_http::ResponseFuture;
 use concur_measure::{MemberView, NamespaceMeasurements, NodeMeasurements, SURVEY_FORMAT, Survey, UnreachableNode, WINDOW_MAX, Window};

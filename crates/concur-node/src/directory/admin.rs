@@ -2,8 +2,8 @@
 
 use super::agent::{missing_extensions, own_node, unreachable_nodes};
 use super::{AdminError, DirectoryContext, HostedGroups, PendingPlacements, directory_id};
-use crate::control::{LocalGroup, NodeSnapshot};
-use crate::group_table::GroupEntry;
+use crate::groups::control::{LocalGroup, NodeSnapshot};
+use crate::groups::group_table::GroupEntry;
 use crate::handle::{Level, Refused};
 use crate::ids::{is_directory_id, member_id};
 use bytes::Bytes;

@@ -3,7 +3,7 @@
 
 use super::leader_duties::JobRunner;
 use super::{DirectoryContext, HostedGroups, directory_id};
-use crate::control::{LocalGroup, NodeSnapshot};
+use crate::groups::control::{LocalGroup, NodeSnapshot};
 use crate::ids::{directory_id_of, member_id};
 use concur_directory::{Directory, HostingState, Job, JobId, LocalNode, MissingExtensions, Namespace, Pass, Placement, RunningGroup};
 use concur_peers::{Configuration, Newcomer};

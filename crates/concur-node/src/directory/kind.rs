@@ -2,10 +2,10 @@
 
 use crate::config::GroupOptions;
 use crate::driver::{GroupTasks, LocalReplica};
+use crate::groups::serving_gate::ServingGate;
 use crate::handle::{GroupStatus, Handle};
 use crate::ids::{directory_id, is_directory_id};
 use crate::kind::{Attachment, GroupContext, Kind};
-use crate::serving_gate::ServingGate;
 use bytes::Bytes;
 use concur_core::{GroupId, StateMachine, StoredState};
 use concur_directory::{Directory, HostingState};

@@ -1,8 +1,8 @@
 //! Performs the jobs that the agent starts: the duties of a group's leader, and the [`Operation`]s of which every job consists.
 
 use super::DirectoryContext;
-use crate::control::GroupError;
-use crate::group_table::GroupEntry;
+use crate::groups::control::GroupError;
+use crate::groups::group_table::GroupEntry;
 use crate::handle::TokenRequest;
 use crate::ids::member_id;
 use crate::seeding::{SeedError, Seeder};

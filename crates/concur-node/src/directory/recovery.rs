@@ -13,7 +13,7 @@
 use super::agent::own_node;
 use super::{AdminError, DirectoryHandle};
 use crate::ids::{directory_id_of, member_id};
-use crate::peer_queries::respond;
+use crate::queries::respond;
 use DirectoryError::NotReady;
 use concur_core::{Epoch, StateMachine, Wire, wire_struct};
 use concur_directory::{

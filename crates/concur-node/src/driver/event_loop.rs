@@ -10,7 +10,7 @@ use super::reports::{Report, ReportSink};
 use super::scheduler::Scheduler;
 use super::views::{ViewEvent, Views};
 use super::write_behind::SharedWriteBehind;
-use crate::engine::catch_state_read_error;
+use crate::data_dir::engine::catch_state_read_error;
 use crate::error::NodeError;
 use concur_core::{GroupId, Time};
 use std::collections::BTreeSet;

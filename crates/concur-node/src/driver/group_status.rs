@@ -3,7 +3,7 @@
 use super::clock::ConnectedNodes;
 use super::local_replica::LocalReplica;
 use super::reports::GroupCondition;
-use crate::group_view::GroupView;
+use crate::groups::group_view::GroupView;
 use crate::handle::{GroupStatus, MemberStatus};
 use concur_core::{ReplicaId, StateMachine};
 use concur_directory::alarms::{DIVERGED_ALARM, DIVERGENCE_PREFIX, INCONSISTENT_ALARM, NO_MAJORITY_PHRASE};

@@ -3,17 +3,17 @@
 use super::group_tasks::Urgency;
 use super::member_ids::MemberIds;
 use super::reports::{EngineRequest, GroupRegistration};
-use crate::cluster_level::ClusterLevel;
 use crate::config::{GroupOptions, NodeConfig};
-use crate::group_table::GroupEntry;
-use crate::group_view::GroupView;
+use crate::data_dir::skip_file::SkipFile;
+use crate::groups::cluster_level::ClusterLevel;
+use crate::groups::group_table::GroupEntry;
+use crate::groups::group_view::GroupView;
+use crate::groups::serving_gate::{GroupGate, Verdict};
 use crate::handle::token::{TOKEN_FEATURE_LEVEL, TokenWaiter};
 use crate::handle::{Answer, ConfirmedResult, ReadCallback, ReplyBudget, SnapshotSource, TokenRefused, TokenRequest};
 use crate::ids::Identity;
 use crate::peers::{Attributes, GroupListing, LocalIdentity};
 use crate::requests::RequestLog;
-use crate::serving_gate::{GroupGate, Verdict};
-use crate::skip_file::SkipFile;
 use bytes::Bytes;
 use concur_core::{
     Confirmation, Epoch, Footprint, Freshness, GroupId, Ordering, Position, ReadToken, ReplicaId, ReplicaSet, Span, StateMachine,

@@ -1,8 +1,8 @@
 //! The messages from a driver to the host. They can cross threads, and are delivered in the order in which they were sent.
 
-use crate::control::StopReply;
 use crate::error::NodeError;
-use crate::group_table::GroupEntry;
+use crate::groups::control::StopReply;
+use crate::groups::group_table::GroupEntry;
 use crate::handle::{DefragmentError, SnapshotSource};
 use crate::peers::GroupListing;
 use bytes::Bytes;

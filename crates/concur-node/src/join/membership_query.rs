@@ -1,10 +1,10 @@
 //! Membership queries to the members of a cluster. A query is a single gRPC call, whichever protocol the streams use.
 
 use super::{JoinRecord, JoinedGroup};
+use crate::data_dir::lineage::{LineageStore, decode_lineage};
 use crate::directory::is_created_by_directory;
 use crate::error::{NodeError, io};
 use crate::ids::{directory_history_of, group_id, is_directory_id};
-use crate::lineage::{LineageStore, decode_lineage};
 use crate::peers::{GrpcChannel, MembershipReport};
 use concur_core::{GroupId, Wire};
 use concur_directory::{HistoryRelation, Lineage};

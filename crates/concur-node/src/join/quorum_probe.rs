@@ -6,9 +6,9 @@
 
 use super::JoinedGroup;
 use super::membership_query::{QueryError, RESPONSE_TIMEOUT, newest_groups, query_peer, run_queries};
+use crate::data_dir::lineage::{LineageRecord, decode_lineage};
 use crate::error::NodeError;
 use crate::ids::is_directory_id;
-use crate::lineage::{LineageRecord, decode_lineage};
 use concur_core::{GroupId, Phase, ReplicaSet, Strategy};
 use concur_directory::{HistoryRelation, Lineage};
 use concur_peers::{Configuration, Member};

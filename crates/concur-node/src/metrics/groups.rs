@@ -1,8 +1,8 @@
 //! The metrics of a node's groups. They are built at each scrape, so that a stopped group leaves no series behind.
 
 use super::EpochTotals;
-use crate::certificate_watch::Validities;
 use crate::handle::GroupStatus;
+use crate::monitor::certificate_watch::Validities;
 use concur_core::GroupId;
 use concur_directory::alarms::{DIVERGED_ALARM, INCONSISTENT_ALARM};
 use concur_directory::health::ReportedFinding;

@@ -11,7 +11,7 @@ use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use super::buckets::DurationBuckets;
-use crate::recorders::ResourceRecorder;
+use crate::metrics::recorders::ResourceRecorder;
 
 /// The destination member's id, in hexadecimal as etcd prints it.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]

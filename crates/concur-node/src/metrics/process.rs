@@ -34,8 +34,16 @@ impl ProcessMetrics {
             self.start_time_s.clone(),
         );
         registry.register("process_cpu_seconds", "Total user and system CPU time in seconds", self.cpu_seconds.clone());
-        registry.register("concur_log_lines_dropped", "Log lines that could not be written", crate::log_loss::DROPPED_LINES.clone());
-        registry.register("concur_logins_failed", "Logins with a wrong user or password", crate::failed_logins::FAILED_LOGINS.clone());
+        registry.register(
+            "concur_log_lines_dropped",
+            "Log lines that could not be written",
+            crate::metrics::log_loss::DROPPED_LINES.clone(),
+        );
+        registry.register(
+            "concur_logins_failed",
+            "Logins with a wrong user or password",
+            crate::metrics::failed_logins::FAILED_LOGINS.clone(),
+        );
     }
 
     pub(super) fn refresh(&self) {

@@ -5,9 +5,9 @@
 
 use super::Monitor;
 use super::probes::Probe;
+use crate::data_dir::enrolment_record::{EnrolmentRecord, EnrolmentStage};
 use crate::directory::DirectoryHandle;
-use crate::enrolment_record::{EnrolmentRecord, EnrolmentStage};
-use crate::group_table::GroupEntry;
+use crate::groups::group_table::GroupEntry;
 use crate::start::{Presence, query_presence};
 use concur_core::GroupId;
 use concur_directory::{DIRECTORY_NAME, Directory, Lifecycle, Namespace};

@@ -8,7 +8,7 @@
 //! namespace, it also ignores the failures that are [not its own](Monitor::is_excused).
 
 use super::Monitor;
-use crate::group_table::GroupEntry;
+use crate::groups::group_table::GroupEntry;
 use crate::handle::{GroupStatus, MemberState};
 use concur_directory::alarms::DIVERGED_ALARM;
 use concur_directory::{Availability, DIRECTORY_NAME, Holder, Lifecycle};

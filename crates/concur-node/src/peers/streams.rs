@@ -48,7 +48,7 @@ pub(crate) use grpc_channel::GrpcChannel;
 use super::peer_info::{GroupListing, INBOX_MAX, LocalIdentity, Peer, PeerEvent, PeerVerdicts, lock};
 use super::{Links, Peers, StreamProtocol};
 use crate::config::NodeConfig;
-use crate::lineage::LineageStore;
+use crate::data_dir::lineage::LineageStore;
 use crate::metrics::PeerMetrics;
 use acceptor::InboundHandler;
 use attributes::AttributeStore;

@@ -3,7 +3,7 @@
 use super::queue::{RecordBatch, RecordQueue, RequestFilter};
 use super::record::{CallInfo, RequestRecord, snake_case};
 #[cfg(feature = "serve")]
-use crate::recorders::RequestRecorder;
+use crate::metrics::recorders::RequestRecorder;
 use slab::Slab;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

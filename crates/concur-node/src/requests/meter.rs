@@ -2,7 +2,7 @@
 
 use super::log::{RequestLog, lock};
 use super::record::{CallInfo, Outcome, RequestRecord};
-use crate::recorders::measurement_time;
+use crate::metrics::recorders::measurement_time;
 use concur_measure::{Read, Write};
 use std::future::poll_fn;
 use std::pin::Pin;

@@ -9,12 +9,12 @@ use super::stored_cluster::StoredCluster;
 use super::waiting_room::WaitingRoom;
 use super::{address_change, queries};
 use crate::config::{NodeConfig, NodeListing, NodeMember};
+use crate::data_dir::enrolment_record::{EnrolmentRecord, EnrolmentStage};
+use crate::data_dir::lineage::LineageRecord;
+use crate::data_dir::metadata_files::invalid_data_error;
 use crate::directory::DirectoryHandle;
-use crate::enrolment_record::{EnrolmentRecord, EnrolmentStage};
 use crate::error::NodeError;
 use crate::join::{JoinRecord, MembershipQuery};
-use crate::lineage::LineageRecord;
-use crate::metadata_files::invalid_data_error;
 use concur_core::internal::fnv1a;
 use concur_core::{ReplicaId, ReplicaSet, Wire};
 use concur_directory::{

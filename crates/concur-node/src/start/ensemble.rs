@@ -6,10 +6,10 @@
 use super::member_check::{member_poller, starting_node};
 use super::queries::query_presence;
 use crate::config::NodeMember;
-use crate::control::{LocalGroup, NodeSnapshot};
 use crate::directory::{DirectoryHandle, directory_id};
 use crate::error::NodeError;
 use crate::frontend::{Frontend, FrontendContext};
+use crate::groups::control::{LocalGroup, NodeSnapshot};
 use crate::ids::member_id;
 use concur_core::Wire;
 use concur_directory::{DiskState, Presence, StartStep};

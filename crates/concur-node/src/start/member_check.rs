@@ -10,9 +10,9 @@ use super::census::Poller;
 use super::stop_signal::StopSignal;
 use super::waiting_room::WaitingRoom;
 use crate::config::{NodeConfig, NodeMember};
+use crate::data_dir::lineage::LineageRecord;
 use crate::error::{NodeError, io};
 use crate::join::{JoinRecord, MembershipQuery};
-use crate::lineage::LineageRecord;
 use concur_directory::{DiskState, EmptyNode, Founders, Presence, StartPolicy, StartStep, StartingNode};
 use concur_http::Listeners;
 use concur_store::dir::DataDir;
@@ -58,7 +58,7 @@ impl StartCheck<'_> {
         if self.config.members.len() + self.observers.len() < 2 {
             return Ok(Clearance::Granted(None));
         }
-        crate::metadata_files::check_restore_finished(&self.config.data_dir)?;
+        crate::data_dir::metadata_files::check_restore_finished(&self.config.data_dir)?;
         let (disk, incarnation) = self.read_disk()?;
         let node = starting_node(self.config, self.is_ensemble, disk, incarnation);
         match (node.immediate_step(), disk) {

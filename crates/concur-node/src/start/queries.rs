@@ -8,8 +8,8 @@
 use crate::config::NodeConfig;
 use crate::directory::DirectoryHandle;
 use crate::ids::member_id;
-use crate::peer_queries::respond;
 use crate::peers::GrpcChannel;
+use crate::queries::respond;
 use bytes::Bytes;
 use concur_core::Wire;
 use concur_core::internal::root_cause;

@@ -1,11 +1,12 @@
 //! [`StoredCluster`] is what a data directory says about its cluster. A node reads it if its list adopts the data, or changes its address.
 
 use crate::config::{Membership, NodeConfig};
+use crate::data_dir::engine;
+use crate::data_dir::metadata_files::{check_recovery_finished, check_state_file, invalid_data_error};
 use crate::directory::{HostedGroups, load_stored_copy};
 use crate::error::NodeError;
+use crate::groups::memberships;
 use crate::ids::is_directory_id;
-use crate::metadata_files::{check_recovery_finished, check_state_file, invalid_data_error};
-use crate::{engine, memberships};
 use concur_core::GroupId;
 use concur_peers::Configuration;
 use concur_store::dir::{DataDir, Identity};

@@ -2,12 +2,12 @@
 
 use super::Surveyor;
 use super::absence::explain_silence;
-use crate::control::NodeSnapshot;
-use crate::group_table::GroupEntry;
+use crate::groups::control::NodeSnapshot;
+use crate::groups::group_table::GroupEntry;
 use crate::handle::GroupStatus;
 use crate::ids::member_id;
-use crate::node_report::NodeReport;
-use crate::peer_queries::respond;
+use crate::monitor::node_report::NodeReport;
+use crate::queries::respond;
 use bytes::Bytes;
 use concur_directory::health::{assess_health, restore_findings};
 use concur_directory::{AdminReply, AdminRequest};

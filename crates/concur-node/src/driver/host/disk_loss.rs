@@ -3,9 +3,9 @@
 //! It does not exit. The engine's open file may be the last copy of the data, and a restart could found an empty cluster.
 
 use super::state::Host;
-use crate::data_dir_watch::is_missing;
+use crate::data_dir::data_dir_watch::is_missing;
 use crate::error::NodeError;
-use crate::serving_gate::DISK_LOST_MESSAGE;
+use crate::groups::serving_gate::DISK_LOST_MESSAGE;
 use concur_directory::finding::{Cause, Finding, Remedy};
 use concur_store::log::LogError;
 

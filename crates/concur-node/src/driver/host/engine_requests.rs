@@ -5,12 +5,12 @@
 
 use super::log::SyncWaiter;
 use super::state::Host;
-use crate::control::GroupError;
+use crate::data_dir::sync_observer::SyncTarget;
 use crate::driver::group::GroupNotice;
 use crate::driver::reports::EngineRequest;
 use crate::driver::write_behind::WriteBehindQueue;
+use crate::groups::control::GroupError;
 use crate::handle::{DefragmentError, SnapshotSource};
-use crate::sync_observer::SyncTarget;
 use bytes::Bytes;
 use concur_core::{GroupId, Mark, Wire};
 use concur_store::engine::{EngineCommand, EngineError, EngineEvent};

@@ -5,11 +5,11 @@
 //! which the group can start again with all its promises.
 
 use super::state::{Host, HostedGroup, ShutdownPhase, StartingGroup, StoppingGroup};
-use crate::control::{ControlRequest, GroupError, GroupSource, LocalGroup, NodeSnapshot, StartReply, StopReply};
 use crate::driver::group::GroupNotice;
 use crate::driver::notices::Notice;
 use crate::driver::reports::{EngineRequest, GroupCondition, GroupRegistration};
 use crate::error::NodeError;
+use crate::groups::control::{ControlRequest, GroupError, GroupSource, LocalGroup, NodeSnapshot, StartReply, StopReply};
 use crate::peers::GroupListing;
 use bytes::Bytes;
 use concur_core::{GroupId, Health};

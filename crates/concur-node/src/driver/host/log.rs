@@ -11,11 +11,11 @@
 //! group's records, so it replaces exactly the records that it covers.
 
 use super::state::{Host, HostedGroup};
-use crate::control::StopReply;
+use crate::data_dir::sync_observer::SyncTarget;
 use crate::driver::group::GroupNotice;
 use crate::driver::log_writer::BatchTimes;
 use crate::error::NodeError;
-use crate::sync_observer::SyncTarget;
+use crate::groups::control::StopReply;
 use bytes::Bytes;
 use concur_core::{GroupId, Ticket};
 use concur_store::log::{BLOCK_BYTES, LogError};

@@ -187,7 +187,7 @@ impl Host {
                 if was_absent && self.resources.is_listed {
                     tracing::warn!("this node was removed from the cluster in its absence, but is still in its list of nodes");
                     #[cfg(feature = "serve")]
-                    crate::set_aside::request(self.resources.data_dir.root())?;
+                    crate::data_dir::set_aside::request(self.resources.data_dir.root())?;
                 } else {
                     tracing::warn!(
                         "this node was removed from the cluster and is stopping. To add it again, move its data directory away, and start it \
@@ -200,7 +200,7 @@ impl Host {
             Some(_) if !is_removed => {
                 self.membership.removed_at = None;
                 #[cfg(feature = "serve")]
-                crate::set_aside::withdraw(self.resources.data_dir.root());
+                crate::data_dir::set_aside::withdraw(self.resources.data_dir.root());
             }
             _ => {}
         }

@@ -8,11 +8,11 @@
 
 use super::scrub_state::{Phase, Scrub};
 use super::state::Host;
-use crate::control::GroupError;
+use crate::data_dir::sync_observer::SyncTarget;
 use crate::driver::group::GroupNotice;
 use crate::error::NodeError;
-use crate::serving_gate::DISK_LOST_MESSAGE;
-use crate::sync_observer::SyncTarget;
+use crate::groups::control::GroupError;
+use crate::groups::serving_gate::DISK_LOST_MESSAGE;
 use concur_store::engine::{EngineCommand, EngineError};
 use std::time::Instant;
 

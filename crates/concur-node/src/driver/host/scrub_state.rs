@@ -1,6 +1,6 @@
 //! The progress of a node's scrubs.
 
-use crate::control::StopReply;
+use crate::groups::control::StopReply;
 use concur_core::GroupId;
 use std::collections::BTreeSet;
 use std::time::Instant;

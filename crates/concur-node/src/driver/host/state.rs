@@ -1,7 +1,8 @@
 //! The host's state.
 
-use crate::control::{ControlRequest, GroupError, GroupSource, StartReply, StopReply};
-use crate::data_dir_watch::DataDirWatch;
+use crate::data_dir::data_dir_watch::DataDirWatch;
+use crate::data_dir::lineage::LineageStore;
+use crate::data_dir::sync_observer::SyncObserver;
 use crate::driver::group::{GroupLaunch, StorageStatus};
 use crate::driver::log_writer::LogWriter;
 use crate::driver::notices::Notice;
@@ -10,12 +11,11 @@ use crate::driver::reports::GroupRegistration;
 use crate::driver::reports::{EngineRequest, GroupCondition};
 use crate::driver::write_behind::SharedWriteBehind;
 use crate::error::NodeError;
-use crate::group_table::{GroupEntry, Groups};
+use crate::groups::control::{ControlRequest, GroupError, GroupSource, StartReply, StopReply};
+use crate::groups::group_table::{GroupEntry, Groups};
+use crate::groups::serving_gate::ServingGate;
 use crate::handle::DefragmentError;
-use crate::lineage::LineageStore;
 use crate::peers::{Attributes, GroupListing, Peer, PeerEvent, PeerInfo, Peers};
-use crate::serving_gate::ServingGate;
-use crate::sync_observer::SyncObserver;
 use bytes::Bytes;
 use concur_core::GroupId;
 use concur_peers::Configuration;

@@ -5,9 +5,9 @@
 //! up. The directory has such a copy only as a fallback, so that a namespace does not become open when its members are down.
 
 use crate::directory::DirectoryHandle;
-use crate::group_table::GroupEntry;
+use crate::groups::group_table::GroupEntry;
 use crate::handle::{Level, MemberState};
-use crate::peer_queries::respond;
+use crate::queries::respond;
 use concur_core::{GroupId, wire_struct};
 use concur_directory::{Command, Directory, Lifecycle, peer_address};
 use concur_http::ResponseFuture;

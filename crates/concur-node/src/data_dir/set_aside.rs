@@ -3,9 +3,9 @@
 //! The data may have writes that a recovery has lost. It moves to a subdirectory, because the data directory may be a mount point. That
 //! subdirectory is a complete data directory, and only an operator deletes it.
 
-use crate::enrolment_record::{EnrolmentRecord, EnrolmentStage, is_node_file};
+use crate::data_dir::enrolment_record::{EnrolmentRecord, EnrolmentStage, is_node_file};
+use crate::data_dir::metadata_files::{ENROLMENT_FILE, SET_ASIDE_PREFIX};
 use crate::error::{NodeError, io};
-use crate::metadata_files::{ENROLMENT_FILE, SET_ASIDE_PREFIX};
 use concur_store::FileLock;
 use std::fs::{self, File};
 use std::path::Path;

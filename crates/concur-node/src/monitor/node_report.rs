@@ -1,10 +1,10 @@
 //! A node's report of itself. It is the input of the health model, both for the cluster's status and for the node's own metrics.
 
-use crate::certificate_watch::CertificateReport;
-use crate::control::NodeSnapshot;
 use crate::directory::DirectoryHandle;
+use crate::groups::control::NodeSnapshot;
 use crate::handle::{GroupStatus, MemberState, MemberStatus};
-use crate::recorders::measurement_time;
+use crate::metrics::recorders::measurement_time;
+use crate::monitor::certificate_watch::CertificateReport;
 use concur_directory::NodeState;
 use concur_directory::finding::{Cause, Finding, Remedy, Severity};
 use concur_directory::health::assess_health;
@@ -68,8 +68,8 @@ impl NodeReport<'_> {
         let mut findings: Vec<_> = reported.filter(|finding| finding.namespace.is_empty()).cloned().collect();
         findings.extend(self.certificates.findings(SystemTime::now()));
         findings.extend(self.directory.expiring_access_finding());
-        findings.extend(crate::log_loss::finding());
-        findings.extend(crate::restart_risk::finding());
+        findings.extend(crate::metrics::log_loss::finding());
+        findings.extend(crate::monitor::restart_risk::finding());
         findings.extend(self.outdated_list_finding());
 
         let refusals = self.directory.0.node.lineage.describe_refusals();
@@ -77,7 +77,7 @@ impl NodeReport<'_> {
         if self.directory.0.node.gate.is_superseded() {
             let condition = "the recovery was intended, and the changes that only the old directory has may be lost";
             let remedy = Remedy::destructive(condition, &["namespace", "recover", "@directory", "--yes"]);
-            findings.push(Finding::new(Cause::NodeSuperseded, crate::serving_gate::SUPERSEDED_MESSAGE).with_remedy(remedy));
+            findings.push(Finding::new(Cause::NodeSuperseded, crate::groups::serving_gate::SUPERSEDED_MESSAGE).with_remedy(remedy));
         }
         if let Some(reason) = self.directory.access_mode().refusal() {
             let advice = match self.directory.local_copy() {
@@ -86,7 +86,7 @@ impl NodeReport<'_> {
             };
             findings.push(Finding::new(Cause::NodeCutOff, reason).with_advice(advice));
         }
-        for path in crate::metadata_files::set_aside_directories(&self.directory.0.node.config.data_dir) {
+        for path in crate::data_dir::metadata_files::set_aside_directories(&self.directory.0.node.config.data_dir) {
             let message =
                 format!("{} has its data from before its removal, which may include writes that the cluster lacks", path.display());
             findings.push(

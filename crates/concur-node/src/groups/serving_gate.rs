@@ -7,9 +7,9 @@
 //! | --- | --- | --- |
 //! | the node was removed, or its disk is a stale copy | a handshake | all groups |
 //! | the data directory is gone | `data_dir_watch` | all groups |
-//! | the directory was recovered | a handshake, or `recovery_query` | all groups, until the node has the new directory |
+//! | the directory was recovered | a handshake, or `missed_recoveries` | all groups, until the node has the new directory |
 //! | a namespace is recovered or restored | the newest known copy of the directory | its former group |
-//! | a namespace was recovered offline | a peer's lineage, from `recovery_query` | its group |
+//! | a namespace was recovered offline | a peer's lineage, from `missed_recoveries` | its group |
 //!
 //! The knowledge is a lease, which a running node keeps renewing. After a start or a pause it has expired, and the groups hold their
 //! requests until the node has asked its peers. A closed group keeps voting, so a namespace that was not replaced serves at other nodes.

@@ -1,8 +1,8 @@
 //! The query with which one namespace asks another a short question. The node only routes it, and a frontend's handler answers.
 
 use crate::directory::DirectoryHandle;
-use crate::group_table::GroupCallHandler;
-use crate::peer_queries::respond;
+use crate::groups::group_table::GroupCallHandler;
+use crate::queries::respond;
 use bytes::Bytes;
 use concur_core::GroupId;
 use concur_directory::peer_address;

@@ -1,14 +1,14 @@
 //! `GroupLauncher` reads a group's stored state and prepares its start, at startup and while the node runs.
 
 use crate::config::{ClusterIdentity, GroupOptions, Membership};
-use crate::control::{GroupError, GroupSource};
+use crate::data_dir::metadata_files;
 use crate::directory::HostedGroups;
 use crate::driver::{GroupLaunch, LaunchGroup};
 use crate::error::NodeError;
+use crate::groups::control::{GroupError, GroupSource};
+use crate::groups::memory_budget::MemoryBudget;
 use crate::ids::is_directory_id;
 use crate::kind::{GroupContext, Kinds, SealedCopy, UnstartedGroup};
-use crate::memory_budget::MemoryBudget;
-use crate::metadata_files;
 use crate::random::random_id;
 use bytes::Bytes;
 use concur_core::{BootCount, Corrupt, GroupId, Ordering, Strategy};

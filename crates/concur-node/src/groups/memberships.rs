@@ -1,17 +1,17 @@
 //! The groups that a node runs: those in its configuration or join record, and those known only from its data or from other members.
 
-use super::config::{ClusterIdentity, Membership, NodeConfig};
-use super::directory::HostedGroups;
-use super::error::NodeError;
-use super::ids::{group_id, is_directory_id};
-use super::join::JoinedGroup;
-use super::metadata_files::stored_namespaces;
+use crate::config::{ClusterIdentity, Membership, NodeConfig};
+use crate::data_dir::metadata_files::stored_namespaces;
+use crate::directory::HostedGroups;
+use crate::error::NodeError;
+use crate::ids::{group_id, is_directory_id};
+use crate::join::JoinedGroup;
 use concur_core::{GroupId, Ordering};
 use concur_peers::Configuration;
 use concur_store::engine::RedbEngine;
 
 /// Returns the groups named by the configuration and the data directory.
-pub(super) fn load_stored(config: &NodeConfig, identity: &ClusterIdentity, engine: &RedbEngine) -> Result<Vec<Membership>, NodeError> {
+pub(crate) fn load_stored(config: &NodeConfig, identity: &ClusterIdentity, engine: &RedbEngine) -> Result<Vec<Membership>, NodeError> {
     let mut memberships = config.memberships(&config.groups, identity)?;
     let mut namespaces = stored_namespaces(&config.data_dir);
     let is_adopted_founder = !config.describes_founders() && identity.join_record.is_none();
@@ -42,7 +42,7 @@ pub(super) fn load_stored(config: &NodeConfig, identity: &ClusterIdentity, engin
 
 /// Adds the groups that the directory has told this node to host, and drops those that it has erased. Returns whether the node has a replica
 /// of the directory.
-pub(super) fn apply_hosted(
+pub(crate) fn apply_hosted(
     memberships: &mut Vec<Membership>,
     hosted: &HostedGroups,
     config: &NodeConfig,
@@ -73,16 +73,16 @@ pub(super) fn apply_hosted(
 /// Queries the other members for the groups that this node has been added to since its last start. A node that has joined also bootstraps
 /// the groups that are new in its configuration, and records them in `hosted`.
 #[cfg(feature = "serve")]
-pub(super) fn discover_added(
+pub(crate) fn discover_added(
     config: &NodeConfig,
     identity: &ClusterIdentity,
     engine: &RedbEngine,
     memberships: &[Membership],
     disk: &concur_store::dir::Identity,
-    lineage: &super::lineage::LineageStore,
+    lineage: &crate::data_dir::lineage::LineageStore,
     hosted: &mut HostedGroups,
 ) -> Result<Vec<Membership>, NodeError> {
-    use super::join::{added_namespaces, new_namespaces};
+    use crate::join::{added_namespaces, new_namespaces};
 
     let is_member_of = |id| memberships.iter().any(|membership| membership.group.id == id);
     // An initial member of every namespace can skip the query.
@@ -100,7 +100,7 @@ pub(super) fn discover_added(
         .flat_map(|known_configurations| &known_configurations.members)
         .partition(|member| member.name == identity.name);
     let member_addresses: std::collections::BTreeSet<&str> = other_members.iter().map(|member| member.peer.as_str()).collect();
-    let query = super::join::MembershipQuery {
+    let query = crate::join::MembershipQuery {
         name: &identity.name,
         token: &config.cluster_token,
         own_address: own_entries.first().map_or("", |member| &member.peer),
@@ -133,7 +133,7 @@ pub(super) fn discover_added(
 }
 
 /// The regions that this node's groups list for it, beginning with the primary group's.
-pub(super) fn listed_regions(
+pub(crate) fn listed_regions(
     memberships: &[Membership],
     config: &NodeConfig,
     identity: &ClusterIdentity,
@@ -148,7 +148,7 @@ pub(super) fn listed_regions(
     Ok(regions)
 }
 
-pub(super) fn stored_configuration(engine: &RedbEngine, id: GroupId, namespace: &str) -> Result<Option<Configuration>, NodeError> {
+pub(crate) fn stored_configuration(engine: &RedbEngine, id: GroupId, namespace: &str) -> Result<Option<Configuration>, NodeError> {
     let entries = concur_replica::read_replica_entries(&engine.stored_state(id, 0)?);
     entries
         .and_then(|entries| concur_replica::configuration_of(&entries))

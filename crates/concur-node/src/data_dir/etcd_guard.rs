@@ -4,7 +4,7 @@
 //! The same happens one level off: in `member`, or in the parent of etcd's directory. `concur import etcd` imports the data instead. A
 //! directory that already has an identity is always accepted.
 
-use super::NodeError;
+use crate::NodeError;
 use std::io::{Error, ErrorKind};
 use std::path::{Path, PathBuf};
 

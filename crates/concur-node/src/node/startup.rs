@@ -1,20 +1,21 @@
 //! Node startup: opens the data directory, the log and the engine, and prepares the configured groups.
 
 use crate::config::{ClusterIdentity, NodeConfig};
+use crate::data_dir::etcd_guard::reject_etcd_directory;
+use crate::data_dir::lineage::{LineageRecord, LineageStore};
+use crate::data_dir::{engine, metadata_files, region};
 use crate::directory::HostedGroups;
 use crate::driver::{Clock, GroupLaunch, NodeLog};
 use crate::error::{NodeError, io};
-use crate::etcd_guard::reject_etcd_directory;
+use crate::groups::launcher::GroupLauncher;
+use crate::groups::memberships;
+use crate::groups::memory_budget::MemoryBudget;
+use crate::groups::serving_gate::ServingGate;
 use crate::handle::InFlightBudget;
 use crate::ids::{Identity, member_id, public_cluster_id, public_member_id};
 use crate::kind::{GroupContext, Kinds};
-use crate::launcher::GroupLauncher;
-use crate::lineage::{LineageRecord, LineageStore};
-use crate::memory_budget::MemoryBudget;
 use crate::peers::{LocalIdentity, PeerTransport};
 use crate::random::{random, random_id};
-use crate::serving_gate::ServingGate;
-use crate::{engine, memberships, metadata_files, region};
 use bytes::Bytes;
 use concur_core::{BootCount, GroupId};
 use concur_peers::{Configuration, DiskReport, FEATURE_LEVEL};
@@ -95,7 +96,7 @@ pub(crate) fn open_storage(mut config: NodeConfig, kinds: Kinds, transport: &Pee
         lineage,
         gate,
         cluster_level: Default::default(),
-        skip_file: crate::skip_file::SkipFile::load(data_dir.root()),
+        skip_file: crate::data_dir::skip_file::SkipFile::load(data_dir.root()),
         budget,
     });
     let (stored_states, initial_feature_level) = (engine.stored_states(), data_dir.identity().feature_level);
@@ -168,7 +169,7 @@ fn open_data_dir(config: &NodeConfig, cluster_identity: &ClusterIdentity, clock:
     let mut dir = DataDir::open_with_init(&config.data_dir, &owner, write_initial_files)?;
     metadata_files::check_join_record(&mut dir, join_record.is_some())?;
     #[cfg(feature = "serve")]
-    crate::enrolment_record::EnrolmentRecord::record_first_start(dir.root())?;
+    crate::data_dir::enrolment_record::EnrolmentRecord::record_first_start(dir.root())?;
     Ok(dir)
 }
 

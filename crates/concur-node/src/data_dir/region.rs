@@ -4,8 +4,8 @@
 //! ignore the record, so it does not prevent a rollback.
 
 use crate::config::NodeConfig;
+use crate::data_dir::metadata_files::invalid_data_error;
 use crate::error::NodeError;
-use crate::metadata_files::invalid_data_error;
 use concur_store::dir::{DataDir, REGION_MARKER};
 
 /// The longest region, as in a group's configuration.

@@ -2,8 +2,8 @@
 //!
 //! The file `system` holds the *cluster description*: the token, the member names, and each namespace's strategy, order and voters.
 
-use super::config::{GroupOptions, NodeConfig};
-use super::error::{NodeError, PERMISSION_ADVICE, io};
+use crate::config::{GroupOptions, NodeConfig};
+use crate::error::{NodeError, PERMISSION_ADVICE, io};
 use bytes::Bytes;
 use concur_core::{Ordering, ReplicaSet, Wire};
 use concur_store::dir::{DataDir, read_checksummed, write_atomic, write_checksummed};
@@ -23,7 +23,7 @@ pub fn check_state_file(dir: &DataDir, is_log_truncated: bool) -> Result<(), Nod
 }
 
 /// Rejects a directory whose log or state belongs to another user, which would look like a failing disk later.
-pub(super) fn check_permissions(data_dir: &Path) -> Result<(), NodeError> {
+pub(crate) fn check_permissions(data_dir: &Path) -> Result<(), NodeError> {
     let entries = std::fs::read_dir(data_dir.join("log")).into_iter().flatten().flatten();
     let segments = entries.map(|entry| entry.path()).filter(|path| path.extension().is_some_and(|extension| extension == "wal"));
     for path in segments.chain([data_dir.join("state.redb")]) {
@@ -58,7 +58,7 @@ pub(crate) fn set_aside_directories(data_dir: &Path) -> Vec<std::path::PathBuf> 
 }
 
 /// Rejects a directory with an unfinished restore, because the node would start with an empty store.
-pub(super) fn check_restore_finished(data_dir: &Path) -> Result<(), NodeError> {
+pub(crate) fn check_restore_finished(data_dir: &Path) -> Result<(), NodeError> {
     if data_dir.join(RESTORE_STAGING_DIR).exists() && !data_dir.join("identity").exists() {
         return Err(invalid_data_error(
             data_dir,
@@ -90,7 +90,7 @@ pub fn finish_recovery(dir: &DataDir) -> Result<(), NodeError> {
 }
 
 /// Rejects a directory with an unfinished recovery, because some of its groups may still belong to the old cluster.
-pub(super) fn check_recovery_finished(data_dir: &Path) -> Result<(), NodeError> {
+pub(crate) fn check_recovery_finished(data_dir: &Path) -> Result<(), NodeError> {
     if is_recovery_unfinished(data_dir) {
         return Err(invalid_data_error(
             data_dir,
@@ -101,7 +101,7 @@ pub(super) fn check_recovery_finished(data_dir: &Path) -> Result<(), NodeError> 
 }
 
 /// Rejects a directory that has lost its join record, because the node would vote as an initial member.
-pub(super) fn check_join_record(dir: &mut DataDir, has_join_record: bool) -> Result<(), NodeError> {
+pub(crate) fn check_join_record(dir: &mut DataDir, has_join_record: bool) -> Result<(), NodeError> {
     if has_join_record {
         return Ok(dir.set_marker("joined", "kept")?);
     }
@@ -119,7 +119,7 @@ pub(crate) fn invalid_data_error(path: &Path, reason: &str) -> NodeError {
 
 /// Compares the configured cluster description with the one recorded in the directory, or records it at the first start. After a
 /// reconfiguration (`is_reconfigured`), a difference is logged but is not an error.
-pub(super) fn check_cluster_description(dir: &mut DataDir, config: &NodeConfig, is_reconfigured: bool) -> Result<(), NodeError> {
+pub(crate) fn check_cluster_description(dir: &mut DataDir, config: &NodeConfig, is_reconfigured: bool) -> Result<(), NodeError> {
     let path = dir.root().join("system");
     let configured_description = describe_cluster(config);
     let stored_description = match std::fs::read(&path) {
@@ -221,7 +221,7 @@ const GROUPS_FILE: &str = "groups";
 
 /// Compares a group with the way it was first started, or records it before its first vote. After a reconfiguration only the kind must
 /// match, because the stored configuration replaces the rest.
-pub(super) fn check_group(config: &NodeConfig, group: &GroupOptions, kind: &str, is_reconfigured: bool) -> Result<(), NodeError> {
+pub(crate) fn check_group(config: &NodeConfig, group: &GroupOptions, kind: &str, is_reconfigured: bool) -> Result<(), NodeError> {
     let path = config.data_dir.join(GROUPS_FILE);
     let decode = |bytes| Vec::from_bytes(&Bytes::from(bytes)).map_err(|_| std::io::ErrorKind::InvalidData.into());
     let file_contents = read_checksummed(&path).and_then(|file_contents| file_contents.map_or(Ok(Vec::new()), decode));

@@ -2,7 +2,7 @@
 
 use crate::config::GroupOptions;
 use crate::error::NodeError;
-use crate::group_table::GroupEntry;
+use crate::groups::group_table::GroupEntry;
 use bytes::Bytes;
 use concur_core::{GroupId, ReplicaSet};
 use concur_directory::{GroupReport, NamespaceSettings};

@@ -4,7 +4,7 @@
 //! at once: corruption can stop it, but cannot change a reply. Meanwhile the engine writes nothing, and the member sends no snapshot and
 //! does not count as caught up. The driver blocks if 256 MiB of changes accumulate.
 
-use super::error::{NodeError, io};
+use crate::error::{NodeError, io};
 use concur_core::StateLost;
 use concur_store::dir::DataDir;
 use concur_store::engine::{EngineError, RedbEngine};
@@ -17,7 +17,7 @@ const CACHE_BYTES: usize = 8 << 20;
 const EAGER_VERIFY_BYTES_MAX: u64 = 256 << 20;
 
 /// Opens the engine. `has_log_records` is true if the log has records of any group.
-pub(super) fn open_engine(dir: &DataDir, has_log_records: bool) -> Result<RedbEngine, NodeError> {
+pub(crate) fn open_engine(dir: &DataDir, has_log_records: bool) -> Result<RedbEngine, NodeError> {
     let path = dir.state_file();
     // A first start that was killed may have left a file without a header. The cluster description (the file `system`) is written after the
     // engine opens, and a vote is logged before it counts, so if neither exists, nothing was ever stored.
@@ -31,7 +31,7 @@ pub(super) fn open_engine(dir: &DataDir, has_log_records: bool) -> Result<RedbEn
 }
 
 /// Runs code that calls state machines. If one cannot read its state, returns an error that stops the node.
-pub(super) fn catch_state_read_error<T>(run: impl FnOnce() -> T) -> Result<T, NodeError> {
+pub(crate) fn catch_state_read_error<T>(run: impl FnOnce() -> T) -> Result<T, NodeError> {
     catch_unwind(AssertUnwindSafe(run)).map_err(|payload| {
         let StateLost(reason) = *payload.downcast().unwrap_or_else(|other_payload| resume_unwind(other_payload));
         let message = format!("{reason}. Check the disk, then restart this node: the entire state is verified at startup");

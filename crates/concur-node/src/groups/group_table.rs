@@ -1,10 +1,10 @@
 //! The table of a node's running groups, in which frontends look up handles.
 
-use crate::group_view::GroupView;
+use crate::groups::group_view::GroupView;
+use crate::groups::machine_service::MachineService;
 use crate::handle::{AnyHandle, Handle};
-use crate::machine_service::MachineService;
 #[cfg(feature = "serve")]
-use crate::recorders::RequestRecorder;
+use crate::metrics::recorders::RequestRecorder;
 use crate::requests::RequestLog;
 use bytes::Bytes;
 use concur_core::{GroupId, StateMachine};

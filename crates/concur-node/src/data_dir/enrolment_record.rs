@@ -1,7 +1,7 @@
 //! The file `enrolment` identifies the disk of a node that is started with a list, from before the disk has any data.
 
+use crate::data_dir::metadata_files::{ENROLMENT_FILE, RESTORE_STAGING_DIR, invalid_data_error, precedes_data, set_aside_directories};
 use crate::error::{NodeError, io, read_error};
-use crate::metadata_files::{ENROLMENT_FILE, RESTORE_STAGING_DIR, invalid_data_error, precedes_data, set_aside_directories};
 use crate::random::random_id;
 use bytes::Bytes;
 use concur_core::{Wire, wire_enum, wire_struct};

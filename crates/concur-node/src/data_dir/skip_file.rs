@@ -3,7 +3,7 @@
 //! The file is never synced, since sparse ticks exist to save syncs. Its times are lower bounds, so an old, torn or missing file can only
 //! delay an expiry.
 
-use crate::data_dir_watch::DataDirWatch;
+use crate::data_dir::data_dir_watch::DataDirWatch;
 use concur_core::{GroupId, Wire};
 use concur_replica::MeasuredSkip;
 use concur_store::dir::{overwrite_checksummed, read_checksummed};

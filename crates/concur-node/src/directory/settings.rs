@@ -1,7 +1,7 @@
 //! The query with which a node learns whether a namespace's members have applied its settings.
 
 use crate::directory::DirectoryHandle;
-use crate::peer_queries::respond;
+use crate::queries::respond;
 use concur_core::GroupId;
 use concur_directory::AdminReply;
 use concur_http::ResponseFuture;

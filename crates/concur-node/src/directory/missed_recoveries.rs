@@ -1,13 +1,13 @@
 //! The query with which a node asks its peers for the recoveries and restores that it has missed. The answers go to its
-//! [`ServingGate`](crate::serving_gate::ServingGate).
+//! [`ServingGate`](crate::groups::serving_gate::ServingGate).
 //!
 //! Each query has its own connection, because a paused node's links may look open, and a peer of another history accepts none.
 
-use crate::control::NodeSnapshot;
 use crate::directory::DirectoryHandle;
+use crate::groups::control::NodeSnapshot;
+use crate::groups::serving_gate::ReplacedGroups;
 use crate::ids::member_id;
-use crate::peer_queries::respond;
-use crate::serving_gate::ReplacedGroups;
+use crate::queries::respond;
 use concur_directory::{HistoryRelation, Lineage};
 use concur_http::ResponseFuture;
 use futures_util::future::{join, join_all};
