@@ -35,6 +35,7 @@ mod peers;
 #[cfg(feature = "serve")]
 mod queries;
 pub mod random;
+mod records;
 pub mod requests;
 mod seeding;
 mod snapshot_namespace;

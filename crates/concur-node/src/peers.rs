@@ -28,6 +28,8 @@ pub use in_process::InProcessTransport;
 pub(crate) use in_process_queries::{InProcessQueries, QueryHandler};
 pub(crate) use peer_info::{Attributes, GroupListing, LocalIdentity, MembershipReport, Peer, PeerEvent, PeerInfo};
 use peer_info::{INBOX_MAX, PeerVerdicts, lock};
+#[cfg(all(test, feature = "serve"))]
+pub(crate) use streams::AttributeStore;
 #[cfg(fuzzing)]
 pub use streams::fuzzing::read_frames;
 #[cfg(feature = "serve")]

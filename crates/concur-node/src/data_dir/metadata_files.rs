@@ -222,10 +222,7 @@ const GROUPS_FILE: &str = "groups";
 /// Compares a group with the way it was first started, or records it before its first vote. After a reconfiguration only the kind must
 /// match, because the stored configuration replaces the rest.
 pub(crate) fn check_group(config: &NodeConfig, group: &GroupOptions, kind: &str, is_reconfigured: bool) -> Result<(), NodeError> {
-    let path = config.data_dir.join(GROUPS_FILE);
-    let decode = |bytes| Vec::from_bytes(&Bytes::from(bytes)).map_err(|_| std::io::ErrorKind::InvalidData.into());
-    let file_contents = read_checksummed(&path).and_then(|file_contents| file_contents.map_or(Ok(Vec::new()), decode));
-    let mut records: Vec<(String, (String, String))> = file_contents.map_err(io(format!("cannot read {}", path.display())))?;
+    let mut records = read_groups(&config.data_dir)?;
 
     let description = describe_group(config, group);
 
@@ -235,7 +232,7 @@ pub(crate) fn check_group(config: &NodeConfig, group: &GroupOptions, kind: &str,
             return Ok(());
         }
         records.push((group.name.clone(), (kind.to_owned(), description)));
-        return write_checksummed(&path, &records.to_bytes()).map_err(io(format!("cannot write {}", path.display())));
+        return write_groups(&config.data_dir, &records);
     };
     let difference = if first_kind != kind {
         format!("namespace {} is of the kind `{first_kind}`, not `{kind}`", group.name)
@@ -245,6 +242,20 @@ pub(crate) fn check_group(config: &NodeConfig, group: &GroupOptions, kind: &str,
         return Ok(());
     };
     Err(NodeError::OtherSystem { path: config.data_dir.clone(), difference })
+}
+
+type FirstStarts = Vec<(String, (String, String))>;
+
+pub(crate) fn read_groups(data_dir: &Path) -> Result<FirstStarts, NodeError> {
+    let path = data_dir.join(GROUPS_FILE);
+    let decode = |bytes| Vec::from_bytes(&Bytes::from(bytes)).map_err(|_| std::io::ErrorKind::InvalidData.into());
+    let file_contents = read_checksummed(&path).and_then(|file_contents| file_contents.map_or(Ok(Vec::new()), decode));
+    file_contents.map_err(io(format!("cannot read {}", path.display())))
+}
+
+pub(crate) fn write_groups(data_dir: &Path, records: &FirstStarts) -> Result<(), NodeError> {
+    let path = data_dir.join(GROUPS_FILE);
+    write_checksummed(&path, &records.to_bytes()).map_err(io(format!("cannot write {}", path.display())))
 }
 
 /// When the group was last known to be live: the recorded time, or else the log's modification time.

@@ -43,6 +43,10 @@ impl SkipFile {
         };
     }
 
+    pub(crate) fn write(path: &Path, contents: &Contents) -> std::io::Result<()> {
+        overwrite_checksummed(path, &contents.to_bytes())
+    }
+
     /// Writes the changes periodically, on a thread that may wait for a stalled disk.
     pub(crate) async fn run(self: Arc<Self>, watch: Arc<DataDirWatch>) {
         let mut written = self.recovered.clone();
@@ -53,10 +57,10 @@ impl SkipFile {
                 continue;
             }
 
-            let (path, bytes, watch) = (self.path.clone(), Contents::from_iter(current.clone()).to_bytes(), watch.clone());
+            let (path, contents, watch) = (self.path.clone(), Contents::from_iter(current.clone()), watch.clone());
             let write = move || {
                 watch.check();
-                !watch.is_lost() && overwrite_checksummed(&path, &bytes).is_ok()
+                !watch.is_lost() && Self::write(&path, &contents).is_ok()
             };
             if tokio::task::spawn_blocking(write).await.unwrap_or(false) {
                 written = current;

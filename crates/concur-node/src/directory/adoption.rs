@@ -59,10 +59,7 @@ impl PendingPlacements {
 
     /// The placements of the file and of the configuration, which takes precedence.
     pub(super) fn load(config: &NodeConfig) -> Self {
-        let mut pending = Self::read(&config.data_dir).unwrap_or_else(|error| {
-            tracing::warn!("cannot read the file `{FILE_NAME}`: {error}. Unless another node has it, the restored namespaces stay pinned");
-            Self::default()
-        });
+        let mut pending = Self::read_or_warn(&config.data_dir);
         for (id, jurisdiction) in &config.namespace_jurisdictions {
             let (_, rule) = pending.namespaces.entry(*id).or_insert((Placement::Pinned, RegionRule::Anywhere));
             *rule = RegionRule::Jurisdiction(jurisdiction.clone());
@@ -74,6 +71,13 @@ impl PendingPlacements {
         }
         pending.regions.extend(config.jurisdictions.clone().into_iter().filter(|(_, jurisdictions)| !jurisdictions.is_empty()));
         pending
+    }
+
+    pub(crate) fn read_or_warn(data_dir: &Path) -> Self {
+        Self::read(data_dir).unwrap_or_else(|error| {
+            tracing::warn!("cannot read the file `{FILE_NAME}`: {error}. Unless another node has it, the restored namespaces stay pinned");
+            Self::default()
+        })
     }
 
     fn read(data_dir: &Path) -> std::io::Result<Self> {

@@ -26,12 +26,12 @@ impl BackupTimes {
         Self { by_group: Mutex::new(by_group), file_lock: Mutex::default() }
     }
 
-    pub(super) fn get(&self, group: GroupId) -> Option<u64> {
+    pub(crate) fn get(&self, group: GroupId) -> Option<u64> {
         self.by_group.lock().unwrap_or_else(PoisonError::into_inner).get(&group).copied()
     }
 
     /// Sets a group's time to now, and forgets the groups that are not `hosted`. It blocks until the file is written.
-    pub(super) fn record(&self, group: GroupId, hosted: &BTreeSet<GroupId>, data_dir: &Path) {
+    pub(crate) fn record(&self, group: GroupId, hosted: &BTreeSet<GroupId>, data_dir: &Path) {
         let _file_lock = self.file_lock.lock();
         let mut times = self.by_group.lock().unwrap_or_else(PoisonError::into_inner);
         times.insert(group, UNIX_EPOCH.elapsed().unwrap_or_default().as_secs());

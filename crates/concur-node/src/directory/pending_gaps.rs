@@ -32,7 +32,7 @@ pub fn add_pending_gaps(data_dir: &Path, gaps: &[RestoreGap]) -> Result<(), Node
     write_checksummed(&path, &(VERSION, pending).to_bytes()).map_err(io(format!("cannot write {}", path.display())))
 }
 
-fn read(data_dir: &Path) -> Option<Vec<RestoreGap>> {
+pub(crate) fn read(data_dir: &Path) -> Option<Vec<RestoreGap>> {
     let contents = read_checksummed(&data_dir.join(FILE_NAME));
     let contents = contents.inspect_err(|error| tracing::warn!("cannot read the file `{FILE_NAME}`: {error}")).ok()??;
     let (version, gaps): (u8, _) = Wire::from_bytes(&Bytes::from(contents)).ok()?;

@@ -17,6 +17,13 @@ const VERSION: u8 = 1;
 pub struct RestoredOperators(pub BTreeMap<String, (OperatorRole, Credential)>);
 
 impl RestoredOperators {
+    pub(crate) fn read(data_dir: &Path) -> Option<Self> {
+        let contents = read_checksummed(&data_dir.join(FILE_NAME));
+        let contents = contents.inspect_err(|error| tracing::warn!("cannot read the file `{FILE_NAME}`: {error}")).ok()??;
+        let (version, operators): (u8, _) = Wire::from_bytes(&Bytes::from(contents)).ok()?;
+        (version == VERSION).then_some(RestoredOperators(operators))
+    }
+
     /// Writes the file.
     ///
     /// # Errors
@@ -31,10 +38,7 @@ impl RestoredOperators {
 impl DirectoryHandle {
     /// The operators that wait for the directory; `None` unless this node was restored from a cluster that had one.
     pub fn restored_operators(&self) -> Option<RestoredOperators> {
-        let contents = read_checksummed(&self.0.node.config.data_dir.join(FILE_NAME));
-        let contents = contents.inspect_err(|error| tracing::warn!("cannot read the file `{FILE_NAME}`: {error}")).ok()??;
-        let (version, operators): (u8, _) = Wire::from_bytes(&Bytes::from(contents)).ok()?;
-        (version == VERSION).then_some(RestoredOperators(operators))
+        RestoredOperators::read(&self.0.node.config.data_dir)
     }
 
     /// Imports the waiting operators, and deletes their file. Returns `false` if that must be tried again.

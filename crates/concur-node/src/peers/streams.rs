@@ -51,7 +51,7 @@ use crate::config::NodeConfig;
 use crate::data_dir::lineage::LineageStore;
 use crate::metrics::PeerMetrics;
 use acceptor::InboundHandler;
-use attributes::AttributeStore;
+pub(crate) use attributes::AttributeStore;
 use bytes::Bytes;
 use concur_directory::Directory;
 use concur_network::LinkLoad;

@@ -29,7 +29,7 @@ pub(crate) struct AttributeStore {
 
 impl AttributeStore {
     /// Reads the file. A corrupt file is treated as empty, because peers resend their attributes.
-    pub(super) fn read(directory: &Path) -> Self {
+    pub(crate) fn read(directory: &Path) -> Self {
         let path = directory.join("members");
         let entries =
             read_checksummed(&path).ok().flatten().and_then(|bytes| Vec::<(u64, Attributes)>::from_bytes(&Bytes::from(bytes)).ok());
@@ -41,11 +41,11 @@ impl AttributeStore {
         lock(&self.current_attributes).clone()
     }
 
-    pub(super) fn get(&self, node: u64) -> Option<Attributes> {
+    pub(crate) fn get(&self, node: u64) -> Option<Attributes> {
         lock(&self.current_attributes).get(&node).cloned()
     }
 
-    pub(super) fn insert(&self, node: u64, attributes: Attributes, is_member: impl Fn(u64) -> bool) {
+    pub(crate) fn insert(&self, node: u64, attributes: Attributes, is_member: impl Fn(u64) -> bool) {
         let mut by_node = lock(&self.current_attributes);
         if by_node.len() >= ENTRIES_MAX {
             by_node.retain(|&node, _| is_member(node));
@@ -54,7 +54,7 @@ impl AttributeStore {
     }
 
     /// Persists the changes. After a failure the next call tries again.
-    pub(super) async fn persist(self: &Arc<Self>) {
+    pub(crate) async fn persist(self: &Arc<Self>) {
         if lock(&self.current_attributes).eq(&self.persisted_attributes.try_lock().map(|persisted| persisted.clone()).unwrap_or_default()) {
             return;
         }
