@@ -45,8 +45,6 @@ pub use hosted_groups::{HostedGroups, HostedRecord};
 pub(crate) use kind::load_stored_copy;
 pub(crate) use kind::{DirectoryKind, load_previous_copy};
 pub use pending_gaps::add_pending_gaps;
-#[cfg(all(test, feature = "serve"))]
-pub(crate) use pending_gaps::read as read_pending_gaps;
 #[cfg(feature = "serve")]
 pub use protection::{ProtectionSurvey, ReportedProtection};
 pub use restored_operators::RestoredOperators;

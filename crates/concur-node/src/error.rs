@@ -5,8 +5,7 @@ use concur_store::dir::DirError;
 use concur_store::engine::EngineError;
 use concur_store::log::LogError;
 use concur_tls::TlsError;
-use std::io::ErrorKind;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 pub(crate) const PERMISSION_ADVICE: &str = "Run Concur as the owner of the data directory, or give that to this user with `chown -R`";
 
@@ -98,23 +97,4 @@ impl From<concur_http::ListenError> for NodeError {
 pub fn io(operation: impl Into<String>) -> impl FnOnce(std::io::Error) -> NodeError {
     let operation = operation.into();
     move |source| NodeError::Io { what: operation, source }
-}
-
-/// The error for a file that has a valid checksum, but cannot be decoded. After a downgrade every node may have one, so it is no damage.
-pub(crate) fn unknown_format() -> std::io::Error {
-    std::io::Error::new(ErrorKind::Unsupported, "the file is intact, but its format is unknown. Start the release that wrote it")
-}
-
-/// Returns a function that wraps the error of reading a file in the data directory. `if_damaged` follows the path only if the contents are
-/// at fault, because its advice may discard the data.
-pub(crate) fn read_error(path: &Path, if_damaged: &str) -> impl FnOnce(std::io::Error) -> NodeError {
-    move |source| {
-        let path = path.display();
-        let what = match source.kind() {
-            ErrorKind::InvalidData => format!("cannot read {path}, {if_damaged}"),
-            ErrorKind::PermissionDenied => format!("cannot read {path}. {PERMISSION_ADVICE}"),
-            _ => format!("cannot read {path}"),
-        };
-        NodeError::Io { what, source }
-    }
 }

@@ -1,45 +1,20 @@
 //! The file `enrolment` identifies the disk of a node that is started with a list, from before the disk has any data.
 
-use crate::data_dir::metadata_files::{ENROLMENT_FILE, RESTORE_STAGING_DIR, invalid_data_error, precedes_data, set_aside_directories};
-use crate::error::{NodeError, io, read_error};
+use crate::data_dir::metadata_files::{RESTORE_STAGING_DIR, invalid_data_error, precedes_data, set_aside_directories};
+use crate::error::{NodeError, io};
 use crate::random::random_id;
-use bytes::Bytes;
-use concur_core::{Wire, wire_enum, wire_struct};
-use concur_directory::{Applicant, BootstrapRecord, check_listed_name};
+pub use crate::records::contents::{EnrolmentRecord, EnrolmentStage};
+use crate::records::files::ENROLMENT;
+use concur_directory::{Applicant, check_listed_name};
 use concur_peers::Newcomer;
-use concur_store::dir::{DataDir, read_checksummed, write_checksummed};
+use concur_store::dir::DataDir;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-const VERSION: u8 = 1;
 /// The other files with fixed names in a data directory.
 const NODE_FILES: &str = "alive backups gaps groups hosted identity initial-namespaces joined lineage lock members namespaces operators peers \
                           placements recovering reserve reserve.startup runs skips state.new state.redb state.unverified system";
-
-/// The contents of the file.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct EnrolmentRecord {
-    /// The node at its last start, and its disk.
-    pub applicant: Applicant,
-    /// The bootstrap that the disk has promised or founded.
-    pub(crate) promise: Option<BootstrapRecord>,
-    /// What the disk holds.
-    pub stage: EnrolmentStage,
-}
-
-/// What a disk holds.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum EnrolmentStage {
-    /// Nothing, and it has never voted.
-    Empty,
-    /// A member's data.
-    Member,
-    /// No vote, and only data that other nodes have too.
-    Retired,
-    /// The remains of a retired node that its cluster has removed.
-    Erasing,
-}
 
 impl EnrolmentRecord {
     /// Reads the file, if it exists.
@@ -48,15 +23,7 @@ impl EnrolmentRecord {
     ///
     /// Fails if it is damaged or cannot be read.
     pub fn read(data_dir: &Path) -> Result<Option<Self>, NodeError> {
-        let path = data_dir.join(ENROLMENT_FILE);
-        let decode = |bytes| match <(u8, Self)>::from_bytes(&Bytes::from(bytes)) {
-            Ok((VERSION, record)) => Ok(record),
-            _ => Err(crate::error::unknown_format()),
-        };
-        read_checksummed(&path).and_then(|contents| contents.map(decode).transpose()).map_err(read_error(
-            &path,
-            "which identifies this node's disk. If it is damaged, move the data directory away, so that the node is rebuilt",
-        ))
+        ENROLMENT.read(data_dir)
     }
 
     /// Reads the file and checks it against the directory, or creates it in an empty one. A disk with data keeps its last addresses. The
@@ -127,8 +94,7 @@ impl EnrolmentRecord {
     }
 
     pub(crate) fn write(&self, data_dir: &Path) -> Result<(), NodeError> {
-        let path = data_dir.join(ENROLMENT_FILE);
-        write_checksummed(&path, &(VERSION, self.clone()).to_bytes()).map_err(io(format!("cannot write {}", path.display())))
+        ENROLMENT.write(data_dir, self)
     }
 
     fn of_new_disk(node: Newcomer, last_incarnation: u64) -> Self {
@@ -157,9 +123,6 @@ fn create_and_list(data_dir: &Path) -> std::io::Result<Vec<PathBuf>> {
     Ok(paths.into_iter().filter(|path| !precedes_data(path)).collect())
 }
 
-wire_struct!(EnrolmentRecord { applicant, promise, stage });
-wire_enum!(EnrolmentStage { 0 => Empty, 1 => Member, 2 => Retired, 3 => Erasing });
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -170,7 +133,7 @@ mod tests {
         let listing = page.split("```").nth(1).unwrap();
         let names = listing.lines().filter_map(|line| line.strip_prefix("  ")?.split("  ").next()).flat_map(|names| names.split(", "));
         let kept = Vec::from_iter(names.filter(|name| !name.is_empty() && !is_node_file(name.as_ref())));
-        assert_eq!(kept, ["log/0000000000000000.wal", "machine-files/", ENROLMENT_FILE, "zookeeper-import", "set-aside-TIME/"]);
+        assert_eq!(kept, ["log/0000000000000000.wal", "machine-files/", ENROLMENT.name, "zookeeper-import", "set-aside-TIME/"]);
         assert!(["hosted.tmp", "seed-1f.snapshot"].iter().all(|name| is_node_file(name.as_ref())));
         assert!(!["root-password", ".env", "notes.tmp", "state.snapshot", "seed-data"].iter().any(|name| is_node_file(name.as_ref())));
     }

@@ -13,23 +13,23 @@
 //!
 //! The file changes only a few times in a disk's life, so the node writes it on its own thread, before it acts on the change.
 
-use crate::error::{NodeError, io, read_error};
+use crate::error::NodeError;
 use crate::ids::{directory_id, hash_strings, is_directory_id, member_id};
 use crate::join::JoinRecord;
 use crate::random::random_id;
+pub(crate) use crate::records::contents::LineageRecord;
+use crate::records::files::LINEAGE;
 use bytes::Bytes;
-use concur_core::{GroupId, Wire, wire_struct};
+use concur_core::{GroupId, Wire};
 use concur_directory::{DiskId, ForcedRecovery, HistoryRelation, Lineage};
 use concur_peers::Configuration;
-use concur_store::dir::{DataDir, Identity, Owner, read_checksummed, write_checksummed};
+use concur_store::dir::{DataDir, Identity, Owner};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 use tokio::sync::watch;
 
-const FILE_NAME: &str = "lineage";
-const VERSION: u8 = 1;
 /// The releases that create data directories at this feature level or above have lineages.
 const LINEAGE_LEVEL: u32 = 5;
 /// How long a refusal is reported. A running peer retries more often.
@@ -51,7 +51,7 @@ pub fn record_forced_recovery(dir: &DataDir, groups: impl Iterator<Item = GroupI
         survivor_incarnation: dir.identity().incarnation,
         wall_ms: SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64,
     });
-    record.write(dir.root()).map_err(io(format!("cannot write {}", dir.root().join(FILE_NAME).display())))
+    LINEAGE.write(dir.root(), &record)
 }
 
 /// Decodes the lineage in a peer's message. Releases without lineages send none.
@@ -179,7 +179,7 @@ impl LineageStore {
         let result = change(record);
         if *record != previous || *has_failed_write {
             let write = record.write(&self.data_dir);
-            *has_failed_write = write.inspect_err(|error| tracing::warn!("cannot write the file `{FILE_NAME}`: {error}")).is_err();
+            *has_failed_write = write.inspect_err(|error| tracing::warn!("cannot write the file `{}`: {error}", LINEAGE.name)).is_err();
         }
         result
     }
@@ -194,15 +194,6 @@ impl LineageStore {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
-
-/// The contents of the file.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct LineageRecord {
-    pub(crate) lineage: Lineage,
-    groups_with_lost_votes: BTreeSet<GroupId>,
-}
-
-wire_struct!(LineageRecord { lineage, groups_with_lost_votes });
 
 impl LineageRecord {
     /// The record of an empty disk. `reported` is the lineage of the members that it joins, if they have one.
@@ -226,17 +217,7 @@ impl LineageRecord {
 
     /// Reads the file. A data directory from a restore or from an earlier release has none yet.
     pub(crate) fn load(dir: &DataDir) -> Result<Self, NodeError> {
-        let path = dir.root().join(FILE_NAME);
-        let decode = |bytes| match <(u8, Self)>::from_bytes(&Bytes::from(bytes)) {
-            Ok((VERSION, record)) => Ok(record),
-            _ => Err(crate::error::unknown_format()),
-        };
-        let stored = read_checksummed(&path).and_then(|contents| contents.map(decode).transpose()).map_err(read_error(
-            &path,
-            "which identifies the history of this node's data. Move the data directory away and rebuild the node from its \
-             peers. If it has none, move only this file away",
-        ))?;
-        if let Some(record) = stored {
+        if let Some(record) = LINEAGE.read(dir.root())? {
             return Ok(record);
         }
         let Identity { node, incarnation, salt, feature_level, .. } = *dir.identity();
@@ -250,7 +231,7 @@ impl LineageRecord {
     }
 
     pub(crate) fn write(&self, data_dir: &Path) -> std::io::Result<()> {
-        write_checksummed(&data_dir.join(FILE_NAME), &(VERSION, self.clone()).to_bytes())
+        LINEAGE.try_write(data_dir, self)
     }
 
     fn new(lineage: Lineage) -> Self {
@@ -260,7 +241,7 @@ impl LineageRecord {
 
 /// The salt of a disk's log is random and never changes.
 fn founding_disk(incarnation: u64, salt: u64) -> DiskId {
-    DiskId { incarnation, nonce: Some(hash_strings([FILE_NAME, &format!("{salt:016x}")].into_iter())) }
+    DiskId { incarnation, nonce: Some(hash_strings(["lineage", &format!("{salt:016x}")].into_iter())) }
 }
 
 /// The lineage of a disk that was given none, from the node ids and incarnations that it knows.

@@ -4,9 +4,10 @@
 
 use crate::config::{GroupOptions, NodeConfig};
 use crate::error::{NodeError, PERMISSION_ADVICE, io};
-use bytes::Bytes;
-use concur_core::{Ordering, ReplicaSet, Wire};
-use concur_store::dir::{DataDir, read_checksummed, write_atomic, write_checksummed};
+use crate::records::contents::FirstStart;
+use crate::records::files::{ENROLMENT_FILE, GROUPS, JOINED};
+use concur_core::{Ordering, ReplicaSet};
+use concur_store::dir::{DataDir, write_atomic};
 use std::fmt::Write;
 use std::path::Path;
 use std::time::SystemTime;
@@ -39,8 +40,6 @@ pub(crate) fn check_permissions(data_dir: &Path) -> Result<(), NodeError> {
 /// The subdirectory in which a restore builds a data directory.
 pub const RESTORE_STAGING_DIR: &str = ".restoring";
 
-/// The file that identifies the disk of a node that is started with a list.
-pub(crate) const ENROLMENT_FILE: &str = "enrolment";
 /// Starts the name of a subdirectory with the data from before the node's removal.
 pub(crate) const SET_ASIDE_PREFIX: &str = "set-aside-";
 
@@ -110,7 +109,7 @@ pub(crate) fn check_join_record(dir: &mut DataDir, has_join_record: bool) -> Res
     }
     let reason = "the file is missing, and without it this node would act as a founding member. Restore the file, or move the data directory \
               away and let the node rejoin with an empty one";
-    Err(invalid_data_error(&dir.root().join("joined"), reason))
+    Err(invalid_data_error(&JOINED.path(dir.root()), reason))
 }
 
 pub(crate) fn invalid_data_error(path: &Path, reason: &str) -> NodeError {
@@ -215,24 +214,20 @@ fn member_names(config: &NodeConfig, members: ReplicaSet) -> String {
     names.map(|member| member.name.as_str()).collect::<Vec<_>>().join(" ")
 }
 
-/// The file that records the groups that `system` does not describe completely: those that were started while the node ran, and those
-/// that name a kind. It holds a namespace, a kind and a description for each.
-const GROUPS_FILE: &str = "groups";
-
 /// Compares a group with the way it was first started, or records it before its first vote. After a reconfiguration only the kind must
 /// match, because the stored configuration replaces the rest.
 pub(crate) fn check_group(config: &NodeConfig, group: &GroupOptions, kind: &str, is_reconfigured: bool) -> Result<(), NodeError> {
-    let mut records = read_groups(&config.data_dir)?;
+    let mut records = GROUPS.read(&config.data_dir)?.unwrap_or_default();
 
     let description = describe_group(config, group);
 
-    let first_start = records.iter().find(|(name, _)| *name == group.name).map(|(_, first_start)| first_start.clone());
-    let Some((first_kind, first_description)) = first_start else {
+    let first_start = records.iter().find(|record| record.namespace == group.name).cloned();
+    let Some(FirstStart { kind: first_kind, description: first_description, .. }) = first_start else {
         if config.groups.iter().any(|configured_entry| configured_entry.id == group.id && configured_entry.kind.is_empty()) {
             return Ok(());
         }
-        records.push((group.name.clone(), (kind.to_owned(), description)));
-        return write_groups(&config.data_dir, &records);
+        records.push(FirstStart { namespace: group.name.clone(), kind: kind.to_owned(), description });
+        return GROUPS.write(&config.data_dir, &records);
     };
     let difference = if first_kind != kind {
         format!("namespace {} is of the kind `{first_kind}`, not `{kind}`", group.name)
@@ -242,20 +237,6 @@ pub(crate) fn check_group(config: &NodeConfig, group: &GroupOptions, kind: &str,
         return Ok(());
     };
     Err(NodeError::OtherSystem { path: config.data_dir.clone(), difference })
-}
-
-type FirstStarts = Vec<(String, (String, String))>;
-
-pub(crate) fn read_groups(data_dir: &Path) -> Result<FirstStarts, NodeError> {
-    let path = data_dir.join(GROUPS_FILE);
-    let decode = |bytes| Vec::from_bytes(&Bytes::from(bytes)).map_err(|_| std::io::ErrorKind::InvalidData.into());
-    let file_contents = read_checksummed(&path).and_then(|file_contents| file_contents.map_or(Ok(Vec::new()), decode));
-    file_contents.map_err(io(format!("cannot read {}", path.display())))
-}
-
-pub(crate) fn write_groups(data_dir: &Path, records: &FirstStarts) -> Result<(), NodeError> {
-    let path = data_dir.join(GROUPS_FILE);
-    write_checksummed(&path, &records.to_bytes()).map_err(io(format!("cannot write {}", path.display())))
 }
 
 /// When the group was last known to be live: the recorded time, or else the log's modification time.

@@ -4,8 +4,9 @@
 //! subdirectory is a complete data directory, and only an operator deletes it.
 
 use crate::data_dir::enrolment_record::{EnrolmentRecord, EnrolmentStage, is_node_file};
-use crate::data_dir::metadata_files::{ENROLMENT_FILE, SET_ASIDE_PREFIX};
+use crate::data_dir::metadata_files::SET_ASIDE_PREFIX;
 use crate::error::{NodeError, io};
+use crate::records::files::ENROLMENT_FILE;
 use concur_store::FileLock;
 use std::fs::{self, File};
 use std::path::Path;

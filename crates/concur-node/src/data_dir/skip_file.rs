@@ -4,9 +4,9 @@
 //! delay an expiry.
 
 use crate::data_dir::data_dir_watch::DataDirWatch;
-use concur_core::{GroupId, Wire};
+use crate::records::files::SKIPS;
+use concur_core::GroupId;
 use concur_replica::MeasuredSkip;
-use concur_store::dir::{overwrite_checksummed, read_checksummed};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -14,11 +14,9 @@ use std::time::Duration;
 
 const WRITE_INTERVAL: Duration = Duration::from_secs(1);
 
-type Contents = Vec<(GroupId, MeasuredSkip)>;
-
 #[derive(Debug, Default)]
 pub(crate) struct SkipFile {
-    path: PathBuf,
+    data_dir: PathBuf,
     /// The file's contents at the start.
     pub(crate) recovered: BTreeMap<GroupId, MeasuredSkip>,
     current: Mutex<BTreeMap<GroupId, MeasuredSkip>>,
@@ -26,13 +24,11 @@ pub(crate) struct SkipFile {
 
 impl SkipFile {
     pub(crate) fn load(data_dir: &Path) -> Arc<Self> {
-        let path = data_dir.join("skips");
-        let contents = read_checksummed(&path).ok().flatten().and_then(|bytes| Contents::from_bytes(&bytes.into()).ok());
-        let recovered = BTreeMap::from_iter(contents.unwrap_or_default());
+        let recovered = BTreeMap::from_iter(SKIPS.read(data_dir).unwrap_or_default());
         if !recovered.is_empty() {
             tracing::info!("resuming the time of long leases and timers; if a quorum lost power, they may end up to a minute later");
         }
-        Arc::new(Self { path, recovered, ..Self::default() })
+        Arc::new(Self { data_dir: data_dir.to_owned(), recovered, ..Self::default() })
     }
 
     pub(crate) fn record(&self, group: GroupId, skip: Option<MeasuredSkip>) {
@@ -41,10 +37,6 @@ impl SkipFile {
             Some(skip) => current.insert(group, skip),
             None => current.remove(&group),
         };
-    }
-
-    pub(crate) fn write(path: &Path, contents: &Contents) -> std::io::Result<()> {
-        overwrite_checksummed(path, &contents.to_bytes())
     }
 
     /// Writes the changes periodically, on a thread that may wait for a stalled disk.
@@ -57,10 +49,12 @@ impl SkipFile {
                 continue;
             }
 
-            let (path, contents, watch) = (self.path.clone(), Contents::from_iter(current.clone()), watch.clone());
+            let data_dir = self.data_dir.clone();
+            let skips = Vec::from_iter(current.clone());
+            let watch = watch.clone();
             let write = move || {
                 watch.check();
-                !watch.is_lost() && Self::write(&path, &contents).is_ok()
+                !watch.is_lost() && SKIPS.try_write(&data_dir, &skips).is_ok()
             };
             if tokio::task::spawn_blocking(write).await.unwrap_or(false) {
                 written = current;

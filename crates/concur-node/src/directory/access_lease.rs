@@ -4,16 +4,11 @@
 //! The file `strict-access` repeats the setting, so a node is strict before it has a directory: at a bootstrap, and after a restore or a
 //! recovery. A directory that has never had the setting adopts it from there.
 
-use crate::error::{NodeError, io};
-use concur_core::Wire;
-use concur_store::dir::{read_checksummed, write_checksummed};
-use std::io::ErrorKind;
+use crate::error::NodeError;
+use crate::records::files::STRICT_ACCESS;
 use std::path::Path;
 use std::time::{Duration, Instant, SystemTime};
 use tokio::sync::watch;
-
-const FILE_NAME: &str = "strict-access";
-const VERSION: u8 = 1;
 
 /// How a node admits clients to data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -63,11 +58,10 @@ pub(crate) struct AccessLease {
 ///
 /// Fails if the disk cannot be written.
 pub fn store_strict_access(data_dir: &Path, grace_s: u32) -> Result<(), NodeError> {
-    let path = data_dir.join(FILE_NAME);
-    if grace_s == 0 && !path.exists() {
+    if grace_s == 0 && !STRICT_ACCESS.exists(data_dir) {
         return Ok(());
     }
-    write_checksummed(&path, &(VERSION, grace_s).to_bytes()).map_err(io(format!("cannot write {}", path.display())))
+    STRICT_ACCESS.write(data_dir, &grace_s)
 }
 
 /// Reads what [`store_strict_access`] has stored.
@@ -76,13 +70,7 @@ pub fn store_strict_access(data_dir: &Path, grace_s: u32) -> Result<(), NodeErro
 ///
 /// Fails if the file is damaged.
 pub fn load_strict_access(data_dir: &Path) -> Result<u32, NodeError> {
-    let path = data_dir.join(FILE_NAME);
-    let grace_s = read_checksummed(&path).and_then(|contents| match contents.map(|bytes| Wire::from_bytes(&bytes.into())) {
-        None => Ok(0),
-        Some(Ok((VERSION, grace_s))) => Ok(grace_s),
-        Some(_) => Err(ErrorKind::InvalidData.into()),
-    });
-    grace_s.map_err(io(format!("cannot read {}, which is the same on every node; copy it from another", path.display())))
+    Ok(STRICT_ACCESS.read(data_dir)?.unwrap_or(0))
 }
 
 impl AccessLease {

@@ -6,31 +6,16 @@
 
 use super::{AdminError, DirectoryContext, DirectoryHandle};
 use crate::config::NodeConfig;
-use crate::error::{NodeError, io};
-use bytes::Bytes;
-use concur_core::{GroupId, Wire, wire_struct};
+use crate::error::NodeError;
+pub use crate::records::contents::PendingPlacements;
+use crate::records::files::PLACEMENTS;
+use concur_core::GroupId;
 use concur_directory::{Command, Directory, Placement, RegionRule};
 use concur_peers::Change;
-use concur_store::dir::{read_checksummed, write_checksummed};
-use std::collections::{BTreeMap, BTreeSet};
-use std::io::ErrorKind;
 use std::path::Path;
 use std::time::Duration;
 
-const FILE_NAME: &str = "placements";
-const VERSION: u8 = 1;
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
-
-/// The regions and placements that await their adoption.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct PendingPlacements {
-    /// The jurisdictions of each region.
-    pub regions: BTreeMap<String, BTreeSet<String>>,
-    /// The placement and the rule of each namespace.
-    pub namespaces: BTreeMap<GroupId, (Placement, RegionRule)>,
-}
-
-wire_struct!(PendingPlacements { regions, namespaces });
 
 impl PendingPlacements {
     /// Writes the file, unless there is nothing to adopt.
@@ -42,8 +27,7 @@ impl PendingPlacements {
         if self.namespaces.is_empty() {
             return Ok(());
         }
-        let path = data_dir.join(FILE_NAME);
-        write_checksummed(&path, &(VERSION, self.clone()).to_bytes()).map_err(io(format!("cannot write {}", path.display())))
+        PLACEMENTS.write(data_dir, self)
     }
 
     /// Makes a stopped node bootstrap a directory at its next start. Keeps the placements that are already pending.
@@ -52,14 +36,15 @@ impl PendingPlacements {
     ///
     /// Fails if the disk cannot be written.
     pub fn request_directory(data_dir: &Path, primary_group: GroupId) -> Result<(), NodeError> {
-        let mut pending = Self::read(data_dir).unwrap_or_default();
+        // This replaces a damaged file, whose placements are lost in any case.
+        let mut pending = PLACEMENTS.try_read(data_dir).ok().flatten().unwrap_or_default();
         pending.namespaces.entry(primary_group).or_insert((Placement::Pinned, RegionRule::Anywhere));
         pending.write(data_dir)
     }
 
     /// The placements of the file and of the configuration, which takes precedence.
     pub(super) fn load(config: &NodeConfig) -> Self {
-        let mut pending = Self::read_or_warn(&config.data_dir);
+        let mut pending = PLACEMENTS.read(&config.data_dir).unwrap_or_default();
         for (id, jurisdiction) in &config.namespace_jurisdictions {
             let (_, rule) = pending.namespaces.entry(*id).or_insert((Placement::Pinned, RegionRule::Anywhere));
             *rule = RegionRule::Jurisdiction(jurisdiction.clone());
@@ -71,21 +56,6 @@ impl PendingPlacements {
         }
         pending.regions.extend(config.jurisdictions.clone().into_iter().filter(|(_, jurisdictions)| !jurisdictions.is_empty()));
         pending
-    }
-
-    pub(crate) fn read_or_warn(data_dir: &Path) -> Self {
-        Self::read(data_dir).unwrap_or_else(|error| {
-            tracing::warn!("cannot read the file `{FILE_NAME}`: {error}. Unless another node has it, the restored namespaces stay pinned");
-            Self::default()
-        })
-    }
-
-    fn read(data_dir: &Path) -> std::io::Result<Self> {
-        let Some(contents) = read_checksummed(&data_dir.join(FILE_NAME))? else { return Ok(Self::default()) };
-        match <(u8, Self)>::from_bytes(&Bytes::from(contents)) {
-            Ok((VERSION, pending)) => Ok(pending),
-            _ => Err(ErrorKind::InvalidData.into()),
-        }
     }
 
     /// The commands for the namespaces that the directory lists, and whose placements it has not adopted.
@@ -116,11 +86,13 @@ impl DirectoryHandle {
     /// Runs until the directory has adopted all of this node's pending placements, and then deletes their file.
     pub(crate) async fn adopt_placements(self) {
         let (context, mut local_copy) = (&*self.0, self.subscribe());
-        let (pending, path) = (PendingPlacements::load(&context.node.config), context.node.config.data_dir.join(FILE_NAME));
+        let data_dir = &context.node.config.data_dir;
+        let pending = PendingPlacements::load(&context.node.config);
         if pending.namespaces.is_empty() {
             return;
         }
-        let bootstraps_directory = (path.exists() || context.node.config.listing.is_some()) && context.node.config.dynamic_membership;
+        let bootstraps_directory =
+            (PLACEMENTS.exists(data_dir) || context.node.config.listing.is_some()) && context.node.config.dynamic_membership;
         loop {
             let copy = local_copy.borrow_and_update().clone();
             let needs_retry = match copy {
@@ -139,7 +111,7 @@ impl DirectoryHandle {
             }
         }
         // If the file stays, the next start finds nothing to adopt, and tries again.
-        let _ = std::fs::remove_file(path);
+        let _ = PLACEMENTS.remove(data_dir);
     }
 }
 

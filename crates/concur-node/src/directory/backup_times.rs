@@ -1,14 +1,11 @@
 //! `BackupTimes` keeps the times of the snapshots that this node has sent. It uses a file, because a cluster may have no directory.
 
-use concur_core::{GroupId, Wire};
-use concur_store::dir::{read_checksummed, write_checksummed};
+use crate::records::files::BACKUPS;
+use concur_core::GroupId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 use std::time::UNIX_EPOCH;
-
-const FILE_NAME: &str = "backups";
-const VERSION: u8 = 1;
 
 /// When each group's last current snapshot from this node was saved, in seconds since 1970.
 #[derive(Debug)]
@@ -19,10 +16,8 @@ pub(crate) struct BackupTimes {
 }
 
 impl BackupTimes {
-    /// A damaged file counts as empty, so that the alert asks for new backups.
     pub(crate) fn load(data_dir: &Path) -> Self {
-        let contents = read_checksummed(&data_dir.join(FILE_NAME)).ok().flatten().unwrap_or_default();
-        let by_group = if let Ok((VERSION, times)) = Wire::from_bytes(&contents.into()) { times } else { BTreeMap::new() };
+        let by_group = BACKUPS.read(data_dir).unwrap_or_default();
         Self { by_group: Mutex::new(by_group), file_lock: Mutex::default() }
     }
 
@@ -36,10 +31,10 @@ impl BackupTimes {
         let mut times = self.by_group.lock().unwrap_or_else(PoisonError::into_inner);
         times.insert(group, UNIX_EPOCH.elapsed().unwrap_or_default().as_secs());
         times.retain(|id, _| hosted.contains(id));
-        let contents = (VERSION, times.clone()).to_bytes();
+        let contents = times.clone();
         drop(times);
-        if let Err(error) = write_checksummed(&data_dir.join(FILE_NAME), &contents) {
-            tracing::warn!("cannot write the file `{FILE_NAME}`, so a restart will forget the time of this backup: {error}");
+        if let Err(error) = BACKUPS.try_write(data_dir, &contents) {
+            tracing::warn!("cannot write the file `{}`, so a restart will forget the time of this backup: {error}", BACKUPS.name);
         }
     }
 }

@@ -5,23 +5,13 @@
 //! configuration names its disk.
 
 use super::JoinedGroup;
-use crate::error::{NodeError, read_error};
-use bytes::Bytes;
-use concur_core::Wire;
-use concur_store::dir::read_checksummed;
+use crate::error::NodeError;
+use crate::records::files::NAMESPACES;
 use std::path::Path;
-
-const FILE_NAME: &str = "namespaces";
 
 /// Reads the stored groups from a data directory.
 pub fn read(data_dir: &Path) -> Result<Vec<JoinedGroup>, NodeError> {
-    let path = data_dir.join(FILE_NAME);
-    let decode = |bytes| Vec::from_bytes(&Bytes::from(bytes)).map_err(|_| std::io::ErrorKind::InvalidData.into());
-    read_checksummed(&path).and_then(|contents| contents.map_or(Ok(Vec::new()), decode)).map_err(read_error(
-        &path,
-        "which records the namespaces that this node joined. Move the data directory away and let the node rejoin with an \
-        empty one",
-    ))
+    Ok(NAMESPACES.read(data_dir)?.unwrap_or_default())
 }
 
 /// Stores and returns those of `groups` that the member `name` can join.
@@ -40,9 +30,8 @@ pub(crate) fn store_joinable(data_dir: &Path, name: &str, mut groups: Vec<Joined
         is_voter == Some(false)
     });
     if !groups.is_empty() {
-        let (path, all_groups) = (data_dir.join(FILE_NAME), [read(data_dir)?, groups.clone()].concat());
-        concur_store::dir::write_checksummed(&path, &all_groups.to_bytes())
-            .map_err(crate::error::io(format!("cannot write {}", path.display())))?;
+        let all_groups = [read(data_dir)?, groups.clone()].concat();
+        NAMESPACES.write(data_dir, &all_groups)?;
     }
     Ok(groups)
 }

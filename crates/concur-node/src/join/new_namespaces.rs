@@ -10,32 +10,20 @@
 use super::membership_query::ReportedGroups;
 use crate::config::{GroupOptions, NodeConfig};
 use crate::directory::HostedRecord;
-use crate::error::{NodeError, io};
-use bytes::Bytes;
-use concur_core::{GroupId, Ordering, Wire};
+use crate::error::NodeError;
+use crate::records::files::INITIAL_NAMESPACES;
+use concur_core::{GroupId, Ordering};
 use concur_peers::{Configuration, KIND_LEVEL};
-use concur_store::dir::{Identity, read_checksummed, write_checksummed};
-
-const FILE_NAME: &str = "initial-namespaces";
+use concur_store::dir::Identity;
 
 /// Returns the groups that were configured at the first start, and records them if this is that start.
 pub(crate) fn initial_groups(config: &NodeConfig) -> Result<Vec<GroupId>, NodeError> {
-    // Replacing a damaged record is safe: the node then bootstraps none of the namespaces that are configured now.
-    if let Some(ids) = read_initial_groups(&config.data_dir) {
+    if let Some(ids) = INITIAL_NAMESPACES.read(&config.data_dir) {
         return Ok(ids);
     }
     let ids: Vec<GroupId> = config.groups.iter().map(|group| group.id).collect();
-    write_initial_groups(&config.data_dir, ids.clone())?;
+    INITIAL_NAMESPACES.write(&config.data_dir, &ids)?;
     Ok(ids)
-}
-
-pub(crate) fn read_initial_groups(data_dir: &std::path::Path) -> Option<Vec<GroupId>> {
-    read_checksummed(&data_dir.join(FILE_NAME)).ok().flatten().and_then(|bytes| Vec::from_bytes(&Bytes::from(bytes)).ok())
-}
-
-pub(crate) fn write_initial_groups(data_dir: &std::path::Path, ids: Vec<GroupId>) -> Result<(), NodeError> {
-    let path = data_dir.join(FILE_NAME);
-    write_checksummed(&path, &ids.to_bytes()).map_err(io(format!("cannot write {}", path.display())))
 }
 
 /// The record with which this disk bootstraps `group`, unless the configuration or another member denies it a vote there. `sibling` is the

@@ -1,7 +1,8 @@
 //! The information that nodes have about one another, independent of the transport.
 
+pub(crate) use crate::records::contents::Attributes;
 use bytes::Bytes;
-use concur_core::{GroupId, Health, wire_struct};
+use concur_core::{GroupId, Health};
 use concur_peers::{Configuration, DiskReport, Member, StaleDisk};
 use concur_replica::PeerIdentity;
 use std::collections::{BTreeMap, BTreeSet};
@@ -41,18 +42,6 @@ impl LocalIdentity {
         Attributes { name: self.display_name.clone(), client_urls: self.client_urls.clone(), uids: Vec::new() }
     }
 }
-
-/// The attributes that a member advertises. They are not stored in any configuration.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Attributes {
-    /// The name that the member was started with, if the member list has a different one.
-    pub(crate) name: String,
-    pub(crate) client_urls: Vec<String>,
-    /// The member's [`uid`](Member::member_id) in each of its groups; empty if not reported.
-    pub(crate) uids: Vec<u64>,
-}
-
-wire_struct!(Attributes { name, client_urls, uids });
 
 impl Attributes {
     /// Whether these attributes belong to `member`, and not to an earlier member with the same name.

@@ -2,12 +2,13 @@
 //!
 //! Every release reads the files of all earlier ones, so the table's bytes never change. A new record adds a sample and a section.
 
+use super::contents::FirstStart;
+use super::files::{GAPS, GROUPS, INITIAL_NAMESPACES, OPERATORS, PLACEMENTS, SKIPS};
 use crate::data_dir::enrolment_record::{EnrolmentRecord, EnrolmentStage};
 use crate::data_dir::lineage::LineageRecord;
-use crate::data_dir::metadata_files;
 use crate::data_dir::skip_file::SkipFile;
-use crate::directory::{BackupTimes, HostedGroups, HostedRecord, PendingPlacements, RestoredOperators, read_pending_gaps};
-use crate::join::{JoinRecord, JoinedGroup, added_namespaces, new_namespaces};
+use crate::directory::{BackupTimes, HostedGroups, HostedRecord, PendingPlacements, RestoredOperators};
+use crate::join::{JoinRecord, JoinedGroup, added_namespaces};
 use crate::peers::{AttributeStore, Attributes, DiskHistory};
 use bytes::Bytes;
 use concur_core::{Epoch, GroupId, ReplicaSet, Wire};
@@ -54,6 +55,27 @@ fn records_keep_their_bytes_and_their_responses_to_damage() {
     assert!(actual == expected, "{TABLE_PATH} differs, first at {first_difference:#?}. The records now behave like this:\n{actual}");
 }
 
+#[test]
+fn every_listed_record_has_a_sample() {
+    let listed_count = include_str!("files.rs").matches(": RecordFile<").count();
+    let sampled_names: BTreeSet<_> = SAMPLES.iter().map(|sample| sample.file_name).collect();
+    assert_eq!(sampled_names.len(), listed_count);
+}
+
+#[test]
+fn only_records_access_checksummed_files() {
+    let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+    let mut pending = vec![src.clone()];
+    while let Some(path) = pending.pop() {
+        if path.is_dir() {
+            pending.extend(fs::read_dir(&path).unwrap().map(|entry| entry.unwrap().path()));
+        } else if path.extension() == Some("rs".as_ref()) && !path.starts_with(src.join("records")) {
+            let code = fs::read_to_string(&path).unwrap();
+            assert!(!code.contains("_checksummed"), "{} must use a `RecordFile`", path.display());
+        }
+    }
+}
+
 const SAMPLES: &[Sample] = &[
     Sample {
         file_name: "backups",
@@ -73,12 +95,12 @@ const SAMPLES: &[Sample] = &[
     Sample {
         file_name: "gaps",
         write: |dir| Ok(crate::add_pending_gaps(dir, &gaps())?),
-        read: |dir| Ok(read_pending_gaps(dir.root()) == Some(gaps())),
+        read: |dir| Ok(GAPS.read(dir.root()) == Some(gaps())),
     },
     Sample {
         file_name: "groups",
-        write: |dir| Ok(metadata_files::write_groups(dir, &first_starts())?),
-        read: |dir| Ok(metadata_files::read_groups(dir.root())? == first_starts()),
+        write: |dir| Ok(GROUPS.write(dir, &first_starts())?),
+        read: |dir| Ok(GROUPS.read(dir.root())? == Some(first_starts())),
     },
     Sample { file_name: "hosted", write: |dir| Ok(hosted().write(dir)?), read: |dir| Ok(HostedGroups::read(dir.root())? == hosted()) },
     Sample {
@@ -88,8 +110,8 @@ const SAMPLES: &[Sample] = &[
     },
     Sample {
         file_name: "initial-namespaces",
-        write: |dir| Ok(new_namespaces::write_initial_groups(dir, vec![GROUP])?),
-        read: |dir| Ok(new_namespaces::read_initial_groups(dir.root()) == Some(vec![GROUP])),
+        write: |dir| Ok(INITIAL_NAMESPACES.write(dir, &vec![GROUP])?),
+        read: |dir| Ok(INITIAL_NAMESPACES.read(dir.root()) == Some(vec![GROUP])),
     },
     Sample {
         file_name: "joined",
@@ -118,12 +140,12 @@ const SAMPLES: &[Sample] = &[
     Sample {
         file_name: "operators",
         write: |dir| Ok(operators().write(dir)?),
-        read: |dir| Ok(RestoredOperators::read(dir.root()) == Some(operators())),
+        read: |dir| Ok(OPERATORS.read(dir.root()) == Some(operators().0)),
     },
     Sample {
         file_name: "placements",
         write: |dir| Ok(PendingPlacements::request_directory(dir, GROUP)?),
-        read: |dir| Ok(PendingPlacements::read_or_warn(dir.root()) != PendingPlacements::default()),
+        read: |dir| Ok(PLACEMENTS.read(dir.root()).is_some()),
     },
     Sample {
         file_name: "runs",
@@ -141,7 +163,7 @@ const SAMPLES: &[Sample] = &[
     },
     Sample {
         file_name: "skips",
-        write: |dir| Ok(SkipFile::write(&dir.join("skips"), &skips())?),
+        write: |dir| Ok(SKIPS.try_write(dir, &skips())?),
         read: |dir| Ok(SkipFile::load(dir.root()).recovered == BTreeMap::from_iter(skips())),
     },
     Sample {
@@ -249,8 +271,8 @@ fn gaps() -> Vec<RestoreGap> {
     vec![RestoreGap::new("orders", RestoreGapKind::Pending(GROUP), "not restored")]
 }
 
-fn first_starts() -> Vec<(String, (String, String))> {
-    vec![("orders".into(), ("tree".into(), "namespace orders: strategy raft".into()))]
+fn first_starts() -> Vec<FirstStart> {
+    vec![FirstStart { namespace: "orders".into(), kind: "tree".into(), description: "namespace orders: strategy raft".into() }]
 }
 
 /// A configuration with a voter, and the observer `n1`.

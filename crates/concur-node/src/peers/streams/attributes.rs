@@ -4,10 +4,8 @@
 //! A member's own hello is authoritative. Hellos also relay the attributes of other members, which fills gaps.
 
 use crate::peers::peer_info::{Attributes, lock};
-use bytes::Bytes;
-use concur_core::Wire;
+use crate::records::files::MEMBERS;
 use concur_proto::concur::peer::v1::MemberAttributes;
-use concur_store::dir::{read_checksummed, write_checksummed};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
@@ -21,20 +19,16 @@ type AttributesByNode = BTreeMap<u64, Attributes>;
 
 #[derive(Debug)]
 pub(crate) struct AttributeStore {
-    path: PathBuf,
+    data_dir: PathBuf,
     current_attributes: Mutex<AttributesByNode>,
     /// The file's contents; locked while it is written.
     persisted_attributes: Mutex<AttributesByNode>,
 }
 
 impl AttributeStore {
-    /// Reads the file. A corrupt file is treated as empty, because peers resend their attributes.
-    pub(crate) fn read(directory: &Path) -> Self {
-        let path = directory.join("members");
-        let entries =
-            read_checksummed(&path).ok().flatten().and_then(|bytes| Vec::<(u64, Attributes)>::from_bytes(&Bytes::from(bytes)).ok());
-        let by_node: AttributesByNode = entries.into_iter().flatten().collect();
-        Self { path, persisted_attributes: Mutex::new(by_node.clone()), current_attributes: Mutex::new(by_node) }
+    pub(crate) fn read(data_dir: &Path) -> Self {
+        let by_node = AttributesByNode::from_iter(MEMBERS.read(data_dir).unwrap_or_default());
+        Self { data_dir: data_dir.to_owned(), persisted_attributes: Mutex::new(by_node.clone()), current_attributes: Mutex::new(by_node) }
     }
 
     pub(super) fn all(&self) -> AttributesByNode {
@@ -60,14 +54,14 @@ impl AttributeStore {
         }
         let store = self.clone();
         if let Ok(Err(error)) = tokio::task::spawn_blocking(move || store.write()).await {
-            tracing::warn!(file = %self.path.display(), "cannot store the members' names and client URLs: {error}");
+            tracing::warn!(file = %MEMBERS.path(&self.data_dir).display(), "cannot store the members' names and client URLs: {error}");
         }
     }
 
     fn write(&self) -> std::io::Result<()> {
         let mut persisted = lock(&self.persisted_attributes);
         let by_node = self.all();
-        write_checksummed(&self.path, &by_node.clone().into_iter().collect::<Vec<_>>().to_bytes())?;
+        MEMBERS.try_write(&self.data_dir, &Vec::from_iter(by_node.clone()))?;
         *persisted = by_node;
         Ok(())
     }

@@ -12,8 +12,9 @@
 //! The node persists a peer's start before it accepts the peer's messages, and the peer's durable log position every few seconds. It writes
 //! the files on a blocking thread.
 
+use crate::records::files::RUNS;
 use concur_peers::{DiskRecord, DiskReport};
-use concur_store::dir::{read_checksummed, write_atomic, write_checksummed};
+use concur_store::dir::write_atomic;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
@@ -37,9 +38,10 @@ fn lock(records: &Mutex<DisksByNode>) -> MutexGuard<'_, DisksByNode> {
 impl DiskHistory {
     /// Reads the files in a data directory.
     pub(crate) fn read(directory: &Path) -> Self {
-        let read_file = |path: &Path| std::fs::read(path).map(Some);
+        let read_file = |path: &Path| std::fs::read_to_string(path).map(Some);
         let peers = FileContents::parse(read_file(&directory.join("peers")), parse_peers);
-        let runs = FileContents::parse(read_checksummed(&directory.join("runs")), parse_runs);
+        // Whether damage needs a warning depends on the other file.
+        let runs = FileContents::parse(RUNS.try_read(directory), parse_runs);
         if matches!(
             (&peers, &runs),
             (FileContents::Corrupt, FileContents::Corrupt | FileContents::Missing) | (FileContents::Missing, FileContents::Corrupt)
@@ -91,7 +93,7 @@ impl DiskHistory {
         if *persisted_records == records {
             return Ok(());
         }
-        write_checksummed(&self.directory.join("runs"), runs_text(&records).as_bytes())?;
+        RUNS.try_write(&self.directory, &runs_text(&records))?;
         let peers = peers_text(&records);
         if peers_text(&persisted_records) != peers {
             write_atomic(&self.directory.join("peers"), peers.as_bytes())?;
@@ -110,11 +112,11 @@ enum FileContents {
 }
 
 impl FileContents {
-    fn parse(read_result: std::io::Result<Option<Vec<u8>>>, parse: fn(&str) -> Option<DisksByNode>) -> Self {
+    fn parse(read_result: std::io::Result<Option<String>>, parse: fn(&str) -> Option<DisksByNode>) -> Self {
         match read_result {
             Ok(None) => Self::Missing,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Self::Missing,
-            Ok(Some(bytes)) => std::str::from_utf8(&bytes).ok().and_then(parse).map_or(Self::Corrupt, Self::Valid),
+            Ok(Some(text)) => parse(&text).map_or(Self::Corrupt, Self::Valid),
             Err(_) => Self::Corrupt,
         }
     }
