@@ -15,6 +15,8 @@ mod agent;
 mod backup_times;
 mod backups;
 #[cfg(feature = "serve")]
+mod enrolment;
+#[cfg(feature = "serve")]
 mod group_call;
 mod hosted_groups;
 mod kind;
@@ -97,9 +99,8 @@ pub(crate) struct DirectoryContext {
     /// Held while this node recovers the directory.
     #[cfg(feature = "serve")]
     pub(crate) recovery_lock: tokio::sync::Mutex<()>,
-    /// The other nodes' query handlers, on an in-process network.
     #[cfg(feature = "serve")]
-    pub(crate) in_process_queries: Option<crate::peers::InProcessQueries>,
+    pub(crate) peer_client: crate::queries::PeerClient,
     pub(crate) seeder: crate::seeding::Seeder,
 }
 

@@ -10,6 +10,8 @@
 //!
 //! A joining node requests the cluster's identity from existing members (`join.rs`) and follows as a learner until it is promoted.
 
+#[cfg(feature = "serve")]
+mod query_routes;
 mod startup;
 
 use crate::config::NodeConfig;
@@ -108,9 +110,14 @@ impl Node {
             #[cfg(feature = "serve")]
             recovery_lock: Default::default(),
             #[cfg(feature = "serve")]
-            in_process_queries: match &transport {
-                PeerTransport::InProcess(transport) => Some(transport.queries.clone()),
-                PeerTransport::Streams(..) => None,
+            peer_client: crate::queries::PeerClient {
+                link_cluster_id: context.local_identity.link_cluster_id,
+                lineage: context.lineage.clone(),
+                dialer: context.config.dialer.clone(),
+                in_process: match &transport {
+                    PeerTransport::InProcess(transport) => Some(transport.queries.clone()),
+                    PeerTransport::Streams(..) => None,
+                },
             },
             seeder: crate::seeding::Seeder { launcher: launcher.clone(), control: control.0.clone() },
             upload_lock: Default::default(),
@@ -231,19 +238,10 @@ impl Node {
         #[cfg(feature = "serve")]
         let surveyor = crate::surveyor::Surveyor::new(self.directory.clone(), &monitor);
         #[cfg(feature = "serve")]
-        let queries: Arc<crate::peers::QueryHandler> = {
-            let (surveyor, directory) = (surveyor.clone(), self.directory.clone());
-            Arc::new(move |path: &str| {
-                surveyor
-                    .handle_query(path)
-                    .or_else(|| surveyor.handle_status_query(path))
-                    .or_else(|| directory.handle_protection_query(path))
-                    .or_else(|| directory.handle_recovery_query(path))
-                    .or_else(|| directory.handle_recoveries_query(path))
-                    .or_else(|| directory.handle_settings_query(path))
-                    .or_else(|| directory.handle_group_call(path))
-            })
-        };
+        let router = Arc::new(query_routes::build_router(&self.directory, &surveyor));
+        // On an in-process network, the node answers until this is dropped.
+        #[cfg(feature = "serve")]
+        let queries = router.clone().in_process_handler();
         tracing::info!(directory = %self.data_dir.root().display(), "opened the data directory");
         let peers = match self.transport {
             PeerTransport::InProcess(transport) => {
@@ -267,8 +265,7 @@ impl Node {
                     self.directory.subscribe(),
                 );
                 let (listeners, limits) = (listeners.for_peers(acceptor.interceptor()), crate::peers::listener_limits());
-                let service = crate::queries::QueryRouter { queries, peers: acceptor };
-                let service = crate::start::EnrolmentRouter { directory: self.directory.clone(), next: service };
+                let service = crate::queries::QueryService { router, peers: acceptor };
                 listeners
                     .serve(&mut listener_tasks, service, limits, &Default::default(), close_sender.subscribe())
                     .map_err(io("cannot listen"))?;

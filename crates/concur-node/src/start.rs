@@ -8,17 +8,14 @@ mod census;
 mod enrolment;
 mod ensemble;
 mod member_check;
-mod queries;
 mod stop_signal;
 mod stored_cluster;
 mod waiting_room;
 
 pub use crate::data_dir::enrolment_record::{EnrolmentRecord, EnrolmentStage};
 pub(crate) use address_change::commit_own_address;
-pub(crate) use concur_directory::Presence;
 pub use enrolment::{Enrolment, InitialData};
 pub use ensemble::EnsembleTasks;
 pub use member_check::{Clearance, StartCheck};
-pub(crate) use queries::{EnrolmentRouter, query_presence};
 pub use stop_signal::StopSignal;
 pub use waiting_room::WaitingRoom;

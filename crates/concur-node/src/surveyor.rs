@@ -13,13 +13,11 @@ use crate::metrics::recorders::{ResourceRecorder, ThreadTimes, measurement_time}
 use crate::monitor::Monitor;
 use crate::monitor::certificate_watch::CertificateWatch;
 use crate::monitor::node_report::own_region;
-use crate::queries::respond;
-use concur_core::{GroupId, MemberState};
-use concur_http::ResponseFuture;
+use crate::queries::catalog::MeasurementsQuery;
+use concur_core::MemberState;
 use concur_measure::{MemberView, NamespaceMeasurements, NodeMeasurements, SURVEY_FORMAT, Survey, UnreachableNode, WINDOW_MAX, Window};
 use concur_peers::Role;
 use futures_util::future::{join, join_all};
-use http::Response;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -27,11 +25,9 @@ use tokio::runtime::Handle as RuntimeHandle;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-const QUERY: &str = "Measurements";
 /// How long a node waits for another node's measurements, and for the status of its own groups.
 const PEER_TIMEOUT: Duration = Duration::from_secs(3);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
-const REPLY_BYTES_MAX: usize = 8 << 20;
 /// The most surveys that run at once. Further ones wait.
 const SURVEYS_MAX: usize = 2;
 /// The same for the status, which is cheaper, but waits in an outage.
@@ -54,14 +50,6 @@ pub struct Surveyor {
     /// For the peers' queries. If they shared the permits above, two busy nodes would wait for each other.
     measurement_permits: Arc<Semaphore>,
     report_permits: Arc<Semaphore>,
-}
-
-/// The measurements that a survey asks for.
-#[derive(Debug, Clone, Copy)]
-struct Selection {
-    window: Duration,
-    /// The hash of the only namespace's name.
-    namespace: Option<GroupId>,
 }
 
 impl Surveyor {
@@ -88,7 +76,7 @@ impl Surveyor {
     /// The measurements of all nodes over the last `window`, for one namespace or for all. `None` if this node is stopping or stalled.
     pub async fn survey(&self, window: Duration, namespace: Option<&str>) -> Option<Survey> {
         let _permit = self.permits.acquire().await.ok()?;
-        let selection = Selection { window: window.min(WINDOW_MAX), namespace: namespace.map(group_id) };
+        let selection = MeasurementsQuery { window: window.min(WINDOW_MAX), namespace: namespace.map(group_id) };
         let snapshot = self.directory.0.control.snapshot().await.ok()?;
         let peers = self.peers(&snapshot);
         let fetch = async |address: &str| timeout(PEER_TIMEOUT, self.fetch(address, selection)).await.ok().flatten();
@@ -151,27 +139,19 @@ impl Surveyor {
         peers
     }
 
-    async fn fetch(&self, address: &str, selection: Selection) -> Option<NodeMeasurements> {
-        let namespace = selection.namespace.map_or("all".into(), |id| id.0.to_string());
-        let path = format!("{}/{}/{namespace}", self.directory.query_path(QUERY), selection.window.as_millis());
-        let (format, node) = self.directory.query_peer::<(u8, NodeMeasurements)>(address, &path, REPLY_BYTES_MAX).await?.into_body();
+    async fn fetch(&self, address: &str, selection: MeasurementsQuery) -> Option<NodeMeasurements> {
+        let (format, node) = self.directory.0.peer_client.query(address, &selection).await?;
         (format == SURVEY_FORMAT).then_some(node)
     }
 
-    /// Responds to `path`, if it is that of a query for this node's measurements.
-    pub(crate) fn handle_query(&self, path: &str) -> Option<ResponseFuture> {
-        let (window_ms, namespace) = path.strip_prefix(&self.directory.query_path(QUERY))?.strip_prefix('/')?.split_once('/')?;
-        let window = Duration::from_millis(window_ms.parse().ok()?).min(WINDOW_MAX);
-        let (surveyor, selection) = (self.clone(), Selection { window, namespace: namespace.parse().ok().map(GroupId) });
-        Some(respond(async move {
-            let _permit = surveyor.measurement_permits.acquire().await.ok()?;
-            let snapshot = surveyor.directory.0.control.snapshot().await.ok()?;
-            Some(Response::new((SURVEY_FORMAT, surveyor.measure(&snapshot, selection).await?)))
-        }))
+    pub(crate) async fn handle_measurements_query(self, selection: MeasurementsQuery) -> Option<(u8, NodeMeasurements)> {
+        let _permit = self.measurement_permits.acquire().await.ok()?;
+        let snapshot = self.directory.0.control.snapshot().await.ok()?;
+        Some((SURVEY_FORMAT, self.measure(&snapshot, selection).await?))
     }
 
     /// This node's measurements; `None` if one of its threads does not respond.
-    async fn measure(&self, snapshot: &NodeSnapshot, selection: Selection) -> Option<NodeMeasurements> {
+    async fn measure(&self, snapshot: &NodeSnapshot, selection: MeasurementsQuery) -> Option<NodeMeasurements> {
         let (context, entries) = (&self.directory.0.node, self.directory.0.groups.all());
         let selected = entries.iter().filter(|entry| selection.namespace.is_none_or(|hash| hash == group_id(&entry.name)));
         let groups: Vec<&LocalGroup> = selected.filter_map(|entry| snapshot.groups.get(&entry.id)).collect();
@@ -208,7 +188,7 @@ impl Surveyor {
     }
 }
 
-fn measure_group(group: &LocalGroup, status: &GroupStatus, now: Duration, selection: Selection) -> NamespaceMeasurements {
+fn measure_group(group: &LocalGroup, status: &GroupStatus, now: Duration, selection: MeasurementsQuery) -> NamespaceMeasurements {
     let window = Window::ending_at(now, selection.window.min(status.unchanged_for.saturating_sub(SETTLING_TIME)));
     let members = status.members.iter().map(|status| MemberView {
         name: status.member.name.clone(),

@@ -1,17 +1,12 @@
 //! The query with which one namespace asks another a short question. The node only routes it, and a frontend's handler answers.
 
-use crate::directory::DirectoryHandle;
+use super::DirectoryHandle;
 use crate::groups::group_table::GroupCallHandler;
-use crate::queries::respond;
+use crate::queries::catalog::GroupCallQuery;
 use bytes::Bytes;
 use concur_core::GroupId;
 use concur_directory::peer_address;
-use concur_http::ResponseFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use http::Response;
-
-const QUERY: &str = "GroupCall";
-const REPLY_BYTES_MAX: usize = 1 << 20;
 
 impl DirectoryHandle {
     /// Sets the handler of the calls to this node's groups. Only the first one counts.
@@ -26,16 +21,15 @@ impl DirectoryHandle {
         let mut voters =
             Vec::from_iter(directory.namespaces.get(&id)?.voters().difference(&self.0.availability.borrow().unreachable).cloned());
         voters.sort_by_key(|name| name != self.node_name());
-        let digits: Vec<_> = request.iter().map(|byte| format!("{byte:02x}")).collect();
-        let path = format!("{}/{}/{}", self.query_path(QUERY), id.0, digits.concat());
-        let (directory, path, request) = (&directory, &path, &request);
+        let directory = &directory;
+        let query = &GroupCallQuery { id, request };
         let ask = |(rank, name): (u32, String)| async move {
             tokio::time::sleep(config.election_timeout / 4 * rank).await;
             if name == self.node_name() {
-                return self.answer_group_call(id, request.clone()).await;
+                return self.answer_group_call(id, query.request.clone()).await;
             }
             let address = peer_address(&name, &directory.nodes.get(&name)?.peer);
-            self.query_peer(&address, path, REPLY_BYTES_MAX).await.map(Response::into_body)
+            self.0.peer_client.query(&address, query).await
         };
         let mut replies: FuturesUnordered<_> = (0..).zip(voters).map(ask).collect();
         let deadline = tokio::time::Instant::now() + config.request_timeout;
@@ -46,12 +40,8 @@ impl DirectoryHandle {
         }
     }
 
-    /// Responds to `path`, if it is that of this query.
-    pub(crate) fn handle_group_call(&self, path: &str) -> Option<ResponseFuture> {
-        let (id, digits) = path.strip_prefix(&self.query_path(QUERY))?.strip_prefix('/')?.split_once('/')?;
-        let bytes = (0..digits.len()).step_by(2).map(|offset| u8::from_str_radix(digits.get(offset..offset + 2)?, 16).ok());
-        let (directory, id, request) = (self.clone(), GroupId(id.parse().ok()?), bytes.collect::<Option<Bytes>>()?);
-        Some(respond(async move { directory.answer_group_call(id, request).await.map(Response::new) }))
+    pub(crate) async fn handle_group_call_query(self, query: GroupCallQuery) -> Option<Bytes> {
+        self.answer_group_call(query.id, query.request).await
     }
 
     async fn answer_group_call(&self, id: GroupId, request: Bytes) -> Option<Bytes> {

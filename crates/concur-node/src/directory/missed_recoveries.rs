@@ -3,35 +3,29 @@
 //!
 //! Each query has its own connection, because a paused node's links may look open, and a peer of another history accepts none.
 
-use crate::directory::DirectoryHandle;
+use super::DirectoryHandle;
 use crate::groups::control::NodeSnapshot;
 use crate::groups::serving_gate::ReplacedGroups;
 use crate::ids::member_id;
-use crate::queries::respond;
+use crate::queries::catalog::RecoveriesQuery;
 use concur_directory::{HistoryRelation, Lineage};
-use concur_http::ResponseFuture;
 use futures_util::future::{join, join_all};
-use http::Response;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
-const QUERY: &str = "Recoveries";
 /// A silent peer delays the first requests after a start or a pause by this time.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 const RENEWAL_INTERVAL: Duration = Duration::from_millis(500);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-const REPLY_BYTES_MAX: usize = 1 << 20;
 
 /// A node's id, and one of its peer addresses.
 type PeerAddress = (u64, String);
 
 impl DirectoryHandle {
-    /// Responds to `path`, if it is that of this query.
-    pub(crate) fn handle_recoveries_query(&self, path: &str) -> Option<ResponseFuture> {
+    pub(crate) async fn handle_recoveries_query(self, _: RecoveriesQuery) -> Option<(Lineage, ReplacedGroups)> {
         let node = &self.0.node;
-        let reply = (path == self.query_path(QUERY)).then(|| (node.lineage.current(), node.gate.replaced_groups()))?;
-        Some(respond(async move { Some(Response::new(reply)) }))
+        Some((node.lineage.current(), node.gate.replaced_groups()))
     }
 
     /// Keeps the gate informed until the node stops.
@@ -94,8 +88,7 @@ impl DirectoryHandle {
     }
 
     async fn fetch_recoveries(&self, address: &str, snapshot: &NodeSnapshot) {
-        let Some(reply) = self.query_any_history(address, &self.query_path(QUERY), REPLY_BYTES_MAX).await else { return };
-        let (lineage, replaced): (Lineage, ReplacedGroups) = reply.into_body();
+        let Some((lineage, replaced)) = self.0.peer_client.query(address, &RecoveriesQuery).await else { return };
 
         let node = &self.0.node;
         let own_lineage = node.lineage.current();

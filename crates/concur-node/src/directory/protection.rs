@@ -4,26 +4,18 @@
 //! state, so other nodes ask them, at their peer addresses and for each request. A replicated copy would admit requests until it had caught
 //! up. The directory has such a copy only as a fallback, so that a namespace does not become open when its members are down.
 
-use crate::directory::DirectoryHandle;
+use super::DirectoryHandle;
 use crate::groups::group_table::GroupEntry;
 use crate::handle::{Level, MemberState};
-use crate::queries::respond;
-use concur_core::{GroupId, wire_struct};
+use crate::queries::catalog::{ProtectionQuery, ProtectionReply, ProtectionReport, ProtectionSurveyQuery};
+use concur_core::GroupId;
 use concur_directory::{Command, Directory, Lifecycle, peer_address};
-use concur_http::ResponseFuture;
 use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use http::Response;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-const QUERY: &str = "Protection";
-const PROTECTION_HEADER: &str = "concur-protected";
-/// Marks an answer that no quorum has confirmed.
-const UNCONFIRMED_HEADER: &str = "concur-unconfirmed";
-/// Whether the responding member knows of a directory.
-const DIRECTORY_HEADER: &str = "concur-has-directory";
 /// How long a member tries to catch up before it responds from its applied state.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(750);
 /// How long a query waits for silent members if it has an unconfirmed answer. Clients give a node two seconds to report its status.
@@ -31,7 +23,6 @@ const CONFIRMATION_TIMEOUT: Duration = Duration::from_millis(1250);
 /// How long a member tries to catch up for a survey.
 const SURVEY_CATCH_UP_TIMEOUT: Duration = Duration::from_millis(1500);
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);
-const SURVEY_REPLY_BYTES_MAX: usize = 1 << 20;
 
 /// What a member of the primary namespace says about the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,15 +43,6 @@ pub struct ProtectionSurvey {
     /// Those for which no member has responded.
     pub unverified: BTreeMap<GroupId, String>,
 }
-
-/// One member's knowledge of a namespace.
-struct ProtectionReport {
-    id: GroupId,
-    name: String,
-    is_protected: bool,
-}
-
-wire_struct!(ProtectionReport { id, name, is_protected });
 
 impl ProtectionSurvey {
     fn record(&mut self, reports: Vec<ProtectionReport>, directory: Option<&Directory>) {
@@ -188,37 +170,30 @@ impl DirectoryHandle {
     }
 
     async fn fetch_protection(&self, address: &str, has_directory: &AtomicBool) -> Option<ReportedProtection> {
-        let response = self.query_peer::<()>(address, &self.query_path(QUERY), 0).await?;
-        let is_set = |header| response.headers().get(header).map(|value| value != "false");
-        has_directory.fetch_or(is_set(DIRECTORY_HEADER) == Some(true), Ordering::Relaxed);
-        Some(match (is_set(PROTECTION_HEADER)?, is_set(UNCONFIRMED_HEADER)) {
-            (true, _) => ReportedProtection::Protected,
-            (false, Some(true)) => ReportedProtection::Unconfirmed,
-            (false, _) => ReportedProtection::Open,
+        let reply = self.0.peer_client.query(address, &ProtectionQuery).await?;
+        has_directory.fetch_or(reply.has_directory, Ordering::Relaxed);
+        Some(match reply {
+            ProtectionReply { is_protected: true, .. } => ReportedProtection::Protected,
+            ProtectionReply { is_unconfirmed: true, .. } => ReportedProtection::Unconfirmed,
+            _ => ReportedProtection::Open,
         })
     }
 
     async fn fetch_reports(&self, address: &str, level: Level) -> Option<Vec<ProtectionReport>> {
-        self.query_peer(address, &self.survey_path(level), SURVEY_REPLY_BYTES_MAX).await.map(Response::into_body)
+        self.0.peer_client.query(address, &ProtectionSurveyQuery { level }).await
     }
 
-    /// Responds to `path`, if it is that of a protection query.
-    pub(crate) fn handle_protection_query(&self, path: &str) -> Option<ResponseFuture> {
-        let directory = self.clone();
-        if let Some(level) = [Level::Strong, Level::Eventual].into_iter().find(|level| path == self.survey_path(*level)) {
-            return Some(respond(async move { Some(Response::new(directory.local_reports(level).await)) }));
-        }
-        let reply = async move {
-            let protection = directory.local_protection().await?;
-            let response = Response::builder().header(PROTECTION_HEADER, (protection == ReportedProtection::Protected).to_string());
-            let response = response.header(DIRECTORY_HEADER, directory.exists().await.to_string());
-            response.header(UNCONFIRMED_HEADER, (protection == ReportedProtection::Unconfirmed).to_string()).body(()).ok()
-        };
-        (path == self.query_path(QUERY)).then(|| respond(reply))
+    pub(crate) async fn handle_protection_query(self, _: ProtectionQuery) -> Option<ProtectionReply> {
+        let protection = self.local_protection().await?;
+        Some(ProtectionReply {
+            is_protected: protection == ReportedProtection::Protected,
+            is_unconfirmed: protection == ReportedProtection::Unconfirmed,
+            has_directory: self.exists().await,
+        })
     }
 
-    fn survey_path(&self, level: Level) -> String {
-        format!("{}/{}", self.query_path(QUERY), if level == Level::Strong { "current" } else { "applied" })
+    pub(crate) async fn handle_protection_survey_query(self, query: ProtectionSurveyQuery) -> Option<Vec<ProtectionReport>> {
+        Some(self.local_reports(query.level).await)
     }
 
     /// Whether the cluster is protected, if this node is a member of the primary namespace.

@@ -1,11 +1,5 @@
-//! The peer queries with which the nodes recover their directory. [`plan_directory_recovery`] makes the decisions.
-//!
-//! | query | the receiver |
-//! | --- | --- |
-//! | `report` | describes its replica, and names the nodes that it knows |
-//! | `recover/OPERATOR` | surveys the nodes, starts a successor if one is needed, and tells the others to follow |
-//! | `follow/HISTORY` | asks its peers for that directory, and switches to it |
-//! | `resume` | ends its directory's pause |
+//! The nodes recover their directory with two peer queries: a [`DirectoryReportQuery`] and a [`RecoveryOrder`].
+//! [`plan_directory_recovery`] makes the decisions.
 //!
 //! No query carries state: the receiver fetches it from nodes of its own history. A switch is one write of the file `hosted`, so an
 //! interrupted recovery leaves each node in one of the two directories, and can be repeated.
@@ -13,40 +7,26 @@
 use super::agent::own_node;
 use super::{AdminError, DirectoryHandle};
 use crate::ids::{directory_id_of, member_id};
-use crate::queries::respond;
+use crate::queries::catalog::{DirectoryReportQuery, PeerReport, RecoveryOrder};
 use DirectoryError::NotReady;
-use concur_core::{Epoch, StateMachine, Wire, wire_struct};
+use concur_core::{Epoch, StateMachine};
 use concur_directory::{
-    Author, Command, DirectoryError, DirectoryRecoveryPlan, DirectoryReport, HistoryRelation, Lineage, NODES_MAX, plan_directory_recovery,
+    Author, Command, DirectoryError, DirectoryRecoveryPlan, DirectoryReport, HistoryRelation, NODES_MAX, plan_directory_recovery,
 };
-use concur_http::ResponseFuture;
 use concur_peers::Configuration;
 use concur_replica::{epoch_start_entries, stored_key};
 use futures_util::future::{join, join_all};
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use http::Response;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
-const QUERY: &str = "DirectoryRecovery";
 const REPORT_TIMEOUT: Duration = Duration::from_secs(4);
 const SWITCH_TIMEOUT: Duration = Duration::from_secs(20);
 const ORDER_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-const REPLY_BYTES_MAX: usize = 1 << 20;
 /// The maximum number of addresses that a survey tries.
 const ADDRESSES_MAX: usize = 4 * NODES_MAX;
-
-/// The reply to `report`.
-struct PeerReport {
-    replica: DirectoryReport,
-    lineage: Lineage,
-    /// The names and addresses of the other nodes.
-    peers: BTreeSet<(String, String)>,
-}
-
-wire_struct!(PeerReport { replica, lineage, peers });
 
 /// The reports of the reachable nodes, sorted by name, and the addresses at which the other nodes responded.
 struct Survey {
@@ -65,8 +45,7 @@ impl DirectoryHandle {
         let survey = self.survey().await?;
         let plan = plan_directory_recovery(&survey.reports)?;
         if !is_dry_run && (plan.is_quorum_lost || !plan.followers.is_empty()) {
-            let operator: Vec<_> = operator.bytes().map(|byte| byte.to_string()).collect();
-            self.send_order(&survey, &plan.source, format!("recover/{}", operator.join("."))).await?;
+            self.send_order(&survey, &plan.source, RecoveryOrder::Recover { operator: operator.into() }).await?;
         }
         let source = survey.reports.iter().find(|report| report.node.name == plan.source);
         let is_paused = plan.is_quorum_lost || source.is_some_and(|it| it.history() > Some(Epoch(0)) && it.ancestors.is_empty());
@@ -84,16 +63,15 @@ impl DirectoryHandle {
         if plan.is_quorum_lost {
             return Err(NotReady("the directory is unavailable: it has no quorum; see `concur namespace recover @directory`".into()));
         }
-        self.send_order(&survey, &plan.source, "resume".into()).await
+        self.send_order(&survey, &plan.source, RecoveryOrder::Resume).await
     }
 
-    /// Responds to `path`, if it is that of one of these queries.
-    pub(crate) fn handle_recovery_query(&self, path: &str) -> Option<ResponseFuture> {
-        let (order, directory) = (path.strip_prefix(&self.query_path(QUERY))?.strip_prefix('/')?.to_owned(), self.clone());
-        if order == "report" {
-            return Some(respond(async move { directory.report_directory(true).await.ok().map(Response::new) }));
-        }
-        Some(respond(async move { Some(Response::new(directory.handle_order(order).await.err())) }))
+    pub(crate) async fn handle_directory_report_query(self, _: DirectoryReportQuery) -> Option<PeerReport> {
+        self.report_directory(true).await.ok()
+    }
+
+    pub(crate) async fn handle_recovery_order(self, order: RecoveryOrder) -> Option<Option<DirectoryError>> {
+        Some(self.perform_order(order).await.err())
     }
 
     /// Switches to a successor whenever that needs no order. Runs until the node stops.
@@ -108,34 +86,27 @@ impl DirectoryHandle {
         }
     }
 
-    async fn send_order(&self, survey: &Survey, node: &str, order: String) -> Result<(), DirectoryError> {
+    async fn send_order(&self, survey: &Survey, node: &str, order: RecoveryOrder) -> Result<(), DirectoryError> {
         match survey.addresses.get(node) {
             Some(address) => self.order_peer(node, address, &order).await,
-            None => self.handle_order(order).await,
+            None => self.perform_order(order).await,
         }
     }
 
-    async fn order_peer(&self, node: &str, address: &str, order: &str) -> Result<(), DirectoryError> {
-        let reply = self.query_recovery::<Option<DirectoryError>>(address, order, ORDER_TIMEOUT).await;
-        reply.ok_or_else(|| NotReady(format!("{node} has stopped responding; repeat the command")))?.map_or(Ok(()), Err)
+    async fn order_peer(&self, node: &str, address: &str, order: &RecoveryOrder) -> Result<(), DirectoryError> {
+        match timeout(ORDER_TIMEOUT, self.0.peer_client.query(address, order)).await {
+            Ok(Some(failure)) => failure.map_or(Ok(()), Err),
+            _ => Err(NotReady(format!("{node} has stopped responding; repeat the command"))),
+        }
     }
 
-    async fn query_recovery<T: Wire>(&self, address: &str, query: &str, time_max: Duration) -> Option<T> {
-        let path = format!("{}/{query}", self.query_path(QUERY));
-        timeout(time_max, self.query_peer(address, &path, REPLY_BYTES_MAX)).await.ok()?.map(Response::into_body)
-    }
-
-    async fn handle_order(&self, order: String) -> Result<(), DirectoryError> {
-        let malformed = || DirectoryError::Invalid("cannot decode the order; upgrade this node".into());
-        match order.split_once('/').unwrap_or((&order, "")) {
-            ("recover", operator) => {
-                let operator: Vec<u8> = operator.split('.').map_while(|byte| byte.parse().ok()).collect();
-                self.recover_as_source(String::from_utf8(operator).map_err(|_| malformed())?).await
-            }
-            ("follow", history) => self.follow_history(Epoch(history.parse().map_err(|_| malformed())?)).await,
-            ("resume", _) if self.local_copy().is_none_or(|copy| !copy.is_paused()) => Ok(()),
-            ("resume", _) => self.0.execute(Command::ResumeAfterRecovery, None).await.map_err(|error| self.failure(error)),
-            _ => Err(malformed()),
+    async fn perform_order(&self, order: RecoveryOrder) -> Result<(), DirectoryError> {
+        match order {
+            RecoveryOrder::Recover { operator } => self.recover_as_source(operator).await,
+            RecoveryOrder::Follow(history) => self.follow_history(history).await,
+            RecoveryOrder::Resume if self.local_copy().is_none_or(|copy| !copy.is_paused()) => Ok(()),
+            RecoveryOrder::Resume => self.0.execute(Command::ResumeAfterRecovery, None).await.map_err(|error| self.failure(error)),
+            RecoveryOrder::Unknown => Err(DirectoryError::Invalid("cannot decode the order; upgrade this node".into())),
         }
     }
 
@@ -161,7 +132,7 @@ impl DirectoryHandle {
         for node in unlisted {
             self.0.execute(Command::AddNode(node), None).await.map_err(|error| self.failure(error))?;
         }
-        let order = format!("follow/{}", directory.position().0.0);
+        let order = RecoveryOrder::Follow(directory.position().0);
         let orders: Vec<_> = followers().filter_map(|node| Some(self.order_peer(&node.name, addresses.get(&node.name)?, &order))).collect();
         join_all(orders).await.into_iter().collect()
     }
@@ -233,7 +204,7 @@ impl DirectoryHandle {
     }
 
     async fn fetch_directory_report(&self, (name, address): &(String, String)) -> Option<PeerReport> {
-        let report: PeerReport = self.query_recovery(address, "report", REPORT_TIMEOUT).await?;
+        let report = timeout(REPORT_TIMEOUT, self.0.peer_client.query(address, &DirectoryReportQuery)).await.ok()??;
         let has_same_history = self.0.node.lineage.current().relation_to(&report.lineage) == HistoryRelation::Same;
         (has_same_history && report.replica.node.name == *name).then_some(report)
     }

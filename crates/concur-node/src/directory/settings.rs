@@ -1,23 +1,19 @@
 //! The query with which a node learns whether a namespace's members have applied its settings.
 
-use crate::directory::DirectoryHandle;
-use crate::queries::respond;
+use super::DirectoryHandle;
+use crate::queries::catalog::SettingsQuery;
 use concur_core::GroupId;
 use concur_directory::AdminReply;
-use concur_http::ResponseFuture;
 use concur_peers::{Member, Role};
 use futures_util::future::join_all;
-use http::Response;
 use std::task::Poll;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-const QUERY: &str = "Settings";
 /// How long a member waits for the settings to take effect, and how long the querying node waits for its reply.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(3);
 const PEER_TIMEOUT: Duration = Duration::from_secs(4);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-const REPLY_BYTES_MAX: usize = 4096;
 
 impl DirectoryHandle {
     /// Waits until the reachable members have applied a namespace's settings. The reply marks it as blocked only if some have not.
@@ -32,11 +28,8 @@ impl DirectoryHandle {
         reply.plan.blocked.extend((!failures.is_empty()).then(|| (name.to_owned(), failures.join("; "))));
     }
 
-    /// Responds to `path`, if it is that of this query.
-    pub(crate) fn handle_settings_query(&self, path: &str) -> Option<ResponseFuture> {
-        let (id, version) = path.strip_prefix(&self.query_path(QUERY))?.strip_prefix('/')?.split_once('/')?;
-        let (directory, id, version) = (self.clone(), GroupId(id.parse().ok()?), version.parse().ok()?);
-        Some(respond(async move { Some(Response::new(directory.await_settings(id, version).await)) }))
+    pub(crate) async fn handle_settings_query(self, query: SettingsQuery) -> Option<Option<String>> {
+        Some(self.await_settings(query.id, query.version).await)
     }
 
     /// Why a member has not applied the settings.
@@ -44,10 +37,9 @@ impl DirectoryHandle {
         let failure = if member.name == self.0.node.local_identity.name {
             self.await_settings(id, version).await
         } else {
-            let path = format!("{}/{}/{version}", self.query_path(QUERY), id.0);
             let address = concur_directory::peer_address(&member.name, &member.peer);
-            match timeout(PEER_TIMEOUT, self.query_peer(&address, &path, REPLY_BYTES_MAX)).await {
-                Ok(Some(response)) => response.into_body(),
+            match timeout(PEER_TIMEOUT, self.0.peer_client.query(&address, &SettingsQuery { id, version })).await {
+                Ok(Some(failure)) => failure,
                 _ => Some("it did not answer, and may run an earlier release".into()),
             }
         };

@@ -4,9 +4,9 @@
 //! members cannot commit without the node, as when all move at once, every listed node must answer instead, and the node commits later.
 
 use super::census::POLL_INTERVAL_MAX;
-use super::queries::request_move;
 use crate::config::NodeConfig;
 use crate::directory::DirectoryHandle;
+use crate::queries::enrolment::{MoveQuery, query_member};
 use concur_directory::Boot;
 use concur_store::dir::Identity;
 use tokio::time::sleep;
@@ -54,4 +54,10 @@ pub(crate) async fn commit_own_address(handle: DirectoryHandle) {
             logged_error = Some(error);
         }
     }
+}
+
+async fn request_move(config: &NodeConfig, member_address: &str, disk: &Identity) -> Result<bool, String> {
+    let boot = Boot { incarnation: disk.incarnation, count: disk.boot_count + 1 };
+    let address = config.members[usize::from(config.me.0)].peer.clone();
+    query_member(config, member_address, disk.cluster, MoveQuery { name: disk.name.clone(), address, boot }).await
 }

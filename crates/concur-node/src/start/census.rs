@@ -1,10 +1,10 @@
 //! A [`Poller`] takes the [`Census`] on which a starting node decides.
 
-use super::queries::{query_connection, query_presence};
 use super::waiting_room::WaitingRoom;
 use crate::config::NodeConfig;
 use crate::ids::member_id;
 use crate::join::query_own_groups;
+use crate::queries::enrolment::{ConnectionQuery, query_member, query_presence};
 use concur_directory::{Census, DiskState, MemberReport, Presence, StartStep, StartingNode};
 use futures_util::future::join_all;
 use std::time::Duration;
@@ -94,7 +94,9 @@ async fn query_report(config: &NodeConfig, node: &StartingNode, name: &str, addr
     }
 
     let is_connected = match node.disk {
-        DiskState::Moved(own_cluster) => query_connection(config, address, own_cluster, node.name()).await.ok(),
+        DiskState::Moved(own_cluster) => {
+            query_member(config, address, own_cluster, ConnectionQuery { name: node.name().into() }).await.ok()
+        }
         _ => None,
     };
     let founding_disk = lineage.founders.get(&member_id(cluster, node.name())).map(|disk| disk.incarnation);

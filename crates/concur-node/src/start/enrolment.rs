@@ -1,13 +1,13 @@
 //! *Enrolment* brings a node that has only a list of hosts into its cluster, before the node opens its data directory.
 //!
 //! An empty node runs the [bootstrap protocol](StartingNode::next_step) in a [`WaitingRoom`]. If it finds a cluster, it
-//! announces itself to a member (`queries`), and then joins like a node that an operator has added. A node with data starts from it, unless
+//! announces itself to a member, and then joins like a node that an operator has added. A node with data starts from it, unless
 //! it has retired and its cluster has removed it: then it erases the data, and joins as a new node.
 
+use super::address_change;
 use super::census::{POLL_INTERVAL_MAX, Poller};
 use super::stored_cluster::StoredCluster;
 use super::waiting_room::WaitingRoom;
-use super::{address_change, queries};
 use crate::config::{NodeConfig, NodeListing, NodeMember};
 use crate::data_dir::enrolment_record::{EnrolmentRecord, EnrolmentStage};
 use crate::data_dir::lineage::LineageRecord;
@@ -15,6 +15,7 @@ use crate::data_dir::metadata_files::invalid_data_error;
 use crate::directory::DirectoryHandle;
 use crate::error::NodeError;
 use crate::join::{JoinRecord, MembershipQuery};
+use crate::queries::enrolment::{AnnounceQuery, NodeStateQuery, query_member};
 use concur_core::internal::fnv1a;
 use concur_core::{ReplicaId, ReplicaSet, Wire};
 use concur_directory::{
@@ -219,7 +220,8 @@ impl<'a> Enrolment<'a> {
         let members = Vec::from_iter(self.list.iter().filter(|(name, _)| is_member(name)));
         let mut admission = Err(String::new());
         for (name, address) in &members {
-            let reply = queries::announce(self.config, address, cluster, &self.record.applicant).await;
+            let announcement = AnnounceQuery { applicant: self.record.applicant.clone() };
+            let reply = query_member(self.config, address, cluster, announcement).await;
             admission = reply.map_err(|reason| format!("{name} has not admitted this node: {reason}"));
             if admission.is_ok() {
                 break;
@@ -260,7 +262,9 @@ impl<'a> Enrolment<'a> {
         let dir = DataDir::open_existing(&self.config.data_dir)?;
         let own_lineage = LineageRecord::load(&dir)?.lineage;
         loop {
-            let queries = self.list.values().map(|address| queries::query_node_state(self.config, address, dir.identity()));
+            let Identity { cluster, name, .. } = dir.identity();
+            let queries =
+                self.list.values().map(|address| query_member(self.config, address, *cluster, NodeStateQuery { name: name.clone() }));
             let mut replies = join_all(queries).await.into_iter().flatten();
             match replies.find(|(_, lineage)| own_lineage.relation_to(lineage) == HistoryRelation::Same) {
                 Some((None, _)) => break,

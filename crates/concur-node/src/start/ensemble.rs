@@ -4,13 +4,13 @@
 //! then finds the node empty, and proposes the change only in that epoch. A late proposal thus cannot demote the rebuilt member.
 
 use super::member_check::{member_poller, starting_node};
-use super::queries::query_presence;
 use crate::config::NodeMember;
 use crate::directory::{DirectoryHandle, directory_id};
 use crate::error::NodeError;
 use crate::frontend::{Frontend, FrontendContext};
 use crate::groups::control::{LocalGroup, NodeSnapshot};
 use crate::ids::member_id;
+use crate::queries::enrolment::query_presence;
 use concur_core::Wire;
 use concur_directory::{DiskState, Presence, StartStep};
 use concur_peers::{Change, ChangeError, Newcomer, Outcome, Role};

@@ -2,9 +2,9 @@
 //!
 //! It has its own thread, so an orchestrator does not kill a node that restores a backup or replays a long log.
 
-use super::queries::{PRESENCE_PATH, reply};
 use super::stop_signal::new_runtime;
 use crate::error::{NodeError, io};
+use crate::queries::enrolment::{PRESENCE_PATH, respond_to_enrolment};
 use concur_directory::Presence;
 use concur_directory::recovery::{OPENING_DATA_KEY, STARTING_KEY};
 use concur_http::probe::{self, HealthQuery, PLAIN_TEXT};
@@ -120,7 +120,7 @@ impl Service<Request<Incoming>> for WaitService {
         let status = self.status.borrow();
         let WaitStatus { presence, reason } = &*status;
         Box::pin(ready(Ok(match request.uri().path() {
-            PRESENCE_PATH if self.is_for_peers => return reply(ready(presence.clone().ok_or_else(|| reason.clone()))),
+            PRESENCE_PATH if self.is_for_peers => return respond_to_enrolment(ready(presence.clone().ok_or_else(|| reason.clone()))),
             _ if self.is_for_peers => tonic::Status::unavailable("it is not serving yet").into_http(),
             _ if is_grpc(&request) => {
                 let mut refusal = tonic::Status::unavailable(format!("the node is not serving yet: {reason}"));

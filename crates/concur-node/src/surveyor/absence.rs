@@ -1,7 +1,7 @@
 //! Finds out why a peer sends no report. A failed call does not prove that it is gone.
 
 use super::Surveyor;
-use crate::start::query_presence;
+use crate::queries::enrolment::query_presence;
 use concur_directory::Presence;
 use concur_directory::finding::{Cause, Finding};
 use concur_tls::ConnectCause;

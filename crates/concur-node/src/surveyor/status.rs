@@ -7,25 +7,21 @@ use crate::groups::group_table::GroupEntry;
 use crate::handle::GroupStatus;
 use crate::ids::member_id;
 use crate::monitor::node_report::NodeReport;
-use crate::queries::respond;
+use crate::queries::catalog::StatusQuery;
 use bytes::Bytes;
 use concur_directory::health::{assess_health, restore_findings};
 use concur_directory::{AdminReply, AdminRequest};
-use concur_http::ResponseFuture;
 use concur_proto::concur::admin::v1::{NamespaceHealth, NamespaceStatus, NodeHealth, NodeStatus, StatusResponse};
 use futures_util::future::{join, join_all, join3};
-use http::Response;
 use prost::Message;
 use std::time::Duration;
 use tokio::time::{timeout, timeout_at};
 
-const QUERY: &str = "Status";
 const PEER_TIMEOUT: Duration = Duration::from_secs(3);
 const REPORT_TIMEOUT: Duration = Duration::from_millis(2700);
 /// How long a voter without a quorum waits for one. After a pause of its process, it must first hear from its peers again.
 /// It then waits as long for an election.
 const QUORUM_TIMEOUT: Duration = Duration::from_millis(1100);
-const REPORT_BYTES_MAX: usize = 1 << 20;
 
 impl Surveyor {
     /// The health of all nodes and namespaces. It needs no quorum. `None` if this node is stopping.
@@ -45,14 +41,10 @@ impl Surveyor {
         Some(status)
     }
 
-    /// Responds to `path`, if it is that of a query for this node's report.
-    pub(crate) fn handle_status_query(&self, path: &str) -> Option<ResponseFuture> {
-        let surveyor = (path == self.directory.query_path(QUERY)).then(|| self.clone())?;
-        Some(respond(async move {
-            let _permit = surveyor.report_permits.acquire().await.ok()?;
-            let snapshot = surveyor.directory.0.control.snapshot().await.ok()?;
-            Some(Response::new(Bytes::from(surveyor.report(&snapshot).await.encode_to_vec())))
-        }))
+    pub(crate) async fn handle_status_query(self, _: StatusQuery) -> Option<Bytes> {
+        let _permit = self.report_permits.acquire().await.ok()?;
+        let snapshot = self.directory.0.control.snapshot().await.ok()?;
+        Some(self.report(&snapshot).await.encode_to_vec().into())
     }
 
     /// The directory, or its preview if a restore's gaps await it.
@@ -90,8 +82,8 @@ impl Surveyor {
 
     async fn fetch_report(&self, snapshot: &NodeSnapshot, name: String, address: String, region: String) -> NodeStatus {
         let fetch = async {
-            let reply = self.directory.query_peer::<Bytes>(&address, &self.directory.query_path(QUERY), REPORT_BYTES_MAX).await?;
-            NodeStatus::decode(reply.into_body()).ok().filter(|report| report.name == name)
+            let reply = self.directory.0.peer_client.query(&address, &StatusQuery).await?;
+            NodeStatus::decode(reply).ok().filter(|report| report.name == name)
         };
         let id = member_id(self.directory.0.node.local_identity.link_cluster_id, &name);
         let deadline = tokio::time::Instant::now() + PEER_TIMEOUT;
