@@ -17,6 +17,8 @@ mod backups;
 #[cfg(feature = "serve")]
 mod enrolment;
 #[cfg(feature = "serve")]
+mod ensemble;
+#[cfg(feature = "serve")]
 mod group_call;
 mod hosted_groups;
 mod kind;

@@ -304,9 +304,9 @@ impl Node {
         #[cfg(feature = "serve")]
         agent_task.spawn(surveyor.sample_threads());
         #[cfg(feature = "serve")]
-        agent_task.spawn(self.directory.clone().track_retirement());
+        agent_task.spawn(crate::start::track_retirement(self.directory.clone()));
         #[cfg(feature = "serve")]
-        agent_task.spawn(self.directory.clone().check_root_password());
+        agent_task.spawn(crate::start::check_root_password(self.directory.clone()));
         #[cfg(feature = "serve")]
         agent_task.spawn(crate::start::commit_own_address(self.directory.clone()));
         agent_task.spawn(self.data_dir_watch.clone().run());

@@ -335,60 +335,58 @@ fn hash_settings(config: &NodeConfig) -> u64 {
     fnv1a(bytes)
 }
 
-impl DirectoryHandle {
-    /// Warns if this node was given a password for `root`, or strict access, but its cluster lacks that protection.
-    pub(crate) async fn check_root_password(self) {
-        let Some(listing) = self.0.node.config.listing.as_ref().filter(|it| it.has_root_password || it.has_strict_access) else { return };
-        let status = loop {
-            if let Some(primary) = self.primary_entry()
-                && primary.any_handle().probe_quorum(POLL_INTERVAL_MAX).await.is_ok()
-                && let Ok(status) = primary.any_handle().status().await
-            {
-                break status;
-            }
-            sleep(POLL_INTERVAL_MAX).await;
-        };
-        if listing.has_root_password && !status.is_auth_enabled {
-            tracing::warn!(
-                "the cluster is open to all clients: --root-password-file takes effect only at a bootstrap. Add the user root with the \
-                 role root, and run `concur auth enable`"
-            );
+/// Warns if this node was given a password for `root`, or strict access, but its cluster lacks that protection.
+pub(crate) async fn check_root_password(handle: DirectoryHandle) {
+    let Some(listing) = handle.0.node.config.listing.as_ref().filter(|it| it.has_root_password || it.has_strict_access) else { return };
+    let status = loop {
+        if let Some(primary) = handle.primary_entry()
+            && primary.any_handle().probe_quorum(POLL_INTERVAL_MAX).await.is_ok()
+            && let Ok(status) = primary.any_handle().status().await
+        {
+            break status;
         }
-
-        let _ = self.subscribe().wait_for(Option::is_some).await;
-        self.catch_up().await;
-        let listed_grace_s = self.local_copy().and_then(|copy| copy.strict_access_grace_s);
-        if listing.has_strict_access && listed_grace_s.unwrap_or(self.strict_access_grace_s()) == 0 {
-            tracing::warn!("strict access is off: --strict-access takes effect only at a bootstrap. Run `concur auth strict on`");
-        }
+        sleep(POLL_INTERVAL_MAX).await;
+    };
+    if listing.has_root_password && !status.is_auth_enabled {
+        tracing::warn!(
+            "the cluster is open to all clients: --root-password-file takes effect only at a bootstrap. Add the user root with the \
+             role root, and run `concur auth enable`"
+        );
     }
 
-    /// Records in the data directory whether this node has completed its retirement. A listed node returns once it has withdrawn that.
-    pub(crate) async fn track_retirement(self) {
-        let (config, mut logged_wait) = (&self.0.node.config, None);
-        let Some(listing) = &config.listing else { return };
-        let Ok(Some(mut record)) = EnrolmentRecord::read(&config.data_dir) else { return };
-        while !listing.is_listed || record.stage == EnrolmentStage::Retired {
-            sleep(POLL_INTERVAL_MAX / 4).await;
-            let Ok((directory, members)) = self.read_with_members().await else { continue };
-            let obstacle = directory.retirement_obstacle(self.node_name(), &members);
-            if let Some((id, reason)) = obstacle.filter(|_| !listing.is_listed && obstacle != logged_wait) {
-                tracing::info!(namespace = id.map(|id| directory.namespaces[&id].name.as_str()), "{reason}");
-                logged_wait = obstacle;
+    let _ = handle.subscribe().wait_for(Option::is_some).await;
+    handle.catch_up().await;
+    let listed_grace_s = handle.local_copy().and_then(|copy| copy.strict_access_grace_s);
+    if listing.has_strict_access && listed_grace_s.unwrap_or(handle.strict_access_grace_s()) == 0 {
+        tracing::warn!("strict access is off: --strict-access takes effect only at a bootstrap. Run `concur auth strict on`");
+    }
+}
+
+/// Records in the data directory whether this node has completed its retirement. A listed node returns once it has withdrawn that.
+pub(crate) async fn track_retirement(handle: DirectoryHandle) {
+    let (config, mut logged_wait) = (&handle.0.node.config, None);
+    let Some(listing) = &config.listing else { return };
+    let Ok(Some(mut record)) = EnrolmentRecord::read(&config.data_dir) else { return };
+    while !listing.is_listed || record.stage == EnrolmentStage::Retired {
+        sleep(POLL_INTERVAL_MAX / 4).await;
+        let Ok((directory, members)) = handle.read_with_members().await else { continue };
+        let obstacle = directory.retirement_obstacle(handle.node_name(), &members);
+        if let Some((id, reason)) = obstacle.filter(|_| !listing.is_listed && obstacle != logged_wait) {
+            tracing::info!(namespace = id.map(|id| directory.namespaces[&id].name.as_str()), "{reason}");
+            logged_wait = obstacle;
+        }
+        let stage = match obstacle {
+            None => EnrolmentStage::Retired,
+            Some(_) if directory.is_retiring(handle.node_name()) || !directory.nodes.contains_key(handle.node_name()) => record.stage,
+            Some(_) => EnrolmentStage::Member,
+        };
+        if stage != record.stage {
+            match (EnrolmentRecord { stage, ..record.clone() }).write(&config.data_dir) {
+                Ok(()) => record.stage = stage,
+                Err(error) => tracing::warn!("{error}; retrying"),
             }
-            let stage = match obstacle {
-                None => EnrolmentStage::Retired,
-                Some(_) if directory.is_retiring(self.node_name()) || !directory.nodes.contains_key(self.node_name()) => record.stage,
-                Some(_) => EnrolmentStage::Member,
-            };
-            if stage != record.stage {
-                match (EnrolmentRecord { stage, ..record.clone() }).write(&config.data_dir) {
-                    Ok(()) => record.stage = stage,
-                    Err(error) => tracing::warn!("{error}; retrying"),
-                }
-                if stage == EnrolmentStage::Retired && record.stage == stage {
-                    tracing::info!("this node has retired, and may be stopped");
-                }
+            if stage == EnrolmentStage::Retired && record.stage == stage {
+                tracing::info!("this node has retired, and may be stopped");
             }
         }
     }

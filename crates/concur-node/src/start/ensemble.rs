@@ -1,26 +1,19 @@
 //! [`EnsembleTasks`] adds the listed members that wait with an empty disk, or withdraws the votes of their previous disks.
 //!
-//! An ensemble has no secret token, so nobody can ask to be admitted: a voter dials the addresses in its own list. It notes a group's epoch,
-//! then finds the node empty, and proposes the change only in that epoch. A late proposal thus cannot demote the rebuilt member.
+//! `directory/ensemble.rs` has the steps of an admission.
 
 use super::member_check::{member_poller, starting_node};
 use crate::config::NodeMember;
-use crate::directory::{DirectoryHandle, directory_id};
+use crate::directory::DirectoryHandle;
 use crate::error::NodeError;
 use crate::frontend::{Frontend, FrontendContext};
-use crate::groups::control::{LocalGroup, NodeSnapshot};
-use crate::ids::member_id;
-use crate::queries::enrolment::query_presence;
-use concur_core::Wire;
-use concur_directory::{DiskState, Presence, StartStep};
-use concur_peers::{Change, ChangeError, Newcomer, Outcome, Role};
+use concur_directory::{DiskState, StartStep};
 use futures_util::future::join_all;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-const PROMOTION_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The background tasks of an ensemble's node.
 #[derive(Debug)]
@@ -40,7 +33,7 @@ impl Frontend for EnsembleTasks {
             let admissions = join_all(voters.map(|member| handle.admit_when_empty(member)));
             tokio::select! {
                 _ = admissions => {}
-                () = handle.wait_for_other_cluster(&self.observers) => self.must_restart.send_modify(|must_restart| *must_restart = true),
+                () = wait_for_other_cluster(&handle, &self.observers) => self.must_restart.send_modify(|must_restart| *must_restart = true),
                 _ = close_signal.wait_for(|is_closed| *is_closed) => {}
             }
         });
@@ -48,104 +41,21 @@ impl Frontend for EnsembleTasks {
     }
 }
 
-impl DirectoryHandle {
-    /// Waits until this node has every vote that the configured namespaces and the directory have promised it. Until then, the loss of
-    /// another disk could cost one of them its quorum.
-    pub async fn wait_for_promotions(&self) {
-        let is_learner = |group: &LocalGroup| {
-            group.configuration.member_by_name(self.node_name()).is_some_and(|own| matches!(own.role, Role::Promised { .. }))
-        };
-        while self.0.control.snapshot().await.is_ok_and(|snapshot| self.ensemble_groups(&snapshot).into_iter().any(is_learner)) {
-            sleep(PROMOTION_POLL_INTERVAL).await;
+async fn wait_for_other_cluster(handle: &DirectoryHandle, observers: &[NodeMember]) {
+    let (node, identity) = (&handle.0.node, &handle.0.node.local_identity);
+    loop {
+        sleep(POLL_INTERVAL).await;
+        let Ok(snapshot) = handle.0.control.snapshot().await else { continue };
+        let connected_count = node.config.members.iter().filter(|member| handle.is_connected(&member.name, &snapshot)).count();
+        let disk = if node.lineage.current().is_blank { DiskState::Blank } else { DiskState::Member(identity.link_cluster_id) };
+        if disk != DiskState::Blank && 2 * connected_count >= node.config.members.len() {
+            continue;
         }
-    }
 
-    /// The primary namespace comes last, because a joining node waits for it. The directory rebuilds all other namespaces.
-    fn ensemble_groups<'s>(&self, snapshot: &'s NodeSnapshot) -> Vec<&'s LocalGroup> {
-        let ids = std::iter::once(directory_id()).chain(self.0.node.config.groups.iter().rev().map(|group| group.id));
-        ids.filter_map(|id| snapshot.groups.get(&id)).collect()
-    }
-
-    fn is_connected(&self, name: &str, snapshot: &NodeSnapshot) -> bool {
-        name == self.node_name() || snapshot.connected_nodes.contains(&member_id(self.0.node.local_identity.link_cluster_id, name))
-    }
-
-    async fn wait_for_other_cluster(&self, observers: &[NodeMember]) {
-        let (node, identity) = (&self.0.node, &self.0.node.local_identity);
-        loop {
-            sleep(POLL_INTERVAL).await;
-            let Ok(snapshot) = self.0.control.snapshot().await else { continue };
-            let connected_count = node.config.members.iter().filter(|member| self.is_connected(&member.name, &snapshot)).count();
-            let disk = if node.lineage.current().is_blank { DiskState::Blank } else { DiskState::Member(identity.link_cluster_id) };
-            if disk != DiskState::Blank && 2 * connected_count >= node.config.members.len() {
-                continue;
-            }
-
-            let restarted = starting_node(&node.config, true, disk, identity.disk.incarnation);
-            let (step, _) = member_poller(&node.config, observers).decide(&node.config, &restarted).await;
-            if matches!((disk, step), (DiskState::Blank, StartStep::AwaitAdmission) | (DiskState::Member(_), StartStep::Wait(_))) {
-                return;
-            }
+        let restarted = starting_node(&node.config, true, disk, identity.disk.incarnation);
+        let (step, _) = member_poller(&node.config, observers).decide(&node.config, &restarted).await;
+        if matches!((disk, step), (DiskState::Blank, StartStep::AwaitAdmission) | (DiskState::Member(_), StartStep::Wait(_))) {
+            return;
         }
-    }
-
-    async fn admit_when_empty(&self, listed: &NodeMember) {
-        let mut logged_error = None;
-        loop {
-            let error = self.admit(listed).await.err();
-            if let Some(reason) = error.as_ref().filter(|_| error != logged_error) {
-                tracing::warn!(server = listed.name, "cannot admit the empty server yet: {reason}");
-            }
-            logged_error = error;
-            sleep(POLL_INTERVAL).await;
-        }
-    }
-
-    async fn admit(&self, listed: &NodeMember) -> Result<(), String> {
-        let Ok(snapshot) = self.0.control.snapshot().await else { return Ok(()) };
-        if self.is_connected(&listed.name, &snapshot) || !self.is_waiting(&listed.name, &listed.peer).await {
-            return Ok(());
-        }
-        for group in self.ensemble_groups(&snapshot) {
-            let Some(change) = self.plan_admission(group, listed).await? else { continue };
-            let reply =
-                group.entry.any_handle().change_in_epoch(group.configuration.epoch, change.clone(), self.0.node.config.request_timeout);
-            match Outcome::from_bytes(&reply.await.map_err(|error| error.to_string())?.body).map_err(|error| error.to_string())? {
-                Outcome::Done(_) => {
-                    tracing::warn!(server = listed.name, namespace = group.entry.name, "admitting an empty server: {change}")
-                }
-                // Another voter has been faster.
-                Outcome::Refused(ChangeError::Superseded { .. } | ChangeError::NotIn) => break,
-                Outcome::Refused(error) => return Err(error.to_string()),
-            }
-        }
-        Ok(())
-    }
-
-    async fn plan_admission(&self, group: &LocalGroup, listed: &NodeMember) -> Result<Option<Change>, String> {
-        let (configuration, NodeMember { name, region, peer, client }) = (&group.configuration, listed.clone());
-        let Some(own) = configuration.member_by_name(self.node_name()).filter(|own| own.role.votes()) else { return Ok(None) };
-        let own_address = &self.0.node.local_identity.peer_address;
-        match configuration.member_by_name(&name) {
-            Some(member) if !member.role.votes() => Ok(None),
-            // The members' files may spell one address differently.
-            Some(member) if member.peer.eq_ignore_ascii_case(&peer) || self.is_waiting(&name, &member.peer).await => {
-                Ok(Some(Change::Rebuild { id: member.id }))
-            }
-            Some(member) => Err(format!("the ensemble has it at {}, not {peer}; remove it, and add it again", member.peer)),
-            None if group.entry.id == directory_id() || group.entry.is_planned() => Ok(None),
-            None if configuration.removed_members.iter().any(|(removed, _)| *removed == name) => {
-                Err("it was removed; add it with `reconfig` or `concur member add`".into())
-            }
-            // A standalone server needed no address that others can dial.
-            None if configuration.members.len() == 1 && !own.peer.eq_ignore_ascii_case(own_address) => {
-                Ok(Some(Change::Move { id: own.id, peer: own_address.clone(), client: own.client.clone() }))
-            }
-            None => Ok(Some(Change::Add { newcomer: Newcomer { name, peer, client, region }, votes: true })),
-        }
-    }
-
-    async fn is_waiting(&self, name: &str, address: &str) -> bool {
-        query_presence(&self.0.node.config.dialer, address).await == Ok(Presence::empty(name))
     }
 }
