@@ -1,6 +1,7 @@
 //! Tests of the frontends of real nodes with several namespaces.
 
 mod access;
+mod access_table;
 mod admin_api;
 mod admin_fields;
 mod operators;
