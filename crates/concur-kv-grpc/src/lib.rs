@@ -3,32 +3,47 @@
 //!
 //! This crate is internal: only the items that public crates such as `concur` re-export are stable.
 
+#[path = "../../concur-access/src/access_control.rs"]
 mod access_control;
+#[path = "../../concur-access/src/access_log.rs"]
 mod access_log;
+#[path = "../../concur-access/src/authorization.rs"]
 mod authorization;
+#[path = "../../concur-access/src/backups.rs"]
 mod backups;
 pub mod chunked_body;
 mod command_trace;
 mod credentials;
+#[path = "../../concur-access/src/identification.rs"]
 mod identification;
 mod keyspaces;
+#[path = "../../concur-access/src/login.rs"]
 mod login;
+#[path = "../../concur-access/src/machine_access.rs"]
 mod machine_access;
 mod metadata;
 mod metering;
+#[path = "../../concur-access/src/namespaces.rs"]
 mod namespaces;
+#[path = "../../concur-access/src/operator_mirror.rs"]
 mod operator_mirror;
+#[path = "../../concur-access/src/protection.rs"]
 mod protection;
 mod range_budget;
 mod range_reader;
+#[path = "../../concur-access/src/rescue_login.rs"]
 mod rescue_login;
+#[path = "../../concur-access/src/revocation.rs"]
 mod revocation;
+#[path = "../../concur-access/src/root_reset.rs"]
 mod root_reset;
 mod service_macro;
 mod status;
+#[path = "../../concur-access/src/strict_access.rs"]
 mod strict_access;
 mod transaction_duties;
 mod transactions;
+#[path = "../../concur-access/src/user_store.rs"]
 mod user_store;
 
 pub use access_control::{AccessControl, ConfiguredSuperusers, is_auth_enabled, read_auth};
