@@ -19,7 +19,7 @@ const WAIT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// When the next entry of each namespace and operator is due.
 #[derive(Debug, Default)]
-pub struct AccessLog(Arc<Mutex<HashMap<(GroupId, String), Instant>>>);
+pub(crate) struct AccessLog(Arc<Mutex<HashMap<(GroupId, String), Instant>>>);
 
 impl AccessLog {
     pub(crate) async fn record(&self, namespaces: &Namespaces, group: &GroupEntry, operator: &str) {

@@ -1,30 +1,20 @@
 //! The residency check of a snapshot call, and its entries in the audit log.
 //!
-//! A client declares the region in which it stores the snapshot in the request's metadata. Without that the backup is *undeclared*, and
+//! A client declares the region in which it stores the snapshot with its request. Without that the backup is *undeclared*, and
 //! allowed unless access is strict, because etcd's clients know no regions.
 //!
 //! The log records a snapshot's start before its first byte. The snapshot counts as saved once the client confirms that, or, for a client
 //! that does not promise to, once the connection has its last byte.
 
-use crate::{AccessControl, Caller};
+use crate::access_control::AccessControl;
+use crate::authorization::Caller;
+use crate::denial::{BackupRefusal, Denial};
 use concur_core::{GroupId, Wire};
 use concur_directory::RegionRule;
 use concur_node::log_loss::ACCESS_RECORD;
 use concur_node::{AdminError, DirectoryHandle, GroupEntry};
 use std::time::Duration;
-use tonic::Status;
-use tonic::metadata::{MetadataMap, MetadataValue};
 
-/// The request's header with the region. A successful response repeats it, so that a client can tell that the node has checked it.
-const REGION_HEADER: &str = "concur-backup-region-bin";
-/// The request's header that makes the node refuse an undeclared backup of a restricted namespace.
-const UNRESTRICTED_ONLY_HEADER: &str = "concur-backup-unrestricted-only";
-/// The request's header with which a client promises to call `ConfirmBackup`.
-const CONFIRMS_HEADER: &str = "concur-backup-confirms";
-/// The response's header with the namespace's id, its members' [disks](DirectoryHandle::member_disks) and its name, in Concur's encoding.
-const ORIGIN_HEADER: &str = "concur-backup-origin-bin";
-/// The header that marks a status as a refusal by the residency rule.
-const REFUSAL_HEADER: &str = "concur-residency-refusal";
 /// How long a backup that does not depend on the audit log waits for it.
 const OPTIONAL_RECORD_TIMEOUT: Duration = Duration::from_millis(1500);
 
@@ -32,56 +22,26 @@ const OPTIONAL_RECORD_TIMEOUT: Duration = Duration::from_millis(1500);
 #[derive(Debug, Clone)]
 pub struct BackupDestination {
     /// The region, or empty if it is undeclared.
-    region: String,
-    is_unrestricted_only: bool,
-    is_confirmed_by_client: bool,
+    pub region: String,
+    /// Whether the client wants an undeclared backup of a restricted namespace to be refused.
+    pub is_unrestricted_only: bool,
+    /// Whether the client promises to confirm that it has saved the snapshot.
+    pub is_confirmed_by_client: bool,
 }
 
 /// Records the end of an admitted snapshot.
 #[derive(Debug, Clone)]
 pub struct BackupRecorder {
+    /// The destination that has been checked.
+    pub destination: BackupDestination,
+    /// The namespace's id, its members' [disks](DirectoryHandle::member_disks) and its name, in Concur's encoding.
+    pub origin: Vec<u8>,
     directory: DirectoryHandle,
     group: GroupId,
-    destination: BackupDestination,
     operator: String,
-    origin: Vec<u8>,
-}
-
-impl BackupDestination {
-    /// Reads the destination from a request's metadata.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the region is not text, or the request names several.
-    #[allow(clippy::result_large_err)]
-    pub fn from_metadata(metadata: &MetadataMap) -> Result<Self, Status> {
-        if metadata.get_all_bin(REGION_HEADER).iter().any(|region| Some(region) != metadata.get_bin(REGION_HEADER)) {
-            return Err(Status::invalid_argument(format!("the request names different regions; send {REGION_HEADER} once")));
-        }
-        let region = match metadata.get_bin(REGION_HEADER) {
-            Some(value) => value.to_bytes().ok().and_then(|bytes| String::from_utf8(bytes.to_vec()).ok()),
-            None => Some(String::new()),
-        };
-        let region = region.ok_or_else(|| Status::invalid_argument(format!("{REGION_HEADER} must be a region's name in UTF-8")))?;
-        Ok(Self {
-            region,
-            is_unrestricted_only: metadata.contains_key(UNRESTRICTED_ONLY_HEADER),
-            is_confirmed_by_client: metadata.contains_key(CONFIRMS_HEADER),
-        })
-    }
 }
 
 impl BackupRecorder {
-    /// Marks a response as checked for its destination, and names its origin.
-    pub fn add_headers(&self, metadata: &mut MetadataMap) {
-        if !self.destination.region.is_empty() {
-            metadata.insert_bin(REGION_HEADER, MetadataValue::from_bytes(self.destination.region.as_bytes()));
-        }
-        if self.destination.is_confirmed_by_client {
-            metadata.insert_bin(ORIGIN_HEADER, MetadataValue::from_bytes(&self.origin));
-        }
-    }
-
     /// Call it on the thread that has produced the last byte, which it blocks. `is_current` says whether the member had a quorum.
     pub fn finish(self, is_current: bool) {
         if self.destination.is_confirmed_by_client {
@@ -104,33 +64,32 @@ impl AccessControl {
     ///
     /// # Errors
     ///
-    /// `PermissionDenied` if the rule forbids it, and `Unavailable` if the namespace is restricted, the directory has no quorum, and the
-    /// caller is not an operator.
+    /// Fails if the rule forbids it, or if the namespace is restricted, the directory has no quorum, and the caller is not an operator.
     pub async fn admit_backup(
         &self,
         group: &GroupEntry,
         destination: &BackupDestination,
         caller: &Caller,
-    ) -> Result<BackupRecorder, Status> {
-        self.record_backup_start(group, destination, caller).await?;
+    ) -> Result<BackupRecorder, Denial> {
+        self.record_backup_start(group, destination, caller).await.map_err(Denial::Backup)?;
         let directory = self.namespaces.directory.clone();
         let origin = (group.id.0, directory.member_disks(group.id).await, group.name.clone()).to_bytes().to_vec();
         Ok(BackupRecorder { directory, group: group.id, destination: destination.clone(), operator: caller.audit_name().into(), origin })
     }
 
-    async fn record_backup_start(&self, group: &GroupEntry, destination: &BackupDestination, caller: &Caller) -> Result<(), Status> {
+    async fn record_backup_start(&self, group: &GroupEntry, destination: &BackupDestination, caller: &Caller) -> Result<(), BackupRefusal> {
         let (name, region, directory) = (&group.name, &destination.region, &self.namespaces.directory);
-        let status = group.any_handle().status().await.map_err(|rejection| Status::unavailable(rejection.to_string()))?;
+        let status = group.any_handle().status().await.map_err(BackupRefusal::MemberUnavailable)?;
         let listed_rule = directory.local_copy().and_then(|copy| Some(copy.namespaces.get(&group.id)?.spec.regions.clone()));
         let configured_regions = self.namespaces.configured_regions(group.id).filter(|_| listed_rule.is_none());
         let own_regions = status.configuration.allowed_regions.as_ref().or(configured_regions);
         let is_restricted = own_regions.is_some() || listed_rule.as_ref().is_some_and(|rule| *rule != RegionRule::Anywhere);
         if is_restricted && region.is_empty() && (destination.is_unrestricted_only || self.is_strict()) {
-            return Err(refusal(format!("the namespace `{name}` has a residency rule, and the backup declares no region")));
+            return Err(BackupRefusal::UndeclaredRegion { namespace: name.clone() });
         }
         let check_own_regions = || match own_regions.filter(|regions| !region.is_empty() && !regions.contains(region)) {
             Some(regions) => {
-                Err(refusal(format!("the region {region} may not hold the namespace `{name}`, which must stay in {}", regions.join(", "))))
+                Err(BackupRefusal::ForbiddenRegion { namespace: name.clone(), region: region.clone(), allowed_regions: regions.clone() })
             }
             None => Ok(()),
         };
@@ -148,17 +107,15 @@ impl AccessControl {
         };
         match result {
             Ok(()) => Ok(()),
-            Err(AdminError::Rejected(error)) if error != concur_directory::DirectoryError::Conflict => Err(refusal(error.to_string())),
-            Err(error) if needs_record => Err(Status::unavailable(format!(
-                "the namespace `{name}` has a residency rule, so the audit log must record its backup, but {error}"
-            ))),
+            Err(AdminError::Rejected(error)) if error != concur_directory::DirectoryError::Conflict => Err(BackupRefusal::Rejected(error)),
+            Err(error) if needs_record => Err(BackupRefusal::Unrecorded { namespace: name.clone(), error }),
             Err(error) => {
                 if is_restricted {
                     // The copy may be old, so the namespace's own configuration must allow the region too.
                     directory
                         .local_copy()
                         .map_or(Ok(None), |copy| copy.prepare_backup(group.id, region, false))
-                        .map_err(|error| refusal(error.to_string()))?;
+                        .map_err(BackupRefusal::Rejected)?;
                     check_own_regions()?;
                 }
                 tracing::warn!(name: ACCESS_RECORD,
@@ -171,10 +128,4 @@ impl AccessControl {
             }
         }
     }
-}
-
-fn refusal(message: String) -> Status {
-    let mut status = Status::permission_denied(message);
-    status.metadata_mut().insert(REFUSAL_HEADER, MetadataValue::from_static("true"));
-    status
 }

@@ -1,11 +1,14 @@
 //! Resolves a request's token or certificate to an operator, or to a user of a namespace.
 
-use crate::access_control::{AccessControl, applied_version, is_auth_enabled, read_auth};
-use crate::command_trace::user_name;
-use crate::status::{auth_status, kv_error_status};
+use crate::action::QuorumCheck;
+use crate::authenticator::Authenticator;
+use crate::denial::Denial;
+use crate::protection::Protection;
+use crate::store_auth::{applied_version, is_auth_enabled, read_auth, user_name};
+use crate::tree_identities::is_tree_superuser;
 use crate::user_store::UserStore;
 use bytes::Bytes;
-use concur_directory::{Credential, OPERATOR_NAME_BYTES_MAX, Operator, OperatorRole};
+use concur_directory::{Credential, OPERATOR_NAME_BYTES_MAX, Operator, OperatorRole, keyspace_of_shard};
 use concur_kv::{Account, Auth, KvError};
 use concur_kv_service::auth::{AuthError, Credentials, SignedToken};
 use concur_kv_service::{ROOT, StoreHandle};
@@ -13,7 +16,6 @@ use concur_node::GroupEntry;
 use concur_node::handle::Level;
 use concur_node::requests::annotate;
 use std::time::Instant;
-use tonic::Status;
 
 /// An operator whose credentials are verified.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -24,83 +26,13 @@ pub struct VerifiedOperator {
     pub role: OperatorRole,
 }
 
-/// What a request to a store can reveal or change.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum StoreAccess {
-    /// Only its status, which every operator may see.
-    Status,
-    /// Its keys, leases or users.
-    Data,
-    /// The same, but only by key writes or linearizable reads, for which the store checks its latest users.
-    Linearizable,
-}
-
-impl AccessControl {
-    /// The account with which a client's request reaches a namespace's data.
-    pub async fn identify(&self, group: &GroupEntry, credentials: &Credentials) -> Result<Account, Status> {
-        self.identify_for(group, credentials, StoreAccess::Data).await
-    }
-
-    /// Like [`identify`](Self::identify), for any kind of access.
-    pub async fn identify_for(&self, group: &GroupEntry, credentials: &Credentials, access: StoreAccess) -> Result<Account, Status> {
-        match self.store_with_auth(group).await.or_else(|| group.service().filter(|_| self.is_strict())) {
-            Some(store) => self.identify_in_store(group, store, credentials, access, Instant::now() + self.timeout).await,
-            None => Ok(Account::Nobody),
-        }
-    }
-
-    /// The account with which a client's request reaches a store that has auth enabled, or any store under strict access. An operator
-    /// whose role suffices acts as its `root`.
-    pub async fn identify_in_store(
-        &self,
-        group: &GroupEntry,
-        store: &StoreHandle,
-        credentials: &Credentials,
-        access: StoreAccess,
-        deadline: Instant,
-    ) -> Result<Account, Status> {
-        let is_open = || !store.serving_state().auth().is_enabled();
-        let is_strict = access != StoreAccess::Status && self.is_strict();
-        if is_strict {
-            self.check_access_lease().await?;
-            if is_open() {
-                Box::pin(self.admit_to_open_store(group, store, credentials)).await?;
-            }
-        }
-        if is_open() {
-            return Ok(Account::Nobody);
-        }
-
-        // Boxed, so that the future of every request stays small.
-        if self.may_be_operator(credentials) && Box::pin(self.acts_as_root(group, credentials, access)).await? {
-            return Ok(Account::User { name: ROOT.into(), revision: store.serving_state().auth().revision() });
-        }
-        if let Some(account) = self.rescuing_user(group, credentials) {
-            return Ok(account);
-        }
-        let own_credentials = self.credentials_in(group, credentials);
-        if is_strict && access == StoreAccess::Data {
-            Box::pin(self.confirm_users(UserStore { group, store }, deadline)).await?;
-        }
-        if is_strict && own_credentials.common_name != credentials.common_name {
-            Box::pin(self.refuse_unqualified_user(group, store, credentials)).await?;
-        }
-        let account = self.authenticator.identify(store, self.token_scope(group), own_credentials, deadline).await.map_err(auth_status)?;
-        annotate(|record| record.set_user(user_name(&account)));
-        // The store would refuse a read only after it has waited for locks, and reserved its keys.
-        let may_have_locks = || self.namespaces.directory.local_copy().is_some_and(|copy| copy.scope_order(group.id).is_some());
-        if account == Account::Nobody && access != StoreAccess::Status && store.serving_state().auth().is_enabled() && may_have_locks() {
-            return Err(kv_error_status(KvError::UserEmpty));
-        }
-        Ok(account)
-    }
-
+impl Authenticator {
     /// Identifies an operator from this node's copy of the directory.
     ///
     /// # Errors
     ///
     /// Fails if the credentials are an operator's token that has ended.
-    pub async fn identify_operator(&self, credentials: &Credentials) -> Result<Option<VerifiedOperator>, Status> {
+    pub(crate) async fn identify_operator(&self, credentials: &Credentials) -> Result<Option<VerifiedOperator>, Denial> {
         let Some(token) = &credentials.token else {
             let Some(name) = credentials.common_name.as_ref().map(|name| name.0.to_string()) else { return Ok(None) };
             // A tenant's user may have a certificate with the name of an operator who was given a password.
@@ -113,10 +45,10 @@ impl AccessControl {
             directory.catch_up().await;
         }
         match self.find_operator(&token.claims.name).await? {
-            Some(operator) if self.authenticator.token_signer().verify(&token, &operator.credential.signing_key.0) => {
+            Some(operator) if self.stores.token_signer().verify(&token, &operator.credential.signing_key.0) => {
                 Ok(Some(VerifiedOperator { name: token.claims.name, role: operator.role }))
             }
-            _ if self.mirrored_version().is_enabled => Err(auth_status(AuthError::InvalidToken)),
+            _ if self.namespaces.mirrored_version().is_enabled => Err(AuthError::InvalidToken.into()),
             _ => Ok(None),
         }
     }
@@ -130,16 +62,63 @@ impl AccessControl {
         self.confirm_primary_root(&primary, credentials, true).await.is_ok()
     }
 
+    /// Identifies an `admin`, who may also be a `root` user of the primary namespace that the directory does not list.
+    pub(crate) async fn identify_admin(&self, credentials: &Credentials) -> Result<Option<VerifiedOperator>, Denial> {
+        let mut operator = self.identify_operator(credentials).await?;
+        if operator.is_none()
+            && self.namespaces.listed_primary().is_some()
+            && let Protection::Local(primary) = self.namespaces.protection(QuorumCheck::Skip).await
+        {
+            self.namespaces.store_with_auth(&primary).await;
+            match self.confirm_primary_root(&primary, credentials, false).await {
+                Err(Denial::Store(KvError::PermissionDenied) | Denial::UnqualifiedCertificate { .. }) => {}
+                // Without a token, the certificate may be meant for another namespace alone.
+                Err(_) if credentials.token.is_none() => {}
+                result => operator = Some(result?),
+            }
+        }
+        Ok(operator.filter(|operator| operator.role == OperatorRole::Admin))
+    }
+
+    /// Whether the client acts as the `root` of a tenant, and so may erase its keys and see its entry in the directory.
+    pub async fn is_tenant_root(&self, group: &GroupEntry, credentials: &Credentials) -> bool {
+        self.namespaces.mirrored_version().is_enabled
+            && !self.namespaces.is_primary(group.id)
+            && self.is_namespace_root(group, credentials).await
+            && !self.is_operator(credentials).await
+    }
+
+    /// Whether the client has a valid token of a tenant, so that another login would not help it.
+    pub(crate) async fn is_tenant_token(&self, credentials: &Credentials) -> bool {
+        let Some(token) = credentials.token.as_deref().filter(|_| self.namespaces.mirrored_version().is_enabled) else { return false };
+        let groups = self.namespaces.groups.all();
+        match SignedToken::parse(token).and_then(|token| groups.iter().find(|group| token.claims.group == Some(group.id))) {
+            Some(group) => self.is_namespace_root(group, credentials).await,
+            None => groups.iter().any(|group| !self.namespaces.is_primary(group.id) && self.recognizes(group, credentials)),
+        }
+    }
+
+    /// Why a node without the primary namespace's users refuses a caller of a protected cluster.
+    pub(crate) async fn explain_unidentified(&self, credentials: &Credentials) -> Denial {
+        match credentials.token.as_deref() {
+            _ if !self.namespaces.mirrored_version().is_enabled => self.namespaces.referral(),
+            Some(token) if token.starts_with(SignedToken::PREFIX) => AuthError::InvalidToken.into(),
+            None if credentials.common_name.is_none() => KvError::UserEmpty.into(),
+            None if self.is_operator(credentials).await => KvError::PermissionDenied.into(),
+            _ => self.namespaces.referral(),
+        }
+    }
+
     /// Whether the credentials identify a user of a protected namespace, without asking other members.
-    pub fn recognizes(&self, group: &GroupEntry, credentials: &Credentials) -> bool {
+    pub(crate) fn recognizes(&self, group: &GroupEntry, credentials: &Credentials) -> bool {
         let store = group.service::<StoreHandle>().filter(|_| is_auth_enabled(group));
         let credentials = self.credentials_in(group, credentials);
-        let account = store.and_then(|store| self.authenticator.identify_locally(store, self.token_scope(group), credentials));
+        let account = store.and_then(|store| self.stores.identify_locally(store, self.token_scope(group), credentials));
         account.is_some_and(|account| account != Account::Nobody)
     }
 
     /// Identifies a user with the `root` role of a protected primary namespace. It is an `admin` even if the directory does not list it.
-    pub(crate) async fn identify_primary_root(&self, primary: &GroupEntry, credentials: &Credentials) -> Result<VerifiedOperator, Status> {
+    pub(crate) async fn identify_primary_root(&self, primary: &GroupEntry, credentials: &Credentials) -> Result<VerifiedOperator, Denial> {
         let name = match self.check_user(primary, credentials, Auth::check_root).await? {
             // The audit log is on every node, and the users of a restricted namespace must not be.
             Account::User { name, .. } if !self.namespaces.may_be_restricted(primary.id) => {
@@ -157,13 +136,13 @@ impl AccessControl {
         primary: &GroupEntry,
         credentials: &Credentials,
         serves_outage: bool,
-    ) -> Result<VerifiedOperator, Status> {
-        if let Some(store) = primary.service().filter(|_| self.is_strict())
+    ) -> Result<VerifiedOperator, Denial> {
+        if let Some(store) = primary.service().filter(|_| self.namespaces.is_strict())
             && let Account::User { name, .. } = self.check_user(primary, credentials, Auth::check_root).await?
         {
             let is_listed = self.find_operator(&name).await?.is_some_and(|operator| operator.is_mirrored);
             if self.has_missed_revocations(store) || !(is_listed || serves_outage) {
-                self.confirm_users(UserStore { group: primary, store }, Instant::now() + self.timeout).await?;
+                self.namespaces.confirm_users(UserStore { group: primary, store }, Instant::now() + self.timeout).await?;
             }
         }
         self.identify_primary_root(primary, credentials).await
@@ -171,12 +150,12 @@ impl AccessControl {
 
     /// Whether access is strict, and the directory has a change of the primary namespace's users that this member lacks.
     pub(crate) fn has_missed_revocations(&self, primary: &StoreHandle) -> bool {
-        self.is_strict() && applied_version(primary) < self.mirrored_version()
+        self.namespaces.is_strict() && applied_version(primary) < self.namespaces.mirrored_version()
     }
 
     /// Whether the client is a namespace's superuser, or has its `root` role.
     pub(crate) async fn is_namespace_root(&self, group: &GroupEntry, credentials: &Credentials) -> bool {
-        let Some(store) = group.service() else { return (self.is_superuser)(group, credentials) == Some(true) };
+        let Some(store) = group.service() else { return is_tree_superuser(group, credentials) == Some(true) };
         if is_auth_enabled(group) {
             // Looking the operator's token up in this namespace would wait for a quorum, which the call may be meant to restore.
             let is_token_of_primary =
@@ -187,7 +166,7 @@ impl AccessControl {
             _ if self.namespaces.is_primary(group.id) => false,
             (Some(Some(token)), _) if token.claims.group == Some(group.id) => {
                 let secrets = self.open_store_secrets(store, &token.claims.name).await;
-                secrets.is_some_and(|(_, key)| self.authenticator.token_signer().verify(&token, &key))
+                secrets.is_some_and(|(_, key)| self.stores.token_signer().verify(&token, &key))
             }
             (None, Some(name)) => self.open_store_secrets(store, &name.0).await.is_some(),
             _ => false,
@@ -200,26 +179,26 @@ impl AccessControl {
         group: &GroupEntry,
         credentials: &Credentials,
         check: fn(&Auth, &Account) -> Result<(), KvError>,
-    ) -> Result<Account, Status> {
+    ) -> Result<Account, Denial> {
         let Some(store) = group.service().filter(|_| is_auth_enabled(group)) else { return Ok(Account::Nobody) };
         if self.credentials_in(group, credentials).common_name != credentials.common_name {
-            Box::pin(self.refuse_unqualified_user(group, store, credentials)).await?;
+            Box::pin(self.refuse_unqualified_user(UserStore { group, store }, credentials)).await?;
         }
         let (credentials, deadline) = (self.credentials_in(group, credentials), Instant::now() + self.timeout);
         let account = match self.rescuing_user(group, credentials) {
             Some(account) => account,
-            None => self.authenticator.identify(store, self.token_scope(group), credentials, deadline).await.map_err(auth_status)?,
+            None => self.stores.identify(store, self.token_scope(group), credentials, deadline).await?,
         };
         annotate(|record| record.set_user(user_name(&account)));
-        read_auth(store, Level::Eventual, self.timeout, move |auth| check(auth, &account).map(|()| account)).await?.map_err(kv_error_status)
+        read_auth(store, Level::Eventual, self.timeout, move |auth| check(auth, &account).map(|()| account)).await?.map_err(Denial::from)
     }
 
     /// The operator of this name. A member of the primary namespace also honours the revocations and passwords that the directory lacks.
-    pub(crate) async fn find_operator(&self, name: &str) -> Result<Option<Operator>, Status> {
+    pub(crate) async fn find_operator(&self, name: &str) -> Result<Option<Operator>, Denial> {
         let Some(directory) = self.namespaces.directory.local_copy() else { return Ok(None) };
         let Some(operator) = directory.operators.active(name) else { return Ok(None) };
         let mut operator = operator.clone();
-        match self.primary_ahead_of(directory.operators.primary) {
+        match self.namespaces.primary_ahead_of(directory.operators.primary) {
             Some(primary) if !primary.serving_state().auth().is_enabled() => return Ok(None),
             Some(primary) if operator.is_mirrored => {
                 let Some(hash) = self.administrator_hash(&primary, name).await? else { return Ok(None) };
@@ -236,10 +215,10 @@ impl AccessControl {
     }
 
     /// The stored password of a user, if it has the `root` role.
-    pub(crate) async fn administrator_hash(&self, store: &StoreHandle, name: &str) -> Result<Option<Bytes>, Status> {
+    pub(crate) async fn administrator_hash(&self, store: &StoreHandle, name: &str) -> Result<Option<Bytes>, Denial> {
         let name = name.to_owned();
         let read = move |auth: &Auth| auth.user(&name).filter(|user| user.roles.contains(ROOT)).map(|user| user.password.clone());
-        read_auth(store, Level::Eventual, self.timeout, read).await
+        Ok(read_auth(store, Level::Eventual, self.timeout, read).await?)
     }
 
     /// The password hash and the signing key of a user with the `root` role, in an open store of a protected cluster. Such a store issues
@@ -250,8 +229,8 @@ impl AccessControl {
         Some((hash.clone(), [cluster_key, hash].concat()))
     }
 
-    /// A cheap test that keeps the requests of ordinary users off the operators' path.
-    fn may_be_operator(&self, credentials: &Credentials) -> bool {
+    /// Whether the credentials could be an operator's, by a cheap test.
+    pub(crate) fn may_be_operator(&self, credentials: &Credentials) -> bool {
         match (&credentials.token, &credentials.common_name) {
             (Some(token), _) => token.starts_with(SignedToken::PREFIX),
             (None, Some(name)) => self.namespaces.directory.local_copy().is_some_and(|copy| copy.operators.active(&name.0).is_some()),
@@ -259,16 +238,23 @@ impl AccessControl {
         }
     }
 
-    async fn acts_as_root(&self, group: &GroupEntry, credentials: &Credentials, access: StoreAccess) -> Result<bool, Status> {
-        match self.identify_operator(credentials).await? {
-            Some(_) if access == StoreAccess::Status => Ok(true),
-            Some(VerifiedOperator { name, role: OperatorRole::Admin }) => {
-                self.access_log.record(&self.namespaces, group, &name).await;
-                Ok(true)
-            }
-            Some(_) if credentials.token.is_some() => Err(kv_error_status(KvError::PermissionDenied)),
-            // A certificate also names a user of the namespace.
-            _ => Ok(false),
-        }
+    /// Under strict access, a certificate counts in a tenant's store only if its name ends in `@NAMESPACE` or `@KEYSPACE`.
+    pub(crate) fn credentials_in<'c>(&self, group: &GroupEntry, credentials: &'c Credentials) -> &'c Credentials {
+        static ANONYMOUS: Credentials = Credentials { token: None, common_name: None };
+        let Credentials { token: None, common_name: Some(name) } = credentials else { return credentials };
+
+        let tenant = keyspace_of_shard(&group.name).unwrap_or(&group.name);
+        let names_tenant = name.0.rsplit_once('@').is_some_and(|(_, suffix)| suffix == tenant);
+        if names_tenant || !self.namespaces.is_strict() || self.namespaces.is_primary(group.id) { credentials } else { &ANONYMOUS }
+    }
+
+    /// Fails if a certificate that does not count in a store names one of its users. The store would report only a missing user.
+    pub(crate) async fn refuse_unqualified_user(&self, users: UserStore<'_>, credentials: &Credentials) -> Result<(), Denial> {
+        let Some(name) = credentials.common_name.as_ref().map(|name| name.0.to_string()) else { return Ok(()) };
+        let find_user = move |auth: &Auth| auth.user(&name).is_some().then_some(name);
+        let Some(user) = read_auth(users.store, Level::Eventual, self.timeout, find_user).await? else { return Ok(()) };
+
+        let tenant = keyspace_of_shard(&users.group.name).unwrap_or(&users.group.name);
+        Err(Denial::UnqualifiedCertificate { user, tenant: tenant.into() })
     }
 }

@@ -3,23 +3,23 @@
 //! An operator gets a signed token, which needs no quorum. That includes a tenant's `root` with the operator's password, so its token ends
 //! when that password changes.
 
-use crate::access_control::{AccessControl, is_auth_enabled, read_auth};
-use crate::protection::{Protection, QuorumCheck, catch_up_briefly};
-use crate::status::{auth_status, kv_error_status, paced, rejection_status};
+use crate::action::QuorumCheck;
+use crate::authenticator::Authenticator;
+use crate::denial::Denial;
+use crate::protection::{Protection, catch_up_briefly};
+use crate::store_auth::{is_auth_enabled, read_auth};
 use crate::user_store::UserStore;
 use bytes::Bytes;
 use concur_core::Wire;
 use concur_directory::{Operator, OperatorRole};
-use concur_http::scheduling::connection_id;
-use concur_kv::{Auth, AuthCommand, Command, Kv, KvError, Reply, Revision};
-use concur_kv_service::auth::{Authenticator, Claims, IssuedToken, PasswordHasher, TokenScope};
-use concur_kv_service::{ROOT, ROOT_REFERENCE, StoreHandle};
+use concur_http::scheduling::{connection_id, pace_rejection};
+use concur_kv::{Account, Auth, AuthCommand, Command, Kv, KvError, Reply, Revision};
+use concur_kv_service::auth::{Authenticator as StoreAuthenticator, Claims, IssuedToken, PasswordHasher, TokenScope};
+use concur_kv_service::{ROOT, ROOT_REFERENCE, StoreHandle, StoreRequestError};
 use concur_node::GroupEntry;
 use concur_node::handle::{ClientId, Level};
 use concur_node::log_loss::ACCESS_RECORD;
-use concur_proto::cause::ErrorCause;
 use std::time::Instant;
-use tonic::Status;
 
 /// A client's attempt to log in.
 #[derive(Clone, Copy)]
@@ -43,10 +43,10 @@ pub struct Grant {
     pub revision: Revision,
 }
 
-impl AccessControl {
+impl Authenticator {
     /// Logs a client in to a namespace, or without one to the cluster. An `admin` takes precedence over a user of the same name.
-    pub async fn log_in(&self, group: Option<&GroupEntry>, login: Login<'_>) -> Result<Grant, Status> {
-        let user_store = group.filter(|group| group.machine_service().is_some()).and_then(|machine| self.user_store_of(machine));
+    pub async fn log_in(&self, group: Option<&GroupEntry>, login: Login<'_>) -> Result<Grant, Denial> {
+        let user_store = group.filter(|group| group.machine_service().is_some()).and_then(|machine| self.namespaces.user_store_of(machine));
         let group = user_store.as_deref().or(group);
         let store = group.and_then(|group| Some((group, group.service::<StoreHandle>()?)));
         if let Some(grant) = self.log_in_operator(login).await? {
@@ -72,7 +72,7 @@ impl AccessControl {
     }
 
     /// Like [`log_in`](Self::log_in), but as in etcd a store's own user takes precedence, and only a quorum can tell that auth is disabled.
-    pub async fn authenticate(&self, group: &GroupEntry, store: &StoreHandle, login: Login<'_>) -> Result<Grant, Status> {
+    pub async fn authenticate(&self, group: &GroupEntry, store: &StoreHandle, login: Login<'_>) -> Result<Grant, Denial> {
         if self.find_operator(login.name).await?.is_some_and(|operator| !(operator.is_mirrored && self.namespaces.is_primary(group.id)))
             && let Some(grant) = self.log_in_operator(login).await?
             && !self.is_own_user(group, store, login).await
@@ -86,21 +86,35 @@ impl AccessControl {
     pub async fn is_operator_password(&self, name: &str, password: &str) -> bool {
         let login = Login { name, password, deadline: Instant::now() };
         if let Ok(Some(operator)) = self.find_operator(name).await {
-            return login.matches(self.authenticator.password_hasher(), operator.credential.password_hash.0).await.unwrap_or(false);
+            return login.matches(self.stores.password_hasher(), operator.credential.password_hash.0).await.unwrap_or(false);
         }
         let primary = self.namespaces.listed_primary().filter(|primary| is_auth_enabled(primary));
         let Some((group, store)) = primary.as_deref().and_then(|primary| Some((primary, primary.service()?))) else { return false };
         let deadline = Instant::now() + self.timeout;
-        if self.has_missed_revocations(store) && self.confirm_users(UserStore { group, store }, deadline).await.is_err() {
+        if self.has_missed_revocations(store) && self.namespaces.confirm_users(UserStore { group, store }, deadline).await.is_err() {
             return false;
         }
         let Ok(Some(hash)) = self.administrator_hash(store, name).await else { return false };
-        login.matches(self.authenticator.password_hasher(), hash).await.unwrap_or(false)
+        login.matches(self.stores.password_hasher(), hash).await.unwrap_or(false)
+    }
+
+    /// Verifies a tree's client by its `USER:PASSWORD`, without a token.
+    pub(crate) async fn verify_login(&self, group: &GroupEntry, store: &StoreHandle, login: &str) -> Result<Account, Denial> {
+        let (name, password) = login.split_once(':').ok_or(KvError::AuthFailed)?;
+        let user = name.to_owned();
+        let stored = read_auth(store, Level::Eventual, self.timeout, move |auth| auth.password_of(&user)).await?;
+        let (hash, _) = stored.map_err(Denial::from).inspect_err(count_failure)?;
+
+        let hasher = self.hasher_for(group);
+        match hasher.verify_password(password.into(), hash).await? {
+            true => Ok(Account::User { name: name.into(), revision: store.serving_state().auth().revision() }),
+            false => Err(KvError::AuthFailed.into()).inspect_err(count_failure),
+        }
     }
 
     /// Unless a user has logged in, tries the operators of a fresh copy of the directory.
-    async fn or_operator(&self, user_result: Result<Grant, Status>, login: Login<'_>) -> Result<Grant, Status> {
-        let is_final = |grant: &Grant| !grant.token.is_empty() || !self.mirrored_version().is_enabled;
+    async fn or_operator(&self, user_result: Result<Grant, Denial>, login: Login<'_>) -> Result<Grant, Denial> {
+        let is_final = |grant: &Grant| !grant.token.is_empty() || !self.namespaces.mirrored_version().is_enabled;
         if user_result.as_ref().is_ok_and(is_final) {
             return user_result;
         }
@@ -108,7 +122,7 @@ impl AccessControl {
         self.log_in_operator(login).await?.map_or(user_result, Ok)
     }
 
-    async fn log_in_operator(&self, login: Login<'_>) -> Result<Option<Grant>, Status> {
+    async fn log_in_operator(&self, login: Login<'_>) -> Result<Option<Grant>, Denial> {
         let (directory, mut operator) = (&self.namespaces.directory, self.find_operator(login.name).await?);
         // The token for a password that this copy lacks would end as soon as the copy has it.
         if directory.local_copy().is_some_and(|copy| copy.operators.active(login.name) != operator.as_ref()) {
@@ -116,36 +130,37 @@ impl AccessControl {
             operator = self.find_operator(login.name).await?;
         }
         let Some(Operator { role, credential, version, .. }) = operator else { return Ok(None) };
-        if !login.matches(self.authenticator.password_hasher(), credential.password_hash.0).await? {
+        if !login.matches(self.stores.password_hasher(), credential.password_hash.0).await? {
             return Ok(None);
         }
-        let token =
-            self.authenticator.token_signer().sign(Claims { name: login.name.into(), group: None, version }, &credential.signing_key.0);
+        let token = self.stores.token_signer().sign(Claims { name: login.name.into(), group: None, version }, &credential.signing_key.0);
         Ok(Some(Grant { token, role: Some(role), ..Grant::default() }))
     }
 
-    async fn log_in_to_primary(&self, login: Login<'_>) -> Result<Grant, Status> {
+    async fn log_in_to_primary(&self, login: Login<'_>) -> Result<Grant, Denial> {
         if let Some(primary) = self.namespaces.primary() {
             self.refresh_if_open(&primary).await;
         }
-        match self.protection(QuorumCheck::Skip).await {
+        match self.namespaces.protection(QuorumCheck::Skip).await {
             Protection::Open | Protection::Unconfirmed => Ok(Grant::default()),
-            Protection::Local(primary) => self.log_in_user(&primary, primary.service().ok_or_else(|| self.referral_status())?, login).await,
-            Protection::Remote if self.find_operator(login.name).await?.is_some() => Err(kv_error_status(KvError::AuthFailed)),
-            Protection::Remote | Protection::Unknown => Err(self.referral_status()),
+            Protection::Local(primary) => {
+                self.log_in_user(&primary, primary.service().ok_or_else(|| self.namespaces.referral())?, login).await
+            }
+            Protection::Remote if self.find_operator(login.name).await?.is_some() => Err(KvError::AuthFailed.into()),
+            Protection::Remote | Protection::Unknown => Err(self.namespaces.referral()),
         }
     }
 
-    async fn log_in_user(&self, group: &GroupEntry, store: &StoreHandle, login: Login<'_>) -> Result<Grant, Status> {
+    async fn log_in_user(&self, group: &GroupEntry, store: &StoreHandle, login: Login<'_>) -> Result<Grant, Denial> {
         if !self.namespaces.is_primary(group.id) && self.is_restored_admin(login).await? {
-            if self.is_strict() {
-                return Err(unresolved_reference_status());
+            if self.namespaces.is_strict() {
+                return Err(Denial::UnresolvedRootReference);
             }
             tracing::warn!(name: ACCESS_RECORD, namespace = group.name, operator = login.name, "an operator logs in as `root` before the audit log exists");
-            return Login { name: ROOT, ..login }.issue_token(&self.authenticator, store, self.token_scope(group), None, true).await;
+            return Login { name: ROOT, ..login }.issue_token(&self.stores, store, self.token_scope(group), None, true).await;
         }
         let referenced_hash = if login.name == ROOT { self.referenced_hash().await? } else { None };
-        let grant = login.issue_store_token(&self.authenticator, store, self.token_scope(group), referenced_hash).await?;
+        let grant = login.issue_store_token(&self.stores, store, self.token_scope(group), referenced_hash).await?;
         if grant.token.is_empty() && !self.namespaces.is_primary(group.id) {
             self.log_in_to_open_store(group, store, login).await
         } else {
@@ -154,8 +169,9 @@ impl AccessControl {
     }
 
     /// Whether the login is an `admin`'s in a restored cluster whose directory has no operators yet, because not all members have started.
-    async fn is_restored_admin(&self, login: Login<'_>) -> Result<bool, Status> {
-        let Some(primary) = self.primary_ahead_of(Default::default()).filter(|_| self.mirrored_version() == Default::default()) else {
+    async fn is_restored_admin(&self, login: Login<'_>) -> Result<bool, Denial> {
+        let primary = self.namespaces.primary_ahead_of(Default::default());
+        let Some(primary) = primary.filter(|_| self.namespaces.mirrored_version() == Default::default()) else {
             return Ok(false);
         };
         let operators = self.namespaces.directory.restored_operators().filter(|_| primary.serving_state().auth().is_enabled());
@@ -165,28 +181,29 @@ impl AccessControl {
             _ => self.administrator_hash(&primary, login.name).await?,
         };
         let Some(hash) = hash else { return Ok(false) };
-        login.matches(self.authenticator.password_hasher(), hash).await
+        login.matches(self.stores.password_hasher(), hash).await
     }
 
-    async fn log_in_to_open_store(&self, group: &GroupEntry, store: &StoreHandle, login: Login<'_>) -> Result<Grant, Status> {
+    async fn log_in_to_open_store(&self, group: &GroupEntry, store: &StoreHandle, login: Login<'_>) -> Result<Grant, Denial> {
         match self.open_store_secrets(store, login.name).await {
-            Some((hash, key)) if login.matches(self.authenticator.hasher_for(self.token_scope(group)), hash.clone()).await? => {
+            Some((hash, key)) if login.matches(self.hasher_for(group), hash.clone()).await? => {
                 let claims = Claims { name: login.name.into(), group: Some(group.id), version: 0 };
-                Ok(Grant { token: self.authenticator.token_signer().sign(claims, &key), ..Grant::default() })
+                Ok(Grant { token: self.stores.token_signer().sign(claims, &key), ..Grant::default() })
             }
             _ => Ok(Grant::default()),
         }
     }
 
     /// The hash that a reference stands for while the operator `root` cannot log in, as after a restore; `None` if this node lacks it.
-    async fn referenced_hash(&self) -> Result<Option<Bytes>, Status> {
+    async fn referenced_hash(&self) -> Result<Option<Bytes>, Denial> {
         if self.find_operator(ROOT).await?.is_some() {
             // No password matches this, so the client gets an operator's token.
             return Ok(Some(Bytes::new()));
         }
-        match self.primary_ahead_of(self.mirrored_version()).filter(|primary| primary.serving_state().auth().is_enabled()) {
+        let primary = self.namespaces.primary_ahead_of(self.namespaces.mirrored_version());
+        match primary.filter(|primary| primary.serving_state().auth().is_enabled()) {
             // The token would outlive a change of the operator's password.
-            _ if self.is_strict() => Ok(None),
+            _ if self.namespaces.is_strict() => Ok(None),
             Some(primary) => self.administrator_hash(&primary, ROOT).await,
             // Anybody can change the users of an open cluster, so the last password of the protected one counts.
             None => {
@@ -198,7 +215,7 @@ impl AccessControl {
 
     /// Auth may have been enabled a moment ago, through another member.
     async fn refresh_if_open(&self, group: &GroupEntry) {
-        if let (None, Some(store)) = (self.store_with_auth(group).await, group.service()) {
+        if let (None, Some(store)) = (self.namespaces.store_with_auth(group).await, group.service()) {
             catch_up_briefly(store).await;
         }
     }
@@ -208,7 +225,7 @@ impl AccessControl {
         let name = login.name.to_owned();
         let read = move |auth: &Auth| auth.password_of(&name).ok().filter(|(hash, _)| *hash != ROOT_REFERENCE);
         let Ok(Some((hash, _))) = read_auth(store, Level::Eventual, self.timeout, read).await else { return false };
-        let hasher = self.authenticator.hasher_for(self.token_scope(group));
+        let hasher = self.hasher_for(group);
         // A tenant must not be able to stall an operator's login with a user of the same name.
         !hasher.is_expensive(&hash) && login.matches(hasher, hash).await.unwrap_or(false)
     }
@@ -218,50 +235,48 @@ impl Login<'_> {
     /// Logs one of a store's users in. If users or roles change before the token is issued, this verifies the password again.
     pub async fn issue_store_token(
         self,
-        authenticator: &Authenticator,
+        authenticator: &StoreAuthenticator,
         store: &StoreHandle,
         scope: TokenScope,
         referenced_hash: Option<Bytes>,
-    ) -> Result<Grant, Status> {
+    ) -> Result<Grant, Denial> {
         self.issue_token(authenticator, store, scope, referenced_hash, false).await
     }
 
     async fn issue_token(
         self,
-        authenticator: &Authenticator,
+        authenticator: &StoreAuthenticator,
         store: &StoreHandle,
         scope: TokenScope,
         referenced_hash: Option<Bytes>,
         is_verified: bool,
-    ) -> Result<Grant, Status> {
+    ) -> Result<Grant, Denial> {
         loop {
             let name = self.name.to_owned();
             let read_password = move |kv: &Kv| (kv.auth().password_of(&name), kv.revision());
-            let (password, revision) =
-                store.read(Level::Strong, store.metadata_footprint(), self.deadline, read_password).await.map_err(rejection_status)?;
+            let (password, revision) = store.read(Level::Strong, store.metadata_footprint(), self.deadline, read_password).await?;
             let (mut hash, auth_revision) = match password {
                 Err(KvError::AuthNotEnabled) => return Ok(Grant::default()),
-                password => password.map_err(kv_error_status)?,
+                password => password?,
             };
             if !is_verified && self.name == ROOT && hash == ROOT_REFERENCE {
-                hash = referenced_hash.clone().ok_or_else(unresolved_reference_status)?;
+                hash = referenced_hash.clone().ok_or(Denial::UnresolvedRootReference)?;
             }
             if !is_verified && !self.matches(authenticator.hasher_for(scope), hash).await? {
-                return Err(kv_error_status(KvError::AuthFailed));
+                return Err(KvError::AuthFailed.into());
             }
-            let IssuedToken { token, token_digest } =
-                authenticator.issue_token(self.name, auth_revision, scope).await.map_err(auth_status)?;
+            let IssuedToken { token, token_digest } = authenticator.issue_token(self.name, auth_revision, scope).await?;
             let Some(digest) = token_digest else { return Ok(Grant { token, role: None, revision }) };
             let assignment = AuthCommand::Authenticate { user: self.name.into(), token: digest.to_vec().into(), revision: auth_revision };
             match execute_as_node(store, assignment, self.deadline).await? {
                 Err(KvError::AuthOldRevision) if Instant::now() < self.deadline => {}
-                result => return result.map(|revision| Grant { token, role: None, revision }).map_err(kv_error_status),
+                result => return result.map(|revision| Grant { token, role: None, revision }).map_err(Denial::from),
             }
         }
     }
 
-    pub(crate) async fn matches(self, hasher: &PasswordHasher, hash: Bytes) -> Result<bool, Status> {
-        hasher.verify_password(self.password.to_owned(), hash).await.map_err(auth_status)
+    pub(crate) async fn matches(self, hasher: &PasswordHasher, hash: Bytes) -> Result<bool, Denial> {
+        hasher.verify_password(self.password.to_owned(), hash).await.map_err(Denial::from)
     }
 }
 
@@ -270,30 +285,28 @@ pub(crate) async fn execute_as_node(
     store: &StoreHandle,
     command: AuthCommand,
     deadline: Instant,
-) -> Result<Result<Revision, KvError>, Status> {
+) -> Result<Result<Revision, KvError>, Denial> {
     let reply = match store.execute(ClientId(connection_id()), Command::Auth(command).by_node().to_bytes(), deadline).await {
         Ok((reply, _)) => reply,
-        Err(rejection) => return Err(paced(rejection_status(rejection), deadline).await),
+        Err(rejection) => {
+            if matches!(rejection, StoreRequestError::Busy | StoreRequestError::SnapshotInProgress) {
+                pace_rejection(deadline).await;
+            }
+            return Err(rejection.into());
+        }
     };
     // This updates the auth cache before the client's next request. The command is applied even if the read fails.
     let _ = read_auth(store, Level::Eventual, deadline.saturating_duration_since(Instant::now()), |_| ()).await;
     match Reply::from_bytes(&reply) {
         Ok(Reply::Done { revision }) => Ok(Ok(revision)),
         Ok(Reply::Refused(error)) => Ok(Err(error)),
-        _ => Err(Status::internal("concur: the store returned an unexpected type of reply")),
+        _ => Err(Denial::UnexpectedReply),
     }
 }
 
 /// Counts a login that has failed because of its credentials.
-pub(crate) fn count_failure(status: &Status) {
-    if matches!(ErrorCause::attached_to(status), Some(ErrorCause::WrongPassword | ErrorCause::PasswordlessUser)) {
+fn count_failure(denial: &Denial) {
+    if matches!(denial, Denial::Store(KvError::AuthFailed | KvError::NoPasswordUser)) {
         concur_node::failed_logins::record();
     }
-}
-
-fn unresolved_reference_status() -> Status {
-    Status::unavailable(
-        "concur: this namespace's `root` has the operator's password, which this node has not received yet. Start every node. If the \
-         cluster has no directory, `concur operator add` or any other change creates it",
-    )
 }

@@ -1,17 +1,14 @@
 //! `Namespaces` finds a namespace on this node, or the nodes that have it. Its results follow the groups as they start, stop and move.
 
-use crate::metadata::rejection;
+use crate::denial::{Denial, MemberLocation, Referral};
 use concur_core::GroupId;
-use concur_directory::proto::url_of;
 use concur_directory::{Directory, Holder, Lifecycle, Namespace, PRIMARY_ALIAS, RegionRule};
-use concur_node::{DirectoryHandle, GroupEntry, Groups, NodeConfig};
-use concur_proto::concur::admin::v1::rejection::Reason;
-use concur_proto::concur::admin::v1::{LocateResponse, MemberLocation};
+use concur_kv_service::StoreHandle;
+use concur_node::{AccessMode, DirectoryHandle, GroupEntry, Groups, NodeConfig};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use tokio::sync::watch;
-use tonic::Status;
 
 /// The namespaces of a cluster, as one node sees them.
 #[derive(Debug)]
@@ -20,10 +17,12 @@ pub struct Namespaces {
     pub groups: Groups,
     /// The cluster's directory.
     pub directory: DirectoryHandle,
+    /// How long a check waits for a replica or a quorum.
+    pub(crate) timeout: Duration,
     primary: NamespaceCache<Option<Arc<GroupEntry>>>,
     /// The voters of each namespace in the node's configuration, which the directory supersedes.
     configured_voters: BTreeMap<String, String>,
-    configured_locations: Vec<LocateResponse>,
+    configured_locations: Vec<Location>,
     configured_primary: Option<String>,
     /// The regions of each namespace that has a jurisdiction in the node's configuration.
     configured_regions: BTreeMap<GroupId, Vec<String>>,
@@ -45,6 +44,7 @@ impl Namespaces {
         Self {
             groups,
             directory,
+            timeout: config.request_timeout,
             primary,
             configured_voters: config.voter_names(),
             configured_locations,
@@ -52,6 +52,15 @@ impl Namespaces {
             configured_regions,
             last_openness: Mutex::default(),
         }
+    }
+
+    pub(crate) fn is_strict(&self) -> bool {
+        self.directory.strict_access_grace_s() > 0
+    }
+
+    /// Whether access is strict, and this node's lease from the directory has expired.
+    pub(crate) fn is_cut_off(&self) -> bool {
+        self.directory.access_mode() == AccessMode::CutOff
     }
 
     /// The regions that the node's configuration allows for a namespace; `None` if it allows any.
@@ -100,29 +109,28 @@ impl Namespaces {
     }
 
     /// The members of a namespace that serves clients, voters first: from a copy of the directory, or else from the node's configuration.
-    pub fn locate(&self, directory: Option<&Directory>, name: &str) -> Option<LocateResponse> {
+    pub fn locate(&self, directory: Option<&Directory>, name: &str) -> Option<Location> {
         let Some(directory) = directory else {
             let name = if name == PRIMARY_ALIAS { self.configured_primary.as_deref()? } else { name };
             return self.configured_locations.iter().find(|location| location.namespace == name).cloned();
         };
         let (id, namespace) = if name == PRIMARY_ALIAS { directory.primary_namespace() } else { directory.namespace(name) }?;
-        location_of(directory, id, namespace)
+        Location::of(directory, id, namespace)
     }
 
-    /// The rejection that sends a client to a namespace's members.
-    pub fn redirection(&self, name: &str, message: impl ToString) -> Status {
-        let members = self.locate(self.directory.local_copy().as_deref(), name).unwrap_or_default().members;
-        let urls: Vec<String> = members.into_iter().map(|member| member.client_url).filter(|url| !url.is_empty()).collect();
-        let mut status = rejection(Reason::NotMember, message);
-        if let Ok(urls) = urls.join(",").parse() {
-            status.metadata_mut().insert(concur_proto::metadata::MEMBERS, urls);
-        }
-        status
+    /// The members to which a client of a namespace can be sent, by this node's copy of the directory.
+    pub fn member_locations(&self, name: &str) -> Vec<MemberLocation> {
+        self.locate(self.directory.local_copy().as_deref(), name).map(|location| location.members).unwrap_or_default()
     }
 
-    /// Like [`redirection`](Self::redirection), for the primary namespace.
-    pub fn primary_redirection(&self, message: impl ToString) -> Status {
-        self.redirection(PRIMARY_ALIAS, message)
+    /// The denial with which a node refers a caller to the members of the primary namespace.
+    pub fn referral(&self) -> Denial {
+        let is_diverged = |group: Arc<GroupEntry>| group.service::<StoreHandle>().is_some_and(|store| store.serving_state().is_diverged());
+        Denial::Referral(Box::new(Referral {
+            is_diverged: self.primary().is_some_and(is_diverged),
+            member_names: self.primary_members(),
+            members: self.member_locations(PRIMARY_ALIAS),
+        }))
     }
 
     /// Why this node cannot serve a namespace that it does not run; `None` if there is no such namespace.
@@ -147,33 +155,40 @@ impl Namespaces {
     }
 }
 
-/// Why a request may not change the members of a namespace that the planner places.
-pub fn planned_members_message(name: &str) -> String {
-    format!(
-        "the planner chooses the members of `{name}`: use `concur node drain`, or pin them with `concur namespace set {name} --members`"
-    )
+/// A namespace that serves clients, and its members.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Location {
+    /// Its name.
+    pub namespace: String,
+    /// Its id.
+    pub id: GroupId,
+    /// Its members, voters first.
+    pub members: Vec<MemberLocation>,
 }
 
-pub(crate) fn location_of(directory: &Directory, id: GroupId, namespace: &Namespace) -> Option<LocateResponse> {
-    let members = namespace.configuration.members.iter().filter_map(|member| {
-        let (node, is_voter) = (directory.nodes.get(&member.name)?, member.role.votes());
-        Some(MemberLocation { name: member.name.clone(), region: node.region.clone(), client_url: url_of(&node.client), is_voter })
-    });
-    let mut members: Vec<_> = members.collect();
-    members.sort_by_key(|member| !member.is_voter);
-    (namespace.lifecycle == Lifecycle::Ready).then(|| LocateResponse { namespace: namespace.name.clone(), namespace_id: id.0, members })
+impl Location {
+    /// Where the directory has a namespace; `None` unless that is ready.
+    pub fn of(directory: &Directory, id: GroupId, namespace: &Namespace) -> Option<Self> {
+        let members = namespace.configuration.members.iter().filter_map(|member| {
+            let (node, is_voter) = (directory.nodes.get(&member.name)?, member.role.votes());
+            Some(MemberLocation { name: member.name.clone(), region: node.region.clone(), client: node.client.clone(), is_voter })
+        });
+        let mut members: Vec<_> = members.collect();
+        members.sort_by_key(|member| !member.is_voter);
+        (namespace.lifecycle == Lifecycle::Ready).then(|| Self { namespace: namespace.name.clone(), id, members })
+    }
 }
 
-fn configured_locations(config: &NodeConfig) -> Vec<LocateResponse> {
+fn configured_locations(config: &NodeConfig) -> Vec<Location> {
     let locations = config.groups.iter().map(|group| {
         let voters = group.quorums.voters.iter().filter_map(|id| config.members.get(usize::from(id.0)));
         let members = voters.map(|voter| MemberLocation {
             name: voter.name.clone(),
             region: voter.region.clone(),
-            client_url: url_of(&voter.client),
+            client: voter.client.clone(),
             is_voter: true,
         });
-        LocateResponse { namespace: group.name.clone(), namespace_id: group.id.0, members: members.collect() }
+        Location { namespace: group.name.clone(), id: group.id, members: members.collect() }
     });
     locations.collect()
 }

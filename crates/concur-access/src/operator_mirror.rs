@@ -3,29 +3,25 @@
 //! The member that serves a change mirrors it before it responds, and the leader repairs any omission. Applied state suffices, because the
 //! directory rejects an older version than it has. A user that is not mirrored is an `admin` only at the primary namespace's members.
 
-use crate::access_control::{AccessControl, applied_version, read_auth};
+use crate::access_control::AccessControl;
 use crate::authorization::Caller;
+use crate::denial::Denial;
 use crate::login::execute_as_node;
-use crate::status::{auth_status, kv_error_status};
+use crate::store_auth::{applied_version, read_auth};
 use bytes::Bytes;
-use concur_directory::{AuthVersion, Credential, DirectoryError, OPERATOR_NAME_BYTES_MAX, OPERATORS_MAX, OperatorChange};
+use concur_directory::{AuthVersion, DirectoryError, OPERATOR_NAME_BYTES_MAX, OPERATORS_MAX, OperatorChange};
 use concur_kv::{Auth, AuthCommand};
+use concur_kv_service::auth::{AuthError, new_credential};
 use concur_kv_service::{PASSWORD_HASH_BYTES, ROOT, ROOT_REFERENCE, StoreHandle, root_hash};
 use concur_node::handle::Level;
 use concur_node::{AdminError, GroupEntry};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
-use tonic::Status;
 
 /// How often the leader compares the primary namespace with the directory.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// How long one attempt waits for the directory.
 const MIRROR_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// A credential with this password hash, and a new signing key.
-pub fn new_credential(password_hash: Bytes) -> Result<Credential, Status> {
-    concur_kv_service::auth::new_credential(password_hash).map_err(auth_status)
-}
 
 impl AccessControl {
     /// Keeps the mirror current while this node leads the primary namespace. It never returns while the node runs.
@@ -58,7 +54,7 @@ impl AccessControl {
         let mirror = async {
             let Some(change) = self.pending_mirror().await? else { return Ok(true) };
             // A conflict means that another member has mirrored a later version.
-            Ok::<_, Status>(matches!(
+            Ok::<_, Denial>(matches!(
                 directory.change_operators(change, "").await,
                 Ok(()) | Err(AdminError::Rejected(DirectoryError::Conflict))
             ))
@@ -68,36 +64,35 @@ impl AccessControl {
 
     /// The users with the `root` role in this node's replica of the primary namespace, and whether each lacks a password. The directory may
     /// not list them all.
-    pub async fn primary_administrators(&self) -> Result<Vec<(String, bool)>, Status> {
+    pub async fn primary_administrators(&self) -> Result<Vec<(String, bool)>, Denial> {
         let primary = self.namespaces.primary();
         let Some(store) = primary.as_ref().and_then(|primary| primary.service()) else { return Ok(Vec::new()) };
-        let mirrored = self.mirrored_version();
+        let mirrored = self.namespaces.mirrored_version();
         let read = move |auth: &Auth| {
             let is_current = auth.is_enabled() && AuthVersion { revision: auth.revision().0, is_enabled: true } >= mirrored;
             let users = auth.users().filter(|(_, user)| is_current && user.roles.contains(ROOT));
             users.map(|(name, user)| (name.to_owned(), user.password.is_empty())).collect()
         };
-        read_auth(store, Level::Eventual, self.timeout, read).await
+        Ok(read_auth(store, Level::Eventual, self.timeout, read).await?)
     }
 
     /// Replaces a store's copy of the operator's password hash with a reference. Returns whether it had one.
-    pub async fn convert_root_password(&self, group: &GroupEntry, caller: &Caller) -> Result<bool, Status> {
+    pub async fn convert_root_password(&self, group: &GroupEntry, caller: &Caller) -> Result<bool, Denial> {
         let (Some(store), Some(directory)) = (group.service(), self.namespaces.directory.local_copy()) else { return Ok(false) };
         let is_copy = directory.has_copied_root_hash(group.id, read_auth(store, Level::Strong, self.timeout, root_hash).await?);
         if is_copy {
             self.access_log.record(&self.namespaces, group, caller.audit_name()).await;
             let change = AuthCommand::UserChangePassword { name: ROOT.into(), password: Bytes::from_static(ROOT_REFERENCE) };
             let result = execute_as_node(store, change, Instant::now() + self.timeout).await;
-            // etcd's code for a timeout would tell a client of the native API that the change had no effect.
-            result.map_err(|status| Status::deadline_exceeded(status.message()))?.map_err(kv_error_status)?;
+            result.map_err(|denial| Denial::OutcomeUnknown(Box::new(denial)))??;
         }
         Ok(is_copy)
     }
 
-    async fn pending_mirror(&self) -> Result<Option<OperatorChange>, Status> {
+    async fn pending_mirror(&self) -> Result<Option<OperatorChange>, Denial> {
         let (primary, directory) = (self.namespaces.listed_primary(), self.namespaces.directory.local_copy());
         let Some((primary, directory)) = primary.zip(directory) else {
-            return Err(self.referral_status());
+            return Err(self.namespaces.referral());
         };
         let Some(store) = primary.service() else { return Ok(None) };
         let (operators, is_restricted) = (&directory.operators, self.namespaces.may_be_restricted(primary.id));
@@ -110,7 +105,7 @@ impl AccessControl {
         if is_current || !(version.is_enabled || operators.primary.is_enabled) {
             return Ok(None);
         }
-        let users = hashes.into_iter().map(|(name, hash)| Ok((name, new_credential(hash)?))).collect::<Result<_, Status>>()?;
+        let users = hashes.into_iter().map(|(name, hash)| Ok((name, new_credential(hash)?))).collect::<Result<_, AuthError>>()?;
         Ok(Some(OperatorChange::Mirror { version, users }))
     }
 }

@@ -3,8 +3,9 @@
 //! Their usual login needs a quorum, which such a node never has again. It verifies their passwords against its own state instead, and
 //! signs a token that only this process accepts.
 
-use crate::access_control::{AccessControl, is_auth_enabled};
+use crate::authenticator::Authenticator;
 use crate::login::{Grant, Login};
+use crate::store_auth::is_auth_enabled;
 use bytes::Bytes;
 use concur_kv::Account;
 use concur_kv_service::StoreHandle;
@@ -14,26 +15,26 @@ use std::sync::LazyLock;
 
 static SIGNING_KEY: LazyLock<Option<Bytes>> = LazyLock::new(|| TokenSigner::generate_key().ok());
 
-impl AccessControl {
+impl Authenticator {
     pub(crate) async fn log_in_for_rescue(&self, group: Option<&GroupEntry>, login: Login<'_>) -> Option<Grant> {
         let (key, primary) = (self.rescue_key()?, self.namespaces.primary());
         let group = group.into_iter().chain(primary.as_deref()).find(|group| is_auth_enabled(group))?;
         let hash = self.administrator_hash(group.service()?, login.name).await.ok()??;
-        let is_verified = login.matches(self.authenticator.hasher_for(self.token_scope(group)), hash).await.ok()?;
+        let is_verified = login.matches(self.hasher_for(group), hash).await.ok()?;
 
         let claims = Claims { name: login.name.into(), group: Some(group.id), version: 0 };
-        is_verified.then(|| Grant { token: self.authenticator.token_signer().sign(claims, key), ..Grant::default() })
+        is_verified.then(|| Grant { token: self.stores.token_signer().sign(claims, key), ..Grant::default() })
     }
 
     /// The user to whom this node has issued the token.
     pub(crate) fn rescuing_user(&self, group: &GroupEntry, credentials: &Credentials) -> Option<Account> {
         let token = SignedToken::parse(credentials.token.as_deref()?).filter(|token| token.claims.group == Some(group.id))?;
-        let is_verified = self.authenticator.token_signer().verify(&token, self.rescue_key()?);
+        let is_verified = self.stores.token_signer().verify(&token, self.rescue_key()?);
         let revision = group.service::<StoreHandle>()?.serving_state().auth().revision();
         is_verified.then_some(Account::User { name: token.claims.name, revision })
     }
 
     fn rescue_key(&self) -> Option<&'static Bytes> {
-        SIGNING_KEY.as_ref().filter(|_| self.namespaces.directory.is_disk_lost() && !self.mirrored_version().is_enabled)
+        SIGNING_KEY.as_ref().filter(|_| self.namespaces.directory.is_disk_lost() && !self.namespaces.mirrored_version().is_enabled)
     }
 }

@@ -3,33 +3,28 @@
 //! An operator loses them by its removal, by a lower role, and by a new password if a token identifies it. A token that merely expires ends
 //! nothing. The handlers authorise the call: this module only follows the operator that its credentials name.
 
-use crate::access_control::{AccessControl, applied_version};
-use crate::credentials::credentials_from_headers;
-use crate::status::auth_status;
+use crate::access_control::AccessControl;
+use crate::denial::{Denial, RevocationCause};
+use crate::store_auth::applied_version;
 use crate::strict_access::Interruption;
 use bytes::Bytes;
 use concur_directory::OperatorRole;
-use concur_http::ResponseFuture;
 use concur_kv::Account;
 use concur_kv_service::StoreHandle;
 use concur_kv_service::auth::{AuthError, Credentials, SignedToken};
 use concur_node::GroupEntry;
 use futures_util::future::{BoxFuture, FutureExt};
-use http::{HeaderMap, Request};
-use hyper::body::Frame;
 use std::future::poll_fn;
-use std::pin::{Pin, pin};
+use std::pin::pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
-use tonic::Status;
-use tonic::body::Body;
+use std::task::{Context, Poll};
 
 /// The revocation of the operator who makes one call.
 pub struct Revocation {
     access: Arc<AccessControl>,
     credentials: Credentials,
     /// Completes at the revocation; `None` unless the credentials could name an operator.
-    signal: Option<BoxFuture<'static, Status>>,
+    signal: Option<BoxFuture<'static, Denial>>,
     interruption: Option<Interruption>,
 }
 
@@ -58,32 +53,21 @@ impl Revocation {
         Self { signal: revocation_signal(&access, &credentials), access, credentials, interruption: None }
     }
 
-    /// Serves a gRPC call with `serve`, and ends the call or its stream at the revocation. With the `store` whose data it uses, it also
-    /// [follows the access](AccessControl::follow_access) to that.
-    pub fn guard_call(
-        access: &Arc<AccessControl>,
-        store: Option<Arc<GroupEntry>>,
-        request: Request<Body>,
-        serve: impl FnOnce(Request<Body>) -> ResponseFuture,
-    ) -> ResponseFuture {
-        let credentials = credentials_from_headers(request.headers(), request.extensions());
-        if credentials == Credentials::default() && store.is_none() {
-            return serve(request);
+    /// Also [follows the access](AccessControl::follow_access) to the store whose data the call uses.
+    ///
+    /// # Errors
+    ///
+    /// Fails if this node is cut off, or cannot read the store's users.
+    pub async fn follow_store(&mut self, store: &GroupEntry) -> Result<(), Denial> {
+        self.interruption = Some(self.access.follow_access(store, &self.credentials, None).await?);
+        Ok(())
+    }
+
+    /// Call it once the call is authorised, because this member may have learnt of a new token only then.
+    pub fn follow_new_token(&mut self) {
+        if self.signal.is_none() {
+            self.signal = revocation_signal(&self.access, &self.credentials);
         }
-        let (mut revocation, response) = (Self::new(access.clone(), credentials), serve(request));
-        Box::pin(async move {
-            if let Some(store) = store {
-                match revocation.access.follow_access(&store, &revocation.credentials, None).await {
-                    Ok(interruption) => revocation.interruption = Some(interruption),
-                    Err(status) => return Ok(status.into_http()),
-                }
-            }
-            let response = match revocation.unless_revoked(response).await {
-                Ok(response) => response?,
-                Err(status) => return Ok(status.into_http()),
-            };
-            Ok(response.map(|body| Body::new(RevocableBody { body, revocation, has_started: false })))
-        })
     }
 
     /// Awaits `work`.
@@ -91,17 +75,17 @@ impl Revocation {
     /// # Errors
     ///
     /// Fails at the revocation.
-    pub async fn unless_revoked<F: Future>(&mut self, work: F) -> Result<F::Output, Status> {
+    pub async fn unless_revoked<F: Future>(&mut self, work: F) -> Result<F::Output, Denial> {
         let mut work = pin!(work);
-        poll_fn(|cx| self.check(cx).map_or_else(|status| Poll::Ready(Err(status)), |()| work.as_mut().poll(cx).map(Ok))).await
+        poll_fn(|cx| self.check(cx).map_or_else(|denial| Poll::Ready(Err(denial)), |()| work.as_mut().poll(cx).map(Ok))).await
     }
 
     /// Fails if the operator is revoked, and otherwise wakes the task when it is.
-    fn check(&mut self, cx: &mut Context<'_>) -> Result<(), Status> {
+    pub fn check(&mut self, cx: &mut Context<'_>) -> Result<(), Denial> {
         let mut results = self.signal.iter_mut().chain(&mut self.interruption).map(|signal| signal.poll_unpin(cx));
-        let Some(Poll::Ready(status)) = results.find(Poll::is_ready) else { return Ok(()) };
+        let Some(Poll::Ready(denial)) = results.find(Poll::is_ready) else { return Ok(()) };
         (self.signal, self.interruption) = (None, None);
-        Err(status)
+        Err(denial)
     }
 }
 
@@ -112,7 +96,7 @@ impl std::fmt::Debug for Revocation {
 }
 
 /// Returns a future that completes at the revocation, if the credentials could name an operator.
-fn revocation_signal(access: &Arc<AccessControl>, credentials: &Credentials) -> Option<BoxFuture<'static, Status>> {
+fn revocation_signal(access: &Arc<AccessControl>, credentials: &Credentials) -> Option<BoxFuture<'static, Denial>> {
     let mut directory_changes = access.namespaces.directory.subscribe();
     let mut primary_changes = access.primary_store().map(|store| store.serving_state().auth().subscribe_to_administrators());
     let (name, proof) = access.named_operator(credentials)?;
@@ -133,8 +117,8 @@ fn revocation_signal(access: &Arc<AccessControl>, credentials: &Credentials) -> 
                 continue;
             }
             let current_rights = access.rights_of(&name, proof);
-            if let Some(status) = rights.and_then(|former| former.describe_loss(current_rights.as_ref())) {
-                return status;
+            if let Some(denial) = rights.and_then(|former| former.describe_loss(current_rights.as_ref())) {
+                return denial;
             }
             rights = current_rights;
         }
@@ -142,12 +126,12 @@ fn revocation_signal(access: &Arc<AccessControl>, credentials: &Credentials) -> 
 }
 
 impl Rights {
-    /// The status that ends a call, unless the current rights include these.
-    fn describe_loss(&self, current: Option<&Self>) -> Option<Status> {
-        let Some(current) = current.filter(|current| current.role >= self.role) else { return Some(auth_status(AuthError::InvalidToken)) };
+    /// The denial that ends a call, unless the current rights include these.
+    fn describe_loss(&self, current: Option<&Self>) -> Option<Denial> {
+        let Some(current) = current.filter(|current| current.role >= self.role) else { return Some(AuthError::InvalidToken.into()) };
         let has_new_password = self.password_hash.is_some() && self.password_hash != current.password_hash;
-        // The client may know that password. etcd's clients log in again and resume their streams only after this code.
-        has_new_password.then(|| Status::unavailable("concur: the operator's password has changed; log in again"))
+        // The client may know that password, and can then resume its stream.
+        has_new_password.then_some(Denial::Revoked(RevocationCause::OperatorPassword))
     }
 }
 
@@ -159,7 +143,7 @@ impl AccessControl {
     /// Whether auth is enabled in the newest state of the primary namespace that this node knows.
     fn is_protected_here(&self) -> bool {
         let applied = self.primary_store().map(|store| applied_version(&store)).unwrap_or_default();
-        applied.max(self.mirrored_version()).is_enabled
+        applied.max(self.namespaces.mirrored_version()).is_enabled
     }
 
     /// The name under which the credentials could be an operator's. A signed token is not verified.
@@ -169,7 +153,7 @@ impl AccessControl {
             return claims.group.is_none().then_some((claims.name, Proof::SignedToken { version: claims.version }));
         }
         let primary = self.namespaces.listed_primary()?;
-        match self.authenticator.identify_locally(primary.service()?, self.token_scope(&primary), credentials)? {
+        match self.authenticator.stores.identify_locally(primary.service()?, self.authenticator.token_scope(&primary), credentials)? {
             Account::User { name, .. } => Some((name, Proof::UserToken)),
             _ => None,
         }
@@ -198,37 +182,5 @@ impl AccessControl {
             Proof::Certificate => false,
         };
         Some(Rights { role, password_hash: depends_on_password.then_some(password_hash) })
-    }
-}
-
-/// A gRPC response that ends with an error in place of its first frame after the revocation.
-struct RevocableBody {
-    body: Body,
-    revocation: Revocation,
-    has_started: bool,
-}
-
-impl hyper::body::Body for RevocableBody {
-    type Data = Bytes;
-    type Error = Status;
-
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let Self { body, revocation, has_started } = &mut *self;
-        if let Err(status) = revocation.check(cx) {
-            *body = Body::empty();
-            let mut trailers = HeaderMap::new();
-            return Poll::Ready(Some(status.add_header(&mut trailers).map(|()| Frame::trailers(trailers))));
-        }
-
-        let frame = ready!(Pin::new(body).poll_frame(cx));
-        // This member may have learnt of a new token only while it authorised the call.
-        if !std::mem::replace(has_started, true) && revocation.signal.is_none() {
-            revocation.signal = revocation_signal(&revocation.access, &revocation.credentials);
-        }
-        Poll::Ready(frame)
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
     }
 }

@@ -10,10 +10,11 @@ const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
 /// Dependencies that also log. A bare target name enables all of that target's levels.
 const LOGGING_DEPENDENCIES: [&str; 8] = ["h2", "hyper", "hyper_util", "mio", "rustls", "tokio", "tonic", "tower"];
 /// The subtargets of the log target `concur_server`, each with a crate that implements it.
-const SERVER_SUBTARGETS: [(&str, &str); 7] = [
+const SERVER_SUBTARGETS: [(&str, &str); 8] = [
     ("node", "concur_node"),
     ("serve", "concur_http"),
     ("watch", "concur_kv_service"),
+    ("etcd", "concur_access"),
     ("etcd", "concur_kv_grpc"),
     ("etcd", "concur_etcd_api"),
     ("native", "concur_native_api"),

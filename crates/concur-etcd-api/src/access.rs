@@ -6,8 +6,9 @@
 //!
 //! Administrative calls also follow the cluster's rules, which may demand an operator ([`AdminScope`]).
 
+use concur_access::{AdminScope, Caller, StoreAccess};
 use concur_http::scheduling::admit_in_order;
-use concur_kv_grpc::{AdminScope, Caller, StoreAccess, auth_status};
+use concur_kv_grpc::{auth_status, denial_status};
 use std::future::Future;
 use std::pin::pin;
 use std::time::Instant;
@@ -114,7 +115,7 @@ impl Etcd {
         let Some(hosting) = &self.hosting else { return self.authorize_request(Call::Snapshot, request).await.map(|_| Caller::Anonymous) };
         self.deadline(request.metadata())?;
         let credentials = concur_kv_grpc::credentials_from(request.metadata(), request.extensions());
-        hosting.access.authorize_admin(&hosting.group, &credentials, AdminScope::Backup).await
+        hosting.access.authorize_admin(&hosting.group, &credentials, AdminScope::Backup).await.map_err(denial_status)
     }
 
     async fn authorize_with_scope(
@@ -125,7 +126,7 @@ impl Etcd {
         deadline: Instant,
     ) -> Result<RequestContext, Status> {
         if let Some(hosting) = self.hosting.as_ref().filter(|_| matches!(call, Call::AuthEnable | Call::AuthDisable)) {
-            hosting.access.authorize_auth_switch(&hosting.group, credentials, call == Call::AuthEnable).await?;
+            hosting.access.authorize_auth_switch(&hosting.group, credentials, call == Call::AuthEnable).await.map_err(denial_status)?;
         }
         match (admin_scope, &self.hosting) {
             // The store checks the user of an auth command again.
@@ -133,7 +134,7 @@ impl Etcd {
                 self.authorize(call, credentials, deadline).await
             }
             (Some(scope), Some(hosting)) => {
-                hosting.access.authorize_admin(&hosting.group, credentials, scope).await?;
+                hosting.access.authorize_admin(&hosting.group, credentials, scope).await.map_err(denial_status)?;
                 Ok(RequestContext::new(deadline, Account::Nobody))
             }
             _ => self.authorize(call, credentials, deadline).await,
@@ -159,9 +160,11 @@ impl Etcd {
 
     async fn authorize(&self, call: Call, credentials: &Credentials, deadline: Instant) -> Result<RequestContext, Status> {
         let account = match &self.hosting {
-            Some(hosting) => {
-                hosting.access.identify_in_store(&hosting.group, &self.store, credentials, store_access_of(call), deadline).await?
-            }
+            Some(hosting) => hosting
+                .access
+                .identify_in_store(&hosting.group, &self.store, credentials, store_access_of(call), deadline)
+                .await
+                .map_err(denial_status)?,
             None => self.authenticator.identify(&self.store, self.token_scope(), credentials, deadline).await.map_err(auth_status)?,
         };
         let context = RequestContext::new(deadline, account);

@@ -3,7 +3,8 @@
 //! The node hashes a password before it proposes the command, and verifies it before it issues a token, so neither passwords nor tokens
 //! enter the log.
 
-use concur_kv_grpc::{Grant, Login, auth_status};
+use concur_access::{Grant, Login};
+use concur_kv_grpc::{auth_status, denial_status};
 use std::time::Instant;
 
 use base64::Engine;
@@ -148,8 +149,8 @@ impl Etcd {
         let pb::AuthenticateRequest { name, password } = request.into_inner();
         let login = Login { name: &name, password: &password, deadline: context.deadline };
         let Grant { token, revision, .. } = match &self.hosting {
-            Some(hosting) => hosting.access.authenticate(&hosting.group, &self.store, login).await?,
-            None => login.issue_store_token(&self.authenticator, &self.store, self.token_scope(), None).await?,
+            Some(hosting) => hosting.access.authenticator.authenticate(&hosting.group, &self.store, login).await.map_err(denial_status)?,
+            None => login.issue_store_token(&self.authenticator, &self.store, self.token_scope(), None).await.map_err(denial_status)?,
         };
         if token.is_empty() {
             return Err(kv_error_status(KvError::AuthNotEnabled));

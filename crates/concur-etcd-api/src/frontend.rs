@@ -34,7 +34,7 @@ use crate::{Etcd, LargeRange, serve_watch};
 use concur_http::HttpRules;
 use concur_http::scheduling::mark_bulk;
 use concur_http::{Dispatch, RequestMemoryBudget, ResponseFuture, ServeLimits, Socket, is_grpc, serve_with};
-use concur_kv_grpc::Revocation;
+use concur_kv_grpc::guard_call;
 
 const NAMESPACE_ID_HEADER: HeaderName = HeaderName::from_static(concur_proto::metadata::NAMESPACE_ID);
 
@@ -186,7 +186,7 @@ impl EtcdFrontend {
         match &services.etcd.hosting {
             Some(hosting) if is_long_call(request.uri().path()) => {
                 let store = must_follow_user(request.uri().path()).then(|| hosting.group.clone());
-                Revocation::guard_call(&hosting.access, store, request, |request| self.call_method(request))
+                guard_call(&hosting.access, store, request, |request| self.call_method(request))
             }
             _ => self.call_method(request),
         }

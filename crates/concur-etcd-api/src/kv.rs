@@ -8,12 +8,13 @@ use super::{
 use crate::answer_budget::key_value_bytes;
 use crate::call_meter::response_bytes;
 use crate::metrics::Call;
+use concur_access::user_name;
 use concur_core::Freshness;
 use concur_http::ResponseCharge;
 use concur_http::overload::unread_responses_status;
 use concur_http::scheduling::{admit_in_order, bulk_task, mark_bulk, response_budget};
 use concur_kv::{Account, Answer, Command, LazyRange, Query, RangeAnswer, RangeQuery, Reply, Revision, SortTarget};
-use concur_kv_grpc::{ReadSummary, WriteSummary, measure_error, range_fingerprint, user_name};
+use concur_kv_grpc::{ReadSummary, WriteSummary, measure_error, range_fingerprint};
 use concur_node::handle::Level;
 use concur_node::requests::{RequestMeter, annotate};
 use concur_proto::etcdserverpb as pb;

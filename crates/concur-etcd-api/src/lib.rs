@@ -50,7 +50,8 @@ mod wait_queue;
 mod waiting_client;
 mod watch;
 
-use concur_kv_grpc::{AccessControl, CommandTrace, RangeReader, paced};
+use concur_access::AccessControl;
+use concur_kv_grpc::{CommandTrace, RangeReader, paced};
 use concur_kv_service::ETCD_VERSION;
 use concur_kv_service::{alarm_name, full_read_footprint};
 use concur_node::monitor::Monitor;
@@ -184,11 +185,11 @@ impl Etcd {
 
     fn token_scope(&self) -> TokenScope {
         let unhosted_scope = TokenScope { group: GroupId(0), history: 0, is_primary: true };
-        self.hosting.as_ref().map_or(unhosted_scope, |hosting| hosting.access.token_scope(&hosting.group))
+        self.hosting.as_ref().map_or(unhosted_scope, |hosting| hosting.access.authenticator.token_scope(&hosting.group))
     }
 
     fn check_shard(&self, check: impl FnOnce(&ShardAssignment) -> Result<(), ForeignKey>) -> Result<(), Status> {
-        self.hosting.as_ref().map_or(Ok(()), |hosting| hosting.access.namespaces.check_shard(&hosting.group, check))
+        self.hosting.as_ref().map_or(Ok(()), |hosting| concur_kv_grpc::check_shard(&hosting.access.namespaces, &hosting.group, check))
     }
 
     fn is_per_key(&self) -> bool {

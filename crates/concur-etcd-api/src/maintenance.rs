@@ -1,6 +1,7 @@
 //! The Maintenance service.
 
 use concur_kv::{Alarm, AlarmKind, Answer, Command, HashAnswer, Query, Reply, Revision};
+use concur_kv_grpc::denial_status;
 use concur_kv_service::alarm_name;
 use concur_proto::etcdserverpb as pb;
 use concur_proto::etcdserverpb::alarm_request::AlarmAction;
@@ -70,14 +71,14 @@ concur_kv_grpc::grpc_service!(
             let snapshot = async {
                 let was_protected = self.store.serving_state().auth().is_enabled();
                 let mut caller = self.authorize_snapshot(&request).await?;
-                let destination = concur_kv_grpc::BackupDestination::from_metadata(request.metadata())?;
+                let destination = concur_kv_grpc::backup_destination(request.metadata())?;
                 let admission = async {
                     // The member may have learnt only while it caught up that auth is enabled.
                     if !was_protected && self.store.serving_state().auth().is_enabled() {
                         caller = self.authorize_snapshot(&request).await?;
                     }
                     let Some(hosting) = &self.hosting else { return Ok(None) };
-                    hosting.access.admit_backup(&hosting.group, &destination, &caller).await.map(Some)
+                    hosting.access.admit_backup(&hosting.group, &destination, &caller).await.map_err(denial_status).map(Some)
                 };
                 self.handle_snapshot(request.metadata(), admission).await
             };

@@ -8,10 +8,11 @@ use crate::health::HealthService;
 use crate::metrics::Metrics;
 use crate::private_metrics::with_caller_monitor;
 use crate::{Etcd, EtcdLimits, Hosting, SNAPSHOTS_MAX, admin_http, gateway, unary};
+use concur_access::{AccessControl, NamespaceCache};
 use concur_http::{
     CallFuture, Http2Service, HttpRules, RequestBody, RequestMemoryBudget, Responder, ResponseFuture, TrafficCounters, is_grpc,
 };
-use concur_kv_grpc::{AccessControl, NamespaceCache, not_applied};
+use concur_kv_grpc::{not_applied, primary_redirection, redirection};
 use concur_kv_service::StoreHandle;
 use concur_node::monitor::Monitor;
 use concur_node::{GroupEntry, Identity};
@@ -152,7 +153,7 @@ impl EtcdNamespaces {
         let name = String::from_utf8_lossy(name.as_bytes());
         let Some(group) = namespaces.groups.get(&name) else {
             return Err(match namespaces.absence_message(&name) {
-                Some(message) => as_unavailable(&namespaces.redirection(&name, format!("concur: {message}"))),
+                Some(message) => as_unavailable(&redirection(namespaces, &name, format!("concur: {message}"))),
                 None => ErrorCause::UnknownNamespace.attach(Status::not_found(format!("concur: there is no namespace `{name}`"))),
             });
         };
@@ -167,10 +168,10 @@ impl EtcdNamespaces {
         let namespaces = &self.access.namespaces;
         let status = match namespaces.primary() {
             Some(_) => Status::unimplemented("this node does not host the etcd API's namespace: its primary namespace is not a store"),
-            None => as_unavailable(&namespaces.primary_redirection(format!(
-                "this node does not host the etcd API's namespace; use one of {}",
-                namespaces.primary_members()
-            ))),
+            None => as_unavailable(&primary_redirection(
+                namespaces,
+                format!("this node does not host the etcd API's namespace; use one of {}", namespaces.primary_members()),
+            )),
         };
         ErrorCause::PrimaryNotHosted.attach(status)
     }
@@ -194,7 +195,7 @@ impl EtcdNamespaces {
                 metrics: Arc::new(Metrics::new(identity, self.traffic.clone())),
                 request_log: group.request_log().clone(),
                 snapshot_permits: self.snapshot_permits.clone(),
-                authenticator: self.access.authenticator.clone(),
+                authenticator: self.access.authenticator.stores.clone(),
                 hosting: Some(Hosting { group: group.clone(), access: self.access.clone() }),
                 advertised_port: None,
             }))

@@ -3,9 +3,10 @@
 use crate::gateway::is_relayed;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use concur_access::AccessControl;
 use concur_http::probe::PLAIN_TEXT;
 use concur_http::{ResponseFuture, text_response};
-use concur_kv_grpc::{AccessControl, credentials_from};
+use concur_kv_grpc::credentials_from;
 use concur_kv_service::auth::Credentials;
 use concur_node::monitor::Monitor;
 use http::header::WWW_AUTHENTICATE;
@@ -48,7 +49,7 @@ async fn is_operator(access: &AccessControl, mut credentials: Credentials) -> bo
         Some((scheme, encoded)) if scheme.eq_ignore_ascii_case("basic") => {
             let text = STANDARD.decode(encoded).ok().and_then(|bytes| String::from_utf8(bytes).ok()).unwrap_or_default();
             let Some((name, password)) = text.split_once(':') else { return false };
-            let is_operator = access.is_operator_password(name, password).await;
+            let is_operator = access.authenticator.is_operator_password(name, password).await;
             if !is_operator {
                 concur_node::failed_logins::record();
             }
@@ -57,5 +58,5 @@ async fn is_operator(access: &AccessControl, mut credentials: Credentials) -> bo
         Some((scheme, token)) if scheme.eq_ignore_ascii_case("bearer") => credentials.token = Some(token.into()),
         _ => {}
     }
-    credentials != Credentials::default() && access.is_operator(&credentials).await
+    credentials != Credentials::default() && access.authenticator.is_operator(&credentials).await
 }

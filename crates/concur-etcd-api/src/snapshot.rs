@@ -6,11 +6,11 @@
 
 use super::{ETCD_VERSION, Etcd, full_read_footprint, kv_error_status, rejection_status};
 use bytes::Bytes;
+use concur_access::BackupRecorder;
 use concur_backup::etcd::{ExportError, ExportMetadata, Exporter};
 use concur_bolt::BoltError;
 use concur_http::chunked_response::{self, ProducerError};
 use concur_kv::{Kv, KvError, Ordering};
-use concur_kv_grpc::BackupRecorder;
 use concur_kv_service::{ROOT, ROOT_REFERENCE};
 use concur_node::handle::Level;
 use concur_proto::etcdserverpb as pb;
@@ -59,7 +59,7 @@ impl Etcd {
             now_ms: u64::try_from(now_ms).unwrap_or(u64::MAX),
         };
         let (recorder, mut headers) = (admission.await?, MetadataMap::new());
-        recorder.iter().for_each(|recorder| recorder.add_headers(&mut headers));
+        recorder.iter().for_each(|recorder| concur_kv_grpc::add_backup_headers(recorder, &mut headers));
         let remaining_counter = Arc::new(AtomicU64::new(0));
         let producer_counter = remaining_counter.clone();
         let to_response = move |blob: Bytes| {

@@ -137,7 +137,7 @@ fn to_watch_spec(create_request: WatchCreateRequest, account: Account) -> WatchS
         prev_kv: create_request.prev_kv,
         fragment: create_request.fragment,
         progress_notify: create_request.progress_notify,
-        meter: Some(Box::new(WatchMeter::new(API, concur_kv_grpc::user_name(&account)))),
+        meter: Some(Box::new(WatchMeter::new(API, concur_access::user_name(&account)))),
         account,
         auth_error: None,
     }

@@ -2,7 +2,7 @@
 
 use crate::transactions::cross_error_status;
 use concur_kv::cross_txn::{CrossCommand, CrossReply, Decision};
-use concur_kv::{Account, Answer, Command, DeleteRange, Op, OpReply, Put, Query, Reply, Txn, TxnReply};
+use concur_kv::{Answer, Command, DeleteRange, Op, OpReply, Put, Query, Reply, Txn, TxnReply};
 use concur_node::requests::{Outcome, RequestRecord, SharedRecord};
 use tonic::Code;
 
@@ -31,11 +31,6 @@ impl Drop for CommandTrace {
     fn drop(&mut self) {
         self.finish(|| None);
     }
-}
-
-/// The name of an account's user, or empty.
-pub fn user_name(account: &Account) -> &str {
-    if let Account::User { name, .. } = account { name } else { "" }
 }
 
 /// Describes a step of a transaction across namespaces.

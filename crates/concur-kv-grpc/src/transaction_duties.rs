@@ -1,8 +1,8 @@
 //! The node's task for the stores that it leads: it applies their scopes and shard assignments, and carries their resolvers' inquiries.
 
-use crate::access_control::AccessControl;
 use crate::keyspaces::listed_assignment;
 use crate::transactions::{TransactionStore, answer_inquiry};
+use concur_access::AccessControl;
 use concur_core::GroupId;
 use concur_directory::{Command, Directory, TRANSACTION_LEVEL};
 use concur_kv::cross_txn::{CrossCommand, CrossStatus, Inquiry};

@@ -2,9 +2,7 @@
 //!
 //! A store checks its calls once its auth is enabled. A tree checks its ACLs, and a typed machine uses a store's users.
 //! Other state machines accept all clients unless access is strict. A request cannot specify its own user: it
-//! runs as the user that its token identifies. [`AccessControl`](concur_kv_grpc::AccessControl) has the rules for administrative calls.
-
-use std::sync::Arc;
+//! runs as the user that its token identifies. [`AccessControl`](concur_access::AccessControl) has the rules.
 
 use bytes::Bytes;
 use concur_core::Wire;
@@ -16,8 +14,9 @@ use tonic::{Request, Status};
 
 use super::NativeFrontend;
 use crate::tree_access::tree_of;
-pub(super) use concur_kv_grpc::is_auth_enabled;
-use concur_kv_grpc::{AdminScope, MachineRequest, Protection, QuorumCheck, StoreAccess, TransactionStore, check_namespace_id};
+pub(super) use concur_access::is_auth_enabled;
+use concur_access::{AdminScope, MachineRequest, StoreAccess};
+use concur_kv_grpc::{TransactionStore, check_namespace_id, denial_status};
 use concur_kv_service::StoreHandle;
 use concur_kv_service::auth::Credentials;
 use concur_node::GroupEntry;
@@ -40,63 +39,17 @@ pub(super) fn scope_of(change: &Change) -> AdminScope {
 }
 
 impl NativeFrontend {
-    /// The namespaces whose status the client may see, and the cluster's protection. An operator sees all.
-    pub(super) async fn visible_groups(&self, credentials: &Credentials) -> Result<(Vec<Arc<GroupEntry>>, Protection), Status> {
-        let access = &self.shared.access;
-        if access.identify_operator(credentials).await?.is_some() {
-            return Ok((access.namespaces.groups.all(), Protection::Remote));
-        }
-        let protection = access.protection(QuorumCheck::Skip).await;
-        Ok((self.groups_visible_to_user(&protection, credentials).await?, protection))
-    }
-
-    /// The users of a protected primary namespace see all. Other clients see the protected
-    /// namespaces of which they are users, and the open ones unless the cluster is known to be protected.
-    async fn groups_visible_to_user(&self, protection: &Protection, credentials: &Credentials) -> Result<Vec<Arc<GroupEntry>>, Status> {
-        let (access, entries) = (&self.shared.access, self.shared.access.namespaces.groups.all());
-        let is_user = async |group: &GroupEntry| access.authorize_user(group, credentials).await;
-        let has_known_user = entries.iter().any(|group| access.recognizes(group, credentials));
-        // Checking an unknown token takes a quorum, so it is skipped if the token is another namespace's.
-        let may_be_user = |group: &GroupEntry| !has_known_user || access.recognizes(group, credentials);
-        let mut first_error = None;
-        if let Protection::Local(primary) = protection
-            && may_be_user(primary)
-        {
-            match is_user(primary).await {
-                Ok(()) => return Ok(entries),
-                Err(status) => first_error = Some(status),
-            }
-        }
-        let is_protected_cluster = matches!(protection, Protection::Local(_) | Protection::Remote);
-        let mut visible_groups = Vec::new();
-        for group in &entries {
-            if !is_auth_enabled(group) {
-                let is_visible = !is_protected_cluster || access.is_tenant_root(group, credentials).await;
-                visible_groups.extend(is_visible.then(|| group.clone()));
-            } else if may_be_user(group) && !(first_error.is_some() && access.namespaces.is_primary(group.id)) {
-                match is_user(group).await {
-                    Ok(()) => visible_groups.push(group.clone()),
-                    Err(status) => drop(first_error.get_or_insert(status)),
-                }
-            }
-        }
-        match (protection, first_error) {
-            _ if !visible_groups.is_empty() => Ok(visible_groups),
-            (Protection::Remote, _) => Err(access.unidentified_status(credentials).await),
-            (_, Some(status)) => Err(status),
-            (_, None) => Ok(visible_groups),
-        }
-    }
-
     /// Every user of a namespace may open a session.
     pub(super) async fn authorize_session(&self, group: &GroupEntry, credentials: &Credentials) -> Result<(), Status> {
         let access = &self.shared.access;
-        access.authorize_user(group, credentials).await?;
+        access.authorize_user(group, credentials).await.map_err(denial_status)?;
         match (store_of(group), tree_of(group)) {
-            (None, None) => access.authorize_machine(group, credentials, MachineRequest::OpenSession).await.map(drop),
+            (None, None) => {
+                access.authorize_machine(group, credentials, MachineRequest::OpenSession).await.map(drop).map_err(denial_status)
+            }
             _ if !access.is_strict() => Ok(()),
             (_, Some(tree)) => self.identify_in_tree(group, tree, credentials).await.map(drop),
-            _ => access.identify(group, credentials).await.map(drop),
+            _ => access.identify(group, credentials).await.map(drop).map_err(denial_status),
         }
     }
 
@@ -111,33 +64,32 @@ impl NativeFrontend {
             return Box::pin(self.tree_command(group, tree, credentials, command)).await;
         }
         if store_of(group).is_none() {
-            return Box::pin(self.shared.access.admit_machine_command(group, credentials, command)).await;
+            return Box::pin(self.shared.access.admit_machine_command(group, credentials, command)).await.map_err(denial_status);
         }
         reject_tree_request(group, command)?;
         if CrossCommand::is_encoded(command) {
             return Box::pin(self.transaction_command(group, credentials, command)).await;
         }
-        self.shared
-            .access
-            .namespaces
-            .check_shard(group, |shard| Command::from_bytes(command).map_or(Ok(()), |command| shard.check_command(&command)))?;
+        concur_kv_grpc::check_shard(&self.shared.access.namespaces, group, |shard| {
+            Command::from_bytes(command).map_or(Ok(()), |command| shard.check_command(&command))
+        })?;
         if let Some(command) = decode_administrative(command) {
             Box::pin(self.authorize_administrative(group, credentials, command)).await?;
         }
         // The store checks only the role for other commands, and would miss a new password.
         let access = if Command::is_encoded_key_write(command) { StoreAccess::Linearizable } else { StoreAccess::Data };
-        let account = self.shared.access.identify_for(group, credentials, access).await?;
+        let account = self.shared.access.identify_for(group, credentials, access).await.map_err(denial_status)?;
         concur_kv::command_with_account(&account, command).ok_or_else(embedded_user_error)
     }
 
     /// Replaces the sender and the store that a transaction's command names with the real ones.
     async fn transaction_command(&self, group: &GroupEntry, credentials: &Credentials, command: &Bytes) -> Result<Bytes, Status> {
-        let account = self.shared.access.identify(group, credentials).await?;
+        let account = self.shared.access.identify(group, credentials).await.map_err(denial_status)?;
         let decoded = TransactionStore::of(group, self.shared.request_timeout).zip(CrossCommand::decode(command));
         let (store, (_, _, command)) = decoded.ok_or_else(|| Status::invalid_argument("cannot decode the transaction's command"))?;
-        self.shared.access.namespaces.check_shard(group, |shard| command.check_shard(shard))?;
+        concur_kv_grpc::check_shard(&self.shared.access.namespaces, group, |shard| command.check_shard(shard))?;
         if matches!(command, CrossCommand::ReadFence | CrossCommand::AdvanceFence { .. }) {
-            self.shared.access.authorize_admin(group, credentials, AdminScope::Data).await?;
+            self.shared.access.authorize_admin(group, credentials, AdminScope::Data).await.map_err(denial_status)?;
         }
         store.admit(&self.shared.directory, &account, &command).await
     }
@@ -145,13 +97,17 @@ impl NativeFrontend {
     /// Applies the cluster's rules to a command that changes a store's users or its quota.
     async fn authorize_administrative(&self, group: &GroupEntry, credentials: &Credentials, command: Box<Command>) -> Result<(), Status> {
         if let Command::Auth(switch @ (AuthCommand::Enable | AuthCommand::Disable)) = &*command {
-            self.shared.access.authorize_auth_switch(group, credentials, matches!(switch, AuthCommand::Enable)).await?;
+            self.shared
+                .access
+                .authorize_auth_switch(group, credentials, matches!(switch, AuthCommand::Enable))
+                .await
+                .map_err(denial_status)?;
         }
         // An open store accepts these commands from all clients.
         if is_auth_enabled(group) {
             Ok(())
         } else {
-            self.shared.access.authorize_admin(group, credentials, AdminScope::Data).await.map(drop)
+            self.shared.access.authorize_admin(group, credentials, AdminScope::Data).await.map(drop).map_err(denial_status)
         }
     }
 
@@ -161,15 +117,16 @@ impl NativeFrontend {
             return Box::pin(self.tree_query(group, tree, credentials, &query)).await;
         }
         if store_of(group).is_none() {
-            Box::pin(self.shared.access.authorize_machine(group, credentials, MachineRequest::Query(&query))).await?;
+            Box::pin(self.shared.access.authorize_machine(group, credentials, MachineRequest::Query(&query)))
+                .await
+                .map_err(denial_status)?;
             return Ok(query);
         }
         reject_tree_request(group, &query)?;
-        self.shared
-            .access
-            .namespaces
-            .check_shard(group, |shard| Query::from_bytes(&query).map_or(Ok(()), |query| shard.check_query(&query)))?;
-        let account = self.shared.access.identify_for(group, credentials, store_access_of(&query)).await?;
+        concur_kv_grpc::check_shard(&self.shared.access.namespaces, group, |shard| {
+            Query::from_bytes(&query).map_or(Ok(()), |query| shard.check_query(&query))
+        })?;
+        let account = self.shared.access.identify_for(group, credentials, store_access_of(&query)).await.map_err(denial_status)?;
         concur_kv::query_with_account(&account, &query).ok_or_else(embedded_user_error)
     }
 }

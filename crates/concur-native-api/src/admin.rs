@@ -21,8 +21,9 @@ mod users;
 
 use crate::access::credentials_of;
 use crate::{NativeFrontend, check_namespace_name};
+use concur_access::AdminScope;
 use concur_directory::{AdminRequest, KeyspaceChange, NamespaceChange};
-use concur_kv_grpc::{AdminScope, rejection};
+use concur_kv_grpc::{denial_status, rejection};
 use concur_peers::{Change, Newcomer};
 use concur_proto::cause::ErrorCause;
 use concur_proto::concur::admin::v1 as pb;
@@ -42,9 +43,9 @@ concur_kv_grpc::grpc_service!(
 
         async fn status(&self, request: Request<pb::StatusRequest>) -> CallResult<pb::StatusResponse> {
             let pb::StatusRequest {} = request.get_ref();
-            let caller = self.shared.access.authorize_cluster(&credentials_of(&request), AdminScope::View).await?;
+            let caller = self.shared.access.authorize_cluster(&credentials_of(&request), AdminScope::View).await.map_err(denial_status)?;
             let mut status = self.shared.surveyor.status().await.ok_or_else(|| Status::unavailable("the node is stopping"))?;
-            status.strict_access.take_if(|_| caller == concur_kv_grpc::Caller::Anonymous);
+            status.strict_access.take_if(|_| caller == concur_access::Caller::Anonymous);
             Ok(Response::new(status))
         }
 
@@ -163,7 +164,7 @@ concur_kv_grpc::grpc_service!(
         async fn locate_keyspace(&self, request: Request<pb::LocateKeyspaceRequest>) -> CallResult<pb::LocateKeyspaceResponse> {
             let pb::LocateKeyspaceRequest { keyspace } = request.get_ref();
             let needs_quorum = request.metadata().get(crate::LEVEL_HEADER).is_some_and(|level| level == "strong");
-            self.shared.access.namespaces.locate_keyspace(keyspace, needs_quorum).await.map(Response::new)
+            concur_kv_grpc::locate_keyspace(&self.shared.access.namespaces, keyspace, needs_quorum).await.map(Response::new)
         }
 
         async fn create_keyspace(&self, request: Request<pb::CreateKeyspaceRequest>) -> CallResult<pb::KeyspaceResponse> {
@@ -315,7 +316,8 @@ concur_kv_grpc::grpc_service!(
         }
 
         async fn recover_directory(&self, request: Request<pb::RecoverDirectoryRequest>) -> CallResult<pb::RecoverDirectoryResponse> {
-            let caller = self.shared.access.authorize_cluster(&credentials_of(&request), AdminScope::Recovery).await?;
+            let credentials = credentials_of(&request);
+            let caller = self.shared.access.authorize_cluster(&credentials, AdminScope::Recovery).await.map_err(denial_status)?;
             let pb::RecoverDirectoryRequest { dry_run } = *request.get_ref();
             let result = self.shared.directory.recover_directory(dry_run, caller.audit_name()).await;
             let (plan, is_paused) = result.map_err(concur_kv_grpc::directory_error_status)?;
@@ -325,7 +327,7 @@ concur_kv_grpc::grpc_service!(
 
         async fn resume_directory(&self, request: Request<pb::ResumeDirectoryRequest>) -> CallResult<pb::ResumeDirectoryResponse> {
             let pb::ResumeDirectoryRequest {} = request.get_ref();
-            self.shared.access.authorize_cluster(&credentials_of(&request), AdminScope::Recovery).await?;
+            self.shared.access.authorize_cluster(&credentials_of(&request), AdminScope::Recovery).await.map_err(denial_status)?;
             self.shared.directory.resume_directory().await.map_err(concur_kv_grpc::directory_error_status)?;
             Ok(Response::new(pb::ResumeDirectoryResponse {}))
         }

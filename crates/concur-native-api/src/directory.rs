@@ -5,9 +5,10 @@
 use crate::NativeFrontend;
 use crate::access::{credentials_of, store_of};
 use bytes::Bytes;
+use concur_access::{AdminScope, Caller};
 use concur_core::Wire;
 use concur_directory::{AdminReply, AdminRequest, DirectoryError, Lifecycle, Namespace, NodeState, PRIMARY_ALIAS};
-use concur_kv_grpc::{AdminScope, Caller};
+use concur_kv_grpc::denial_status;
 use concur_kv_service::auth::Credentials;
 use concur_kv_service::reference_commands;
 use concur_node::handle::{MemberState, Refused};
@@ -129,12 +130,13 @@ impl NativeFrontend {
         let state = directory.local_copy().and_then(|copy| Some(copy.nodes.get(&self.shared.name)?.state));
         if state.is_none_or(|state| state == NodeState::Leaving) || !directory.supports_operators().await {
             let primary = directory.primary_entry().filter(|primary| access.namespaces.is_listed_holder(primary.id));
-            let state = primary.ok_or_else(|| access.referral_status())?.any_handle().status().await.map(|status| status.state);
+            let state =
+                primary.ok_or_else(|| denial_status(access.namespaces.referral()))?.any_handle().status().await.map(|status| status.state);
             if !matches!(state, Ok(MemberState::Voter | MemberState::Observer | MemberState::ChangingEpoch)) {
-                return Err(access.referral_status());
+                return Err(denial_status(access.namespaces.referral()));
             }
         }
-        access.authorize_cluster(credentials, scope).await
+        access.authorize_cluster(credentials, scope).await.map_err(denial_status)
     }
 
     /// Names a lost quorum that a recovery needs. The check of the caller would only time out.
@@ -165,7 +167,7 @@ impl NativeFrontend {
         let group = self.shared.access.namespaces.groups.get(name)?;
         // The name may have passed to another namespace.
         let is_current = self.shared.directory.local_copy()?.namespace(name)?.0 == group.id;
-        (is_current && self.shared.access.is_tenant_root(&group, &sender.credentials).await).then_some(group)
+        (is_current && self.shared.access.authenticator.is_tenant_root(&group, &sender.credentials).await).then_some(group)
     }
 
     /// Keeps a tenant from filling the directory with erasures, or from ordering one that cannot complete.

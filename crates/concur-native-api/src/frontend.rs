@@ -2,8 +2,8 @@
 
 use crate::pinned_views::PinnedViews;
 use crate::recent_erasures::RecentErasures;
+use concur_access::AccessControl;
 use concur_core::{Freshness, Strategy};
-use concur_kv_grpc::AccessControl;
 use concur_node::Identity;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

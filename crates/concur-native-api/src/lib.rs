@@ -50,17 +50,17 @@ mod watch;
 
 pub use frontend::{NativeContext, RegionCatalog};
 pub use service::NativeService;
-pub use tree_access::{ConfiguredTrees, TreeLogins, is_tree_superuser};
 
 use access::{check_namespace_header, check_namespace_name, is_auth_enabled, store_of};
 use call::{CallContext, ReadResult};
 use frontend::{NativeFrontend, Shared};
 
+use concur_access::{AdminScope, MachineRequest, Protection};
 use concur_http::overload::{OverloadCause, overload_status};
 use concur_http::scheduling::{admit_in_order, connection_id, is_overdue, record_success};
 use concur_kv_grpc::{
-    AdminScope, MachineRequest, Protection, check_namespace_id, describe_status, measure_error, namespace_response, paced,
-    planned_members_message, start_meter, token_rejection_status,
+    check_namespace_id, denial_status, describe_status, measure_error, namespace_response, paced, planned_members_message, start_meter,
+    token_rejection_status,
 };
 use concur_proto::cause::ErrorCause;
 
@@ -102,7 +102,7 @@ impl NativeFrontend {
     fn find_group(&self, name: &str) -> Result<Arc<GroupEntry>, Status> {
         let (name, namespaces) = (if name.is_empty() { "default" } else { name }, &self.shared.access.namespaces);
         namespaces.groups.get(name).ok_or_else(|| match namespaces.absence_message(name) {
-            Some(message) => namespaces.redirection(name, message),
+            Some(message) => concur_kv_grpc::redirection(namespaces, name, message),
             None => ErrorCause::UnknownNamespace.attach(Status::not_found(format!("there is no namespace `{name}`"))),
         })
     }
@@ -163,7 +163,8 @@ concur_kv_grpc::grpc_service!(
             let group = self.find_group(&request.namespace)?;
             check_namespace_header(&metadata, &group)?;
             let change = Change::from_bytes(&request.change);
-            self.shared.access.authorize_admin(&group, &credentials, change.as_ref().map_or(AdminScope::Node, access::scope_of)).await?;
+            let scope = change.as_ref().map_or(AdminScope::Node, access::scope_of);
+            self.shared.access.authorize_admin(&group, &credentials, scope).await.map_err(denial_status)?;
             let change = change.map_err(|_| Status::invalid_argument("cannot decode the membership change"))?;
             let (outcome, stamp) = propose_change(&group, change, request.epoch, self.timeout(request.deadline_ms)).await?;
             let outcome = match Outcome::from_bytes(&outcome) {
@@ -175,13 +176,13 @@ concur_kv_grpc::grpc_service!(
 
         async fn snapshot(&self, request: Request<pb::SnapshotRequest>) -> Result<Response<ReceiverStream<Result<pb::SnapshotPart, Status>>>, Status> {
             let credentials = access::credentials_of(&request);
-            let destination = concur_kv_grpc::BackupDestination::from_metadata(request.metadata())?;
+            let destination = concur_kv_grpc::backup_destination(request.metadata())?;
             let (metadata, _, request) = request.into_parts();
             let group = self.find_group(&request.namespace)?;
             check_namespace_id(metadata.as_ref(), None, &group)?;
             let (handle, was_protected) = (group.any_handle(), is_auth_enabled(&group));
             let authorize = || self.shared.access.authorize_admin(&group, &credentials, AdminScope::Backup);
-            let mut caller = authorize().await?;
+            let mut caller = authorize().await.map_err(denial_status)?;
             let status = handle.status().await.map_err(rejection_status)?;
             let busy_status =
                 || Status::resource_exhausted("this node is sending another snapshot; retry when it has finished, or use another member");
@@ -198,9 +199,9 @@ concur_kv_grpc::grpc_service!(
             };
             // The member may have learnt only while it caught up that auth is enabled.
             if !was_protected && is_auth_enabled(&group) {
-                caller = authorize().await?;
+                caller = authorize().await.map_err(denial_status)?;
             }
-            let recorder = self.shared.access.admit_backup(&group, &destination, &caller).await?;
+            let recorder = self.shared.access.admit_backup(&group, &destination, &caller).await.map_err(denial_status)?;
             let origin = snapshot::SnapshotOrigin {
                 cluster: self.identity().cluster,
                 node: self.identity().member,
@@ -208,7 +209,7 @@ concur_kv_grpc::grpc_service!(
                 namespace: group.name.clone(),
             };
             let mut response = namespace_response(group.id, snapshot::stream(origin, source, permit, recorder.clone()));
-            recorder.add_headers(response.metadata_mut());
+            concur_kv_grpc::add_backup_headers(&recorder, response.metadata_mut());
             Ok(response)
         }
 
@@ -258,7 +259,8 @@ concur_kv_grpc::grpc_service!(
 
         async fn status(&self, request: Request<pb::StatusRequest>) -> Result<Response<pb::StatusReply>, Status> {
             let credentials = access::credentials_of(&request);
-            let (namespaces, (visible_groups, protection)) = (&self.shared.access.namespaces, self.visible_groups(&credentials).await?);
+            let namespaces = &self.shared.access.namespaces;
+            let (visible_groups, protection) = self.shared.access.visible_groups(&credentials).await.map_err(denial_status)?;
             let mut groups = Vec::new();
             for group in &visible_groups {
                 match group.any_handle().status().await {
@@ -390,7 +392,7 @@ impl NativeFrontend {
     async fn await_news(&self, group: &GroupEntry, credentials: &Credentials, request: &mut pb::ReadRequest) -> Result<(), Status> {
         let (started_at, timeout) = (Instant::now(), self.timeout(request.deadline_ms));
         let Some(wait) = group.machine_service().and_then(|machine| machine.await_news(&request.query, timeout / 2)) else { return Ok(()) };
-        self.shared.access.authorize_machine(group, credentials, MachineRequest::Query(&request.query)).await?;
+        self.shared.access.authorize_machine(group, credentials, MachineRequest::Query(&request.query)).await.map_err(denial_status)?;
 
         if wait.await {
             request.set_level(pb::Level::Eventual);

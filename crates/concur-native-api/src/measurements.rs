@@ -2,8 +2,9 @@
 
 use crate::NativeFrontend;
 use crate::access;
+use concur_access::AdminScope;
 use concur_core::Wire;
-use concur_kv_grpc::AdminScope;
+use concur_kv_grpc::denial_status;
 use concur_measure::{SURVEY_FORMAT, WINDOW_MAX};
 use concur_proto::concur::v1 as pb;
 use concur_proto::concur::v1::measurements_server::Measurements;
@@ -13,7 +14,7 @@ use tonic::{Request, Response, Status};
 #[tonic::async_trait]
 impl Measurements for NativeFrontend {
     async fn measure(&self, request: Request<pb::MeasureRequest>) -> Result<Response<pb::MeasureReply>, Status> {
-        self.shared.access.authorize_cluster(&access::credentials_of(&request), AdminScope::View).await?;
+        self.shared.access.authorize_cluster(&access::credentials_of(&request), AdminScope::View).await.map_err(denial_status)?;
         let pb::MeasureRequest { window_ms, namespace } = request.into_inner();
         let window = if window_ms == 0 { WINDOW_MAX } else { Duration::from_millis(window_ms.into()) };
         let survey = self.shared.surveyor.survey(window, Some(namespace.as_str()).filter(|name| !name.is_empty())).await;

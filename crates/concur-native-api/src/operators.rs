@@ -4,9 +4,11 @@ use crate::access::credentials_of;
 use crate::directory::split_rejection;
 use crate::{NativeFrontend, check_namespace_header};
 use bytes::Bytes;
+use concur_access::{AdminScope, Caller, Grant, Login};
 use concur_directory::{AdminRequest, Command, Credential, DirectoryError, OperatorChange, OperatorRole, PRIMARY_ALIAS, checked_grace_s};
-use concur_kv_grpc::{AdminScope, Caller, Grant, Login, auth_status, directory_error_status, new_credential};
+use concur_kv_grpc::{auth_status, denial_status, directory_error_status};
 use concur_kv_service::auth::AuthError;
+use concur_kv_service::auth::new_credential;
 use concur_node::RestoredOperators;
 use concur_proto::concur::admin::v1 as pb;
 use std::sync::Arc;
@@ -26,7 +28,7 @@ impl NativeFrontend {
         let pb::LoginRequest { name, password, namespace } = request.into_inner();
         let group = if ["", PRIMARY_ALIAS].contains(&namespace.as_str()) { None } else { Some(self.find_group(&namespace)?) };
         let login = Login { name: &name, password: &password, deadline: Instant::now() + self.shared.request_timeout };
-        let Grant { token, role, .. } = self.shared.access.log_in(group.as_deref(), login).await?;
+        let Grant { token, role, .. } = self.shared.access.authenticator.log_in(group.as_deref(), login).await.map_err(denial_status)?;
         Ok(Response::new(pb::LoginResponse { token, role: role.map_or(0, role_to_proto) }))
     }
 
@@ -41,7 +43,7 @@ impl NativeFrontend {
             certificate_only: operator.is_certificate_only(),
             mirrored: operator.is_mirrored,
         }));
-        for (name, certificate_only) in self.shared.access.primary_administrators().await? {
+        for (name, certificate_only) in self.shared.access.primary_administrators().await.map_err(denial_status)? {
             // A user is an `admin` even if an added operator has the same name.
             if let Err(index) = operators.binary_search_by_key(&(&name, true), |operator| (&operator.name, operator.mirrored)) {
                 operators.insert(index, pb::Operator { name, role: role_to_proto(OperatorRole::Admin), certificate_only, mirrored: true });
@@ -123,7 +125,7 @@ impl NativeFrontend {
             if ![0, concur_kv_service::PASSWORD_HASH_BYTES].contains(&password_hash.len()) {
                 return Err(invalid("`password_hash` must be a bcrypt hash, or empty"));
             }
-            if operators.0.insert(name, (role_from_proto(role)?, new_credential(password_hash.into())?)).is_some() {
+            if operators.0.insert(name, (role_from_proto(role)?, new_credential(password_hash.into()).map_err(auth_status)?)).is_some() {
                 return Err(invalid("`operators` has two entries with the same name"));
             }
         }
@@ -140,11 +142,13 @@ impl NativeFrontend {
         let pb::ConvertRootPasswordRequest { namespace } = request.get_ref();
         let (group, access) = (self.find_group(namespace)?, &self.shared.access);
         check_namespace_header(request.metadata(), &group)?;
-        let caller = access.authorize_admin(&group, &credentials_of(&request), AdminScope::Node).await?;
+        let caller = access.authorize_admin(&group, &credentials_of(&request), AdminScope::Node).await.map_err(denial_status)?;
         if self.shared.directory.local_copy().is_some() {
             self.shared.directory.require_operators().await.map_err(directory_error_status)?;
         }
-        Ok(Response::new(pb::ConvertRootPasswordResponse { converted: access.convert_root_password(&group, &caller).await? }))
+        Ok(Response::new(pb::ConvertRootPasswordResponse {
+            converted: access.convert_root_password(&group, &caller).await.map_err(denial_status)?,
+        }))
     }
 
     async fn change_operators(&self, change: OperatorChange, caller: &Caller) -> Result<Result<(), DirectoryError>, Status> {
@@ -167,12 +171,12 @@ impl NativeFrontend {
             ("", false) => return Ok(None),
             ("", true) => Bytes::new(),
             (_, true) => return Err(invalid("an operator that only a certificate identifies cannot have a password")),
-            (_, false) => match self.shared.access.authenticator.password_hasher().hash(password.to_owned()).await {
+            (_, false) => match self.shared.access.authenticator.stores.password_hasher().hash(password.to_owned()).await {
                 Err(error @ AuthError::PasswordTooLong) => return Err(invalid(&error.to_string())),
                 result => result.map_err(auth_status)?,
             },
         };
-        new_credential(hash).map(Some)
+        new_credential(hash).map(Some).map_err(auth_status)
     }
 
     /// Whether an earlier attempt has added this operator.
@@ -182,7 +186,7 @@ impl NativeFrontend {
         if operator.is_certificate_only() {
             return Ok(password.is_empty());
         }
-        let hasher = self.shared.access.authenticator.password_hasher();
+        let hasher = self.shared.access.authenticator.stores.password_hasher();
         hasher.verify_password(password, operator.credential.password_hash.0.clone()).await.map_err(auth_status)
     }
 }

@@ -5,7 +5,7 @@ use crate::large_range::stream_range;
 use crate::large_reply::encode_large_reply;
 use crate::{NativeContext, NativeFrontend};
 use concur_http::{CallFuture, DuplexStream, RequestBody, RequestMemoryBudget, Responder, ResponseFuture};
-use concur_kv_grpc::Revocation;
+use concur_kv_grpc::guard_call;
 use concur_proto::cause::ErrorCause;
 use concur_proto::concur::admin::v1::admin_server::AdminServer;
 use concur_proto::concur::v1::concur_server::ConcurServer;
@@ -105,7 +105,7 @@ impl NativeService {
             path if path.starts_with(DIRECTORY_PATH_PREFIX) => self.directory_server.clone().call(request),
             path if path.starts_with(MEASUREMENTS_PATH_PREFIX) => self.measurements_server.clone().call(request),
             path if matches!(path.strip_prefix(PATH_PREFIX), Some("Watch" | "Snapshot")) => {
-                Revocation::guard_call(&self.frontend.shared.access, None, request, |request| self.server.clone().call(request))
+                guard_call(&self.frontend.shared.access, None, request, |request| self.server.clone().call(request))
             }
             _ => self.server.clone().call(request),
         };

@@ -3,9 +3,10 @@
 use crate::NativeFrontend;
 use crate::access::credentials_of;
 use crate::pinned_views::SharedView;
+use concur_access::{AdminScope, BackupRecorder};
 use concur_core::GroupId;
 use concur_http::chunked_response::{self, ProducerError};
-use concur_kv_grpc::{AdminScope, BackupRecorder, check_namespace_id, directory_error_status};
+use concur_kv_grpc::{check_namespace_id, denial_status, directory_error_status};
 use concur_node::AdminError;
 use concur_node::handle::SnapshotSource;
 use concur_proto::concur::admin::v1::{ConfirmBackupRequest, ConfirmBackupResponse};
@@ -68,7 +69,8 @@ impl NativeFrontend {
         let (group, directory) = (self.find_group(namespace)?, &self.shared.directory);
         check_namespace_id(request.metadata().as_ref(), *namespace_id, &group)?;
         crate::access::check_namespace_header(request.metadata(), &group)?;
-        let caller = self.shared.access.authorize_admin(&group, &credentials_of(&request), AdminScope::Backup).await?;
+        let caller =
+            self.shared.access.authorize_admin(&group, &credentials_of(&request), AdminScope::Backup).await.map_err(denial_status)?;
         let is_recorded = match directory.record_backup_end(group.id, region, caller.audit_name()).await {
             Err(AdminError::Rejected(error)) => return Err(directory_error_status(error)),
             result => result.is_ok(),

@@ -10,10 +10,10 @@ use super::access::store_of;
 use crate::summaries::API;
 use crate::tree_access::tree_of;
 use crate::tree_watch::TreeWatch;
+use concur_access::Interruption;
 use concur_core::{Freshness, GroupId, ReadToken};
 use concur_http::scheduling::{bulk_task, mark_bulk, request_task};
-use concur_kv_grpc::Interruption;
-use concur_kv_grpc::kv_error_status;
+use concur_kv_grpc::{denial_status, kv_error_status};
 use concur_kv_service::auth::Credentials;
 use concur_kv_service::watch::{KeyChange, Subscription, WatchSpec, WatchUpdate};
 use concur_node::GroupEntry;
@@ -122,7 +122,8 @@ impl WatchSession {
             return Err(EndReason::Final(format!("the namespace `{}` {problem}", group.name)));
         }
         let login = self.credentials.token.as_deref().and_then(concur_tree::native::parse_digest_token);
-        let interruption = self.frontend.shared.access.follow_access(&group, &self.credentials, login.as_deref()).await?;
+        let interruption =
+            self.frontend.shared.access.follow_access(&group, &self.credentials, login.as_deref()).await.map_err(denial_status)?;
         if let Some(tree) = tree_of(&group) {
             let identities = self.frontend.identify_in_tree(&group, tree, &self.credentials).await?;
             let watch = TreeWatch::new(&create, &group, tree.clone(), identities, self.frontend.shared.request_timeout)?;
@@ -136,10 +137,10 @@ impl WatchSession {
             )));
         };
         let start_revision = i64::try_from(create.revision).map_err(|_| EndReason::Final("the start revision is out of range".into()))?;
-        let account = self.frontend.shared.access.identify(&group, &self.credentials).await?;
+        let account = self.frontend.shared.access.identify(&group, &self.credentials).await.map_err(denial_status)?;
         let pb::WatchCreate { id, key, range_end, previous, .. } = create;
-        self.frontend.shared.access.namespaces.check_shard(&group, |shard| shard.check_range(&key, &range_end))?;
-        let meter = Some(Box::new(WatchMeter::new(API, concur_kv_grpc::user_name(&account))));
+        concur_kv_grpc::check_shard(&self.frontend.shared.access.namespaces, &group, |shard| shard.check_range(&key, &range_end))?;
+        let meter = Some(Box::new(WatchMeter::new(API, concur_access::user_name(&account))));
         // A stopping node's last progress notification lets an idle watch resume after a recent compaction.
         let request =
             WatchSpec { key, range_end, start_revision, prev_kv: previous, progress_notify: true, account, meter, ..WatchSpec::default() };
@@ -161,7 +162,7 @@ impl WatchSession {
             let status = tokio::select! {
                 // No event may follow a revocation.
                 biased;
-                status = interruption => status,
+                denial = interruption => denial_status(denial),
                 () = wait_until_stale(&group) => {
                     ErrorCause::NoQuorum.attach(Status::unavailable("this member has no quorum, or has left the namespace"))
                 }

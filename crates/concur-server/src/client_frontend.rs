@@ -6,15 +6,16 @@ use crate::namespace_ports::NamespacePorts;
 use crate::plan::FrontendOptions;
 use crate::rescue_socket::bind_after_disk_loss;
 use crate::root_reset::serve_root_resets;
+use concur_access::{AccessControl, ConfiguredTrees, Namespaces, TreeLogins};
 use concur_core::Freshness;
 use concur_etcd_api::{EtcdLimits, EtcdNamespaces, is_admin_api_path};
 use concur_http::{
     CallFuture, Dispatch, Http2Service, HttpRules, Listeners, RequestBody, RequestMemoryBudget, Responder, ResponseFuture, ServeLimits,
     client_limits,
 };
-use concur_kv_grpc::{AccessControl, ConfiguredSuperusers, Namespaces, maintain_transactions};
+use concur_kv_grpc::maintain_transactions;
 use concur_kv_service::auth::Authenticator;
-use concur_native_api::{ConfiguredTrees, NativeContext, NativeService, RegionCatalog, TreeLogins};
+use concur_native_api::{NativeContext, NativeService, RegionCatalog};
 use concur_node::{AuthSetupError, DirectoryHandle, Frontend, FrontendContext, NodeConfig, NodeError, io};
 use http::{Request, Response};
 use hyper::body::Incoming;
@@ -108,18 +109,8 @@ impl Frontend for ClientFrontend {
             ..
         } = context;
         let namespaces = Namespaces::new(config, groups.clone(), directory.clone());
-        let (authenticator, is_superuser) = (self.authenticator.clone(), concur_native_api::is_tree_superuser);
         let (etcd_limits, request_budget) = (self.etcd_limits(config), RequestMemoryBudget::new(&self.limits));
-        let configured_superusers = self.trees.map(|trees| Box::new(trees) as Box<dyn ConfiguredSuperusers>);
-        let timeout = config.request_timeout;
-        let access = Arc::new(AccessControl {
-            namespaces,
-            authenticator,
-            timeout,
-            is_superuser,
-            configured_superusers,
-            access_log: Default::default(),
-        });
+        let access = Arc::new(AccessControl::new(namespaces, self.authenticator, self.trees));
         self.tree_logins.0.get_or_init(|| access.clone());
         let cleanup = directory.clone().remove_abandoned_uploads();
         let data_dir = config.data_dir.clone();

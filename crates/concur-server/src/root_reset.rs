@@ -4,7 +4,8 @@
 //! counts only while its sender has it locked. The side that unlinks it first decides: the node carries it out, or the sender withdraws
 //! it. The node appends a line with the result, which the sender reads from its open file.
 
-use concur_kv_grpc::AccessControl;
+use concur_access::AccessControl;
+use concur_kv_grpc::root_reset_status;
 use concur_kv_service::PASSWORD_HASH_BYTES;
 use concur_kv_service::auth::reproducible_hash;
 use concur_node::random::random;
@@ -78,7 +79,7 @@ pub(crate) async fn serve_root_resets(data_dir: PathBuf, access: &AccessControl)
         let data_dir = data_dir.clone();
         let Ok(Some((mut file, hash))) = spawn_blocking(move || take_request(&data_dir)).await else { continue };
 
-        let line = match access.reset_root_password(hash.into()).await {
+        let line = match access.reset_root_password(hash.into()).await.map_err(root_reset_status) {
             Ok(warning) => format!("{} {}\n", Code::Ok as i32, warning.unwrap_or_default()),
             Err(status) => format!("{} {}\n", status.code() as i32, status.message()),
         };

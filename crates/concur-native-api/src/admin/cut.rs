@@ -4,11 +4,12 @@ use super::{CallResult, Reason, pb};
 use crate::access::{credentials_of, store_of};
 use crate::pinned_views::ViewId;
 use crate::{CATCH_UP_TIMEOUT, NativeFrontend, check_namespace_header, rejection_status};
+use concur_access::{AdminScope, Caller};
 use concur_core::GroupId;
 use concur_directory::AuditEvent;
 use concur_kv::KvError;
 use concur_kv::cross_txn::{Age, CrossCommand, CrossReply, all_keys_exclusively};
-use concur_kv_grpc::{AdminScope, Caller, TransactionStore, check_namespace_id, kv_error_status, namespace_response, rejection};
+use concur_kv_grpc::{TransactionStore, check_namespace_id, denial_status, kv_error_status, namespace_response, rejection};
 use concur_node::handle::Level;
 use concur_node::{DirectoryHandle, GroupEntry};
 use concur_proto::cause::ErrorCause;
@@ -25,8 +26,10 @@ impl NativeFrontend {
         let group = self.find_group(namespace)?;
         check_namespace_id(request.metadata().as_ref(), namespace_id, &group)?;
         check_namespace_header(request.metadata(), &group)?;
+        let caller =
+            self.shared.access.authorize_admin(&group, &credentials_of(&request), AdminScope::Backup).await.map_err(denial_status)?;
         // A view holds back the space of all tenants.
-        if self.shared.access.authorize_admin(&group, &credentials_of(&request), AdminScope::Backup).await? == Caller::NamespaceRoot {
+        if caller == Caller::NamespaceRoot {
             return Err(kv_error_status(KvError::PermissionDenied));
         }
         let store = TransactionStore::of(&group, self.shared.request_timeout);

@@ -8,10 +8,11 @@ use crate::NativeFrontend;
 use crate::access::{credentials_of, store_of};
 use crate::tree_access::tree_of;
 use bytes::Bytes;
+use concur_access::AdminScope;
 use concur_core::{GroupId, Level, Wire};
 use concur_directory::{AdminRequest, AuditEvent, ClusterView};
 use concur_kv::{Answer, Command, KvError, Query, RangeQuery, Reply};
-use concur_kv_grpc::{AdminScope, kv_error_status, namespace_response, rejection};
+use concur_kv_grpc::{kv_error_status, namespace_response, rejection};
 use concur_node::GroupEntry;
 use concur_proto::cause::ErrorCause;
 use concur_proto::concur::v1::concur_server::Concur;
@@ -35,7 +36,7 @@ impl NativeFrontend {
         let tree_erasure = tree_of(&group).map(|tree| TreeErasure::new(tree, &message, self.shared.request_timeout)).transpose()?;
         // The dry run above needs less, and unlike a store, a tree does not check its command's author.
         let credentials = credentials_of(&request);
-        if tree_erasure.is_some() && !self.shared.access.is_tenant_root(&group, &credentials).await {
+        if tree_erasure.is_some() && !self.shared.access.authenticator.is_tenant_root(&group, &credentials).await {
             self.authorize_directory(&credentials, AdminScope::Cluster).await?;
         }
 

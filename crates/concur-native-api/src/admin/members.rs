@@ -4,10 +4,11 @@ use super::operation::{NamespaceGoal, OperationHandle, catching_up};
 use super::{CallResult, Reason, or_default, pb, unknown_namespace};
 use crate::access::credentials_of;
 use crate::{NativeFrontend, check_namespace_header, rejection_status};
+use concur_access::AdminScope;
 use concur_core::{Epoch, GroupId, Phase, Strategy, Wire};
 use concur_directory::PRIMARY_ALIAS;
 use concur_directory::proto::{change_reason, configuration_to_proto, url_of};
-use concur_kv_grpc::{AdminScope, check_namespace_id, namespace_response, parse_timeout, rejection};
+use concur_kv_grpc::{check_namespace_id, denial_status, locate_response, namespace_response, parse_timeout, rejection};
 use concur_node::GroupEntry;
 use concur_node::handle::{GroupStatus, MemberStatus};
 use concur_peers::{Change, ChangeError, Configuration, Member, Newcomer, Outcome, Role};
@@ -40,7 +41,7 @@ impl NativeFrontend {
                 members.sort_by_key(|member| !member.is_voter);
                 pb::LocateResponse { namespace: group.name.clone(), namespace_id: group.id.0, members }
             }
-            None => namespaces.locate(directory.as_deref(), name).ok_or_else(|| {
+            None => namespaces.locate(directory.as_deref(), name).map(locate_response).ok_or_else(|| {
                 // Clients learn of a route before its shards have started.
                 let is_starting = directory.is_some_and(|directory| directory.route_of(name).and(directory.namespace(name)).is_some());
                 if is_starting { Status::unavailable(format!("the shard `{name}` is starting; retry")) } else { unknown_namespace(name) }
@@ -57,7 +58,8 @@ impl NativeFrontend {
     pub(super) async fn handle_list_members(&self, request: &Request<pb::ListMembersRequest>) -> CallResult<pb::Configuration> {
         let pb::ListMembersRequest { namespace, namespace_id } = request.get_ref();
         let group = self.find_hosted_group(request, namespace, *namespace_id).await?;
-        if self.visible_groups(&credentials_of(request)).await?.0.iter().all(|visible| visible.id != group.id) {
+        let (visible_groups, _) = self.shared.access.visible_groups(&credentials_of(request)).await.map_err(denial_status)?;
+        if visible_groups.iter().all(|visible| visible.id != group.id) {
             return Err(concur_kv_grpc::kv_error_status(concur_kv::KvError::PermissionDenied));
         }
         let status = status_of(&group).await?;
@@ -73,7 +75,7 @@ impl NativeFrontend {
         scope: AdminScope,
     ) -> Result<MemberCall<'_>, Status> {
         let group = self.find_hosted_group(request, namespace, namespace_id).await?;
-        self.shared.access.authorize_admin(&group, &credentials_of(request), scope).await?;
+        self.shared.access.authorize_admin(&group, &credentials_of(request), scope).await.map_err(denial_status)?;
         // The server responds before the client gives up, because only the server knows why a change waits.
         let client_timeout = request.metadata().get("grpc-timeout").and_then(|value| parse_timeout(value.as_bytes()));
         let timeout = client_timeout.map_or(Duration::MAX, |timeout| timeout / 10 * 9).min(self.shared.request_timeout);
@@ -224,7 +226,7 @@ impl MemberCall<'_> {
 
     fn refusal(&self, error: &ChangeError) -> Status {
         match change_reason(error) {
-            Reason::NotMember => self.frontend.shared.access.namespaces.redirection(&self.group.name, error),
+            Reason::NotMember => concur_kv_grpc::redirection(&self.frontend.shared.access.namespaces, &self.group.name, error),
             reason => rejection(reason, error),
         }
     }

@@ -5,8 +5,9 @@ use super::{CallResult, pb};
 use crate::NativeFrontend;
 use crate::access::{credentials_of, store_of};
 use crate::tree_access::tree_of;
+use concur_access::{AdminScope, Caller};
 use concur_directory::OperatorRole;
-use concur_kv_grpc::{AdminScope, Caller, namespace_response};
+use concur_kv_grpc::{denial_status, namespace_response};
 use concur_kv_service::auth::Credentials;
 use concur_node::GroupEntry;
 use concur_node::requests::{KeyOperation, Outcome, QueuedRecord, RecordBatch, RequestFilter, Subscription, snake_case};
@@ -123,7 +124,7 @@ impl Subscriber {
 
     async fn confirm_rights(&self, rights: &mut Rights) -> Result<(), Status> {
         if !rights.is_redacted {
-            self.frontend.shared.access.check_access_lease().await?;
+            self.frontend.shared.access.namespaces.check_access_lease().await.map_err(denial_status)?;
         }
         if rights.versions == self.auth_versions() && rights.expires_at.is_none_or(|time| Instant::now() < time) {
             return Ok(());
@@ -143,9 +144,9 @@ impl Subscriber {
         let (caller, is_redacted) = match authorize(AdminScope::Backup).await {
             Ok(Caller::Operator(operator)) if operator.role < OperatorRole::Admin => (Caller::Operator(operator), true),
             // This records the operator's access.
-            Ok(Caller::Operator(_)) => (authorize(AdminScope::Data).await?, false),
+            Ok(Caller::Operator(_)) => (authorize(AdminScope::Data).await.map_err(denial_status)?, false),
             Ok(caller) => (caller, false),
-            Err(refusal) => (authorize(AdminScope::View).await.map_err(|_| refusal)?, true),
+            Err(refusal) => (authorize(AdminScope::View).await.map_err(|_| denial_status(refusal))?, true),
         };
         let needs_recheck = caller == Caller::Anonymous || (caller == Caller::NamespaceRoot && self.frontend.shared.access.is_strict());
         let expires_at = needs_recheck.then(|| Instant::now() + RECHECK_INTERVAL);

@@ -5,11 +5,12 @@ use crate::NativeFrontend;
 use crate::access::credentials_of;
 use crate::directory::split_rejection;
 use bytes::{Buf, Bytes};
+use concur_access::{AdminScope, Caller};
 use concur_core::{GroupId, Wire};
 use concur_directory::{AdminRequest, RestoreRequest};
 use concur_kv::cross_txn::SHARD_STATE_KEY;
 use concur_kv::keyspace::ShardAssignment;
-use concur_kv_grpc::{AdminScope, Caller, directory_error_status, rejection};
+use concur_kv_grpc::{denial_status, directory_error_status, rejection};
 use concur_kv_service::{RunningClusterUsers, USERS_END_KEY, UserPolicy};
 use concur_node::handle::Level;
 use concur_node::random::random_id;
@@ -46,7 +47,7 @@ impl NativeFrontend {
         let (credentials, mut messages, directory) = (credentials_of(&request), request.into_inner(), &self.shared.directory);
         let pb::RestoreNamespaceRequest { target, chunk } = next_message(&mut messages).await?.unwrap_or_default();
         let target = target.unwrap_or_default();
-        let mut revocation = concur_kv_grpc::Revocation::new(self.shared.access.clone(), credentials.clone());
+        let mut revocation = concur_access::Revocation::new(self.shared.access.clone(), credentials.clone());
         let caller = self.authorize_directory(&credentials, self.restore_scope(&target)).await?;
         if target.creation.as_ref().is_some_and(|creation| creation.dry_run) {
             return Err(rejection(Reason::Invalid, "an upload cannot have `dry_run`; PlanRestore previews a restore"));
@@ -73,7 +74,7 @@ impl NativeFrontend {
         let stream = ChunkReader { chunk, chunks }.take(target.size_bytes);
         let writer = tokio::task::spawn_blocking(move || store_snapshot(&mut upload, stream, &restore.name, cluster).map(|()| upload));
         while let Some(pb::RestoreNamespaceRequest { target: later_target, chunk }) =
-            revocation.unless_revoked(next_message(&mut messages)).await??
+            revocation.unless_revoked(next_message(&mut messages)).await.map_err(denial_status)??
         {
             if later_target.is_some_and(|later_target| later_target != target) {
                 return Err(rejection(Reason::Invalid, "nothing was changed: only the first message of an upload sets `target`"));
@@ -84,7 +85,7 @@ impl NativeFrontend {
             }
         }
         drop(sender);
-        let upload = revocation.unless_revoked(writer).await?.unwrap_or_else(|error| Err(error.into()));
+        let upload = revocation.unless_revoked(writer).await.map_err(denial_status)?.unwrap_or_else(|error| Err(error.into()));
         if received_bytes as u64 > target.size_bytes {
             return Err(rejection(
                 Reason::Invalid,

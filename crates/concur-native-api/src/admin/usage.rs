@@ -5,11 +5,12 @@ use crate::access::{credentials_of, store_of};
 use crate::tree_access::tree_of;
 use crate::{NativeFrontend, rejection_status};
 use bytes::Bytes;
+use concur_access::{AdminScope, Caller};
 use concur_core::Footprint;
 use concur_core::internal::prefix_end;
 use concur_kv::usage::{SizeScan, leading_segments, lease_bytes, transaction_bytes};
 use concur_kv::{Account, Kv};
-use concur_kv_grpc::{AdminScope, Caller, kv_error_status, namespace_response, rejection};
+use concur_kv_grpc::{denial_status, kv_error_status, namespace_response, rejection};
 use concur_kv_service::StoreHandle;
 use concur_node::handle::Level;
 use concur_tree::{Tree, validate_path};
@@ -33,11 +34,11 @@ impl NativeFrontend {
         let (access, credentials) = (&self.shared.access, credentials_of(&request));
 
         let usage = if let Some(store) = store_of(&group) {
-            scan_store(store, access.identify(&group, &credentials).await?, tally, access.timeout).await?
+            scan_store(store, access.identify(&group, &credentials).await.map_err(denial_status)?, tally, access.timeout).await?
         } else if let Some(tree) = tree_of(&group) {
             // The scan ignores ACLs and needs no quorum, like a snapshot. An operator must also be an `admin`, whose access is recorded.
-            if let Caller::Operator(_) = access.authorize_admin(&group, &credentials, AdminScope::Backup).await? {
-                access.authorize_admin(&group, &credentials, AdminScope::Data).await?;
+            if let Caller::Operator(_) = access.authorize_admin(&group, &credentials, AdminScope::Backup).await.map_err(denial_status)? {
+                access.authorize_admin(&group, &credentials, AdminScope::Data).await.map_err(denial_status)?;
             }
             scan_tree(tree, tally, access.timeout).await?
         } else {

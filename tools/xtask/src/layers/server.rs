@@ -14,8 +14,10 @@ const NATIVE_MESSAGES: &str = "concur::v1";
 const LISTENERS: &str = "Listeners TcpListener UnixListener ServerTls";
 /// The libraries that read and write backups and etcd's files.
 const BACKUP_FORMATS: &str = "concur_bolt flate2 sha2 tar";
+/// The types by which access rules tell callers and calls apart.
+const ACCESS_RULES: &str = "OperatorRole AdminScope Protection Caller";
 
-const BOUNDARIES: [Boundary; 9] = [
+const BOUNDARIES: [Boundary; 10] = [
     ("concur", &[], &[LISTENERS, BACKUP_FORMATS]),
     ("concur-server", &["concur"], &["concur_backup concur_store concur_replica", BACKUP_FORMATS]),
     (
@@ -26,7 +28,8 @@ const BOUNDARIES: [Boundary; 9] = [
     ("concur-node", &["concur-kv", "concur-bolt"], &[ETCD_MESSAGES, NATIVE_MESSAGES]),
     ("concur-http", &["concur-core", "concur-proto", "concur-bolt"], &[]),
     ("concur-kv-service", &["concur-bolt"], &["concur_proto concur_http tonic prost hyper"]),
-    ("concur-kv-grpc", &["concur-etcd-api", "concur-native-api"], &[ETCD_MESSAGES, NATIVE_MESSAGES]),
+    ("concur-access", &["concur-kv-grpc", "concur-bolt"], &["concur_proto tonic prost hyper"]),
+    ("concur-kv-grpc", &["concur-etcd-api", "concur-native-api"], &[ETCD_MESSAGES, NATIVE_MESSAGES, ACCESS_RULES]),
     ("concur-etcd-api", &["concur-native-api"], &[NATIVE_MESSAGES]),
     ("concur-native-api", &["concur-etcd-api", "concur-bolt"], &[ETCD_MESSAGES]),
 ];
