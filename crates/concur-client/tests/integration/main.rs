@@ -14,5 +14,6 @@ mod outcomes;
 mod pipeline;
 mod read_levels;
 mod recipes;
+mod retries;
 mod tree;
 mod typed_services;
