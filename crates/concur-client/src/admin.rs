@@ -18,6 +18,7 @@
 
 mod backup;
 mod backup_coverage;
+mod call_failover;
 mod connect_errors;
 mod connection;
 mod connector;
@@ -32,6 +33,7 @@ mod error;
 mod etcd_watch;
 mod handle;
 mod keyspace;
+mod login_failover;
 mod measurements;
 mod member_list;
 mod nodes;

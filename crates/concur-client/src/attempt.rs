@@ -1,6 +1,7 @@
-//! `RetryState` runs the attempts of one request: it chooses each attempt's member, backs off, and tracks whether a write may be applied.
+//! `MemberFailover` chooses the member for each attempt of a native client's request, and backs off within the client's retry budget.
 
-use crate::client::{Client, ClientInner};
+use crate::call_failure::CallFailure;
+use crate::client::ClientInner;
 use crate::connections::PING_TIMEOUT;
 use crate::error::{ClientError, ErrorClass, classify, proves_not_applied, rejection_reason, root_cause_message};
 use crate::failures::failure_of;
@@ -8,7 +9,8 @@ use crate::legacy::texts::{Cause, DecodeCause};
 use crate::members::NodeChannel;
 use crate::nearest::{NearestMember, Route};
 use crate::pipeline::Call;
-use crate::retry::{backoff, retry_pushback};
+use crate::retry::retry_pushback;
+use crate::retry_loop::{Failover, RepeatPolicy, RetryState};
 use crate::scope::{Scope, locate};
 use crate::search::Node;
 use concur_proto::concur::admin::v1::rejection::Reason;
@@ -24,6 +26,7 @@ use tonic::{Code, Request, Status};
 const TIMEOUT_GRACE: Duration = Duration::from_millis(200);
 /// How long a member may reject every call as overloaded before the client leaves it. Leaving at once would spread a burst.
 const OVERLOAD_TIME_MAX: Duration = Duration::from_secs(1);
+const EXPIRED_MESSAGE: &str = "the timeout expired before the first attempt";
 
 /// Whether a query can occupy its member for long.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -34,152 +37,207 @@ pub(crate) enum QueryCost {
     Unbounded,
 }
 
-/// The retry state of one request.
-pub(crate) struct RetryState<'s> {
-    client: &'s Arc<ClientInner>,
+/// How a request is repeated.
+#[derive(Clone, Copy)]
+pub(crate) struct RetryPlan {
+    pub(crate) policy: RepeatPolicy,
+    pub(crate) deadline: Instant,
     pub(crate) route: Route,
-    pub(crate) cost: QueryCost,
-    deadline: Instant,
-    /// The generation of the auth token when the current attempt began.
-    token_generation: u64,
-    /// Whether the current attempt has hidden the certificate. Another call may change that meanwhile.
-    was_anonymous: bool,
-    has_renewed_token: bool,
+    /// An earlier deadline for the retries, which holds while no attempt may have been applied.
+    pub(crate) unapplied_deadline: Option<Instant>,
+}
+
+impl RetryPlan {
+    pub(crate) fn read(deadline: Instant) -> Self {
+        Self { policy: RepeatPolicy::Read, deadline, route: Route::Quorum, unapplied_deadline: None }
+    }
+
+    pub(crate) fn idempotent_write(deadline: Instant) -> Self {
+        Self { policy: RepeatPolicy::IdempotentWrite, ..Self::read(deadline) }
+    }
+}
+
+/// The node and the time of one attempt.
+pub(crate) struct Attempt {
+    pub(crate) node: Arc<NodeChannel>,
+    /// What the earlier attempts have shown.
+    pub(crate) state: RetryState,
+    time_left: Duration,
+    request_deadline: Instant,
+}
+
+/// Why an attempt has no reply.
+pub(crate) enum AttemptFailure {
+    Failed(Status),
+    /// The member may still be running a query of [unbounded](QueryCost::Unbounded) cost.
+    StillRunning(Status),
+    /// The deadline has passed, so nothing was sent.
+    Expired,
+}
+
+impl From<Status> for AttemptFailure {
+    fn from(status: Status) -> Self {
+        Self::Failed(status)
+    }
+}
+
+impl From<AttemptFailure> for CallFailure {
+    fn from(failure: AttemptFailure) -> Self {
+        match failure {
+            AttemptFailure::Failed(status) | AttemptFailure::StillRunning(status) => Self::of_status(&status, ClientError::Unknown),
+            AttemptFailure::Expired => ClientError::NotDone(EXPIRED_MESSAGE.into()).into(),
+        }
+    }
+}
+
+impl Attempt {
+    /// The time that the member has for this attempt.
+    pub(crate) fn deadline_ms(&self) -> Result<u32, AttemptFailure> {
+        match u32::try_from(self.time_left.as_millis()) {
+            Ok(0) => Err(AttemptFailure::Expired),
+            Ok(millis) => Ok(millis),
+            Err(_) => Ok(u32::MAX),
+        }
+    }
+
+    /// The time for which the client awaits the member.
+    pub(crate) fn timeout(&self) -> Duration {
+        self.time_left + TIMEOUT_GRACE
+    }
+
+    /// Sends a command or a read.
+    pub(crate) async fn send(
+        &self,
+        client: &ClientInner,
+        cost: QueryCost,
+        request: impl Fn() -> Request<Call>,
+    ) -> Result<pb::CallResult, AttemptFailure> {
+        let call = std::pin::pin!(self.node.call(request, self.state.backoff_count > 0));
+        let result = match cost {
+            QueryCost::Bounded => with_timeout(self.timeout(), call).await?,
+            QueryCost::Unbounded => Box::pin(self.await_unbounded(call)).await?,
+        };
+        self.node.clear_overload();
+        client.token_tracker.record_namespace_id(result.namespace_id);
+        Ok(result)
+    }
+
+    /// Whether neither this attempt, which ended with `status`, nor an earlier one can have had an effect.
+    pub(crate) fn is_unapplied(&self, status: &Status) -> bool {
+        !self.state.has_effect() || (!self.state.may_be_applied && was_not_applied_at(&self.node, status))
+    }
+
+    /// Awaits a query until the request's deadline.
+    async fn await_unbounded(&self, call: impl Future<Output = Result<pb::CallResult, Status>>) -> Result<pb::CallResult, AttemptFailure> {
+        with_timeout(self.timeout(), self.node.member_client()).await?;
+
+        let sent_at = Instant::now();
+        match with_timeout(self.request_deadline.saturating_duration_since(sent_at) + TIMEOUT_GRACE, call).await {
+            // The client or a proxy closes a silent connection, and the query may occupy the thread that answers pings.
+            Err(status) if !proves_not_applied(&status, false) && sent_at.elapsed() >= PING_TIMEOUT => {
+                Err(AttemptFailure::StillRunning(status))
+            }
+            result => Ok(result?),
+        }
+    }
+}
+
+/// The failover of one request among the client's candidates. It never logs in.
+pub(crate) struct MemberFailover<'c> {
+    pub(crate) client: &'c Arc<ClientInner>,
+    pub(crate) plan: RetryPlan,
     /// Whether the other candidates have been asked about something that a node did not find.
     has_checked_absence: bool,
-    /// Whether the request has side effects.
-    has_effect: bool,
-    /// Whether an attempt may have been applied.
-    pub(crate) may_be_applied: bool,
-    retry_count: u32,
     /// The members that reported that they do not host the namespace.
     redirecting_addresses: BTreeSet<String>,
     /// The nodes whose TLS handshake has failed.
     tls_failures: BTreeSet<String>,
     /// The node of the current attempt.
     node: Option<Arc<NodeChannel>>,
+    last_status: Option<Status>,
     last_error: String,
     /// The last error of a node that did not refer to others. It explains an outage better than a referral does.
     member_error: Option<String>,
 }
 
-impl<'s> RetryState<'s> {
-    /// Begins a request, after the client's first login.
-    pub(crate) async fn start(client: &'s Client, deadline: Instant, has_effect: bool) -> Result<Self, ClientError> {
-        client.inner.ensure_login(deadline).await?;
-        Ok(Self::new(&client.inner, deadline, has_effect))
+impl Failover for MemberFailover<'_> {
+    type Target = Attempt;
+    type Failure = AttemptFailure;
+    type Error = CallFailure;
+
+    async fn choose_target(&mut self, state: RetryState) -> Result<Attempt, CallFailure> {
+        if let Some(status) = self.last_status.clone() {
+            if self.is_tls_misconfigured(&status) {
+                return Err(self.final_failure(state));
+            }
+            if !state.may_be_applied && self.plan.unapplied_deadline.is_some_and(|deadline| Instant::now() > deadline) {
+                return Err(CallFailure::of_status(&status, ClientError::NotDone));
+            }
+        }
+
+        let node = NearestMember::choose(self.client, self.plan.route).unwrap_or_else(|| self.client.members.current());
+        self.node = Some(node.clone());
+        Ok(Attempt { node, state, time_left: self.remaining_attempt_time(), request_deadline: self.plan.deadline })
     }
 
-    /// Begins a request that needs no login.
-    pub(crate) fn new(inner: &'s Arc<ClientInner>, deadline: Instant, has_effect: bool) -> Self {
-        inner.retry_budget.deposit();
+    fn proves_not_applied(&self, failure: &AttemptFailure) -> bool {
+        match failure {
+            AttemptFailure::Failed(status) => was_not_applied_at(&self.current_node(), status),
+            AttemptFailure::StillRunning(_) => false,
+            AttemptFailure::Expired => true,
+        }
+    }
+
+    async fn handle_failure(&mut self, failure: AttemptFailure, state: RetryState) -> Result<Option<Duration>, CallFailure> {
+        let status = match failure {
+            AttemptFailure::Failed(status) => status,
+            AttemptFailure::StillRunning(status) => {
+                // This request ends, but the client still leaves the member.
+                self.plan.deadline = Instant::now();
+                status
+            }
+            AttemptFailure::Expired => return Err(self.final_failure(state)),
+        };
+        self.back_off(&status, classify(&status), state).await.map(Some)
+    }
+}
+
+impl<'c> MemberFailover<'c> {
+    pub(crate) fn new(client: &'c Arc<ClientInner>, plan: RetryPlan) -> Self {
+        client.retry_budget.deposit();
         Self {
-            client: inner,
-            route: Route::Quorum,
-            cost: QueryCost::Bounded,
-            deadline,
-            token_generation: 0,
-            was_anonymous: false,
-            has_renewed_token: false,
+            client,
+            plan,
             has_checked_absence: false,
-            has_effect,
-            may_be_applied: false,
-            retry_count: 0,
             redirecting_addresses: BTreeSet::new(),
             tls_failures: BTreeSet::new(),
             node: None,
+            last_status: None,
             last_error: String::new(),
             member_error: None,
         }
     }
 
-    /// The timeout of the next attempt; an error if the deadline has passed.
-    pub(crate) fn attempt_timeout_ms(&self) -> Result<u32, ClientError> {
-        match u32::try_from(self.remaining_attempt_time().as_millis()) {
-            Ok(0) => Err(self.final_error()),
-            Ok(millis) => Ok(millis),
-            Err(_) => Ok(u32::MAX),
-        }
-    }
-
-    /// Sends one attempt to the current member.
-    pub(crate) async fn send_attempt(&mut self, request: impl Fn() -> Request<Call>) -> Result<pb::CallResult, Status> {
-        let (node, timeout) = self.begin_attempt();
-        let call = std::pin::pin!(node.call(request, self.retry_count > 0));
-        let result = match self.cost {
-            QueryCost::Bounded => with_timeout(timeout, call).await?,
-            QueryCost::Unbounded => Box::pin(self.await_unbounded(&node, timeout, call)).await?,
-        };
-        node.clear_overload();
-        self.client.token_tracker.record_namespace_id(result.namespace_id);
-        Ok(result)
-    }
-
-    /// Awaits a query until the request's deadline, and prevents a retry if the member may still be running it.
-    async fn await_unbounded(
-        &mut self,
-        node: &NodeChannel,
-        connect_timeout: Duration,
-        call: impl Future<Output = Result<pb::CallResult, Status>>,
-    ) -> Result<pb::CallResult, Status> {
-        with_timeout(connect_timeout, node.member_client()).await?;
-
-        let sent_at = Instant::now();
-        let result = with_timeout(self.deadline.saturating_duration_since(sent_at) + TIMEOUT_GRACE, call).await;
-
-        // The client or a proxy closes a silent connection, and the query may occupy the thread that answers pings.
-        let is_unanswered = result.as_ref().is_err_and(|status| !proves_not_applied(status, false));
-        if is_unanswered && sent_at.elapsed() >= PING_TIMEOUT {
-            self.deadline = Instant::now();
-        }
-        result
-    }
-
-    /// Chooses the node and the timeout of the next attempt.
-    pub(crate) fn begin_attempt(&mut self) -> (Arc<NodeChannel>, Duration) {
-        let nearest = NearestMember::choose(self.client, self.route);
-        self.token_generation = self.client.auth.generation();
-        self.was_anonymous = self.client.auth.is_open();
-        (self.node.insert(nearest.unwrap_or_else(|| self.client.members.current())).clone(), self.remaining_attempt_time() + TIMEOUT_GRACE)
+    fn current_node(&self) -> Arc<NodeChannel> {
+        self.node.clone().unwrap_or_else(|| self.client.members.current())
     }
 
     fn remaining_attempt_time(&self) -> Duration {
-        self.deadline.saturating_duration_since(Instant::now()).min(self.client.distance().attempt_time_max(&self.client.options))
+        self.remaining_time().min(self.client.distance().attempt_time_max(&self.client.options))
     }
 
-    /// Whether neither the attempt that ended with `status`, nor an earlier one, can have had an effect.
-    pub(crate) fn is_unapplied(&self, status: &Status) -> bool {
-        let marks_outcomes = self.node.as_ref().is_some_and(|node| node.marks_outcomes.load(Ordering::Relaxed));
-        !self.has_effect || (!self.may_be_applied && proves_not_applied(status, marks_outcomes))
+    fn remaining_time(&self) -> Duration {
+        self.plan.deadline.saturating_duration_since(Instant::now())
     }
 
-    /// Prepares the retry of a failed attempt, with a new auth token if it needs one, or returns the final error.
-    pub(crate) async fn handle_failure(&mut self, status: &Status) -> Result<(), ClientError> {
-        if self.was_anonymous && status.code() == Code::PermissionDenied && self.is_unapplied(status) {
-            // The trees' super user guards an open cluster, and the certificate may identify it.
-            return if self.client.auth.is_open() { self.client.auth.set_token("") } else { Ok(()) };
-        }
-        if self.client.options.login.is_none() || !Cause::of(status).needs_login() {
-            // Boxed, so that the future of every request stays small.
-            return Box::pin(self.back_off(status, classify(status))).await;
-        }
-        if std::mem::replace(&mut self.has_renewed_token, true) {
-            // A member that rejects a new token may have a wrong clock or key.
-            Box::pin(self.back_off(status, ErrorClass::Unavailable)).await?;
-        } else {
-            self.record_failure(status);
-        }
-        let result = self.client.renew_token(self.token_generation, self.deadline).await;
-        result.map_err(|error| if self.may_be_applied { self.final_error() } else { error })
-    }
-
-    fn record_failure(&mut self, status: &Status) -> Arc<NodeChannel> {
-        let prefix = if self.may_be_applied { "one attempt had an unknown outcome, and the last one failed: " } else { "" };
-        self.may_be_applied = !self.is_unapplied(status);
-        let node = self.node.take().unwrap_or_else(|| self.client.members.current());
+    /// Keeps the description of a failed attempt for the request's error.
+    pub(crate) fn record_failure(&mut self, status: &Status, state: RetryState) {
+        let prefix = if state.had_unknown_outcome { "one attempt had an unknown outcome, and the last one failed: " } else { "" };
+        let node = self.current_node();
         // A member also says this of an unused session or a committed query, which would contradict the final error.
-        let is_harmless = !self.has_effect && Cause::of(status) == Cause::OutcomeUnknown;
+        let is_harmless = !state.has_effect() && Cause::of(status) == Cause::OutcomeUnknown;
         let cause = if is_harmless { "the reply timed out or was too large".into() } else { root_cause_message(status) };
+        self.last_status = Some(status.clone());
         self.last_error = format!("{prefix}{}: {cause}", node.address);
         if let Some(lookup) = concur_tls::lookup_failure(&node.address).filter(|lookup| *lookup != failure_of(status)) {
             self.last_error += &format!(" ({lookup})");
@@ -189,41 +247,43 @@ impl<'s> RetryState<'s> {
         } else if let Some(member_error) = &self.member_error {
             self.last_error = format!("{member_error}; {}: {}", node.address, status.message());
         }
-        node
     }
 
-    /// Chooses the member of the retry and waits, or returns the final error.
-    pub(crate) async fn back_off(&mut self, status: &Status, class: ErrorClass) -> Result<(), ClientError> {
-        let node = self.record_failure(status);
+    /// Chooses the member of the retry, and returns the pause before it, or the request's error.
+    pub(crate) async fn back_off(&mut self, status: &Status, class: ErrorClass, state: RetryState) -> Result<Duration, CallFailure> {
+        self.record_failure(status, state);
+        let node = self.current_node();
         let members = self.locate_after(status, class, &node).await;
-        if class == ErrorClass::WrongMember && members.is_none() && Instant::now() >= self.deadline {
+        if class == ErrorClass::WrongMember && members.is_none() && self.remaining_time().is_zero() {
             // The node had no time to name the members.
-            return Err(self.final_error());
+            return Err(self.final_failure(state));
         }
         if members.is_none() && self.is_final(status, class, &node).await {
             // This attempt was rejected, but an earlier one may still be applied.
-            return Err(if self.may_be_applied { self.final_error() } else { ClientError::Refused(root_cause_message(status)) });
+            return Err(if state.may_be_applied {
+                self.final_failure(state)
+            } else {
+                CallFailure::of_status(status, ClientError::Refused)
+            });
         }
         if class != ErrorClass::Busy || node.record_overload() >= OVERLOAD_TIME_MAX {
             self.leave(&node, class, members).await;
         }
 
-        let delay = backoff(self.retry_count, self.client.options.backoff_min, self.client.options.backoff_max);
+        let delay = state.backoff(self.client.options.backoff_min, self.client.options.backoff_max);
         let delay = retry_pushback(status).map_or(delay, |pushback| pushback.max(delay));
-        self.retry_count += 1;
-        if Instant::now() + delay >= self.deadline || !self.client.retry_budget.try_withdraw() {
-            return Err(self.final_error());
+        if delay >= self.remaining_time() || !self.client.retry_budget.try_withdraw() {
+            return Err(self.final_failure(state));
         }
-        tokio::time::sleep(delay).await;
-        if self.is_tls_misconfigured(status, &node) { Err(self.final_error()) } else { Ok(()) }
+        Ok(delay)
     }
 
     /// Whether TLS has failed at every endpoint of a client that has never connected. Any other may only have met a rotation.
-    fn is_tls_misconfigured(&mut self, status: &Status, node: &NodeChannel) -> bool {
+    fn is_tls_misconfigured(&mut self, status: &Status) -> bool {
         if self.client.members.check.has_connected() || !failure_of(status).cause.is_tls() {
             return false;
         }
-        self.tls_failures.insert(node.address.clone());
+        self.tls_failures.insert(self.current_node().address.clone());
         self.client.members.candidates().iter().all(|node| self.tls_failures.contains(&node.address))
     }
 
@@ -275,7 +335,7 @@ impl<'s> RetryState<'s> {
         // The members may have no addresses but a load balancer's, which keeps leading to the wrong node.
         let is_stuck = channels.check.balancers().contains(&channels.current().address);
         let should_search = was_current && (class.is_node_failure() || is_stuck);
-        if should_search && let Some(found) = self.search(self.route).await {
+        if should_search && let Some(found) = self.search(self.plan.route).await {
             channels.switch_to(&found.endpoint, options);
         }
     }
@@ -285,17 +345,23 @@ impl<'s> RetryState<'s> {
         let mut search = self.client.members.search(&self.client.options)?;
         // Finding a node behind a load balancer takes more round trips than an attempt.
         let attempt_count = if self.client.members.check.balancers().is_empty() { 1 } else { 3 };
-        let time_max = (self.remaining_attempt_time() * attempt_count).min(self.deadline.saturating_duration_since(Instant::now()) / 2);
+        let time_max = (self.remaining_attempt_time() * attempt_count).min(self.remaining_time() / 2);
         let found = async { if route == Route::Member { search.next_responding().await } else { search.next().await } };
         let result = tokio::time::timeout(time_max, found).await;
         result.unwrap_or_else(|_| search.take_deferred())
     }
 
-    fn final_error(&self) -> ClientError {
-        let last_error =
-            if self.last_error.is_empty() { "the timeout expired before the first attempt" } else { &self.last_error }.to_owned();
-        if self.may_be_applied { ClientError::Unknown(last_error) } else { ClientError::NotDone(last_error) }
+    /// The error of a request that has used up its time or its retries, or whose outcome is unknown.
+    pub(crate) fn final_failure(&self, state: RetryState) -> CallFailure {
+        let cause = self.last_status.as_ref().map_or(Cause::Other, Cause::of);
+        let message = if self.last_error.is_empty() { EXPIRED_MESSAGE } else { &self.last_error }.to_owned();
+        let error = if state.may_be_applied { ClientError::Unknown(message) } else { ClientError::NotDone(message) };
+        CallFailure { cause, error }
     }
+}
+
+fn was_not_applied_at(node: &NodeChannel, status: &Status) -> bool {
+    proves_not_applied(status, node.marks_outcomes.load(Ordering::Relaxed))
 }
 
 pub(crate) async fn with_timeout<T>(timeout: Duration, call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {

@@ -1,6 +1,7 @@
 //! `AuthState` holds a client's auth token.
 
 use crate::ClientError;
+use crate::call_failure::CallFailure;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 use tonic::metadata::AsciiMetadataValue;
@@ -10,7 +11,7 @@ use tonic::metadata::AsciiMetadataValue;
 pub(crate) struct AuthState {
     token: Mutex<AuthToken>,
     /// The last refused login. The lock is held during a login.
-    pub(crate) refusal: tokio::sync::Mutex<Option<(Instant, ClientError)>>,
+    pub(crate) refusal: tokio::sync::Mutex<Option<(Instant, CallFailure)>>,
 }
 
 #[derive(Debug, Default)]

@@ -1,10 +1,12 @@
 //! [`Client`]: access to one namespace through any available member.
 
-use crate::attempt::{QueryCost, RetryState, with_timeout};
+use crate::attempt::{Attempt, AttemptFailure, QueryCost, RetryPlan, with_timeout};
 use crate::auth_state::AuthState;
+use crate::call_failure::CallFailure;
 use crate::cluster_check::ClusterCheck;
 use crate::distance::Distance;
-use crate::error::{ClientError, ErrorClass, classify, root_cause_message};
+use crate::error::{ClientError, ErrorClass, classify};
+use crate::legacy::texts::{Cause, DecodeCause};
 use crate::members::{LEVEL_METADATA_KEY, MemberChannels, NodeChannel, namespace_id_of};
 use crate::nearest::{NearestMember, Route};
 use crate::options::Options;
@@ -187,7 +189,7 @@ impl Client {
     ///
     /// As for [`execute`](Self::execute). A missing confirmation is not an error.
     pub async fn execute_confirmed(&self, command: Bytes) -> Result<(Stamped<Bytes>, Option<Confirmation>), ClientError> {
-        self.execute_until(command, self.deadline()).await
+        Ok(self.execute_until(command, self.deadline()).await?)
     }
 
     /// The deadline of a request that begins now.
@@ -199,7 +201,7 @@ impl Client {
         &self,
         command: Bytes,
         deadline: Instant,
-    ) -> Result<(Stamped<Bytes>, Option<Confirmation>), ClientError> {
+    ) -> Result<(Stamped<Bytes>, Option<Confirmation>), CallFailure> {
         let permit = tokio::time::timeout_at(deadline.into(), self.inner.in_flight_permits.acquire()).await;
         let _permit = permit.map_err(|_| {
             ClientError::NotDone("the request timed out waiting for a slot: `in_flight_max` commands were already in flight".into())
@@ -274,7 +276,7 @@ impl Client {
     /// - [`ClientError::Refused`] if the request was rejected and a retry cannot help, for example because the read token belongs to
     ///   another history.
     pub async fn read_with(&self, options: ReadOptions, query: Bytes) -> Result<(Stamped<Bytes>, Freshness), ClientError> {
-        self.read_until(options, query, QueryCost::Unbounded, self.deadline()).await
+        Ok(self.read_until(options, query, QueryCost::Unbounded, self.deadline()).await?)
     }
 
     pub(crate) async fn read_until(
@@ -283,52 +285,46 @@ impl Client {
         query: Bytes,
         cost: QueryCost,
         deadline: Instant,
-    ) -> Result<(Stamped<Bytes>, Freshness), ClientError> {
+    ) -> Result<(Stamped<Bytes>, Freshness), CallFailure> {
         let level = options.level.unwrap_or(Freshness::Strong);
-        let mut retry_state = RetryState::start(self, deadline, false).await?;
-        retry_state.cost = cost;
+        let mut plan = RetryPlan::read(deadline);
         if level != Freshness::Strong || (options.level.is_none() && self.inner.is_default_level_weak.load(Ordering::Relaxed)) {
-            retry_state.route = Route::Member;
+            plan.route = Route::Member;
         }
-        loop {
-            let deadline_ms = retry_state.attempt_timeout_ms()?;
-            let request = || {
-                let read = pb::ReadRequest {
-                    namespace: self.inner.options.namespace.clone(),
-                    level: level_to_proto(level) as i32,
-                    // The namespace's level may depend on the token.
-                    token: self.inner.token_tracker.token_for_read(options.level.unwrap_or(Freshness::Causal)),
-                    staleness_ms_max: if let Freshness::Bounded(age) = level {
-                        u32::try_from(age.as_millis()).unwrap_or(u32::MAX)
-                    } else {
-                        0
-                    },
-                    query: query.clone(),
-                    deadline_ms,
-                    degrade: options.degrade,
-                };
-                let mut request = self.inner.request(level.uses_token(), Call::Read(read));
-                if options.level.is_none() {
-                    request.metadata_mut().insert(LEVEL_METADATA_KEY, MetadataValue::from_static("namespace"));
-                }
-                request
-            };
-            match retry_state.send_attempt(request).await {
-                Ok(reply) => {
-                    let level = if reply.level.is_empty() { level } else { reply.level.parse().unwrap_or(level) };
-                    if options.level.is_none() {
-                        self.inner.is_default_level_weak.store(level != Freshness::Strong, Ordering::Relaxed);
-                    }
-                    let (stamped_response, served_level) = self.record_response(reply.payload, reply.stamp)?;
-                    // A member of an earlier release serves an unknown level as a strong read, and reports that.
-                    return Ok((
-                        stamped_response,
-                        if level_to_proto(level) == served_level { level } else { level_from_proto(served_level) },
-                    ));
-                }
-                Err(status) => retry_state.handle_failure(&status).await?,
-            }
+
+        let query = &query;
+        let read = |attempt: Attempt| async move {
+            let deadline_ms = attempt.deadline_ms()?;
+            attempt.send(&self.inner, cost, || self.read_request(options, query, deadline_ms)).await
+        };
+        let reply = self.inner.run_attempts(plan, read).await?;
+
+        let level = if reply.level.is_empty() { level } else { reply.level.parse().unwrap_or(level) };
+        if options.level.is_none() {
+            self.inner.is_default_level_weak.store(level != Freshness::Strong, Ordering::Relaxed);
         }
+        let (stamped_response, served_level) = self.record_response(reply.payload, reply.stamp)?;
+        // A member of an earlier release serves an unknown level as a strong read, and reports that.
+        Ok((stamped_response, if level_to_proto(level) == served_level { level } else { level_from_proto(served_level) }))
+    }
+
+    fn read_request(&self, options: ReadOptions, query: &Bytes, deadline_ms: u32) -> Request<Call> {
+        let level = options.level.unwrap_or(Freshness::Strong);
+        let read = pb::ReadRequest {
+            namespace: self.inner.options.namespace.clone(),
+            level: level_to_proto(level) as i32,
+            // The namespace's level may depend on the token.
+            token: self.inner.token_tracker.token_for_read(options.level.unwrap_or(Freshness::Causal)),
+            staleness_ms_max: if let Freshness::Bounded(age) = level { u32::try_from(age.as_millis()).unwrap_or(u32::MAX) } else { 0 },
+            query: query.clone(),
+            deadline_ms,
+            degrade: options.degrade,
+        };
+        let mut request = self.inner.request(level.uses_token(), Call::Read(read));
+        if options.level.is_none() {
+            request.metadata_mut().insert(LEVEL_METADATA_KEY, MetadataValue::from_static("namespace"));
+        }
+        request
     }
 
     /// The status of each member, by its endpoint.
@@ -338,15 +334,20 @@ impl Client {
         for node in self.inner.members.candidates() {
             let fetch_status = || async {
                 let response = with_timeout(attempt_timeout, async { node.node_client().await?.status(pb::StatusRequest {}).await }).await;
-                response.map(tonic::Response::into_inner).map_err(|status| ClientError::NotDone(root_cause_message(&status)))
+                response.map(tonic::Response::into_inner).map_err(|status| {
+                    // A rejected token is renewed. Any other failure concerns only this member.
+                    let needs_token = self.inner.options.login.is_some() && Cause::of(&status).needs_login();
+                    CallFailure::of_status(&status, if needs_token { ClientError::Refused } else { ClientError::NotDone })
+                })
             };
-            statuses.push((node.address.clone(), self.inner.with_login(Instant::now() + attempt_timeout, fetch_status).await));
+            let result = self.inner.with_login(Instant::now() + attempt_timeout, fetch_status).await;
+            statuses.push((node.address.clone(), result.map_err(ClientError::from)));
         }
         statuses
     }
 
     /// Allocates a sequence number, opening a session first if none is open.
-    async fn acquire_sequence_number(&self, deadline: Instant) -> Result<SequenceGuard<'_>, ClientError> {
+    async fn acquire_sequence_number(&self, deadline: Instant) -> Result<SequenceGuard<'_>, CallFailure> {
         let sessions = &self.inner.sessions;
         loop {
             if let Ok(sequence) = sessions.next_number() {
@@ -359,33 +360,29 @@ impl Client {
         }
     }
 
-    async fn open_session(&self, deadline: Instant) -> Result<(), ClientError> {
-        // An unused session is harmless, so this request counts as having no effect.
-        let mut retry_state = RetryState::start(self, deadline, false).await?;
-        loop {
+    async fn open_session(&self, deadline: Instant) -> Result<(), CallFailure> {
+        let open = |attempt: Attempt| async move {
             // Generate a new id for each attempt. An attempt without a response may be committed much later, after a session with that id
             // has ended, and would reopen it with no record of its applied commands.
-            let (namespace, session) = (self.inner.options.namespace.clone(), self.inner.sessions.new_id());
-            let request = pb::OpenSessionRequest { namespace, session, deadline_ms: retry_state.attempt_timeout_ms()? };
-            let (node, timeout) = retry_state.begin_attempt();
-            match with_timeout(timeout, async { node.member_client().await?.open_session(self.inner.request(false, request)).await }).await
-            {
-                Ok(response) => {
-                    // The releases that send ids also mark their rejections.
-                    node.marks_outcomes
-                        .store(self.inner.token_tracker.record_namespace_id(namespace_id_of(response.metadata())), Ordering::Relaxed);
-                    self.inner.sessions.mark_open(session);
-                    return Ok(());
-                }
-                Err(status) => retry_state.handle_failure(&status).await?,
-            }
-        }
+            let session = self.inner.sessions.new_id();
+            let namespace = self.inner.options.namespace.clone();
+            let request = self.inner.request(false, pb::OpenSessionRequest { namespace, session, deadline_ms: attempt.deadline_ms()? });
+            let response =
+                with_timeout(attempt.timeout(), async { attempt.node.member_client().await?.open_session(request).await }).await?;
+
+            // The releases that send ids also mark their rejections.
+            let has_id = self.inner.token_tracker.record_namespace_id(namespace_id_of(response.metadata()));
+            attempt.node.marks_outcomes.store(has_id, Ordering::Relaxed);
+            self.inner.sessions.mark_open(session);
+            Ok(())
+        };
+        // An unused session is harmless, so this request counts as having no effect.
+        self.inner.run_attempts(RetryPlan::read(deadline), open).await
     }
 
-    async fn send_command(&self, sequence: &SequenceGuard<'_>, command: &Bytes, deadline: Instant) -> Result<SendOutcome, ClientError> {
-        let mut retry_state = RetryState::start(self, deadline, true).await?;
-        loop {
-            let deadline_ms = retry_state.attempt_timeout_ms()?;
+    async fn send_command(&self, sequence: &SequenceGuard<'_>, command: &Bytes, deadline: Instant) -> Result<SendOutcome, CallFailure> {
+        let send = |attempt: Attempt| async move {
+            let deadline_ms = attempt.deadline_ms()?;
             let request = || pb::ExecuteRequest {
                 namespace: self.inner.options.namespace.clone(),
                 session: sequence.session,
@@ -395,22 +392,23 @@ impl Client {
                 received_below: sequence.received_below(),
                 token: self.inner.token_tracker.token_for_write(),
             };
-            match retry_state.send_attempt(|| self.inner.request(false, Call::Execute(request()))).await {
-                Ok(reply) => return Ok(SendOutcome::Replied(reply)),
-                Err(status) if classify(&status) == ErrorClass::NoSession => {
-                    self.inner.sessions.mark_lost(sequence.session);
-                    // A new session would apply the command again.
-                    if retry_state.is_unapplied(&status) {
-                        return Ok(SendOutcome::NoSession);
-                    }
-                    retry_state.handle_failure(&status).await?;
-                }
-                Err(status) if classify(&status) == ErrorClass::HistoryMismatch && retry_state.is_unapplied(&status) => {
-                    return Ok(SendOutcome::HistoryMismatch);
-                }
-                Err(status) => retry_state.handle_failure(&status).await?,
+            let status = match attempt.send(&self.inner, QueryCost::Bounded, || self.inner.request(false, Call::Execute(request()))).await {
+                Err(AttemptFailure::Failed(status)) => status,
+                result => return result.map(SendOutcome::Replied),
+            };
+
+            let class = classify(&status);
+            if class == ErrorClass::NoSession {
+                self.inner.sessions.mark_lost(sequence.session);
             }
-        }
+            // After these, the caller uses a new sequence number, which would apply the command again.
+            match class {
+                ErrorClass::NoSession if attempt.is_unapplied(&status) => Ok(SendOutcome::NoSession),
+                ErrorClass::HistoryMismatch if attempt.is_unapplied(&status) => Ok(SendOutcome::HistoryMismatch),
+                _ => Err(AttemptFailure::Failed(status)),
+            }
+        };
+        self.inner.run_attempts(RetryPlan::idempotent_write(deadline), send).await
     }
 }
 

@@ -3,7 +3,7 @@
 mod quorum;
 pub(crate) mod transport;
 
-use crate::attempt::{RetryState, with_timeout};
+use crate::attempt::{Attempt, AttemptFailure, RetryPlan, with_timeout};
 use crate::auth_state::AuthState;
 use crate::cluster_check::ClusterCheck;
 use crate::members::NodeChannel;
@@ -185,24 +185,26 @@ impl Directory {
     }
 
     /// Runs the attempts of a request. Each gets a node, and whether an earlier attempt may have been applied.
-    async fn retry<T, F>(&self, has_effect: bool, deadline: Instant, attempt: impl Fn(Arc<NodeChannel>, bool) -> F) -> Result<T, AdminError>
+    async fn retry<T, F>(&self, has_effect: bool, deadline: Instant, send: impl Fn(Arc<NodeChannel>, bool) -> F) -> Result<T, AdminError>
     where
         F: Future<Output = Result<T, AttemptError>>,
     {
-        let mut retry_state = RetryState::start(&self.client, deadline, has_effect).await?;
-        loop {
-            let (node, timeout) = retry_state.begin_attempt();
-            let attempt = Box::pin(attempt(node, retry_state.may_be_applied));
-            match with_timeout(timeout, async { Ok(attempt.await) }).await {
-                Ok(Ok(reply)) => return Ok(reply),
-                Ok(Err(AttemptError::Final(error))) if retry_state.may_be_applied => {
-                    return Err(
-                        ClientError::Unknown(format!("one attempt had an unknown outcome, and the last one failed: {error}")).into()
-                    );
+        let make_attempt = move |attempt: Attempt| {
+            let may_be_applied = attempt.state.may_be_applied;
+            let call = Box::pin(send(attempt.node.clone(), may_be_applied));
+            async move {
+                match with_timeout(attempt.timeout(), async { Ok(call.await) }).await {
+                    Ok(Ok(reply)) => Ok(Ok(reply)),
+                    Ok(Err(AttemptError::Final(error))) if may_be_applied => {
+                        let message = format!("one attempt had an unknown outcome, and the last one failed: {error}");
+                        Ok(Err(AdminError::Client(ClientError::Unknown(message))))
+                    }
+                    Ok(Err(AttemptError::Final(error))) => Ok(Err(error)),
+                    Ok(Err(AttemptError::Status(status))) | Err(status) => Err(AttemptFailure::Failed(status)),
                 }
-                Ok(Err(AttemptError::Final(error))) => return Err(error),
-                Ok(Err(AttemptError::Status(status))) | Err(status) => retry_state.handle_failure(&status).await?,
             }
-        }
+        };
+        let plan = if has_effect { RetryPlan::idempotent_write(deadline) } else { RetryPlan::read(deadline) };
+        self.client.inner.run_attempts(plan, make_attempt).await.map_err(ClientError::from)?
     }
 }

@@ -71,7 +71,7 @@ impl ClientError {
         }
     }
 
-    pub(crate) fn quotes(&self, causes: &[Cause]) -> bool {
+    fn quotes(&self, causes: &[Cause]) -> bool {
         Cause::quoted_in(&self.reason()).iter().any(|cause| causes.contains(cause))
     }
 

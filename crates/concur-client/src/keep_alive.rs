@@ -3,7 +3,7 @@
 //! A short lease would end before a request to a paused member times out, and a shorter timeout would fail every renewal in a slow cluster.
 //! So a late renewal is *hedged*: another one goes to the next member, and the first reply counts.
 
-use crate::attempt::{RetryState, with_timeout};
+use crate::attempt::{Attempt, AttemptFailure, RetryPlan, with_timeout};
 use crate::lease::now;
 use crate::nearest::{NearestMember, Route};
 use crate::store::MISMATCHED_REPLY;
@@ -147,17 +147,13 @@ async fn renew_natively(store: &Store, id: LeaseId) -> Result<i64, ClientError> 
 }
 
 async fn renew_through_etcd_api(client: &Client, id: LeaseId) -> Result<i64, ClientError> {
-    let mut retry_state = RetryState::start(client, client.deadline(), true).await?;
-    loop {
-        let request = tokio_stream::once(LeaseKeepAliveRequest { id: id.0 });
-        let (node, timeout) = retry_state.begin_attempt();
-        let attempt = async {
-            let response = node.lease_client().await?.lease_keep_alive(request).await?.into_inner().message().await?;
+    let renew = |attempt: Attempt| async move {
+        let call = async {
+            let request = tokio_stream::once(LeaseKeepAliveRequest { id: id.0 });
+            let response = attempt.node.lease_client().await?.lease_keep_alive(request).await?.into_inner().message().await?;
             response.ok_or_else(|| Status::unavailable("the server closed the stream"))
         };
-        match with_timeout(timeout, attempt).await {
-            Ok(response) => return Ok(response.ttl),
-            Err(status) => retry_state.handle_failure(&status).await?,
-        }
-    }
+        with_timeout(attempt.timeout(), call).await.map_err(AttemptFailure::Failed)
+    };
+    Ok(client.inner.run_attempts(RetryPlan::idempotent_write(client.deadline()), renew).await?.ttl)
 }

@@ -3,13 +3,14 @@
 //! A token can expire, or become invalid in a restart or a change of permissions. A request whose token is rejected has no effect, so the
 //! client logs in and repeats it. Concurrent requests share one login, because each costs the member a password hash.
 
-use crate::attempt::{RetryState, with_timeout};
+use crate::attempt::{Attempt, AttemptFailure, MemberFailover, RetryPlan, with_timeout};
 use crate::auth_state::Grant;
+use crate::call_failure::CallFailure;
 use crate::client::ClientInner;
-use crate::error::classify;
+use crate::error::ErrorClass;
 use crate::legacy::texts::{Cause, DecodeCause};
 use crate::legacy::{self, lacks_admin_service};
-use crate::retry::backoff;
+use crate::retry_loop::{self, Failover, RepeatPolicy, RetryState};
 use crate::scope::Scope;
 use crate::{ClientError, Login};
 use concur_proto::concur::admin::v1::LoginRequest;
@@ -84,57 +85,62 @@ async fn request_token(channel: &Channel, login: &Login, namespace: Option<&str>
 }
 
 impl ClientInner {
+    /// Runs the attempts of a request at the client's members. Logs in first, and whenever a member's status rejects the token.
+    pub(crate) async fn run_attempts<T, F>(self: &Arc<Self>, plan: RetryPlan, attempt: impl FnMut(Attempt) -> F) -> Result<T, CallFailure>
+    where
+        F: Future<Output = Result<T, AttemptFailure>>,
+    {
+        self.ensure_login(plan.deadline).await?;
+        let mut failover = AuthenticatedFailover {
+            members: MemberFailover::new(self, plan),
+            token_generation: 0,
+            was_anonymous: false,
+            needs_token: false,
+            has_renewed_token: false,
+        };
+        retry_loop::run(plan.policy, &mut failover, attempt).await
+    }
+
+    /// Repeats a whole request with a new token while its result rejects the token. A store does that in its reply, and not in a status.
+    pub(crate) async fn with_login<T, F>(self: &Arc<Self>, deadline: Instant, request: impl Fn() -> F) -> Result<T, CallFailure>
+    where
+        F: Future<Output = Result<T, CallFailure>>,
+    {
+        let mut renewal = TokenRenewal { client: self, deadline, token_generation: None };
+        // A repeated command gets a new sequence number, so its session does not protect it.
+        retry_loop::run(RepeatPolicy::OnlyIfNotApplied, &mut renewal, move |()| Box::pin(request())).await
+    }
+
     /// Performs the first login, if it is due.
-    pub(crate) async fn ensure_login(self: &Arc<Self>, deadline: Instant) -> Result<(), ClientError> {
+    pub(crate) async fn ensure_login(self: &Arc<Self>, deadline: Instant) -> Result<(), CallFailure> {
         if self.options.login.is_some() && self.auth.generation() == 0 { self.renew_token(0, deadline).await } else { Ok(()) }
     }
 
-    /// Repeats a request with a new token while its result rejects the token. [`RetryState`] does the same for gRPC statuses.
-    pub(crate) async fn with_login<T, F>(self: &Arc<Self>, deadline: Instant, request: impl Fn() -> F) -> Result<T, ClientError>
-    where
-        F: Future<Output = Result<T, ClientError>>,
-    {
-        self.ensure_login(deadline).await?;
-        let mut retry_count = 0;
-        loop {
-            let generation = self.auth.generation();
-            match Box::pin(request()).await {
-                Err(error) if self.options.login.is_some() && Cause::of_message(&error.reason()).needs_login() => {}
-                result => return result,
-            }
-            let delay = backoff(retry_count, self.options.backoff_min, self.options.backoff_max);
-            tokio::time::sleep_until(deadline.min(Instant::now() + delay).into()).await;
-            retry_count += 1;
-            self.renew_token(generation, deadline).await?;
-        }
-    }
-
     /// Logs in, unless another request has already replaced the token of this generation.
-    pub(crate) async fn renew_token(self: &Arc<Self>, generation: u64, deadline: Instant) -> Result<(), ClientError> {
+    async fn renew_token(self: &Arc<Self>, generation: u64, deadline: Instant) -> Result<(), CallFailure> {
         let Some(login) = &self.options.login else { return Ok(()) };
         let refusal = tokio::time::timeout_at(deadline.into(), self.auth.refusal.lock()).await;
         let mut refusal = refusal.map_err(|_| ClientError::NotDone("the request timed out waiting for a login".into()))?;
         if self.auth.generation() != generation {
             return Ok(());
         }
-        if let Some((_, error)) = refusal.as_ref().filter(|(refused_at, _)| refused_at.elapsed() < REFUSAL_CACHE_TIME) {
-            return Err(error.clone());
+        if let Some((_, failure)) = refusal.as_ref().filter(|(refused_at, _)| refused_at.elapsed() < REFUSAL_CACHE_TIME) {
+            return Err(failure.clone());
         }
         // Boxed, so that the future of every request stays small.
         let result = Box::pin(self.fetch_token(login, generation == 0, deadline)).await;
-        *refusal = result.as_ref().err().filter(|error| !error.is_transient()).map(|error| (Instant::now(), error.clone()));
-        self.auth.accept(&result?)
+        *refusal = result.as_ref().err().filter(|failure| !failure.error.is_transient()).map(|failure| (Instant::now(), failure.clone()));
+        Ok(self.auth.accept(&result?)?)
     }
 
-    async fn fetch_token(self: &Arc<Self>, login: &Login, is_first: bool, deadline: Instant) -> Result<Grant, ClientError> {
+    async fn fetch_token(self: &Arc<Self>, login: &Login, is_first: bool, deadline: Instant) -> Result<Grant, CallFailure> {
         // An open store asks for a login only for administrative commands.
         let purpose = if is_first { Purpose::Data } else { Purpose::Root };
-        let mut retry_state = RetryState::new(self, deadline, false);
-        loop {
-            retry_state.attempt_timeout_ms()?;
-            let (node, timeout) = retry_state.begin_attempt();
+        let request_grant = |attempt: Attempt| async move {
+            attempt.deadline_ms()?;
+            let node = &attempt.node;
             let may_stay_anonymous = is_first && node.scope.namespace().is_some();
-            let attempt = async {
+            let call = async {
                 node.confirm_scope().await?;
                 match log_in(&node.anonymous_channel, login, &node.scope, purpose, "").await {
                     // A tree's ACLs may admit a client that its member cannot verify.
@@ -142,10 +148,105 @@ impl ClientInner {
                     result => result,
                 }
             };
-            match with_timeout(timeout, attempt).await {
-                Ok(grant) => return Ok(grant),
-                Err(status) => retry_state.back_off(&status, classify(&status)).await?,
+            with_timeout(attempt.timeout(), call).await.map_err(AttemptFailure::Failed)
+        };
+        let plan = RetryPlan::read(deadline);
+        retry_loop::run(plan.policy, &mut MemberFailover::new(self, plan), request_grant).await
+    }
+}
+
+/// A [`MemberFailover`] that logs in when a member rejects the token.
+struct AuthenticatedFailover<'c> {
+    members: MemberFailover<'c>,
+    /// The generation of the auth token when the current attempt began.
+    token_generation: u64,
+    /// Whether the current attempt has hidden the certificate. Another call may change that meanwhile.
+    was_anonymous: bool,
+    needs_token: bool,
+    has_renewed_token: bool,
+}
+
+impl Failover for AuthenticatedFailover<'_> {
+    type Target = Attempt;
+    type Failure = AttemptFailure;
+    type Error = CallFailure;
+
+    async fn choose_target(&mut self, state: RetryState) -> Result<Attempt, CallFailure> {
+        let client = self.members.client;
+        if std::mem::take(&mut self.needs_token) {
+            self.has_renewed_token = true;
+            // Boxed, so that the future of every request stays small.
+            if let Err(failure) = Box::pin(client.renew_token(self.token_generation, self.members.plan.deadline)).await {
+                // The login's error would claim that nothing was applied.
+                return Err(if state.may_be_applied { self.members.final_failure(state) } else { failure });
             }
         }
+
+        self.token_generation = client.auth.generation();
+        self.was_anonymous = client.auth.is_open();
+        self.members.choose_target(state).await
+    }
+
+    fn proves_not_applied(&self, failure: &AttemptFailure) -> bool {
+        self.members.proves_not_applied(failure)
+    }
+
+    async fn handle_failure(&mut self, failure: AttemptFailure, state: RetryState) -> Result<Option<Duration>, CallFailure> {
+        let client = self.members.client;
+        match failure {
+            AttemptFailure::Failed(status) if self.was_anonymous && status.code() == Code::PermissionDenied && !state.may_be_applied => {
+                // The trees' super user guards an open cluster, and the certificate may identify it.
+                if client.auth.is_open() {
+                    client.auth.set_token("")?;
+                }
+                Ok(None)
+            }
+            AttemptFailure::Failed(status) if client.options.login.is_some() && Cause::of(&status).needs_login() => {
+                self.needs_token = true;
+                if self.has_renewed_token {
+                    // A member that rejects a new token may have a wrong clock or key.
+                    return self.members.back_off(&status, ErrorClass::Unavailable, state).await.map(Some);
+                }
+                self.members.record_failure(&status, state);
+                Ok(None)
+            }
+            failure => self.members.handle_failure(failure, state).await,
+        }
+    }
+}
+
+/// Logs in between the runs of a request whose token is rejected.
+struct TokenRenewal<'c> {
+    client: &'c Arc<ClientInner>,
+    deadline: Instant,
+    /// The generation of the auth token when the current run began.
+    token_generation: Option<u64>,
+}
+
+impl Failover for TokenRenewal<'_> {
+    type Target = ();
+    type Failure = CallFailure;
+    type Error = CallFailure;
+
+    async fn choose_target(&mut self, _: RetryState) -> Result<(), CallFailure> {
+        match self.token_generation {
+            None => self.client.ensure_login(self.deadline).await?,
+            Some(rejected) => self.client.renew_token(rejected, self.deadline).await?,
+        }
+        self.token_generation = Some(self.client.auth.generation());
+        Ok(())
+    }
+
+    fn proves_not_applied(&self, failure: &CallFailure) -> bool {
+        failure.is_rejection()
+    }
+
+    async fn handle_failure(&mut self, failure: CallFailure, state: RetryState) -> Result<Option<Duration>, CallFailure> {
+        let options = &self.client.options;
+        if options.login.is_none() || !failure.cause.needs_login() {
+            return Err(failure);
+        }
+        let time_left = self.deadline.saturating_duration_since(Instant::now());
+        Ok(Some(state.backoff(options.backoff_min, options.backoff_max).min(time_left)))
     }
 }

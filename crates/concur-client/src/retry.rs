@@ -1,4 +1,4 @@
-//! Retry policy: exponential backoff with jitter, and a budget that prevents retry storms.
+//! The pace of retries: exponential backoff with jitter, and a budget that prevents retry storms.
 
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Mutex;

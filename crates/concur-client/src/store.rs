@@ -296,10 +296,10 @@ impl Store {
             match Reply::from_bytes(&value) {
                 Ok(Reply::Refused(error)) => Err(error.into()),
                 Ok(reply) => Ok((Stamped { value: reply, stamp }, confirmation)),
-                Err(malformed) => Err(ClientError::from_invalid_reply(&value, &malformed)),
+                Err(malformed) => Err(ClientError::from_invalid_reply(&value, &malformed).into()),
             }
         };
-        self.client.inner.with_login(deadline, execute).await
+        Ok(self.client.inner.with_login(deadline, execute).await?)
     }
 
     /// Runs any store query.
@@ -317,7 +317,7 @@ impl Store {
             let (Stamped { value, stamp }, level) = self.client.read_until(options, query.clone(), QueryCost::Bounded, deadline).await?;
             Ok((Stamped { value: decode_answer(&value)?, stamp }, level))
         };
-        self.client.inner.with_login(deadline, read).await
+        Ok(self.client.inner.with_login(deadline, read).await?)
     }
 }
 

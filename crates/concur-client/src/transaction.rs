@@ -12,6 +12,7 @@ pub(crate) use history::read_in_pages;
 pub(crate) use ticket::Ticket;
 pub use view::TransactionView;
 
+use crate::call_failure::CallFailure;
 use crate::client::Client;
 use crate::error::ClientError;
 use crate::keyspace::router::check_history;
@@ -106,6 +107,10 @@ impl Transaction {
     ///
     /// Nothing was applied after any error: [`ClientError::NotDone`] if a namespace did not answer, and otherwise the rejection of a part.
     pub async fn commit(&self) -> Result<TransactionOutcome, ClientError> {
+        Ok(self.commit_parts().await?)
+    }
+
+    pub(crate) async fn commit_parts(&self) -> Result<TransactionOutcome, CallFailure> {
         let names = BTreeSet::from_iter(self.clients.iter().map(Client::namespace));
         let is_valid = names.len() == self.parts.len() && self.home.as_deref().is_none_or(|home| names.contains(home));
         let deadline = self.clients.iter().map(Client::deadline).min().filter(|_| is_valid);
@@ -115,7 +120,7 @@ impl Transaction {
         let tickets = self.tickets(deadline).await?;
         let result = self.coordinate(&tickets, deadline).await;
         // A recovery or a restore ends a store's tickets.
-        if matches!(result, Err(ClientError::Refused(_)))
+        if matches!(result, Err(CallFailure { error: ClientError::Refused(_), .. }))
             && tickets.iter().any(|ticket| ticket.requested_at < started_at)
             && let Ok(fresh) = self.tickets(deadline).await
             && fresh.iter().zip(&tickets).any(|(fresh, old)| fresh.id.home != old.id.home)
@@ -133,7 +138,7 @@ impl Transaction {
         try_join_all(Vec::from_iter(calls)).await
     }
 
-    async fn coordinate(&self, tickets: &[Ticket], deadline: Instant) -> Result<TransactionOutcome, ClientError> {
+    async fn coordinate(&self, tickets: &[Ticket], deadline: Instant) -> Result<TransactionOutcome, CallFailure> {
         let chosen_home = self.clients.iter().position(|client| Some(client.namespace()) == self.home.as_deref());
         let home = chosen_home.or_else(|| (0..tickets.len()).min_by_key(|&part| tickets[part].id.home)).unwrap_or(0);
         let has_snapshots = tickets.iter().all(|ticket| ticket.has_snapshots);

@@ -76,7 +76,7 @@ impl<M: Machine> TypedClient<M> {
         let deadline = self.client.deadline();
         let wait_until = deadline - self.client.inner.options.timeout / 2;
         loop {
-            let (Stamped { value, stamp }, _) = self.client.execute_until(command.clone(), deadline).await?;
+            let (Stamped { value, stamp }, _) = self.client.execute_until(command.clone(), deadline).await.map_err(ClientError::from)?;
             let mismatch = || ClientError::Unknown("the reply does not have the type `Machine::Reply`".into());
             match decode_reply(&value).ok_or_else(|| store_refusal(&value).unwrap_or_else(mismatch))? {
                 Err(Rejection::InactiveVersion { outdated_members, .. }) if outdated_members.is_empty() && Instant::now() < wait_until => {}
@@ -200,7 +200,8 @@ fn checked_query<M: Machine>(query: &M::Query) -> Result<Bytes, Rejection> {
 
 async fn query_collection<T: DeserializeOwned>(client: &Client, query: CollectionQuery) -> Result<T, TypedError> {
     let options = ReadOptions { level: Some(Freshness::Strong), degrade: false };
-    let (answer, _) = client.read_until(options, query.to_query(), QueryCost::Bounded, client.deadline()).await?;
+    let (answer, _) =
+        client.read_until(options, query.to_query(), QueryCost::Bounded, client.deadline()).await.map_err(ClientError::from)?;
     Ok(decode_answer(answer)?.value)
 }
 

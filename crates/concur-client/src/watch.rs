@@ -7,11 +7,12 @@
 //!
 //! Revisions compare only within one history. A read therefore accompanies each new stream, and its read token identifies the history.
 
-use crate::attempt::{RetryState, with_timeout};
+use crate::attempt::{Attempt, AttemptFailure, RetryPlan, with_timeout};
 use crate::client::Client;
 use crate::error::ClientError;
 use crate::legacy::texts::{Cause, DecodeCause, message_with_cause};
 use crate::members::{NodeChannel, WatchPermit};
+use crate::nearest::Route;
 use crate::retry::backoff;
 use bytes::Bytes;
 use concur_core::{Epoch, GroupId, ReadToken, Wire};
@@ -19,6 +20,7 @@ use concur_kv::{Answer, Query, RangeQuery, Reply, Revision};
 use concur_proto::concur::v1 as pb;
 use pb::watch_request::Request as WatchRequestKind;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -80,7 +82,7 @@ pub struct Watcher {
     /// The number of streams in a row that fell silent. Each doubles the time allowed, because a large reply may be on a slow link.
     silent_stream_count: u32,
     /// The number of attempts in a row at which a tree's journal lacked the events.
-    journal_miss_count: usize,
+    journal_miss_count: AtomicUsize,
     stream: Option<WatchStream>,
     /// Changes that arrived with the first reply.
     buffered_changes: Vec<Change>,
@@ -101,6 +103,13 @@ struct WatchStream {
     /// Kept open, so that the member does not treat the end of the request stream as a disconnect.
     _requests: mpsc::Sender<pb::WatchRequest>,
     _permit: WatchPermit,
+}
+
+/// A member's responses to a new stream.
+struct Opening {
+    first_reply: pb::WatchReply,
+    stream: WatchStream,
+    history: Option<pb::ReadReply>,
 }
 
 impl Watcher {
@@ -127,7 +136,7 @@ impl Watcher {
             history: ReadToken::default(),
             seen_revision,
             silent_stream_count: 0,
-            journal_miss_count: 0,
+            journal_miss_count: AtomicUsize::new(0),
             stream: None,
             buffered_changes: Vec::new(),
         };
@@ -224,10 +233,10 @@ impl Watcher {
     }
 
     /// Whether a reply ends the watch only at its member. A tree's journal is not replicated, and a member loses it in a restart.
-    fn should_try_elsewhere(&mut self, reply: &pb::WatchReply) -> bool {
+    fn should_try_elsewhere(&self, reply: &pb::WatchReply) -> bool {
         let is_journal_miss = self.is_subtree && reply.compacted > 0;
-        self.journal_miss_count += usize::from(is_journal_miss);
-        reply.elsewhere || (is_journal_miss && self.journal_miss_count <= self.client.inner.members.candidates().len())
+        self.journal_miss_count.fetch_add(usize::from(is_journal_miss), Relaxed);
+        reply.elsewhere || (is_journal_miss && self.journal_miss_count.load(Relaxed) <= self.client.inner.members.candidates().len())
     }
 
     /// Handles a reply, and returns its changes.
@@ -237,13 +246,13 @@ impl Watcher {
             return Err(if reply.compacted > 0 {
                 ClientError::Compacted { oldest: reply.compacted }
             } else {
-                ClientError::Refused(end_message(&reply))
+                ClientError::Refused(message_with_cause(&end_status(&reply)))
             });
         }
         if self.namespace_id == 0 {
             self.namespace_id = reply.namespace_id;
         }
-        self.journal_miss_count = 0;
+        self.journal_miss_count.store(0, Relaxed);
         self.seen_revision = self.seen_revision.max(Some(reply.revision));
         self.watch.revision = self.watch.revision.max(reply.revision.saturating_add(1));
         Ok(reply.events.into_iter().map(change_from_event).collect())
@@ -251,43 +260,44 @@ impl Watcher {
 
     /// Finds a member that serves the watch.
     async fn resume(&mut self) -> Result<(), ClientError> {
-        let client = self.client.clone();
-        let mut retry_state = RetryState::start(&client, client.deadline(), false).await?;
-        retry_state.route = crate::nearest::Route::Member;
-        loop {
-            let history_request = self.history_request(retry_state.attempt_timeout_ms()?);
-            let (node, timeout) = retry_state.begin_attempt();
-            let read = async { node.member_client().await?.read(history_request).await };
-            let open = self.open_stream(node.clone());
-            let status = match tokio::join!(with_timeout(timeout, open), with_timeout(timeout, read)) {
-                // The membership check has failed, so the node has not seen the namespace's id.
-                (Err(status), _) if self.namespace_id != 0 && Cause::of(&status) == Cause::UnknownNamespace => {
-                    let name = &client.inner.options.namespace;
-                    Status::not_found(format!(
-                        "the namespace `{name}` was removed during the watch, or replaced; read the keys again, and start a new watch"
-                    ))
-                }
-                (Err(status), _) => status,
-                (Ok((reply, _)), _) if self.should_try_elsewhere(&reply) => Status::unavailable(reply.ended),
-                (Ok((reply, _)), _) if Cause::of_message(&end_message(&reply)) == Cause::UnknownNamespace => {
-                    Status::not_found(end_message(&reply))
-                }
-                (Ok((reply, _)), _) if Cause::of_message(&end_message(&reply)).needs_login() => {
-                    Status::unauthenticated(end_message(&reply))
-                }
-                // A member of an earlier release ends the watch if it lacks the quorum to verify the auth token.
-                (Ok((reply, _)), Err(status)) if reply.ended.is_empty() || reply.ended == status.message() => status,
-                (Ok((reply, stream)), response) => {
-                    if let Some(response) = response.ok().filter(|_| reply.ended.is_empty()) {
-                        self.check_history(response.get_ref())?;
-                    }
-                    self.buffered_changes = self.handle_reply(reply)?;
-                    self.stream = Some(stream);
-                    return Ok(());
-                }
-            };
-            retry_state.handle_failure(&status).await?;
+        let plan = RetryPlan { route: Route::Member, ..RetryPlan::read(self.client.deadline()) };
+        let watcher = &*self;
+        let opening = watcher.client.inner.run_attempts(plan, |attempt| watcher.open_at(attempt)).await?;
+
+        if let Some(history) = opening.history.filter(|_| opening.first_reply.ended.is_empty()) {
+            self.check_history(&history)?;
         }
+        self.buffered_changes = self.handle_reply(opening.first_reply)?;
+        self.stream = Some(opening.stream);
+        Ok(())
+    }
+
+    /// Opens a stream at one member, and reads its history meanwhile.
+    async fn open_at(&self, attempt: Attempt) -> Result<Opening, AttemptFailure> {
+        let history_request = self.history_request(attempt.deadline_ms()?);
+        let read = async { attempt.node.member_client().await?.read(history_request).await };
+        let open = self.open_stream(attempt.node.clone());
+        let status = match tokio::join!(with_timeout(attempt.timeout(), open), with_timeout(attempt.timeout(), read)) {
+            // The membership check has failed, so the node has not seen the namespace's id.
+            (Err(status), _) if self.namespace_id != 0 && Cause::of(&status) == Cause::UnknownNamespace => {
+                let name = &self.client.inner.options.namespace;
+                Status::not_found(format!(
+                    "the namespace `{name}` was removed during the watch, or replaced; read the keys again, and start a new watch"
+                ))
+            }
+            (Err(status), _) => status,
+            (Ok((reply, _)), _) if self.should_try_elsewhere(&reply) => Status::unavailable(reply.ended),
+            (Ok((reply, _)), _) if end_cause(&reply) == Cause::UnknownNamespace => {
+                end_cause(&reply).attach(Status::not_found(&reply.ended))
+            }
+            (Ok((reply, _)), _) if end_cause(&reply).needs_login() => end_cause(&reply).attach(Status::unauthenticated(&reply.ended)),
+            // A member of an earlier release ends the watch if it lacks the quorum to verify the auth token.
+            (Ok((reply, _)), Err(status)) if reply.ended.is_empty() || reply.ended == status.message() => status,
+            (Ok((first_reply, stream)), response) => {
+                return Ok(Opening { first_reply, stream, history: response.ok().map(tonic::Response::into_inner) });
+            }
+        };
+        Err(status.into())
     }
 
     /// Creates the watch at a member. The first reply confirms it.
@@ -342,9 +352,13 @@ impl Watcher {
 }
 
 /// Why a member has ended a watch, with the cause that it gave.
-fn end_message(reply: &pb::WatchReply) -> String {
+fn end_status(reply: &pb::WatchReply) -> Status {
     let metadata = reply.metadata.as_ref().and_then(|metadata| metadata.append_to(Default::default()));
-    message_with_cause(&Status::with_metadata(Code::Unknown, &reply.ended, metadata.unwrap_or_default()))
+    Status::with_metadata(Code::Unknown, &reply.ended, metadata.unwrap_or_default())
+}
+
+fn end_cause(reply: &pb::WatchReply) -> Cause {
+    Cause::of(&end_status(reply))
 }
 
 fn change_from_event(event: pb::WatchEvent) -> Change {

@@ -3,7 +3,7 @@
 use super::connector::Connector;
 use super::error::{DIAGNOSIS_TIMEOUT, Error, ErrorKind, Result};
 use crate::auth_state::AuthState;
-use crate::error::{classify, is_grpc_response, proves_not_applied, root_cause_message};
+use crate::error::{classify, is_grpc_response, root_cause_message};
 use crate::headers::RequestHeaders;
 use crate::legacy::texts::{Cause, DecodeCause};
 use crate::scope::probe_namespace;
@@ -89,56 +89,30 @@ impl Connection {
         }
     }
 
-    /// Like [`call_with_metadata`](Self::call_with_metadata), for a call that any member can serve. If this server is silent, overloaded or
-    /// unavailable, `call` is made once more, on a connection to a member that has a quorum. A write is repeated only if the server has
-    /// confirmed that it had no effect, or it was never sent.
-    ///
-    /// # Errors
-    ///
-    /// The [diagnosis](Self::diagnose) of the last attempt's status.
-    pub async fn call_with_failover<T, F>(&self, kind: RequestKind, call: impl Fn(Self) -> F) -> Result<Response<T>>
-    where
-        F: Future<Output = Result<Response<T>, Status>>,
-    {
-        let status = match self.attempt(call(self.clone())).await {
-            Ok(response) => return Ok(response),
-            Err(status) => status,
-        };
-        let failure = self.diagnose(kind, &status).await;
-
-        let is_repeatable = kind == RequestKind::Read || proves_not_applied(&status, true);
-        let has_other_endpoints = self.connector.options.endpoints.iter().any(|endpoint| *endpoint != self.endpoint);
-        let has_choice = has_other_endpoints || !self.connector.check.balancers().is_empty();
-        if !is_repeatable || !has_choice || !classify(&status).is_node_failure() {
-            return Err(failure);
-        }
-        match self.connector.connect().await {
-            Ok(other) if other.is_preferred && other.endpoint != self.endpoint => other.call_with_metadata(kind, call(other.clone())).await,
-            _ => Err(failure),
-        }
-    }
-
     /// Converts the status of a failed request into an error. If there was no response, asks the server whether it has a quorum. Later
     /// connections of the same [`Admin`](super::Admin) prefer other servers to one that was silent, overloaded or unavailable.
     pub async fn diagnose(&self, kind: RequestKind, status: &Status) -> Error {
         if classify(status).is_node_failure() {
             self.record_failure();
         }
-        match ErrorKind::of_code(status.code()) {
+        let cause = Cause::of(status);
+        let error = match ErrorKind::of_code(status.code()) {
             ErrorKind::Unreachable => self.diagnose_no_response(kind, status).await,
             _ if status.source().is_some() => self.diagnose_no_response(kind, status).await,
             _ if kind == RequestKind::Write && !is_rejection(status) => self.diagnose_no_response(kind, status).await,
             // The input was valid and only the response is missing, as for any write without a response.
-            ErrorKind::InvalidInput if Cause::of(status) == Cause::WriteApplied => Error::unreachable(status.message()),
+            ErrorKind::InvalidInput if cause == Cause::WriteApplied => Error::unreachable(status.message()),
             // etcd's API and the administration service have different codes for these.
-            _ if matches!(Cause::of(status), Cause::MissingUser | Cause::WrongPassword) => Error::invalid(status.message()),
+            _ if matches!(cause, Cause::MissingUser | Cause::WrongPassword) => Error::invalid(status.message()),
             error_kind => Error::new(error_kind, describe_rejection(status)),
-        }
+        };
+        error.with_server_cause(cause)
     }
 
     /// Like [`diagnose`](Self::diagnose), but missing credentials are a refusal, as in the requests to the directory.
     pub(crate) async fn diagnose_operation(&self, kind: RequestKind, status: &Status) -> Error {
-        if Cause::of(status).needs_login() { Error::failed(status.message()) } else { self.diagnose(kind, status).await }
+        let cause = Cause::of(status);
+        if cause.needs_login() { Error::failed(status.message()).with_server_cause(cause) } else { self.diagnose(kind, status).await }
     }
 
     /// Makes this server the last choice of later connections.

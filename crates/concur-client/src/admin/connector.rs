@@ -173,38 +173,6 @@ impl Connector {
         }
     }
 
-    /// Connects to a search's next node that accepts the login. A wrong password is final, since the other nodes would reject it too.
-    pub(super) async fn connect_to_next(&self, search: &mut Search<'_>) -> Result<Connection> {
-        let namespace = self.scope.namespace().filter(|_| self.purpose != Purpose::Operator);
-        let (mut outage, mut unverified) = (None::<Error>, None);
-        while let Some(node) = search.next().await {
-            let (voters, is_preferred) = (search.voters.clone(), node.is_preferred);
-            let connection = Connection { voters, is_preferred, ..self.connection(node.endpoint, node.channel)? };
-            if !self.needs_login() {
-                return Ok(connection);
-            }
-
-            match connection.log_in().await {
-                Ok(true) => return Ok(connection),
-                Ok(false) if self.scope == Scope::Cluster => {
-                    let at_primary = self.preferring(std::iter::once(connection.endpoint)).within(Scope::Primary, self.purpose);
-                    return Box::pin(at_primary.connect_to_next(&mut at_primary.search())).await;
-                }
-                Ok(false) => drop(unverified.get_or_insert(connection)),
-                // The search returns the members that have a quorum first.
-                Err(failure) if failure.is(ErrorKind::NoQuorum) && namespace.is_some() && !is_preferred => return Err(failure),
-                Err(failure) if failure.is_transient() => outage = outage.filter(|first| first.is(ErrorKind::NoQuorum)).or(Some(failure)),
-                Err(failure) => return Err(failure),
-            }
-        }
-
-        // If no member can verify the user, the call may still need none. Otherwise the member explains its refusal.
-        if let (Some(name), Some(_), None) = (namespace, &unverified, &outage) {
-            self.warn(&format!("no member of {name} knows --user as an operator, so the request is anonymous"));
-        }
-        outage.map_or_else(|| unverified.ok_or_else(|| self.search_error(search)), Err)
-    }
-
     /// An address for each node behind the endpoints that are load balancers. The nodes may advertise none that leads to them.
     pub(super) async fn hidden_nodes(&self) -> Vec<String> {
         self.check.discover(&self.options.endpoints, self.timeout()).collect().await
@@ -275,7 +243,7 @@ impl Connector {
         })
     }
 
-    fn needs_login(&self) -> bool {
+    pub(super) fn needs_login(&self) -> bool {
         self.options.login.is_some() && self.auth.is_none()
     }
 

@@ -28,6 +28,7 @@ pub struct Error {
     kind: ErrorKind,
     message: String,
     cause: Option<Arc<dyn Any + Send + Sync>>,
+    server_cause: Cause,
 }
 
 /// The kind of an [`Error`].
@@ -76,7 +77,7 @@ impl Error {
     }
 
     pub(crate) fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
-        Self { kind, message: message.into(), cause: None }
+        Self { kind, message: message.into(), cause: None, server_cause: Cause::Other }
     }
 
     pub(crate) fn failed(message: impl Into<String>) -> Self {
@@ -92,7 +93,7 @@ impl Error {
     }
 
     pub(crate) fn caused_by(kind: ErrorKind, cause: impl std::error::Error + Send + Sync + 'static) -> Self {
-        Self { kind, message: cause.to_string(), cause: Some(Arc::new(cause)) }
+        Self { kind, message: cause.to_string(), cause: Some(Arc::new(cause)), server_cause: Cause::Other }
     }
 
     pub(crate) fn of_connection(failure: ConnectFailure) -> Self {
@@ -101,6 +102,15 @@ impl Error {
 
     pub(crate) fn connect_cause(&self) -> Option<ConnectCause> {
         self.downcast_ref::<ConnectFailure>().map(|failure| failure.cause)
+    }
+
+    /// The cause that a server gave for the failure of a [`Connection`](super::etcd::Connection)'s call. No context changes it.
+    pub(crate) fn server_cause(&self) -> Cause {
+        self.server_cause
+    }
+
+    pub(crate) fn with_server_cause(self, server_cause: Cause) -> Self {
+        Self { server_cause, ..self }
     }
 
     pub(crate) fn with_message(self, message: String) -> Self {

@@ -6,7 +6,7 @@ use super::connection::{Connection, RequestKind, client};
 use super::connector::{Connector, Purpose};
 use super::error::{Error, ErrorKind, Result};
 use super::handle::Admin;
-use crate::legacy::texts::{Cause, DecodeCause};
+use crate::legacy::texts::{Cause, cause_of_cancelled_watch};
 use crate::scope::Scope;
 use bytes::Bytes;
 use concur_core::ReadToken;
@@ -115,7 +115,7 @@ impl EtcdWatch {
             };
             failure_count += 1;
             let has_tried_all = failure_count == self.connector.endpoints().len();
-            let awaits_leader = failure.is(ErrorKind::NoQuorum) || Cause::quoted_in(&failure.to_string()).contains(&Cause::NoLeader);
+            let awaits_leader = failure.is(ErrorKind::NoQuorum) || failure.server_cause() == Cause::NoLeader;
             if !is_transient(&failure) || (has_tried_all && self.history.is_none() && !awaits_leader) {
                 return Err(failure);
             }
@@ -188,7 +188,7 @@ impl EtcdWatch {
 }
 
 fn is_transient(failure: &Error) -> bool {
-    failure.is_transient() || Cause::quoted_in(&failure.to_string()).iter().any(|cause| TRANSIENT_CAUSES.contains(cause))
+    failure.is_transient() || TRANSIENT_CAUSES.contains(&failure.server_cause())
 }
 
 fn check_not_cancelled(response: &pb::WatchResponse) -> Result {
@@ -197,7 +197,7 @@ fn check_not_cancelled(response: &pb::WatchResponse) -> Result {
         oldest @ 1.. => format!("the requested revision was compacted: start at --revision {oldest} or later"),
         _ => format!("the server ended the watch: {}", response.cancel_reason),
     };
-    Err(Error::failed(message))
+    Err(Error::failed(message).with_server_cause(cause_of_cancelled_watch(&response.cancel_reason)))
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@
 //! A node without the directory's quorum answers from its own copy. Such routes never replace later ones, and serve no atomic request.
 
 use crate::address::is_same_address;
-use crate::attempt::{RetryState, with_timeout};
+use crate::attempt::{Attempt, AttemptFailure, RetryPlan, with_timeout};
 use crate::auth_state::AuthState;
 use crate::cluster_check::ClusterCheck;
 use crate::legacy::lacks_admin_service;
@@ -129,7 +129,7 @@ impl Router {
         let map = self.lock().map.clone();
         if covers_ranges(&map) {
             match request(map).await {
-                Err(error @ ClientError::Refused(_)) if error.quotes(&[Cause::UnknownNamespace]) => {}
+                Err(error @ ClientError::Refused(_)) if error.error_cause() == Cause::UnknownNamespace => {}
                 result => return result,
             }
         }
@@ -179,30 +179,30 @@ impl Router {
         let mut anonymous = clients.clone();
         anonymous.retain(|client| self.options.login.is_some() && client.inner.auth.generation() == 0);
         for chunk in anonymous.chunks(PARALLEL_LOGINS_MAX) {
-            let log_in = |client: Client| async move { client.inner.ensure_login(client.deadline()).await };
+            let log_in = |client: Client| async move { client.inner.ensure_login(client.deadline()).await.map_err(ClientError::from) };
             try_join_all(chunk.iter().cloned().map(log_in).collect()).await?;
         }
         Ok(clients.into_iter().map(Store::of).collect())
     }
 
     async fn locate(&self, needs_quorum: bool, deadline: Instant) -> Result<pb::LocateKeyspaceResponse, ClientError> {
-        let mut retry_state = RetryState::new(&self.locator.inner, deadline, false);
-        loop {
-            retry_state.attempt_timeout_ms()?;
+        let locate = |attempt: Attempt| async move {
+            attempt.deadline_ms()?;
             let mut request = Request::new(pb::LocateKeyspaceRequest { keyspace: self.name.clone() });
             if needs_quorum {
                 request.metadata_mut().insert(LEVEL_METADATA_KEY, MetadataValue::from_static("strong"));
             }
 
-            let (node, timeout) = retry_state.begin_attempt();
-            match with_timeout(timeout, async { node.admin_client().await?.locate_keyspace(request).await }).await {
-                Ok(response) => return Ok(response.into_inner()),
+            let node = &attempt.node;
+            match with_timeout(attempt.timeout(), async { node.admin_client().await?.locate_keyspace(request).await }).await {
+                Ok(response) => Ok(Ok(response.into_inner())),
                 Err(status) if lacks_admin_service(&status) => {
-                    return Err(ClientError::Refused(format!("{} does not support keyspaces; upgrade every node first", node.address)));
+                    Ok(Err(refused(format!("{} does not support keyspaces; upgrade every node first", node.address))))
                 }
-                Err(status) => retry_state.handle_failure(&status).await?,
+                Err(status) => Err(AttemptFailure::Failed(status)),
             }
-        }
+        };
+        self.locator.inner.run_attempts(RetryPlan::read(deadline), locate).await?
     }
 
     fn set_routes(&self, response: pb::LocateKeyspaceResponse, requested_at: Instant) -> Result<(), ClientError> {

@@ -1,7 +1,8 @@
 //! Splits a keyspace's transaction into one part per shard, and merges the parts' reads.
 
 use super::router::{Router, refused, split};
-use crate::legacy::texts::{APPLIED_PREFIX, Cause, DecodeCause};
+use crate::call_failure::CallFailure;
+use crate::legacy::texts::{APPLIED_PREFIX, Cause};
 use crate::store::MISMATCHED_REPLY;
 use crate::transaction::read_in_pages;
 use crate::{ClientError, Transaction, TransactionOutcome};
@@ -80,7 +81,7 @@ async fn commit(router: &Router, map: Arc<KeyspaceMap>, txn: &Txn) -> Result<Key
             let home = txn.success.iter().find_map(|op| if let Op::Put(put) = op { map.shard_of(&put.key) } else { None });
             let home = &stores[shards.iter().position(|shard| Some(shard.as_str()) == home).unwrap_or(0)];
             let transaction = stores.iter().zip(parts).fold(Transaction::new(), |transaction, (store, part)| transaction.part(store, part));
-            match transaction.home(home).commit().await.map_err(explain_limit)? {
+            match transaction.home(home).commit_parts().await.map_err(explain_limit)? {
                 TransactionOutcome::Committed { parts, pending } => (parts.into_iter().map(|part| part.reads).collect(), pending),
                 TransactionOutcome::ConditionFailed { .. } => return Ok(KeyspaceTxnReply::default()),
                 outcome => return Err(outcome.into_error()),
@@ -148,13 +149,12 @@ fn bounds(op: &Op) -> (&Bytes, &Bytes) {
 }
 
 /// Gives the limits of a part the remedies that a keyspace has.
-fn explain_limit(error: ClientError) -> ClientError {
-    let reason = error.reason();
-    match Cause::of_message(&reason) {
-        Cause::TooManyDeletes => refused(format!("{reason}, or delete per shard (--per-shard)")),
+fn explain_limit(failure: CallFailure) -> ClientError {
+    match failure.cause {
+        Cause::TooManyDeletes => refused(format!("{}, or delete per shard (--per-shard)", failure.error.reason())),
         Cause::LeasedKey => refused(
             "an atomic request across shards may touch leased keys only in the shard of its first put; below feature level 6, read without --atomic; or delete with --per-shard",
         ),
-        _ => error,
+        _ => failure.error,
     }
 }

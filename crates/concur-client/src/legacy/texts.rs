@@ -115,6 +115,13 @@ pub(crate) fn message_with_cause(status: &Status) -> String {
     }
 }
 
+/// Why a server has cancelled a watch of etcd's API, which has no field for a cause. The reason may wrap a whole status.
+#[cfg(feature = "admin")]
+pub(crate) fn cause_of_cancelled_watch(reason: &str) -> Cause {
+    let causes = Cause::quoted_in(reason);
+    if causes.contains(&Cause::NoLeader) { Cause::NoLeader } else { causes.first().copied().unwrap_or(Cause::Other) }
+}
+
 /// Whether etcd's API has refused a call because this node lacks the store.
 pub(super) fn lacks_store(status: &Status) -> bool {
     let prefixes = ["concur: namespace `", "concur: there is no namespace", "concur: the data of namespace"];
@@ -148,6 +155,19 @@ mod tests {
             let expected = Cause::ALL.iter().copied().find(|cause| cause.name() == expected).unwrap_or(Cause::Other);
             assert_eq!(Cause::of(&status), expected, "{message}");
             assert_eq!(crate::ClientError::Refused(message_with_cause(&status)).error_cause(), expected, "{message}");
+        }
+    }
+
+    #[test]
+    fn cancelled_watch_has_the_cause_of_its_wrapped_status() {
+        let table = [
+            ("rpc error: code = Unavailable desc = etcdserver: no leader", Cause::NoLeader),
+            ("rpc error: code = Unavailable desc = etcdserver: request timed out", Cause::Unavailable),
+            ("rpc error: code = Unauthenticated desc = etcdserver: invalid auth token", Cause::InvalidToken),
+            ("", Cause::Other),
+        ];
+        for (reason, expected) in table {
+            assert_eq!(cause_of_cancelled_watch(reason), expected, "{reason}");
         }
     }
 

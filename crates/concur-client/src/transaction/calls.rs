@@ -1,9 +1,11 @@
 //! A transaction's calls to one namespace. They are idempotent, so they need no session.
 
 use super::ticket::Ticket;
-use crate::attempt::{RetryState, with_timeout};
+use crate::attempt::{Attempt, AttemptFailure, QueryCost, RetryPlan, with_timeout};
+use crate::call_failure::CallFailure;
 use crate::client::Client;
 use crate::error::{ClientError, rejection_reason, root_cause_message};
+use crate::legacy::texts::{Cause, DecodeCause};
 use crate::pipeline::Call;
 use concur_core::{Epoch, GroupId};
 use concur_kv::Account;
@@ -44,25 +46,29 @@ impl Client {
             return Ok(cached);
         }
 
-        let mut retry_state = RetryState::start(self, deadline, false).await?;
-        loop {
-            retry_state.attempt_timeout_ms()?;
-            let ((node, timeout), requested_at) = (retry_state.begin_attempt(), Instant::now());
-            let begin = async { node.transactions_client().await?.begin(self.inner.request(false, BeginRequest { any_namespace })).await };
-            match with_timeout(timeout, begin).await {
-                Ok(response) => return Ok(*self.cached_ticket().insert(Ticket::parse(response.get_ref(), requested_at)?)),
-                Err(status) => self.prepare_retry(&mut retry_state, &status).await?,
+        let begin = |attempt: Attempt| async move {
+            attempt.deadline_ms()?;
+            let requested_at = Instant::now();
+            let request = self.inner.request(false, BeginRequest { any_namespace });
+            let call = async { attempt.node.transactions_client().await?.begin(request).await };
+            match with_timeout(attempt.timeout(), call).await {
+                Ok(response) => Ok(Ticket::parse(response.get_ref(), requested_at)),
+                Err(status) => Ok(Err(self.refusal_or_retry(status)?.error)),
             }
-        }
+        };
+        let ticket = self.inner.run_attempts(RetryPlan::read(deadline), begin).await??;
+        Ok(*self.cached_ticket().insert(ticket))
     }
 
     /// Returns the reply, and whether all members that must confirm it have done so. A commit fails with
     /// [`ClientError::NotDone`] only if no copy of it can be applied.
-    pub(crate) async fn execute_cross(&self, command: &CrossCommand, deadline: Instant) -> Result<(CrossReply, bool), ClientError> {
+    pub(crate) async fn execute_cross(&self, command: &CrossCommand, deadline: Instant) -> Result<(CrossReply, bool), CallFailure> {
         // A new login starts new attempts, which must not forget the earlier ones.
         let may_be_applied = AtomicBool::new(false);
         match self.inner.with_login(deadline, || self.send_cross(command, &may_be_applied, deadline)).await {
-            Err(ClientError::NotDone(reason)) if is_commit(command) && may_be_applied.load(Relaxed) => Err(ClientError::Unknown(reason)),
+            Err(CallFailure { cause, error: ClientError::NotDone(reason) }) if is_commit(command) && may_be_applied.load(Relaxed) => {
+                Err(CallFailure { cause, error: ClientError::Unknown(reason) })
+            }
             result => result,
         }
     }
@@ -72,11 +78,8 @@ impl Client {
         if error.is_transient() { ClientError::NotDone(format!("namespace {}: {}", self.namespace(), error.reason())) } else { error }
     }
 
-    pub(super) fn rejection(&self, error: CrossError) -> ClientError {
-        match error {
-            CrossError::Store(error) => error.into(),
-            error => ClientError::Refused(format!("namespace {}: {error}", self.namespace())),
-        }
+    pub(super) fn rejection(&self, error: CrossError) -> CallFailure {
+        CallFailure::of_part(self.namespace(), error)
     }
 
     async fn send_cross(
@@ -84,14 +87,16 @@ impl Client {
         command: &CrossCommand,
         may_be_applied: &AtomicBool,
         deadline: Instant,
-    ) -> Result<(CrossReply, bool), ClientError> {
-        let (is_commit, started_at) = (is_commit(command), Instant::now());
+    ) -> Result<(CrossReply, bool), CallFailure> {
+        let mut plan = if is_commit(command) { RetryPlan::idempotent_write(deadline) } else { RetryPlan::read(deadline) };
+        if is_commit(command) && !may_be_applied.load(Relaxed) {
+            plan.unapplied_deadline = Some(Instant::now() + COMMIT_SEARCH_TIME_MAX);
+        }
         // The member fills in the sender and the store.
-        let command = command.encode(&Account::Nobody, StoreId { group: GroupId(0), history: Epoch(0) });
+        let command = &command.encode(&Account::Nobody, StoreId { group: GroupId(0), history: Epoch(0) });
 
-        let mut retry_state = RetryState::start(self, deadline, is_commit).await?;
-        let response = loop {
-            let deadline_ms = retry_state.attempt_timeout_ms()?;
+        let send = |attempt: Attempt| async move {
+            let deadline_ms = attempt.deadline_ms()?;
             let request = || {
                 let call =
                     ExecuteRequest { namespace: self.namespace().into(), command: command.clone(), deadline_ms, ..Default::default() };
@@ -99,18 +104,16 @@ impl Client {
                 request.metadata_mut().insert("concur-built-in-kind", MetadataValue::from_static("true"));
                 request
             };
-            let result = retry_state.send_attempt(request).await;
-            may_be_applied.fetch_or(!result.as_ref().is_err_and(|status| retry_state.is_unapplied(status)), Relaxed);
-            let status = match result {
-                Ok(response) => break response,
-                Err(status) => status,
-            };
+            let result = attempt.send(&self.inner, QueryCost::Bounded, request).await;
 
-            self.prepare_retry(&mut retry_state, &status).await?;
-            if is_commit && !may_be_applied.load(Relaxed) && started_at.elapsed() > COMMIT_SEARCH_TIME_MAX {
-                return Err(ClientError::NotDone(root_cause_message(&status)));
+            let is_unapplied = matches!(&result, Err(AttemptFailure::Failed(status)) if attempt.is_unapplied(status));
+            may_be_applied.fetch_or(!is_unapplied, Relaxed);
+            match result {
+                Err(AttemptFailure::Failed(status)) => self.refusal_or_retry(status).map(Err),
+                result => result.map(Ok),
             }
         };
+        let response = self.inner.run_attempts(plan, send).await??;
 
         let (reply, stamp) = (CrossReply::decode(&response.payload), response.stamp.unwrap_or_default());
         if !stamp.token.is_empty() {
@@ -122,16 +125,19 @@ impl Client {
         }
     }
 
-    /// A wrong scope has the code of a wrong member, but every member would report it.
-    async fn prepare_retry(&self, retry_state: &mut RetryState<'_>, status: &Status) -> Result<(), ClientError> {
-        if rejection_reason(status) == Some(Reason::NotReady) {
-            return Err(ClientError::Refused(format!("namespace {}: {}", self.namespace(), root_cause_message(status))));
+    /// Returns the refusal that ends a request, or else the failure for the retry loop.
+    fn refusal_or_retry(&self, status: Status) -> Result<CallFailure, AttemptFailure> {
+        match rejection_reason(&status) {
+            // A wrong scope has the code of a wrong member, but every member would report it.
+            Some(Reason::NotReady) => {
+                let message = format!("namespace {}: {}", self.namespace(), root_cause_message(&status));
+                Ok(CallFailure { cause: Cause::of(&status), error: ClientError::Refused(message) })
+            }
+            // `Begin` refers to the members with etcd's code, which would hide their own errors.
+            Some(Reason::NotMember) => {
+                Err(Status::with_metadata(Code::FailedPrecondition, status.message(), status.metadata().clone()).into())
+            }
+            _ => Err(status.into()),
         }
-        // `Begin` refers to the members with etcd's code, which would hide their own errors.
-        if rejection_reason(status) == Some(Reason::NotMember) {
-            let referral = Status::with_metadata(Code::FailedPrecondition, status.message(), status.metadata().clone());
-            return retry_state.handle_failure(&referral).await;
-        }
-        retry_state.handle_failure(status).await
     }
 }

@@ -4,6 +4,7 @@ use super::TransactionOutcome;
 use super::calls::is_commit;
 use super::reservations::Reservations;
 use super::ticket::Ticket;
+use crate::call_failure::CallFailure;
 use crate::client::Client;
 use crate::error::ClientError;
 use crate::retry::random_nonzero;
@@ -22,14 +23,14 @@ pub(super) struct Driver {
     age: Age,
     deadline: Instant,
     /// Each part's first rejection, or else its first failure.
-    errors: BTreeMap<usize, ClientError>,
+    errors: BTreeMap<usize, CallFailure>,
     /// The parts with a write that some members have not confirmed under `everywhere`.
     unconfirmed: BTreeSet<usize>,
 }
 
 /// The end of a coordinator.
 pub(super) struct Completion {
-    pub(super) result: Result<TransactionOutcome, ClientError>,
+    pub(super) result: Result<TransactionOutcome, CallFailure>,
     pub(super) refused_part: Option<usize>,
     /// Present if a function should run again.
     pub(super) turn: Option<Reservations>,
@@ -40,7 +41,7 @@ impl Driver {
         Self { clients, age, deadline, errors: BTreeMap::new(), unconfirmed: BTreeSet::new() }
     }
 
-    pub(super) fn coordinator(&self, parts: Vec<Txn>, home: usize, ticket: Ticket) -> Result<Coordinator, ClientError> {
+    pub(super) fn coordinator(&self, parts: Vec<Txn>, home: usize, ticket: Ticket) -> Result<Coordinator, CallFailure> {
         let (id, timeout) = (TxnId { nonce: random_nonce(), ..ticket.id }, self.deadline.saturating_duration_since(Instant::now()));
         Coordinator::new(parts, home, id, self.age.started_ms, timeout).map_err(|(part, error)| self.clients[part].rejection(error))
     }
@@ -108,20 +109,20 @@ impl Driver {
         }
     }
 
-    fn record_error(&mut self, part: usize, command: &CrossCommand, error: ClientError) -> Option<CrossReply> {
-        let reply = match &error {
+    fn record_error(&mut self, part: usize, command: &CrossCommand, failure: CallFailure) -> Option<CrossReply> {
+        let reply = match &failure.error {
             ClientError::NotDone(_) if is_commit(command) => Some(CrossReply::NotApplied),
             error if error.is_transient() => None,
             // `finish` replaces the reason.
             _ => Some(CrossReply::Refused(CrossError::InvalidParts)),
         };
-        if self.errors.get(&part).is_none_or(|first| first.is_transient() && !error.is_transient()) {
-            self.errors.insert(part, error);
+        if self.errors.get(&part).is_none_or(|first| first.error.is_transient() && !failure.error.is_transient()) {
+            self.errors.insert(part, failure);
         }
         reply
     }
 
-    fn finish(mut self, outcome: TxnOutcome) -> Result<TransactionOutcome, ClientError> {
+    fn finish(mut self, outcome: TxnOutcome) -> Result<TransactionOutcome, CallFailure> {
         let name = |part: usize| self.clients[part].namespace().to_owned();
         match outcome {
             TxnOutcome::Committed { parts, pending } => {
@@ -131,13 +132,17 @@ impl Driver {
             TxnOutcome::ConditionFailed { part } => Ok(TransactionOutcome::ConditionFailed { namespace: name(part) }),
             TxnOutcome::Conflict => Ok(TransactionOutcome::Conflict),
             TxnOutcome::Unknown { id } => Ok(TransactionOutcome::Unknown { id }),
-            TxnOutcome::Refused { part, error } => {
-                Err(self.errors.remove(&part).filter(|error| !error.is_transient()).unwrap_or_else(|| self.clients[part].rejection(error)))
-            }
+            TxnOutcome::Refused { part, error } => Err(self
+                .errors
+                .remove(&part)
+                .filter(|failure| !failure.error.is_transient())
+                .unwrap_or_else(|| self.clients[part].rejection(error))),
             TxnOutcome::Unavailable { part } => {
-                let reason =
-                    self.errors.get(&part).map_or("the transaction was aborted, because it took too long".into(), ClientError::reason);
-                Err(ClientError::NotDone(format!("namespace {}: {reason}", name(part))))
+                let reason = self
+                    .errors
+                    .get(&part)
+                    .map_or("the transaction was aborted, because it took too long".into(), |failure| failure.error.reason());
+                Err(ClientError::NotDone(format!("namespace {}: {reason}", name(part))).into())
             }
         }
     }

@@ -6,6 +6,7 @@ use super::driver::{Completion, Driver, new_age};
 use super::reservations::Reservations;
 use super::ticket::Ticket;
 use super::view::{RunRecord, Source, TransactionView};
+use crate::call_failure::CallFailure;
 use crate::keyspace::router::refused;
 use crate::{Client, ClientError, ErrorCause, Keyspace, Store};
 use concur_kv::cross_txn::{Age, Guard, StoreId};
@@ -144,8 +145,8 @@ impl Runner {
         parts.iter().try_for_each(Part::check_size)?;
 
         let mut completion = self.coordinate(&parts, 0).await?;
-        if let (Err(error), Some(part)) = (&completion.result, completion.refused_part)
-            && error.error_cause() == ErrorCause::LeasedKey
+        if let (Err(failure), Some(part)) = (&completion.result, completion.refused_part)
+            && failure.cause == ErrorCause::LeasedKey
         {
             self.leased_store = Some(parts[part].ticket.id.home);
             completion = self.coordinate(&parts, part).await?;
@@ -156,11 +157,11 @@ impl Runner {
             Ok(TransactionOutcome::Committed { .. }) => Ok(true),
             Ok(_) if self.turn.is_some() => Ok(false),
             Ok(outcome) => Err(outcome.into_error()),
-            Err(error) if error.error_cause() == ErrorCause::LeasedKey => {
+            Err(failure) if failure.cause == ErrorCause::LeasedKey => {
                 Err(refused("a function that writes may touch leased keys in only one namespace or shard"))
             }
-            Err(ClientError::Refused(_)) if self.has_new_history(&parts).await => Ok(false),
-            Err(error) => Err(error),
+            Err(CallFailure { error: ClientError::Refused(_), .. }) if self.has_new_history(&parts).await => Ok(false),
+            Err(failure) => Err(failure.error),
         }
     }
 

@@ -129,6 +129,13 @@ async fn rejected_token_is_renewed_without_forgetting_an_unknown_outcome() {
 }
 
 #[tokio::test]
+async fn wording_of_a_rejected_token_does_not_hide_an_unknown_outcome() {
+    let script: Script =
+        &[(Login, Success), (OpenSession, Success), (Execute, Lost), (Execute, RewordedInvalidToken), (Login, WrongPassword)];
+    check_store(script, 100, Outcome::Unknown).await;
+}
+
+#[tokio::test]
 async fn directory_rejection_after_a_lost_reply_has_an_unknown_outcome() {
     let table: &[(Script, Outcome)] = &[
         (&[(Bootstrap, InvalidChange)], Outcome::Refused),

@@ -5,8 +5,8 @@ use super::transfer::{SavedSnapshot, Staleness, Transfer};
 use crate::admin::connection::Connection;
 use crate::admin::connector::Connector;
 use crate::admin::error::Error;
-use crate::legacy::texts::{Cause, DecodeCause};
-use crate::retry::backoff;
+use crate::legacy::texts::DecodeCause;
+use crate::retry_loop::{self, Failover, RepeatPolicy, RetryState};
 use std::time::{Duration, Instant};
 
 /// How long a snapshot waits for members that are sending other snapshots, unless the timeout is longer.
@@ -45,17 +45,33 @@ where
     F: Future<Output = Result<T, SaveError>>,
 {
     let deadline = Instant::now() + BUSY_WAIT_TIME.max(connector.options.timeout);
-    let mut retry_count = 0;
-    loop {
-        let rejection = match attempt().await {
-            Err(SaveError::Busy(rejection)) if Instant::now() < deadline => rejection,
-            result => return result,
+    retry_loop::run(RepeatPolicy::Read, &mut BusyWait { connector, deadline }, move |()| attempt()).await
+}
+
+/// Waits for members that are sending other snapshots.
+struct BusyWait<'c> {
+    connector: &'c Connector,
+    deadline: Instant,
+}
+
+impl Failover for BusyWait<'_> {
+    type Target = ();
+    type Failure = SaveError;
+    type Error = SaveError;
+
+    async fn choose_target(&mut self, _: RetryState) -> Result<(), SaveError> {
+        Ok(())
+    }
+
+    async fn handle_failure(&mut self, failure: SaveError, state: RetryState) -> Result<Option<Duration>, SaveError> {
+        let rejection = match failure {
+            SaveError::Busy(rejection) if Instant::now() < self.deadline => rejection,
+            failure => return Err(failure),
         };
-        if retry_count == QUIET_RETRIES_MAX {
-            connector.note(&format!("waiting for a member: {rejection}"));
+        if state.backoff_count == QUIET_RETRIES_MAX {
+            self.connector.note(&format!("waiting for a member: {rejection}"));
         }
-        tokio::time::sleep(backoff(retry_count, BUSY_BACKOFF_MIN, BUSY_BACKOFF_MAX)).await;
-        retry_count += 1;
+        Ok(Some(state.backoff(BUSY_BACKOFF_MIN, BUSY_BACKOFF_MAX)))
     }
 }
 
@@ -116,7 +132,7 @@ async fn save(
     staleness: Staleness,
 ) -> Result<SavedSnapshot, SaveError> {
     match transfer.save(connection, staleness).await {
-        Err(SaveError::Failed(failure)) if connector.options.login.is_some() && Cause::of_message(&failure.to_string()).needs_login() => {
+        Err(SaveError::Failed(failure)) if connector.options.login.is_some() && failure.server_cause().needs_login() => {
             connection.log_in().await?;
             transfer.save(connection, staleness).await
         }

@@ -50,6 +50,8 @@ pub(super) enum Reply {
     /// Another node must serve the call, or verify the user.
     WrongMember,
     InvalidToken,
+    /// The same cause, in the words of a later release.
+    RewordedInvalidToken,
     WrongPassword,
 }
 
@@ -139,6 +141,7 @@ fn response(method: Method, reply: Reply) -> Response<Body> {
         Reply::OtherHistory => rejection(Code::DataLoss, "the token belongs to another history"),
         Reply::WrongMember => rejection(Code::FailedPrecondition, "use another node"),
         Reply::InvalidToken => rejection(Code::Unauthenticated, "etcdserver: invalid auth token"),
+        Reply::RewordedInvalidToken => ErrorCause::InvalidToken.attach(rejection(Code::Unauthenticated, "log in again")),
         Reply::WrongPassword => rejection(Code::InvalidArgument, &KvError::AuthFailed.text()),
     };
     status.into_http()
