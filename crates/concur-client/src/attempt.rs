@@ -3,7 +3,7 @@
 use crate::call_failure::CallFailure;
 use crate::client::ClientInner;
 use crate::connections::PING_TIMEOUT;
-use crate::error::{ClientError, ErrorClass, classify, proves_not_applied, rejection_reason, root_cause_message};
+use crate::error::{ClientError, ErrorClass, classify, is_grpc_response, proves_not_applied, rejection_reason, root_cause_message};
 use crate::failures::failure_of;
 use crate::legacy::texts::{Cause, DecodeCause};
 use crate::members::NodeChannel;
@@ -253,12 +253,15 @@ impl<'c> MemberFailover<'c> {
     pub(crate) async fn back_off(&mut self, status: &Status, class: ErrorClass, state: RetryState) -> Result<Duration, CallFailure> {
         self.record_failure(status, state);
         let node = self.current_node();
-        let members = self.locate_after(status, class, &node).await;
+        let location = self.locate_after(status, class, &node).await;
+        // A referral is final only if the node knows no members, and a missing response does not show that.
+        let is_referral_open = class == ErrorClass::WrongMember && matches!(&location, Some(Err(status)) if is_unanswered(status));
+        let members = location.and_then(Result::ok);
         if class == ErrorClass::WrongMember && members.is_none() && self.remaining_time().is_zero() {
             // The node had no time to name the members.
             return Err(self.final_failure(state));
         }
-        if members.is_none() && self.is_final(status, class, &node).await {
+        if members.is_none() && !is_referral_open && self.is_final(status, class, &node).await {
             // This attempt was rejected, but an earlier one may still be applied.
             return Err(if state.may_be_applied {
                 self.final_failure(state)
@@ -287,8 +290,13 @@ impl<'c> MemberFailover<'c> {
         self.client.members.candidates().iter().all(|node| self.tls_failures.contains(&node.address))
     }
 
-    /// Asks a node for the namespace's members, if its rejection suggests that they have changed. `None` also if it knows none.
-    async fn locate_after(&self, status: &Status, class: ErrorClass, node: &NodeChannel) -> Option<Vec<pb::MemberLocation>> {
+    /// Asks a node for the namespace's members, if its rejection suggests that they have changed.
+    async fn locate_after(
+        &self,
+        status: &Status,
+        class: ErrorClass,
+        node: &NodeChannel,
+    ) -> Option<Result<Vec<pb::MemberLocation>, Status>> {
         // The namespace may be elsewhere, may be leaving this node, or may be too new for it.
         let may_be_elsewhere = status.source().is_none()
             && (class == ErrorClass::WrongMember || matches!(status.code(), Code::Unavailable | Code::NotFound))
@@ -298,7 +306,7 @@ impl<'c> MemberFailover<'c> {
         if !may_be_elsewhere {
             return None;
         }
-        with_timeout(self.remaining_attempt_time(), locate(&node.anonymous_channel, &self.client.options.namespace)).await.ok()
+        Some(with_timeout(self.remaining_attempt_time(), locate(&node.anonymous_channel, &self.client.options.namespace)).await)
     }
 
     /// Whether every candidate would repeat a rejection by a node that names no members.
@@ -364,6 +372,22 @@ fn was_not_applied_at(node: &NodeChannel, status: &Status) -> bool {
     proves_not_applied(status, node.marks_outcomes.load(Ordering::Relaxed))
 }
 
+/// Whether a call has timed out, or has failed on its way.
+fn is_unanswered(status: &Status) -> bool {
+    classify(status) == ErrorClass::Unavailable && !is_grpc_response(status)
+}
+
 pub(crate) async fn with_timeout<T>(timeout: Duration, call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
     tokio::time::timeout(timeout, call).await.unwrap_or_else(|_| Err(Status::deadline_exceeded("the request timed out")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn call_that_times_out_is_unanswered() {
+        let status = with_timeout::<()>(Duration::ZERO, std::future::pending()).await.unwrap_err();
+        assert!(is_unanswered(&status));
+    }
 }

@@ -136,6 +136,17 @@ async fn wording_of_a_rejected_token_does_not_hide_an_unknown_outcome() {
 }
 
 #[tokio::test]
+async fn referral_is_final_only_once_the_node_has_named_no_members() {
+    let table: &[(Script, Outcome)] = &[
+        (&[(Read, WrongMember), (Locate, BadGateway), (Read, Success)], Outcome::Done),
+        (&[(Read, WrongMember), (Locate, Invalid)], Outcome::Refused),
+    ];
+    for &(script, expected) in table {
+        check_store(script, 100, expected).await;
+    }
+}
+
+#[tokio::test]
 async fn directory_rejection_after_a_lost_reply_has_an_unknown_outcome() {
     let table: &[(Script, Outcome)] = &[
         (&[(Bootstrap, InvalidChange)], Outcome::Refused),

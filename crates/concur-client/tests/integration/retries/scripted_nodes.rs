@@ -22,6 +22,8 @@ pub(super) type Script = &'static [(Method, Reply)];
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Method {
     Login,
+    /// A request for the namespace's members. Unless the script has one next, the node lacks this method.
+    Locate,
     OpenSession,
     Execute,
     Read,
@@ -108,6 +110,7 @@ async fn respond(request: Request<Incoming>, node: usize, dialogue: Arc<Mutex<Di
     let is_probe = body.collect().await?.to_bytes().get(5..7) == Some(&[2 << 3, 0xff][..]);
 
     let mut dialogue = dialogue.lock().unwrap();
+    let expects_locate = matches!(dialogue.remaining_steps.front(), Some((Method::Locate, _)));
     let method = match head.uri.path() {
         "/concur.admin.v1.Admin/Login" => Method::Login,
         "/concur.admin.v1.Admin/Bootstrap" => Method::Bootstrap,
@@ -115,6 +118,7 @@ async fn respond(request: Request<Incoming>, node: usize, dialogue: Arc<Mutex<Di
         "/concur.v1.Concur/Execute" => Method::Execute,
         "/concur.v1.Concur/Read" if !is_probe => Method::Read,
         "/concur.v1.Concur/Snapshot" => Method::Snapshot,
+        "/concur.v1.Directory/Locate" if expects_locate => Method::Locate,
         "/etcdserverpb.KV/Put" => Method::EtcdPut,
         _ => return Ok(Status::unimplemented("unknown method").into_http()),
     };
