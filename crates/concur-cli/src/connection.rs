@@ -222,17 +222,6 @@ macro_rules! client {
 }
 pub(crate) use client;
 
-/// Makes a call to etcd's API that any member can serve. `$request` is evaluated for each attempt.
-macro_rules! call_any_member {
-    ($connection:expr, $kind:ident, $client:ident.$method:ident($request:expr)) => {
-        $connection.call_with_failover(concur_client::admin::etcd::RequestKind::$kind, |member| {
-            let request = $request;
-            async move { $crate::connection::client!($client, member).$method(request).await }
-        })
-    };
-}
-pub(crate) use call_any_member;
-
 #[cfg(test)]
 mod tests {
     use super::*;

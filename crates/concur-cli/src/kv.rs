@@ -81,8 +81,8 @@ impl GetArgs {
             return Ok((result.map_err(admin::Error::from)?, None));
         }
         let store = self.data_args.store(&self.connect_args, &request.key).await?;
-        let (response, stamp) = store.range(self.level, &self.token, request).await?;
-        Ok((response, store.stamp_for_output(&self.output, stamp).await))
+        let (response, metadata) = store.range(self.level, &self.token, request).await?;
+        Ok((response, Stamp::for_output(&store, &self.output, metadata).await))
     }
 
     fn print(&self, response: &RangeAnswer, stamp: Option<&Stamp>) -> CliResult {
@@ -157,9 +157,9 @@ impl PutArgs {
             let (lease, prev_kv) = (LeaseId(self.lease.unwrap_or(0)), self.previous);
             let request = Put { key, value: value.into(), lease, prev_kv, ..Default::default() };
             let store = self.data_args.store(&self.connect_args, &request.key).await?;
-            let (response, stamp) = store.put(request).await?;
-            let revision = stamp.revision;
-            let stamp = store.stamp_for_output(&self.output, stamp).await;
+            let (response, metadata) = store.put(request).await?;
+            let revision = response.revision.0;
+            let stamp = Stamp::for_output(&store, &self.output, metadata).await;
             let value = json!({
                 "revision": revision,
                 "previous": response.prev_kv.as_ref().map(key_value_json),
@@ -238,7 +238,7 @@ impl DelArgs {
             return Ok((result.map_err(admin::Error::from)?, None));
         }
         let store = self.data_args.store(&self.connect_args, &request.key).await?;
-        let (response, stamp) = store.delete(request).await?;
-        Ok((response, store.stamp_for_output(&self.output, stamp).await))
+        let (response, metadata) = store.delete_range(request).await?;
+        Ok((response, Stamp::for_output(&store, &self.output, metadata).await))
     }
 }

@@ -1,6 +1,6 @@
 //! `concur lease`: grant, revoke, keep-alive, timetolive, list.
 
-use crate::connection::{ConnectArgs, block_on, call_any_member, client, parse_seconds};
+use crate::connection::{ConnectArgs, block_on, parse_seconds};
 use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::flag_sources::warn_of_ignored_namespace;
 use crate::output::{OutputArgs, Table, escape_bytes};
@@ -9,9 +9,8 @@ use clap::{Args, Subcommand};
 use concur_client::ClientError;
 use concur_client::admin::etcd::{Connection, RequestKind};
 use concur_client::kv::{KvError, LeaseId};
-use concur_proto::etcdserverpb as pb;
-use concur_proto::etcdserverpb::lease_client::LeaseClient;
 use serde_json::{Value, json};
+use std::time::Duration;
 use tonic::Status;
 
 /// Manage leases; a lease's keys are deleted when it expires
@@ -80,8 +79,7 @@ fn parse_ttl(text: &str) -> Result<i64, String> {
 impl GrantArgs {
     async fn run(self) -> CliResult {
         let connection = self.target.connect().await?;
-        let request = pb::LeaseGrantRequest { ttl: self.seconds, id: self.id.unwrap_or(0) };
-        let response = call_any_member!(connection, Write, LeaseClient.lease_grant(request)).await?.into_inner();
+        let response = connection.grant_lease(self.id.map(LeaseId), self.seconds).await?;
         let value = json!({ "id": format_lease_id(response.id), "seconds": response.ttl });
         self.output.print(&value, |_| format!("{}  {} seconds\n", format_lease_id(response.id), response.ttl))
     }
@@ -102,7 +100,7 @@ pub(crate) struct RevokeArgs {
 impl RevokeArgs {
     async fn run(self) -> CliResult {
         let connection = self.target.connect().await?;
-        call_any_member!(connection, Write, LeaseClient.lease_revoke(pb::LeaseRevokeRequest { id: self.id })).await?;
+        connection.revoke_lease(LeaseId(self.id)).await?;
         self.output.print(&json!({ "revoked": format_lease_id(self.id) }), |_| format!("revoked {}\n", format_lease_id(self.id)))
     }
 }
@@ -126,7 +124,8 @@ impl KeepAliveArgs {
     async fn run(self) -> CliResult {
         let connection = self.target.connect().await?;
         if self.once {
-            return self.print_renewal(connection.call(RequestKind::Write, renew_lease(&connection, self.id)).await?);
+            let ttl = connection.renew_lease(LeaseId(self.id)).await?;
+            return self.print_renewal(ttl.ok_or_else(|| missing_lease(self.id))?);
         }
         let mut keep_alive = self.target.connect_args.admin()?.keep_alive_etcd(&connection, LeaseId(self.id))?;
         let mut result = keep_alive.next().await;
@@ -134,7 +133,7 @@ impl KeepAliveArgs {
             return Err(connection.diagnose(RequestKind::Write, &Status::unavailable(cause)).await.into());
         }
         loop {
-            self.print_renewal(result.map_err(|error| self.to_failure(&error))?.as_secs().cast_signed())?;
+            self.print_renewal(result.map_err(|error| self.to_failure(&error))?)?;
             result = keep_alive.next().await;
             if let Err(ClientError::NotDone(cause) | ClientError::Unknown(cause)) = result {
                 print_message(MessageKind::Warning, &format!("cannot renew the lease; retrying: {cause}"));
@@ -151,8 +150,9 @@ impl KeepAliveArgs {
         }
     }
 
-    fn print_renewal(&self, seconds: i64) -> CliResult {
-        if seconds <= 0 {
+    fn print_renewal(&self, ttl: Duration) -> CliResult {
+        let seconds = ttl.as_secs();
+        if seconds == 0 {
             return Err(missing_lease(self.id));
         }
         let value = json!({ "id": format_lease_id(self.id), "seconds": seconds });
@@ -162,14 +162,6 @@ impl KeepAliveArgs {
 
 fn missing_lease(id: i64) -> Failure {
     Failure::new(ExitStatus::Failure, format!("lease {} does not exist: it expired or was revoked", format_lease_id(id)))
-}
-
-/// Renews a lease once. Returns its TTL, or 0 if it no longer exists.
-async fn renew_lease(connection: &Connection, id: i64) -> Result<tonic::Response<i64>, Status> {
-    let requests = tokio_stream::once(pb::LeaseKeepAliveRequest { id });
-    let mut responses = client!(LeaseClient, connection).lease_keep_alive(requests).await?.into_inner();
-    let response = responses.message().await?;
-    response.map(|response| tonic::Response::new(response.ttl)).ok_or_else(|| Status::unavailable("the server closed the stream"))
 }
 
 /// Show the remaining time of a lease
@@ -190,11 +182,7 @@ pub(crate) struct TimeToLiveArgs {
 impl TimeToLiveArgs {
     async fn run(self) -> CliResult {
         let connection = self.target.connect().await?;
-        let request = pb::LeaseTimeToLiveRequest { id: self.id, keys: self.keys };
-        let response = call_any_member!(connection, Read, LeaseClient.lease_time_to_live(request)).await?.into_inner();
-        if response.ttl < 0 {
-            return Err(missing_lease(self.id));
-        }
+        let response = connection.lease_time_to_live(LeaseId(self.id), self.keys).await?.ok_or_else(|| missing_lease(self.id))?;
         let keys: Vec<String> = response.keys.iter().map(|key| escape_bytes(key)).collect();
         let value =
             json!({ "id": format_lease_id(self.id), "seconds": response.ttl, "granted_seconds": response.granted_ttl, "keys": keys });
@@ -218,8 +206,7 @@ pub(crate) struct ListArgs {
 impl ListArgs {
     async fn run(self) -> CliResult {
         let connection = self.target.connect().await?;
-        let response = call_any_member!(connection, Read, LeaseClient.lease_leases(pb::LeaseLeasesRequest {})).await?.into_inner();
-        let ids: Vec<String> = response.leases.iter().map(|lease| format_lease_id(lease.id)).collect();
+        let ids: Vec<String> = connection.leases().await?.iter().map(|id| format_lease_id(id.0)).collect();
         let value = Value::Array(ids.iter().map(|id| json!({ "id": id })).collect());
         self.output.print(&value, |_| {
             let mut table = Table::new(&["LEASE"]);

@@ -1,25 +1,19 @@
-//! The commands' store client. It uses the etcd API, or the native API if a namespace is given.
+//! The flags and the output that the commands on a store share. They use the etcd API, or the native API if a namespace is given.
 //!
-//! Both paths use the native requests and replies. Each response comes with a *stamp*: metadata about how it was served.
+//! Each response is printed with a *stamp*: metadata about how it was served.
 
-use crate::connection::{ConnectArgs, call_any_member};
-use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
+use crate::connection::ConnectArgs;
+use crate::exit::{CliResult, MessageKind, print_message};
 use crate::output::{Format, OutputArgs, insert_bytes};
 use clap::Args;
 use clap::builder::{PossibleValue, TypedValueParser};
-use concur_client::admin::etcd::Connection;
-use concur_client::kv::{Command, DeleteRange, DeleteReply, KeyValue, LeaseId, Put, PutReply, RangeAnswer, RangeQuery, Reply, Revision};
-use concur_client::{ClientError, Keyspace, ReadOptions, Store, admin};
+use concur_client::admin::{ResponseMetadata, StoreClient};
+use concur_client::kv::KeyValue;
+use concur_client::{ClientError, Keyspace, admin};
+use concur_core::Freshness;
 use concur_core::internal::prefix_end;
-use concur_core::{Freshness, ReadToken};
-use concur_proto::etcdserverpb as pb;
-use concur_proto::etcdserverpb::kv_client::KvClient;
-use concur_proto::mvccpb;
 use serde_json::{Map, Value, json};
 use std::ffi::{OsStr, OsString};
-use tonic::{Request, Response};
-
-pub(crate) const UNEXPECTED_RESPONSE: ClientError = ClientError::Malformed("the response type does not match the request");
 
 /// The parser of `--level`.
 #[derive(Debug, Clone, Copy)]
@@ -54,16 +48,45 @@ impl TypedValueParser for LevelParser {
 /// The metadata of a response: its read level and revision, and the member that served it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Stamp {
-    pub(crate) level: Freshness,
-    pub(crate) revision: i64,
-    pub(crate) member: String,
+    level: Freshness,
+    revision: i64,
+    member: String,
     /// Additional fields, which depend on the API.
-    pub(crate) extra_fields: Vec<(&'static str, Value)>,
+    extra_fields: Vec<(&'static str, Value)>,
     /// The members that have not confirmed a write, if the namespace's execution is `everywhere`.
-    pub(crate) unconfirmed: Option<Vec<String>>,
+    unconfirmed: Option<Vec<String>>,
 }
 
 impl Stamp {
+    /// Returns the stamp to print. The `table` format prints none. In every format, a warning names the members that have not confirmed
+    /// a write.
+    pub(crate) async fn for_output(store: &StoreClient, output: &OutputArgs, metadata: ResponseMetadata) -> Option<Self> {
+        if let Some(names) = metadata.unconfirmed.as_ref().filter(|names| !names.is_empty()) {
+            print_message(MessageKind::Warning, &format!("not confirmed by {}: local reads there may miss the write", names.join(", ")));
+        }
+        if output.format == Format::Table {
+            return None;
+        }
+        let member = store.member_name(&metadata).await;
+
+        let mut extra_fields = Vec::new();
+        if let Some(term) = metadata.term {
+            extra_fields.push(("term", json!(term)));
+        }
+        if let Some(stamp) = metadata.stamp {
+            extra_fields.push(("namespace", json!(stamp.namespace)));
+            extra_fields.push(("epoch", json!(stamp.epoch)));
+            extra_fields.push(("position", json!(stamp.position)));
+            if !stamp.region.is_empty() {
+                extra_fields.push(("region", json!(stamp.region)));
+            }
+        }
+        if !metadata.token.is_empty() {
+            extra_fields.push(("token", json!(metadata.token)));
+        }
+        Some(Self { level: metadata.level, revision: metadata.revision.0, member, extra_fields, unconfirmed: metadata.unconfirmed })
+    }
+
     pub(crate) fn to_json(&self) -> Value {
         let mut value = json!({ "level": self.level.to_string(), "revision": self.revision, "node": self.member });
         self.extra_fields.iter().for_each(|(name, field_value)| value[*name] = field_value.clone());
@@ -90,6 +113,15 @@ pub(crate) struct NamespaceArgs {
     pub(crate) namespace: Option<String>,
 }
 
+impl NamespaceArgs {
+    pub(crate) async fn store(&self, connect_args: &ConnectArgs) -> CliResult<StoreClient> {
+        match &self.namespace {
+            Some(namespace) => Ok(connect_args.admin()?.store(namespace).await?.into()),
+            None => Ok(connect_args.connect(None).await?.into()),
+        }
+    }
+}
+
 /// The flags that select a namespace or a keyspace.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct DataArgs {
@@ -108,8 +140,8 @@ impl DataArgs {
     /// The namespace, or the keyspace's shard for this key.
     pub(crate) async fn store(&self, connect_args: &ConnectArgs, key: &bytes::Bytes) -> CliResult<StoreClient> {
         match self.keyspace(connect_args)? {
-            Some(keyspace) => Ok(StoreClient::Native(keyspace.shard(key.clone()).await.map_err(admin::Error::from)?)),
-            None => StoreClient::open(connect_args, &self.namespace_args).await,
+            Some(keyspace) => Ok(keyspace.shard(key.clone()).await.map_err(admin::Error::from)?.into()),
+            None => self.namespace_args.store(connect_args).await,
         }
     }
 }
@@ -162,165 +194,11 @@ impl KeyRangeArgs {
     }
 }
 
-/// A store client over either API.
-#[derive(Debug, Clone)]
-pub(crate) enum StoreClient {
-    /// The etcd API of one server.
-    Etcd(Box<Connection>),
-    /// The native API of one namespace, through any member.
-    Native(Store),
-}
-
-impl StoreClient {
-    pub(crate) async fn open(connect_args: &ConnectArgs, namespace_args: &NamespaceArgs) -> CliResult<Self> {
-        match &namespace_args.namespace {
-            None => Ok(Self::Etcd(connect_args.connect(None).await?.into())),
-            Some(namespace) => Ok(Self::Native(connect_args.admin()?.store(namespace).await?)),
-        }
-    }
-
-    /// Reads a range. At token-based levels, the result is at least as recent as `token`.
-    pub(crate) async fn range(&self, level: Option<Freshness>, token: &ReadToken, query: RangeQuery) -> CliResult<(RangeAnswer, Stamp)> {
-        match self {
-            Self::Native(store) => {
-                store.client().merge_token(token).map_err(|error| Failure::new(ExitStatus::InvalidInput, error.to_string()))?;
-                let (range, level) = store.client().diagnose(store.range_with(ReadOptions { level, degrade: false }, query).await).await?;
-                let stamp = Stamp { revision: range.value.revision.0, ..native_stamp(store, level, range.stamp) };
-                Ok((range.value, stamp))
-            }
-            Self::Etcd(connection) => {
-                let RangeQuery { key, range_end, revision: Revision(revision), limit, keys_only, count_only, .. } = query;
-                let (level, serializable) = (level.unwrap_or(Freshness::Strong), level == Some(Freshness::Eventual));
-                let range = pb::RangeRequest { key, range_end, revision, limit, keys_only, count_only, serializable, ..Default::default() };
-                let response = call_any_member!(connection, Read, KvClient.range(with_token(range.clone(), Some(level), token))).await?;
-                let (range, stamp) = stamp_etcd_response(level, response, |value| value.header.as_ref());
-                let kvs = range.kvs.iter().map(from_etcd).collect();
-                Ok((RangeAnswer { revision: Revision(stamp.revision), kvs, more: range.more, count: range.count.unsigned_abs() }, stamp))
-            }
-        }
-    }
-
-    pub(crate) async fn put(&self, put: Put) -> admin::Result<(PutReply, Stamp)> {
-        match self {
-            Self::Native(store) => {
-                let (Reply::Put(reply), mut stamp) = execute(store, Command::Put(put)).await? else {
-                    return Err(UNEXPECTED_RESPONSE.into());
-                };
-                stamp.revision = reply.revision.0;
-                Ok((reply, stamp))
-            }
-            Self::Etcd(connection) => {
-                let put = pb::PutRequest { key: put.key, value: put.value, lease: put.lease.0, prev_kv: put.prev_kv, ..Default::default() };
-                let request = || with_token(put.clone(), None, &ReadToken::default());
-                let response = call_any_member!(connection, Write, KvClient.put(request())).await?;
-                let (reply, stamp) = stamp_etcd_response(Freshness::Strong, response, |value| value.header.as_ref());
-                Ok((PutReply { revision: Revision(stamp.revision), prev_kv: reply.prev_kv.as_ref().map(from_etcd) }, stamp))
-            }
-        }
-    }
-
-    pub(crate) async fn delete(&self, delete: DeleteRange) -> admin::Result<(DeleteReply, Stamp)> {
-        match self {
-            Self::Native(store) => {
-                let (Reply::DeleteRange(reply), mut stamp) = execute(store, Command::DeleteRange(delete)).await? else {
-                    return Err(UNEXPECTED_RESPONSE.into());
-                };
-                stamp.revision = reply.revision.0;
-                Ok((reply, stamp))
-            }
-            Self::Etcd(connection) => {
-                let DeleteRange { key, range_end, prev_kv } = delete;
-                let delete = pb::DeleteRangeRequest { key, range_end, prev_kv };
-                let request = || with_token(delete.clone(), None, &ReadToken::default());
-                let response = call_any_member!(connection, Write, KvClient.delete_range(request())).await?;
-                let (reply, stamp) = stamp_etcd_response(Freshness::Strong, response, |value| value.header.as_ref());
-                let prev_kvs = reply.prev_kvs.iter().map(from_etcd).collect();
-                Ok((DeleteReply { revision: Revision(stamp.revision), deleted: reply.deleted.unsigned_abs(), prev_kvs }, stamp))
-            }
-        }
-    }
-
-    /// Returns the stamp to print, with the member ID resolved to its name. The `table` format prints no stamp. In every format, a
-    /// warning names the members that have not confirmed a write.
-    pub(crate) async fn stamp_for_output(&self, output: &OutputArgs, mut stamp: Stamp) -> Option<Stamp> {
-        if let Some(names) = stamp.unconfirmed.as_ref().filter(|names| !names.is_empty()) {
-            print_message(MessageKind::Warning, &format!("not confirmed by {}: local reads there may miss the write", names.join(", ")));
-        }
-        if output.format == Format::Table {
-            return None;
-        }
-        if let (Self::Etcd(connection), Ok(id)) = (self, u64::from_str_radix(&stamp.member, 16)) {
-            stamp.member = connection.member_name(id).await;
-        }
-        Some(stamp)
-    }
-}
-
-/// Applies a command. The caller fills in the stamp's revision.
-async fn execute(store: &Store, command: Command) -> admin::Result<(Reply, Stamp)> {
-    let (reply, confirmation) = store.client().diagnose(store.execute_confirmed(command).await).await?;
-    let unconfirmed = confirmation.map(|confirmation| confirmation.unconfirmed);
-    Ok((reply.value, Stamp { unconfirmed, ..native_stamp(store, Freshness::Strong, reply.stamp) }))
-}
-
-fn native_stamp(store: &Store, level: Freshness, stamp: concur_client::Stamp) -> Stamp {
-    let mut extra_fields = vec![("namespace", stamp.namespace.into()), ("epoch", stamp.epoch.into()), ("position", stamp.position.into())];
-    let token = store.client().token().to_string();
-    for (name, text) in [("region", stamp.region), ("token", token)] {
-        if !text.is_empty() {
-            extra_fields.push((name, text.into()));
-        }
-    }
-    Stamp { level, revision: 0, member: stamp.name, extra_fields, unconfirmed: None }
-}
-
 /// Whether a watch has failed only because of an outage. If so, prints a warning.
 pub(crate) fn warn_if_interrupted<T>(result: &Result<T, ClientError>) -> bool {
     let Err(ClientError::NotDone(cause)) = result else { return false };
     print_message(MessageKind::Warning, &format!("the watch is interrupted, and resumes when a member can serve it: {cause}"));
     true
-}
-
-/// Attaches the read level and token as metadata, which also requests a token in the response. etcd ignores both and serves such reads
-/// linearizably.
-fn with_token<T>(message: T, level: Option<Freshness>, token: &ReadToken) -> Request<T> {
-    let mut request = Request::new(message);
-    let level = level.filter(|level| !matches!(level, Freshness::Strong | Freshness::Eventual)).map(|level| level.to_string());
-    for (name, text) in [("concur-level", level), ("concur-token", Some(token.to_string()))] {
-        if let Some(value) = text.and_then(|text| text.parse().ok()) {
-            request.metadata_mut().insert(name, value);
-        }
-    }
-    request
-}
-
-pub(crate) fn stamp_etcd_response<T>(
-    level: Freshness,
-    response: Response<T>,
-    header: impl Fn(&T) -> Option<&pb::ResponseHeader>,
-) -> (T, Stamp) {
-    let token = response.metadata().get("concur-token").and_then(|token| token.to_str().ok()).unwrap_or_default().to_owned();
-    let unconfirmed = response.metadata().get("concur-unconfirmed").and_then(|names| names.to_str().ok()).map(|names| {
-        names.split_terminator(',').map(|name| percent_encoding::percent_decode_str(name).decode_utf8_lossy().into_owned()).collect()
-    });
-    let value = response.into_inner();
-    let mut stamp = Stamp { unconfirmed, ..stamp_from_header(level, header(&value)) };
-    if !token.is_empty() {
-        stamp.extra_fields.push(("token", token.into()));
-    }
-    (value, stamp)
-}
-
-/// Builds a stamp from a response header.
-fn stamp_from_header(level: Freshness, header: Option<&pb::ResponseHeader>) -> Stamp {
-    let header = header.cloned().unwrap_or_default();
-    let extra_fields = vec![("term", header.raft_term.into())];
-    Stamp { level, revision: header.revision, member: format!("{:x}", header.member_id), extra_fields, unconfirmed: None }
-}
-
-pub(crate) fn from_etcd(kv: &mvccpb::KeyValue) -> KeyValue {
-    let (create_revision, mod_revision, lease) = (Revision(kv.create_revision), Revision(kv.mod_revision), LeaseId(kv.lease));
-    KeyValue { key: kv.key.clone(), value: kv.value.clone(), create_revision, mod_revision, version: kv.version, lease }
 }
 
 /// Converts a key-value pair to JSON.

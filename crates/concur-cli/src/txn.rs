@@ -4,15 +4,15 @@ mod across;
 mod parts;
 mod syntax;
 
-use crate::connection::{ConnectArgs, block_on, call_any_member};
+use crate::connection::{ConnectArgs, block_on};
 use crate::exit::{CliResult, ExitStatus, Failure};
 use crate::flag_sources::warn_of_ignored_namespace;
 use crate::output::{OutputArgs, escape_bytes};
-use crate::store::{Stamp, StoreClient, from_etcd, key_value_json, stamp_etcd_response};
+use crate::store::{Stamp, key_value_json};
 use clap::Args;
-use concur_core::Freshness;
+use concur_client::kv::{KeyValue, LeaseId, Revision};
 use concur_proto::etcdserverpb as pb;
-use concur_proto::etcdserverpb::kv_client::KvClient;
+use concur_proto::mvccpb;
 use pb::response_op::Response;
 use serde_json::{Value, json};
 use std::fmt::Write;
@@ -82,9 +82,8 @@ impl TxnArgs {
         block_on(async {
             let connection = self.connect_args.connect(self.namespace.as_deref()).await?;
             let request = pb::TxnRequest { compare: items(self.conditions), success: items(self.success), failure: items(self.failure) };
-            let response = call_any_member!(connection, Write, KvClient.txn(request.clone())).await?;
-            let (txn_response, stamp) = stamp_etcd_response(Freshness::Strong, response, |response| response.header.as_ref());
-            let stamp = StoreClient::Etcd(connection.into()).stamp_for_output(&self.output, stamp).await;
+            let (txn_response, metadata) = connection.txn(request).await?;
+            let stamp = Stamp::for_output(&connection.into(), &self.output, metadata).await;
             let value = json!({
                 "succeeded": txn_response.succeeded,
                 "results": txn_response.responses.iter().map(result_json).collect::<Vec<_>>(),
@@ -112,10 +111,21 @@ fn result_json(result: &pb::ResponseOp) -> Value {
         Some(Response::ResponsePut(put)) => json!({ "put": { "revision": revision(put.header.as_ref()) } }),
         Some(Response::ResponseDeleteRange(delete)) => json!({ "del": { "deleted": delete.deleted } }),
         Some(Response::ResponseRange(range)) => {
-            json!({ "get": { "kvs": range.kvs.iter().map(|kv| key_value_json(&from_etcd(kv))).collect::<Vec<_>>(), "count": range.count } })
+            json!({ "get": { "kvs": range.kvs.iter().map(etcd_key_value_json).collect::<Vec<_>>(), "count": range.count } })
         }
         Some(Response::ResponseTxn(_)) | None => Value::Null,
     }
+}
+
+fn etcd_key_value_json(kv: &mvccpb::KeyValue) -> Value {
+    key_value_json(&KeyValue {
+        key: kv.key.clone(),
+        value: kv.value.clone(),
+        create_revision: Revision(kv.create_revision),
+        mod_revision: Revision(kv.mod_revision),
+        version: kv.version,
+        lease: LeaseId(kv.lease),
+    })
 }
 
 fn result_text(result: &pb::ResponseOp, text: &mut String) {

@@ -3,7 +3,7 @@
 use crate::connection::{ConnectArgs, block_on};
 use crate::exit::{CliResult, ExitStatus, Failure};
 use crate::output::OutputArgs;
-use crate::store::{DataArgs, KeyRangeArgs, StoreClient};
+use crate::store::{DataArgs, KeyRangeArgs};
 use clap::Args;
 use concur_client::kv::Revision;
 use serde_json::json;
@@ -32,19 +32,8 @@ impl UndeleteArgs {
         }
         block_on(async {
             let (key, range_end) = self.keys.to_etcd_range();
-            let store = match self.data_args.store(&self.connect_args, &key).await? {
-                StoreClient::Native(store) => store,
-                StoreClient::Etcd(connection) => {
-                    let unnamed = || {
-                        Failure::new(
-                            ExitStatus::Failure,
-                            "this server names no primary namespace; use a node's client port and --namespace",
-                        )
-                    };
-                    self.connect_args.admin()?.store(&connection.namespace_name().await.ok_or_else(unnamed)?).await?
-                }
-            };
-            let counts = store.client().diagnose(store.undelete(key, range_end, Revision(self.revision)).await).await?;
+            let store = self.data_args.store(&self.connect_args, &key).await?;
+            let counts = store.undelete(key, range_end, Revision(self.revision)).await?;
 
             let (restored, rewritten, leased) = (counts.restored, counts.rewritten, counts.leased);
             self.output.print(&json!({ "restored": restored, "rewritten": rewritten, "leased": leased }), |_| match rewritten + leased {

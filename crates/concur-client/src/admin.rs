@@ -11,11 +11,14 @@
 //! | erasure and audits | [`erase`](Admin::erase), [`audit_entries`](Admin::audit_entries) |
 //! | health and advice | [`status`](Admin::status), [`measure`](Admin::measure), [`usage`](Admin::usage), [`requests`](Admin::requests) |
 //! | operators | [`add_operator`](Admin::add_operator), [`operators`](Admin::operators), [`set_root_password`](Admin::set_root_password) |
-//! | users, roles and the rest of etcd's API | [`connect`](Admin::connect) |
+//! | alarms | [`alarms`](Admin::alarms), [`disarm_alarms`](Admin::disarm_alarms) |
+//! | keys and compaction | [`store`](Admin::store) or [`connect`](Admin::connect), for a [`StoreClient`] |
+//! | leases and the rest of etcd's API | [`connect`](Admin::connect) |
 //!
 //! The `concur` program consists of these calls, and messages name an option by its flag: `--wait-time` is `wait_time`, and `--user` is
 //! [`Options::login`](crate::Options::login). Dropping a call's future stops its wait, but cancels no change.
 
+mod alarms;
 mod backup;
 mod backup_coverage;
 mod call_failover;
@@ -30,6 +33,8 @@ mod directory_recovery;
 mod directory_session;
 mod erasure;
 mod error;
+mod etcd_kv;
+mod etcd_leases;
 mod etcd_watch;
 mod handle;
 mod keyspace;
@@ -43,16 +48,19 @@ mod recovery;
 mod recovery_sightings;
 mod recovery_survey;
 mod requests;
+mod response_metadata;
 mod restore;
 mod routing;
 mod shard_messages;
 mod snapshot;
 mod status;
+mod store_client;
 mod tenant;
 mod transactions;
 mod usage;
 mod verdict;
 
+pub use alarms::Alarms;
 pub use backup::{BackupOptions, IncompleteBackup};
 pub use concur::membership::{ChangeError, Configuration, Newcomer};
 #[doc(hidden)]
@@ -79,10 +87,12 @@ pub use member_list::{ListedMember, MemberList};
 pub use operators::{Credential, Operator, OperatorList, OperatorRole};
 pub use reconfiguration::{ChangeResult, QuorumSetting, Reconfiguration, ReconfigureOptions};
 pub use requests::{GapKind, RequestEvent, RequestGap, RequestStream, SAMPLE_ABOVE_PER_SECOND, TopBy, TopRequests, TopRow};
+pub use response_metadata::ResponseMetadata;
 pub use restore::{RestoreOptions, RestoreReport};
 pub use snapshot::files::check_local_path;
 pub use snapshot::{SavedSnapshot, SnapshotFormat, SnapshotOptions};
 pub use status::{ClusterStatus, NodeStatus};
+pub use store_client::StoreClient;
 pub use transactions::{PartState, PreparedPart, RecoveredPart};
 pub use verdict::{Issue, Verdict};
 

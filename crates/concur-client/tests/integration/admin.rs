@@ -1,10 +1,22 @@
 //! The parts of the operator's client that the tests of the command line cannot see.
 
-use concur::System;
+use concur::{Cluster, PeerManagement, System};
 use concur_client::Options;
 use concur_client::admin::{Admin, ChangeError, ErrorKind, Goal, Manifest, Newcomer, Reconfiguration, Result};
 use concur_client::directory::NewNode;
+use concur_client::kv::Kv;
 use std::time::Duration;
+
+/// Starts a cluster of one member, and returns it with an operator's client.
+pub(crate) async fn start_sole_member() -> (Cluster<Kv>, Admin) {
+    let system = System { quorum_size: 1, peer_management: PeerManagement::Dynamic, ..System::default() };
+    let cluster = system.concur().await.unwrap();
+    cluster.ready().await.unwrap();
+
+    let endpoint = cluster.members()[0].client_addresses()[0].to_string();
+    let admin = Admin::open(Options { timeout: concur_testkit::TIMEOUT, ..Options::new([endpoint]) }).unwrap();
+    (cluster, admin)
+}
 
 #[tokio::test]
 async fn rejections_are_typed_and_a_manifest_is_read_as_saved() {
@@ -54,6 +66,8 @@ fn operations_can_be_spawned(admin: Admin, change: Reconfiguration) {
         concur_client::admin::etcd::EtcdWatch::new(&admin, Default::default()).next().await?;
         admin.add_node(NewNode::new("", ""), true).await?;
         admin.list().await?;
+        admin.disarm_alarms(None).await?;
+        concur_client::admin::StoreClient::from(admin.store("").await?).put(Default::default()).await?;
         admin.audit_entries().await?;
         admin.configuration("").await?;
         Result::<_>::Ok((admin.measure(Duration::ZERO, None).await?, admin.status().await?, admin.members("").await?))

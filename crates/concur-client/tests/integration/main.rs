@@ -15,5 +15,6 @@ mod pipeline;
 mod read_levels;
 mod recipes;
 mod retries;
+mod store_client;
 mod tree;
 mod typed_services;
