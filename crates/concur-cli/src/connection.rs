@@ -14,7 +14,7 @@ use std::time::Duration;
 
 const DEFAULT_ENDPOINT: &str = "127.0.0.1:2379";
 /// The maximum size of a response.
-pub(crate) const RESPONSE_BYTES_MAX: usize = 1 << 30;
+const RESPONSE_BYTES_MAX: usize = 1 << 30;
 
 /// The flags shared by all commands that connect to a cluster.
 #[derive(Debug, Clone, Args)]
@@ -213,14 +213,6 @@ pub(crate) fn block_on(future: impl Future<Output = CliResult>) -> CliResult {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.map_err(|error| Failure::new(ExitStatus::Failure, format!("cannot start the async runtime: {error}")))?.block_on(future)
 }
-
-/// Creates a generated gRPC client on a connection, with the response size limit raised.
-macro_rules! client {
-    ($client:ident, $connection:expr) => {
-        $client::new($connection.channel()).max_decoding_message_size($crate::connection::RESPONSE_BYTES_MAX)
-    };
-}
-pub(crate) use client;
 
 #[cfg(test)]
 mod tests {

@@ -5,11 +5,9 @@
 //! Your own program needs `concur-client` with the feature `admin`, and `concur-lab` for the advice.
 
 use concur::{Fanout, Member, Network, PeerManagement, System, Transport};
-use concur_client::admin::etcd::Target;
 use concur_client::admin::{Admin, Newcomer, Reconfiguration, ReconfigureOptions, SnapshotOptions};
 use concur_client::{Login, Options};
 use concur_lab::advice::{Scope, advise};
-use concur_proto::etcdserverpb::{AuthEnableRequest, AuthUserAddRequest, AuthUserGrantRoleRequest, auth_client::AuthClient};
 use std::net::TcpListener;
 use std::time::Duration;
 
@@ -57,12 +55,12 @@ async fn main() -> Result {
     Ok(cluster.stop().await?)
 }
 
-/// Adds `root` and enables authentication, through etcd's API.
+/// Adds `root` to the primary namespace, and enables authentication.
 async fn protect(admin: &Admin) -> Result {
-    let mut auth = AuthClient::new(admin.connect(Target::Primary).await?.channel());
-    auth.user_add(AuthUserAddRequest { name: "root".into(), password: "secret".into(), ..Default::default() }).await?;
-    auth.user_grant_role(AuthUserGrantRoleRequest { user: "root".into(), role: "root".into() }).await?;
-    auth.auth_enable(AuthEnableRequest {}).await?;
+    let users = admin.users(None);
+    users.add_user("root", Some("secret")).await?;
+    users.grant_role("root", "root").await?;
+    users.enable_auth().await?;
     Ok(())
 }
 

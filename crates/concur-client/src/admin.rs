@@ -11,6 +11,7 @@
 //! | erasure and audits | [`erase`](Admin::erase), [`audit_entries`](Admin::audit_entries) |
 //! | health and advice | [`status`](Admin::status), [`measure`](Admin::measure), [`usage`](Admin::usage), [`requests`](Admin::requests) |
 //! | operators | [`add_operator`](Admin::add_operator), [`operators`](Admin::operators), [`set_root_password`](Admin::set_root_password) |
+//! | users and roles | [`users`](Admin::users), [`keyspace_users`](Admin::keyspace_users) |
 //! | alarms | [`alarms`](Admin::alarms), [`disarm_alarms`](Admin::disarm_alarms) |
 //! | keys and compaction | [`store`](Admin::store) or [`connect`](Admin::connect), for a [`StoreClient`] |
 //! | leases and the rest of etcd's API | [`connect`](Admin::connect) |
@@ -58,6 +59,7 @@ mod store_client;
 mod tenant;
 mod transactions;
 mod usage;
+mod users;
 mod verdict;
 
 pub use alarms::Alarms;
@@ -94,6 +96,7 @@ pub use snapshot::{SavedSnapshot, SnapshotFormat, SnapshotOptions};
 pub use status::{ClusterStatus, NodeStatus};
 pub use store_client::StoreClient;
 pub use transactions::{PartState, PreparedPart, RecoveredPart};
+pub use users::{AuthReport, AuthUpdate, Users};
 pub use verdict::{Issue, Verdict};
 
 /// The parts of [`ClusterMeasurements`].

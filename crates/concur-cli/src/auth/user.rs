@@ -1,13 +1,11 @@
-//! `concur user`: manages the users of a namespace.
+//! `concur user`: manages the users of a namespace or a keyspace.
 
-use super::{Change, TargetArgs, call_auth};
+use super::TargetArgs;
 use crate::connection::block_on;
-use crate::exit::{CliResult, ExitStatus, Failure};
+use crate::exit::CliResult;
 use crate::password::NewLoginArgs;
 use clap::{Args, Subcommand};
-use concur_client::admin::KeyspaceAdmin;
-use concur_client::admin::etcd::RequestKind;
-use concur_proto::{authpb, etcdserverpb as pb};
+use concur_client::admin::AuthUpdate;
 use serde_json::json;
 
 /// Manage the users of a namespace
@@ -63,50 +61,36 @@ pub(crate) struct LoginArgs {
 impl UserCommand {
     pub(crate) fn run(self) -> CliResult {
         block_on(async {
-            if let Some(keyspace) = self.target().open_keyspace().await? {
-                return self.run_on_shards(&keyspace).await;
-            }
-            let (target, name, outcome, is_pending) = match self {
+            let users = self.target().users().await?;
+            match &self {
                 Self::List(target) => {
-                    let connection = target.connect().await?;
-                    return target.print_names("users", &call_auth!(connection, Read, user_list(pb::AuthUserListRequest {}))?.users);
+                    let report = users.user_names().await?;
+                    target.print_names("users", &report.value)?;
+                    Ok(report.check()?)
                 }
                 Self::Get(UserArgs { name, target }) => {
-                    let connection = target.connect().await?;
-                    return target.print_names("roles", &call_auth!(connection, Read, user_get(pb::AuthUserGetRequest { name }))?.roles);
+                    let report = users.roles_of(name).await?;
+                    let printed = target.print_names("roles", &report.value);
+                    report.check()?;
+                    printed
                 }
                 Self::Add { login, no_password } => {
-                    let ((name, password), connection) = (login.new.read(!no_password)?, login.target.connect().await?);
-                    let options = Some(authpb::UserAddOptions { no_password });
-                    let request = pb::AuthUserAddRequest { name: name.clone(), password, options, ..Default::default() };
-                    let is_pending = call_auth!(connection, Write, user_add(request))?;
-                    (login.target, name, "is added".to_owned(), is_pending)
+                    let (name, password) = login.new.read(!no_password)?;
+                    let password = if *no_password { None } else { Some(password.as_str()) };
+                    self.print_update(&users.add_user(&name, password).await?, &name, "is added")
                 }
-                Self::Remove(UserArgs { name, target }) => {
-                    let connection = target.connect().await?;
-                    let is_pending = call_auth!(connection, Write, user_delete(pb::AuthUserDeleteRequest { name: name.clone() }))?;
-                    (target, name, "is removed".to_owned(), is_pending)
-                }
+                Self::Remove(UserArgs { name, .. }) => self.print_update(&users.remove_user(name).await?, name, "is removed"),
                 Self::Passwd(login) => {
-                    let ((name, password), connection) = (login.new.read(true)?, login.target.connect().await?);
-                    let request = pb::AuthUserChangePasswordRequest { name: name.clone(), password, ..Default::default() };
-                    let is_pending = call_auth!(connection, Write, user_change_password(request))?;
-                    (login.target, name, "has a new password".to_owned(), is_pending)
+                    let (name, password) = login.new.read(true)?;
+                    self.print_update(&users.set_password(&name, &password).await?, &name, "has a new password")
                 }
-                Self::GrantRole(UserRoleArgs { user_args: UserArgs { name, target }, role }) => {
-                    let (connection, outcome) = (target.connect().await?, format!("has the role {role}"));
-                    let is_pending =
-                        call_auth!(connection, Write, user_grant_role(pb::AuthUserGrantRoleRequest { user: name.clone(), role }))?;
-                    (target, name, outcome, is_pending)
+                Self::GrantRole(UserRoleArgs { user_args: UserArgs { name, .. }, role }) => {
+                    self.print_update(&users.grant_role(name, role).await?, name, &format!("has the role {role}"))
                 }
-                Self::RevokeRole(UserRoleArgs { user_args: UserArgs { name, target }, role }) => {
-                    let (connection, outcome) = (target.connect().await?, format!("no longer has the role {role}"));
-                    let is_pending =
-                        call_auth!(connection, Write, user_revoke_role(pb::AuthUserRevokeRoleRequest { name: name.clone(), role }))?;
-                    (target, name, outcome, is_pending)
+                Self::RevokeRole(UserRoleArgs { user_args: UserArgs { name, .. }, role }) => {
+                    self.print_update(&users.revoke_role(name, role).await?, name, &format!("no longer has the role {role}"))
                 }
-            };
-            target.print_change(json!({ "user": name }), &format!("user {name} {outcome}"), is_pending)
+            }
         })
     }
 
@@ -119,37 +103,7 @@ impl UserCommand {
         }
     }
 
-    async fn run_on_shards(&self, keyspace: &KeyspaceAdmin) -> CliResult {
-        let (name, change, outcome) = match self {
-            Self::List(target) => {
-                let users = keyspace.users().await?;
-                target.print_names("users", &users.user_names())?;
-                return Ok(users.check()?);
-            }
-            Self::Get(UserArgs { name, target }) => {
-                let users = keyspace.users().await?;
-                let printed = users.roles_of(name).map(|roles| target.print_names("roles", &roles));
-                users.check()?;
-                return printed.ok_or_else(|| Failure::new(ExitStatus::Failure, format!("no shard has the user {name}")))?;
-            }
-            Self::Add { login, no_password } => {
-                let (name, password) = login.new.read(!no_password)?;
-                let password = if *no_password { Default::default() } else { keyspace.hash_password(&password).await? };
-                (name.clone(), Change::UserAdd { name, password, no_password: *no_password }, "is added".into())
-            }
-            Self::Remove(UserArgs { name, .. }) => (name.clone(), Change::UserDelete { name: name.clone() }, "is removed".into()),
-            Self::Passwd(login) => {
-                let (name, password) = login.new.read(true)?;
-                let password = keyspace.hash_password(&password).await?;
-                (name.clone(), Change::UserChangePassword { name, password }, "has a new password".into())
-            }
-            Self::GrantRole(UserRoleArgs { user_args: UserArgs { name, .. }, role }) => {
-                (name.clone(), Change::UserGrantRole { name: name.clone(), role: role.clone() }, format!("has the role {role}"))
-            }
-            Self::RevokeRole(UserRoleArgs { user_args: UserArgs { name, .. }, role }) => {
-                (name.clone(), Change::UserRevokeRole { name: name.clone(), role: role.clone() }, format!("no longer has the role {role}"))
-            }
-        };
-        self.target().change_shards(keyspace, change, json!({ "user": name }), &format!("user {name} {outcome}")).await
+    fn print_update(&self, update: &AuthUpdate, name: &str, outcome: &str) -> CliResult {
+        self.target().print_update(update, json!({ "user": name }), &format!("user {name} {outcome}"))
     }
 }

@@ -348,7 +348,7 @@ async fn verify_root_password(progress: &ProgressArgs, name: &str, password: &st
     let mut connect_args = progress.request.connect_args.clone();
     connect_args.user = Some(format!("root:{password}"));
     match connect_args.admin()?.connect(Target::Namespace(name)).await {
-        Ok(connection) if crate::auth::is_enabled(&connection).await? => Ok(()),
+        Ok(connection) if connection.is_auth_enabled().await? => Ok(()),
         Ok(_) => Err(Failure::new(ExitStatus::Failure, "its authentication is disabled")),
         Err(error) if error.kind() == ErrorKind::InvalidInput => Err(Failure::new(ExitStatus::Failure, "its `root` has another password")),
         Err(error) => Err(error.into()),

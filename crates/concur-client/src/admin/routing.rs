@@ -36,11 +36,11 @@ impl Admin {
     /// ```no_run
     /// # async fn example(admin: concur_client::admin::Admin) -> concur_client::admin::Result {
     /// use concur_client::admin::etcd::{RequestKind, Target};
-    /// use concur_proto::etcdserverpb::{AuthUserListRequest, auth_client::AuthClient};
+    /// use concur_proto::etcdserverpb::{StatusRequest, maintenance_client::MaintenanceClient};
     ///
-    /// let connection = admin.connect(Target::NamespaceAsRoot("orders")).await?;
-    /// let mut auth = AuthClient::new(connection.channel());
-    /// let users = connection.call(RequestKind::Read, auth.user_list(AuthUserListRequest {})).await?.users;
+    /// let connection = admin.connect(Target::Namespace("orders")).await?;
+    /// let mut maintenance = MaintenanceClient::new(connection.channel());
+    /// let size_bytes = connection.call(RequestKind::Read, maintenance.status(StatusRequest {})).await?.db_size;
     /// # Ok(()) }
     /// ```
     pub async fn connect(&self, target: Target<'_>) -> Result<Connection> {

@@ -3,7 +3,7 @@
 use concur::{Cluster, PeerManagement, System};
 use concur_client::Options;
 use concur_client::admin::{Admin, ChangeError, ErrorKind, Goal, Manifest, Newcomer, Reconfiguration, Result};
-use concur_client::directory::NewNode;
+use concur_client::directory::{DirectoryRequest, KeyspaceChange, NewNode, NewRoute, Placement, Survival};
 use concur_client::kv::Kv;
 use std::time::Duration;
 
@@ -16,6 +16,17 @@ pub(crate) async fn start_sole_member() -> (Cluster<Kv>, Admin) {
     let endpoint = cluster.members()[0].client_addresses()[0].to_string();
     let admin = Admin::open(Options { timeout: concur_testkit::TIMEOUT, ..Options::new([endpoint]) }).unwrap();
     (cluster, admin)
+}
+
+/// Creates the keyspace `players` with two shards, and returns their names.
+pub(crate) async fn create_keyspace(admin: &Admin) -> Vec<String> {
+    let mut route = NewRoute::new("", 2);
+    route.placement = Placement::Planned { replicas: 1, survive: Survival::Node };
+    admin.send(DirectoryRequest::change_keyspace("players", KeyspaceChange::Create)).await.unwrap();
+    let view = admin.send(DirectoryRequest::change_keyspace("players", KeyspaceChange::AddRoute(route))).await.unwrap();
+
+    let view = admin.wait_for(Goal::KeyspaceReady("players"), view, Some(concur_testkit::TIMEOUT)).await.unwrap();
+    view.keyspace("players").unwrap().routes[0].shards.clone()
 }
 
 #[tokio::test]
@@ -66,6 +77,8 @@ fn operations_can_be_spawned(admin: Admin, change: Reconfiguration) {
         concur_client::admin::etcd::EtcdWatch::new(&admin, Default::default()).next().await?;
         admin.add_node(NewNode::new("", ""), true).await?;
         admin.list().await?;
+        admin.users(None).add_user("", None).await?;
+        admin.keyspace_users("").await?.roles_of("").await?.check()?;
         admin.disarm_alarms(None).await?;
         concur_client::admin::StoreClient::from(admin.store("").await?).put(Default::default()).await?;
         admin.audit_entries().await?;

@@ -18,3 +18,4 @@ mod retries;
 mod store_client;
 mod tree;
 mod typed_services;
+mod users;

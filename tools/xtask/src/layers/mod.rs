@@ -1,6 +1,7 @@
 //! Tests the layering in ARCHITECTURE.md: crate dependencies match its table, a protocol's name appears only in its own folder and in the
 //! registry, and a crate's modules have no large dependency cycles.
 
+mod command_line;
 mod error_texts;
 mod module_graph;
 mod server;
