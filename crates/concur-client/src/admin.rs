@@ -5,7 +5,7 @@
 //! | members, leaders, strategies and quorums | [`reconfigure`](Admin::reconfigure), [`members`](Admin::members) |
 //! | nodes, regions and namespaces | [`send`](Admin::send), [`add_node`](Admin::add_node), [`wait_for`](Admin::wait_for) |
 //! | keyspaces | [`send`](Admin::send), [`keyspace_admin`](Admin::keyspace_admin), [`keyspace_status`](Admin::keyspace_status) |
-//! | backups | [`save_backup`](Admin::save_backup), [`save_snapshot`](Admin::save_snapshot), [`restore`](Admin::restore) |
+//! | backups | [`run_backup`](Admin::run_backup), [`save_snapshot`](Admin::save_snapshot), [`restore`](Admin::restore) |
 //! | transactions across namespaces | [`prepared_parts`](Admin::prepared_parts), [`recover_part`](Admin::recover_part), [`cut_backup`](Admin::cut_backup) |
 //! | disasters | [`plan_recovery`](Admin::plan_recovery), [`apply_recovery`](Admin::apply_recovery) |
 //! | erasure and audits | [`erase`](Admin::erase), [`audit_entries`](Admin::audit_entries) |
@@ -22,6 +22,7 @@
 mod alarms;
 mod backup;
 mod backup_coverage;
+mod backup_job;
 mod call_failover;
 mod connect_errors;
 mod connection;
@@ -64,6 +65,7 @@ mod verdict;
 
 pub use alarms::Alarms;
 pub use backup::{BackupOptions, IncompleteBackup};
+pub use backup_job::{BackupDestination, BackupJob, BackupProblem, BackupVerdict};
 pub use concur::membership::{ChangeError, Configuration, Newcomer};
 #[doc(hidden)]
 pub use concur_backup::files::write_report;

@@ -43,6 +43,11 @@ impl BackupUpload {
         Ok(Self { series: series.clone(), name, recipients: recipients.into(), all_recipients })
     }
 
+    /// The series to which the backup is added.
+    pub fn series(&self) -> &BackupSeries {
+        &self.series
+    }
+
     /// The backup's name in its series.
     pub fn name(&self) -> &str {
         &self.name

@@ -60,6 +60,9 @@ impl Admin {
     /// Saves every namespace into an empty or absent directory, one after another. Check [`Manifest::skipped`] for those that their
     /// residency rules kept out. To restore them, begin with [`SavedBackup::open`].
     ///
+    /// Prefer [`run_backup`](Self::run_backup), which also judges the result. This call succeeds even if a transaction scope has no
+    /// consistent cut, so that the backup may have partial transactions; it only logs a warning, and passes that to the listener.
+    ///
     /// # Errors
     ///
     /// As for [`save_snapshot`](Self::save_snapshot). A namespace that fails does not stop the others: the error then has the kind
@@ -326,22 +329,31 @@ impl BackupWriter<'_> {
         let (mut cuts, mut own_cuts) = (BTreeMap::new(), Vec::new());
         let scopes = group_by_scope(sources.values().filter(|(namespace, _)| self.may_hold(cluster, &namespace.spec.regions)));
         for (namespace, _) in sources.values().filter(|(namespace, _)| namespace.txn_scope.is_none() && namespace.is_txn_scope_pending) {
-            self.connector
-                .warn(&format!("{} is leaving its transaction scope, so it is in no cut, and may have prepared parts", namespace.name));
+            self.warn_of_missing_cut(&format!(
+                "{} is leaving its transaction scope, so it is in no cut, and may have prepared parts",
+                namespace.name
+            ));
         }
         for (scope, mut stores) in scopes {
             let mut id = self.options.cuts.iter().find(|cut| cut.scope == scope).cloned();
             if id.is_none() {
                 stores.retain(|(namespace, _)| namespace.outage.is_none());
                 let result = PinnedCut::make(scope, stores.clone(), OWN_CUT_TTL).await;
-                let cut =
-                    result.inspect_err(|error| self.connector.warn(&format!("the scope {scope} is saved without a cut: {error}"))).ok();
+                let cut = result
+                    .inspect_err(|error| self.warn_of_missing_cut(&format!("the scope {scope} is saved without a cut: {error}")))
+                    .ok();
                 id = cut.as_ref().map(|cut| cut.id.clone());
                 own_cuts.extend(cut);
             }
             cuts.extend(stores.iter().filter_map(|(namespace, _)| Some((namespace.name.clone(), id.clone()?))));
         }
         (cuts, own_cuts)
+    }
+
+    /// Also logs the warning, because the default listener discards it, and [`Admin::save_backup`] still succeeds.
+    fn warn_of_missing_cut(&self, message: &str) {
+        tracing::warn!("{message}");
+        self.connector.warn(message);
     }
 
     fn may_hold(&self, cluster: &ClusterView, rule: &RegionRule) -> bool {

@@ -23,12 +23,12 @@ const SPREAD_WARNING: &str = "the proxy chooses a node for each request, so keys
 ///
 /// ```no_run
 /// # async fn example() -> concur_client::admin::Result {
-/// use concur_client::admin::{Admin, Reconfiguration};
+/// use concur_client::admin::{Admin, BackupDestination, Reconfiguration};
 /// use concur_client::{Login, Options};
 ///
 /// let options = Options { login: Some(Login::new("root", "secret")), ..Options::new(["https://127.0.0.1:2379"]) };
 /// let admin = Admin::open(options)?.with_listener(|notice| eprintln!("{notice:?}"));
-/// admin.save_backup("backups/monday", &Default::default()).await?;
+/// admin.run_backup(BackupDestination::Directory("backups/monday".into()), &Default::default()).await?.check()?;
 /// admin.reconfigure(&Reconfiguration::Remove("n3".into()), &Default::default()).await?;
 /// # Ok(()) }
 /// ```

@@ -77,6 +77,7 @@ fn operations_can_be_spawned(admin: Admin, change: Reconfiguration) {
         concur_client::admin::etcd::EtcdWatch::new(&admin, Default::default()).next().await?;
         admin.add_node(NewNode::new("", ""), true).await?;
         admin.list().await?;
+        admin.run_backup(concur_client::admin::BackupDestination::Directory("".into()), &Default::default()).await?.check()?;
         admin.users(None).add_user("", None).await?;
         admin.keyspace_users("").await?.roles_of("").await?.check()?;
         admin.disarm_alarms(None).await?;

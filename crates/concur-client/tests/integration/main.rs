@@ -2,6 +2,7 @@
 
 mod admin;
 mod auth;
+mod backup_job;
 mod bad_endpoints;
 mod builder;
 mod cache;

@@ -196,6 +196,11 @@ impl BackupUpload {
         concur_backup::BackupUpload::new(&series.0, timestamp, recipients, shared_recipients).map(Self)
     }
 
+    /// The series to which the backup is added.
+    pub fn series(&self) -> BackupSeries {
+        BackupSeries(self.0.series().clone())
+    }
+
     /// The backup's name in its series.
     pub fn name(&self) -> &str {
         self.0.name()

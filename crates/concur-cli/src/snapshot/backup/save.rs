@@ -9,12 +9,11 @@ use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::output::{OutputArgs, Table, write_stdout};
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
-use concur::offline::{BackupSeries, BackupUpload, SharedCuts};
-use concur::shard_names::{fold_shard_messages, join_namespaces};
-use concur_backup::{BackupLocation, Manifest, PrunedBackups, prune_backups_sparing};
-use concur_client::admin::{BackupOptions, CutId, IncompleteBackup};
+use concur::offline::{BackupSeries, BackupUpload};
+use concur::shard_names::fold_shard_messages;
+use concur_backup::{BackupLocation, Manifest, PrunedBackups};
+use concur_client::admin::{BackupDestination, BackupJob, BackupProblem, CutId};
 use serde_json::json;
-use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, IsTerminal, Write};
 use std::num::NonZeroUsize;
@@ -76,98 +75,36 @@ pub(crate) struct BackupSaveArgs {
     output: OutputArgs,
 }
 
-enum Destination {
-    Stream,
-    Directory,
-    Series(BackupSeries, BackupUpload),
-}
-
 impl BackupSaveArgs {
     pub(super) async fn run(self) -> CliResult {
-        let ((path, destination), admin) = (self.destination()?, self.connect_args.admin()?);
-        // Another jurisdiction's outage must not prevent this backup.
-        let cuts_place = self.share_cuts.as_ref().map(|place| self.storage.open_series(place)).transpose()?.map(BackupSeries::from);
-        let cuts = match &cuts_place {
-            Some(place) => admin.share_cuts(place, self.region.as_deref(), self.cut_ttl).await,
-            None => Ok(self.cut.clone()),
-        };
+        let (path, destination) = self.destination()?;
+        let admin = self.connect_args.admin()?.map(BackupSeries::from);
+        let verdict = admin.run_backup(destination, &self.job()?).await?;
 
-        let options = BackupOptions {
-            region: self.region.clone(),
-            allow_stale: self.allow_stale,
-            spool_bytes_max: self.spool.spool_limit,
-            keyspace: self.keyspace.clone(),
-            cuts: cuts.clone().unwrap_or_default(),
-            replace_lost_cuts: cuts_place.is_some(),
-        };
-        let (result, series) = match destination {
-            Destination::Stream => (admin.save_backup_archive(SyncedStdout::open()?, &options).await, None),
-            Destination::Directory => (admin.save_backup(&path, &options).await, None),
-            Destination::Series(series, upload) => {
-                let name = upload.name().to_owned();
-                (admin.upload_backup(upload, &options).await, Some((series, name)))
-            }
-        };
-        let manifest = match result.as_ref().err().and_then(|error| error.downcast_ref()) {
-            Some(IncompleteBackup { manifest, .. }) => manifest.clone(),
-            None => result.clone()?,
-        };
-        let is_complete = manifest.is_complete() && (manifest.skipped.is_empty() || !self.fail_on_skip);
-        let lacks_cut = manifest.namespaces.iter().any(|entry| entry.txn_scope.is_some() && entry.cut.is_none());
-        let keep = self.keep.filter(|_| manifest.skipped.is_empty() || !self.fail_on_skip);
-        if keep != self.keep {
-            print_message(MessageKind::Warning, "no older backup is removed, because this one is incomplete or possibly stale");
+        self.print(&path, &verdict.manifest, &verdict.pruned)?;
+        match verdict.problems.into_iter().next() {
+            None => Ok(()),
+            Some(BackupProblem::Incomplete(error)) => Err(error.into()),
+            Some(problem) => Err(Failure::new(ExitStatus::Failure, problem.to_string())),
         }
+    }
 
-        let sharing_error = cuts_place.as_ref().and_then(|_| sharing_error(cuts, &manifest));
-        let is_directory = series.is_none();
-        let (saved, directory) = (manifest.clone(), path.clone());
-        let prune = move || {
-            let spared_cuts = cuts_place.map(|place| SharedCuts::record_saved(&place, &saved)).transpose()?.unwrap_or_default();
-            match (keep, series) {
-                (None, _) => Ok(PrunedBackups::default()),
-                (Some(keep), None) => prune_backups_sparing(&directory, BackupSeries::NAME_PREFIX, keep, &spared_cuts),
-                (Some(keep), Some((series, name))) => series.prune(&name, keep, &spared_cuts),
-            }
-        };
-        let pruned = match sharing_error {
-            Some(_) => Ok(PrunedBackups::default()),
-            None => tokio::task::spawn_blocking(prune).await.unwrap_or_else(|error| Err(error.into())),
-        };
-
-        self.print(&path, &manifest, pruned.as_ref().unwrap_or(&PrunedBackups::default()))?;
-        result?;
-        let exists =
-            if is_directory { path.exists() } else { !pruned.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::NotFound) };
-        let state = if exists { "the backup is saved, but older ones remain" } else { "an overlapping run has pruned this backup" };
-        pruned.map_err(|error| Failure::new(ExitStatus::Failure, format!("{state}: {error}")))?;
-        if let Some(error) = sharing_error {
-            let state = "the backup is saved with its own cuts, which other jurisdictions lack, and no older backup is removed";
-            return Err(Failure::new(ExitStatus::Failure, format!("{state}: {error}")));
-        }
-        if lacks_cut && !self.allow_stale {
-            return Err(Failure::new(
-                ExitStatus::Failure,
-                "the backup is saved without a cut, and may have partial transactions; --allow-stale accepts that",
-            ));
-        }
-        if let Some((source, target)) = manifest.overlapping_copy().filter(|_| !self.allow_stale) {
-            let message = format!(
-                "the backup is saved, but has {source} from before its copy to {target} finished, so both would accept writes. Repeat \
-                 it with new cuts; if both accept writes in the cluster too, first remove one"
-            );
-            return Err(Failure::new(ExitStatus::Failure, message));
-        }
-        if !is_complete {
-            let names = join_namespaces(manifest.skipped.keys().map(String::as_str));
-            let message = format!("the backup lacks the namespaces with a residency rule ({names}): pass a --region that may hold them");
-            return Err(Failure::new(ExitStatus::Failure, message));
-        }
-        Ok(())
+    fn job(&self) -> CliResult<BackupJob> {
+        let mut job = BackupJob::default();
+        job.options.region.clone_from(&self.region);
+        job.options.allow_stale = self.allow_stale;
+        job.options.spool_bytes_max = self.spool.spool_limit;
+        job.options.keyspace.clone_from(&self.keyspace);
+        job.options.cuts.clone_from(&self.cut);
+        job.keep = self.keep;
+        job.share_cuts = self.share_cuts.as_ref().map(|place| self.storage.open_series(place)).transpose()?;
+        job.cut_ttl = self.cut_ttl;
+        job.fail_on_skip = self.fail_on_skip;
+        Ok(job)
     }
 
     /// Also returns the backup's path or URL.
-    fn destination(&self) -> CliResult<(PathBuf, Destination)> {
+    fn destination(&self) -> CliResult<(PathBuf, BackupDestination)> {
         let refusal = |message: &str| Err(Failure::new(ExitStatus::UsageError, message));
         let now_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
         let time = format!("{}.{:03}Z", timestamp(now_ms).unwrap_or_default().replace(['-', ':', 'Z'], ""), now_ms % 1000);
@@ -178,10 +115,12 @@ impl BackupSaveArgs {
             return refusal("--keep needs a directory for a series of backups, not a stream or one backup");
         }
         match location {
-            BackupLocation::Stream if self.recipients.is_empty() => return Ok(("-".into(), Destination::Stream)),
+            BackupLocation::Stream if self.recipients.is_empty() => {
+                return Ok(("-".into(), BackupDestination::Stream(Box::new(SyncedStdout::open()?))));
+            }
             BackupLocation::Path(path) if self.recipients.is_empty() => {
                 let path = if self.keep.is_some() { path.join(format!("{}{time}", BackupSeries::NAME_PREFIX)) } else { path.clone() };
-                return Ok((path, Destination::Directory));
+                return Ok((path.clone(), BackupDestination::Directory(path)));
             }
             _ => {}
         }
@@ -192,7 +131,7 @@ impl BackupSaveArgs {
         }
         let upload = BackupUpload::new(&series, &time, &self.recipients, &self.shared_recipients)
             .map_err(|error| Failure::new(ExitStatus::Failure, format!("no backup was made: {error}")))?;
-        Ok((series.location_of(upload.name()).into(), Destination::Series(series, upload)))
+        Ok((series.location_of(upload.name()).into(), BackupDestination::Upload(upload)))
     }
 
     fn print(&self, path: &Path, manifest: &Manifest, pruned: &PrunedBackups) -> CliResult {
@@ -232,14 +171,6 @@ impl BackupSaveArgs {
         let _ = io::stderr().write_all(text.as_bytes());
         Ok(())
     }
-}
-
-/// The reason why a backup is not wholly from the shared cuts.
-fn sharing_error(cuts: concur_client::admin::Result<Vec<CutId>>, manifest: &Manifest) -> Option<String> {
-    let shared = BTreeSet::from_iter(cuts.iter().flatten().map(CutId::to_string));
-    let unshared = manifest.namespaces.iter().find(|entry| entry.cut.as_ref().is_some_and(|cut| !shared.contains(cut)));
-    let loss = unshared.map(|entry| format!("the shared cut of {} failed, or ended with a restart or its --cut-ttl", entry.name));
-    cuts.err().map(|error| error.to_string()).or(loss)
 }
 
 /// Standard output without its line buffer. If it is a file, a flush makes it durable.

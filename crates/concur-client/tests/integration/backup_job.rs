@@ -1,0 +1,64 @@
+//! `Admin::run_backup`: pruning, shared cuts and the verdict.
+
+use crate::admin::{create_keyspace, start_sole_member};
+use concur::offline::{BackupSeries, BackupUpload, LocalStorage};
+use concur_client::admin::{BackupDestination, BackupJob, BackupProblem, ErrorKind};
+use std::num::NonZeroUsize;
+use std::path::Path;
+use std::sync::Arc;
+
+fn series_at(path: &Path) -> BackupSeries {
+    BackupSeries::new(path.to_str().unwrap(), Arc::new(LocalStorage::new(path)))
+}
+
+fn job_that_keeps_one() -> BackupJob {
+    let mut job = BackupJob::default();
+    job.keep = NonZeroUsize::new(1);
+    job
+}
+
+#[tokio::test]
+async fn good_backup_replaces_the_older_one_of_its_series() {
+    let (cluster, admin) = start_sole_member().await;
+    let root = tempfile::tempdir().unwrap();
+    let job = job_that_keeps_one();
+
+    let directory = |day: &str| BackupDestination::Directory(root.path().join(format!("concur-backup-{day}")));
+    let series = series_at(&root.path().join("uploads"));
+    let upload = |day: &str| BackupDestination::Upload(BackupUpload::new(&series, day, &[], &[]).unwrap());
+    for [older, newer] in [[directory("1"), directory("2")], [upload("1"), upload("2")]] {
+        admin.run_backup(older, &job).await.unwrap().check().unwrap();
+        let verdict = admin.run_backup(newer, &job).await.unwrap();
+        verdict.check().unwrap();
+
+        let [removed] = &verdict.pruned.removed[..] else { panic!("{:?}", verdict.pruned) };
+        assert!(removed.file_name().unwrap().to_str().unwrap().starts_with("concur-backup-1"), "{removed:?}");
+    }
+
+    for outside_series in [BackupDestination::Directory(root.path().join("monday")), BackupDestination::Stream(Box::new(std::io::sink()))] {
+        assert_eq!(admin.run_backup(outside_series, &job).await.unwrap_err().kind(), ErrorKind::InvalidInput);
+    }
+    assert!(!root.path().join("monday").exists());
+    cluster.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn job_that_cannot_share_cuts_saves_its_own_and_prunes_nothing() {
+    let (cluster, admin) = start_sole_member().await;
+    create_keyspace(&admin).await;
+    let root = tempfile::tempdir().unwrap();
+    let directory = |day: &str| BackupDestination::Directory(root.path().join(format!("concur-backup-{day}")));
+
+    let mut job = job_that_keeps_one();
+    job.share_cuts = Some(series_at(&root.path().join("cuts")));
+    admin.run_backup(directory("1"), &job).await.unwrap().check().unwrap();
+
+    std::fs::write(root.path().join("file"), "").unwrap();
+    job.share_cuts = Some(series_at(&root.path().join("file/cuts")));
+    let verdict = admin.run_backup(directory("2"), &job).await.unwrap();
+    assert!(matches!(verdict.problems[..], [BackupProblem::CutsNotShared(_)]), "{:?}", verdict.problems);
+    assert!(verdict.check().unwrap_err().downcast_ref::<BackupProblem>().is_some());
+    assert_eq!(verdict.manifest.namespaces.iter().filter(|entry| entry.cut.is_some()).count(), 2);
+    assert!(root.path().join("concur-backup-1").exists());
+    cluster.stop().await.unwrap();
+}
