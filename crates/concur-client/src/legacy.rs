@@ -8,6 +8,8 @@ mod erasure;
 pub(crate) mod login;
 #[cfg(feature = "admin")]
 pub(crate) mod releases;
+#[cfg(feature = "admin")]
+pub(crate) mod status;
 pub(crate) mod texts;
 
 use crate::error::is_grpc_response;

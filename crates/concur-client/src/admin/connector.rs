@@ -184,7 +184,7 @@ impl Connector {
     }
 
     /// Like [`connect_to`](Self::connect_to), over an open channel.
-    pub(super) async fn log_in_at(&self, endpoint: &str, channel: Channel) -> Result<Connection> {
+    pub(crate) async fn log_in_at(&self, endpoint: &str, channel: Channel) -> Result<Connection> {
         let connection = self.connection(endpoint.into(), channel)?;
         if self.scope != Scope::Cluster && (self.needs_login() || connection.has_token()) {
             let probe = self.scope.probe(&connection.anonymous_channel, endpoint);

@@ -1,20 +1,19 @@
 //! The status and the health of every node and namespace.
 //!
-//! One node assesses the cluster's health, in `Admin.Status`. The client also calls each node at its client address. That tests the
-//! address, and covers etcd, earlier releases, and the nodes that the first one cannot reach.
+//! One node assesses the cluster's health, in `Admin.Status`, and that report is the result. The client also calls each of the
+//! directory's nodes at its client address. That tests the address, reaches the nodes that the first one cannot, and gets the details of
+//! [`NodeStatus`] that the report lacks. `legacy/status.rs` has the polling that replaces a missing directory or report.
 
 use super::connection::{Connection, client};
-use super::connector::{Connector, MEMBER_STATUS_TIMEOUT, Purpose};
+use super::connector::{Connector, Purpose};
 use super::directory_session::DirectorySession;
 use super::error::{Error, ErrorKind, Result};
 use super::handle::Admin;
 use super::member_list::ListedMember;
 use super::shard_messages::fold_shard_messages;
 use super::tenant::list_at;
-use crate::address::is_same_address;
-use crate::cluster_check::ClusterCheck;
 use crate::directory::{ClusterView, NodeView};
-use crate::legacy::texts::{Cause, DecodeCause};
+use crate::legacy::status::{list_members, poll_members};
 use crate::scope::{Scope, locate};
 use concur_core::MemberState;
 use concur_directory::health::{self, ReportedFinding, assess_health};
@@ -24,8 +23,8 @@ use concur_proto::concur::admin::v1::{self as admin_pb, NamespaceHealth, Namespa
 use concur_proto::concur::v1::{GroupStatus, MemberStatus, StatusReply};
 use concur_proto::etcdserverpb as pb;
 use concur_proto::etcdserverpb::maintenance_client::MaintenanceClient;
-use std::collections::{BTreeMap, BTreeSet};
-use tokio::task::JoinSet;
+use std::collections::BTreeSet;
+use tokio::task::{JoinHandle, JoinSet};
 use tonic::Code;
 
 /// The status of a cluster.
@@ -54,15 +53,15 @@ pub struct NodeStatus {
     /// Its health, which does not depend on that of its namespaces.
     pub health: NodeHealth,
     /// Its name in configurations. That differs from `name` if it was added by address only.
-    member_name: String,
+    pub(crate) member_name: String,
     /// The etcd API's status response, or the error.
     etcd_status: Result<pb::StatusResponse, String>,
     /// The status of the member's groups, if it serves the native API.
-    native_status: Option<StatusReply>,
+    pub(crate) native_status: Option<StatusReply>,
     /// The problems in the member's namespaces.
     namespace_errors: Vec<String>,
     /// The primary namespace, if the directory names it. Other nodes only host other namespaces.
-    primary_namespace: Option<String>,
+    pub(crate) primary_namespace: Option<String>,
 }
 
 impl Admin {
@@ -76,21 +75,16 @@ impl Admin {
         let connector = self.connector.following(&connection);
         // The assessment waits briefly for elections, so the nodes are asked after it.
         let (health, directory) = tokio::join!(fetch_health(&connection), fetch_directory(&connector));
-        let mut tasks = Vec::new();
-        if let Some(Ok(cluster)) = &directory {
-            let primary = cluster.namespaces.iter().find(|namespace| namespace.is_primary).map(|namespace| namespace.name.clone());
-            let report = |node: &NodeView| tokio::spawn(fetch_node_report(connector.clone(), node.clone(), primary.clone()));
-            tasks.extend(cluster.nodes.iter().map(report));
+        let tasks = if let Some(Ok(cluster)) = &directory {
+            probe_nodes(&connector, cluster)
         } else {
             let members = list_members(&connector).await?;
             if let Some(Err(reason)) = &directory {
                 connector.warn(&format!("only the members of the primary namespace are shown; the directory: {reason}"));
             }
-            let member_ids: Vec<_> = members.iter().map(|member| member.id).collect();
             // etcd's tokens may be valid only at the member that issued them.
-            let connector = if health.is_some() { &connector } else { &self.connector };
-            tasks.extend(members.into_iter().map(|member| tokio::spawn(fetch_report(connector.clone(), member, member_ids.clone()))));
-        }
+            poll_members(if health.is_some() { &connector } else { &self.connector }, members)
+        };
         let mut status = ClusterStatus { nodes: Vec::new(), health: health.unwrap_or_default(), directory: directory.and_then(Result::ok) };
         for report in tasks {
             status.nodes.push(report.await.map_err(|error| Error::failed(error.to_string()))?);
@@ -214,7 +208,7 @@ impl ClusterStatus {
         })
     }
 
-    fn primary(&self) -> Option<&NamespaceStatus> {
+    pub(crate) fn primary(&self) -> Option<&NamespaceStatus> {
         self.health.namespaces.iter().find(|namespace| namespace.is_primary)
     }
 
@@ -243,13 +237,11 @@ impl ClusterStatus {
 
     /// Repeats the assessment if this client has reports that it lacked, or it came from a release without findings.
     fn complete_health(&mut self, other_reports: Vec<admin_pb::NodeStatus>) {
-        let health = &mut self.health;
-        let mut has_changed = health.nodes.iter().flat_map(|node| &node.replicas).all(|replica| replica.role.is_empty());
-        if health.nodes.is_empty() {
-            health.nodes = self.nodes.iter().map(NodeStatus::to_report).collect();
-            let primary = self.nodes.iter().find_map(NodeStatus::primary_group).map(|group| group.namespace.clone());
-            health.namespaces.extend(primary.map(|name| NamespaceStatus { name, is_primary: true, ..Default::default() }));
+        let mut has_changed = self.health.nodes.iter().flat_map(|node| &node.replicas).all(|replica| replica.role.is_empty());
+        if self.health.nodes.is_empty() {
+            self.derive_health_from_nodes();
         }
+        let health = &mut self.health;
 
         // A node whose own certificate has expired fails to connect to healthy peers too.
         let has_known_expiry = health.findings.iter().any(|finding| finding.known_cause() == Some(health::Cause::CertificateExpired));
@@ -306,26 +298,6 @@ impl ClusterStatus {
             self.health.findings.insert(0, finding.into());
         }
     }
-
-    /// Adds the nodes that vote only in other namespaces. Without a directory, their client addresses are unknown.
-    fn add_other_voters(&mut self) {
-        let Some(primary) = self.primary().cloned() else { return };
-        for node in &mut self.nodes {
-            node.primary_namespace = node.native_status.as_ref().map(|_| primary.name.clone());
-        }
-        // A voter that was added by address has a row under another name.
-        let has_primary_rows = self.nodes.iter().any(|node| node.primary_group().is_some());
-        for report in &self.health.nodes {
-            let has_row = self.nodes.iter().any(|node| node.member_name == report.name)
-                || (has_primary_rows && primary.voters.contains(&report.name));
-            if !has_row && self.health.namespaces.iter().any(|namespace| namespace.voters.contains(&report.name)) {
-                let is_reachable = report.health() != NodeHealth::Unreachable;
-                let etcd_status = if is_reachable { Ok(Default::default()) } else { Err("it does not respond to its peers".into()) };
-                let node = NodeStatus::new(&report.name, String::new(), etcd_status, None, &[]);
-                self.nodes.push(NodeStatus { primary_namespace: Some(primary.name.clone()), ..node });
-            }
-        }
-    }
 }
 
 impl NodeStatus {
@@ -379,7 +351,7 @@ impl NodeStatus {
         (self.epoch() == latest_epoch).then(|| applied_max.saturating_sub(self.applied_count()))
     }
 
-    fn new(
+    pub(crate) fn new(
         name: &str,
         endpoint: String,
         etcd_status: Result<pb::StatusResponse, String>,
@@ -431,7 +403,7 @@ impl NodeStatus {
     }
 
     /// The part of a node's report that every release provides.
-    fn to_report(&self) -> admin_pb::NodeStatus {
+    pub(crate) fn to_report(&self) -> admin_pb::NodeStatus {
         let replica = |group: &GroupStatus| {
             let name_of = |id: &u64| Some(group.members.iter().find(|member| member.node == *id)?.name.clone());
             admin_pb::ReplicaStatus {
@@ -529,30 +501,17 @@ async fn fetch_directory(connector: &Connector) -> Option<Result<ClusterView>> {
     Some(async { DirectorySession::open(connector).await?.list().await }.await)
 }
 
-/// The members of the primary namespace. If the server has no primary store, those of its own namespaces.
-async fn list_members(connector: &Connector) -> Result<Vec<pb::Member>> {
-    let connection = Connector { scope: Scope::Primary, ..connector.clone() }.connect().await?;
-    let mut members = match connection.list_members().await {
-        Ok(members) => members,
-        Err(error) => {
-            let native = connection.native_status().await.ok().filter(|native| !native.groups.is_empty()).ok_or(error)?;
-            let members = native.groups.into_iter().flat_map(|group| group.members);
-            let by_name: BTreeMap<_, _> = members.map(|member| (member.name.clone(), member)).collect();
-            let convert = |MemberStatus { node, name, client, .. }| {
-                let address = if name == native.name { connection.endpoint.clone() } else { client };
-                pb::Member { id: node, name, client_ur_ls: Vec::from_iter((!address.is_empty()).then_some(address)), ..Default::default() }
-            };
-            by_name.into_values().map(convert).collect()
-        }
-    };
-    fill_missing_addresses(connector, &mut members).await;
-    Ok(members)
-}
-
 /// The etcd API's status of a group that this API does not serve.
-fn derive_etcd_status(native: &StatusReply, group: &GroupStatus) -> pb::StatusResponse {
+pub(crate) fn derive_etcd_status(native: &StatusReply, group: &GroupStatus) -> pb::StatusResponse {
     let header = pb::ResponseHeader { member_id: native.node, revision: group.revision as i64, ..Default::default() };
     pb::StatusResponse { header: Some(header), leader: group.leader, raft_term: group.term, ..Default::default() }
+}
+
+/// Calls all nodes of the directory at once.
+fn probe_nodes(connector: &Connector, cluster: &ClusterView) -> Vec<JoinHandle<NodeStatus>> {
+    let primary = cluster.namespaces.iter().find(|namespace| namespace.is_primary).map(|namespace| namespace.name.clone());
+    let probe = |node: &NodeView| tokio::spawn(fetch_node_report(connector.clone(), node.clone(), primary.clone()));
+    cluster.nodes.iter().map(probe).collect()
 }
 
 /// Fetches the status of a node of the directory. Unless it serves the etcd API, its native status stands in for that API's.
@@ -610,56 +569,6 @@ async fn fetch_member_report(connector: Connector, member: ListedMember, namespa
     NodeStatus { id: member.id, region: member.region, primary_namespace: Some(namespace), ..status }
 }
 
-/// Fills in the client addresses of members that have not contacted the others, by probing `--endpoints`.
-async fn fill_missing_addresses(connector: &Connector, members: &mut [pb::Member]) {
-    let is_listed = |members: &[pb::Member], endpoint: &str| {
-        members.iter().flat_map(|member| &member.client_ur_ls).any(|url| is_same_address(&concur_tls::address(url), endpoint))
-    };
-    for endpoint in connector.endpoints() {
-        if members.iter().all(|member| !member.client_ur_ls.is_empty()) || is_listed(members, &endpoint) {
-            continue;
-        }
-        let warning = format!("{endpoint} is not a member of the cluster that is shown; pass it alone in --endpoints to see its own");
-        let Ok(channel) = connector.open_channel(&endpoint).await else {
-            // A new check accepts any cluster.
-            if ClusterCheck::new(&connector.options).connect(&endpoint, MEMBER_STATUS_TIMEOUT).await.is_ok() {
-                connector.warn(&warning);
-            }
-            continue;
-        };
-        let Ok(connection) = connector.log_in_at(&endpoint, channel).await else { continue };
-        let id = fetch_etcd_status(&connection).await.ok().and_then(|status| status.header).map(|header| header.member_id);
-        if let Some(member) = members.iter_mut().find(|member| Some(member.id) == id) {
-            member.client_ur_ls = vec![endpoint];
-        } else if id.is_some() {
-            connector.warn(&warning);
-        }
-    }
-}
-
-async fn fetch_report(connector: Connector, member: pb::Member, member_ids: Vec<u64>) -> NodeStatus {
-    let connector = connector.with_status_timeout();
-    let endpoint = member.client_ur_ls.first().map(|url| concur_tls::address(url)).unwrap_or_default();
-    let (etcd_status, native) = match connector.connect_to(&endpoint).await {
-        _ if endpoint.is_empty() => (Err("its client address is not known yet: pass it in --endpoints".into()), None),
-        Ok(connection) => (fetch_etcd_status(&connection).await, connection.native_status().await.ok()),
-        Err(failure) => (Err(failure.to_string()), None),
-    };
-    // Several members may advertise one load balancer.
-    let (etcd_status, native) = match native {
-        Some(other) if other.node != member.id && member_ids.contains(&other.node) => {
-            (Err(format!("{} responds at its address", other.name)), None)
-        }
-        _ => (etcd_status, native),
-    };
-    let is_store = !etcd_status.as_ref().is_err_and(|error| Cause::of_message(error) == Cause::PrimaryNotHosted);
-    let derived = native.as_ref().filter(|_| !is_store).and_then(|native| {
-        Some(derive_etcd_status(native, native.groups.iter().find(|group| group.namespace == "default").or(native.groups.first())?))
-    });
-    let etcd_status = etcd_status.or_else(|error| derived.ok_or(error));
-    NodeStatus { id: member.id, ..NodeStatus::new(&member.name, endpoint, etcd_status, native, &member_ids) }
-}
-
 /// Returns the problems of a node's storage and namespaces, except those that the etcd API has already reported.
 fn node_errors(etcd_status: &Result<pb::StatusResponse, String>, native: Option<&StatusReply>, listed_member_ids: &[u64]) -> Vec<String> {
     let groups = native.iter().flat_map(|native| &native.groups);
@@ -685,7 +594,7 @@ fn namespace_errors(group: &GroupStatus, listed_member_ids: &[u64]) -> Vec<Strin
     group.alarms.iter().map(|alarm| format!("{alarm} in namespace {namespace}")).chain(unreachable_voters).collect()
 }
 
-async fn fetch_etcd_status(connection: &Connection) -> Result<pb::StatusResponse, String> {
+pub(crate) async fn fetch_etcd_status(connection: &Connection) -> Result<pb::StatusResponse, String> {
     let response = connection.attempt(client!(MaintenanceClient, connection).status(pb::StatusRequest {})).await;
     Ok(response.map_err(|status| status.message().to_owned())?.into_inner())
 }
