@@ -4,19 +4,23 @@
 //! branches of its builders that precede this fallback, so compare them again when that crate changes.
 
 use crate::bucket::Bucket;
+use crate::retry::RetryLimits;
+use crate::transport::Connector;
 use concur_backup::BackupStorage;
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, Checksum};
 use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
 use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
-use object_store::{BackoffConfig, ClientOptions, RetryConfig};
+use object_store::{Certificate, ClientOptions, RetryConfig};
+use rustls::RootCertStore;
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
 use std::collections::BTreeMap;
 use std::io::{Error, Result};
 use std::str::FromStr;
 use std::sync::Arc;
-use std::time::Duration;
 
-const RETRIES_MAX: usize = 6;
-const BACKOFF_MAX: Duration = Duration::from_secs(2);
+const PROFILE_REFUSAL: &str = "there are no credentials, because AWS_PROFILE and the files in ~/.aws are not read: put the profile's keys into \
+    the environment with `eval \"$(aws configure export-credentials --format env)\"`, and set AWS_REGION";
 
 /// Opens the objects below an `s3://`, `gs://` or `az://` URL, with the provider's environment variables. It sends no request.
 ///
@@ -25,10 +29,15 @@ const BACKOFF_MAX: Duration = Duration::from_secs(2);
 /// Fails if a variable is invalid, or if none has credentials and those of the instance are not allowed.
 pub fn open(url: &str, allow_instance_credentials: bool) -> Result<Arc<dyn BackupStorage>> {
     let variables = std::env::vars_os().filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
-    open_with(url, allow_instance_credentials, &Vec::from_iter(variables))
+    open_with(url, allow_instance_credentials, &Vec::from_iter(variables), RetryLimits::DEFAULT)
 }
 
-fn open_with(url: &str, allow_instance_credentials: bool, variables: &[(String, String)]) -> Result<Arc<dyn BackupStorage>> {
+pub(crate) fn open_with(
+    url: &str,
+    allow_instance_credentials: bool,
+    variables: &[(String, String)],
+    limits: RetryLimits,
+) -> Result<Arc<dyn BackupStorage>> {
     let (scheme, address) = url.split_once("://").unwrap_or_default();
     let (bucket, prefix) = address.split_once('/').unwrap_or((address, ""));
 
@@ -37,6 +46,8 @@ fn open_with(url: &str, allow_instance_credentials: bool, variables: &[(String, 
     let overrides = variables.iter().filter_map(|(name, value)| Some((name.strip_suffix(&suffix)?.to_owned(), value.clone())));
     let variables = &BTreeMap::from_iter(variables.iter().cloned().chain(overrides));
 
+    let variable = |name: &str| variables.get(name).map(|value| value.trim()).filter(|value| !value.is_empty());
+
     let require = |has_credentials: bool, names: &str| {
         let message = format!("there are no credentials: set {names}, or pass --instance-credentials to use this machine's");
         if has_credentials || allow_instance_credentials { Ok(()) } else { Err(Error::other(message)) }
@@ -44,33 +55,44 @@ fn open_with(url: &str, allow_instance_credentials: bool, variables: &[(String, 
 
     // This fails only if the program has already chosen a provider.
     let _ = rustls::crypto::ring::default_provider().install_default();
-    let backoff = BackoffConfig { max_backoff: BACKOFF_MAX, ..BackoffConfig::default() };
-    let retry = RetryConfig { backoff, max_retries: RETRIES_MAX, ..RetryConfig::default() };
-    // `Bucket` limits each request by its size.
+    // `Retrier` limits and repeats the requests.
+    let retry = RetryConfig { max_retries: 0, ..RetryConfig::default() };
     let client = ClientOptions::new().with_timeout_disabled();
 
     match scheme {
         "s3" => {
-            let builder = AmazonS3Builder::new().with_client_options(client).with_retry(retry);
+            let private_cas = variable("AWS_CA_BUNDLE").map(read_ca_bundle).transpose()?.unwrap_or_default();
+            let client = private_cas.into_iter().fold(client, ClientOptions::with_root_certificate);
+            let builder = AmazonS3Builder::new().with_client_options(client).with_retry(retry).with_http_connector(Connector);
             let builder = configure(builder, "AWS_", variables, AmazonS3Builder::with_config)?.with_bucket_name(bucket);
-            require(has_aws_credentials(&builder), "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY")?;
+            if let Err(error) = require(has_aws_credentials(&builder), "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY") {
+                return Err(if variable("AWS_PROFILE").is_some() { Error::other(PROFILE_REFUSAL) } else { error });
+            }
 
             let setting = |key| builder.get_config_value(&key);
             let is_aws = setting(AmazonS3ConfigKey::Endpoint).or(setting(AmazonS3ConfigKey::S3Endpoint)).is_none();
             let region = is_aws.then(|| setting(AmazonS3ConfigKey::Region).unwrap_or("us-east-1".into()));
-            Ok(Arc::new(Bucket::new(builder.build()?, prefix, region)?))
+            let bucket = Bucket::new(builder.clone().build()?, prefix, region, limits)?;
+            if setting(AmazonS3ConfigKey::Checksum).is_some() {
+                return Ok(Arc::new(bucket));
+            }
+            Ok(Arc::new(bucket.with_checksum_fallback(move || builder.clone().with_checksum_algorithm(Checksum::SHA256).build())))
         }
         "gs" => {
-            let builder = GoogleCloudStorageBuilder::new().with_client_options(client).with_retry(retry);
+            let builder = GoogleCloudStorageBuilder::new().with_client_options(client).with_retry(retry).with_http_connector(Connector);
             let builder = configure(builder, "GOOGLE_", variables, GoogleCloudStorageBuilder::with_config)?.with_bucket_name(bucket);
             require(has_google_credentials(&builder), "GOOGLE_APPLICATION_CREDENTIALS")?;
-            Ok(Arc::new(Bucket::new(builder.build()?, prefix, None)?))
+
+            let explain = |error: object_store::Error| {
+                variable("GOOGLE_APPLICATION_CREDENTIALS").and_then(unsupported_google_credentials).unwrap_or_else(|| error.into())
+            };
+            Ok(Arc::new(Bucket::new(builder.build().map_err(explain)?, prefix, None, limits)?))
         }
         "az" => {
-            let builder = MicrosoftAzureBuilder::new().with_client_options(client).with_retry(retry);
+            let builder = MicrosoftAzureBuilder::new().with_client_options(client).with_retry(retry).with_http_connector(Connector);
             let builder = configure(builder, "AZURE_", variables, MicrosoftAzureBuilder::with_config)?.with_container_name(bucket);
             require(has_azure_credentials(&builder), "AZURE_STORAGE_ACCOUNT_NAME and AZURE_STORAGE_ACCOUNT_KEY")?;
-            Ok(Arc::new(Bucket::new(builder.build()?, prefix, None)?))
+            Ok(Arc::new(Bucket::new(builder.build()?, prefix, None, limits)?))
         }
         _ => Err(Error::other("expected s3://, gs:// or az://")),
     }
@@ -107,6 +129,37 @@ fn configure<B, K: FromStr>(mut builder: B, prefix: &str, variables: &BTreeMap<S
     Ok(builder)
 }
 
+fn read_ca_bundle(path: &str) -> Result<Vec<Certificate>> {
+    let refusal = |reason: String| Error::other(format!("AWS_CA_BUNDLE must name a file of PEM certificates, but {path} {reason}"));
+    let contents = std::fs::read(path).map_err(|error| refusal(format!("cannot be read: {error}")))?;
+
+    let mut certificates = Vec::new();
+    for certificate in CertificateDer::pem_slice_iter(&contents) {
+        // `reqwest` would report a damaged certificate as "builder error".
+        let certificate = certificate.ok().filter(|certificate| RootCertStore::empty().add(certificate.clone()).is_ok());
+        let certificate = certificate.ok_or_else(|| refusal("has a damaged one".into()))?;
+        certificates.push(Certificate::from_der(&certificate)?);
+    }
+    if certificates.is_empty() {
+        return Err(refusal("has none".into()));
+    }
+    Ok(certificates)
+}
+
+/// The refusal of a value of `GOOGLE_APPLICATION_CREDENTIALS` that `object_store` cannot use, if it has a known remedy.
+fn unsupported_google_credentials(path: &str) -> Option<Error> {
+    if path.starts_with('{') {
+        return Some(Error::other("GOOGLE_APPLICATION_CREDENTIALS must name a file; put a key itself into GOOGLE_SERVICE_ACCOUNT_KEY"));
+    }
+
+    let credentials: serde_json::Value = serde_json::from_slice(&std::fs::read(path).ok()?).ok()?;
+    let kind = credentials["type"].as_str().filter(|kind| !matches!(*kind, "service_account" | "authorized_user"))?;
+    Some(Error::other(format!(
+        "{path} has credentials of the type {kind:?}, which is not supported: name a service account's key in \
+         GOOGLE_APPLICATION_CREDENTIALS, or unset it and pass --instance-credentials on GKE or Compute Engine"
+    )))
+}
+
 fn has_aws_credentials(builder: &AmazonS3Builder) -> bool {
     use AmazonS3ConfigKey::*;
     let has = |key| builder.get_config_value(&key).is_some();
@@ -140,11 +193,20 @@ mod tests {
     /// Each case fails before a client exists.
     #[test]
     fn invalid_variables_and_implicit_instance_credentials_are_refused() {
+        let directory = concur_testkit::TempDir::new("credentials");
+        std::fs::write(directory.file("federation.json"), r#"{"type": "external_account"}"#).unwrap();
+        let federation = format!("GOOGLE_APPLICATION_CREDENTIALS={}", directory.file("federation.json"));
+
         let guard = "--instance-credentials";
         let container =
             "AWS_CONTAINER_CREDENTIALS_FULL_URI=a AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE=b AWS_CONTAINER_CREDENTIALS_RELATIVE_URI=c";
         for (scheme, variables, reason) in [
-            ("s3", "AWS_ACCESS_KEY_ID= AWS_SECRET_ACCESS_KEY= AWS_PROFILE=a", guard),
+            ("s3", "AWS_ACCESS_KEY_ID= AWS_SECRET_ACCESS_KEY= AWS_PROFILE=", guard),
+            ("s3", "AWS_PROFILE=a", "aws configure export-credentials"),
+            ("s3", "AWS_CA_BUNDLE_FOR_BUCKET=missing.pem", "missing.pem cannot be read"),
+            ("s3", "AWS_CA_BUNDLE=Cargo.toml", "Cargo.toml has none"),
+            ("gs", "GOOGLE_APPLICATION_CREDENTIALS={}", "must name a file"),
+            ("gs", federation.as_str(), "the type \"external_account\", which is not supported"),
             ("s3", "AWS_ROLE_ARN=a AWS_CONTAINER_CREDENTIALS_FULL_URI=b", guard),
             ("s3", container, guard),
             ("gs", "GOOGLE_APPLICATION_CREDENTIALS=", guard),
@@ -158,7 +220,8 @@ mod tests {
             ("s3", "AWS_SESSION_TOKEN=a\nb", "control character"),
         ] {
             let pairs = variables.split(' ').filter_map(|pair| pair.split_once('=')).map(|(name, value)| (name.into(), value.into()));
-            let error = open_with(&format!("{scheme}://bucket"), false, &Vec::from_iter(pairs)).err().expect(variables);
+            let error =
+                open_with(&format!("{scheme}://bucket"), false, &Vec::from_iter(pairs), RetryLimits::DEFAULT).err().expect(variables);
             assert!(error.to_string().contains(reason), "{variables}: {error}");
         }
     }
