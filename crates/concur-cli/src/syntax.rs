@@ -58,6 +58,11 @@ pub(crate) fn parse_with(definition: &mut Command, mut arguments: Vec<OsString>)
     let may_want_listing = (is_command("lock") || is_command("elect")) && !has_word("--");
     respell(root, &mut arguments);
     let matches = root.try_get_matches_from_mut(&arguments).map_err(|mut error| {
+        // A PEM key begins with hyphens, so clap would quote it as an unknown flag.
+        if error.get(ContextKind::InvalidArg).is_some_and(|flag| flag.to_string().contains("PRIVATE KEY-----")) {
+            let message = "a private key was given in place of a file's name; save it in a file, and name that file\n";
+            return clap::Error::raw(ErrorKind::InvalidValue, message);
+        }
         if error.kind() == ErrorKind::UnknownArgument
             && error.get(ContextKind::InvalidArg).is_some_and(|flag| flag.to_string() == "--keyspace")
         {

@@ -163,6 +163,7 @@ fn unsafe_or_inconsistent_start_is_refused() {
     fs::write(cluster.dir().join("root-password"), "\n").unwrap();
     cluster.command(0).assert_fails_with(1, &["1 to 72 bytes"]);
     cluster.command_with(0, &["--restore", &cluster.dir().file("missing")]).assert_fails_with(1, &["cannot use --restore"]);
+    cluster.command_with(0, &["--restore", "/tmp/concur-missing-backup"]).assert_fails_with(1, &["systemd unit", "cannot see /tmp"]);
     cluster.set_initial_members(0..2);
     fs::rename(cluster.data_dir(0), cluster.data_dir(1)).unwrap();
     cluster.command(1).assert_fails_with(1, &["belongs to the node n0"]);

@@ -57,6 +57,9 @@ impl Cipher<'_> {
 fn check_key_file(file: &Path) -> Result<()> {
     let failure = |reason: &str| Error::other(format!("cannot use the key file {}: {reason}", file.display()));
     if !file.is_file() {
+        if is_private_key(&file.to_string_lossy()) {
+            return Err(Error::other("a private key was given in place of a file's name; save it in a file, and name that file"));
+        }
         return Err(failure("it is missing or not a regular file; each object reads it again, which a pipe does not allow"));
     }
 
@@ -65,5 +68,26 @@ fn check_key_file(file: &Path) -> Result<()> {
     match start {
         [0xef, 0xbb] | [0xff, 0xfe] | [0xfe, 0xff] => Err(failure("`age` rejects its byte order mark; save it as ASCII")),
         _ => Ok(()),
+    }
+}
+
+/// Whether a text has a private key of `age`, of one of its plugins or of SSH, which no message may repeat.
+fn is_private_key(text: &str) -> bool {
+    let text = text.to_uppercase();
+    ["AGE-SECRET-KEY-1", "AGE-SECRET-KEY-PQ-1", "AGE-PLUGIN-", "PRIVATE KEY-----"].iter().any(|marker| text.contains(marker))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn private_key_in_place_of_a_file_is_not_repeated() {
+        let ssh_key = "-----BEGIN OPENSSH PRIVATE KEY-----\nQQQQ\n-----END OPENSSH PRIVATE KEY-----";
+        for key in ["AGE-SECRET-KEY-1QQQQ", "# created: today\nAGE-SECRET-KEY-1QQQQ", ssh_key] {
+            let error = check_key_file(Path::new(key)).unwrap_err().to_string();
+            assert!(error.contains("a private key was given") && !error.contains("QQQQ"), "{error}");
+        }
+        assert!(check_key_file(Path::new("age-secret-key.txt")).unwrap_err().to_string().contains("age-secret-key.txt"));
     }
 }

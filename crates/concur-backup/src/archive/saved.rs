@@ -7,10 +7,12 @@ use crate::files::StagingArea;
 use crate::restore::{Summary, check_machine_state, inspect_snapshot};
 use concur_directory::{AuditChain, AuditEntry};
 use std::fs::File;
-use std::io::{BufRead, BufReader, Read, Result, Write};
+use std::io::{BufRead, BufReader, Error, ErrorKind, Read, Result, Write};
 use std::path::{Path, PathBuf};
 
 const AUDIT_LINE_BYTES_MAX: u64 = 1 << 20;
+/// The directories that `PrivateTmp` and `ProtectHome` hide from a service.
+const HIDDEN_DIRECTORIES: [&str; 5] = ["/tmp", "/var/tmp", "/home", "/root", "/run/user"];
 
 /// A backup whose manifest has been read. An archive is unpacked into a private temporary directory, which lasts as long as this value.
 #[derive(Debug)]
@@ -38,6 +40,22 @@ impl SavedBackup {
             return Self::from_archive(&name, File::open(path).map_err(with_context(format!("cannot read {name}")))?, None);
         }
         Ok(Self { name, manifest: Manifest::read(path)?.0, directory: path.to_owned(), _temporary_directory: None })
+    }
+
+    /// Like [`open`](Self::open), for a node that may run under systemd.
+    ///
+    /// # Errors
+    ///
+    /// As for [`open`](Self::open). If the packaged unit hides the path, the error says so.
+    pub fn open_in_service(path: &Path) -> Result<Self> {
+        Self::open(path).map_err(|error| {
+            let is_invisible = matches!(error.kind(), ErrorKind::NotFound | ErrorKind::PermissionDenied);
+            let Some(hidden) = HIDDEN_DIRECTORIES.iter().find(|directory| is_invisible && path.starts_with(directory)) else {
+                return error;
+            };
+            let remedy = "put the backup elsewhere, such as in /var/backups, and let the user `concur` read it";
+            Error::new(error.kind(), format!("{error}. Under its systemd unit the node cannot see {hidden}: {remedy}"))
+        })
     }
 
     /// Reads a `tar` stream to its end. Its files may take `spool_bytes_max`, or [the default](Self::default_spool_bytes_max).

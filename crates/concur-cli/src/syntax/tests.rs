@@ -112,6 +112,13 @@ fn variables_with_secrets_hide_their_values() {
 }
 
 #[test]
+fn private_key_in_place_of_a_file_is_not_quoted_as_an_unknown_flag() {
+    let key = "-----BEGIN OPENSSH PRIVATE KEY-----\nQQQQ\n-----END OPENSSH PRIVATE KEY-----";
+    let error = parse(["concur", "backup", "verify", "saved", "--identity", key]).unwrap_err().to_string();
+    assert!(error.contains("a private key was given") && !error.contains("QQQQ"), "{error}");
+}
+
+#[test]
 fn guesses_reach_their_commands() {
     for (line, path) in [
         ("nodes -o json", "node list"),

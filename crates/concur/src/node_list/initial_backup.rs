@@ -71,7 +71,7 @@ impl<'a> InitialBackup<'a> {
     }
 
     fn open_backups(&mut self) -> std::io::Result<()> {
-        self.files = self.list.backups.iter().map(|path| SavedBackup::open(path)).collect::<Result<_, _>>()?;
+        self.files = self.list.backups.iter().map(|path| SavedBackup::open_in_service(path)).collect::<Result<_, _>>()?;
         if !self.files.is_empty() {
             let merged = MergedBackup::new(&self.files)?;
             if !self.list.allow_mixed_cuts {
