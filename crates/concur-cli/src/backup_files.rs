@@ -8,7 +8,11 @@ use concur_backup::files::StagingArea;
 use concur_backup::{BackupLocation, SavedBackup, StoredBackup};
 use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
 use tokio::signal::unix::{SignalKind, signal};
+
+/// The number of backups that the warnings about `latest` name. A series may have thousands of archived ones.
+const PASSED_OVER_NAMES_MAX: usize = 5;
 
 #[derive(Debug, Args)]
 pub(crate) struct SpoolArgs {
@@ -21,12 +25,15 @@ pub(crate) struct SpoolArgs {
 #[derive(Debug, Args)]
 pub(crate) struct BackupReaderArgs {
     /// File with a private key for `age`, which decrypts backups; repeat it for several
-    #[arg(long, env = "CONCUR_BACKUP_IDENTITY", value_name = "FILE")]
+    #[arg(long, env = "CONCUR_BACKUP_IDENTITY", hide_env_values = true, value_name = "FILE")]
     identity: Vec<PathBuf>,
     #[command(flatten)]
     storage: StorageArgs,
     #[command(flatten)]
     spool: SpoolArgs,
+    /// The results of `find_stored`. Finding `latest` reads every index of its series, so a command does that once.
+    #[arg(skip)]
+    found: Mutex<Vec<(BackupLocation, StoredBackup)>>,
 }
 
 impl BackupReaderArgs {
@@ -39,13 +46,14 @@ impl BackupReaderArgs {
     /// Returns `None` for a plain directory or an archive.
     pub(crate) fn find_stored(&self, location: &BackupLocation) -> CliResult<Option<StoredBackup>> {
         let Some((series, name)) = location.split() else { return Ok(None) };
-        let backup = self.storage.open_series(&series)?.find(name).map_err(input_failure)?;
-        if let count @ 1.. = backup.newer_flawed_count {
-            let warning = format!(
-                "{location} passes over {count} newer, but incomplete, stale, disputed or inconsistent backups; see `concur backup list`"
-            );
-            print_message(MessageKind::Warning, &warning);
+        let mut found = self.found.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((_, backup)) = found.iter().find(|(known, _)| known == location) {
+            return Ok(Some(backup.clone()));
         }
+
+        let backup = self.storage.open_series(&series)?.find(name).map_err(input_failure)?;
+        warn_of_passed_over(location, &backup);
+        found.push((location.clone(), backup.clone()));
         Ok(Some(backup))
     }
 
@@ -78,6 +86,15 @@ impl BackupReaderArgs {
             (None, _) => SavedBackup::from_archive("standard input", io::stdin().lock(), options.spool_bytes_max),
         };
         locations.iter().map(|location| open(location, self.find_stored(location)?).map_err(input_failure)).collect()
+    }
+}
+
+fn warn_of_passed_over(location: &BackupLocation, latest: &StoredBackup) {
+    for (name, reason) in latest.passed_over.iter().rev().take(PASSED_OVER_NAMES_MAX) {
+        print_message(MessageKind::Warning, &format!("{location} passes over {name}: {reason}").replace(char::is_control, " "));
+    }
+    if let count @ 1.. = latest.passed_over.len().saturating_sub(PASSED_OVER_NAMES_MAX) {
+        print_message(MessageKind::Warning, &format!("{location} passes over {count} more; see `concur backup list`"));
     }
 }
 

@@ -18,7 +18,7 @@ pub(super) struct Marker {
     pub(super) identity: Option<ClusterIdentity>,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Index {
     pub(super) version: u64,
     pub(super) encrypted: bool,
@@ -28,7 +28,7 @@ pub(super) struct Index {
 }
 
 /// An object as it is stored: compressed and encrypted.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct IndexEntry {
     pub(super) bytes: u64,
     pub(super) sha256: String,

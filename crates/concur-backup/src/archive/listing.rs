@@ -14,6 +14,8 @@ use std::path::PathBuf;
 
 /// The age at which an unfinished backup is taken to have no writer.
 const UNFINISHED_AGE_MAX_MS: u64 = 7 * 24 * 3600 * 1000;
+/// The number of backups that a listing reads at once.
+const READERS_MAX: usize = 8;
 
 /// The result of [`BackupSeries::list`].
 #[derive(Debug, Default)]
@@ -23,65 +25,51 @@ pub struct SeriesListing {
     pub backups: Vec<StoredBackup>,
     /// The names of running and interrupted uploads.
     pub unfinished: Vec<String>,
-    /// The other names without a readable index, each with the reason.
+    /// The other names without a readable index, such as archived backups, each with the reason.
     pub unreadable: BTreeMap<String, String>,
 }
 
+/// How much a listing reads of each backup that has an index.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ListingDepth {
+    Index,
+    /// Also the names and ETags of its objects, which take a second request.
+    Objects,
+}
+
+/// The contents of one name in a series.
+enum SeriesEntry {
+    Backup(Box<StoredBackup>),
+    Unfinished,
+    Unreadable(Error),
+    /// A file, or a backup that another run has just removed.
+    Absent,
+}
+
 impl BackupSeries {
-    /// Reads every index.
+    /// Reads every index, and lists the objects of each backup.
     ///
     /// # Errors
     ///
-    /// Fails if a request does.
+    /// Fails if a request does. A fault of one backup only makes it [unreadable](SeriesListing::unreadable).
     pub fn list(&self) -> Result<SeriesListing> {
-        let mut listing = SeriesListing::default();
-        for name in self.list_objects("")?.into_keys().filter(|name| name.starts_with(Self::NAME_PREFIX)) {
-            let etags = self.list_objects(&name)?;
-            if etags.is_empty() {
-                continue;
-            }
-            match self.open(&name) {
-                Ok(backup) => listing.backups.push(StoredBackup { etags, ..backup }),
-                Err(_) if etags.contains_key(Manifest::FILE_NAME) => {
-                    listing.unreadable.insert(name.clone(), format!("{} is a plain backup, which has no index", self.location_of(&name)));
-                }
-                Err(error) if error.kind() == ErrorKind::NotFound && etags.contains_key(MARKER_NAME) => listing.unfinished.push(name),
-                Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::InvalidData) => {
-                    listing.unreadable.insert(name, error.to_string());
-                }
-                Err(error) => return Err(error),
-            }
-        }
-        listing.backups.sort_by_key(|backup| backup.summary().time_ms);
-        Ok(listing)
+        self.list_to(ListingDepth::Objects)
     }
 
     /// Finds a backup by its name. [`BackupLocation::LATEST`] is the newest complete and current one.
     ///
     /// # Errors
     ///
-    /// Fails if it has no valid index. The latest is also refused among several clusters, so that an empty one cannot hide a lost one.
+    /// Fails if it has no valid index. The latest is also refused if a newer backup is unreadable, and among good backups of several
+    /// clusters, regions or keyspaces, so that an empty cluster cannot hide a lost one.
     pub fn find(&self, name: &str) -> Result<StoredBackup> {
-        if name != BackupLocation::LATEST {
-            let hint = "name a finished backup from `concur backup list`, or add /latest to a series";
-            let add_hint = |error: Error| Error::new(error.kind(), format!("{error}; {hint}"));
-            return self.open(name).map_err(|error| if error.kind() == ErrorKind::NotFound { add_hint(error) } else { error });
+        if name == BackupLocation::LATEST {
+            return self.find_latest();
         }
 
-        let refusal = |reason: &str| invalid(format!("{}: {reason}; choose a name from `concur backup list`", self.location_of(name)));
-        let SeriesListing { mut backups, unreadable, .. } = self.list()?;
-        let position = backups.iter().rposition(|backup| backup.summary().is_good());
-        if let Some((_, reason)) = unreadable.last_key_value().filter(|(name, _)| position.is_none_or(|good| **name > backups[good].name)) {
-            return Err(refusal(reason));
-        }
-        let position = position.ok_or_else(|| refusal("there is no complete and current backup"))?;
-        let latest = backups.remove(position);
-
-        let is_comparable = |other: &Manifest| other.has_same_coverage(latest.summary()) && other.is_same_cluster(latest.summary());
-        if let Some(other) = backups.iter().rfind(|other| !is_comparable(other.summary())) {
-            return Err(refusal(&format!("{} and {} are of different clusters, regions or keyspaces", other.name, latest.name)));
-        }
-        Ok(StoredBackup { newer_flawed_count: backups.len() - position, ..latest })
+        let hint = "name a finished backup from `concur backup list`, or add /latest to a series";
+        let add_hint = |error: Error| Error::new(error.kind(), format!("{error}; {hint}"));
+        self.open(name).map_err(|error| if error.kind() == ErrorKind::NotFound { add_hint(error) } else { error })
     }
 
     /// Applies the rules of [`prune_backups`](super::prune_backups) after `newest` was saved, and removes its cluster's abandoned uploads.
@@ -92,6 +80,9 @@ impl BackupSeries {
     /// Fails if `newest` is not listed, or if a listing or a deletion fails.
     pub fn prune(&self, newest: &str, keep: NonZeroUsize, spared_cuts: &BTreeSet<String>) -> Result<PrunedBackups> {
         let SeriesListing { mut backups, unfinished, unreadable } = self.list()?;
+        if let Some(reason) = unreadable.get(newest) {
+            return Err(Error::other(reason.clone()));
+        }
         let position = backups.iter().position(|backup| backup.name == newest);
         let newest = backups.remove(position.ok_or_else(|| Error::new(ErrorKind::NotFound, "it is no longer listed"))?);
         let has_original_name = |name: &String| name.len() == newest.name.len();
@@ -112,6 +103,109 @@ impl BackupSeries {
         Ok(result)
     }
 
+    /// Reads every index, because any of them may show another cluster.
+    fn find_latest(&self) -> Result<StoredBackup> {
+        let location = self.location_of(BackupLocation::LATEST);
+        let refusal = |reason: &str| invalid(format!("{location}: {reason}; choose a name from `concur backup list`"));
+        let SeriesListing { mut backups, unfinished, unreadable } = self.list_to(ListingDepth::Index)?;
+
+        let position = backups.iter().rposition(|backup| backup.summary().is_good());
+        if let Some((_, reason)) = unreadable.last_key_value().filter(|(name, _)| position.is_none_or(|good| **name > backups[good].name)) {
+            return Err(refusal(reason));
+        }
+        let position = position.ok_or_else(|| refusal("there is no complete and current backup"))?;
+        let latest = backups.remove(position);
+
+        let mut passed_over = unreadable;
+        let newer_unfinished = unfinished.into_iter().filter(|name| *name > latest.name);
+        passed_over.extend(newer_unfinished.map(|name| (name, "it is unfinished".into())));
+
+        let flaw = "it is incomplete, stale, disputed or inconsistent";
+        for (other_position, other) in backups.iter().enumerate().rev() {
+            let is_comparable = other.summary().has_same_coverage(latest.summary()) && other.summary().is_same_cluster(latest.summary());
+            if !is_comparable && other.summary().is_good() {
+                return Err(refusal(&format!("{} and {} are of different clusters, regions or keyspaces", other.name, latest.name)));
+            }
+
+            if !is_comparable {
+                passed_over.insert(other.name.clone(), format!("{flaw}, and of another cluster, region or keyspace"));
+            } else if other_position >= position {
+                passed_over.insert(other.name.clone(), flaw.into());
+            }
+        }
+        Ok(StoredBackup { newer_flawed_count: backups.len() - position, passed_over, ..latest })
+    }
+
+    fn list_to(&self, depth: ListingDepth) -> Result<SeriesListing> {
+        let names = Vec::from_iter(self.list_objects("")?.into_keys().filter(|name| name.starts_with(Self::NAME_PREFIX)));
+        let entries = self.read_entries(&names, depth)?;
+
+        let mut listing = SeriesListing::default();
+        let mut denial = None;
+        for (name, entry) in names.into_iter().zip(entries) {
+            match entry {
+                SeriesEntry::Backup(backup) => listing.backups.push(*backup),
+                SeriesEntry::Unfinished => listing.unfinished.push(name),
+                SeriesEntry::Unreadable(error) => {
+                    listing.unreadable.insert(name, error.to_string());
+                    if error.kind() == ErrorKind::PermissionDenied {
+                        denial = Some(error);
+                    }
+                }
+                SeriesEntry::Absent => {}
+            }
+        }
+
+        // Credentials that open no backup are at fault themselves.
+        if let Some(error) = denial.filter(|_| listing.backups.is_empty()) {
+            return Err(error);
+        }
+        listing.backups.sort_by_key(|backup| backup.summary().time_ms);
+        Ok(listing)
+    }
+
+    /// Returns the entries in the order of `names`.
+    fn read_entries(&self, names: &[String], depth: ListingDepth) -> Result<Vec<SeriesEntry>> {
+        let read_share = |share: &[String]| share.iter().map(|name| self.read_entry(name, depth)).collect::<Result<Vec<_>>>();
+        let shares = names.chunks(names.len().div_ceil(READERS_MAX).max(1));
+
+        std::thread::scope(|scope| {
+            let readers = Vec::from_iter(shares.map(|share| scope.spawn(move || read_share(share))));
+            let mut entries = Vec::new();
+            for reader in readers {
+                entries.extend(reader.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?);
+            }
+            Ok(entries)
+        })
+    }
+
+    /// Reads the index before it lists the objects. In the other order, an upload that finishes meanwhile would seem to lack some.
+    fn read_entry(&self, name: &str, depth: ListingDepth) -> Result<SeriesEntry> {
+        let opened = match self.open(name) {
+            Ok(backup) if depth == ListingDepth::Index => return Ok(SeriesEntry::Backup(backup.into())),
+            Err(error) if !concerns_one_backup(&error) => return Err(error),
+            opened => opened,
+        };
+        let etags = match self.list_objects(name) {
+            Ok(etags) => etags,
+            Err(error) if concerns_one_backup(&error) => return Ok(SeriesEntry::Unreadable(error)),
+            Err(error) => return Err(error),
+        };
+
+        Ok(match opened {
+            _ if etags.is_empty() => SeriesEntry::Absent,
+            Ok(backup) => {
+                let missing_objects = backup.index.objects.keys().filter(|object| !etags.contains_key(*object)).cloned().collect();
+                SeriesEntry::Backup(StoredBackup { etags, missing_objects, ..backup }.into())
+            }
+            Err(_) if etags.contains_key(Manifest::FILE_NAME) => {
+                SeriesEntry::Unreadable(invalid(format!("{} is a plain backup, which has no index", self.location_of(name))))
+            }
+            Err(error) if error.kind() == ErrorKind::NotFound && etags.contains_key(MARKER_NAME) => SeriesEntry::Unfinished,
+            Err(error) => SeriesEntry::Unreadable(error),
+        })
+    }
+
     /// Deletes the index first and the marker last, so that an interruption leaves an unfinished backup.
     fn remove<'a>(&self, name: &str, objects: impl Iterator<Item = &'a String>) -> Result<()> {
         let contents = objects.map(String::as_str).filter(|object| ![INDEX_NAME, MARKER_NAME].contains(object));
@@ -129,8 +223,22 @@ impl BackupSeries {
             let reason = format!("its version is {}, but this release reads only version {INDEX_VERSION}", index.version);
             return Err(self.failure("read", name)(invalid(reason)));
         }
-        Ok(StoredBackup { series: self.clone(), name: name.into(), index, etags: BTreeMap::new(), newer_flawed_count: 0 })
+        Ok(StoredBackup {
+            series: self.clone(),
+            name: name.into(),
+            index,
+            etags: BTreeMap::new(),
+            newer_flawed_count: 0,
+            passed_over: BTreeMap::new(),
+            missing_objects: Vec::new(),
+        })
     }
+}
+
+/// Whether an error says that one backup is missing, damaged, archived or another owner's, while the storage works.
+fn concerns_one_backup(error: &Error) -> bool {
+    use ErrorKind::{InvalidData, NotADirectory, NotFound, PermissionDenied, Unsupported};
+    matches!(error.kind(), NotFound | NotADirectory | InvalidData | Unsupported | PermissionDenied)
 }
 
 impl Prunable for StoredBackup {
@@ -156,5 +264,175 @@ impl Prunable for StoredBackup {
 
     fn remove(&self) -> Result<bool> {
         self.series.remove(&self.name, self.etags.keys()).map(|()| true)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::storage::BackupStorage;
+    use super::*;
+    use serde_json::{Value, json};
+    use std::io::{Cursor, Read};
+    use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+    use std::sync::{Arc, Mutex};
+
+    const SNAPSHOT: &str = "default.snapshot.gz";
+
+    /// A bucket in memory that counts its requests.
+    #[derive(Default)]
+    struct MemoryStorage {
+        objects: Mutex<BTreeMap<String, Vec<u8>>>,
+        /// The error of each backup that cannot be read.
+        read_faults: Mutex<BTreeMap<String, ErrorKind>>,
+        locked_backup: Option<String>,
+        request_count: AtomicUsize,
+    }
+
+    impl BackupStorage for MemoryStorage {
+        fn put(&self, key: &str, contents: &mut dyn Read) -> Result<Option<String>> {
+            self.create(key, std::io::read_to_string(contents)?.as_bytes()).map(|()| None)
+        }
+
+        fn create(&self, key: &str, contents: &[u8]) -> Result<()> {
+            self.objects.lock().unwrap().insert(key.into(), contents.into());
+            Ok(())
+        }
+
+        fn get(&self, key: &str) -> Result<Box<dyn Read + Send>> {
+            self.request_count.fetch_add(1, SeqCst);
+            if let Some(kind) = self.read_faults.lock().unwrap().get(key.split('/').next().unwrap()) {
+                return Err((*kind).into());
+            }
+            Ok(Box::new(Cursor::new(self.objects.lock().unwrap().get(key).ok_or(ErrorKind::NotFound)?.clone())))
+        }
+
+        fn list(&self, prefix: &str) -> Result<BTreeMap<String, Option<String>>> {
+            self.request_count.fetch_add(1, SeqCst);
+            let objects = self.objects.lock().unwrap();
+            let names = objects.keys().filter_map(|key| key.strip_prefix(prefix)?.trim_start_matches('/').split('/').next());
+            Ok(names.map(|name| (name.into(), Some("tag".into()))).collect())
+        }
+
+        fn delete(&self, key: &str) -> Result<()> {
+            if self.locked_backup.as_ref().is_some_and(|name| key.starts_with(name)) {
+                return Err(ErrorKind::PermissionDenied.into());
+            }
+            self.objects.lock().unwrap().remove(key);
+            Ok(())
+        }
+    }
+
+    impl MemoryStorage {
+        /// Adds a backup that is good, unless `changes` to its manifest make it otherwise.
+        fn add(&self, day: u64, changes: Value) {
+            let namespace = json!({ "name": "default", "file": "default.snapshot", "id": "1", "stale": false, "disks": [1] });
+            let mut summary = json!({ "version": 1, "time_ms": day, "region": "frankfurt", "namespaces": [namespace] });
+            summary.as_object_mut().unwrap().extend(changes.as_object().unwrap().clone());
+
+            let object = json!({ "bytes": 0, "sha256": "", "etag": "tag" });
+            let objects = json!({ SNAPSHOT: object, "manifest.json.gz": object });
+            let index = json!({ "version": 1, "encrypted": false, "summary": summary, "objects": objects });
+            for file in [MARKER_NAME, SNAPSHOT, "manifest.json.gz"] {
+                self.create(&format!("{}/{file}", name(day)), b"").unwrap();
+            }
+            self.create(&format!("{}/{INDEX_NAME}", name(day)), index.to_string().as_bytes()).unwrap();
+        }
+
+        fn fail_reads(&self, day: u64, kind: ErrorKind) {
+            self.read_faults.lock().unwrap().insert(name(day), kind);
+        }
+    }
+
+    fn name(day: u64) -> String {
+        format!("{}{day:04}", BackupSeries::NAME_PREFIX)
+    }
+
+    /// A series with a good backup of each day from 1 to `last_day`.
+    fn series_until(last_day: u64, storage: MemoryStorage) -> (BackupSeries, Arc<MemoryStorage>) {
+        for day in 1..=last_day {
+            storage.add(day, json!({}));
+        }
+        let storage = Arc::new(storage);
+        (BackupSeries::new("series", storage.clone()), storage)
+    }
+
+    #[test]
+    fn latest_names_the_failed_runs_and_older_unreadable_backups_that_it_passes_over() {
+        let (series, storage) = series_until(8, MemoryStorage::default());
+        storage.add(1, json!({ "region": null, "skipped": { "patients": "" } }));
+        storage.fail_reads(2, ErrorKind::Unsupported);
+        storage.fail_reads(3, ErrorKind::PermissionDenied);
+        storage.add(4, json!({ "failed": { "orders": "" } }));
+        storage.add(7, json!({ "failed": { "orders": "" } }));
+        storage.delete(&format!("{}/{INDEX_NAME}", name(8))).unwrap();
+
+        let latest = series.find("latest").unwrap();
+        assert_eq!(latest.name, name(6));
+        assert_eq!(latest.newer_flawed_count, 1);
+        assert_eq!(Vec::from_iter(latest.passed_over.into_keys()), [1, 2, 3, 7, 8].map(name));
+    }
+
+    #[test]
+    fn latest_takes_one_request_per_backup_and_refuses_even_the_oldest_foreign_one() {
+        let (series, storage) = series_until(100, MemoryStorage::default());
+        assert_eq!(series.find("latest").unwrap().name, name(100));
+        assert_eq!(storage.request_count.load(SeqCst), 101);
+
+        let other_cluster = json!({ "namespaces": [{ "name": "default", "id": "1", "stale": false, "disks": [2] }] });
+        for changes in [other_cluster, json!({ "region": "virginia" }), json!({ "keyspace": "players" })] {
+            storage.add(1, changes);
+            let error = series.find("latest").unwrap_err();
+            assert!(error.to_string().contains("different clusters, regions or keyspaces"), "{error}");
+        }
+    }
+
+    #[test]
+    fn latest_refuses_an_unreadable_newer_backup() {
+        let (series, storage) = series_until(2, MemoryStorage::default());
+        for kind in [ErrorKind::Unsupported, ErrorKind::PermissionDenied, ErrorKind::InvalidData] {
+            storage.fail_reads(2, kind);
+            let error = series.find("latest").unwrap_err();
+            assert!(error.to_string().contains(&name(2)), "{error}");
+        }
+    }
+
+    #[test]
+    fn outage_and_missing_permission_are_not_blamed_on_a_backup() {
+        let (series, storage) = series_until(2, MemoryStorage::default());
+        storage.fail_reads(1, ErrorKind::Other);
+        assert_eq!(series.find("latest").unwrap_err().kind(), ErrorKind::Other);
+
+        storage.fail_reads(1, ErrorKind::PermissionDenied);
+        storage.fail_reads(2, ErrorKind::PermissionDenied);
+        assert_eq!(series.list().unwrap_err().kind(), ErrorKind::PermissionDenied);
+    }
+
+    #[test]
+    fn listing_names_the_missing_objects_of_a_backup() {
+        let (series, storage) = series_until(2, MemoryStorage::default());
+        storage.delete(&format!("{}/{SNAPSHOT}", name(1))).unwrap();
+
+        let backups = series.list().unwrap().backups;
+        assert_eq!(backups[0].missing_objects, [SNAPSHOT]);
+        assert!(backups[1].missing_objects.is_empty());
+    }
+
+    #[test]
+    fn pruning_spares_an_archived_backup_and_removes_the_others() {
+        let (series, storage) = series_until(3, MemoryStorage::default());
+        storage.fail_reads(1, ErrorKind::Unsupported);
+
+        let pruned = series.prune(&name(3), NonZeroUsize::MIN, &BTreeSet::new()).unwrap();
+        assert_eq!(pruned.removed, [PathBuf::from(series.location_of(&name(2)))]);
+        assert_eq!(Vec::from_iter(pruned.spared.into_keys()), [PathBuf::from(series.location_of(&name(1)))]);
+    }
+
+    #[test]
+    fn locked_backup_fails_the_pruning_but_keeps_no_older_one() {
+        let (series, storage) = series_until(3, MemoryStorage { locked_backup: Some(name(2)), ..MemoryStorage::default() });
+
+        let error = series.prune(&name(3), NonZeroUsize::MIN, &BTreeSet::new()).unwrap_err();
+        assert!(error.to_string().contains(&name(2)), "{error}");
+        assert_eq!(Vec::from_iter(storage.list("").unwrap().into_keys()), [2, 3].map(name));
     }
 }

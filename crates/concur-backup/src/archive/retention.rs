@@ -6,7 +6,7 @@ use super::with_context;
 use crate::files::StagingArea;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::io::Result;
+use std::io::{ErrorKind, Result};
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 
@@ -73,6 +73,7 @@ pub(super) fn apply_retention<B: Prunable>(
     };
     let mut good_count = usize::from(is_good(newest));
     let mut flawed_count = 1 - good_count;
+    let mut first_denial = None;
     for backup in &older {
         if good_count < keep.get() {
             let count = if is_good(backup) { &mut good_count } else { &mut flawed_count };
@@ -96,14 +97,19 @@ pub(super) fn apply_retention<B: Prunable>(
             }
             None if backup.has_other_files() => "it also has other files".into(),
             None => {
-                result.removed.extend(backup.remove()?.then(|| backup.path()));
+                match backup.remove() {
+                    Ok(is_removed) => result.removed.extend(is_removed.then(|| backup.path())),
+                    // A retention policy locks the recent backups, which must not keep the older ones.
+                    Err(error) if error.kind() == ErrorKind::PermissionDenied => first_denial = first_denial.or(Some(error)),
+                    Err(error) => return Err(error),
+                }
                 continue;
             }
         };
         result.spared.insert(backup.path(), reason);
         retained.push(backup);
     }
-    Ok(result)
+    first_denial.map_or(Ok(result), Err)
 }
 
 impl Prunable for SavedBackup {

@@ -15,7 +15,7 @@ pub trait BackupStorage: Send + Sync {
     /// Stores a small object, unless its key is taken.
     fn create(&self, key: &str, contents: &[u8]) -> Result<()>;
 
-    /// Reads an object. A missing one is [`ErrorKind::NotFound`].
+    /// Reads an object. A missing one is [`ErrorKind::NotFound`], and one in an archive tier [`ErrorKind::Unsupported`].
     fn get(&self, key: &str) -> Result<Box<dyn Read + Send>>;
 
     /// The names directly below `prefix`, each with its ETag. The empty prefix lists the backups.
@@ -71,7 +71,16 @@ impl BackupStorage for LocalStorage {
         if !prefix.is_empty() && !directory.symlink_metadata().is_ok_and(|metadata| metadata.is_dir()) {
             return Ok(BTreeMap::new());
         }
-        fs::read_dir(directory)?.map(|entry| Ok((entry?.file_name().to_string_lossy().into(), None))).collect()
+
+        let mut names = BTreeMap::new();
+        for entry in fs::read_dir(directory)? {
+            let entry = entry?;
+            let is_link_to_backup = prefix.is_empty() && entry.path().is_symlink();
+            if !is_link_to_backup {
+                names.insert(entry.file_name().to_string_lossy().into(), None);
+            }
+        }
+        Ok(names)
     }
 
     fn delete(&self, key: &str) -> Result<()> {

@@ -16,10 +16,15 @@ use std::io::{self, ErrorKind, Read, Result};
 use std::path::{Path, PathBuf};
 
 /// A backup of a [`BackupSeries`] whose index has been read. All methods block.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct StoredBackup {
     /// If it was found as the latest, the number of newer backups that are not good.
     pub newer_flawed_count: usize,
+    /// If it was found as the latest, the names that might have changed the choice, each with the reason why it did not count:
+    /// newer failed runs, failed runs of other clusters, regions or keyspaces, and older backups that are archived or unreadable.
+    pub passed_over: BTreeMap<String, String>,
+    /// If it comes from a listing, the objects that its index names and the storage lacks.
+    pub missing_objects: Vec<String>,
     pub(super) series: BackupSeries,
     pub(super) name: String,
     pub(super) index: Index,

@@ -49,9 +49,16 @@ impl BackupListArgs {
 
 pub(super) fn stored_json(backup: &StoredBackup) -> Value {
     let summary = backup.summary();
+    let is_complete = summary.is_complete() && backup.missing_objects.is_empty();
+    let state = match backup.missing_objects.as_slice() {
+        [] => describe_state(summary),
+        [object] => format!("damaged: it lacks {}", object.escape_debug()),
+        [object, others @ ..] => format!("damaged: it lacks {} and {} more", object.escape_debug(), others.len()),
+    };
+
     json!({
         "name": backup.location(), "time": timestamp(summary.time_ms), "region": summary.region, "bytes": backup.size_bytes(),
-        "encrypted": backup.is_encrypted(), "state": describe_state(summary), "complete": summary.is_complete(), "stale": summary.is_stale(),
+        "encrypted": backup.is_encrypted(), "state": state, "complete": is_complete, "stale": summary.is_stale(),
         "cuts": BTreeSet::from_iter(summary.namespaces.iter().flat_map(|entry| &entry.cut)),
     })
 }
