@@ -32,11 +32,11 @@ impl BackupSeries {
         self.0.location_of(name)
     }
 
-    /// Reads every index.
+    /// Reads every index, and lists the objects of each backup.
     ///
     /// # Errors
     ///
-    /// Fails if a request does.
+    /// Fails if a request does. A fault of one backup only makes it [unreadable](SeriesListing::unreadable).
     pub fn list(&self) -> Result<SeriesListing> {
         let listing = self.0.list()?;
         let backups = listing.backups.into_iter().map(StoredBackup::new).collect();
@@ -47,7 +47,8 @@ impl BackupSeries {
     ///
     /// # Errors
     ///
-    /// Fails if it has no valid index. The latest is also refused among several clusters, so that an empty one cannot hide a lost one.
+    /// Fails if it has no valid index. The latest is also refused if a newer backup is unreadable, and among good backups of several
+    /// clusters, regions or keyspaces, so that an empty cluster cannot hide a lost one.
     pub fn find(&self, name: &str) -> Result<StoredBackup> {
         self.0.find(name).map(StoredBackup::new)
     }
@@ -83,7 +84,7 @@ pub struct SeriesListing {
     pub backups: Vec<StoredBackup>,
     /// The names of running and interrupted uploads.
     pub unfinished: Vec<String>,
-    /// The other names without a readable index, each with the reason.
+    /// The other names without a readable index, such as archived backups, each with the reason.
     pub unreadable: BTreeMap<String, String>,
 }
 
@@ -92,6 +93,10 @@ pub struct SeriesListing {
 pub struct StoredBackup {
     /// If it was found as the latest, the number of newer backups that are not good.
     pub newer_flawed_count: usize,
+    /// If it was found as the latest, the failed runs and the older unreadable backups that did not count, each with the reason.
+    pub passed_over: BTreeMap<String, String>,
+    /// If it comes from a listing, the objects that its index names and the storage lacks.
+    pub missing_objects: Vec<String>,
     inner: concur_backup::StoredBackup,
 }
 
@@ -144,7 +149,12 @@ impl StoredBackup {
     }
 
     fn new(inner: concur_backup::StoredBackup) -> Self {
-        Self { newer_flawed_count: inner.newer_flawed_count, inner }
+        Self {
+            newer_flawed_count: inner.newer_flawed_count,
+            passed_over: inner.passed_over.clone(),
+            missing_objects: inner.missing_objects.clone(),
+            inner,
+        }
     }
 }
 

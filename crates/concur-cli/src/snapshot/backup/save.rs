@@ -78,7 +78,7 @@ pub(crate) struct BackupSaveArgs {
 impl BackupSaveArgs {
     pub(super) async fn run(self) -> CliResult {
         let (path, destination) = self.destination()?;
-        let admin = self.connect_args.admin()?.map(BackupSeries::from);
+        let admin = self.connect_args.admin()?;
         let verdict = admin.run_backup(destination, &self.job()?).await?;
 
         self.print(&path, &verdict.manifest, &verdict.pruned)?;
@@ -97,7 +97,7 @@ impl BackupSaveArgs {
         job.options.keyspace.clone_from(&self.keyspace);
         job.options.cuts.clone_from(&self.cut);
         job.keep = self.keep;
-        job.share_cuts = self.share_cuts.as_ref().map(|place| self.storage.open_series(place)).transpose()?;
+        job.share_cuts = self.share_cuts.as_ref().map(|place| self.storage.open_series(place)).transpose()?.map(BackupSeries::from);
         job.cut_ttl = self.cut_ttl;
         job.fail_on_skip = self.fail_on_skip;
         Ok(job)
