@@ -7,6 +7,7 @@ use super::connector::{Connector, Purpose};
 use super::error::{Error, ErrorKind, Result};
 use super::handle::Admin;
 use crate::legacy::texts::{Cause, cause_of_cancelled_watch};
+use crate::retry_loop::{self, Failover, RepeatPolicy, RetryState};
 use crate::scope::Scope;
 use bytes::Bytes;
 use concur_core::ReadToken;
@@ -57,6 +58,14 @@ struct WatchStream {
     responses: Streaming<pb::WatchResponse>,
 }
 
+struct OpenedWatch {
+    stream: WatchStream,
+    /// The revision at which the server created the watch.
+    created_revision: i64,
+    /// The history that the server is in.
+    history: History,
+}
+
 impl EtcdWatch {
     /// Creates a watch, which begins with the first call of [`next`](Self::next). It ignores `fragment`, because a watch cannot resume
     /// within a revision.
@@ -98,62 +107,30 @@ impl EtcdWatch {
         Ok(response.events)
     }
 
-    /// A new watch tries each endpoint once. A watch that has begun, or whose server awaits a leader, waits for any time.
     async fn open_with_retry(&mut self) -> Result<WatchStream> {
-        let mut failure_count = 0;
-        loop {
-            let failure = match self.connector.connect().await {
-                Ok(connection) => match self.open(connection.clone()).await {
-                    Ok(stream) => return Ok(stream),
-                    Err(failure) => {
-                        connection.record_failure();
-                        failure
-                    }
-                },
-                Err(failure) if self.history.is_none() => return Err(failure),
-                Err(failure) => failure,
-            };
-            failure_count += 1;
-            let has_tried_all = failure_count == self.connector.endpoints().len();
-            let awaits_leader = failure.is(ErrorKind::NoQuorum) || failure.server_cause() == Cause::NoLeader;
-            if !is_transient(&failure) || (has_tried_all && self.history.is_none() && !awaits_leader) {
-                return Err(failure);
-            }
-            if has_tried_all {
-                let context = "the watch is interrupted, and resumes when a member can serve it";
-                self.connector.warn(&failure.with_context(context).to_string());
-            }
-            sleep(RETRY_DELAY).await;
-        }
-    }
-
-    async fn open(&mut self, connection: Connection) -> Result<WatchStream> {
-        // The endpoints may not host the namespace. Its voters then become endpoints, so that the next attempt can choose another.
-        if !self.connector.endpoints().contains(&connection.endpoint) {
-            self.connector = self.connector.preferring(connection.voters.iter().cloned());
-        }
-        let (requests, later_requests) = mpsc::channel(1);
-        let create = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(self.request.clone())) };
-        let mut request = Request::new(tokio_stream::once(create).chain(ReceiverStream::new(later_requests)));
-        request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
-        let create_watch = async {
-            let mut responses = client!(WatchClient, connection).watch(request).await?.into_inner();
-            let created = responses.message().await?.ok_or_else(|| Status::unavailable("the server ended the watch"))?;
-            Ok(Response::new((created, responses)))
+        let has_begun = self.history.is_some();
+        let request = &self.request;
+        let attempt = |connector: Connector| async move {
+            let connection = connector.connect().await.map_err(|error| OpenFailure { error, connection: None })?;
+            let opened = open(connection.clone(), request, has_begun).await;
+            opened.map_err(|error| OpenFailure { error, connection: Some(Box::new(connection)) })
         };
-        let (created, responses) = connection.call(RequestKind::Read, create_watch).await?;
-        check_not_cancelled(&created)?;
-        self.check_history(&connection).await?;
-        if self.request.start_revision == 0 {
-            self.request.start_revision = created.header.unwrap_or_default().revision.saturating_add(1);
+        let mut failover = WatchFailover { connector: &mut self.connector, has_begun };
+        let OpenedWatch { stream, created_revision, history } = retry_loop::run(RepeatPolicy::Read, &mut failover, attempt).await?;
+        failover.learn_voters(&stream.connection);
+
+        if let Err(error) = self.check_history(history) {
+            stream.connection.record_failure();
+            return Err(error);
         }
-        Ok(WatchStream { connection, requests, responses })
+        if self.request.start_revision == 0 {
+            self.request.start_revision = created_revision.saturating_add(1);
+        }
+        Ok(stream)
     }
 
-    async fn check_history(&mut self, connection: &Connection) -> Result {
-        let response = connection.call_with_metadata(RequestKind::Read, self.read_revision(connection)).await?;
-        let token = response.metadata().get("concur-token").and_then(|text| text.to_str().ok()?.parse().ok()).unwrap_or_default();
-        let pb::ResponseHeader { cluster_id, revision, .. } = response.into_inner().header.unwrap_or_default();
+    fn check_history(&mut self, current: History) -> Result {
+        let History { cluster_id, revision, token } = current;
         let history = self.history.get_or_insert(History { cluster_id, revision, token: ReadToken::default() });
         if history.cluster_id != cluster_id || revision < history.revision || history.token.join(&token).is_err() {
             let reason =
@@ -163,20 +140,10 @@ impl EtcdWatch {
         Ok(())
     }
 
-    /// Reads the first key, linearizably once the watch has begun.
-    async fn read_revision(&self, connection: &Connection) -> Result<Response<pb::RangeResponse>, Status> {
-        let key = if self.request.key.is_empty() { Bytes::from_static(&[0]) } else { self.request.key.clone() };
-        let range = pb::RangeRequest { key, count_only: true, serializable: self.history.is_none(), ..Default::default() };
-        let mut request = Request::new(range);
-        // An empty read token asks for one in the response.
-        request.metadata_mut().insert("concur-token", MetadataValue::from_static(""));
-        client!(KvClient, connection).range(request).await
-    }
-
     async fn probe_until_failure(&self, connection: &Connection, requests: &mpsc::Sender<pb::WatchRequest>) {
         loop {
             sleep(PROGRESS_INTERVAL).await;
-            match tokio::time::timeout(connection.timeout, self.read_revision(connection)).await {
+            match tokio::time::timeout(connection.timeout, read_revision(connection, &self.request.key, self.history.is_some())).await {
                 Ok(Ok(_)) => {}
                 // A watch outlasts its auth token and its permission.
                 Ok(Err(status)) if !matches!(status.code(), Code::Unavailable | Code::DeadlineExceeded) => {}
@@ -185,6 +152,100 @@ impl EtcdWatch {
             let _ = requests.try_send(pb::WatchRequest { request_union: Some(RequestUnion::ProgressRequest(pb::WatchProgressRequest {})) });
         }
     }
+}
+
+/// A new watch tries each endpoint once. A watch that has begun, or whose server awaits a leader, waits for any time.
+struct WatchFailover<'w> {
+    connector: &'w mut Connector,
+    has_begun: bool,
+}
+
+struct OpenFailure {
+    error: Error,
+    /// `None` if no server could be reached.
+    connection: Option<Box<Connection>>,
+}
+
+impl From<OpenFailure> for Error {
+    fn from(failure: OpenFailure) -> Self {
+        failure.error
+    }
+}
+
+impl WatchFailover<'_> {
+    /// The endpoints may not host the namespace. Its voters then become endpoints, so that the next attempt can choose another.
+    fn learn_voters(&mut self, connection: &Connection) {
+        if !self.connector.endpoints().contains(&connection.endpoint) {
+            *self.connector = self.connector.preferring(connection.voters.iter().cloned());
+        }
+    }
+}
+
+impl Failover for WatchFailover<'_> {
+    type Target = Connector;
+    type Failure = OpenFailure;
+    type Error = Error;
+
+    async fn choose_target(&mut self, _: RetryState) -> Result<Connector> {
+        Ok(self.connector.clone())
+    }
+
+    async fn handle_failure(&mut self, failure: OpenFailure, state: RetryState) -> Result<Option<Duration>> {
+        let OpenFailure { error, connection } = failure;
+        match connection {
+            Some(connection) => {
+                self.learn_voters(&connection);
+                connection.record_failure();
+            }
+            None if !self.has_begun => return Err(error),
+            None => {}
+        }
+
+        let failure_count = state.backoff_count as usize + 1;
+        let has_tried_all = failure_count == self.connector.endpoints().len();
+        let awaits_leader = error.is(ErrorKind::NoQuorum) || error.server_cause() == Cause::NoLeader;
+        if !is_transient(&error) || (has_tried_all && !self.has_begun && !awaits_leader) {
+            return Err(error);
+        }
+        if has_tried_all {
+            let context = "the watch is interrupted, and resumes when a member can serve it";
+            self.connector.warn(&error.with_context(context).to_string());
+        }
+        Ok(Some(RETRY_DELAY))
+    }
+}
+
+async fn open(connection: Connection, watch: &pb::WatchCreateRequest, has_begun: bool) -> Result<OpenedWatch> {
+    let (requests, later_requests) = mpsc::channel(1);
+    let create = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(watch.clone())) };
+    let mut request = Request::new(tokio_stream::once(create).chain(ReceiverStream::new(later_requests)));
+    request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
+    let create_watch = async {
+        let mut responses = client!(WatchClient, connection).watch(request).await?.into_inner();
+        let created = responses.message().await?.ok_or_else(|| Status::unavailable("the server ended the watch"))?;
+        Ok(Response::new((created, responses)))
+    };
+    let (created, responses) = connection.call(RequestKind::Read, create_watch).await?;
+    check_not_cancelled(&created)?;
+
+    let response = connection.call_with_metadata(RequestKind::Read, read_revision(&connection, &watch.key, has_begun)).await?;
+    let token = response.metadata().get("concur-token").and_then(|text| text.to_str().ok()?.parse().ok()).unwrap_or_default();
+    let pb::ResponseHeader { cluster_id, revision, .. } = response.into_inner().header.unwrap_or_default();
+    Ok(OpenedWatch {
+        stream: WatchStream { connection, requests, responses },
+        created_revision: created.header.unwrap_or_default().revision,
+        history: History { cluster_id, revision, token },
+    })
+}
+
+/// Reads the watch's first key, linearizably once the watch has begun.
+async fn read_revision(connection: &Connection, key: &Bytes, has_begun: bool) -> Result<Response<pb::RangeResponse>, Status> {
+    let key = if key.is_empty() { Bytes::from_static(&[0]) } else { key.clone() };
+    let range = pb::RangeRequest { key, count_only: true, serializable: !has_begun, ..Default::default() };
+    let mut request = Request::new(range);
+    // An empty read token asks for one in the response.
+    request.metadata_mut().insert("concur-token", MetadataValue::from_static(""));
+    client!(KvClient, connection).range(request).await
 }
 
 fn is_transient(failure: &Error) -> bool {

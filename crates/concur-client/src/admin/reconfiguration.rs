@@ -6,6 +6,7 @@
 
 mod group_view;
 mod node_change;
+mod proposal;
 mod request;
 mod scope;
 mod target;
@@ -130,7 +131,8 @@ impl Admin {
     /// As for [`reconfigure`](Self::reconfigure). The namespace rejects the change in any other epoch.
     pub async fn reconfigure_in_epoch(&self, change: &Reconfiguration, namespace: &str, epoch: u64) -> Result<u64> {
         let change = &change.with_parsed_addresses()?;
-        NamespaceTarget::locate(namespace, change.is_setting(), &self.connector).await?.propose_in_epoch(change, epoch).await
+        let target = NamespaceTarget::locate(namespace, change.is_setting(), &self.connector).await?;
+        proposal::propose_in_epoch(&target.connector, &target.namespace, change, epoch).await
     }
 
     /// A namespace's members, strategy and quorums, as one voter reports them.

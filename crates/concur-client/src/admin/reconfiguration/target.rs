@@ -1,22 +1,18 @@
 //! `NamespaceTarget` proposes a change to one namespace, and waits for its effect.
 
 use super::group_view::{GroupView, PendingVoter};
+use super::proposal::{AcceptedChange, propose_at_member};
 use super::request::Reconfiguration;
-use super::transport;
 use super::warnings::warn_about_quorums;
-use crate::admin::connection::{Connection, RequestKind};
+use crate::admin::connection::Connection;
 use crate::admin::connector::{Connector, Purpose};
-use crate::admin::error::{Error, ErrorKind, Result};
+use crate::admin::error::{Error, Result};
 use crate::scope::Scope;
 use concur::membership::Configuration;
-use concur_proto::concur::admin::v1::rejection::Reason;
 use std::time::{Duration, Instant};
-use tonic::Code;
 
 /// The interval between status requests while waiting.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// The pause before a change is proposed again.
-const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a change waits for those that a group makes by itself, as it does right after a start or a recovery.
 const AUTOMATIC_CHANGE_WAIT: Duration = Duration::from_secs(2);
 
@@ -57,27 +53,18 @@ impl NamespaceTarget {
     }
 
     pub(super) async fn propose(&self, action: NamespaceAction, change: &Reconfiguration) -> Result<(ChangeResult, Connection)> {
-        let (connection, mut view_before) = self.connect_to_voter().await?;
+        let (connection, view) = self.connect_to_voter().await?;
         let configuration = match action {
             NamespaceAction::Propose => {
                 let deadline = Instant::now() + AUTOMATIC_CHANGE_WAIT.min(self.connector.timeout() / 2);
-                let (change, outcome) = loop {
-                    let change = change.to_change(&view_before)?;
-                    match transport::send(&connection, &view_before, &change, None).await {
-                        Ok(Err((Reason::NotReady, _))) if Instant::now() < deadline => tokio::time::sleep(RETRY_INTERVAL).await,
-                        Ok(outcome) => break (change, outcome),
-                        Err(status) => return Err(connection.diagnose(RequestKind::Write, &status).await),
-                    }
-                    // A change takes its defaults from the configuration, which the other change may have replaced.
-                    view_before = GroupView::fetch(&connection, &self.namespace).await?;
-                };
-                let configuration = outcome.map_err(|(reason, message)| Error::new(ErrorKind::of_change(reason), message))?;
+                let AcceptedChange { view_before, change, configuration } =
+                    propose_at_member(&connection, &self.namespace, view, change, deadline).await?;
                 warn_about_quorums(&self.connector, &view_before, &change, &configuration);
                 configuration
             }
             NamespaceAction::AwaitCompletion => {
                 self.connector.note(&format!("namespace {} already has this change", self.namespace));
-                view_before.configuration
+                view.configuration
             }
         };
         let pause = self.wait_for_epoch(&connection, configuration.epoch.0).await;
@@ -85,34 +72,6 @@ impl NamespaceTarget {
             self.wait_for_leader(&connection, name).await?;
         }
         Ok((ChangeResult { namespace: self.namespace.clone(), configuration, endpoint: connection.endpoint.clone(), pause }, connection))
-    }
-
-    /// Submits a change that is valid only in `epoch`, and returns the next epoch.
-    pub(super) async fn propose_in_epoch(&self, change: &Reconfiguration, epoch: u64) -> Result<u64> {
-        let Self { namespace, connector } = self;
-        let (deadline, mut last_failure) = (Instant::now() + connector.timeout(), Error::unreachable("no member responded"));
-        while Instant::now() < deadline {
-            let mut search = connector.search();
-            while let Ok(connection) = connector.connect_to_next(&mut search).await {
-                let Ok(view) = GroupView::fetch(&connection, namespace).await.map_err(|failure| last_failure = failure) else { continue };
-                match transport::send(&connection, &view, &change.to_change(&view)?, Some(epoch)).await {
-                    Ok(Ok(configuration)) => return Ok(configuration.epoch.0),
-                    // The members of a new epoch have not exchanged their first reports yet.
-                    Ok(Err((Reason::NoQuorum | Reason::NotReady, message))) => {
-                        last_failure = Error::new(ErrorKind::NoQuorum, message);
-                        break;
-                    }
-                    Ok(Err((Reason::NotMember, message))) => last_failure = Error::unreachable(message),
-                    Ok(Err((_, message))) => return Err(Error::failed(message)),
-                    Err(status) if matches!(status.code(), Code::FailedPrecondition | Code::NotFound) => {
-                        last_failure = Error::unreachable(status.message());
-                    }
-                    Err(status) => return Err(connection.diagnose(RequestKind::Write, &status).await),
-                }
-            }
-            tokio::time::sleep(RETRY_INTERVAL).await;
-        }
-        Err(last_failure)
     }
 
     /// Waits until the member that proposed the change reaches `epoch`, and returns how long it paused.
