@@ -26,7 +26,7 @@ pub use listing::SeriesListing;
 pub use location::BackupLocation;
 pub use manifest::{Manifest, ManifestEntry};
 pub use merge::MergedBackup;
-pub use retention::{PrunedBackups, prune_backups, prune_backups_sparing};
+pub use retention::{PrunedBackups, prune_backups, prune_backups_into, prune_backups_sparing};
 pub use saved::SavedBackup;
 pub use series::BackupSeries;
 pub use shared_cuts::SharedCuts;

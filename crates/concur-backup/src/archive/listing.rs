@@ -27,6 +27,26 @@ pub struct SeriesListing {
     pub unfinished: Vec<String>,
     /// The other names without a readable index, such as archived backups, each with the reason.
     pub unreadable: BTreeMap<String, String>,
+    /// The error of a backup that the credentials may not read.
+    denial: Option<Error>,
+}
+
+impl SeriesListing {
+    /// The cluster of each backup. Clusters are numbered from 1, in the order of their first backups.
+    pub fn cluster_numbers(&self) -> Vec<usize> {
+        let mut last_of_cluster = Vec::<&Manifest>::new();
+        let mut numbers = Vec::new();
+        for summary in self.backups.iter().map(StoredBackup::summary) {
+            if let Some(position) = last_of_cluster.iter().position(|last| last.is_same_cluster(summary)) {
+                last_of_cluster[position] = summary;
+                numbers.push(position + 1);
+            } else {
+                last_of_cluster.push(summary);
+                numbers.push(last_of_cluster.len());
+            }
+        }
+        numbers
+    }
 }
 
 /// How much a listing reads of each backup that has an index.
@@ -60,8 +80,9 @@ impl BackupSeries {
     ///
     /// # Errors
     ///
-    /// Fails if it has no valid index. The latest is also refused if a newer backup is unreadable, and among good backups of several
-    /// clusters, regions or keyspaces, so that an empty cluster cannot hide a lost one.
+    /// Fails if it has no valid index. The latest is also refused if it lacks an object, or a newer backup is unreadable. So that an empty
+    /// cluster cannot hide a lost one, it is refused among good backups of several clusters, regions or keyspaces, and if access to any
+    /// backup is denied.
     pub fn find(&self, name: &str) -> Result<StoredBackup> {
         if name == BackupLocation::LATEST {
             return self.find_latest();
@@ -79,7 +100,14 @@ impl BackupSeries {
     ///
     /// Fails if `newest` is not listed, or if a listing or a deletion fails.
     pub fn prune(&self, newest: &str, keep: NonZeroUsize, spared_cuts: &BTreeSet<String>) -> Result<PrunedBackups> {
-        let SeriesListing { mut backups, unfinished, unreadable } = self.list()?;
+        let mut result = PrunedBackups::default();
+        self.prune_into(newest, keep, spared_cuts, &mut result)?;
+        Ok(result)
+    }
+
+    /// Like [`prune`](Self::prune), but `result` shows what was removed even if it fails.
+    pub fn prune_into(&self, newest: &str, keep: NonZeroUsize, spared_cuts: &BTreeSet<String>, result: &mut PrunedBackups) -> Result<()> {
+        let SeriesListing { mut backups, unfinished, unreadable, .. } = self.list()?;
         if let Some(reason) = unreadable.get(newest) {
             return Err(Error::other(reason.clone()));
         }
@@ -88,8 +116,8 @@ impl BackupSeries {
         let has_original_name = |name: &String| name.len() == newest.name.len();
         backups.retain(|backup| has_original_name(&backup.name));
 
-        let mut result = apply_retention(&newest, backups, keep, spared_cuts)?;
         result.spared.extend(unreadable.keys().map(|name| (self.location_of(name).into(), "it has no readable index".into())));
+        let denial = apply_retention(&newest, backups, keep, spared_cuts, result)?;
 
         let summary = newest.summary();
         for name in unfinished.iter().filter(|name| has_original_name(name) && summary.is_good()) {
@@ -100,14 +128,17 @@ impl BackupSeries {
                 result.removed.push(self.location_of(name).into());
             }
         }
-        Ok(result)
+        denial.map_or(Ok(()), Err)
     }
 
     /// Reads every index, because any of them may show another cluster.
     fn find_latest(&self) -> Result<StoredBackup> {
         let location = self.location_of(BackupLocation::LATEST);
         let refusal = |reason: &str| invalid(format!("{location}: {reason}; choose a name from `concur backup list`"));
-        let SeriesListing { mut backups, unfinished, unreadable } = self.list_to(ListingDepth::Index)?;
+        let SeriesListing { mut backups, unfinished, unreadable, denial } = self.list_to(ListingDepth::Index)?;
+        if let Some(error) = denial {
+            return Err(refusal(&format!("{error}. That backup may be of another cluster")));
+        }
 
         let position = backups.iter().rposition(|backup| backup.summary().is_good());
         if let Some((_, reason)) = unreadable.last_key_value().filter(|(name, _)| position.is_none_or(|good| **name > backups[good].name)) {
@@ -115,6 +146,10 @@ impl BackupSeries {
         }
         let position = position.ok_or_else(|| refusal("there is no complete and current backup"))?;
         let latest = backups.remove(position);
+        let stored_objects = self.list_objects(&latest.name)?;
+        if let Some(object) = latest.index.objects.keys().find(|object| !stored_objects.contains_key(*object)) {
+            return Err(refusal(&format!("{} is damaged: it lacks {}", latest.name, object.escape_debug())));
+        }
 
         let mut passed_over = unreadable;
         let newer_unfinished = unfinished.into_iter().filter(|name| *name > latest.name);
@@ -141,7 +176,6 @@ impl BackupSeries {
         let entries = self.read_entries(&names, depth)?;
 
         let mut listing = SeriesListing::default();
-        let mut denial = None;
         for (name, entry) in names.into_iter().zip(entries) {
             match entry {
                 SeriesEntry::Backup(backup) => listing.backups.push(*backup),
@@ -149,7 +183,7 @@ impl BackupSeries {
                 SeriesEntry::Unreadable(error) => {
                     listing.unreadable.insert(name, error.to_string());
                     if error.kind() == ErrorKind::PermissionDenied {
-                        denial = Some(error);
+                        listing.denial = Some(error);
                     }
                 }
                 SeriesEntry::Absent => {}
@@ -157,7 +191,7 @@ impl BackupSeries {
         }
 
         // Credentials that open no backup are at fault themselves.
-        if let Some(error) = denial.filter(|_| listing.backups.is_empty()) {
+        if let Some(error) = listing.denial.take_if(|_| listing.backups.is_empty()) {
             return Err(error);
         }
         listing.backups.sort_by_key(|backup| backup.summary().time_ms);
@@ -199,7 +233,8 @@ impl BackupSeries {
                 SeriesEntry::Backup(StoredBackup { etags, missing_objects, ..backup }.into())
             }
             Err(_) if etags.contains_key(Manifest::FILE_NAME) => {
-                SeriesEntry::Unreadable(invalid(format!("{} is a plain backup, which has no index", self.location_of(name))))
+                let reason = "is a plain backup, which has no index, so commands take it only by its path";
+                SeriesEntry::Unreadable(invalid(format!("{} {reason}", self.location_of(name))))
             }
             Err(error) if error.kind() == ErrorKind::NotFound && etags.contains_key(MARKER_NAME) => SeriesEntry::Unfinished,
             Err(error) => SeriesEntry::Unreadable(error),
@@ -361,7 +396,7 @@ mod tests {
         let (series, storage) = series_until(8, MemoryStorage::default());
         storage.add(1, json!({ "region": null, "skipped": { "patients": "" } }));
         storage.fail_reads(2, ErrorKind::Unsupported);
-        storage.fail_reads(3, ErrorKind::PermissionDenied);
+        storage.fail_reads(3, ErrorKind::InvalidData);
         storage.add(4, json!({ "failed": { "orders": "" } }));
         storage.add(7, json!({ "failed": { "orders": "" } }));
         storage.delete(&format!("{}/{INDEX_NAME}", name(8))).unwrap();
@@ -376,7 +411,7 @@ mod tests {
     fn latest_takes_one_request_per_backup_and_refuses_even_the_oldest_foreign_one() {
         let (series, storage) = series_until(100, MemoryStorage::default());
         assert_eq!(series.find("latest").unwrap().name, name(100));
-        assert_eq!(storage.request_count.load(SeqCst), 101);
+        assert_eq!(storage.request_count.load(SeqCst), 102);
 
         let other_cluster = json!({ "namespaces": [{ "name": "default", "id": "1", "stale": false, "disks": [2] }] });
         for changes in [other_cluster, json!({ "region": "virginia" }), json!({ "keyspace": "players" })] {
@@ -394,6 +429,34 @@ mod tests {
             let error = series.find("latest").unwrap_err();
             assert!(error.to_string().contains(&name(2)), "{error}");
         }
+    }
+
+    #[test]
+    fn latest_refuses_a_denied_older_backup_because_it_may_be_of_another_cluster() {
+        let (series, storage) = series_until(2, MemoryStorage::default());
+        storage.fail_reads(1, ErrorKind::PermissionDenied);
+
+        let error = series.find("latest").unwrap_err().to_string();
+        assert!(error.contains(&name(1)) && error.contains("may be of another cluster"), "{error}");
+        assert_eq!(series.list().unwrap().backups.len(), 1);
+    }
+
+    #[test]
+    fn latest_is_refused_if_it_lacks_an_object() {
+        let (series, storage) = series_until(2, MemoryStorage::default());
+        storage.delete(&format!("{}/{SNAPSHOT}", name(2))).unwrap();
+
+        let error = series.find("latest").unwrap_err().to_string();
+        assert!(error.contains(&format!("{} is damaged: it lacks {SNAPSHOT}", name(2))), "{error}");
+    }
+
+    #[test]
+    fn listing_tells_clusters_apart() {
+        let (series, storage) = series_until(4, MemoryStorage::default());
+        for day in [2, 4] {
+            storage.add(day, json!({ "namespaces": [{ "name": "default", "id": "1", "stale": false, "disks": [2] }] }));
+        }
+        assert_eq!(series.list().unwrap().cluster_numbers(), [1, 2, 1, 2]);
     }
 
     #[test]
@@ -431,8 +494,10 @@ mod tests {
     fn locked_backup_fails_the_pruning_but_keeps_no_older_one() {
         let (series, storage) = series_until(3, MemoryStorage { locked_backup: Some(name(2)), ..MemoryStorage::default() });
 
-        let error = series.prune(&name(3), NonZeroUsize::MIN, &BTreeSet::new()).unwrap_err();
+        let mut pruned = PrunedBackups::default();
+        let error = series.prune_into(&name(3), NonZeroUsize::MIN, &BTreeSet::new(), &mut pruned).unwrap_err();
         assert!(error.to_string().contains(&name(2)), "{error}");
+        assert_eq!(pruned.removed, [PathBuf::from(series.location_of(&name(1)))]);
         assert_eq!(Vec::from_iter(storage.list("").unwrap().into_keys()), [2, 3].map(name));
     }
 }

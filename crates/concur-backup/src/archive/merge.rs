@@ -89,12 +89,14 @@ impl<'a> MergedBackup<'a> {
 
     /// The input of `System::restore_backup`. It refers to the backups' files, so keep them open.
     pub fn to_backup(&self) -> Backup {
-        let mut merged = Backup::default();
-        merged.is_protected = self.backups.iter().any(|backup| backup.manifest.protected);
-        merged.strict_access_grace_s = self.backups.last().and_then(|newest| newest.manifest.strict_access_grace_s).unwrap_or(0);
-        merged.operators = self.backups.last().map(|newest| newest.manifest.restorable_operators()).unwrap_or_default();
-        // Only an exported audit log can cause an error.
-        merged.gaps = self.gaps(None).unwrap_or_default();
+        let mut merged = Backup {
+            is_protected: self.backups.iter().any(|backup| backup.manifest.protected),
+            strict_access_grace_s: self.backups.last().and_then(|newest| newest.manifest.strict_access_grace_s).unwrap_or(0),
+            operators: self.backups.last().map(|newest| newest.manifest.restorable_operators()).unwrap_or_default(),
+            // Only an exported audit log can cause an error.
+            gaps: self.gaps(None).unwrap_or_default(),
+            ..Backup::default()
+        };
         if self.backups.len() > 1 {
             merged.sources_hash =
                 concur_core::internal::fnv1a(self.backups.iter().flat_map(|backup| backup.manifest.to_string().into_bytes()));

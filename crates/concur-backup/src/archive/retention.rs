@@ -6,7 +6,7 @@ use super::with_context;
 use crate::files::StagingArea;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::io::{ErrorKind, Result};
+use std::io::{Error, ErrorKind, Result};
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 
@@ -36,10 +36,23 @@ pub fn prune_backups(newest: &Path, prefix: &str, keep: NonZeroUsize) -> Result<
 
 /// Like [`prune_backups`], but also keeps the backups of these cuts.
 pub fn prune_backups_sparing(newest: &Path, prefix: &str, keep: NonZeroUsize, cuts: &BTreeSet<String>) -> Result<PrunedBackups> {
-    let (newest, mut unreadable) = (SavedBackup::open(newest)?, BTreeMap::new());
-    let mut result = apply_retention(&newest, list_directories(&newest, prefix, &mut unreadable)?, keep, cuts)?;
-    result.spared.extend(unreadable);
+    let mut result = PrunedBackups::default();
+    prune_backups_into(newest, prefix, keep, cuts, &mut result)?;
     Ok(result)
+}
+
+/// Like [`prune_backups_sparing`], but `result` shows what was removed even if it fails.
+pub fn prune_backups_into(
+    newest: &Path,
+    prefix: &str,
+    keep: NonZeroUsize,
+    cuts: &BTreeSet<String>,
+    result: &mut PrunedBackups,
+) -> Result<()> {
+    let newest = SavedBackup::open(newest)?;
+    let others = list_directories(&newest, prefix, &mut result.spared)?;
+    let denial = apply_retention(&newest, others, keep, cuts, result)?;
+    denial.map_or(Ok(()), Err)
 }
 
 /// A backup in any kind of location.
@@ -53,14 +66,15 @@ pub(super) trait Prunable {
     fn remove(&self) -> Result<bool>;
 }
 
-/// The rules of [`prune_backups`].
+/// The rules of [`prune_backups`]. A removal that is denied does not stop the others, and the first such error is returned at the end.
 pub(super) fn apply_retention<B: Prunable>(
     newest: &B,
     mut others: Vec<B>,
     keep: NonZeroUsize,
     spared_cuts: &BTreeSet<String>,
-) -> Result<PrunedBackups> {
-    let (manifest, mut result) = (newest.manifest(), PrunedBackups::default());
+    result: &mut PrunedBackups,
+) -> Result<Option<Error>> {
+    let manifest = newest.manifest();
     others.retain(|other| other.manifest().has_same_coverage(manifest) && other.manifest().time_ms < manifest.time_ms);
     others.sort_by_key(|other| std::cmp::Reverse(other.manifest().time_ms));
     let (older, foreign): (Vec<_>, Vec<_>) = others.into_iter().partition(|other| other.manifest().is_same_cluster(manifest));
@@ -109,7 +123,7 @@ pub(super) fn apply_retention<B: Prunable>(
         result.spared.insert(backup.path(), reason);
         retained.push(backup);
     }
-    first_denial.map_or(Ok(result), Err)
+    Ok(first_denial)
 }
 
 impl Prunable for SavedBackup {

@@ -6,7 +6,7 @@ use super::error::{Error, ErrorKind, Result};
 use super::handle::Admin;
 use super::shard_messages::join_namespaces;
 use concur::offline::{BackupSeries, BackupUpload, SharedCuts};
-use concur_backup::{Manifest, PrunedBackups, prune_backups_sparing};
+use concur_backup::{Manifest, PrunedBackups, prune_backups_into};
 use std::collections::BTreeSet;
 use std::io::{self, Write};
 use std::num::NonZeroUsize;
@@ -192,19 +192,26 @@ impl BackupVerdict {
     async fn prune(&mut self, newest: Option<SeriesMember>, keep: Option<NonZeroUsize>, cuts_place: Option<BackupSeries>) {
         let manifest = self.manifest.clone();
         let retention = newest.clone().zip(keep);
-        let work = move || {
+        let prune = move |pruned: &mut PrunedBackups| {
             let spared_cuts = match cuts_place {
                 Some(place) => SharedCuts::record_saved(&place, &manifest)?,
                 None => BTreeSet::new(),
             };
             match retention {
-                Some((newest, keep)) => newest.prune_older(keep, &spared_cuts),
-                None => Ok(PrunedBackups::default()),
+                Some((newest, keep)) => newest.prune_older(keep, &spared_cuts, pruned),
+                None => Ok(()),
             }
         };
+        let task = tokio::task::spawn_blocking(move || {
+            let mut pruned = PrunedBackups::default();
+            let result = prune(&mut pruned);
+            (pruned, result)
+        });
 
-        match tokio::task::spawn_blocking(work).await.unwrap_or_else(|error| Err(error.into())) {
-            Ok(pruned) => self.pruned = pruned,
+        let (pruned, result) = task.await.unwrap_or_else(|error| (PrunedBackups::default(), Err(error.into())));
+        self.pruned = pruned;
+        match result {
+            Ok(()) => {}
             Err(error) if newest.is_some_and(|newest| newest.is_removed(&error)) => {
                 self.problems.push(BackupProblem::PrunedByOtherRun(error.to_string()));
             }
@@ -248,10 +255,10 @@ impl SeriesMember {
         }
     }
 
-    fn prune_older(&self, keep: NonZeroUsize, spared_cuts: &BTreeSet<String>) -> io::Result<PrunedBackups> {
+    fn prune_older(&self, keep: NonZeroUsize, spared_cuts: &BTreeSet<String>, pruned: &mut PrunedBackups) -> io::Result<()> {
         match self {
-            Self::Directory(directory) => prune_backups_sparing(directory, BackupSeries::NAME_PREFIX, keep, spared_cuts),
-            Self::Upload { series, name } => series.prune(name, keep, spared_cuts),
+            Self::Directory(directory) => prune_backups_into(directory, BackupSeries::NAME_PREFIX, keep, spared_cuts, pruned),
+            Self::Upload { series, name } => series.prune_into(name, keep, spared_cuts, pruned),
         }
     }
 

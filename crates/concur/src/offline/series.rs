@@ -47,8 +47,9 @@ impl BackupSeries {
     ///
     /// # Errors
     ///
-    /// Fails if it has no valid index. The latest is also refused if a newer backup is unreadable, and among good backups of several
-    /// clusters, regions or keyspaces, so that an empty cluster cannot hide a lost one.
+    /// Fails if it has no valid index. The latest is also refused if it lacks an object, or a newer backup is unreadable. So that an empty
+    /// cluster cannot hide a lost one, it is refused among good backups of several clusters, regions or keyspaces, and if access to any
+    /// backup is denied.
     pub fn find(&self, name: &str) -> Result<StoredBackup> {
         self.0.find(name).map(StoredBackup::new)
     }
@@ -61,6 +62,15 @@ impl BackupSeries {
     /// Fails if `newest` is not listed, or if a listing or a deletion fails.
     pub fn prune(&self, newest: &str, keep: NonZeroUsize, spared_cuts: &BTreeSet<String>) -> Result<PrunedBackups> {
         self.0.prune(newest, keep, spared_cuts)
+    }
+
+    /// Like [`prune`](Self::prune), but `result` shows what was removed even if it fails.
+    ///
+    /// # Errors
+    ///
+    /// As for [`prune`](Self::prune).
+    pub fn prune_into(&self, newest: &str, keep: NonZeroUsize, spared_cuts: &BTreeSet<String>, result: &mut PrunedBackups) -> Result<()> {
+        self.0.prune_into(newest, keep, spared_cuts, result)
     }
 }
 

@@ -27,10 +27,10 @@ pub(crate) struct BackupListArgs {
 impl BackupListArgs {
     pub(super) fn run(self) -> CliResult {
         let Some(location) = &self.series else { return block_on(self.selection.list_backups()) };
-        let mut listing = self.storage.open_series(location)?.list().map_err(input_failure)?;
+        let listing = self.storage.open_series(location)?.list().map_err(input_failure)?;
         listing.unreadable.values().for_each(|reason| print_message(MessageKind::Warning, reason));
         listing.unfinished.iter().for_each(|name| print_message(MessageKind::Note, &format!("{} is unfinished", name.escape_debug())));
-        if listing.backups.is_empty() {
+        if listing.backups.is_empty() && listing.unreadable.is_empty() {
             print_message(
                 MessageKind::Note,
                 &format!("no indexed backup is directly in {location}; name the path that `backup save` was given"),
@@ -38,12 +38,26 @@ impl BackupListArgs {
         }
 
         let AuditListArgs { namespace, limit, list } = self.selection;
-        if let Some(name) = namespace {
-            listing.backups.retain(|backup| backup.summary().namespaces.iter().any(|entry| entry.name == name));
+        let mut rows = Vec::new();
+        for (backup, cluster) in listing.backups.iter().zip(listing.cluster_numbers()) {
+            let summary = backup.summary();
+            if namespace.as_ref().is_none_or(|name| summary.namespaces.iter().any(|entry| entry.name == *name)) {
+                let mut row = stored_json(backup);
+                row["cluster"] = json!(cluster);
+                row["keyspace"] = json!(summary.keyspace);
+                rows.push(row);
+            }
         }
-        let skipped_count = limit.map_or(0, |limit| listing.backups.len().saturating_sub(limit as usize));
-        let rows = Vec::from_iter(listing.backups.iter().skip(skipped_count).map(stored_json));
-        list.output.print(&json!(rows), |_| records_table(&rows, &["name", "region", "bytes", "encrypted", "cuts", "state"]))
+        let rows = &rows[limit.map_or(0, |limit| rows.len().saturating_sub(limit as usize))..];
+
+        // Most series have one cluster and no keyspace.
+        let mut columns = vec!["name", "region", "bytes", "encrypted", "cuts", "state"];
+        for column in ["keyspace", "cluster"] {
+            if rows.iter().any(|row| row[column] != rows[0][column]) {
+                columns.insert(1, column);
+            }
+        }
+        list.output.print(&json!(rows), |_| records_table(rows, &columns))
     }
 }
 

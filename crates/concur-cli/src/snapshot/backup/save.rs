@@ -14,6 +14,7 @@ use concur::shard_names::fold_shard_messages;
 use concur_backup::{BackupLocation, Manifest, PrunedBackups};
 use concur_client::admin::{BackupDestination, BackupJob, BackupProblem, CutId};
 use serde_json::json;
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, IsTerminal, Write};
 use std::num::NonZeroUsize;
@@ -21,6 +22,7 @@ use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
+const SPARED_NAMES_MAX: usize = 5;
 const PIPE_NOTE: &str = "the cluster now counts this backup as saved, even if the program that reads the pipe fails. Check that program's \
     exit code, or save to an s3://, gs:// or az:// URL, which counts only once it is stored";
 
@@ -137,7 +139,7 @@ impl BackupSaveArgs {
     fn print(&self, path: &Path, manifest: &Manifest, pruned: &PrunedBackups) -> CliResult {
         let Manifest { namespaces, skipped, failed, .. } = manifest;
         let (directory, removed) = (path.display().to_string(), Vec::from_iter(pruned.removed.iter().map(|old| old.display().to_string())));
-        pruned.spared.iter().for_each(|(old, reason)| print_message(MessageKind::Note, &format!("kept {}: {reason}", old.display())));
+        spared_notes(pruned).iter().for_each(|note| print_message(MessageKind::Note, note));
         let damaged = Vec::from_iter(pruned.damaged.keys().map(|old| old.display().to_string()));
         for damage in pruned.damaged.values() {
             print_message(MessageKind::Warning, &format!("a damaged backup does not count for --keep: {damage}"));
@@ -173,6 +175,24 @@ impl BackupSaveArgs {
     }
 }
 
+/// Names the newest few backups for each reason, because a series may hold years of archived ones.
+fn spared_notes(pruned: &PrunedBackups) -> Vec<String> {
+    let mut by_reason = BTreeMap::<&str, Vec<&Path>>::new();
+    for (path, reason) in &pruned.spared {
+        by_reason.entry(reason).or_default().push(path);
+    }
+
+    let mut notes = Vec::new();
+    for (reason, paths) in by_reason {
+        let (unnamed, named) = paths.split_at(paths.len().saturating_sub(SPARED_NAMES_MAX));
+        notes.extend(named.iter().map(|path| format!("kept {}: {reason}", path.display())));
+        if !unnamed.is_empty() {
+            notes.push(format!("kept {} more for the same reason", unnamed.len()));
+        }
+    }
+    notes
+}
+
 /// Standard output without its line buffer. If it is a file, a flush makes it durable.
 struct SyncedStdout(File);
 
@@ -193,5 +213,22 @@ impl Write for SyncedStdout {
 
     fn flush(&mut self) -> io::Result<()> {
         if self.0.metadata()?.is_file() { self.0.sync_all() } else { Ok(()) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn many_archived_backups_do_not_hide_another_reason() {
+        let mut pruned = PrunedBackups::default();
+        pruned.spared.insert("backup-0".into(), "it has other files".into());
+        pruned.spared.extend((100..200).map(|day| (format!("backup-{day}").into(), "it is archived".into())));
+
+        let notes = spared_notes(&pruned);
+        assert_eq!(notes.len(), 7, "{notes:?}");
+        assert_eq!(notes[0], "kept backup-0: it has other files");
+        assert_eq!(notes[5..], ["kept backup-199: it is archived", "kept 95 more for the same reason"]);
     }
 }
