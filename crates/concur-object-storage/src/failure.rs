@@ -18,6 +18,8 @@ pub(crate) enum Cause {
     Archived,
     ClockSkew,
     UnknownCa,
+    /// The server's own certificate is marked as a CA, as a self-signed one is by OpenSSL's default.
+    CaAsServerCertificate,
     /// The response of a bucket with Object Lock to an upload without a checksum. S3 gives other mistakes the same code.
     InvalidRequest,
     Other,
@@ -67,6 +69,11 @@ impl fmt::Display for Failure {
                 "{details}. For a private CA, name its file in AWS_CA_BUNDLE, or in SSL_CERT_FILE for gs:// and az://. For a public one, \
                  install the package `ca-certificates`"
             ),
+            Cause::CaAsServerCertificate => write!(
+                f,
+                "{details}. The server's certificate is marked as a CA: issue it again with `basicConstraints=CA:FALSE`, and name it or its \
+                 CA in AWS_CA_BUNDLE"
+            ),
             _ => f.write_str(details),
         }
     }
@@ -90,6 +97,10 @@ fn transport_cause(error: &object_store::Error) -> Option<Cause> {
     }
     match find_in_chain::<rustls::Error>(error) {
         Some(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer)) => Some(Cause::UnknownCa),
+        // `rustls` passes this error of its verifier on without a type of its own.
+        Some(rustls::Error::InvalidCertificate(CertificateError::Other(error))) if error.to_string() == "CaUsedAsEndEntity" => {
+            Some(Cause::CaAsServerCertificate)
+        }
         Some(rustls::Error::InvalidCertificate(_)) => Some(Cause::Other),
         _ => find_in_chain::<HttpError>(error).map(|_| Cause::NoResponse),
     }

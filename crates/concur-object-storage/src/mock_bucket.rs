@@ -63,9 +63,9 @@ impl MockBucket {
     }
 
     /// Its certificate is signed by `ca.pem` in [`CERTIFICATES`].
-    pub(crate) fn start_with_tls(respond: fn(&Request) -> Response) -> Self {
-        let certificate = CertificateDer::from_pem_file(format!("{CERTIFICATES}/server.crt")).unwrap();
-        let key = PrivateKeyDer::from_pem_file(format!("{CERTIFICATES}/server.key")).unwrap();
+    pub(crate) fn start_with_tls(certificate_name: &str, respond: fn(&Request) -> Response) -> Self {
+        let certificate = CertificateDer::from_pem_file(format!("{CERTIFICATES}/{certificate_name}.crt")).unwrap();
+        let key = PrivateKeyDer::from_pem_file(format!("{CERTIFICATES}/{certificate_name}.key")).unwrap();
 
         let builder = ServerConfig::builder_with_provider(rustls::crypto::ring::default_provider().into());
         let config = builder.with_safe_default_protocol_versions().unwrap().with_no_client_auth().with_single_cert(vec![certificate], key);

@@ -166,9 +166,18 @@ fn bucket_that_refuses_checksums_gets_none_after_an_unrelated_refusal() {
 
 #[test]
 fn private_ca_is_trusted_once_it_is_named() {
-    let bucket = MockBucket::start_with_tls(|_| Response::new(200, ""));
+    let bucket = MockBucket::start_with_tls("server", |_| Response::new(200, ""));
 
     let error = put(&*bucket.open(FAST_RETRIES, &[]), 10).unwrap_err().to_string();
     assert!(error.contains("AWS_CA_BUNDLE") && !error.contains("attempts"), "{error}");
     put(&*bucket.open(FAST_RETRIES, &[("AWS_CA_BUNDLE", &format!("{CERTIFICATES}/ca.pem"))]), 10).unwrap();
+}
+
+#[test]
+fn self_signed_ca_certificate_is_refused_with_a_remedy() {
+    let bucket = MockBucket::start_with_tls("tls", |_| Response::new(200, ""));
+    let storage = bucket.open(FAST_RETRIES, &[("AWS_CA_BUNDLE", &format!("{CERTIFICATES}/tls.crt"))]);
+
+    let error = put(&*storage, 10).unwrap_err().to_string();
+    assert!(error.contains("basicConstraints=CA:FALSE") && !error.contains("attempts"), "{error}");
 }
