@@ -104,6 +104,12 @@ def check_backup_timer(hosts):
         systemctl restart concur-backup.timer""")
     wait_until_succeeds(host.script(["sh", "-c", "concur backup verify /srv/backups/*"], {}))
 
+    # A job that finds no cluster waits for its next attempt, and can be started by hand meanwhile.
+    host.run("echo CONCUR_ENDPOINTS=127.0.0.1:1 >> /etc/default/concur-backup")
+    assert host.attempt("systemctl restart concur-backup").returncode != 0
+    assert read_property(host, "SubState", "concur-backup") == "auto-restart"
+    host.run("sed -i '$d' /etc/default/concur-backup && systemctl restart concur-backup")
+
 
 def check_rolling_restart(hosts):
     for host in hosts:
