@@ -71,6 +71,11 @@ impl ClientError {
         }
     }
 
+    /// Whether a public call was refused because its namespace does not exist.
+    pub(crate) fn is_unknown_namespace(&self) -> bool {
+        matches!(self, Self::Refused(_)) && self.quotes(&[Cause::UnknownNamespace])
+    }
+
     fn quotes(&self, causes: &[Cause]) -> bool {
         Cause::quoted_in(&self.reason()).iter().any(|cause| causes.contains(cause))
     }

@@ -10,7 +10,6 @@ use crate::attempt::{Attempt, AttemptFailure, RetryPlan, with_timeout};
 use crate::auth_state::AuthState;
 use crate::cluster_check::ClusterCheck;
 use crate::legacy::lacks_admin_service;
-use crate::legacy::texts::Cause;
 use crate::members::LEVEL_METADATA_KEY;
 use crate::scope::Scope;
 use crate::{Client, ClientError, Options, Store};
@@ -129,7 +128,7 @@ impl Router {
         let map = self.lock().map.clone();
         if covers_ranges(&map) {
             match request(map).await {
-                Err(error @ ClientError::Refused(_)) if error.error_cause() == Cause::UnknownNamespace => {}
+                Err(error) if error.is_unknown_namespace() => {}
                 result => return result,
             }
         }
