@@ -72,7 +72,7 @@ impl fmt::Display for Failure {
             Cause::CaAsServerCertificate => write!(
                 f,
                 "{details}. The server's certificate is marked as a CA: issue it again with `basicConstraints=CA:FALSE`, and name it or its \
-                 CA in AWS_CA_BUNDLE"
+                 CA in AWS_CA_BUNDLE, or in SSL_CERT_FILE for gs:// and az://"
             ),
             _ => f.write_str(details),
         }

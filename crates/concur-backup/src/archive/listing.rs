@@ -146,8 +146,7 @@ impl BackupSeries {
         }
         let position = position.ok_or_else(|| refusal("there is no complete and current backup"))?;
         let latest = backups.remove(position);
-        let stored_objects = self.list_objects(&latest.name)?;
-        if let Some(object) = latest.index.objects.keys().find(|object| !stored_objects.contains_key(*object)) {
+        if let Some(object) = self.find_missing_object(&latest)? {
             return Err(refusal(&format!("{} is damaged: it lacks {}", latest.name, object.escape_debug())));
         }
 
@@ -169,6 +168,14 @@ impl BackupSeries {
             }
         }
         Ok(StoredBackup { newer_flawed_count: backups.len() - position, passed_over, ..latest })
+    }
+
+    /// Ignores the snapshots that have a residency rule, because a copy for another jurisdiction leaves them out.
+    fn find_missing_object<'b>(&self, backup: &'b StoredBackup) -> Result<Option<&'b String>> {
+        let stored = self.list_objects(&backup.name)?;
+        let restricted = backup.summary().namespaces.iter().filter(|entry| entry.is_restricted());
+        let optional = BTreeSet::from_iter(restricted.map(|entry| backup.index.object_name(&entry.file)));
+        Ok(backup.index.objects.keys().find(|object| !stored.contains_key(*object) && !optional.contains(*object)))
     }
 
     fn list_to(&self, depth: ListingDepth) -> Result<SeriesListing> {
@@ -448,6 +455,16 @@ mod tests {
 
         let error = series.find("latest").unwrap_err().to_string();
         assert!(error.contains(&format!("{} is damaged: it lacks {SNAPSHOT}", name(2))), "{error}");
+    }
+
+    #[test]
+    fn latest_may_be_a_copy_without_the_snapshots_of_another_jurisdiction() {
+        let (series, storage) = series_until(0, MemoryStorage::default());
+        let namespace = json!({ "name": "default", "file": "default.snapshot", "stale": false, "allowed_regions": ["frankfurt"] });
+        storage.add(1, json!({ "namespaces": [namespace] }));
+        storage.delete(&format!("{}/{SNAPSHOT}", name(1))).unwrap();
+
+        assert_eq!(series.find("latest").unwrap().name, name(1));
     }
 
     #[test]
