@@ -104,11 +104,16 @@ def check_backup_timer(hosts):
         systemctl restart concur-backup.timer""")
     wait_until_succeeds(host.script(["sh", "-c", "concur backup verify /srv/backups/*"], {}))
 
-    # A job that finds no cluster waits for its next attempt, and can be started by hand meanwhile.
-    host.run("echo CONCUR_ENDPOINTS=127.0.0.1:1 >> /etc/default/concur-backup")
-    assert host.attempt("systemctl restart concur-backup").returncode != 0
-    assert read_property(host, "SubState", "concur-backup") == "auto-restart"
-    host.run("sed -i '$d' /etc/default/concur-backup && systemctl restart concur-backup")
+    # A job that starts before its cluster waits for it.
+    testkit.wait_for("the job to end", lambda: read_property(host, "ActiveState", "concur-backup") == "inactive", 0.5)
+    host.run(f"""rm -r /srv/backups/*
+        echo CONCUR_ENDPOINTS={host.name}.internal:2379 >> /etc/default/concur-backup
+        systemctl stop concur
+        systemctl start --no-block concur-backup""")
+    wait_until_succeeds(host.script(["sh", "-c", "journalctl -u concur-backup | grep error:"], {}))
+    host.run("systemctl start concur")
+    wait_until_succeeds(host.script(["sh", "-c", "concur backup verify /srv/backups/*"], {}))
+    wait_until_healthy(hosts)
 
 
 def check_rolling_restart(hosts):
