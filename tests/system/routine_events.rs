@@ -12,6 +12,8 @@ fn stored_strategy_overrides_an_edited_file_and_an_edited_order_is_refused() {
     let mut cluster = cluster("edited-file", 3).with_config(&describe("")).with_start_mode(StartMode::NodeList).start_all();
     cluster.cli().retry("put order book --namespace orders");
     cluster.cli_at(&[0]).retry("node list --settled");
+    // Until a new cluster's first reconfiguration, a node refuses every edit.
+    cluster.process(0).wait_for_log("the membership or the strategy changed");
 
     cluster.process(0).terminate();
     cluster.set_config(&describe("decision_making = \"epaxos\"\norder = \"per-key\""));
