@@ -186,6 +186,15 @@ mod tests {
     }
 
     #[test]
+    fn unknown_namespace_is_recognised_before_another_cause_but_only_in_a_refusal() {
+        let reason = "there is no namespace `players/0`; n2: etcdserver: no leader";
+        assert_eq!(ClientError::Refused(reason.into()).error_cause(), Cause::NoLeader);
+        assert!(ClientError::Refused(reason.into()).is_unknown_namespace());
+        assert!(!ClientError::Unknown(reason.into()).is_unknown_namespace());
+        assert!(!ClientError::Refused("etcdserver: no leader".into()).is_unknown_namespace());
+    }
+
+    #[test]
     fn code_alone_proves_nothing() {
         for code in (1..=16).map(Code::from) {
             assert!(!proves_not_applied(&status(code, "content-type", "text/html"), false), "{code:?}");

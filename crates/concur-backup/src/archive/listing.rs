@@ -517,4 +517,18 @@ mod tests {
         assert_eq!(pruned.removed, [PathBuf::from(series.location_of(&name(1)))]);
         assert_eq!(Vec::from_iter(storage.list("").unwrap().into_keys()), [2, 3].map(name));
     }
+
+    #[test]
+    fn locked_backup_does_not_keep_an_abandoned_upload() {
+        let (series, storage) = series_until(0, MemoryStorage { locked_backup: Some(name(2)), ..MemoryStorage::default() });
+        let identity = json!({ "link_cluster_id": 1, "founders": { "1": { "incarnation": 1, "nonce": 1 } } });
+        let marker = json!({ "time_ms": 1, "identity": identity });
+        storage.create(&format!("{}/{MARKER_NAME}", name(1)), marker.to_string().as_bytes()).unwrap();
+        storage.add(2, json!({}));
+        storage.add(3, json!({ "time_ms": 2 * UNFINISHED_AGE_MAX_MS, "identity": identity }));
+
+        let error = series.prune(&name(3), NonZeroUsize::MIN, &BTreeSet::new()).unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::PermissionDenied, "{error}");
+        assert_eq!(Vec::from_iter(storage.list("").unwrap().into_keys()), [2, 3].map(name));
+    }
 }
