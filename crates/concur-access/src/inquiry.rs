@@ -248,7 +248,7 @@ impl<'a> Inquiry<'a> {
         match cause {
             Cause::PermissionDenied => KvError::PermissionDenied.into(),
             Cause::MissingUser => KvError::UserEmpty.into(),
-            Cause::FailedCheck => self.failure.take().expect("no check follows one that has failed"),
+            Cause::FailedCheck => self.failure.take().expect("a failed check stores its error, and ends the inquiry"),
             Cause::Unidentified => authenticator.explain_unidentified(self.call.credentials).await,
             Cause::Referral => namespaces.referral(),
             Cause::PrimaryUnreachable => Denial::PrimaryUnreachable { members: namespaces.primary_members() },

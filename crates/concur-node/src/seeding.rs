@@ -89,7 +89,7 @@ pub fn copy_state(
 ///
 /// # Errors
 ///
-/// The error of `visit`, or one that begins with `description` if the file cannot be read.
+/// Fails if `visit` does, or if the file cannot be read. The message of a read error begins with `description`.
 pub fn scan_snapshot(path: &Path, description: &str, visit: &mut EntryVisitor<'_>) -> Result<(), Corrupt> {
     let unreadable = |error: SnapshotError| Corrupt::new(format!("{description}: {error}"));
     for entry in SnapshotReader::open(path).map_err(unreadable)? {

@@ -42,7 +42,7 @@ impl Retrier {
         Self { limits, has_responded: AtomicBool::new(false) }
     }
 
-    /// Sends a request until it succeeds or fails for good. Any attempt may take effect, so the request must be safe to repeat.
+    /// Sends a request until it succeeds or fails permanently. Any attempt may take effect, so the request must be safe to repeat.
     pub(crate) async fn run<T, F>(&self, payload_bytes: usize, request: impl Fn() -> F) -> Result<T, Failure>
     where
         F: Future<Output = object_store::Result<T>>,

@@ -112,7 +112,7 @@ impl System {
     }
 
     /// The configuration of the member `name`, without the options of a process. It has no jurisdictions or extensions either, so that
-    /// it equals the one that [`NodeOptions`](crate::NodeOptions) describe, and all offline restores give the same result.
+    /// an offline restore gives the same result from a `System` as from [`NodeOptions`](crate::NodeOptions).
     pub(crate) fn node_config(&self, name: &str) -> Result<NodeConfig, RunError> {
         let members = self.numbered_members();
         let own_index = members.iter().position(|member| member.name == name).ok_or_else(|| {

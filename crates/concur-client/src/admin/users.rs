@@ -24,7 +24,7 @@ type AuthService = AuthClient<InterceptedService<Channel, RequestHeaders>>;
 
 /// The users, roles and authentication of a namespace or a keyspace; see [`Admin::users`] and [`Admin::keyspace_users`].
 ///
-/// Each call logs in anew. Every method fails if the store is unreachable or rejects the request, or if the caller is neither its `root`
+/// Each call logs in again. Every method fails if the store is unreachable or rejects the request, or if the caller is neither its `root`
 /// nor an `admin`. In a keyspace, a change is not atomic: a shard that fails does not stop the others, and repeating the call completes it.
 ///
 /// # Examples
