@@ -1,6 +1,8 @@
 //! Configuration changes, and the errors that reject them.
 
-use crate::configuration::{DIRECTORY_LEVEL, FOUNDERS_MAX, OPERATOR_CHANGE_LEVEL, REGION_QUORUM_LEVEL, SHORTCUT_LEVEL, TEXT_BYTES_MAX};
+use crate::configuration::{
+    APPLY_LEVEL, DIRECTORY_LEVEL, FOUNDERS_MAX, OPERATOR_CHANGE_LEVEL, REGION_QUORUM_LEVEL, SHORTCUT_LEVEL, TEXT_BYTES_MAX,
+};
 use crate::first_strategies::{FIRST_STRATEGIES, LATER_STRATEGY_LEVEL};
 use crate::residency::EXCLUSION_PREFIX;
 use crate::{Configuration, Member, Role};
@@ -93,6 +95,17 @@ pub enum Change {
     AllowRegions {
         /// The regions; `None` allows any.
         regions: Option<Vec<String>>,
+    },
+    /// An observer takes over a voter's vote in one epoch. The number of voters never changes, so quorums of fixed sizes stay valid.
+    Swap {
+        /// The observer.
+        id: ReplicaId,
+        /// The incarnation of its disk, as for [`Promote`](Self::Promote).
+        incarnation: u64,
+        /// The voter.
+        leaver: ReplicaId,
+        /// Whether the voter stays as an observer. Otherwise it is removed.
+        keeps_leaver: bool,
     },
 }
 
@@ -373,6 +386,8 @@ impl Configuration {
                 regions.iter().flatten().try_for_each(|region| check_text("a region", region))?;
                 (next.allowed_regions, next.is_region_rule_lifted) = (regions.clone(), regions.is_none());
             }
+            Change::Swap { .. } if self.level < APPLY_LEVEL => return Err(upgrade_pending("a swap of voters", APPLY_LEVEL)),
+            Change::Swap { id, incarnation, leaver, keeps_leaver } => next.swap(*id, *incarnation, *leaver, *keeps_leaver)?,
         }
         next.record_removals(self);
         if self.level < OPERATOR_CHANGE_LEVEL {
@@ -531,6 +546,25 @@ impl Configuration {
         Ok(())
     }
 
+    fn swap(&mut self, id: ReplicaId, incarnation: u64, leaver_id: ReplicaId, keeps_leaver: bool) -> Result<(), ChangeError> {
+        let successor = self.require_member(id)?;
+        if successor.role != Role::Observer {
+            return Err(ChangeError::Same { what: format!("{} is not an observer", successor.name) });
+        }
+        let leaver = self.require_member_mut(leaver_id)?;
+        if leaver.role == Role::Observer {
+            return Err(ChangeError::NoVoter { name: leaver.name.clone() });
+        }
+
+        leaver.role = Role::Observer;
+        leaver.incarnation = 0;
+        if !keeps_leaver {
+            self.members.retain(|member| member.id != leaver_id);
+        }
+        self.cancel_replacement(leaver_id);
+        self.promote(id, incarnation)
+    }
+
     /// Member `id` has left, so its designated replacement now joins without replacing any member.
     fn cancel_replacement(&mut self, id: ReplicaId) {
         for member in &mut self.members {
@@ -565,6 +599,7 @@ impl std::fmt::Display for Change {
             Self::Raise { level } => write!(f, "raise the feature level to {level}"),
             Self::Confirm => f.write_str("confirm the configuration"),
             Self::Demote { id } => write!(f, "demote {id}"),
+            Self::Swap { id, leaver, .. } => write!(f, "give the vote of {leaver} to {id}"),
             Self::FoundDirectory => f.write_str("found the directory"),
             Self::AllowRegions { .. } => f.write_str("record the allowed regions"),
             Self::Quorums { counts: Some((prepare, accept, _)), .. } => write!(f, "set the quorum sizes to {prepare} and {accept}"),
@@ -603,6 +638,7 @@ wire_enum!(Change {
     12 => Demote { id },
     13 => FoundDirectory,
     14 => AllowRegions { regions },
+    15 => Swap { id, incarnation, leaver, keeps_leaver },
 });
 wire_enum!(Outcome { 0 => Done(configuration), 1 => Refused(error) });
 wire_enum!(ChangeError {

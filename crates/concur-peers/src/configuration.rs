@@ -42,9 +42,14 @@ const REMOVED_MAX: usize = 32;
 /// | 4 | stored ids of the cluster and of added members; shared terms; time ticks that adapt to the latency; short replies in sessions; erasure of keys; quorums by region, and changes of quorums; confirmations; thrifty fan-out; strategies beyond the first six; reports of congestion and speed; relays; the directory, allowed regions and demotions; trees |
 /// | 5 | limits on the replies that sessions retain; online recovery and restore of namespaces; comparison of digests; node lists; erasure in trees; operators; transactions across namespaces |
 /// | 6 | provisional epochs; the gaps of restores; quorum reads under a leader, and direct votes; snapshot locks, turns and guards; moved shards; typed machines' callers, key orders and check of stored options; sleep; sparse ticks; strict access; engine format 3 |
+/// | 7 | preferred voters of the primary namespace; swaps of a voter and an observer; conditional requests to the directory |
 ///
 /// Levels up to 6 are released, so their features are final. New replicated behaviour belongs to level 7.
-pub const FEATURE_LEVEL: u32 = 6;
+pub const FEATURE_LEVEL: u32 = 7;
+
+/// The first feature level at which a configuration file can be applied to a running cluster. The directory then records preferred voters
+/// and checks the conditions of requests, and a group can swap a voter for an observer in one epoch.
+pub const APPLY_LEVEL: u32 = 7;
 
 /// The first feature level at which a configuration stores the ids of the cluster and of added members, and lists removed members.
 pub const IDENTITY_LEVEL: u32 = 4;

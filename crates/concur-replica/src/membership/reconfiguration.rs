@@ -59,7 +59,7 @@ impl Membership {
         if let Some(what) = components.proposer.pending_change() {
             return Err(ChangeError::UnderWay { what });
         }
-        if let Change::Promote { id, incarnation } = &mut change {
+        if let Change::Promote { id, incarnation } | Change::Swap { id, incarnation, .. } = &mut change {
             *incarnation = check_promotable(*id, components.group)?;
         }
         if let Change::Raise { level } = change {
