@@ -40,6 +40,7 @@ mod explanations;
 mod finding;
 mod group_observer;
 mod group_spec;
+mod keyspace;
 mod known_strategies;
 mod launch;
 mod need;
@@ -109,6 +110,7 @@ pub use concur_tls::{TlsError, TlsOptions, TlsPolicy, Version};
 pub use explanations::{Explanation, explain, explanations};
 pub use finding::{Finding, Location, Severity, ValidationError};
 pub use group_observer::GroupObserver;
+pub use keyspace::{Keyspace, Route};
 pub use known_strategies::{all_strategies, find, strategies};
 pub use need::{Need, WriteMethod};
 #[cfg(feature = "serve")]

@@ -1,10 +1,11 @@
 //! The description of a replicated system, as plain data.
 
-use crate::Security;
 use crate::regions::{self, canonical_name};
 use crate::regulation::Regulation;
+use crate::{Keyspace, Security};
 use concur_core::{Freshness, Level};
 use concur_decision::DecisionMaking;
+use concur_directory::Survival;
 use concur_network::Fanout;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -65,6 +66,18 @@ pub struct System {
     pub insecure: bool,
     /// The TLS settings.
     pub security: Security,
+    /// Whether `members` is a list of nodes, as with `concur serve --nodes`. The nodes then bootstrap, join and retire by themselves, and
+    /// the cluster places each namespace that names no members.
+    pub node_list: bool,
+    /// In a node list, the preferred voters of the primary namespace, as node or region names. A region stands for one of its nodes, and
+    /// may be repeated. If empty, the cluster chooses. The primary namespace is `default`, unless `etcd_namespace` names another.
+    pub voters: Vec<String>,
+    /// The default read level of the default namespace; if `None`, strong reads.
+    pub reads: Option<Freshness>,
+    /// The default namespace's [`txn_scope`](Namespace::txn_scope).
+    pub txn_scope: String,
+    /// The keyspaces of a node list.
+    pub keyspaces: Vec<Keyspace>,
 }
 
 /// How members exchange messages.
@@ -167,6 +180,8 @@ pub struct Member {
 pub struct Region {
     /// The jurisdiction, or empty.
     pub jurisdiction: String,
+    /// Further jurisdictions, for a region that is in several.
+    pub jurisdictions: Vec<String>,
 }
 
 /// The round trip between two regions, or within one.
@@ -218,6 +233,16 @@ pub struct Namespace {
     pub etcd_port: Option<u16>,
     /// A port on which the members of a tree serve it to ZooKeeper's clients, on the hosts of their client addresses.
     pub zookeeper_port: Option<u16>,
+    /// In a node list, the number of voters that the cluster places; if `None`, three. It excludes `members`.
+    pub replicas: Option<u32>,
+    /// In a node list, the failure that the placed voters must survive.
+    pub survive: Survival,
+    /// The regions in which it may be; if empty, any. It excludes `jurisdiction`.
+    pub regions: Vec<String>,
+    /// The scope within which transactions may span this store and others, or empty.
+    pub txn_scope: String,
+    /// The pause between two changes of its members; if `None`, two minutes with an `etcd_port`, and zero without.
+    pub move_interval: Option<Duration>,
 }
 
 /// The timeouts of a system.
@@ -289,6 +314,11 @@ impl Default for System {
             goals: Goals::default(),
             insecure: false,
             security: Security::default(),
+            node_list: false,
+            voters: Vec::new(),
+            reads: None,
+            txn_scope: String::new(),
+            keyspaces: Vec::new(),
         }
     }
 }
@@ -355,6 +385,11 @@ impl Namespace {
             etcd_port: None,
             zookeeper_port: None,
             quorums: None,
+            replicas: None,
+            survive: Survival::Node,
+            regions: Vec::new(),
+            txn_scope: String::new(),
+            move_interval: None,
         }
     }
 

@@ -260,7 +260,7 @@ mod tests {
         });
         assert_round_trip(&System {
             members: names.into_iter().enumerate().map(|(n, region)| member((n, region))).collect(),
-            regions: names.map(|name| (name.into(), Region { jurisdiction: "EU".into() })).into(),
+            regions: names.map(|name| (name.into(), Region { jurisdiction: "EU".into(), ..Region::default() })).into(),
             links: links.into(),
             decision_making: Optimistic::EPaxos.into(),
             lead: vec![names[1].into(), "n2".into()],

@@ -215,7 +215,7 @@ async fn caller_needs_each_permission_and_cannot_be_forged() {
     let directory = TempDir::new("office");
     let mut system = system(&directory, 1);
     system.members[0].region = "paris".into();
-    system.regions.insert("paris".into(), Region { jurisdiction: "eu".into() });
+    system.regions.insert("paris".into(), Region { jurisdiction: "eu".into(), ..Region::default() });
     system.namespaces.push(Namespace { jurisdiction: "eu".into(), ..Namespace::new("tenant") });
     system.namespaces.push(Namespace::new("open"));
     system.namespaces.extend(["for-tenant", "for-absent", "for-open"].map(|name| Namespace::machine(name, "office")));
