@@ -19,8 +19,8 @@ pub use concur_directory::{
     AuditChain, AuditEntry, AuditEvent, AuditFileError, AuditFinding, AuditLogError, Backup, ClusterView, CopyState, DirectoryError,
     DirectoryRequest, ErasureReceipt, ErasureView, History, HolderCause, HoldingPeriod, KeyspaceChange, KeyspaceView, NamespaceHistory,
     NamespaceSettings, NamespaceSpec, NamespaceState, NamespaceUpdate, NamespaceView, NewNamespace, NewNode, NewRoute, NodeState, NodeView,
-    Origin, Outage, Placement, PlannedMove, RegionChange, RegionRule, RegionView, RouteView, SuccessionView, Survival, VerifiedLog,
-    check_txn_scope_name,
+    Origin, Outage, Placement, PlannedMove, QuorumChoice, RegionChange, RegionRule, RegionView, RouteView, SuccessionView, Survival,
+    VerifiedLog, check_txn_scope_name,
 };
 
 #[doc(hidden)]

@@ -10,7 +10,7 @@ use crate::{
 };
 use DirectoryError::{AlreadyExists, Impossible, Invalid, NotFound, NotReady};
 use bytes::Bytes;
-use concur_core::{Epoch, Freshness, GroupId, Ordering, ReplicaId, Strategy, wire_enum, wire_struct};
+use concur_core::{Epoch, Freshness, GroupId, Malformed, Ordering, Reader, ReplicaId, Strategy, Wire, wire_enum, wire_struct};
 use concur_peers::{Configuration, Member, Newcomer, Role, SHORTCUT_LEVEL};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -75,6 +75,15 @@ pub enum AdminRequest {
         /// The changes.
         update: NamespaceUpdate,
     },
+    /// Sets the preferred voters of the namespace that is on every node.
+    SetVoters {
+        /// Its name.
+        name: String,
+        /// Nodes, and regions that each stand for one further node. If it is empty, the cluster chooses.
+        voters: Vec<String>,
+    },
+    /// Carries out another request, unless an operator has changed the cluster meanwhile.
+    IfUnchanged(Box<crate::ConditionalRequest>),
     /// Removes a namespace, and erases its data.
     RemoveNamespace {
         /// Its name.
@@ -159,7 +168,7 @@ impl AdminRequest {
 
     /// The namespace whose settings this request checks, if it is an update without changes.
     pub fn checked_namespace(&self) -> Option<&str> {
-        match self {
+        match self.without_condition() {
             Self::UpdateNamespace { name, update } | Self::ChangeNamespace { name, change: crate::NamespaceChange::Update(update), .. } => {
                 (*update == NamespaceUpdate::default()).then_some(name)
             }
@@ -243,6 +252,11 @@ pub struct AdminReply {
     pub outages: BTreeMap<GroupId, Outage>,
     /// The page that [`AdminRequest::ReadAudit`] asked for.
     pub audit: AuditPage,
+    /// The cluster's [feature level](Environment::feature_level). The encoding omits it and the next field, because earlier releases decode
+    /// that.
+    pub feature_level: u32,
+    /// The responding node's `lead` and `quota_bytes` for the namespaces that set none.
+    pub default_settings: NamespaceSettings,
 }
 
 /// What a request is validated against, besides the directory.
@@ -265,8 +279,8 @@ pub struct Environment {
 }
 
 impl Directory {
-    /// Validates a request, and returns the command that carries it out; `None` if nothing is left to change. Propose the command with this
-    /// directory's [fingerprint](Self::fingerprint).
+    /// Validates a request, and returns the command that carries it out; `None` if nothing is left to change. Propose the command with the
+    /// request's [precondition](Self::precondition_of).
     ///
     /// # Errors
     ///
@@ -317,6 +331,8 @@ impl Directory {
                 Ok(Some(Command::Create { group, spec, initial_commands }))
             }
             AdminRequest::UpdateNamespace { name, update } => self.prepare_update(&name, update, environment).map(Some),
+            AdminRequest::SetVoters { name, voters } => self.prepare_preferred_voters(&name, voters, environment),
+            AdminRequest::IfUnchanged(conditional) => self.prepare_conditional(*conditional, environment),
             AdminRequest::RemoveNamespace { name, force } => self.prepare_removal(&name, force, environment).map(Some),
             AdminRequest::ChangeNamespace { name, id, .. } if self.require_namespace(&name)?.0 != id => {
                 Err(crate::replaced_error(&name, id))
@@ -362,7 +378,7 @@ impl Directory {
     }
 
     /// A node keeps the spelling of its first start, which may differ from the one in other nodes' lists.
-    fn suggest_node(&self, unknown_name: &str) -> String {
+    pub(crate) fn suggest_node(&self, unknown_name: &str) -> String {
         match self.nodes.keys().find(|name| name.eq_ignore_ascii_case(unknown_name)) {
             Some(name) => format!("did you mean `{name}`?"),
             None => "`concur node list` lists the nodes".into(),
@@ -644,12 +660,21 @@ impl Directory {
         Ok(configuration)
     }
 
-    pub(crate) fn prepare_update(&self, name: &str, update: NamespaceUpdate, environment: &Environment) -> Result<Command, DirectoryError> {
+    pub(crate) fn prepare_update(
+        &self,
+        name: &str,
+        mut update: NamespaceUpdate,
+        environment: &Environment,
+    ) -> Result<Command, DirectoryError> {
         let (id, namespace) = self.require_namespace(name)?;
         if !namespace.is_live() {
             return Err(NotReady(format!("the namespace `{name}` is being erased")));
         }
         self.check_primary_update(id, name, &update)?;
+        if self.is_on_every_node(id) {
+            // An empty list asks for no observers of the operator's own. The nodes that do not vote still observe.
+            update.observers = None;
+        }
         self.check_no_succession(name)?;
         if update.members.is_some() && update.placement.as_ref().is_some_and(|placement| *placement != Placement::Pinned) {
             return Err(Invalid("name either the members or their number".into()));
@@ -734,7 +759,8 @@ impl Directory {
 impl AdminReply {
     /// Describes a directory, with the planner's remaining moves.
     pub fn new(directory: Directory, directory_members: Configuration, availability: Availability) -> Self {
-        Self { plan: crate::plan(&directory, &availability), directory, directory_members, availability, ..Self::default() }
+        let plan = crate::plan(&directory, &availability);
+        Self { plan, feature_level: directory_members.level, directory, directory_members, availability, ..Self::default() }
     }
 }
 
@@ -792,6 +818,8 @@ wire_enum!(AdminRequest {
     75 => ChangeRestoreGaps(change),
     110 => SetTxnScope { name, scope },
     120 => ChangeKeyspace { name, change, seed },
+    130 => SetVoters { name, voters },
+    131 => IfUnchanged(conditional),
 });
 wire_enum!(KeyspaceChange {
     0 => Create,
@@ -801,4 +829,31 @@ wire_enum!(KeyspaceChange {
     4 => Remove { force },
 });
 wire_struct!(NamespaceUpdate { placement, members, regions, observers, settings });
-wire_struct!(AdminReply { directory, directory_members, availability, plan, is_stale, configured_settings, outages, audit });
+
+impl Wire for AdminReply {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.directory.put(out);
+        self.directory_members.put(out);
+        self.availability.put(out);
+        self.plan.put(out);
+        self.is_stale.put(out);
+        self.configured_settings.put(out);
+        self.outages.put(out);
+        self.audit.put(out);
+    }
+
+    fn get(r: &mut Reader) -> Result<Self, Malformed> {
+        Ok(Self {
+            directory: Wire::get(r)?,
+            directory_members: Wire::get(r)?,
+            availability: Wire::get(r)?,
+            plan: Wire::get(r)?,
+            is_stale: Wire::get(r)?,
+            configured_settings: Wire::get(r)?,
+            outages: Wire::get(r)?,
+            audit: Wire::get(r)?,
+            feature_level: 0,
+            default_settings: NamespaceSettings::default(),
+        })
+    }
+}

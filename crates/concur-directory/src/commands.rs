@@ -31,6 +31,8 @@ pub enum Command {
     SpreadPrimary { id: GroupId, nodes: BTreeSet<String> },
     /// Changes a node's peer address, and fences the processes that its disk ran before this boot. From feature level 6.
     MoveNode { name: String, peer: String, boot: Boot },
+    /// Replaces the preferred voters of the namespace that is on every node. From feature level 7.
+    SetPreferredVoters { voters: Vec<String> },
     /// Declares a node's disk lost.
     DeclareDiskLost { name: String, incarnation: u64 },
     /// Deletes a leaving node that is no longer a member of the directory.
@@ -223,6 +225,7 @@ impl Directory {
             Command::RemoveRetired { .. } => return Err(DirectoryError::Conflict),
             Command::SpreadPrimary { id, nodes } => self.spread_primary(id, nodes)?,
             Command::MoveNode { name, peer, boot } => self.move_node(name, peer, boot)?,
+            Command::SetPreferredVoters { voters } => self.preferred_voters = voters,
             Command::DeclareDiskLost { name, incarnation } => {
                 self.nodes.get_mut(&name).ok_or(DirectoryError::Conflict)?.lost_incarnation = Some(incarnation)
             }
@@ -654,6 +657,7 @@ wire_enum!(Command {
     101 => RemoveRetired { name },
     102 => SpreadPrimary { id, nodes },
     103 => MoveNode { name, peer, boot },
+    104 => SetPreferredVoters { voters },
     110 => SetTxnScope { id, scope },
     111 => AdoptTxnScope { id, scope },
     112 => ReportTxnScope { id, version, is_applied },

@@ -66,7 +66,10 @@ impl LeaderView {
             _ if epoch < reported_epoch || directory.is_paused() => None,
             _ => next_change(directory, namespace, &self.reachable)
                 .or_else(|| self.primary_change(directory))
-                .filter(|change| !is_pausing || !matches!(change, Change::Replace { .. } | Change::Remove { .. }))
+                .filter(|change| {
+                    !is_pausing
+                        || !matches!(change, Change::Replace { .. } | Change::Remove { .. } | Change::Swap { keeps_leaver: false, .. })
+                })
                 .map(|change| vec![self.propose(change)]),
         }
     }

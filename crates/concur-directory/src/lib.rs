@@ -42,6 +42,7 @@ mod audit;
 mod bootstrap;
 mod cluster_identity;
 mod commands;
+mod conditional;
 mod directory_recovery;
 mod error;
 mod extensions;
@@ -61,6 +62,7 @@ mod operator_changes;
 mod operators;
 mod outage;
 mod planner;
+mod preferred_voters;
 #[cfg(feature = "proto")]
 pub mod proto;
 mod reconcile;
@@ -81,6 +83,8 @@ mod state;
 mod succession;
 mod txn_scope;
 mod view;
+mod voter_step;
+mod votes;
 mod waits;
 mod withdrawal;
 
@@ -96,6 +100,7 @@ pub use bootstrap::{Applicant, BootstrapRecord, EmptyNode, PollReplies, Presence
 pub use cluster_identity::ClusterIdentity;
 pub use commands::{Command, GroupReport, KeyspaceStep};
 pub use concur_peers::TRANSACTION_LEVEL;
+pub use conditional::ConditionalRequest;
 pub use directory_recovery::{DIRECTORY_HISTORY_MAX, DirectoryRecoveryPlan, DirectoryReport, plan_directory_recovery};
 pub use error::DirectoryError;
 pub use extensions::{DEFAULT_KIND_PREFIX, MissingExtensions, default_kind_extension, kind_extension, strategy_extension};
@@ -121,7 +126,7 @@ pub use restore_plan::{
 pub use restore_policy::{PlacementFallback, RestorePolicy, RevisionPolicy, RootPasswordScope};
 pub use route::{NewRoute, Route, SHARDS_PER_ROUTE_MAX, keyspace_of_shard};
 pub use route_origin::RouteOrigin;
-pub use spec::{NamespaceSettings, NamespaceSpec, Placement, RegionRule, Survival};
+pub use spec::{NamespaceSettings, NamespaceSpec, Placement, QuorumChoice, RegionRule, Survival};
 pub use start::{Census, DiskState, Founders, MemberReport, StartPolicy, StartingNode};
 pub use state::{
     Boot, Directory, Erasure, Holder, Lifecycle, Namespace, Node, NodeState, Region, ScopeOrder, UnscrubbedCopy, peer_address,

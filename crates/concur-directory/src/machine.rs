@@ -19,6 +19,8 @@ const LISTINGS_KEY: Bytes = Bytes::from_static(b"node-list/1");
 const OPERATORS_KEY: Bytes = Bytes::from_static(b"operators/1");
 /// The key of the previous placements. It exists only while there are any.
 const PLACEMENTS_KEY: Bytes = Bytes::from_static(b"placements/1");
+/// The key of the preferred voters. It exists only while there are any.
+const PREFERRED_VOTERS_KEY: Bytes = Bytes::from_static(b"preferred-voters/1");
 /// The key of the state that only a recovered directory has.
 const RECOVERY_KEY: Bytes = Bytes::from_static(b"directory/recovery/1");
 /// The key of the gaps of restores. It is absent until there are any.
@@ -31,7 +33,8 @@ const SUCCESSIONS_KEY: Bytes = Bytes::from_static(b"successions/1");
 const SCOPES_KEY: Bytes = Bytes::from_static(b"txn-scopes/1");
 
 impl Command {
-    /// Encodes the command for the log. With a [fingerprint](Directory::fingerprint), it applies only while that is unchanged.
+    /// Encodes the command for the log. With a [fingerprint](Directory::fingerprint), or from feature level 7 an
+    /// [intent id](Directory::intent_id), it applies only while that is unchanged.
     pub fn encode(self, fingerprint: Option<u64>) -> Bytes {
         self.encode_for("", fingerprint)
     }
@@ -58,7 +61,9 @@ impl StateMachine for Directory {
 
     fn apply(&mut self, command: &Bytes, context: &ApplyContext) -> Bytes {
         let result = match <(Option<u64>, String, Command)>::from_bytes(command) {
-            Ok((Some(fingerprint), ..)) if fingerprint != self.fingerprint() => Err(DirectoryError::Conflict),
+            Ok((Some(fingerprint), ..)) if fingerprint != self.fingerprint() && fingerprint != self.intent_id() => {
+                Err(DirectoryError::Conflict)
+            }
             Ok((_, operator, command)) => self.execute_as(command, &Author { time_ms: context.time_ms, operator }),
             Err(_) => Err(DirectoryError::Invalid("cannot decode the command".into())),
         };
@@ -82,6 +87,8 @@ impl StateMachine for Directory {
         let fences = (self.version > 0 && self.node_fences.is_empty()).then_some(Change { key: FENCES_KEY, value: None });
         let listings = (self.version > 0 && self.listings.is_empty()).then_some(Change { key: LISTINGS_KEY, value: None });
         let placements = (self.version > 0).then(|| Change { key: PLACEMENTS_KEY, value: self.placements_entry().map(|(_, value)| value) });
+        let preferred_voters =
+            (self.version > 0).then(|| Change { key: PREFERRED_VOTERS_KEY, value: self.preferred_voters_entry().map(|(_, value)| value) });
         let gaps = (self.version > 0).then(|| Change { key: GAPS_KEY, value: self.gaps_entry().map(|(_, value)| value) });
         let successions =
             (self.version > 0).then(|| Change { key: SUCCESSIONS_KEY, value: self.successions_entry().map(|(_, value)| value) });
@@ -93,6 +100,7 @@ impl StateMachine for Directory {
             .chain(fences)
             .chain(listings)
             .chain(placements)
+            .chain(preferred_voters)
             .chain(gaps)
             .chain(successions)
             .chain(self.scopes_entry().map(|(key, value)| Change { key, value: Some(value) }))
@@ -106,6 +114,7 @@ impl StateMachine for Directory {
                 .map(|(number, block)| (block_key(number), block))
                 .chain(self.state_entries())
                 .chain(self.placements_entry())
+                .chain(self.preferred_voters_entry())
                 .chain(self.gaps_entry())
                 .chain(self.successions_entry())
                 .chain(self.scopes_entry()),
@@ -135,6 +144,8 @@ impl StateMachine for Directory {
                 directory.strict_access_grace_s = Some(Wire::from_bytes(&value)?);
             } else if key == PLACEMENTS_KEY {
                 directory.previous_placements = Wire::from_bytes(&value)?;
+            } else if key == PREFERRED_VOTERS_KEY {
+                directory.preferred_voters = Wire::from_bytes(&value)?;
             } else if key == GAPS_KEY {
                 directory.restore_gaps = Wire::from_bytes(&value)?;
             } else if key == SUCCESSIONS_KEY {
@@ -153,6 +164,10 @@ impl StateMachine for Directory {
 impl Directory {
     fn placements_entry(&self) -> Option<(Bytes, Bytes)> {
         (!self.previous_placements.is_empty()).then(|| (PLACEMENTS_KEY, self.previous_placements.to_bytes()))
+    }
+
+    fn preferred_voters_entry(&self) -> Option<(Bytes, Bytes)> {
+        (!self.preferred_voters.is_empty()).then(|| (PREFERRED_VOTERS_KEY, self.preferred_voters.to_bytes()))
     }
 
     fn gaps_entry(&self) -> Option<(Bytes, Bytes)> {

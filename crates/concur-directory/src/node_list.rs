@@ -4,8 +4,8 @@
 //! but still observes the primary namespace, so that it serves clients until it stops. Only then does the directory remove it.
 
 use crate::admin::{NAME_CHARS_MAX, check_name};
-use crate::reconcile::rebalance_votes;
 use crate::state::Listing;
+use crate::votes::rebalance_votes;
 use crate::{
     AdminRequest, Availability, Boot, Command, Directory, DirectoryError, Environment, Holder, Lifecycle, Namespace, NamespaceUpdate, Node,
     NodeState, Placement, RegionRule,
@@ -141,7 +141,10 @@ impl Directory {
 
     /// Whether the directory's group or the primary namespace, with this configuration, needs an observer's vote.
     pub fn awaits_vote_of(&self, name: &str, configuration: &Configuration, availability: &Availability) -> bool {
-        matches!(rebalance_votes(self, configuration, &[name.to_owned()].into(), &availability.absent), Some(Change::Promote { .. }))
+        let is_primary = !configuration.directory_founders.is_empty();
+        let preferred: &[String] = if is_primary { &self.preferred_voters } else { &[] };
+        let change = rebalance_votes(self, configuration, preferred, &[name.to_owned()].into(), &availability.absent);
+        matches!(change, Some(Change::Promote { .. } | Change::Swap { .. }))
     }
 
     /// The command with which a registered node reports whether it is listed, unless the directory knows that or would refuse it.
@@ -166,7 +169,7 @@ impl Directory {
         absent: &BTreeSet<String>,
     ) -> Option<Change> {
         let leaver = members.members.iter().find(|member| self.has_state(&member.name, NodeState::Leaving));
-        rebalance_votes(self, members, reachable, absent).or(leaver.map(|member| Change::Remove { id: member.id }))
+        rebalance_votes(self, members, &self.preferred_voters, reachable, absent).or(leaver.map(|member| Change::Remove { id: member.id }))
     }
 
     /// Whether a namespace replaces its unfit voters without the planner, and has enough nodes for that.
@@ -188,10 +191,11 @@ impl Directory {
 
     pub(crate) fn check_primary_update(&self, id: GroupId, name: &str, update: &NamespaceUpdate) -> Result<(), DirectoryError> {
         let restricts_regions = update.regions.as_ref().is_some_and(|rule| *rule != RegionRule::Anywhere);
-        let chooses_members = update.placement.is_some() || update.members.is_some() || update.observers.is_some();
+        let chooses_members = update.placement.is_some() || update.members.is_some() || update.observers.iter().flatten().next().is_some();
         if self.is_on_every_node(id) && (restricts_regions || chooses_members) {
             return Err(Invalid(format!(
-                "in a cluster started with --nodes, every node holds `{name}`; create another namespace for data that needs a placement"
+                "in a cluster started with --nodes, every node holds `{name}`; choose its voters with --voters, or create another \
+                 namespace for data that needs a placement"
             )));
         }
         Ok(())

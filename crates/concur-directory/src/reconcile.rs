@@ -3,9 +3,11 @@
 //! A leader must note its group's configuration first, then read the directory linearizably, and propose the change only in that epoch. Its
 //! directory is then at least as new as the one behind every earlier change, so it cannot undo a move.
 
+use crate::voter_step::{Transition, VoterStep};
+use crate::votes::rebalance_votes;
 use crate::{Directory, Holder, Namespace, NodeState, Placement};
-use concur_peers::{Change, Configuration, Member, Role};
-use std::collections::{BTreeMap, BTreeSet};
+use concur_peers::{APPLY_LEVEL, Change, Configuration, Member, Role};
+use std::collections::BTreeSet;
 
 /// The next change of a namespace whose reported configuration is current. `reachable` are the nodes to which its leader is connected.
 pub fn next_change(directory: &Directory, namespace: &Namespace, reachable: &BTreeSet<String>) -> Option<Change> {
@@ -33,9 +35,7 @@ pub fn next_change(directory: &Directory, namespace: &Namespace, reachable: &BTr
     let is_outsider = |(name, holder): (&String, &Holder)| *holder == Holder::Member && configuration.member_by_name(name).is_none();
     let Some(target) = &namespace.target else { return namespace.holders.iter().any(is_outsider).then_some(Change::Confirm) };
     let is_learner = |member: &&Member| matches!(member.role, Role::Promised { .. });
-    let mut surplus: Vec<&Member> =
-        configuration.members.iter().filter(|member| member.role != Role::Observer && !target.contains(&member.name)).collect();
-    if let Some(learner) = surplus.iter().copied().find(is_learner) {
+    if let Some(learner) = configuration.members.iter().filter(is_learner).find(|member| !target.contains(&member.name)) {
         return Some(Change::Remove { id: learner.id });
     }
     // One transfer at a time. A learner that is down must not block the repair of another member.
@@ -45,18 +45,33 @@ pub fn next_change(directory: &Directory, namespace: &Namespace, reachable: &BTr
     if configuration.members.iter().filter(is_learner).filter(is_allowed).any(is_catching_up) {
         return None;
     }
-    surplus.sort_by_key(|member| reachable.contains(&member.name));
-    let voters = namespace.voters();
-    let Some(missing) = target.difference(&voters).next() else {
+    let goal = target.iter().map(String::as_str).collect();
+    let Some(step) = Transition::new(directory, configuration, &goal, reachable).next_step() else {
         let has_only_voters = !configuration.members.iter().any(|member| is_learner(&member));
-        return surplus.first().map(|member| Change::Remove { id: member.id }).or(has_only_voters.then_some(Change::Confirm));
+        return has_only_voters.then_some(Change::Confirm);
     };
-    if let Some(observer) = configuration.member_by_name(missing) {
-        return Some(Change::Promote { id: observer.id, incarnation: 0 });
+    change_for_step(directory, namespace, step)
+}
+
+/// The change that carries out a step toward a namespace's target; `None` if it must wait.
+fn change_for_step(directory: &Directory, namespace: &Namespace, step: VoterStep<'_>) -> Option<Change> {
+    let configuration = &namespace.configuration;
+    let (leaver, name) = match step {
+        VoterStep::Remove(leaver) => return Some(Change::Remove { id: configuration.member_by_name(leaver)?.id }),
+        VoterStep::Add(newcomer) => (None, newcomer),
+        VoterStep::Replace { leaver, newcomer } => (configuration.member_by_name(leaver), newcomer),
+    };
+    if let Some(observer) = configuration.member_by_name(name) {
+        let Some(leaver) = leaver.filter(|_| configuration.level >= APPLY_LEVEL) else {
+            return Some(Change::Promote { id: observer.id, incarnation: 0 });
+        };
+        let keeps_leaver = namespace.spec.observers.as_ref().is_some_and(|listed| listed.contains(&leaver.name));
+        return Some(Change::Swap { id: observer.id, incarnation: 0, leaver: leaver.id, keeps_leaver });
     }
+
     // A node that has left is added again only once it has erased its old copy.
-    let newcomer = directory.newcomer(missing).filter(|_| namespace.holders.get(missing) == Some(&Holder::Member))?;
-    Some(match surplus.first() {
+    let newcomer = directory.newcomer(name).filter(|_| namespace.holders.get(name) == Some(&Holder::Member))?;
+    Some(match leaver {
         Some(leaver) => Change::Replace { id: leaver.id, newcomer },
         None => Change::Add { newcomer, votes: true },
     })
@@ -95,9 +110,10 @@ pub fn next_directory_change(
     if let Some(member) = configuration.members.iter().find(is_forgotten).filter(|_| directory.primary_namespace().is_some()) {
         return Some(Change::Remove { id: member.id });
     }
-    let vote_change = rebalance_votes(directory, configuration, reachable, absent);
+    let vote_change = rebalance_votes(directory, configuration, &[], reachable, absent);
     // A departing voter's successor is promoted first.
-    let leaver = configuration.members.iter().find(has_left).filter(|_| !matches!(vote_change, Some(Change::Promote { .. })));
+    let leaver =
+        configuration.members.iter().find(has_left).filter(|_| !matches!(vote_change, Some(Change::Promote { .. } | Change::Swap { .. })));
     leaver.map(|member| Change::Remove { id: member.id }).or(vote_change)
 }
 
@@ -135,59 +151,4 @@ fn update_address(directory: &Directory, configuration: &Configuration, follows_
         let node = directory.nodes.get(&member.name).filter(|node| !node.peer.is_empty() && is_free(&node.peer))?;
         Some(Change::Move { id: member.id, peer: node.peer.clone(), client: node.client.clone() })
     })
-}
-
-pub(crate) fn rebalance_votes<'a>(
-    directory: &'a Directory,
-    configuration: &'a Configuration,
-    reachable: &BTreeSet<String>,
-    absent: &BTreeSet<String>,
-) -> Option<Change> {
-    let is_fit = |member: &&Member| {
-        let is_active = directory.nodes.get(&member.name).is_none_or(|node| node.state == NodeState::Active);
-        is_active && !absent.contains(&member.name)
-    };
-    let voters = || configuration.members.iter().filter(|member| member.role != Role::Observer);
-    // A configuration has only the region under which a member was added, but a node can report its region at any later start.
-    let region_of = |member: &'a Member| directory.nodes.get(&member.name).map_or(&member.region, |node| &node.region);
-    let voters_in_region = |member: &'a Member| voters().filter(is_fit).filter(|voter| region_of(voter) == region_of(member)).count();
-    let learners = directory.learner_nodes();
-    let may_vote =
-        |member: &&Member| !learners.contains(&member.name) && directory.nodes.get(&member.name).is_some_and(|node| node.incarnation != 0);
-    let observers = configuration.members.iter().filter(|member| member.role == Role::Observer).filter(is_fit).filter(may_vote);
-    let (fit_count, voter_count) = (voters().filter(is_fit).count(), voters().count());
-    let eligible = voters().filter(is_fit).chain(observers.clone());
-    let wanted_count = match configuration.counts {
-        None => directory_voter_count(eligible.map(region_of)),
-        Some((prepare, accept, _)) => custom_voter_count(eligible.count(), prepare as usize, accept as usize),
-    };
-    let candidate = observers
-        .filter(|member| reachable.contains(&member.name) && !directory.awaits_node(&member.name))
-        .min_by_key(|member| voters_in_region(member));
-    let most_crowded = voters().filter(is_fit).max_by_key(|member| (voters_in_region(member), !reachable.contains(&member.name)));
-    let improves_spread =
-        |candidate: &'a Member| most_crowded.is_some_and(|crowded| voters_in_region(candidate) + 1 < voters_in_region(crowded));
-    let candidate = candidate.filter(|candidate| fit_count < wanted_count || improves_spread(candidate));
-
-    // With another voter, quorums of fixed sizes might not intersect. The departing voter then makes room for its successor.
-    let needs_room = configuration.counts.is_some() && candidate.is_some() && voter_count == wanted_count;
-    if voter_count > wanted_count || needs_room {
-        return voters().find(|member| !is_fit(member)).or(most_crowded).map(|member| Change::Demote { id: member.id });
-    }
-    Some(Change::Promote { id: candidate?.id, incarnation: 0 })
-}
-
-/// The number of voters under quorums of fixed sizes: enough for each quorum, and so few that the quorums intersect.
-fn custom_voter_count(eligible_count: usize, prepare: usize, accept: usize) -> usize {
-    let intersecting_max = (prepare + accept).saturating_sub(1);
-    eligible_count.min(5).min(intersecting_max).max(prepare).max(accept)
-}
-
-/// The number of the directory's voters, given the region of each node that may vote: five if there are enough nodes, unless only three
-/// would survive the loss of a region.
-fn directory_voter_count<'a>(regions: impl Iterator<Item = &'a String>) -> usize {
-    let mut sizes = BTreeMap::<_, usize>::new();
-    regions.for_each(|region| *sizes.entry(region).or_default() += 1);
-    let votes_per_region_max = if sizes.len() >= 3 { 2 } else { 5 };
-    if sizes.into_values().map(|size| size.min(votes_per_region_max)).sum::<usize>() >= 5 { 5 } else { 3 }
 }

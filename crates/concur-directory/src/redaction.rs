@@ -16,7 +16,18 @@ impl AdminReply {
 
     /// Keeps only one namespace, and the nodes that may have its data. With `audit_index`, the reply has that page of its audit entries.
     pub fn restrict_to(&mut self, id: GroupId, audit_index: Option<u64>) {
-        let Self { directory, directory_members, availability, plan, is_stale: _, configured_settings, outages, audit } = self;
+        let Self {
+            directory,
+            directory_members,
+            availability,
+            plan,
+            is_stale: _,
+            configured_settings,
+            outages,
+            audit,
+            feature_level: _,
+            default_settings: _,
+        } = self;
         let mut log = crate::AuditLog::default();
         let entries = audit_index.into_iter().flat_map(|_| directory.audit.entries_from(0));
         entries

@@ -1,6 +1,6 @@
 //! [`DirectoryRequest`] is the form in which programs build requests to the directory.
 
-use crate::{AdminRequest, KeyspaceChange, NamespaceSettings, NamespaceSpec, NamespaceUpdate, Placement, RegionRule};
+use crate::{AdminRequest, ClusterView, KeyspaceChange, NamespaceSettings, NamespaceSpec, NamespaceUpdate, Placement, RegionRule};
 use concur_core::GroupId;
 use concur_peers::{FIRST_STRATEGIES, Newcomer};
 
@@ -10,6 +10,7 @@ use concur_peers::{FIRST_STRATEGIES, Newcomer};
 pub struct DirectoryRequest {
     request: AdminRequest,
     is_dry_run: bool,
+    intent_id: Option<u64>,
 }
 
 /// A namespace to create.
@@ -131,6 +132,12 @@ impl DirectoryRequest {
         Self::new(AdminRequest::UpdateNamespace { name: name.into(), update })
     }
 
+    /// Sets the preferred voters of the namespace that is on every node of a node list. An entry is a node, or a region that stands for one
+    /// further node in it. With an empty list, the cluster chooses. While a preferred voter is lost, another node votes in its place.
+    pub fn set_voters(name: impl Into<String>, voters: Vec<String>) -> Self {
+        Self::new(AdminRequest::SetVoters { name: name.into(), voters })
+    }
+
     /// Makes a store join a scope, within which transactions may span namespaces, or with `None` leave its scope.
     pub fn set_txn_scope(name: impl Into<String>, scope: Option<String>) -> Self {
         Self::new(AdminRequest::SetTxnScope { name: name.into(), scope })
@@ -212,6 +219,14 @@ impl DirectoryRequest {
         Self { is_dry_run: true, ..self }
     }
 
+    /// Makes the request fail with [`DirectoryError::Conflict`](crate::DirectoryError::Conflict) unless the cluster still has the
+    /// [`intent_id`](ClusterView::intent_id) of `view`. This needs feature level 7, and works for [`add_region`](Self::add_region),
+    /// [`update_namespace`](Self::update_namespace), [`set_voters`](Self::set_voters), [`set_txn_scope`](Self::set_txn_scope) and
+    /// [`KeyspaceChange::Update`].
+    pub fn if_unchanged(self, view: &ClusterView) -> Self {
+        Self { intent_id: Some(view.intent_id), ..self }
+    }
+
     /// The request as it is sent, and whether it is a dry run. A new namespace gets `random_id`.
     #[doc(hidden)]
     pub fn into_parts(mut self, random_id: u64) -> (AdminRequest, bool) {
@@ -220,10 +235,10 @@ impl DirectoryRequest {
             AdminRequest::ChangeKeyspace { seed, .. } => *seed = random_id,
             _ => {}
         }
-        (self.request, self.is_dry_run)
+        (self.request.with_condition(self.intent_id), self.is_dry_run)
     }
 
     fn new(request: AdminRequest) -> Self {
-        Self { request, is_dry_run: false }
+        Self { request, is_dry_run: false, intent_id: None }
     }
 }

@@ -1,6 +1,7 @@
 //! What an operator specifies about a namespace.
 
 use concur_core::{wire_enum, wire_struct};
+use concur_peers::{Change, Configuration};
 use std::collections::BTreeSet;
 use std::fmt;
 
@@ -65,6 +66,26 @@ pub enum RegionRule {
     Jurisdiction(String),
 }
 
+/// The quorums of a namespace.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum QuorumChoice {
+    /// The strategy's own quorums, with the members' weights.
+    #[default]
+    Majority,
+    /// Any voters of these numbers.
+    Sizes {
+        /// The size for elections and recovery.
+        prepare: u64,
+        /// The size for writes.
+        accept: u64,
+        /// The size for writes on the fast path.
+        fast: u64,
+    },
+    /// A majority of the regions, with a majority of the voters in each.
+    ByRegion,
+}
+
 /// The settings of a namespace. For a setting that is `None`, each node uses its own configuration.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[cfg_attr(feature = "audit-file", derive(serde::Serialize, serde::Deserialize))]
@@ -94,6 +115,26 @@ impl RegionRule {
             Self::Anywhere => true,
             Self::Regions(regions) => regions.iter().any(|allowed| allowed == region),
             Self::Jurisdiction(name) => jurisdictions.into_iter().any(|jurisdiction| *jurisdiction == name.to_lowercase()),
+        }
+    }
+}
+
+impl QuorumChoice {
+    /// The quorums of a configuration.
+    pub fn of(configuration: &Configuration) -> Self {
+        match configuration.counts {
+            Some((prepare, accept, fast)) => Self::Sizes { prepare, accept, fast },
+            None if configuration.quorums_by_region => Self::ByRegion,
+            None => Self::Majority,
+        }
+    }
+
+    /// The change that gives a group these quorums.
+    pub fn change(self) -> Change {
+        match self {
+            Self::Majority => Change::Quorums { counts: None, by_region: false },
+            Self::Sizes { prepare, accept, fast } => Change::Quorums { counts: Some((prepare, accept, fast)), by_region: false },
+            Self::ByRegion => Change::Quorums { counts: None, by_region: true },
         }
     }
 }
@@ -141,6 +182,16 @@ impl fmt::Display for Placement {
             Self::Planned { replicas: 1, .. } => f.write_str("1 replica"),
             Self::Planned { replicas, survive: Survival::Node } => write!(f, "{replicas} replicas"),
             Self::Planned { replicas, survive: Survival::Region } => write!(f, "{replicas} replicas that survive a region"),
+        }
+    }
+}
+
+impl fmt::Display for QuorumChoice {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Majority => f.write_str("majority"),
+            Self::Sizes { prepare, accept, .. } => write!(f, "{accept} to write and {prepare} to elect"),
+            Self::ByRegion => f.write_str("by region"),
         }
     }
 }

@@ -29,6 +29,9 @@ pub struct Directory {
     pub(crate) listings: BTreeMap<String, Listing>,
     /// Each moved node's first boot at its present address. The directory's encoding omits them, because earlier releases decode it.
     pub(crate) node_fences: BTreeMap<String, Boot>,
+    /// The nodes and regions that should vote in the namespace that is on every node; empty if the cluster chooses. The directory's
+    /// encoding omits them, because earlier releases decode it.
+    pub(crate) preferred_voters: Vec<String>,
     /// The erasures of keys that wait for nodes, by id.
     pub erasures: BTreeMap<u64, Erasure>,
     /// The recoveries and restores of namespaces. The directory's encoding omits them, because earlier releases decode it.
@@ -394,6 +397,7 @@ impl Wire for Directory {
             previous_placements: _,
             listings: _,
             node_fences: _,
+            preferred_voters: _,
             scope_orders: _,
             restore_gaps: _,
             keyspaces: _,

@@ -2,12 +2,13 @@
 
 use crate::waits::Waits;
 use crate::{
-    AdminReply, Holder, Lifecycle, Namespace, NamespaceSettings, NamespaceSpec, Node, NodeState, Outage, PlannedMove, RegionRule,
-    SuccessionView,
+    AdminReply, Holder, Lifecycle, Namespace, NamespaceSettings, NamespaceSpec, Node, NodeState, Outage, PlannedMove, QuorumChoice,
+    RegionRule, SuccessionView,
 };
 use bytes::Bytes;
 use concur_core::internal::fnv1a;
 use concur_core::{GroupId, Wire};
+use concur_peers::{APPLY_LEVEL, Role};
 use std::collections::BTreeMap;
 
 /// A cluster's regions, nodes and namespaces, each sorted by name.
@@ -36,6 +37,13 @@ pub struct ClusterView {
     pub successions: Vec<SuccessionView>,
     /// The keyspaces. Their shards are among the namespaces.
     pub keyspaces: Vec<KeyspaceView>,
+    /// The feature level that every node supports; 0 if the responding node runs an earlier release.
+    pub feature_level: u32,
+    /// A hash of everything that operators decide, for [`DirectoryRequest::if_unchanged`](crate::DirectoryRequest::if_unchanged). The
+    /// planner's moves do not change it. It is 0 below feature level 7.
+    pub intent_id: u64,
+    /// The responding node's `lead` and `quota_bytes` for the namespaces that set none.
+    pub default_settings: NamespaceSettings,
 }
 
 /// A keyspace.
@@ -175,7 +183,7 @@ pub struct NamespaceView {
     pub waiting: Option<String>,
     /// The command that withdraws its creation, or the pending change of its placement.
     pub withdrawal: Option<String>,
-    /// A hash of its id, its rule, and its number of replicas or pinned voters. It changes if another order replaces a pending one.
+    /// A hash of its id, its rule, and its number of replicas or its pinned or preferred voters. It changes if another order replaces a pending one.
     pub placement_id: u64,
     /// Why it cannot serve clients, as far as the responding node can tell.
     pub outage: Option<Outage>,
@@ -187,6 +195,18 @@ pub struct NamespaceView {
     pub is_txn_scope_pending: bool,
     /// The keyspace of which it is a shard.
     pub keyspace: Option<String>,
+    /// Its quorums, as its leader last reported them.
+    pub quorums: QuorumChoice,
+    /// The members' weights, where they are not 1.
+    pub weights: BTreeMap<String, u64>,
+    /// The learners that vote once they have caught up.
+    pub joining: Vec<String>,
+    /// Its feature level; 0 if the responding node runs an earlier release.
+    pub feature_level: u32,
+    /// Whether every node holds it, as the primary namespace of a node list.
+    pub is_on_every_node: bool,
+    /// The nodes and regions that should vote, if it is on every node. Without any, the cluster chooses.
+    pub preferred_voters: Vec<String>,
 }
 
 /// A namespace's stage of life.
@@ -342,7 +362,18 @@ impl NamespaceState {
 impl AdminReply {
     /// The reply as programs see it.
     pub fn into_view(self) -> ClusterView {
-        let Self { directory, directory_members, availability, plan, is_stale, configured_settings, outages, audit: _ } = &self;
+        let Self {
+            directory,
+            directory_members,
+            availability,
+            plan,
+            is_stale,
+            configured_settings,
+            outages,
+            audit: _,
+            feature_level,
+            default_settings,
+        } = &self;
         let (waits, learner_nodes) = (Waits::new(&self), directory.learner_nodes());
         let (primary_id, blocked) = (directory.primary_namespace().map(|(id, _)| id), BTreeMap::from_iter(plan.blocked.clone()));
         let namespace_view = |(&id, namespace): (&GroupId, &Namespace)| {
@@ -362,7 +393,14 @@ impl AdminReply {
             let outside = sorted(outside.filter(|name| !directory.allows_node(&namespace.spec.regions, name)));
             let has_former_holder_outside = outside.iter().any(|name| configuration.member_by_name(name).is_none());
             let will_leave = !outside.is_empty() && plan.moves.iter().any(|planned_move| planned_move.id == id);
-            let changes_members = !namespace.has_its_observers() || directory.is_dropping_member(id, configuration);
+            let moves_vote = !blocked.contains_key(name) && waits.preferred_voter_change(id, namespace).is_some();
+            let changes_members = !namespace.has_its_observers() || directory.is_dropping_member(id, configuration) || moves_vote;
+            let is_on_every_node = directory.is_on_every_node(id);
+            let preferred_voters = if is_on_every_node { directory.preferred_voters.clone() } else { Vec::new() };
+            let ordered_voters =
+                if is_on_every_node { Some(preferred_voters.clone()) } else { namespace.pinned_voters().map(Vec::from_iter) };
+            let weighted = configuration.members.iter().filter(|member| member.weight != 1);
+            let joining = configuration.members.iter().filter(|member| namespace.is_live() && matches!(member.role, Role::Promised { .. }));
             let is_moving = namespace.target.is_some() || will_leave || has_former_holder_outside || changes_members;
             NamespaceView {
                 name: name.clone(),
@@ -391,9 +429,7 @@ impl AdminReply {
                 source_node: seeded.and_then(|first| Some(first.members.first()?.name.clone())),
                 waiting: waits.of_namespace(id, namespace, &outside),
                 withdrawal: directory.namespace_withdrawal(id, namespace),
-                placement_id: fnv1a(
-                    ((id, namespace.pinned_voters()), namespace.spec.placement.clone(), namespace.spec.regions.clone()).to_bytes(),
-                ),
+                placement_id: fnv1a(((id, ordered_voters), namespace.spec.placement.clone(), namespace.spec.regions.clone()).to_bytes()),
                 outside,
                 is_rule_enforced: directory.is_rule_enforced(namespace),
                 blocked: blocked.get(name).filter(|_| namespace.is_live()).cloned(),
@@ -402,6 +438,12 @@ impl AdminReply {
                 txn_scope: directory.txn_scope(id).map(String::from),
                 is_txn_scope_pending: directory.is_txn_scope_pending(id),
                 keyspace: directory.keyspace_of(name).map(String::from),
+                quorums: QuorumChoice::of(configuration),
+                weights: weighted.map(|member| (member.name.clone(), member.weight)).collect(),
+                joining: sorted(joining.map(|member| &member.name)),
+                feature_level: configuration.level,
+                is_on_every_node,
+                preferred_voters,
             }
         };
         // A replaced group is shown as a part of its successor.
@@ -455,6 +497,9 @@ impl AdminReply {
             directory_change: waits.directory_change,
             moves: plan.moves.clone(),
             erasures: erasures.collect(),
+            feature_level: *feature_level,
+            intent_id: if *feature_level >= APPLY_LEVEL { directory.intent_id() } else { 0 },
+            default_settings: default_settings.clone(),
         }
     }
 }

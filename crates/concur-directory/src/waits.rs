@@ -4,7 +4,7 @@
 use crate::planner::{TRANSFERS_PER_NODE_MAX, pause_reason, transfer_nodes};
 use crate::{AdminReply, Holder, Lifecycle, Namespace, Node, NodeState, Placement, PlannedMove, next_change, next_directory_change};
 use concur_core::{GroupId, Strategy};
-use concur_peers::{Change, ChangeError, Member, Role};
+use concur_peers::{Change, ChangeError, Configuration, Member, Role};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(crate) struct Waits<'a> {
@@ -134,6 +134,15 @@ impl<'a> Waits<'a> {
         })
     }
 
+    /// The next change that brings a namespace closer to its preferred voters, or to their substitutes.
+    pub(crate) fn preferred_voter_change(&self, id: GroupId, namespace: &Namespace) -> Option<Change> {
+        let AdminReply { directory, availability, .. } = self.reply;
+        if directory.preferred_voters.is_empty() || !directory.is_on_every_node(id) {
+            return None;
+        }
+        directory.next_primary_change(&namespace.configuration, &self.reply.reachable_nodes(), &availability.absent)
+    }
+
     fn creation_reasons(&self, namespace: &Namespace) -> Vec<String> {
         let faults = self.voter_faults(namespace);
         if faults.is_empty() { vec!["its voters are starting it".into()] } else { faults }
@@ -145,6 +154,9 @@ impl<'a> Waits<'a> {
         let learners = configuration.members.iter().filter(|member| self.lacks_vote(member)).map(|member| &member.name);
         let newcomers: BTreeSet<&String> = new_voters.chain(learners).collect();
         let mut reasons: Vec<String> = newcomers.into_iter().filter_map(|name| self.newcomer_reason(namespace, name)).collect();
+        if let Some(change) = self.preferred_voter_change(id, namespace) {
+            reasons.push(format!("it has yet to {}", describe_change(configuration, change)));
+        }
         let is_changing = namespace.target.is_some() || !namespace.has_its_observers() || !directory.is_rule_enforced(namespace);
         if is_changing && reasons.is_empty() {
             // A group takes a change only if the next voters have a quorum.
@@ -225,8 +237,14 @@ fn describe_directory_change(reply: &AdminReply) -> Option<String> {
     // A tenant's reply has only a part of the cluster.
     reply.directory.primary_namespace()?;
     let members = Some(&reply.directory_members).filter(|members| !members.members.is_empty())?;
+    let change = next_directory_change(&reply.directory, members, &reply.reachable_nodes(), &reply.availability.absent)?;
+    Some(format!("the directory has yet to {}", describe_change(members, change)))
+}
+
+fn describe_change(members: &Configuration, change: Change) -> String {
     let name = |id| members.member(id).map_or("", |member| &member.name);
-    let change = match next_directory_change(&reply.directory, members, &reply.reachable_nodes(), &reply.availability.absent)? {
+    match change {
+        Change::Swap { id, leaver, .. } => format!("give {} the vote of {}, once {0} has caught up", name(id), name(leaver)),
         Change::Promote { id, .. } => format!("give {} a vote, once that node has caught up", name(id)),
         Change::Demote { id } | Change::Rebuild { id } => {
             format!("take the vote of {}, which needs a quorum of the other voters", name(id))
@@ -234,6 +252,5 @@ fn describe_directory_change(reply: &AdminReply) -> Option<String> {
         Change::Remove { id } => format!("remove {}, which needs a quorum of the other voters", name(id)),
         Change::Move { id, .. } => format!("record the address of {}", name(id)),
         change => change.to_string(),
-    };
-    Some(format!("the directory has yet to {change}"))
+    }
 }

@@ -46,6 +46,10 @@ struct StoreKind(StoreOptions);
 impl Kind for StoreKind {
     type Machine = Kv;
 
+    fn default_quota_bytes(&self) -> Option<u64> {
+        Some(self.0.quota_bytes)
+    }
+
     fn create_machine(&self, group: &GroupOptions) -> Kv {
         let ordering = match group.order {
             Ordering::Total => concur_kv::Ordering::Total,

@@ -73,8 +73,9 @@ concur_kv_grpc::grpc_service!(
         }
 
         async fn add_region(&self, request: Request<pb::AddRegionRequest>) -> CallResult<pb::RegionResponse> {
-            let pb::AddRegionRequest { name, jurisdictions, skip_catalog, dry_run, include_cluster } = request.get_ref().clone();
-            self.directory_call(&request).with_options(dry_run, include_cluster).add_region(name, jurisdictions, skip_catalog).await
+            let pb::AddRegionRequest { name, jurisdictions, skip_catalog, dry_run, include_cluster, intent_id } = request.get_ref().clone();
+            let call = self.directory_call(&request).with_options(dry_run, include_cluster).with_condition(intent_id);
+            call.add_region(name, jurisdictions, skip_catalog).await
         }
 
         async fn list_nodes(&self, request: Request<pb::ListNodesRequest>) -> CallResult<pb::ListNodesResponse> {
@@ -132,7 +133,8 @@ concur_kv_grpc::grpc_service!(
 
         async fn update_namespace(&self, request: Request<pb::UpdateNamespaceRequest>) -> CallResult<pb::NamespaceResponse> {
             let message = request.get_ref().clone();
-            self.directory_call(&request).with_options(message.dry_run, message.include_cluster).update_namespace(message).await
+            let call = self.directory_call(&request).with_options(message.dry_run, message.include_cluster);
+            call.with_condition(message.intent_id).update_namespace(message).await
         }
 
         async fn remove_namespace(&self, request: Request<pb::RemoveNamespaceRequest>) -> CallResult<pb::NamespaceResponse> {
@@ -157,8 +159,8 @@ concur_kv_grpc::grpc_service!(
         }
 
         async fn set_transaction_scope(&self, request: Request<pb::SetTransactionScopeRequest>) -> CallResult<pb::NamespaceResponse> {
-            let pb::SetTransactionScopeRequest { name, scope, dry_run, include_cluster } = request.get_ref().clone();
-            self.directory_call(&request).with_options(dry_run, include_cluster).set_txn_scope(name, scope).await
+            let pb::SetTransactionScopeRequest { name, scope, dry_run, include_cluster, intent_id } = request.get_ref().clone();
+            self.directory_call(&request).with_options(dry_run, include_cluster).with_condition(intent_id).set_txn_scope(name, scope).await
         }
 
         async fn locate_keyspace(&self, request: Request<pb::LocateKeyspaceRequest>) -> CallResult<pb::LocateKeyspaceResponse> {
@@ -179,7 +181,8 @@ concur_kv_grpc::grpc_service!(
 
         async fn update_keyspace(&self, request: Request<pb::UpdateKeyspaceRequest>) -> CallResult<pb::KeyspaceResponse> {
             let message = request.get_ref().clone();
-            self.directory_call(&request).with_options(message.dry_run, message.include_cluster).update_keyspace(message).await
+            let call = self.directory_call(&request).with_options(message.dry_run, message.include_cluster);
+            call.with_condition(message.intent_id).update_keyspace(message).await
         }
 
         async fn remove_route(&self, request: Request<pb::RemoveRouteRequest>) -> CallResult<pb::KeyspaceResponse> {

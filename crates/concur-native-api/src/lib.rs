@@ -496,7 +496,9 @@ async fn propose_change(
     epoch: Option<u64>,
     timeout: Duration,
 ) -> Result<(Bytes, ReplicaStamp), Status> {
-    if group.is_planned() && matches!(change, Change::Add { .. } | Change::Remove { .. } | Change::Replace { .. } | Change::Demote { .. }) {
+    let changes_members =
+        matches!(change, Change::Add { .. } | Change::Remove { .. } | Change::Replace { .. } | Change::Demote { .. } | Change::Swap { .. });
+    if group.is_planned() && changes_members {
         return Err(Status::invalid_argument(planned_members_message(&group.name)));
     }
     let reply = match epoch {

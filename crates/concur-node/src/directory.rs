@@ -92,6 +92,8 @@ pub(crate) struct DirectoryContext {
     pub(crate) other_kinds: Vec<&'static str>,
     /// The kind of the namespaces that name none, unless they are stores.
     pub(crate) custom_default_kind: Option<&'static str>,
+    /// The quota of the namespaces that set none.
+    pub(crate) default_quota_bytes: Option<u64>,
     pub(crate) backup_times: BackupTimes,
     pub(crate) access_lease: watch::Sender<AccessLease>,
     /// Held while the node receives a snapshot for a restore.

@@ -63,6 +63,11 @@ pub trait Kind: Send + Sync + 'static {
         self.create_machine(group).load(entries)
     }
 
+    /// The maximum size of a group that sets none, if this kind has quotas.
+    fn default_quota_bytes(&self) -> Option<u64> {
+        None
+    }
+
     /// Creates the background tasks of a group whose state is loaded, before its first request.
     fn attach(
         &self,
@@ -152,6 +157,11 @@ impl Kinds {
         self.0.first().filter(|_| kind.is_empty()).map_or(kind, |(name, _)| name)
     }
 
+    /// The maximum size of a group that sets none. All kinds with quotas share it.
+    pub(crate) fn default_quota_bytes(&self) -> Option<u64> {
+        self.0.iter().find_map(|(_, kind)| kind.quota_bytes())
+    }
+
     /// The names of the kinds besides the default.
     pub(crate) fn other_names(&self) -> Vec<&'static str> {
         self.0.iter().skip(1).map(|(name, _)| *name).collect()
@@ -210,6 +220,8 @@ pub(crate) struct SealedCopy {
 
 /// A [`Kind`] without the type of its state machine.
 pub(crate) trait AnyKind: Send + Sync {
+    fn quota_bytes(&self) -> Option<u64>;
+
     fn check_entries(&self, group: &GroupOptions, entries: &mut dyn Iterator<Item = (Bytes, Bytes)>) -> Result<(), Corrupt>;
 
     fn start_group(&self, group: UnstartedGroup, memory_share: Arc<MemoryShare>) -> Result<StartedGroup, NodeError>;
@@ -220,6 +232,10 @@ pub(crate) trait AnyKind: Send + Sync {
 }
 
 impl<K: Kind> AnyKind for K {
+    fn quota_bytes(&self) -> Option<u64> {
+        self.default_quota_bytes()
+    }
+
     fn check_entries(&self, group: &GroupOptions, entries: &mut dyn Iterator<Item = (Bytes, Bytes)>) -> Result<(), Corrupt> {
         self.check_state(group, entries)
     }

@@ -9,7 +9,7 @@ use std::time::Instant;
 pub use concur_directory::{
     ClusterView, DirectoryError, DirectoryRequest, ErasureView, KeyspaceChange, KeyspaceView, NamespaceSettings, NamespaceSpec,
     NamespaceState, NamespaceUpdate, NamespaceView, NewNamespace, NewNode, NewRoute, NodeState, NodeView, Outage, Placement, PlannedMove,
-    RegionRule, RegionView, RouteView, SuccessionView, Survival,
+    QuorumChoice, RegionRule, RegionView, RouteView, SuccessionView, Survival,
 };
 pub use concur_node::AdminError;
 

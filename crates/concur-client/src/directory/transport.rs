@@ -7,7 +7,7 @@ use crate::legacy::{self, lacks_admin_service};
 use crate::members::{AdminServiceClient, NodeChannel};
 use concur_core::Malformed;
 use concur_directory::proto::{creation_to_proto, error_from_reason, route_to_proto, update_to_proto, url_of};
-use concur_directory::{AdminRequest, KeyspaceChange};
+use concur_directory::{AdminRequest, DirectoryError, KeyspaceChange};
 use concur_proto::concur::admin::v1 as pb;
 use tonic::Status;
 
@@ -27,13 +27,39 @@ pub(crate) enum AttemptError {
 }
 
 pub(super) async fn send(node: &NodeChannel, request: &AdminRequest, dry_run: bool) -> Result<DirectoryReply, AttemptError> {
-    let (request, id) = &split_id(request);
-    match Box::pin(send_typed(node.admin_client().await?, request, *id, dry_run)).await {
+    let mut intent_id = None;
+    if let AdminRequest::IfUnchanged(conditional) = request {
+        conditional.check().map_err(rejected)?;
+        intent_id = Some(conditional.intent_id);
+    }
+    let (request, id) = &split_id(request.without_condition());
+    let sets_voters = matches!(request, AdminRequest::SetVoters { .. });
+
+    match Box::pin(send_typed(node.admin_client().await?, request, *id, intent_id, dry_run)).await {
+        // An earlier release ignores the voters, and reports no feature level.
+        Ok(Some(reply)) if sets_voters && reply.view.feature_level == 0 => Err(earlier_release(node)),
         Ok(Some(reply)) => Ok(reply),
+        Ok(None) if intent_id.is_some() => {
+            Err(rejected(DirectoryError::Invalid("the update has an empty list of members or regions, or conflicting placements".into())))
+        }
         Ok(None) => legacy::directory::send(node, request, dry_run).await,
-        Err(AttemptError::Status(status)) if lacks_admin_service(&status) => legacy::directory::send(node, request, dry_run).await,
+        Err(AttemptError::Status(status)) if lacks_admin_service(&status) => {
+            if sets_voters || intent_id.is_some() {
+                return Err(earlier_release(node));
+            }
+            legacy::directory::send(node, request, dry_run).await
+        }
         Err(error) => Err(error),
     }
+}
+
+fn earlier_release(node: &NodeChannel) -> AttemptError {
+    let reason = format!("{} runs a release without preferred voters and conditional requests; upgrade every node first", node.address);
+    rejected(DirectoryError::NotReady(reason))
+}
+
+fn rejected(error: DirectoryError) -> AttemptError {
+    AttemptError::Final(error.into())
 }
 
 /// Separates a request from the id of its namespace, which releases without the administration service cannot check.
@@ -49,6 +75,7 @@ async fn send_typed(
     mut admin: AdminServiceClient,
     request: &AdminRequest,
     id: Option<u64>,
+    intent_id: Option<u64>,
     dry_run: bool,
 ) -> Result<Option<DirectoryReply>, AttemptError> {
     let (include_cluster, mut entries, mut total_count) = (true, Vec::new(), 0);
@@ -57,7 +84,7 @@ async fn send_typed(
         AdminRequest::List => Some(admin.get_cluster(pb::GetClusterRequest {}).await?.into_inner()),
         AdminRequest::Bootstrap => Some(admin.bootstrap(pb::BootstrapRequest { dry_run }).await?.into_inner()),
         AdminRequest::AddRegion { name, jurisdictions } => {
-            let message = pb::AddRegionRequest { name, jurisdictions, skip_catalog: true, dry_run, include_cluster };
+            let message = pb::AddRegionRequest { name, jurisdictions, skip_catalog: true, dry_run, include_cluster, intent_id };
             admin.add_region(message).await?.into_inner().cluster
         }
         AdminRequest::AddNode(new) => {
@@ -77,7 +104,13 @@ async fn send_typed(
         }
         AdminRequest::UpdateNamespace { name, update } => {
             let Some(message) = update_to_proto(&update) else { return Ok(None) };
-            admin.update_namespace(pb::UpdateNamespaceRequest { name, id, dry_run, include_cluster, ..message }).await?.into_inner().cluster
+            let message = pb::UpdateNamespaceRequest { name, id, dry_run, include_cluster, intent_id, ..message };
+            admin.update_namespace(message).await?.into_inner().cluster
+        }
+        AdminRequest::SetVoters { name, voters } => {
+            let preferred_voters = Some(pb::NameList { names: voters });
+            let message = pb::UpdateNamespaceRequest { name, preferred_voters, dry_run, include_cluster, intent_id, ..Default::default() };
+            admin.update_namespace(message).await?.into_inner().cluster
         }
         AdminRequest::RemoveNamespace { name, force } => {
             let message = pb::RemoveNamespaceRequest { name, id, force, dry_run, include_cluster };
@@ -98,11 +131,11 @@ async fn send_typed(
             admin.release_former_copies(pb::ReleaseFormerCopiesRequest { name, dry_run, include_cluster }).await?.into_inner().cluster
         }
         AdminRequest::SetTxnScope { name, scope } => {
-            let message = pb::SetTransactionScopeRequest { name, scope: scope.unwrap_or_default(), dry_run, include_cluster };
+            let message = pb::SetTransactionScopeRequest { name, scope: scope.unwrap_or_default(), dry_run, include_cluster, intent_id };
             admin.set_transaction_scope(message).await?.into_inner().cluster
         }
         AdminRequest::ChangeKeyspace { name, change, .. } => {
-            let Some(response) = Box::pin(change_keyspace(admin, name, change, dry_run)).await? else { return Ok(None) };
+            let Some(response) = Box::pin(change_keyspace(admin, name, change, intent_id, dry_run)).await? else { return Ok(None) };
             response.cluster
         }
         AdminRequest::Erase { id, name, epoch, key_count, revision } => {
@@ -123,6 +156,7 @@ async fn change_keyspace(
     mut admin: AdminServiceClient,
     name: String,
     change: KeyspaceChange,
+    intent_id: Option<u64>,
     dry_run: bool,
 ) -> Result<Option<pb::KeyspaceResponse>, Status> {
     let include_cluster = true;
@@ -134,7 +168,7 @@ async fn change_keyspace(
         }
         KeyspaceChange::Update { prefix, update } => {
             let update @ Some(_) = update_to_proto(&update) else { return Ok(None) };
-            admin.update_keyspace(pb::UpdateKeyspaceRequest { name, prefix, update, dry_run, include_cluster }).await
+            admin.update_keyspace(pb::UpdateKeyspaceRequest { name, prefix, update, dry_run, include_cluster, intent_id }).await
         }
         KeyspaceChange::RemoveRoute { prefix, force } => {
             admin.remove_route(pb::RemoveRouteRequest { name, prefix: Some(prefix), force, dry_run, include_cluster }).await

@@ -7,9 +7,10 @@ use super::{
 };
 use crate::{
     ClusterView, DirectoryError, ErasureView, NamespaceSpec, NamespaceState, NamespaceView, NodeState, NodeView, Outage, Placement,
-    PlannedMove, RegionView, SuccessionView,
+    PlannedMove, QuorumChoice, RegionView, SuccessionView,
 };
 use concur_core::{GroupId, Malformed};
+use pb::quorums::Rule;
 
 impl From<ClusterView> for pb::Cluster {
     fn from(view: ClusterView) -> Self {
@@ -34,6 +35,9 @@ impl From<ClusterView> for pb::Cluster {
             successions: view.successions.into_iter().map(Into::into).collect(),
             keyspaces: view.keyspaces.into_iter().map(Into::into).collect(),
             erasures: view.erasures.into_iter().map(erasure).collect(),
+            feature_level: view.feature_level,
+            intent_id: view.intent_id,
+            default_settings: settings_to_proto(view.default_settings),
         }
     }
 }
@@ -63,6 +67,9 @@ impl TryFrom<pb::Cluster> for ClusterView {
             successions: cluster.successions.into_iter().map(Into::into).collect(),
             keyspaces: cluster.keyspaces.into_iter().map(TryInto::try_into).collect::<Result<_, _>>()?,
             erasures: cluster.erasures.into_iter().map(erasure).collect(),
+            feature_level: cluster.feature_level,
+            intent_id: cluster.intent_id,
+            default_settings: settings_from_proto(cluster.default_settings).map_err(|_| Malformed { what: "the default settings" })?,
         })
     }
 }
@@ -185,6 +192,12 @@ impl From<NamespaceView> for pb::Namespace {
             waiting: namespace.waiting,
             withdrawal: namespace.withdrawal,
             placement_id: namespace.placement_id,
+            quorums: Some(quorums_to_proto(namespace.quorums)),
+            weights: namespace.weights.into_iter().map(|(name, weight)| pb::MemberWeight { name, weight }).collect(),
+            joining: namespace.joining,
+            feature_level: namespace.feature_level,
+            is_on_every_node: namespace.is_on_every_node,
+            preferred_voters: namespace.preferred_voters,
         }
     }
 }
@@ -234,5 +247,32 @@ fn namespace_from_proto(namespace: pb::Namespace) -> Result<NamespaceView, Malfo
         waiting: namespace.waiting,
         withdrawal: namespace.withdrawal,
         placement_id: namespace.placement_id,
+        quorums: quorums_from_proto(namespace.quorums.unwrap_or_default()),
+        weights: namespace.weights.into_iter().map(|pb::MemberWeight { name, weight }| (name, weight)).collect(),
+        joining: namespace.joining,
+        feature_level: namespace.feature_level,
+        is_on_every_node: namespace.is_on_every_node,
+        preferred_voters: namespace.preferred_voters,
     })
+}
+
+fn quorums_to_proto(quorums: QuorumChoice) -> pb::Quorums {
+    match quorums {
+        QuorumChoice::Majority => pb::Quorums { rule: Rule::Majority.into(), ..Default::default() },
+        QuorumChoice::ByRegion => pb::Quorums { rule: Rule::ByRegion.into(), ..Default::default() },
+        QuorumChoice::Sizes { prepare, accept, fast } => {
+            let [prepare, accept, fast] = [prepare, accept, fast].map(|size| Some(u32::try_from(size).unwrap_or(u32::MAX)));
+            pb::Quorums { rule: Rule::Sizes.into(), prepare, accept, fast }
+        }
+    }
+}
+
+fn quorums_from_proto(quorums: pb::Quorums) -> QuorumChoice {
+    match quorums.rule() {
+        Rule::Unspecified | Rule::Majority => QuorumChoice::Majority,
+        Rule::ByRegion => QuorumChoice::ByRegion,
+        Rule::Sizes => {
+            QuorumChoice::Sizes { prepare: quorums.prepare().into(), accept: quorums.accept().into(), fast: quorums.fast().into() }
+        }
+    }
 }

@@ -107,6 +107,8 @@ impl TryFrom<pb::UpdateNamespaceRequest> for NamespaceUpdate {
             settings,
             name: _,
             id: _,
+            intent_id: _,
+            preferred_voters: _,
             dry_run: _,
             include_cluster: _,
         } = message;

@@ -69,6 +69,16 @@ fn cluster_round_trips() {
         waiting: Some("j".into()),
         withdrawal: Some("k".into()),
         placement_id: 11,
+        quorums: Some(match state {
+            1 => pb::Quorums { rule: pb::quorums::Rule::Sizes.into(), prepare: Some(4), accept: Some(2), fast: Some(5) },
+            2 => pb::Quorums { rule: pb::quorums::Rule::ByRegion.into(), ..Default::default() },
+            _ => pb::Quorums { rule: pb::quorums::Rule::Majority.into(), ..Default::default() },
+        }),
+        weights: vec![pb::MemberWeight { name: "c".into(), weight: 2 }],
+        joining: names("l"),
+        feature_level: 6,
+        is_on_every_node: state == 1,
+        preferred_voters: names("m"),
     };
     let (from_node, to_node) = (Some("n1".into()), None);
     let route = pb::Route {
@@ -91,6 +101,9 @@ fn cluster_round_trips() {
         erasures: vec![pb::PendingErasure { id: 1, namespace: "a".into(), awaited: names("b") }],
         planner_pause: Some("a".into()),
         directory_change: Some("b".into()),
+        feature_level: 7,
+        intent_id: 12,
+        default_settings: settings_to_proto(settings(13)),
     };
     assert_eq!(pb::Cluster::from(ClusterView::try_from(cluster.clone()).unwrap()), cluster);
 }

@@ -91,8 +91,7 @@ impl Model {
         let reachable = self.directory.nodes.keys().filter(|name| !self.availability.unreachable.contains(*name)).cloned().collect();
         for _ in 0..32 {
             let change = match next_directory_change(&self.directory, &members, &reachable, &self.availability.absent) {
-                Some(Change::Promote { id, .. }) => Change::Promote { id, incarnation: 1 },
-                Some(change) => change,
+                Some(change) => with_disk(change),
                 None => return members,
             };
             members = members.next(&change, concur_decision::find).unwrap();
@@ -117,7 +116,7 @@ impl Model {
             let promotion =
                 learner.map(|member| Change::Promote { id: member.id, incarnation: self.directory.nodes[&member.name].incarnation });
             let Some(change) = promotion.or_else(|| next_change(&self.directory, namespace, &reachable)) else { return };
-            self.report(id, namespace.configuration.next(&change, concur_decision::find).unwrap());
+            self.report(id, namespace.configuration.next(&with_disk(change), concur_decision::find).unwrap());
         }
     }
 
@@ -133,6 +132,14 @@ impl Model {
         let name = self.directory.namespaces[&id].name.clone();
         self.directory.execute(Command::Report(GroupReport { id, name, is_per_key: false, configuration })).unwrap();
     }
+}
+
+/// Fills in the disk of an observer that gets a vote, as a leader does.
+pub(crate) fn with_disk(mut change: Change) -> Change {
+    if let Change::Promote { incarnation, .. } | Change::Swap { incarnation, .. } = &mut change {
+        *incarnation = (*incarnation).max(1);
+    }
+    change
 }
 
 pub(crate) fn names(names: &[&str]) -> Vec<String> {

@@ -6,8 +6,8 @@ use crate::NativeFrontend;
 use crate::directory::Sender;
 use concur_core::GroupId;
 use concur_directory::{
-    AdminReply, AdminRequest, AuditEntry, AuditEvent, ClusterView, DirectoryError, NamespaceChange, NamespaceView, RegionView,
-    replaced_error,
+    AdminReply, AdminRequest, AuditEntry, AuditEvent, ClusterView, DirectoryError, NamespaceChange, NamespaceUpdate, NamespaceView,
+    RegionView, replaced_error,
 };
 use concur_kv_grpc::{directory_error_status, namespace_response, rejection, requested_namespace_id};
 use http::HeaderMap;
@@ -26,12 +26,14 @@ pub(super) struct DirectoryCall<'a> {
     sender: Sender,
     is_dry_run: bool,
     includes_cluster: bool,
+    /// The condition of its change.
+    intent_id: Option<u64>,
 }
 
 impl NativeFrontend {
     pub(super) fn directory_call<'a, R>(&'a self, request: &'a Request<R>) -> DirectoryCall<'a> {
         let (headers, sender) = (request.metadata().as_ref(), Sender::of(request));
-        DirectoryCall { frontend: self, headers, sender, is_dry_run: false, includes_cluster: false }
+        DirectoryCall { frontend: self, headers, sender, is_dry_run: false, includes_cluster: false, intent_id: None }
     }
 
     /// The audit log's entry of an erasure.
@@ -62,6 +64,11 @@ impl DirectoryCall<'_> {
         Self { is_dry_run, includes_cluster, ..self }
     }
 
+    /// Makes the change fail unless the directory has this intent id.
+    pub(super) fn with_condition(self, intent_id: Option<u64>) -> Self {
+        Self { intent_id, ..self }
+    }
+
     /// Lets the `root` of a namespace make the call, at one of its members.
     pub(super) fn for_tenant(mut self, namespace: &str) -> Self {
         namespace.clone_into(&mut self.sender.namespace);
@@ -73,7 +80,7 @@ impl DirectoryCall<'_> {
     }
 
     pub(super) async fn send(&self, request: AdminRequest) -> Result<ClusterView, Status> {
-        Ok(self.request(request, self.is_dry_run).await?.into_view())
+        Ok(self.request(request.with_condition(self.intent_id), self.is_dry_run).await?.into_view())
     }
 
     pub(super) async fn request(&self, request: AdminRequest, is_dry_run: bool) -> Result<AdminReply, Status> {
@@ -143,6 +150,9 @@ impl DirectoryCall<'_> {
     }
 
     pub(super) async fn update_namespace(&self, mut message: pb::UpdateNamespaceRequest) -> CallResult<pb::NamespaceResponse> {
+        if let Some(voters) = message.preferred_voters.take() {
+            return self.set_voters(message, voters.names).await;
+        }
         if message.replicas.is_some() != message.survive.is_some()
             && let Some(present) = self.list().await?.namespace(&message.name).cloned().map(pb::Namespace::from)
         {
@@ -151,6 +161,25 @@ impl DirectoryCall<'_> {
         }
         let (name, id) = (message.name.clone(), message.id);
         self.change_namespace(name, id, NamespaceChange::Update(message.try_into().map_err(directory_error_status)?)).await
+    }
+
+    async fn set_voters(&self, message: pb::UpdateNamespaceRequest, voters: Vec<String>) -> CallResult<pb::NamespaceResponse> {
+        let name = message.name.clone();
+        let requested_id = requested_namespace_id(self.headers, message.id)?;
+        if NamespaceUpdate::try_from(message).map_err(directory_error_status)? != NamespaceUpdate::default() {
+            return Err(rejection(Reason::Invalid, "`preferred_voters` excludes every other change; send a request for each"));
+        }
+        if let Some(id) = requested_id
+            && self.list().await?.namespace(&name).is_some_and(|namespace| namespace.id != id)
+        {
+            return Err(rejection(Reason::NamespaceReplaced, replaced_error(&name, id)));
+        }
+
+        let view = self.send(AdminRequest::SetVoters { name: name.clone(), voters }).await?;
+        let namespace = view.namespace(&name).ok_or_else(|| unknown_namespace(&name))?;
+        let id = namespace.id;
+        let goal = NamespaceGoal::Placement(namespace.placement_id);
+        Ok(self.describe_namespace(name, id, goal, view))
     }
 
     pub(super) async fn change_namespace(
@@ -164,7 +193,8 @@ impl DirectoryCall<'_> {
         if is_removal && id.is_none() {
             id = self.list().await?.namespace(&name).map(|namespace| namespace.id);
         }
-        let view = match self.frontend.send_to_directory(&self.sender, change.into_request(name.clone(), id), self.is_dry_run).await? {
+        let request = change.into_request(name.clone(), id).with_condition(self.intent_id);
+        let view = match self.frontend.send_to_directory(&self.sender, request, self.is_dry_run).await? {
             Err(error) if id.is_some_and(|id| error == replaced_error(&name, id)) => {
                 return Err(rejection(Reason::NamespaceReplaced, error));
             }

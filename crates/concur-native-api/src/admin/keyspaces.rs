@@ -15,9 +15,10 @@ impl DirectoryCall<'_> {
     }
 
     pub(super) async fn update_keyspace(&self, message: pb::UpdateKeyspaceRequest) -> CallResult<pb::KeyspaceResponse> {
-        let pb::UpdateKeyspaceRequest { name, prefix, update, dry_run: _, include_cluster: _ } = message;
+        let pb::UpdateKeyspaceRequest { name, prefix, update, dry_run: _, include_cluster: _, intent_id: _ } = message;
         let update = update.unwrap_or_default();
-        if !update.name.is_empty() || update.id.is_some() || update.dry_run || update.include_cluster {
+        let has_options = update.dry_run || update.include_cluster || update.intent_id.is_some();
+        if !update.name.is_empty() || update.id.is_some() || update.preferred_voters.is_some() || has_options {
             return Err(rejection(Reason::Invalid, "`update` may have only a placement, a rule, observers and settings"));
         }
         if update.replicas.is_some() != update.survive.is_some() {

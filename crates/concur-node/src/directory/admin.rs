@@ -99,7 +99,9 @@ impl DirectoryHandle {
             let environment = self.environment(&preview, &snapshot, initial_commands.clone());
             self.prepare(&preview, request.clone(), &environment)?.map_or(Ok(()), |command| preview.execute(command))?;
             if is_read_only {
-                return Ok(self.reply(&request, preview, Configuration::default(), environment.availability));
+                let mut reply = self.reply(&request, preview, Configuration::default(), environment.availability);
+                reply.feature_level = environment.feature_level;
+                return Ok(reply);
             }
             self.found_directory(&snapshot, deadline).await?;
             self.await_registrations(deadline).await?;
@@ -127,11 +129,12 @@ impl DirectoryHandle {
             {
                 environment.availability.unreachable.insert(name.clone());
             }
+            let precondition = directory.precondition_of(&request);
             match self.prepare(&directory, request.clone(), &environment)? {
                 None => {}
                 Some(_) if request.checked_namespace().is_some() => {}
                 Some(command) if is_dry_run => directory.execute(command)?,
-                Some(command) => match context.execute_for(operator_name(operator), command, Some(directory.fingerprint())).await {
+                Some(command) => match context.execute_for(operator_name(operator), command, Some(precondition)).await {
                     Err(AdminError::Rejected(DirectoryError::Conflict)) if Instant::now() < deadline => continue,
                     result => directory = result.and(self.0.read().await.map_err(|_| Refused::Unknown.into()))?,
                 },
@@ -141,6 +144,7 @@ impl DirectoryHandle {
             let availability = self.availability(&directory, &snapshot);
             let mut reply = self.reply(&request, directory, members, availability);
             reply.is_stale = is_stale;
+            reply.feature_level = environment.feature_level;
             #[cfg(feature = "serve")]
             if let Some(name) = request.checked_namespace().filter(|_| is_dry_run) {
                 self.check_settings(name, &mut reply).await;
@@ -184,6 +188,8 @@ impl DirectoryHandle {
         let present_id =
             |id: GroupId| reply.directory.live_namespaces().map(|(id, _)| id).find(|live| live.is_related_to(id)).unwrap_or(id);
         reply.configured_settings = self.0.node.config.groups.iter().map(|group| (present_id(group.id), group.settings.clone())).collect();
+        reply.default_settings.lead = Some(self.0.node.config.preferred_leaders.clone());
+        reply.default_settings.quota_bytes = self.0.default_quota_bytes;
         reply
     }
 
@@ -360,7 +366,7 @@ fn operator_name(operator: &str) -> &str {
 
 /// Rejects the settings that a custom state machine would ignore.
 fn check_custom_settings(directory: &Directory, request: &AdminRequest) -> Result<(), DirectoryError> {
-    let (name, kind, settings) = match request {
+    let (name, kind, settings) = match request.without_condition() {
         AdminRequest::CreateNamespace { name, kind, spec, .. } => (name, Some(kind), &spec.settings),
         AdminRequest::UpdateNamespace { name, update }
         | AdminRequest::ChangeNamespace { name, change: NamespaceChange::Update(update), .. } => {

@@ -384,6 +384,16 @@ pub struct Cluster {
     pub successions: ::prost::alloc::vec::Vec<Succession>,
     #[prost(message, repeated, tag = "11")]
     pub keyspaces: ::prost::alloc::vec::Vec<Keyspace>,
+    /// The feature level that every node supports; 0 if the responding node runs an earlier release.
+    #[prost(uint32, tag = "12")]
+    pub feature_level: u32,
+    /// A hash of everything that operators decide; 0 below feature level 7. The planner's moves do not change it. A request with an
+    /// `intent_id` fails with CONFLICT unless the cluster still has that one. Earlier releases ignore the field, so never send 0.
+    #[prost(uint64, tag = "13")]
+    pub intent_id: u64,
+    /// The responding node's `lead` and `quota_bytes` for the namespaces that set none.
+    #[prost(message, optional, tag = "14")]
+    pub default_settings: ::core::option::Option<Settings>,
 }
 /// A recovery or a restore of a namespace that has not switched the name yet.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -535,6 +545,9 @@ pub struct AddRegionRequest {
     pub dry_run: bool,
     #[prost(bool, tag = "5")]
     pub include_cluster: bool,
+    /// See `Cluster.intent_id`.
+    #[prost(uint64, optional, tag = "6")]
+    pub intent_id: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RegionResponse {
@@ -690,7 +703,7 @@ pub struct NodeResponse {
     #[prost(message, optional, tag = "3")]
     pub cluster: ::core::option::Option<Cluster>,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Namespace {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
@@ -783,6 +796,23 @@ pub struct Namespace {
     /// The keyspace of which it is a shard.
     #[prost(string, optional, tag = "42")]
     pub keyspace: ::core::option::Option<::prost::alloc::string::String>,
+    /// The quorums that its leader last reported. They have sizes only with the rule SIZES.
+    #[prost(message, optional, tag = "43")]
+    pub quorums: ::core::option::Option<Quorums>,
+    /// The members whose weight is not 1.
+    #[prost(message, repeated, tag = "44")]
+    pub weights: ::prost::alloc::vec::Vec<MemberWeight>,
+    /// The learners that vote once they have caught up.
+    #[prost(string, repeated, tag = "45")]
+    pub joining: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(uint32, tag = "46")]
+    pub feature_level: u32,
+    /// Whether every node holds it, as the primary namespace of a node list.
+    #[prost(bool, tag = "47")]
+    pub is_on_every_node: bool,
+    /// The nodes that should vote, if it is on every node. A region stands for one further node in it. Without any, the cluster chooses.
+    #[prost(string, repeated, tag = "48")]
+    pub preferred_voters: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Nested message and enum types in `Namespace`.
 pub mod namespace {
@@ -875,6 +905,13 @@ pub mod namespace {
         }
     }
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MemberWeight {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub weight: u64,
+}
 /// A list for which being empty differs from being absent.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct NameList {
@@ -927,7 +964,7 @@ pub struct GetNamespaceRequest {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct GetNamespaceResponse {
     #[prost(message, optional, tag = "1")]
     pub namespace: ::core::option::Option<Namespace>,
@@ -1005,6 +1042,12 @@ pub struct UpdateNamespaceRequest {
     pub dry_run: bool,
     #[prost(bool, tag = "13")]
     pub include_cluster: bool,
+    /// See `Cluster.intent_id`.
+    #[prost(uint64, optional, tag = "14")]
+    pub intent_id: ::core::option::Option<u64>,
+    /// Replaces `Namespace.preferred_voters`, and excludes every other change. It needs feature level 7; earlier releases ignore it.
+    #[prost(message, optional, tag = "15")]
+    pub preferred_voters: ::core::option::Option<NameList>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RemoveNamespaceRequest {
@@ -1083,6 +1126,9 @@ pub struct SetTransactionScopeRequest {
     pub dry_run: bool,
     #[prost(bool, tag = "4")]
     pub include_cluster: bool,
+    /// See `Cluster.intent_id`.
+    #[prost(uint64, optional, tag = "5")]
+    pub intent_id: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NamespaceResponse {
@@ -2145,6 +2191,9 @@ pub struct UpdateKeyspaceRequest {
     pub dry_run: bool,
     #[prost(bool, tag = "5")]
     pub include_cluster: bool,
+    /// See `Cluster.intent_id`.
+    #[prost(uint64, optional, tag = "6")]
+    pub intent_id: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RemoveRouteRequest {

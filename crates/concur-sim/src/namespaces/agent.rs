@@ -340,7 +340,7 @@ impl World<'_> {
                 matches!(Outcome::from_bytes(reply), Ok(Outcome::Done(_))),
                 match (self.run.ledger.is_directory(*group), change) {
                     (_, Change::Rebuild { .. }) => Some("voter rebuilt"),
-                    (true, Change::Promote { .. } | Change::Demote { .. }) => Some("directory's voters changed"),
+                    (true, Change::Promote { .. } | Change::Demote { .. } | Change::Swap { .. }) => Some("directory's voters changed"),
                     (false, Change::AllowRegions { .. }) => Some("rule changed"),
                     (false, Change::Add { newcomer, .. })
                         if newcomer.region != self.run.hosts[node_index(&newcomer.name)].identity.region =>

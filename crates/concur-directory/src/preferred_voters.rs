@@ -1,0 +1,83 @@
+//! The validation of *preferred voters*: the nodes that an operator wants to vote in the namespace that is on every node.
+//!
+//! An entry names a node, or a region and then stands for one further node of that region. A name that is both means the node.
+
+use crate::{Command, Directory, DirectoryError, Environment, Namespace, NodeState, REPLICAS_PER_NAMESPACE_MAX};
+use DirectoryError::{Impossible, Invalid, NotFound, NotReady};
+use concur_core::ReplicaId;
+use concur_peers::{APPLY_LEVEL, Member, Role};
+use std::collections::BTreeSet;
+
+impl Directory {
+    pub(crate) fn prepare_preferred_voters(
+        &self,
+        name: &str,
+        voters: Vec<String>,
+        environment: &Environment,
+    ) -> Result<Option<Command>, DirectoryError> {
+        let (id, namespace) = self.require_namespace(name)?;
+        if !self.is_on_every_node(id) {
+            return Err(Invalid(format!(
+                "only the namespace that is on every node of a node list has preferred voters; place `{name}` with --members or --replicas"
+            )));
+        }
+        if voters == self.preferred_voters {
+            return Ok(None);
+        }
+        if environment.feature_level < APPLY_LEVEL {
+            return Err(NotReady(format!("preferred voters need feature level {APPLY_LEVEL}; upgrade and start every node")));
+        }
+        if voters.len() > REPLICAS_PER_NAMESPACE_MAX {
+            return Err(Invalid(format!("a namespace has at most {REPLICAS_PER_NAMESPACE_MAX} voters, but the list has {}", voters.len())));
+        }
+        self.check_no_succession(name)?;
+
+        if !voters.is_empty() {
+            let nodes = self.example_voters(&voters)?;
+            self.check_voters(namespace, nodes, environment)?;
+        }
+        Ok(Some(Command::SetPreferredVoters { voters }))
+    }
+
+    /// A different node for each entry.
+    fn example_voters<'a>(&'a self, entries: &'a [String]) -> Result<BTreeSet<&'a String>, DirectoryError> {
+        let (named_nodes, regions): (Vec<&String>, Vec<&String>) = entries.iter().partition(|entry| self.nodes.contains_key(*entry));
+        let mut chosen = BTreeSet::new();
+        for name in named_nodes {
+            if !chosen.insert(name) {
+                return Err(Invalid(format!("the node {name} is listed twice among the voters; only a region may repeat")));
+            }
+        }
+
+        for region in regions {
+            if !self.regions.contains_key(region) {
+                return Err(NotFound(format!("the voter `{region}` is neither a node nor a region; {}", self.suggest_node(region))));
+            }
+            let mut nodes = self.nodes.iter().filter(|(_, node)| node.region == *region && node.state != NodeState::Leaving);
+            let Some((name, _)) = nodes.find(|(name, _)| !chosen.contains(name)) else {
+                return Err(Impossible(format!(
+                    "the region {region} has too few nodes for these voters; each mention of a region stands for one further node in it"
+                )));
+            };
+            chosen.insert(name);
+        }
+        Ok(chosen)
+    }
+
+    /// Checks that a namespace's rule, strategy and quorums allow these voters.
+    fn check_voters(&self, namespace: &Namespace, nodes: BTreeSet<&String>, environment: &Environment) -> Result<(), DirectoryError> {
+        let mut configuration = namespace.configuration.clone();
+        configuration.members.clear();
+        for (id, name) in (0..).zip(nodes) {
+            if !self.allows_node(&namespace.spec.regions, name) {
+                return Err(Impossible(format!("{name} cannot vote: it is outside the allowed regions ({})", namespace.spec.regions)));
+            }
+            let newcomer = || Member { name: name.clone(), region: self.nodes[name].region.clone(), weight: 1, ..Member::default() };
+            let member = namespace.configuration.member_by_name(name).cloned().unwrap_or_else(newcomer);
+            configuration.members.push(Member { id: ReplicaId(id), role: Role::Voter, ..member });
+        }
+
+        let Some(strategy) = (environment.find_strategy)(&configuration.strategy) else { return Ok(()) };
+        configuration.check_strategy(&strategy).map_err(|error| Impossible(error.to_string()))
+    }
+}
