@@ -124,7 +124,9 @@ pub use restore_plan::{
     NewClusterPlan, NewClusterPlanner, PlacementGap, PlacementPlanner, RestoredGroup, SavedPlacement, drop_unknown_leaders,
 };
 pub use restore_policy::{PlacementFallback, RestorePolicy, RevisionPolicy, RootPasswordScope};
-pub use route::{NewRoute, Route, SHARDS_PER_ROUTE_MAX, keyspace_of_shard};
+pub use route::{
+    KEYSPACE_NAME_CHARS_MAX, KEYSPACES_MAX, NewRoute, PREFIX_BYTES_MAX, ROUTES_MAX, Route, SHARDS_PER_ROUTE_MAX, keyspace_of_shard,
+};
 pub use route_origin::RouteOrigin;
 pub use spec::{NamespaceSettings, NamespaceSpec, Placement, QuorumChoice, RegionRule, Survival};
 pub use start::{Census, DiskState, Founders, MemberReport, StartPolicy, StartingNode};

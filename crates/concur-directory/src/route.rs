@@ -5,11 +5,16 @@ use bytes::Bytes;
 use concur_core::wire_struct;
 use concur_peers::FIRST_STRATEGIES;
 
-/// The maximum number of shards of a route, of routes of a keyspace, and of keyspaces.
+/// The maximum number of shards of a route.
 pub const SHARDS_PER_ROUTE_MAX: u32 = 256;
-pub(crate) const ROUTES_MAX: usize = 64;
-pub(crate) const KEYSPACES_MAX: usize = 1024;
-pub(crate) const PREFIX_BYTES_MAX: usize = 256;
+/// The maximum number of routes of a keyspace.
+pub const ROUTES_MAX: usize = 64;
+/// The maximum number of keyspaces.
+pub const KEYSPACES_MAX: usize = 1024;
+/// The maximum length of a route's prefix.
+pub const PREFIX_BYTES_MAX: usize = 256;
+/// The maximum length of a keyspace's name. It leaves room for the rest of a shard's name.
+pub const KEYSPACE_NAME_CHARS_MAX: usize = 48;
 /// The beginning of the name of a keyspace's transaction scope.
 pub(crate) const SCOPE_PREFIX: &str = "keyspace.";
 

@@ -391,4 +391,44 @@ const EXPLANATIONS: &[Explanation] = &[
         "The workload exceeds the capacity of every candidate, or the scenario has more regions, placements, namespaces or failures than \
          the lab can compare in about a minute. The message gives the limit.",
     ),
+    entry(
+        "C091",
+        "not possible in a node list",
+        "The nodes of a list join and retire by themselves, and the cluster replaces lost voters. A list therefore has up to 32 nodes \
+         with peer addresses, no weights and no static membership. Every node holds the primary namespace, which is `default` unless \
+         `[etcd]` names another. That namespace takes no placement and no residency rule: `voters` names its preferred voters, and the \
+         other nodes observe it.",
+    ),
+    entry(
+        "C092",
+        "conflicting placement keys",
+        "A namespace either names its `members`, or lets the cluster choose them by `replicas` and `survive`. Its residency rule is \
+         either a list of `regions` or a `jurisdiction`.",
+    ),
+    entry(
+        "C093",
+        "too few nodes",
+        "Each voter needs a node of its own, in a region that the residency rule allows. A namespace has three voters unless `replicas` \
+         says otherwise. `survive = \"region\"` needs at least three regions, none of which has half of the votes. A region in `voters` \
+         needs a node for each time that it is listed.",
+    ),
+    entry(
+        "C094",
+        "invalid keyspace",
+        "A keyspace has a unique name and up to 64 routes. A route has 1 to 256 shards, and a prefix of up to 256 bytes without `{`. No \
+         prefix may begin with another, because each key belongs to one route. A cluster has up to 4096 namespaces and shards.",
+    ),
+    entry(
+        "C095",
+        "invalid transaction scope",
+        "Only key-value stores can join a transaction scope. Its name has the form of a namespace's name, and must not begin with \
+         `keyspace.`, which is reserved for shards.",
+    ),
+    entry(
+        "C096",
+        "key needs a node list",
+        "`voters`, `replicas`, `survive`, `regions`, `txn_scope`, `move_interval` and `[[keyspace]]` describe what `concur apply` tells a \
+         cluster that places its own namespaces. Set `node_list = true` under `[system]`. In a file of fixed members, name each \
+         namespace's `members`, and use `concur namespace set` and `concur keyspace` for the rest.",
+    ),
 ];

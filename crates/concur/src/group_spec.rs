@@ -64,7 +64,12 @@ impl System {
     }
 
     pub(crate) fn default_group(&self) -> GroupSpec {
-        let observers = self.members_named(&self.observers);
+        let (voters, observers) = if self.node_list {
+            self.listed_placement(&Namespace::new("default"))
+        } else {
+            let observers = self.members_named(&self.observers);
+            (ReplicaSet::first(self.numbered_members().len().min(REPLICAS_MAX)).minus(observers), observers)
+        };
         GroupSpec {
             name: "default".into(),
             kind: String::new(),
@@ -80,7 +85,7 @@ impl System {
             quota_bytes: None,
             etcd_port: None,
             zookeeper_port: None,
-            voters: ReplicaSet::first(self.numbered_members().len().min(REPLICAS_MAX)).minus(observers),
+            voters,
             observers,
             lead: None,
         }
@@ -88,9 +93,14 @@ impl System {
 
     pub(crate) fn namespace_group(&self, namespace: &Namespace) -> GroupSpec {
         let default = self.default_group();
-        let voters = if namespace.members.is_empty() { default.voters } else { self.members_named(&namespace.members) };
+        let (voters, observers) = if self.node_list {
+            self.listed_placement(namespace)
+        } else {
+            let voters = if namespace.members.is_empty() { default.voters } else { self.members_named(&namespace.members) };
+            (voters, self.members_named(&namespace.observers).minus(voters))
+        };
         let strategy = namespace.decision_making.unwrap_or(default.strategy);
-        let inherits_quorums = namespace.members.is_empty() && strategy == default.strategy;
+        let inherits_quorums = !self.node_list && namespace.members.is_empty() && strategy == default.strategy;
         GroupSpec {
             name: namespace.name.clone(),
             kind: match namespace.kind {
@@ -107,12 +117,12 @@ impl System {
             etcd_port: namespace.etcd_port,
             zookeeper_port: namespace.zookeeper_port,
             voters,
-            observers: self.members_named(&namespace.observers).minus(voters),
+            observers,
             lead: Some(namespace.lead.clone()).filter(|lead| !lead.is_empty()),
         }
     }
 
-    fn members_named(&self, names: &[String]) -> ReplicaSet {
+    pub(crate) fn members_named(&self, names: &[String]) -> ReplicaSet {
         let members = self.numbered_members().into_iter().take(REPLICAS_MAX).enumerate();
         members.filter(|(_, member)| names.contains(&member.name)).map(|(index, _)| ReplicaId(index as u8)).collect()
     }
@@ -126,6 +136,7 @@ impl System {
     /// apply to it as they do to `[namespace.quorums]`.
     pub(crate) fn quorum_view(&self, namespace: &Namespace) -> Self {
         let GroupSpec { strategy, voters, quorums, .. } = self.namespace_group(namespace);
-        Self { decision_making: strategy, quorum_size: voters.len(), quorums, ..Self::default() }
+        let quorum_size = if self.node_list { self.listed_voter_count(namespace) } else { voters.len() };
+        Self { decision_making: strategy, quorum_size, quorums, ..Self::default() }
     }
 }

@@ -44,11 +44,14 @@ mod keyspace;
 mod known_strategies;
 mod launch;
 mod need;
+mod node_address;
 #[cfg(feature = "serve")]
 mod node_list;
 mod node_options;
+mod node_settings;
 #[cfg(feature = "serve")]
 pub mod offline;
+mod placement;
 pub mod places;
 mod prediction;
 mod prices;

@@ -29,7 +29,7 @@ pub struct NodeList {
 
 impl NodeList {
     /// The maximum length of a list.
-    pub const NODES_MAX: usize = 32;
+    pub const NODES_MAX: usize = crate::system::LISTED_NODES_MAX;
 
     /// The name and the addresses with which a data directory was last started from a list.
     ///

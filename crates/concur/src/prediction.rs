@@ -57,7 +57,7 @@ pub struct Prediction {
     /// Whether a write waits for every member, so that its latency includes the round trip to the farthest.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub waits_for_all_members: bool,
-    /// The predictions for the namespaces that have their own execution, quorums or preferred leaders.
+    /// The predictions for the namespaces that have their own execution, quorums or preferred leaders, and for all in a node list.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub namespaces: BTreeMap<String, Prediction>,
     /// Remarks on the cost or the effect of a setting. Unlike warnings, they do not suggest a mistake.
@@ -118,7 +118,7 @@ pub(crate) fn predict(system: &System) -> Prediction {
     for namespace in system
         .namespaces
         .iter()
-        .filter(|namespace| namespace.execution.is_some() || namespace.quorums.is_some() || !namespace.lead.is_empty())
+        .filter(|namespace| system.node_list || namespace.execution.is_some() || namespace.quorums.is_some() || !namespace.lead.is_empty())
     {
         prediction.namespaces.insert(namespace.name.clone(), predict_group(system, &system.namespace_group(namespace)));
     }
@@ -134,7 +134,20 @@ fn notes(system: &System) -> Vec<String> {
         Some(format!("`thrifty` has no effect in the namespace `{}`: with {}, {reason}", group.name, group.strategy.0.traits.title))
     });
     let is_grpc = matches!(system.network, Network::Stream { protocol: Transport::Grpc, .. });
-    is_grpc.then(|| GRPC_NOTE.to_owned()).into_iter().chain(thrifty_notes).collect()
+    is_grpc.then(|| GRPC_NOTE.to_owned()).into_iter().chain(thrifty_notes).chain(placement_note(system)).collect()
+}
+
+/// Says which predictions rest on voters that the file does not name.
+fn placement_note(system: &System) -> Option<String> {
+    if system.has_unknown_nodes() {
+        return Some(format!("the file lists no nodes, so the predictions assume {}", system.numbered_members().len()));
+    }
+
+    let is_planned = |namespace: &crate::Namespace| namespace.members.is_empty() && namespace.name != system.primary_name();
+    let has_choice = system.voters.is_empty() || system.primary_name() != "default" || system.namespaces.iter().any(is_planned);
+    let has_spare_nodes = system.members.len() > crate::placement::DEFAULT_REPLICAS as usize;
+    let note = "the cluster chooses the voters that the file does not name, so their predictions are examples";
+    (system.node_list && has_choice && has_spare_nodes).then(|| note.into())
 }
 
 fn predict_group(system: &System, group: &GroupSpec) -> Prediction {
@@ -307,8 +320,9 @@ pub(crate) fn latency_lower_bounds(system: &System) -> Option<(Vec<(String, Dura
     let (rtt_matrix, source) = round_trip_matrix(system)?;
     let quorums = system.quorum_system();
     let lower_bound = |i: usize| nearest_quorum_rtt(&quorums, Phase::Accept, &rtt_matrix[i]);
-    let voters = system.numbered_members().into_iter().enumerate().filter(|(_, member)| !system.observers.contains(&member.name));
-    Some((voters.map(|(i, member)| (member.name, lower_bound(i))).collect(), source))
+    let members = system.numbered_members();
+    let voters = quorums.voters.iter().map(|id| usize::from(id.0));
+    Some((voters.map(|i| (members[i].name.clone(), lower_bound(i))).collect(), source))
 }
 
 impl System {

@@ -14,9 +14,11 @@ pub(crate) use key::{Key, Presence, Table};
 pub(crate) use value::{Field, Kind, Value};
 
 use crate::{
-    Execution, Fanout, Link, Member, Namespace, NamespaceKind, Network, Order, PeerManagement, Quorums, Region, System, Transport, Version,
+    Execution, Fanout, Keyspace, Link, Member, Namespace, NamespaceKind, Network, Order, PeerManagement, Quorums, Region, Route, System,
+    Transport, Version,
 };
 use concur_core::{Freshness, Level, Phase};
+use concur_directory::Survival;
 use key::key;
 use value::Kind::{Boolean, Count, Duration, Names, ReadLevel, RegionPair, Size, Strategy, Text, Texts};
 use value::keywords;
@@ -47,6 +49,10 @@ const SYSTEM: &[Key<System>] = &[
     key!("share", Count, System.share, "The default namespace's weight under overload"),
     key!("data_dir", Text, System.data_dir, "The parent of the members' data directories"),
     key!("cluster_token", Text, System.cluster_token, "A token that distinguishes clusters with the same members"),
+    key!("node_list", Boolean, System.node_list, "Whether the members are a list of nodes, as with --nodes").for_node_list(),
+    key!("voters", Names, System.voters, "The preferred voters of the primary namespace, as node or region names").for_node_list(),
+    key!("reads", ReadLevel, System.reads, "The default namespace's default read level"),
+    key!("txn_scope", Text, System.txn_scope, "The default namespace's transaction scope").for_node_list(),
 ];
 
 const NETWORK: &[Key<System>] = &[
@@ -122,7 +128,10 @@ macro_rules! tls_keys {
 use tls_keys;
 
 /// The keys of `[regions.NAME]`.
-pub(crate) const REGION: &[Key<Region>] = &[key!("jurisdiction", Text, Region.jurisdiction, "The region's jurisdiction")];
+pub(crate) const REGION: &[Key<Region>] = &[
+    key!("jurisdiction", Text, Region.jurisdiction, "The region's jurisdiction"),
+    key!("jurisdictions", Names, Region.jurisdictions, "The jurisdictions of a region that is in several").for_node_list(),
+];
 
 /// The keys of `[[members]]`.
 pub(crate) const MEMBER: &[Key<Member>] = &[
@@ -157,7 +166,47 @@ pub(crate) const NAMESPACE: &[Key<Namespace>] = &[
     key!("etcd_port", Count, Namespace.etcd_port, "A port that serves only this namespace to etcd's clients"),
     key!("zookeeper_port", Count, Namespace.zookeeper_port, "A port that serves this tree to ZooKeeper's clients"),
     key!("jurisdiction", Text, Namespace.jurisdiction, "The jurisdiction that all voters must be in"),
+    key!("replicas", Count, Namespace.replicas, "The number of voters that the cluster places"),
+    key!("survive", SURVIVALS, Namespace.survive, "The failure that the placed voters must survive").for_node_list(),
+    key!("regions", Names, Namespace.regions, "The regions that may hold the namespace").for_node_list(),
+    key!("txn_scope", Text, Namespace.txn_scope, "The scope within which transactions may span stores").for_node_list(),
+    key!("move_interval", Duration, Namespace.move_interval, "The pause between two changes of the members"),
 ];
+
+/// The keys of `[[keyspace]]`.
+pub(crate) const KEYSPACE: &[Key<Keyspace>] = &[key!("name", Text, Keyspace.name, "The keyspace's unique name").required()];
+
+/// The keys of `[[keyspace.route]]`.
+pub(crate) const ROUTE: &[Key<Route>] = &[
+    key!("prefix", Text, Route.prefix, "The prefix of the route's keys").required(),
+    key!("shards", Count, Route.shards, "The number of shards").required(),
+    key!("decision_making", Strategy, Route.decision_making, "The shards' consensus protocol"),
+    key!("replicas", Count, Route.replicas, "The number of voters of each shard"),
+    key!("survive", SURVIVALS, Route.survive, "The failure that each shard must survive"),
+    key!("regions", Names, Route.regions, "The regions that may hold the shards"),
+    key!("jurisdiction", Text, Route.jurisdiction, "The jurisdiction that the shards must be in"),
+    key!("lead", Names, Route.lead, "The shards' preferred leaders"),
+    key!("reads", ReadLevel, Route.reads, "The default read level"),
+    key!("share", Count, Route.share, "Each shard's weight under overload"),
+    key!("quota_bytes", Size, Route.quota_bytes, "The maximum size of each shard"),
+    key!("move_interval", Duration, Route.move_interval, "The pause between two changes of a shard's members"),
+];
+
+const SURVIVALS: Kind = Kind::Keyword(&["node", "region"]);
+
+impl Field for Survival {
+    fn to_value(&self) -> Option<Value> {
+        Some(Value::Text(if *self == Self::Region { "region" } else { "node" }.into()))
+    }
+
+    fn from_value(value: Value) -> Option<Self> {
+        match String::from_value(value)?.as_str() {
+            "node" => Some(Self::Node),
+            "region" => Some(Self::Region),
+            _ => None,
+        }
+    }
+}
 
 keywords! {
     EXECUTIONS: Execution { "on-commit" => OnCommit, "everywhere" => Everywhere }

@@ -1,7 +1,7 @@
 //! Lists the effective value of every key of a system.
 
 use crate::schema::{self, Key, Table, Value};
-use crate::{Namespace, System};
+use crate::{Keyspace, Link, Member, Namespace, Region, Route, System};
 
 /// One key of a configuration file, with its effective value.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -16,39 +16,52 @@ pub struct Setting {
 }
 
 impl System {
-    /// Returns every key that has a value, including defaults.
+    /// Returns every key that has a value, including defaults. The defaults of a node list's keys are listed only for a node list.
     pub fn settings(&self) -> Vec<Setting> {
+        let default = Self::default();
         let mut settings = Vec::new();
         for (path, table) in schema::TABLES.iter().flat_map(Table::flatten) {
-            settings.extend(list_settings(&path, table.keys, self));
+            settings.extend(self.list_settings(&path, table.keys, self, &default));
         }
         for (name, region) in &self.regions {
-            settings.extend(list_settings(&format!("regions.{name}"), schema::REGION, region));
+            settings.extend(self.list_settings(&format!("regions.{name}"), schema::REGION, region, &Region::default()));
         }
         for (i, link) in self.links.iter().enumerate() {
-            settings.extend(list_settings(&format!("link[{i}]"), schema::LINK, link));
+            settings.extend(self.list_settings(&format!("link[{i}]"), schema::LINK, link, &Link::empty()));
         }
-        for (i, member) in self.members.iter().enumerate() {
-            settings.extend(list_settings(&format!("members[{i}]"), schema::MEMBER, member));
+        for (i, member) in self.addressed_members().iter().enumerate() {
+            settings.extend(self.list_settings(&format!("members[{i}]"), schema::MEMBER, member, &Member::new("", "", "")));
         }
         for (i, namespace) in self.namespaces.iter().enumerate() {
             let group = self.namespace_group(namespace);
             let (decision_making, volume, execution) = (Some(group.strategy), Some(group.volume), Some(group.execution));
             let effective_namespace = Namespace { decision_making, volume, execution, ..namespace.clone() };
-            settings.extend(list_settings(&format!("namespace[{i}]"), schema::NAMESPACE, &effective_namespace));
-            settings.extend(list_settings(&format!("namespace[{i}].quorums"), schema::QUORUMS_TABLE.keys, &self.quorum_view(namespace)));
+            settings.extend(self.list_settings(&format!("namespace[{i}]"), schema::NAMESPACE, &effective_namespace, &Namespace::new("")));
+            settings.extend(self.list_settings(
+                &format!("namespace[{i}].quorums"),
+                schema::QUORUMS_TABLE.keys,
+                &self.quorum_view(namespace),
+                &default,
+            ));
+        }
+        for (i, keyspace) in self.keyspaces.iter().enumerate() {
+            settings.extend(self.list_settings(&format!("keyspace[{i}]"), schema::KEYSPACE, keyspace, &Keyspace::new("")));
+            for (j, route) in keyspace.routes.iter().enumerate() {
+                settings.extend(self.list_settings(&format!("keyspace[{i}].route[{j}]"), schema::ROUTE, route, &Route::new("", 1)));
+            }
         }
         settings
     }
-}
 
-fn list_settings<T>(table: &str, keys: &[Key<T>], owner: &T) -> Vec<Setting> {
-    let mut keys: Vec<_> = keys.iter().collect();
-    keys.sort_by_key(|key| !key.is_listed_first);
-    let setting = |key: &Key<T>| {
-        Some(Setting { path: format!("{table}.{}", key.name), value: format_value(&(key.get)(owner)?), description: key.description })
-    };
-    keys.into_iter().filter_map(setting).collect()
+    fn list_settings<T>(&self, table: &str, keys: &[Key<T>], owner: &T, default: &T) -> Vec<Setting> {
+        let is_relevant = |key: &&Key<T>| self.node_list || !key.is_for_node_list || (key.get)(owner) != (key.get)(default);
+        let mut keys: Vec<_> = keys.iter().filter(is_relevant).collect();
+        keys.sort_by_key(|key| !key.is_listed_first);
+        let setting = |key: &Key<T>| {
+            Some(Setting { path: format!("{table}.{}", key.name), value: format_value(&(key.get)(owner)?), description: key.description })
+        };
+        keys.into_iter().filter_map(setting).collect()
+    }
 }
 
 fn format_value(value: &Value) -> String {

@@ -17,10 +17,14 @@ pub(crate) const DURATION_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 /// The maximum number of voters in a group. Beyond this, the extra messages per write outweigh the gain.
 pub(crate) const VOTERS_MAX: usize = 9;
 
+/// The maximum number of nodes in a node list.
+pub(crate) const LISTED_NODES_MAX: usize = 32;
+
 /// A replicated system. Write a literal that ends in `..System::default()`, or read one with [`System::from_toml`].
 #[derive(Debug, Clone, PartialEq)]
 pub struct System {
     /// The number of voters and [`observers`](Self::observers). It must equal the number of `members`; if none are listed, this many are generated.
+    /// A node list that has members ignores it.
     pub quorum_size: usize,
     /// How members exchange messages.
     pub network: Network,
@@ -206,7 +210,7 @@ pub struct Namespace {
     pub decision_making: Option<DecisionMaking>,
     /// The order of commands.
     pub order: Order,
-    /// The names of the voters; if empty, those of the default namespace.
+    /// The names of the voters; if empty, those of the default namespace, or in a node list the nodes that the cluster chooses.
     pub members: Vec<String>,
     /// The names of the members that hold it without voting.
     pub observers: Vec<String>,
@@ -223,7 +227,7 @@ pub struct Namespace {
     /// When a client gets the reply to a command; if `None`, the system's execution.
     pub execution: Option<Execution>,
     /// Which sets of voters form a quorum. If `None`, a namespace with the system's strategy and all of its members has the system's
-    /// quorums, and any other has [`Quorums::Majority`].
+    /// quorums, and any other has [`Quorums::Majority`]. In a node list, no namespace inherits quorums.
     pub quorums: Option<Quorums>,
     /// The namespace's weight under overload: namespaces that saturate a node together get its capacity in the ratio of their shares.
     pub share: u32,
@@ -356,6 +360,13 @@ impl Member {
     }
 }
 
+impl Region {
+    /// Returns `jurisdiction`, unless it is empty, and `jurisdictions`.
+    pub fn all_jurisdictions(&self) -> impl Iterator<Item = &str> {
+        std::iter::once(&self.jurisdiction).chain(&self.jurisdictions).map(String::as_str).filter(|name| !name.is_empty())
+    }
+}
+
 impl Link {
     /// Returns a link without regions, for a reader to fill in.
     pub(crate) fn empty() -> Self {
@@ -411,13 +422,16 @@ impl Namespace {
 
 impl System {
     pub(crate) fn read_levels(&self) -> BTreeMap<String, Freshness> {
-        self.namespaces.iter().map(|namespace| (namespace.name.clone(), namespace.read_level())).collect()
+        let default_level = self.reads.map(|level| ("default".to_owned(), level));
+        self.namespaces.iter().map(|namespace| (namespace.name.clone(), namespace.read_level())).chain(default_level).collect()
     }
 
     /// Returns the members sorted by name, which is replica ID order. If none are listed, returns generated members without addresses.
     pub fn numbered_members(&self) -> Vec<Member> {
         let mut members = self.members.clone();
-        if members.is_empty() {
+        if self.has_unknown_nodes() {
+            members = self.assumed_nodes();
+        } else if members.is_empty() {
             // Validation rejects an excessive `quorum_size` by its value, so there is no need to generate that many.
             let count = self.quorum_size.min(GENERATED_MEMBERS_MAX);
             members = (1..=count).map(|n| Member::new(format!("n{n}"), "", "")).collect();
@@ -428,20 +442,24 @@ impl System {
 
     /// Returns whether a region is in a jurisdiction, according to its `[regions]` table or else the [catalog](crate::regions).
     pub fn is_in_jurisdiction(&self, region: &str, jurisdiction: &str) -> bool {
-        match self.configured_jurisdiction(region) {
-            Some(configured) => configured.eq_ignore_ascii_case(jurisdiction),
+        match self.configured_region(region) {
+            Some(configured) => configured.all_jurisdictions().any(|name| name.eq_ignore_ascii_case(jurisdiction)),
             None => regions::find(region).is_some_and(|region| region.is_in(jurisdiction)),
         }
     }
 
-    /// The jurisdictions of the configured regions and of the members' regions, in lower case.
+    /// The jurisdictions of the configured regions, of the members' regions, and of the regions that rules name, in lower case.
     pub(crate) fn jurisdictions_by_region(&self) -> BTreeMap<String, std::collections::BTreeSet<String>> {
-        let names = self.regions.keys().chain(self.members.iter().map(|member| &member.region)).filter(|name| !name.is_empty());
-        let jurisdictions = |name: &String| match self.configured_jurisdiction(name) {
-            Some(configured) => [configured.to_lowercase()].into(),
+        let member_regions = self.members.iter().map(|member| member.region.as_str());
+        let routes = self.keyspaces.iter().flat_map(|keyspace| &keyspace.routes);
+        let rule_regions = self.namespaces.iter().flat_map(|namespace| &namespace.regions).chain(routes.flat_map(|route| &route.regions));
+        let rule_regions = rule_regions.map(|name| crate::placement::spelling_of(name, &self.members));
+        let names = self.regions.keys().map(String::as_str).chain(member_regions).chain(rule_regions).filter(|name| !name.is_empty());
+        let jurisdictions = |name: &str| match self.configured_region(name) {
+            Some(configured) => configured.all_jurisdictions().map(str::to_lowercase).collect(),
             None => regions::find(name).map(|region| region.jurisdictions()).unwrap_or_default().into_iter().collect(),
         };
-        names.map(|name| (name.clone(), jurisdictions(name))).collect()
+        names.map(|name| (name.to_owned(), jurisdictions(name))).collect()
     }
 
     /// The jurisdictions of the namespaces that have one.
@@ -450,20 +468,22 @@ impl System {
         restricted_namespaces.map(|namespace| (concur_node::group_id(&namespace.name), namespace.jurisdiction.clone())).collect()
     }
 
+    /// The first jurisdiction that the file declares for a region.
     pub(crate) fn configured_jurisdiction(&self, region: &str) -> Option<&str> {
+        self.configured_region(region)?.all_jurisdictions().next()
+    }
+
+    /// The table that declares a region's jurisdictions, under any of its names.
+    fn configured_region(&self, region: &str) -> Option<&Region> {
         let matching_regions =
             self.regions.iter().filter(|(name, _)| canonical_name(name) == canonical_name(region)).map(|(_, region)| region);
-        self.regions
-            .get(region)
-            .into_iter()
-            .chain(matching_regions)
-            .map(|region| region.jurisdiction.as_str())
-            .find(|configured| !configured.is_empty())
+        self.regions.get(region).into_iter().chain(matching_regions).find(|configured| configured.all_jurisdictions().next().is_some())
     }
 
     /// The regulation of this name, unless the file declares a jurisdiction of that name.
     pub(crate) fn regulation(&self, name: &str) -> Option<Regulation> {
-        Regulation::resolve(name, |declared| self.regions.values().any(|region| region.jurisdiction.eq_ignore_ascii_case(declared)))
+        let jurisdictions = || self.regions.values().flat_map(Region::all_jurisdictions);
+        Regulation::resolve(name, |declared| jurisdictions().any(|jurisdiction| jurisdiction.eq_ignore_ascii_case(declared)))
     }
 
     /// Whether the file or the catalog has this region.

@@ -6,10 +6,13 @@
 mod scenario;
 mod values;
 
+use crate::node_address::default_node_name;
 use crate::schema::{self, Kind, Table};
 use crate::spelling::closest_match;
 use crate::validation;
-use crate::{Bandwidth, Finding, Link, Location, Member, Namespace, Prediction, Quorums, Region, Scenario, System, ValidationError};
+use crate::{
+    Bandwidth, Finding, Keyspace, Link, Location, Member, Namespace, Prediction, Quorums, Region, Route, Scenario, System, ValidationError,
+};
 use scenario::NamespaceTables;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -96,16 +99,25 @@ impl Document {
         if self.is_invalid() { Err(ValidationError { findings: self.findings }) } else { Ok(self.system) }
     }
 
-    /// Gives each finding the location of its field, or of the nearest enclosing field, and sorts the findings.
-    fn locate_and_sort_findings(&mut self) {
-        for finding in &mut self.findings {
-            let mut field = finding.field.as_str();
-            while finding.place.is_none() && !field.is_empty() {
-                finding.place = self.places.get(field).copied();
-                field = &field[..field.rfind(['.', '[']).unwrap_or(0)];
+    /// Returns the location of a field, or of the nearest enclosing field that the file has.
+    pub(crate) fn nearest_place(&self, mut field: &str) -> Option<Location> {
+        while !field.is_empty() {
+            if let Some(place) = self.place(field) {
+                return Some(place);
             }
+            field = &field[..field.rfind(['.', '[']).unwrap_or(0)];
         }
-        self.findings.sort_by_key(|f| (f.place.map_or((usize::MAX, 0), |p| (p.line, p.column)), f.severity));
+        None
+    }
+
+    /// Gives each finding its location, and sorts the findings.
+    fn locate_and_sort_findings(&mut self) {
+        let mut findings = std::mem::take(&mut self.findings);
+        for finding in &mut findings {
+            finding.place = finding.place.or_else(|| self.nearest_place(&finding.field));
+        }
+        findings.sort_by_key(|f| (f.place.map_or((usize::MAX, 0), |p| (p.line, p.column)), f.severity));
+        self.findings = findings;
     }
 }
 
@@ -183,10 +195,21 @@ impl<'t> TomlReader<'t> {
     fn read_system(&mut self, table: &'t DeTable<'t>) -> (System, Scenario) {
         let mut system = System::default();
         let mut root = Section::new("", table);
-        let members = self.take_table_array(&mut root, "members").into_iter().map(|s| self.read_member(s)).collect::<Vec<_>>();
+
+        // These keys decide how members and quorums are read. Their errors are reported with their tables.
+        let peek = |table_name: &'static str, key: &'static str| {
+            let section = Section::new("", table).get(table_name)?.get_ref().as_table()?;
+            Section::new(table_name, section).get(key).map(Spanned::get_ref)
+        };
+        let is_node_list = peek("system", "node_list").and_then(DeValue::as_bool).unwrap_or(false);
+        system.etcd_namespace = peek("etcd", "namespace").and_then(DeValue::as_str).unwrap_or_default().into();
+
+        let members =
+            self.take_table_array(&mut root, "members").into_iter().map(|s| self.read_member(s, is_node_list)).collect::<Vec<_>>();
         system.quorum_size = if members.is_empty() { system.quorum_size } else { members.len() };
         system.members = members;
         self.read_single_tables(&mut root, schema::TABLES, &mut system);
+        self.report_node_count(&system);
         if let Some(section) = self.take_table(&mut root, "regions") {
             system.regions = self.read_regions(section);
         }
@@ -195,6 +218,7 @@ impl<'t> TomlReader<'t> {
         let (namespaces, tables): (_, Vec<_>) =
             self.take_table_array(&mut root, "namespace").into_iter().map(|s| self.read_namespace(s, &system)).unzip();
         system.namespaces = namespaces;
+        system.keyspaces = self.take_table_array(&mut root, "keyspace").into_iter().map(|section| self.read_keyspace(section)).collect();
         let scenario = Scenario { bandwidths, ..self.read_scenario(&mut root, tables) };
         // A link may name any region of the scenario.
         let linked_regions: BTreeSet<&String> = system.links.iter().flat_map(|link| [&link.between.0, &link.between.1]).collect();
@@ -231,11 +255,34 @@ impl<'t> TomlReader<'t> {
         regions
     }
 
-    fn read_member(&mut self, mut section: Section<'t>) -> Member {
+    fn read_member(&mut self, mut section: Section<'t>, is_node_list: bool) -> Member {
         let mut member = Member::new("", "", "");
-        self.read_keys(&mut section, schema::MEMBER, &mut member);
+        if let [name_key, other_keys @ ..] = schema::MEMBER
+            && is_node_list
+            && !section.has_key(name_key.name)
+        {
+            section.known_keys.push(name_key.name);
+            self.read_keys(&mut section, other_keys, &mut member);
+            // An invalid address has its own finding, and needs none about its name.
+            member.name = default_node_name(&member.peer).unwrap_or_else(|| section.path.replace(['[', ']'], "-"));
+        } else {
+            self.read_keys(&mut section, schema::MEMBER, &mut member);
+        }
         self.report_unknown_keys(section);
         member
+    }
+
+    fn read_keyspace(&mut self, mut section: Section<'t>) -> Keyspace {
+        let mut keyspace = Keyspace::new("");
+        self.read_keys(&mut section, schema::KEYSPACE, &mut keyspace);
+        for mut route_section in self.take_table_array(&mut section, "route") {
+            let mut route = Route::new("", 1);
+            self.read_keys(&mut route_section, schema::ROUTE, &mut route);
+            self.report_unknown_keys(route_section);
+            keyspace.routes.push(route);
+        }
+        self.report_unknown_keys(section);
+        keyspace
     }
 
     /// Parses `[[link]]` tables. Returns the links that have a round trip, and appends every bandwidth to `bandwidths`.
@@ -332,6 +379,21 @@ impl<'t> TomlReader<'t> {
         self.findings.push(Finding::error("C006", section.field_path(key), what, why, format!("add `{key} = …`")));
     }
 
+    /// Reports a `quorum_size` that a node list would ignore. Validation cannot tell it from the default of a literal.
+    fn report_node_count(&mut self, system: &System) {
+        if system.node_list && !system.members.is_empty() && system.quorum_size != system.members.len() {
+            let what = format!("`quorum_size` is {}, but {} nodes are listed", system.quorum_size, system.members.len());
+            let why = "in a node list, this key does not choose the number of voters";
+            self.findings.push(Finding::error(
+                "C010",
+                "system.quorum_size",
+                what,
+                why,
+                "remove the key, and name the voters under `voters`",
+            ));
+        }
+    }
+
     /// Reports the known keys of a table that stand beside a key that excludes them.
     fn report_combined_keys(&mut self, section: &Section<'t>, exclusive_key: &str) {
         for key in section.known_keys.iter().filter(|key| **key != exclusive_key && section.has_key(key)) {
@@ -374,6 +436,8 @@ const KEY_SYNONYMS: &[(&str, &str)] = &[
     ("replicas", "quorum_size"),
     ("token", "cluster_token"),
     ("nodes", "members"),
+    ("routes", "route"),
+    ("shard_count", "shards"),
     ("peers", "members"),
     ("peer_url", "peer"),
     ("peer_urls", "peer"),
@@ -432,8 +496,8 @@ impl System {
     ///
     /// # Errors
     ///
-    /// Returns the findings that a file with this entry would get, and leaves the system unchanged. The keys of members, regions, links and
-    /// namespaces are reported as unknown.
+    /// Returns the findings that a file with this entry would get, and leaves the system unchanged. The keys of members, regions, links,
+    /// namespaces and keyspaces are reported as unknown.
     pub fn set(&mut self, path: &str, value: &str) -> Result<(), ValidationError> {
         let (text, mut modified_system) = (format!("{path} = {value}"), self.clone());
         // Parsing the value alone rejects further entries after a line break.

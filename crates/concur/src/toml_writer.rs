@@ -1,7 +1,7 @@
 //! Serialises a system to TOML. Default values are omitted, and parsing the output gives the same system.
 
 use crate::schema::{self, Field, Key, Presence, Table, Value};
-use crate::{Design, FailureScenario, Link, Member, Namespace, Objective, Quorums, Region, Scenario, System, Workload};
+use crate::{Design, FailureScenario, Keyspace, Link, Member, Namespace, Objective, Quorums, Region, Route, Scenario, System, Workload};
 use concur_core::{duration_to_string, parse_duration};
 use std::fmt::Write;
 use std::time::Duration;
@@ -146,6 +146,12 @@ impl System {
                 if let Some(workload) = &namespace_scenario.workload {
                     writer.write_workload("[namespace.workload]", workload, &scenario.workload);
                 }
+            }
+        }
+        for keyspace in &self.keyspaces {
+            writer.write_keys("[[keyspace]]", schema::KEYSPACE, keyspace, &Keyspace::new(""));
+            for route in &keyspace.routes {
+                writer.write_keys("[[keyspace.route]]", schema::ROUTE, route, &Route::new("", 1));
             }
         }
         writer

@@ -4,6 +4,8 @@
 //! value; the disk and the network are checked when a node starts.
 
 mod consensus;
+mod keyspaces;
+mod node_list;
 mod observers;
 
 use crate::regions::canonical_name;
@@ -19,6 +21,9 @@ use std::time::Duration;
 
 pub(crate) fn check_system(system: &System) -> Vec<Finding> {
     let mut findings = Vec::new();
+    node_list::check_node_list(system, &mut findings);
+
+    let system = &System { members: system.addressed_members(), ..system.clone() };
     let rules = [
         check_members,
         check_addresses,
@@ -34,6 +39,7 @@ pub(crate) fn check_system(system: &System) -> Vec<Finding> {
         check_timeouts,
         check_limits,
         check_namespaces,
+        keyspaces::check_keyspaces,
         check_etcd_namespace,
         check_security,
     ];
@@ -72,15 +78,19 @@ fn invalid_name_finding(field: String, name: &str, chars_max: usize) -> Finding 
 fn check_members(system: &System, findings: &mut Vec<Finding>) {
     let mut index_by_name = BTreeMap::new();
     for (i, member) in system.members.iter().enumerate() {
-        if !is_valid_member_name(&member.name) {
+        // The names in a node list come from host names, whose case does not matter.
+        let comparable_name = if system.node_list { member.name.to_ascii_lowercase() } else { member.name.clone() };
+        if system.node_list && !is_valid_name(&member.name, NAMESPACE_CHARS_MAX) {
+            findings.push(invalid_name_finding(format!("members[{i}].name"), &member.name, NAMESPACE_CHARS_MAX));
+        } else if !is_valid_member_name(&member.name) {
             findings.push(invalid_name_finding(format!("members[{i}].name"), &member.name, MEMBER_CHARS_MAX));
-        } else if let Some(first_index) = index_by_name.insert(member.name.as_str(), i) {
+        } else if let Some(first_index) = index_by_name.insert(comparable_name, i) {
             let what = format!("duplicate member name `{}` (entries {} and {})", member.name, first_index + 1, i + 1);
             let why = "peers identify a member by its name, so two members with the same name would cast the same vote twice";
             findings.push(Finding::error("C011", format!("members[{i}].name"), what, why, "give each member a unique name"));
         }
     }
-    if !system.members.is_empty() && system.quorum_size != system.members.len() {
+    if !system.node_list && !system.members.is_empty() && system.quorum_size != system.members.len() {
         let what = format!("`quorum_size` is {}, but {} members are listed", system.quorum_size, system.members.len());
         let why = "every listed member is a voter, and a majority of a different number could be too small";
         let fix = format!("set `quorum_size = {}`, or list {} members", system.members.len(), system.quorum_size);
@@ -137,8 +147,14 @@ pub(crate) fn is_loopback(host: &str) -> bool {
 
 fn check_voter_count(system: &System, findings: &mut Vec<Finding>) {
     let members = if system.members.is_empty() { system.quorum_size } else { system.members.len() };
-    let voters = members - system.default_group().observers.len();
-    let field = if system.members.is_empty() { "system.quorum_size" } else { "members" };
+    let voters = if system.node_list { system.primary_voter_count() } else { members - system.default_group().observers.len() };
+    let field = if system.node_list && !system.voters.is_empty() {
+        "system.voters"
+    } else if system.members.is_empty() {
+        "system.quorum_size"
+    } else {
+        "members"
+    };
     match voters {
         0 => {
             let why = "without voters no command can be committed";
@@ -188,6 +204,9 @@ fn format_members(system: &System, set: ReplicaSet) -> String {
 }
 
 fn check_weights(system: &System, findings: &mut Vec<Finding>) {
+    if system.node_list {
+        return;
+    }
     let traits = system.decision_making.0.traits;
     let voters = system.members.iter().filter(|member| !system.observers.contains(&member.name));
     let total_votes: u64 = voters.map(|m| m.weight.min(u64::from(u32::MAX))).sum();
@@ -235,7 +254,7 @@ fn check_leader_names(system: &System, table: &str, lead: &[String], findings: &
     let members = system.numbered_members();
     for (i, name) in lead.iter().enumerate() {
         let field = format!("{table}.lead[{i}]");
-        let is_member = members.iter().any(|member| member.name == *name);
+        let is_member = system.has_unknown_nodes() || members.iter().any(|member| member.name == *name);
         if lead[..i].contains(name) {
             let what = format!("`{name}` is listed twice");
             let why = "the list is in order of preference, so each name can appear only once";
@@ -296,7 +315,7 @@ fn check_links(system: &System, findings: &mut Vec<Finding>) {
             findings.push(finding("C033", format!("link[{i}]"), what, "the round trip is ambiguous", "remove the duplicate"));
         }
     }
-    if !system.links.is_empty() && crate::prediction::round_trip_matrix(system).is_none() {
+    if !system.links.is_empty() && !system.has_unknown_nodes() && crate::prediction::round_trip_matrix(system).is_none() {
         let why = "latency predictions need the round trips between all members";
         let fix = "give every member a region, and every pair of regions a `[[link]]`";
         findings.push(Finding::warning("C034", "link", "some round trips between members are missing".into(), why, fix));
@@ -335,7 +354,11 @@ fn check_goals(system: &System, findings: &mut Vec<Finding>) {
     if let Some(goal) = system.goals.write_latency {
         check_latency_goal(system, goal, findings);
     }
-    if system.goals.regions_lost > 0 {
+    if system.goals.regions_lost > 0 && system.has_unknown_nodes() {
+        let what = "`regions_lost` cannot be checked: the file lists no nodes".into();
+        let why = "without regions, it is unknown which nodes fail together";
+        findings.push(Finding::warning("C037", "goals.regions_lost", what, why, "list the nodes and their regions under `[[members]]`"));
+    } else if system.goals.regions_lost > 0 {
         check_region_loss(system, findings);
     }
 }
@@ -440,7 +463,9 @@ fn check_durations(system: &System, findings: &mut Vec<Finding>) {
     let timeouts = timeouts.filter_map(|key| Some((format!("timeouts.{}", key.name), Duration::from_value((key.get)(system)?)?)));
     let links = system.links.iter().enumerate().map(|(i, link)| (format!("link[{i}].round_trip"), link.round_trip));
     let goal = system.goals.write_latency.map(|goal| ("goals.write_latency".to_owned(), goal));
-    for (field, duration) in timeouts.chain(links).chain(goal).filter(|(_, duration)| *duration > DURATION_MAX) {
+    for (field, duration) in
+        timeouts.chain(links).chain(goal).chain(move_intervals(system)).filter(|(_, duration)| *duration > DURATION_MAX)
+    {
         let what = format!("{} is longer than a year", duration_to_string(duration));
         findings.push(Finding::error(
             "C045",
@@ -450,6 +475,19 @@ fn check_durations(system: &System, findings: &mut Vec<Finding>) {
             "use a shorter duration, and check its unit",
         ));
     }
+}
+
+fn move_intervals(system: &System) -> Vec<(String, Duration)> {
+    let mut intervals = Vec::new();
+    for (i, namespace) in system.namespaces.iter().enumerate() {
+        intervals.extend(namespace.move_interval.map(|interval| (format!("namespace[{i}].move_interval"), interval)));
+    }
+    for (i, keyspace) in system.keyspaces.iter().enumerate() {
+        for (j, route) in keyspace.routes.iter().enumerate() {
+            intervals.extend(route.move_interval.map(|interval| (format!("keyspace[{i}].route[{j}].move_interval"), interval)));
+        }
+    }
+    intervals
 }
 
 fn check_timeouts(system: &System, findings: &mut Vec<Finding>) {
@@ -668,7 +706,7 @@ fn check_namespace_voters(system: &System, i: usize, findings: &mut Vec<Finding>
         }
         check_jurisdiction(system, i, member, field, findings);
     }
-    if namespace.members.is_empty() {
+    if namespace.members.is_empty() && !system.node_list {
         for member in members.iter().filter(|member| !system.observers.contains(&member.name)) {
             check_jurisdiction(system, i, member, format!("namespace[{i}].jurisdiction"), findings);
         }
@@ -677,7 +715,7 @@ fn check_namespace_voters(system: &System, i: usize, findings: &mut Vec<Finding>
 
 fn check_jurisdiction(system: &System, i: usize, member: &crate::Member, field: String, findings: &mut Vec<Finding>) {
     let namespace = &system.namespaces[i];
-    if namespace.jurisdiction.is_empty() {
+    if namespace.jurisdiction.is_empty() || system.has_unknown_nodes() {
         return;
     }
     if !system.is_in_jurisdiction(&member.region, &namespace.jurisdiction) {

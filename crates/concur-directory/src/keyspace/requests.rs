@@ -3,7 +3,7 @@
 use crate::DirectoryError::{self, AlreadyExists, Conflict, Impossible, Invalid, NotFound, NotReady};
 use crate::admin::check_name;
 use crate::planner::choose_shard_voters;
-use crate::route::{KEYSPACES_MAX, PREFIX_BYTES_MAX, ROUTES_MAX, SHARDS_PER_ROUTE_MAX, ShardName};
+use crate::route::{KEYSPACE_NAME_CHARS_MAX, KEYSPACES_MAX, PREFIX_BYTES_MAX, ROUTES_MAX, SHARDS_PER_ROUTE_MAX, ShardName};
 use crate::{
     AdminRequest, Command, Directory, Environment, GroupReport, KeyspaceChange, KeyspaceStep, NAMESPACES_MAX, NamespaceSettings,
     NamespaceSpec, NamespaceUpdate, NewRoute, Placement, RegionRule, Route,
@@ -12,9 +12,6 @@ use bytes::Bytes;
 use concur_core::internal::fnv1a;
 use concur_core::{GroupId, Wire};
 use concur_peers::{FIRST_STRATEGIES, TRANSACTION_LEVEL};
-
-/// It leaves room for the rest of a shard's name.
-const KEYSPACE_NAME_CHARS_MAX: usize = 48;
 
 type Prepared = Result<Option<KeyspaceStep>, DirectoryError>;
 

@@ -17,6 +17,8 @@ pub(crate) struct Key<T> {
     pub(crate) is_nonzero: bool,
     /// Whether [`System::settings`] lists the key before the others of its table.
     pub(crate) is_listed_first: bool,
+    /// Whether [`System::settings`] omits the default value, unless the system is a node list.
+    pub(crate) is_for_node_list: bool,
 }
 
 /// When a key appears in a file.
@@ -64,7 +66,17 @@ impl<T> Key<T> {
         set: fn(&mut T, Value) -> Option<()>,
         description: &'static str,
     ) -> Self {
-        Self { name, kind, get, set, description, presence: Presence::Optional, is_nonzero: false, is_listed_first: false }
+        Self {
+            name,
+            kind,
+            get,
+            set,
+            description,
+            presence: Presence::Optional,
+            is_nonzero: false,
+            is_listed_first: false,
+            is_for_node_list: false,
+        }
     }
 
     pub(super) const fn always_written(self) -> Self {
@@ -81,6 +93,10 @@ impl<T> Key<T> {
 
     pub(super) const fn listed_first(self) -> Self {
         Self { is_listed_first: true, ..self }
+    }
+
+    pub(super) const fn for_node_list(self) -> Self {
+        Self { is_for_node_list: true, ..self }
     }
 
     /// Returns whether the key is zero although it must not be.

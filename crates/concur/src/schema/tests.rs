@@ -28,13 +28,15 @@ fn assert_rows_round_trip<T: Clone + PartialEq + Debug>(path: &str, keys: &[Key<
             let mut modified_owner = owner.clone();
             assert_eq!((key.set)(&mut modified_owner, value.clone()), Some(()), "the kind of {path} does not match its field");
             assert_eq!((key.get)(&modified_owner), Some(value), "{path}");
-            has_changed |= modified_owner != *owner;
+            let is_default = modified_owner == *owner;
+            has_changed |= !is_default;
             // The in-process network has no volume, and quorums have either a basis or sizes.
             for other in keys.iter().filter(|other| other.name != key.name && (other.get)(&modified_owner).is_some()) {
                 assert_eq!((other.get)(&modified_owner), (other.get)(owner), "{path} also changes `{}`", other.name);
             }
             let system = into_system(modified_owner);
-            assert!(system.settings().iter().any(|setting| setting.path == path), "{path} is not listed");
+            let is_listed = system.settings().iter().any(|setting| setting.path == path);
+            assert_eq!(is_listed, !(key.is_for_node_list && is_default), "{path}");
             for text in [system.to_toml(), toml::to_string(&system).unwrap()] {
                 assert_eq!(Document::read(&text).system(), &system, "{path}:\n{text}");
             }
@@ -63,6 +65,14 @@ fn every_row_round_trips_a_non_default_value() {
     assert_rows_round_trip("link[0]", LINK, &Link::empty(), |link| System { links: vec![link], ..default_system() });
     assert_rows_round_trip("namespace[0]", NAMESPACE, &Namespace::new(""), |namespace| System {
         namespaces: vec![namespace],
+        ..default_system()
+    });
+    assert_rows_round_trip("keyspace[0]", KEYSPACE, &Keyspace::new(""), |keyspace| System {
+        keyspaces: vec![keyspace],
+        ..default_system()
+    });
+    assert_rows_round_trip("keyspace[0].route[0]", ROUTE, &Route::new("", 1), |route| System {
+        keyspaces: vec![Keyspace { routes: vec![route], ..Keyspace::new("k") }],
         ..default_system()
     });
 }

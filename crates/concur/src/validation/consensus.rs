@@ -162,6 +162,8 @@ impl<'a> GroupCheck<'a> {
             let what = format!("quorums by region need a strategy with a leader, and {} has none", traits.title);
             let why = "its quorums are proved for equal votes";
             findings.push(Finding::error("C038", field, what, why, "remove `by`, or choose a leader-based strategy"));
+        } else if self.system.has_unknown_nodes() {
+            // The cluster checks the regions when the file is applied.
         } else if !voters_without_region.is_empty() {
             let what = format!("quorums are counted by region, but {} have no region", format_members(self.system, voters_without_region));
             let why = "each voter counts towards the majority of its region";

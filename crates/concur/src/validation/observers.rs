@@ -14,7 +14,8 @@ pub(super) fn check_observers(system: &System, findings: &mut Vec<Finding>) {
             let member = &members[usize::from(id.0)];
             group.lead.as_ref().unwrap_or(&system.lead).iter().any(|name| *name == member.name || *name == member.region)
         };
-        if group.observers.iter().any(is_preferred) && !group.voters.iter().any(is_preferred) {
+        let has_named_voters = !system.node_list || !system.voters.is_empty() || group.name != system.primary_name();
+        if has_named_voters && group.observers.iter().any(is_preferred) && !group.voters.iter().any(is_preferred) {
             let index = system.namespaces.iter().position(|namespace| namespace.name == group.name);
             let field = index.map_or("system.lead".into(), |index| format!("namespace[{index}].lead"));
             let what = format!("`lead` names only observers of `{}`", group.name);
@@ -24,7 +25,9 @@ pub(super) fn check_observers(system: &System, findings: &mut Vec<Finding>) {
     for (index, namespace) in system.namespaces.iter().enumerate() {
         let (field, group) = (format!("namespace[{index}].observers"), system.namespace_group(namespace));
         check_names(system, &field, &namespace.observers, findings);
-        for id in group.observers.iter() {
+        // The primary namespace of a node list takes no rule at all, which has its own finding.
+        let is_on_every_node = system.node_list && namespace.name == system.primary_name();
+        for id in group.observers.iter().filter(|_| !is_on_every_node) {
             check_jurisdiction(system, index, &members[usize::from(id.0)], field.clone(), findings);
         }
         for name in group.voters.iter().map(|id| &members[usize::from(id.0)].name).filter(|name| namespace.observers.contains(name)) {
