@@ -79,7 +79,7 @@ class Host:
 
     def script(self, command, environment):
         """The shell command that runs `command` on this host."""
-        system = {path: path for path in ("/usr", "/lib", "/lib64", "/proc", "/dev") if os.path.exists(path)}
+        system = {path: path for path in ("/usr", "/bin", "/lib", "/lib64", "/proc", "/dev") if os.path.exists(path)}
         mounts = {**system, "/opt/bin": WORK_DIR / "bin", **self.mounts}
         setup = "".join(f"mount --mkdir --rbind {source} {self.root}{target}; " for target, source in mounts.items())
         setup += f"hostname {self.name}; exec chroot --userspec {self.user} --groups {self.extra_group} {self.root} "

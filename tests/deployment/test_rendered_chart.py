@@ -47,8 +47,12 @@ VARIANTS = {
         backup.destinations[0].name=eu,backup.destinations[0].url=s3://eu,backup.destinations[0].region=a,backup.destinations[0].nodeSelector.area=eu,
         backup.destinations[1].name=us,backup.destinations[1].url=s3://us,backup.destinations[1].region=b,backup.destinations[1].nodeSelector.area=us,
         backup.cutsUrl=s3://cuts,backup.cutTtl=1h,restore.sources[0].url=s3://eu/old,restore.sources[0].credentialsSecret=bucket""",
+    "applied": """tls.mode=certManager,tls.clientCertAuth=true,rootPasswordSecret=root,config=system.node_list = true,podLabels.team=a,
+        apply.enabled=true,apply.allow={tolerance:orders},apply.waitTime=1min,apply.deadlineSeconds=60,apply.userSecret=root,
+        apply.certificateSecret=client,apply.podAnnotations.mesh=off,apply.resources.limits.memory=1Gi""",
 }
 VARIANTS = {name: ["image=x", "enabled=true", "global.team=a", "force=true", *re.split(r",\s*", text)] for name, text in VARIANTS.items()}
+APPLY = ["apply.enabled=true", "config=system.node_list = true"]
 
 
 def helm(command, settings, *flags, chart=CHART):
@@ -67,6 +71,11 @@ def render(settings, *flags, chart=CHART):
 
 def backup_pods(objects):
     return [it["spec"]["jobTemplate"]["spec"]["template"]["spec"] for it in objects["CronJob"]]
+
+
+def apply_pod(objects):
+    [job] = objects["Job"]
+    return job["spec"]["template"]["spec"]
 
 
 def value_paths(schema, prefix=""):
@@ -113,6 +122,11 @@ def test_lint_passes(variant):
         ("restore.url=gs://b/old,restore.instanceCredentials=true,restore.caSecret=ca", "only to s3://"),
         ("restore.url=s3://b/latest", "same backup"),
         ("restore.url=s3://b/old,restore.claim=backups", "only one of"),
+        ("apply.enabled=true,config=# node_list = true", "concur config export"),
+        ("apply.enabled=true,config=system.node_list = true\n[[members]]", "lists the nodes itself"),
+        ("apply.enabled=true,config=system.node_list = true,apply.certificateSecret=client", "need TLS"),
+        ("apply.enabled=true,config=system.node_list = true,tls.mode=certManager,tls.clientCertAuth=true,backup.claim=", "apply.certificateSecret"),
+        ("apply.allow={everything}", "allow"),
     ],
 )
 def test_unusable_values_are_refused(settings, reason):
@@ -203,6 +217,24 @@ def test_objects_refer_to_each_other():
     assert scraped == [headless] and monitor["endpoints"][0]["port"] == "metrics"
 
 
+def test_apply_job_is_an_optional_hook_that_no_selector_matches():
+    assert "Job" not in render([*VARIANTS["applied"], "apply.enabled=false"])
+    assert "Job" not in render(VARIANTS["applied"], "--no-hooks")
+
+    objects = render(VARIANTS["applied"])
+    template = objects["Job"][0]["spec"]["template"]
+    selectors = [service["spec"]["selector"] for service in objects["Service"]]
+    selectors += [objects[kind][0]["spec"]["selector"]["matchLabels"] for kind in ("StatefulSet", "PodDisruptionBudget")]
+    selectors.append(objects["NetworkPolicy"][0]["spec"]["podSelector"]["matchLabels"])
+    for selector in selectors:
+        assert not selector.items() <= template["metadata"]["labels"].items()
+
+    nodes = objects["StatefulSet"][0]["spec"]["template"]["spec"]
+    assert template["spec"]["securityContext"] == nodes["securityContext"]
+    assert template["spec"]["containers"][0]["securityContext"] == nodes["containers"][0]["securityContext"]
+    assert {volume["name"] for volume in template["spec"]["volumes"]} == {"config", "server", "client"}, "an admin's Job needs no root password"
+
+
 def test_alerts_carry_both_namespaces(tmp_path):
     """Repeats the tests of the plain rules, which fire every alert, and some in several namespaces at once."""
 
@@ -252,9 +284,10 @@ def test_packaged_subcharts_render_the_same_objects_under_distinct_names(tmp_pat
 
 def test_floats_render_like_integers():
     """Numbers from JSON are floats, like those from a values file or `--reuse-values`."""
-    paths = ["compactionRetention", "backup.keep", "backup.deadlineSeconds", "podSecurityContext.runAsUser", "resources.limits.memory"]
+    paths = ["compactionRetention", "backup.keep", "backup.deadlineSeconds", "apply.deadlineSeconds", "podSecurityContext.runAsUser", "resources.limits.memory"]
     numbers = ",".join(["size=5", "retiring=1", "extraPorts.kafka=65535", *(f"{path}=1000000" for path in paths)])
-    assert render(VARIANTS["plain"], f"--set-json={numbers}") == render([*VARIANTS["plain"], numbers])
+    settings = [*VARIANTS["plain"], *APPLY]
+    assert render(settings, f"--set-json={numbers}") == render([*settings, numbers])
 
 
 def test_assigned_user_omits_only_the_ids():
@@ -290,7 +323,7 @@ def test_custom_settings_add_to_those_of_the_chart():
 def test_upgrade_with_reused_values_needs_no_new_defaults(tmp_path):
     settings = ["image=x", "tls.mode=certManager", "backup.claim=backups"]
     copy = shutil.copytree(REPOSITORY / CHART, tmp_path / "concur")
-    for tree, variant in itertools.product(RELEASED_TREES, [settings, VARIANTS["bucket"], VARIANTS["buckets"]]):
+    for tree, variant in itertools.product(RELEASED_TREES, [settings, [*settings, *APPLY], VARIANTS["bucket"], VARIANTS["buckets"]]):
         shutil.copy(tree / CHART / "values.yaml", copy)
         assert render(variant, chart=copy) == render(variant)
 
@@ -365,7 +398,12 @@ class Release:
         environment = {name: localise(value) for name, value in variables.items()} | {"PATH": os.environ["PATH"]}
         for source in container.get("envFrom", []):
             environment |= self.secret(**source["secretRef"])
-        return {"args": [CONCUR, *(arguments or map(localise, container["args"]))], "env": environment, "cwd": self.directory, "text": True}
+
+        program = [CONCUR]
+        if container["command"] != ["concur"]:
+            program = container["command"]
+            environment["PATH"] = str(Path(CONCUR).parent)
+        return {"args": [*program, *(arguments or map(localise, container["args"]))], "env": environment, "cwd": self.directory, "text": True}
 
     def run(self, pod, *arguments):
         return subprocess.check_output(**self.command(pod, arguments))
@@ -410,6 +448,36 @@ def test_pods_serve_back_up_and_restore(variant, tmp_path):
     second = Release([*settings, "restore.claim=backups", f"restore.path={backup.name}"], tmp_path / "second")
     with second.running():
         assert "book" in second.run(second.pod, "get", "order", *login)
+
+
+def test_apply_job_fails_only_while_a_step_remains(tmp_path):
+    def configure(config, *settings):
+        (tmp_path / "concur.toml").write_text(f"[system]\nnode_list = true\n{config}")
+        return [*VARIANTS["applied"], "apply.userSecret=", *settings], f"--set-file=config={tmp_path}/concur.toml"
+
+    def run_job(config, *settings):
+        """Runs the Job of an upgrade that has not yet restarted the node."""
+        settings, flag = configure(config, "size=1", *settings)
+        release.objects = render(settings, flag)
+        return subprocess.run(**release.command(apply_pod(release.objects)), stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
+
+    orders = '[[namespace]]\nname = "orders"\nreplicas = 1\n'
+    weaker_reads = f'{orders}reads = "eventual"\n'
+    settings, flag = configure(orders)
+    release = Release(settings, tmp_path / "release", flag)
+    login = ["--user=root:secret", f"--cert={CERTIFICATES}/client.crt", f"--key={CERTIFICATES}/client.key"]
+
+    with release.running():
+        installed = run_job(orders)
+        assert installed.returncode == 0, installed.stdout
+        assert "orders" in release.run(release.pod, "namespace", "list", *login)
+
+        refused = run_job(weaker_reads)
+        assert refused.returncode == 1 and "clients:orders" in refused.stdout, refused.stdout
+
+        rolling = run_job(f'{weaker_reads}[timeouts]\nelection = "2 s"', "apply.allow={clients:orders}", "apply.userSecret=root")
+        assert rolling.returncode == 0 and "timeouts.election" in rolling.stdout, rolling.stdout
+        assert "eventual" in release.run(release.pod, "namespace", "describe", "orders", *login)
 
 
 @pytest.fixture(scope="module")

@@ -41,7 +41,7 @@ region: ""
 
 # How long stores keep old versions of their keys.
 compactionRetention: 1h
-# A configuration file without members, for timeouts, limits and the first strategy.
+# A configuration file without members, for timeouts, limits and the first strategy. With `apply`, it describes the whole cluster.
 config: ""
 # Further flags of `concur serve`.
 extraArgs: []
@@ -52,13 +52,31 @@ extraEnv: []
 extraVolumes: []
 extraVolumeMounts: []
 
+# A Job that runs `concur apply` with `config` after each installation, upgrade and rollback. `config` needs `node_list = true`.
+apply:
+  enabled: false
+  # Consents to risky steps, such as tolerance:orders. `--reuse-values` keeps them, so remove them afterwards.
+  allow: []
+  # How long each of the five attempts waits for the changes. For a longer time, also raise Helm's --timeout.
+  waitTime: 4min
+  deadlineSeconds: 3600
+  # A Secret whose key `user` is an admin's NAME:PASSWORD. Default: root, with rootPasswordSecret.
+  userSecret: ""
+  # A Secret with a client certificate: tls.crt and tls.key.
+  certificateSecret: ""
+  podAnnotations: {}
+  resources:
+    requests:
+      cpu: 100m
+      memory: 64Mi
+
 # The clients' Service. Add its external names to tls.dnsNames.
 service:
   type: ClusterIP
   annotations: {}
   loadBalancerSourceRanges: []
 
-# The account of the nodes and the backups. Concur does not call Kubernetes, so no token is mounted.
+# The account of the nodes and the Jobs. Concur does not call Kubernetes, so no token is mounted.
 serviceAccount:
   create: false
   # Default: the StatefulSet's name with `create`, and otherwise the namespace's default account.
@@ -83,7 +101,7 @@ affinity: {}
 nodeSelector: {}
 tolerations: []
 priorityClassName: ""
-# Further labels of the nodes' and the backups' Pods.
+# Further labels of the nodes' and the Jobs' Pods.
 podLabels: {}
 podAnnotations: {}
 # Omits runAsUser, runAsGroup and fsGroup, for a platform that assigns them, such as OpenShift.

@@ -104,7 +104,7 @@ metadata:
 - {name: AWS_CA_BUNDLE, value: /etc/concur/bucket/ca.crt}
 {{- end }}
 
-{{/* The settings that the Pods of nodes and backups share, from (list $ OVERRIDES). */}}
+{{/* The settings that the Pods of nodes and Jobs share, from (list $ OVERRIDES). */}}
 {{- define "concur.podSettings" -}}
 {{- $root := first . }}
 {{- $overrides := last . -}}
@@ -127,8 +127,13 @@ securityContext: {{ toJson $context }}
 {{- end }}
 
 {{- define "concur.containerSettings" -}}
-image: {{ quote .Values.image }}
+{{ include "concur.containerBase" . }}
 command: [concur]
+{{- end }}
+
+{{/* The settings of every container, without its command. */}}
+{{- define "concur.containerBase" -}}
+image: {{ quote .Values.image }}
 terminationMessagePolicy: FallbackToLogsOnError
 securityContext:
   allowPrivilegeEscalation: false

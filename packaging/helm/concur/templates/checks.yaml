@@ -26,6 +26,18 @@
 {{- if and $backups .Values.rootPasswordSecret (not (or .Values.backup.userSecret .Values.tls.clientCertAuth)) }}
 {{- fail "with authentication, backups need backup.userSecret" }}
 {{- end }}
+{{- if (.Values.apply).enabled }}
+{{- /* An omitted key means its default, so a file that was written only for timeouts would undo the changes of commands. */}}
+{{- if not (regexMatch `(?m)^[^#\n]*\bnode_list["']?\s*=\s*true` .Values.config) }}
+{{- fail "apply.enabled needs a config that describes the whole cluster, with `node_list = true` under [system]; for a running cluster, start from `concur config export`" }}
+{{- else if regexMatch `(?m)^\s*\[\[\s*members\s*\]\]` .Values.config }}
+{{- fail "the chart lists the nodes itself; remove the [[members]] tables from config" }}
+{{- else if and .Values.tls.clientCertAuth (not .Values.apply.certificateSecret) }}
+{{- fail "with tls.clientCertAuth, apply.enabled needs apply.certificateSecret" }}
+{{- else if and (eq .Values.tls.mode "none") .Values.apply.certificateSecret }}
+{{- fail "client certificates need TLS; change tls.mode" }}
+{{- end }}
+{{- end }}
 {{- $cronJobs := list }}
 {{- range $backups }}
 {{- $cronJob := list $name "backup" .name | compact | join "-" }}
