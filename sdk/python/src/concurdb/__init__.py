@@ -4,6 +4,7 @@ from . import aio as aio
 from . import lab as lab
 from . import sim as sim
 from . import viz as viz
+from ._apply import ConnectionOptions as ConnectionOptions
 from ._client.blocking import Cluster as Cluster
 from ._client.blocking import Keyspace as Keyspace
 from ._client.blocking import KeyspaceWatch as KeyspaceWatch
@@ -55,6 +56,10 @@ from ._client.transaction import TransactionResult as TransactionResult
 from ._error import ConcurError as ConcurError
 from ._error import Remedy as Remedy
 from ._local import LocalCluster as LocalCluster
+from ._plan import ConsentRequired as ConsentRequired
+from ._plan import Difference as Difference
+from ._plan import Plan as Plan
+from ._plan import PlannedChange as PlannedChange
 from ._program import Diagnostic as Diagnostic
 from ._program import ProgramError as ProgramError
 from ._program import ValidationError as ValidationError

@@ -73,10 +73,11 @@ def find_program() -> str:
     raise ProgramError(f"{problem} {_HOW_TO_INSTALL}")
 
 
-def start_program(arguments: Sequence[str], **options: Any) -> subprocess.Popen[bytes]:
-    """Starts the program without the caller's CONCUR_* variables, and in a new session, so that Ctrl-C reaches only Python."""
+def start_program(arguments: Sequence[str], variables: Mapping[str, str] | None = None, **options: Any) -> subprocess.Popen[bytes]:
+    """Starts the program with `variables` in place of the caller's CONCUR_* variables, and in a new session, so that Ctrl-C reaches only Python."""
     program = find_program()
     environment = {name: value for name, value in os.environ.items() if not name.startswith("CONCUR_")}
+    environment.update(variables or {})
     try:
         return subprocess.Popen([program, *arguments], env=environment, start_new_session=True, **options)
     except OSError as error:
@@ -86,12 +87,12 @@ def start_program(arguments: Sequence[str], **options: Any) -> subprocess.Popen[
 def call(method: str, on_progress: Callable[[int, int], object] | None = None, **params: Any) -> Any:
     """Runs one request in a new process. Any exception, including KeyboardInterrupt, ends that process."""
     with tempfile.TemporaryFile() as request, tempfile.TemporaryFile() as log:
-        request.write(json.dumps({"version": API_VERSION, "method": method, "params": _to_json("params", params)}).encode())
+        request.write(json.dumps({"version": API_VERSION, "method": method, "params": to_json("params", params)}).encode())
         request.seek(0)
         with start_program(["lab-api"], stdin=request, stdout=subprocess.PIPE, stderr=log) as process:
             try:
                 for line in process.stdout or ():
-                    match _parse_line(line):
+                    match parse_json(line):
                         case {"progress": progress} if on_progress:
                             on_progress(progress["done"], progress["total"])
                         case {"result": result}:
@@ -113,7 +114,7 @@ def parse_diagnostics(records: Iterable[Mapping[str, str]]) -> list[Diagnostic]:
     return [Diagnostic(*(record[name] for name in Diagnostic.__match_args__)) for record in records]
 
 
-def _parse_line(line: bytes) -> Any:
+def parse_json(line: bytes) -> Any:
     try:
         return json.loads(line)
     except ValueError:
@@ -124,7 +125,7 @@ def invalid_argument(name: str, value: object, fix: str) -> ValidationError:
     return ValidationError([Diagnostic("C004", "error", name, f"invalid value {value!r}", "the request cannot run with this value", fix)])
 
 
-def _to_json(name: str, value: Any) -> Any:
+def to_json(name: str, value: Any) -> Any:
     """Converts durations, ranges and the values of NumPy and pandas. An error names the innermost key."""
     if hasattr(value, "tolist"):
         value = value.tolist()
@@ -133,9 +134,9 @@ def _to_json(name: str, value: Any) -> Any:
     if isinstance(value, timedelta):
         return f"{value.total_seconds():f}s"
     if isinstance(value, Mapping):
-        return {key: _to_json(key, item) for key, item in value.items()}
+        return {key: to_json(key, item) for key, item in value.items()}
     if value is None or isinstance(value, str | int) or isinstance(value, float) and math.isfinite(value):
         return value
     if isinstance(value, Sequence | Set):
-        return [_to_json(name, item) for item in (sorted(value) if isinstance(value, Set) else value)]
+        return [to_json(name, item) for item in (sorted(value) if isinstance(value, Set) else value)]
     raise invalid_argument(name, value, "pass a finite number, a string, a list or a dict")

@@ -1,17 +1,21 @@
-"""`System` is one choice of protocol, placement and quorums, which can be validated, simulated and run."""
+"""`System` is one choice of protocol, placement and quorums, which can be validated, simulated, run, and applied to a running cluster."""
 
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass, replace
-from typing import TYPE_CHECKING, Any, Literal
+from datetime import timedelta
+from typing import TYPE_CHECKING, Any, Literal, Self, Unpack
 
+from ._apply import ConnectionOptions, RemoteCluster
 from ._display import to_frame
 from ._local import LocalCluster
 from ._params import Params
+from ._plan import Plan
 from ._program import Diagnostic, call, parse_diagnostics
 from ._scenario import Scenario, encode_scenario
+from ._system_file import read_file, write_file
 
 if TYPE_CHECKING:
     from pandas import DataFrame
@@ -35,13 +39,17 @@ class System(Params):
         decision_making: Another name for `strategy`.
         lead: The preferred leaders in order, instead of `leader`.
         members: Members with names and addresses. `observers` and `lead` then name members, and `regions` is a table of regions.
+        node_list: Whether the members are a list of nodes, on which the cluster places the namespaces.
+        voters: In a node list, the preferred voters of `default`, as nodes or regions.
+        namespaces: The `[[namespace]]` tables, such as `{"name": "orders", "replicas": 5, "jurisdiction": "eu"}`.
+        keyspaces: The `[[keyspace]]` tables, such as `{"name": "players", "route": [{"prefix": "eu/", "shards": 16}]}`.
 
     The other parameters are also fields of Rust's `System`. They take the values of a configuration file (docs/reference/configuration.md), such as
     `timeouts={"election": "2s"}`, and override the scenario's `settings`.
     """
 
     strategy: str = "raft"
-    regions: Sequence[str] | Mapping[str, Mapping[str, str]] = ("local", "local", "local")
+    regions: Sequence[str] | Mapping[str, Mapping[str, Any]] = ("local", "local", "local")
     _: KW_ONLY
     leader: str | None = None
     observers: Sequence[str] | None = None
@@ -66,6 +74,16 @@ class System(Params):
     goals: Mapping[str, Any] | None = None
     insecure: bool | None = None
     security: Mapping[str, Any] | None = None
+    node_list: bool | None = None
+    voters: Sequence[str] | None = None
+    reads: str | None = None
+    txn_scope: str | None = None
+    keyspaces: Sequence[Mapping[str, Any]] | None = None
+
+    @classmethod
+    def from_cluster(cls, endpoints: str | Sequence[str] = "127.0.0.1:2379", **options: Unpack[ConnectionOptions]) -> Self:
+        """Describes a running cluster, without secrets, as `concur config export` does. It raises the errors of `diff`."""
+        return cls(**read_file(RemoteCluster(endpoints, **options).export()))
 
     def validate(self, scenario: Scenario | None = None) -> Validation:
         """Returns the system's fault tolerance. Raises `ValidationError` if it is unsafe, or misses a goal of the scenario."""
@@ -91,6 +109,52 @@ class System(Params):
     def concur(self, scenario: Scenario | None = None, *, distances: bool = False, timeout: float = 60) -> LocalCluster:
         """Starts a real cluster on this machine; see `LocalCluster`. A scenario adds its round trips, settings and namespaces."""
         return LocalCluster(self.to_toml(scenario), distances=distances, timeout=timeout)
+
+    def diff(self, endpoints: str | Sequence[str] = "127.0.0.1:2379", **options: Unpack[ConnectionOptions]) -> Plan:
+        """Returns the plan that would make a running cluster match this system. It changes nothing, and a `viewer` may call it.
+
+        An omitted parameter means its default, so start from `from_cluster` to keep the cluster's other settings.
+        A system without `members` applies to the nodes that the cluster has, and its `regions` are the preferred voters of `default`,
+        which all other nodes observe.
+
+        Raises:
+            ValidationError: The system is invalid, or no steps lead to it.
+            Unavailable: The cluster does not respond.
+            Rejected: The cluster refuses the login or the request.
+        """
+        return RemoteCluster(endpoints, **options).diff(self._to_cluster_file())
+
+    def apply(
+        self,
+        endpoints: str | Sequence[str] = "127.0.0.1:2379",
+        *,
+        allow: str | Iterable[str] = (),
+        wait_time: float | timedelta | None = None,
+        progress: Callable[[str], object] | None = None,
+        **options: Unpack[ConnectionOptions],
+    ) -> Plan:
+        """Carries out the plan of `diff` while clients run, and returns what remains, such as settings that only a restart changes.
+
+        It needs an `admin`, asks for no confirmation, and removes no namespace. After any interruption, repeat the call.
+
+        Args:
+            allow: Consents to risky steps, such as `["tolerance:orders"]`.
+            wait_time: The seconds that the call may take. By default, the steps get ten minutes.
+            progress: A function that gets each line of progress, such as `print`.
+
+        Raises:
+            ConsentRequired: The plan needs consents that `allow` lacks.
+            OperationPending: The wait time has passed. The finished steps remain.
+            OperationFailed: The cluster refuses a step, or another operator has changed something. `diff` lists the other errors.
+        """
+        return RemoteCluster(endpoints, **options).apply(self._to_cluster_file(), allow, wait_time, progress)
+
+    def _to_cluster_file(self) -> str:
+        params = encode_system(self)
+        # The default is a placeholder for the lab, and names no region of a cluster.
+        if _has_default_regions(self):
+            params.pop("regions", None)
+        return write_file(params)
 
     def _call(self, method: str, scenario: Scenario, **params: Any) -> Any:
         return call(method, system=encode_system(self), scenario=encode_scenario(scenario), **params)

@@ -67,6 +67,22 @@ class NodeInfo:
     details: Json = field(repr=False)
 
 
+def parse_endpoints(endpoints: str | Sequence[str], user: str | None, password: str | None, tls: ssl.SSLContext | None) -> list[Address]:
+    """Checks the arguments that describe a connection, and returns its addresses."""
+    texts = [text.strip() for text in (endpoints.split(",") if isinstance(endpoints, str) else endpoints)]
+    if not texts:
+        raise ValueError("pass at least one endpoint")
+    if (user is None) != (password is None):
+        raise ValueError("pass both a user and a password, or neither")
+    if not isinstance(tls, ssl.SSLContext | None):
+        raise TypeError("tls must be an ssl.SSLContext, such as ssl.create_default_context(cafile='ca.pem')")
+
+    requires_tls = tls is not None or any(text.lower().startswith("https://") for text in texts)
+    if requires_tls and any(text.lower().startswith("http://") for text in texts):
+        raise ValueError("an http:// endpoint cannot be combined with TLS; use https://")
+    return [Address.parse(text, requires_tls) for text in texts]
+
+
 class Cluster:
     """A cluster's client, which a `with` block closes. A change waits up to `wait` seconds for the nodes, and then raises `OperationPending`."""
 
@@ -81,22 +97,13 @@ class Cluster:
         endpoints_only: bool,
         region: str | None = None,
     ) -> None:
-        texts = [text.strip() for text in (endpoints.split(",") if isinstance(endpoints, str) else endpoints)]
-        if not texts:
-            raise ValueError("pass at least one endpoint")
+        addresses = parse_endpoints(endpoints, user, password, tls)
         if not isinstance(timeout, int | float) or not 0 < timeout < math.inf:
             raise ValueError(f"timeout is {timeout}, but must be a positive number of seconds")
-        if (user is None) != (password is None):
-            raise ValueError("pass both a user and a password, or neither")
-        if not isinstance(tls, ssl.SSLContext | None):
-            raise TypeError("tls must be an ssl.SSLContext, such as ssl.create_default_context(cafile='ca.pem')")
         if region and not re.fullmatch(r"[A-Za-z0-9_.:-]{1,64}", region):
             raise ValueError(f"region is {region!r}, but must have at most 64 letters, digits, `-`, `_`, `.` and `:`")
-        requires_tls = tls is not None or any(text.lower().startswith("https://") for text in texts)
-        if requires_tls and any(text.lower().startswith("http://") for text in texts):
-            raise ValueError("an http:// endpoint cannot be combined with TLS; use https://")
         self._context = Context(runtime, tls, None if user is None else {"name": user, "password": password}, timeout, region)
-        self._router = ClusterRouter(self._context, [Address.parse(text, requires_tls) for text in texts], endpoints_only)
+        self._router = ClusterRouter(self._context, addresses, endpoints_only)
 
     async def namespace(self, name: str = "default") -> Store:
         """Locates a key-value namespace. Keep the result: it holds the location, the login and the read token."""

@@ -61,7 +61,7 @@ class OperationFailed(ConcurError):
 
 
 class OperationPending(ConcurError):
-    """An accepted administrative change is still running after the wait time. Pass `operation` to `Cluster.wait`."""
+    """An accepted administrative change is still running after the wait time. Pass `operation` to `Cluster.wait`, or repeat `System.apply`."""
 
     def __init__(self, message: str, operation: str = "") -> None:
         super().__init__(message)

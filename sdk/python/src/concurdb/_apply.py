@@ -1,0 +1,187 @@
+"""Runs `concur diff`, `concur apply` and `concur config export` against a cluster, and turns their exit codes into exceptions."""
+
+import math
+import os
+import re
+import ssl
+import subprocess
+import tempfile
+import warnings
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass, field
+from datetime import timedelta
+from enum import IntEnum
+from pathlib import Path
+from typing import TypedDict
+
+from ._client.cluster import parse_endpoints
+from ._client.errors import OperationFailed, OperationPending, Rejected, Unavailable
+from ._plan import ConsentRequired, Plan
+from ._program import Diagnostic, ProgramError, ValidationError, find_program, invalid_argument, parse_json, start_program
+
+FilePath = str | os.PathLike[str]
+# A finding's line refers to text that the caller has not seen, so only its field is kept.
+_FINDING = re.compile(r"(?m)^error\[(?P<code>\w+)\] (?:at \S+ \(|in )(?P<field>.*?)\)?: (?P<problem>.*)\n  why: (?P<cause>.*)\n  do:  (?P<fix>.*)")
+
+
+class ConnectionOptions(TypedDict, total=False):
+    """The login, the TLS settings and the seconds for one request, as `concurdb.connect` takes them.
+
+    The program makes the connections, and Python does not reveal the client certificate in `tls`. Pass its two files as `certificate`.
+    """
+
+    user: str | None
+    password: str | None
+    tls: ssl.SSLContext | None
+    certificate: tuple[FilePath, FilePath] | None
+    timeout: float | None
+
+
+class _ExitCode(IntEnum):
+    OK = 0
+    FAILURE = 1
+    UNREACHABLE = 2
+    INVALID_INPUT = 3
+    NO_QUORUM = 4
+    UNHEALTHY = 5
+    DIFFERENCES = 6
+    USAGE_ERROR = 64
+
+
+@dataclass(frozen=True)
+class RemoteCluster:
+    """A cluster that the program connects to."""
+
+    endpoints: str | Sequence[str]
+    user: str | None = None
+    password: str | None = field(default=None, repr=False)
+    tls: ssl.SSLContext | None = None
+    certificate: tuple[FilePath, FilePath] | None = None
+    timeout: float | None = None
+
+    def export(self) -> str:
+        return self._run(["config", "export"]).decode()
+
+    def diff(self, system_toml: str) -> Plan:
+        return Plan._from_json(parse_json(self._run(["diff", "-", "--output=json"], system_toml)))
+
+    def apply(self, system_toml: str, allow: str | Iterable[str], wait_time: float | timedelta | None, progress: Callable[[str], object] | None) -> Plan:
+        granted = [allow] if isinstance(allow, str) else list(allow)
+        arguments = ["apply", "-", "--yes", "--output=json", *(f"--allow={consent}" for consent in granted)]
+        if wait_time is not None:
+            arguments.append(f"--wait-time={_format_duration('wait_time', wait_time)}")
+
+        # Exit codes 1 and 2 each have several causes. A diff tells them apart, and itself fails if the cluster or the login is at fault.
+        try:
+            output = self._run(arguments, system_toml, progress)
+        except Rejected as error:
+            plan = self.diff(system_toml)
+            if missing := [consent for consent in plan.consents if consent not in granted]:
+                raise ConsentRequired(missing, plan) from error
+            raise OperationFailed(str(error)) from None
+        except Unavailable as error:
+            self.diff(system_toml)
+            raise OperationPending(str(error)) from None
+        return Plan._from_json(parse_json(output)["remaining"])
+
+    def _run(self, arguments: Sequence[str], system_toml: str = "", progress: Callable[[str], object] | None = None) -> bytes:
+        """Returns the command's output. Any exception, including KeyboardInterrupt, ends its process."""
+        with tempfile.TemporaryDirectory(prefix="concur-") as directory, tempfile.TemporaryFile() as stdin, tempfile.TemporaryFile() as stdout:
+            arguments = [*arguments, *self._connection_flags(Path(directory))]
+            stdin.write(system_toml.encode())
+            stdin.seek(0)
+
+            with start_program(arguments, self._login_variables(), stdin=stdin, stdout=stdout, stderr=subprocess.PIPE) as process:
+                try:
+                    message = _read_messages(process.stderr or (), progress)
+                    process.wait()
+                finally:
+                    process.kill()
+
+            _check_exit_code(process.returncode, message)
+            stdout.seek(0)
+            return stdout.read()
+
+    def _login_variables(self) -> dict[str, str]:
+        """Other users of the machine can read a process's arguments, but not its variables."""
+        if self.user is None:
+            return {}
+        if ":" in self.user:
+            raise ValueError(f"the program cannot log in as {self.user!r}, because a colon ends the user's name")
+        return {"CONCUR_USER": f"{self.user}:{self.password}"}
+
+    def _connection_flags(self, directory: Path) -> list[str]:
+        urls = []
+        for address in parse_endpoints(self.endpoints, self.user, self.password, self.tls):
+            host = f"[{address.host}]" if ":" in address.host else address.host
+            scheme = "https://" if address.is_tls else ""
+            urls.append(f"{scheme}{host}:{address.port}")
+        flags = [f"--endpoints={','.join(urls)}"]
+
+        if self.tls is not None and self.tls.verify_mode == ssl.CERT_NONE:
+            flags.append("--insecure-skip-tls-verify")
+        elif self.tls is not None:
+            flags.append(f"--cacert={_save_authorities(self.tls, directory)}")
+
+        if self.certificate is not None:
+            if not isinstance(self.certificate, tuple | list) or len(self.certificate) != 2:
+                raise TypeError("certificate must be a pair of files, such as ('client.pem', 'client.key')")
+            flags.append(f"--cert={os.fspath(self.certificate[0])}")
+            flags.append(f"--key={os.fspath(self.certificate[1])}")
+
+        if self.timeout is not None:
+            flags.append(f"--timeout={_format_duration('timeout', self.timeout)}")
+        return flags
+
+
+def _save_authorities(tls: ssl.SSLContext, directory: Path) -> Path:
+    certificates = tls.get_ca_certs(binary_form=True)
+    # Without the file, the program would trust the system's CAs instead.
+    if not certificates:
+        raise ValueError("tls has no loaded CA certificate; give it a `cafile`, or use the system's CAs with https:// endpoints and no `tls`")
+
+    path = directory / "ca.pem"
+    path.write_text("".join(ssl.DER_cert_to_PEM_cert(certificate) for certificate in certificates), encoding="ascii")
+    return path
+
+
+def _format_duration(name: str, value: float | timedelta) -> str:
+    seconds = value.total_seconds() if isinstance(value, timedelta) else value
+    if not isinstance(seconds, int | float) or not 0 < seconds < math.inf:
+        raise invalid_argument(name, value, "pass a positive number of seconds")
+    return f"{math.ceil(seconds * 1000)}ms"
+
+
+def _read_messages(stderr: Iterable[bytes], progress: Callable[[str], object] | None) -> str:
+    """Passes on the program's progress and warnings as they arrive, and returns its error message."""
+    error_lines: list[str] = []
+    for raw_line in stderr:
+        line = raw_line.decode(errors="replace").rstrip()
+        if error_lines or line.startswith(("error: ", "thread '")):
+            error_lines.append(line)
+        elif line.startswith("warning: "):
+            warnings.warn(line.removeprefix("warning: "), stacklevel=5)
+        elif line and progress:
+            progress(line)
+    return "\n".join(error_lines).removeprefix("error: ")
+
+
+def _check_exit_code(code: int, message: str) -> None:
+    match code:
+        case _ExitCode.OK | _ExitCode.DIFFERENCES:
+            return
+        case _ExitCode.FAILURE:
+            raise Rejected(message)
+        case _ExitCode.UNREACHABLE | _ExitCode.NO_QUORUM | _ExitCode.UNHEALTHY:
+            raise Unavailable(message)
+        case _ExitCode.INVALID_INPUT:
+            raise ValidationError(_parse_findings(message))
+        case _ExitCode.USAGE_ERROR:
+            raise ProgramError(f"{find_program()} refuses an argument, or is older than this package: {message}")
+        case _:
+            raise ProgramError(f"{find_program()} ended with status {code}. {message}")
+
+
+def _parse_findings(message: str) -> list[Diagnostic]:
+    diagnostics = [Diagnostic(severity="error", **finding.groupdict()) for finding in _FINDING.finditer(message)]
+    return diagnostics or [Diagnostic("C004", "error", "arguments", message, "the request cannot run with these values", "correct that argument")]
