@@ -11,12 +11,13 @@ use serde_json::{Map, Value, json};
 use std::path::PathBuf;
 
 /// The fields of a system that are not part of a `[baseline]`, each with its path in a file.
-const SETTINGS: [(&str, &str); 16] = [
+const SETTINGS: [(&str, &str); 17] = [
     ("network", "network"),
     ("volume", "network.volume"),
     ("execution", "system.execution"),
     ("peer_management", "system.peer_management"),
     ("share", "system.share"),
+    ("reads", "system.reads"),
     ("data_dir", "system.data_dir"),
     ("cluster_token", "system.cluster_token"),
     ("members", "members"),
@@ -29,6 +30,8 @@ const SETTINGS: [(&str, &str); 16] = [
     ("security", "security"),
     ("insecure", "security.insecure"),
 ];
+/// The fields that only a node list has.
+const NODE_LIST_FIELDS: [&str; 4] = ["node_list", "voters", "txn_scope", "keyspaces"];
 /// The region of members that have none.
 const LOCAL_REGION: &str = "local";
 /// The most voters that the lab simulates.
@@ -98,6 +101,7 @@ impl ScenarioParams {
                 "strategy" => self.set("system.decision_making", value),
                 "leader" => self.set("system.lead", value),
                 "regions" | "quorums" => self.set(&key, value),
+                "keyspaces" => self.set("keyspace", value),
                 _ => self.set(&format!("system.{key}"), value),
             }
         }
@@ -107,6 +111,10 @@ impl ScenarioParams {
     }
 
     fn read_with_regions(mut self, mut system: SystemParams) -> ApiResult<ScenarioFile> {
+        if let Some(field) = NODE_LIST_FIELDS.into_iter().find(|field| system.contains_key(*field)) {
+            let problem = format!("`{field}` describes a node list, and the lab needs its nodes");
+            return Err(ApiError::invalid(field, problem, "list them in `members`, or remove this parameter"));
+        }
         if let Some(strategy) = system.remove("decision_making") {
             system.insert("strategy".into(), strategy);
         }
@@ -186,7 +194,8 @@ fn design_of(system: &System) -> ApiResult<Design> {
     }
 
     let region = |member: &&Member| if member.region.is_empty() { LOCAL_REGION.into() } else { member.region.clone() };
-    let (observers, voters): (Vec<_>, Vec<_>) = system.members.iter().partition(|member| system.observers.contains(&member.name));
+    let observer_names = observer_names(system);
+    let (observers, voters): (Vec<_>, Vec<_>) = system.members.iter().partition(|member| observer_names.contains(&member.name));
     let leader = system.lead.iter().find_map(|name| voters.iter().find(|voter| voter.name == *name || voter.region == *name));
     Ok(Design {
         strategy: system.decision_making,
@@ -196,6 +205,22 @@ fn design_of(system: &System) -> ApiResult<Design> {
         quorums: system.quorums,
         order: Some(system.order),
     })
+}
+
+/// The members that do not vote in the default namespace. A node list names its voters instead.
+fn observer_names(system: &System) -> Vec<String> {
+    if !system.node_list {
+        return system.observers.clone();
+    }
+
+    let voter_ids = system.quorum_system().voters;
+    let mut names = Vec::new();
+    for (index, member) in system.numbered_members().into_iter().enumerate() {
+        if voter_ids.iter().all(|id| usize::from(id.0) != index) {
+            names.push(member.name);
+        }
+    }
+    names
 }
 
 fn merge(target: &mut Value, value: Value) {
