@@ -120,7 +120,7 @@ impl Directory {
         self.node_fences.get(name).is_some_and(|fence| fence.incarnation == boot.incarnation && boot.count < fence.count)
     }
 
-    /// Whether every node holds this namespace, and its voters follow the rule for the directory's own.
+    /// Whether every node holds this namespace, and its voters are the preferred ones, or follow the rule for the directory's own.
     pub fn is_on_every_node(&self, id: GroupId) -> bool {
         let is_primary = |namespace: &Namespace| namespace.is_live() && !namespace.configuration.directory_founders.is_empty();
         !self.listings.is_empty() && self.namespaces.get(&id).is_some_and(is_primary)
@@ -162,12 +162,7 @@ impl Directory {
     }
 
     /// The next change of the voters of the namespace that is on every node.
-    pub(crate) fn next_primary_change(
-        &self,
-        members: &Configuration,
-        reachable: &BTreeSet<String>,
-        absent: &BTreeSet<String>,
-    ) -> Option<Change> {
+    pub fn next_primary_change(&self, members: &Configuration, reachable: &BTreeSet<String>, absent: &BTreeSet<String>) -> Option<Change> {
         let leaver = members.members.iter().find(|member| self.has_state(&member.name, NodeState::Leaving));
         rebalance_votes(self, members, &self.preferred_voters, reachable, absent).or(leaver.map(|member| Change::Remove { id: member.id }))
     }

@@ -418,7 +418,7 @@ impl<'a> Planner<'a> {
         }
         let replace_any = |unfit: NodeSet| {
             let leavers = unfit & if is_moving { group.newcomers } else { group.voters };
-            nodes_in(leavers).find_map(|leaver| self.replace(group, leaver, survive, Reason::Unfit(leaver)))
+            self.replace_any(group, leavers, survive)
         };
         let count = group.voters.count_ones();
         match phase {
@@ -428,7 +428,7 @@ impl<'a> Planner<'a> {
                 let to = if count > 1 { None } else { Some(self.best_current_voter(group)?) };
                 Some(Step { from: Some(excluded), to, reason: Reason::Unfit(excluded) })
             }),
-            Phase::BrokenRule if count > replicas => Some(self.shrink(group, survive)),
+            Phase::BrokenRule if count > replicas => self.shrink(group, survive),
             Phase::BrokenRule if count < replicas => {
                 Some(Step { from: None, to: Some(self.best_newcomer(group, group.voters)?), reason: Reason::ReplicaCount })
             }
@@ -454,6 +454,13 @@ impl<'a> Planner<'a> {
         })
     }
 
+    /// Replaces one of these voters. The most crowded region goes first, because the newcomer may crowd another.
+    fn replace_any(&self, group: &Group<'_>, leavers: NodeSet, survive: Survival) -> Option<Step> {
+        let mut leavers: Vec<usize> = nodes_in(leavers).collect();
+        leavers.sort_by_key(|&node| (self.unreachable & bit(node) == 0, Reverse(self.count_in_region_of(node, group.voters))));
+        leavers.into_iter().find_map(|leaver| self.replace(group, leaver, survive, Reason::Unfit(leaver)))
+    }
+
     fn replace(&self, group: &Group<'_>, leaver: usize, survive: Survival, reason: Reason) -> Option<Step> {
         let (from, to) = (Some(leaver), Some(self.best_newcomer(group, group.voters & !bit(leaver))?));
         let breaks_survival =
@@ -471,8 +478,9 @@ impl<'a> Planner<'a> {
         (self.crowding(group.voters_after(step.from, step.to)) < self.crowding(group.voters)).then_some(step)
     }
 
-    /// Removes the voter that is least useful.
-    fn shrink(&self, group: &Group<'_>, survive: Survival) -> Step {
+    /// Removes the voter that is least useful. If the rest would survive fewer regions than both the present voters and the final ones,
+    /// another voter goes first, or a voter outside the rule is replaced first. An unreachable voter is never kept for that reason.
+    fn shrink(&self, group: &Group<'_>, survive: Survival) -> Option<Step> {
         let key = |&node: &usize| {
             let (is_in, crowding) = (|set: NodeSet| set & bit(node) != 0, self.count_in_region_of(node, group.voters));
             let required_spread = if survive == Survival::Region { crowding } else { 0 };
@@ -487,7 +495,27 @@ impl<'a> Planner<'a> {
                 self.loads[node],
             )
         };
-        Step { from: nodes_in(group.voters).max_by_key(key), to: None, reason: Reason::ReplicaCount }
+        let removal = |node| Step { from: Some(node), to: None, reason: Reason::ReplicaCount };
+        let least_useful = nodes_in(group.voters).max_by_key(key)?;
+        if self.unreachable & bit(least_useful) != 0 {
+            return Some(removal(least_useful));
+        }
+
+        let unfit = self.absent | self.leaving | self.draining;
+        let final_voters = self.choose_voters(&group.namespace.spec, group.voters & !unfit, &[]).unwrap_or(0);
+        let floor = self.regions_survived(group.voters).min(self.regions_survived(final_voters));
+        let keeps_floor = |node: &usize| self.regions_survived(group.voters & !bit(*node)) >= floor;
+        if let Some(node) = nodes_in(group.voters).filter(keeps_floor).max_by_key(key) {
+            return Some(removal(node));
+        }
+
+        let leavers = group.voters & (!group.allowed | unfit);
+        match self.replace_any(group, leavers, survive) {
+            Some(step) if self.crowding(group.voters_after(step.from, step.to)) < self.crowding(group.voters) => Some(step),
+            // The best newcomer may be a busy node.
+            None if leavers != 0 && self.candidates(group) & self.busy != 0 => None,
+            _ => Some(removal(least_useful)),
+        }
     }
 
     /// The best node to join the voters that stay. A busy one is awaited, because a worse one would have to be replaced again.
@@ -625,6 +653,20 @@ impl<'a> Planner<'a> {
     /// The size of the largest region among the voters, and the number of pairs that share a region. Lower is better.
     fn crowding(&self, voters: NodeSet) -> (u32, u32) {
         nodes_in(voters).map(|node| self.count_in_region_of(node, voters)).fold((0, 0), |(max, sum), count| (max.max(count), sum + count))
+    }
+
+    /// The number of regions whose loss leaves a majority of these voters.
+    fn regions_survived(&self, voters: NodeSet) -> u32 {
+        let mut survivors = voters;
+        let mut lost_count = 0;
+        while let Some(node) = nodes_in(survivors).max_by_key(|&node| self.count_in_region_of(node, survivors)) {
+            survivors &= !self.neighbours[node];
+            if survivors.count_ones() <= voters.count_ones() / 2 {
+                break;
+            }
+            lost_count += 1;
+        }
+        lost_count
     }
 
     fn survives_region(&self, voters: NodeSet) -> bool {

@@ -54,6 +54,32 @@ fn replacement_swaps_two_members_in_one_change() {
 }
 
 #[test]
+fn swap_moves_a_vote_without_changing_the_number_of_voters() {
+    let fixed =
+        Configuration { level: concur_peers::APPLY_LEVEL, strategy: "multipaxos".into(), counts: Some((2, 2, 3)), ..three_voters() };
+    let start = apply_change(&fixed, Change::Add { newcomer: newcomer("n4"), votes: false }).unwrap();
+    let swap =
+        |id, incarnation, leaver, keeps_leaver| Change::Swap { id: ReplicaId(id), incarnation, leaver: ReplicaId(leaver), keeps_leaver };
+    let promotion = apply_change(&start, Change::Promote { id: ReplicaId(3), incarnation: 7 });
+    assert!(matches!(promotion, Err(ChangeError::Sizes { .. })), "two of four voters do not intersect: {promotion:?}");
+
+    let kept = apply_change(&start, swap(3, 7, 0, true)).unwrap();
+    assert_eq!(kept.voters(), replica_set(&[1, 2, 3]));
+    assert_eq!(kept.member(ReplicaId(0)).unwrap().role, Role::Observer);
+    assert!(kept.may_vote(ReplicaId(3), 7) && !kept.may_vote(ReplicaId(3), 8));
+    let removed = apply_change(&start, swap(3, 7, 0, false)).unwrap();
+    assert_eq!(removed.replica_ids(), replica_set(&[1, 2, 3]));
+
+    assert!(matches!(apply_change(&start, swap(1, 7, 0, true)), Err(ChangeError::Same { .. })));
+    assert!(matches!(apply_change(&start, swap(3, 7, 3, true)), Err(ChangeError::NoVoter { .. })));
+    assert!(matches!(apply_change(&start, swap(3, 7, 9, true)), Err(ChangeError::NoMember { .. })));
+    assert!(matches!(apply_change(&start, swap(3, 0, 0, true)), Err(ChangeError::NotSeen { .. })));
+    let error = apply_change(&Configuration { level: 6, ..start }, swap(3, 7, 0, true)).unwrap_err();
+    assert!(error.to_string().contains("feature level 7"), "{error}");
+    assert_eq!(Change::from_bytes(&swap(3, 7, 0, true).to_bytes()), Ok(swap(3, 7, 0, true)));
+}
+
+#[test]
 fn first_leader_is_dropped_by_the_next_change() {
     let with_leader = apply_change(&three_voters(), Change::Lead { id: ReplicaId(2) }).unwrap();
     assert_eq!(with_leader.first, Some(ReplicaId(2)));

@@ -2,6 +2,7 @@
 
 mod audit;
 mod bootstrap;
+mod conditional;
 mod directory_recovery;
 mod interrupted_recovery;
 mod keyspaces;
@@ -12,8 +13,10 @@ mod node_list;
 mod operators;
 mod pending_orders;
 mod planner;
+mod preferred_voters;
 mod recovery;
 mod start;
 mod succession;
 mod validation;
+mod voter_order;
 mod votes;
