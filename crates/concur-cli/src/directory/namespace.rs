@@ -99,6 +99,9 @@ pub(crate) struct SetArgs {
     name: String,
     #[command(flatten)]
     spec: SpecArgs,
+    /// Preferred voters of `default` under --nodes, as nodes or regions; each mention of a region is one node; '' lets the cluster choose
+    #[arg(long, env = "CONCUR_VOTERS", value_delimiter = ',', value_name = "NAME,…", conflicts_with_all = ["members", "replicas", "survive"])]
+    voters: Option<Vec<String>>,
     /// Allow any region again
     #[arg(long, env = "CONCUR_ANY_REGION", conflicts_with_all = ["regions", "jurisdiction"])]
     any_region: bool,
@@ -375,15 +378,31 @@ fn is_same_namespace(existing: &NamespaceView, new: &NewNamespace) -> bool {
 
 impl SetArgs {
     async fn run(self) -> CliResult {
-        let Self { sources, name, spec, any_region, progress } = self;
+        let Self { sources, name, spec, voters, any_region, progress } = self;
+        let voters: Option<Vec<String>> = voters.map(|names| names.into_iter().filter(|name| !name.is_empty()).collect());
         let admin = progress.request.admin()?;
         let view = admin.send(DirectoryRequest::list()).await?;
         let current = require_namespace(&view, &name)?;
         let (scope, mut update) = (spec.scope_change(), spec.into_update(&current.spec.placement, current.voters.len()));
         update.regions = update.regions.or(any_region.then_some(RegionRule::Anywhere));
-        reject_inherited_changes(&sources, &update, &scope, current)?;
-        if update == NamespaceUpdate::default() && scope.is_none() {
+        reject_inherited_changes(&sources, &update, &scope, voters.as_ref(), current)?;
+        let has_other_changes = update != NamespaceUpdate::default() || scope.is_some();
+        if !has_other_changes && voters.is_none() {
             return Err(Failure::new(ExitStatus::UsageError, "nothing to change: pass a flag such as --replicas, --members or --quota"));
+        }
+
+        if let Some(voters) = voters {
+            // An invalid flag must change nothing.
+            if update != NamespaceUpdate::default() {
+                admin.send(DirectoryRequest::update_namespace(&name, update.clone()).dry_run()).await?;
+            }
+            if let Some(scope) = &scope {
+                admin.send(DirectoryRequest::set_txn_scope(&name, scope.clone()).dry_run()).await?;
+            }
+            let view = apply_voters(&progress, &admin, &name, voters).await?;
+            if !has_other_changes {
+                return print_result(&progress, &view, &name);
+            }
         }
         apply_update(&progress, &admin, &name, update, scope).await
     }
@@ -396,7 +415,7 @@ impl MoveArgs {
         let view = admin.send(DirectoryRequest::list()).await?;
         let current = require_namespace(&view, &name)?;
         let (scope, mut update) = (spec.scope_change(), spec.into_update(&current.spec.placement, current.voters.len()));
-        reject_inherited_changes(&sources, &update, &scope, current)?;
+        reject_inherited_changes(&sources, &update, &scope, None, current)?;
         if current.spec.placement == Placement::Pinned && update.placement.is_none() && update.members.is_none() {
             print_message(
                 MessageKind::Note,
@@ -438,7 +457,13 @@ impl CancelArgs {
 }
 
 /// Fails if the command line asks for one change and a variable adds another. The variable is probably left over from another command.
-fn reject_inherited_changes(sources: &FlagSources, update: &NamespaceUpdate, scope: &ScopeChange, current: &NamespaceView) -> CliResult {
+fn reject_inherited_changes(
+    sources: &FlagSources,
+    update: &NamespaceUpdate,
+    scope: &ScopeChange,
+    voters: Option<&Vec<String>>,
+    current: &NamespaceView,
+) -> CliResult {
     let (spec, new, old) = (&current.spec, &update.settings, &current.spec.settings);
     let plan = |placement: &Placement| match *placement {
         Placement::Planned { replicas, survive } => Some((replicas, survive)),
@@ -451,6 +476,7 @@ fn reject_inherited_changes(sources: &FlagSources, update: &NamespaceUpdate, sco
         ("replicas", new_plan.0 != old_plan.0),
         ("survive", new_plan.1 != old_plan.1),
         ("members", spec.placement != Placement::Pinned || as_set(&update.members) != current.voters.iter().cloned().collect()),
+        ("voters", voters.is_some_and(|voters| *voters != current.preferred_voters)),
         ("regions", changes_rule),
         ("jurisdiction", changes_rule),
         ("any_region", changes_rule && update.regions == Some(RegionRule::Anywhere)),
@@ -492,6 +518,12 @@ async fn apply_update(progress: &ProgressArgs, admin: &Admin, name: &str, update
     let view = progress.follow(admin, view, goal).await?;
     follow_settings(progress, admin, name, &update.settings).await;
     print_result(progress, &view, name)
+}
+
+async fn apply_voters(progress: &ProgressArgs, admin: &Admin, name: &str, voters: Vec<String>) -> CliResult<ClusterView> {
+    let view = admin.send(progress.request.prepare(DirectoryRequest::set_voters(name, voters))).await?;
+    let placement_id = view.namespace(name).map(|namespace| namespace.placement_id);
+    progress.follow(admin, view, Goal::NamespacePlaced { name, placement_id }).await
 }
 
 async fn apply_scope(progress: &ProgressArgs, admin: &Admin, name: &str, scope: Option<String>) -> CliResult<ClusterView> {
@@ -597,7 +629,7 @@ pub(crate) fn namespaces_table(view: &ClusterView, is_wide: bool, state_of: impl
         let NamespaceView { name, strategy, spec, epoch, .. } = namespace;
         let [voters, learners, target, leavers] =
             [&namespace.voters, &namespace.learners, &namespace.target, &namespace.leavers].map(|names| names.join(","));
-        let (placement, regions, epoch) = (spec.placement.to_string(), spec.regions.to_string(), epoch.to_string());
+        let (placement, regions, epoch) = (placement_name(namespace), spec.regions.to_string(), epoch.to_string());
         let cells = [
             name,
             state_of(namespace),
@@ -656,6 +688,13 @@ pub(super) fn state_name(namespace: &NamespaceView) -> &'static str {
     }
 }
 
+fn placement_name(namespace: &NamespaceView) -> String {
+    if namespace.preferred_voters.is_empty() {
+        return namespace.spec.placement.to_string();
+    }
+    format!("prefers {}", namespace.preferred_voters.join(","))
+}
+
 fn kind_name(namespace: &NamespaceView) -> &str {
     if namespace.kind.is_empty() { "store" } else { &namespace.kind }
 }
@@ -694,6 +733,7 @@ fn namespace_json(namespace: &NamespaceView) -> Value {
         "protected": namespace.is_protected,
         "epoch": namespace.epoch,
         "voters": namespace.voters,
+        "preferred_voters": namespace.preferred_voters,
         "learners": namespace.learners,
         "target": namespace.target,
         "leavers": namespace.leavers,
