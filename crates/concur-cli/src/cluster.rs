@@ -210,8 +210,14 @@ fn report_text(status: &ClusterStatus, is_wide: bool, is_terminal: bool) -> Stri
         let lines = Vec::from_iter(status.health.findings.iter().map(Verdict::line_of));
         sections.push(format!("all findings:\n{}\n", lines.join("\n")));
     }
-    // The note would distract from a fault.
-    if status.health.strict_access == Some(false) && (is_wide || !status.health.findings.iter().any(ReportedFinding::is_error)) {
+    // A note would distract from a fault.
+    let shows_notes = is_wide || !status.health.findings.iter().any(ReportedFinding::is_error);
+    let unapplied = Vec::from_iter(status.health.nodes.iter().filter(|node| node.has_unapplied_file).map(|node| node.name.as_str()));
+    if shows_notes && !unapplied.is_empty() {
+        let nodes = unapplied.join(", ");
+        sections.push(format!("note: the cluster differs from the configuration file of {nodes}; `concur diff FILE` shows how\n"));
+    }
+    if shows_notes && status.health.strict_access == Some(false) {
         let note = "note: strict access is off, so watches outlive their users' rights, cut-off nodes accept removed operators, and \
                     namespaces without users need no login; see `concur auth strict --help`\n";
         sections.push(note.into());

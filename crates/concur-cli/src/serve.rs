@@ -157,7 +157,12 @@ impl ServeArgs {
     pub(crate) fn run(self) -> CliResult {
         init_logging(self.log_format);
         let (system, name, options) = self.resolve()?;
-        let Some(name) = name else { return local_cluster::run(&system) };
+        let Some(name) = name else {
+            if system.node_list {
+                self.watch_config_file();
+            }
+            return local_cluster::run(&system);
+        };
 
         if self.until_stdin_ends {
             std::thread::spawn(exit_on_stdin_close);
@@ -170,10 +175,8 @@ impl ServeArgs {
     /// Combines the flags with the file. There is no name if this process runs all members.
     fn resolve(&self) -> CliResult<(System, Option<String>, ServeOptions)> {
         let mut options = self.serve_options()?;
-        let (system, name) = match self.node_list.nodes.is_empty() {
-            true => self.resolve_system()?,
-            false => self.resolve_node_list(&mut options).map(|(system, name)| (system, Some(name)))?,
-        };
+        let (system, name) =
+            if self.node_list.has_nodes() { self.resolve_node_list(&mut options)? } else { self.resolve_system(&mut options)? };
         if let Some(name) = &name {
             self.check_node_flags(&system, name, &options)?;
         }
@@ -182,8 +185,8 @@ impl ServeArgs {
 
     fn check_node_flags(&self, system: &System, name: &str, options: &ServeOptions) -> CliResult {
         let names: Vec<&str> = match &options.node_list {
-            Some(list) => list.nodes.keys().map(String::as_str).collect(),
-            None => system.members.iter().map(|member| member.name.as_str()).collect(),
+            Some(list) if !list.nodes.is_empty() => list.nodes.keys().map(String::as_str).collect(),
+            _ => system.members.iter().map(|member| member.name.as_str()).collect(),
         };
         if let Some((unknown_name, _)) = self.distance.iter().find(|(name, _)| !names.contains(&name.as_str())) {
             let message = format!("--distance: unknown member `{unknown_name}`; the members are {}", names.join(", "));
@@ -227,11 +230,21 @@ impl ServeArgs {
     }
 
     /// Returns the system and this node's member name, or `None` if this process runs all members.
-    fn resolve_system(&self) -> CliResult<(System, Option<String>)> {
+    fn resolve_system(&self, options: &mut ServeOptions) -> CliResult<(System, Option<String>)> {
+        // The certificates in the flags decide whether the addresses of a node list use TLS.
+        let overrides = |system: &mut System| if system.node_list { self.apply_flags(system) } else { self.apply_overrides(system) };
         let mut system = match &self.config {
-            Some(file) => system_with_overrides(file, |system| self.apply_overrides(system))?,
+            Some(file) => system_with_overrides(file, overrides)?,
             None => self.system_from_flags()?,
         };
+        if system.node_list {
+            return self.resolve_listed_file(system, options);
+        }
+        if let Some(flag) = self.node_list.bootstrap_flag() {
+            let message = format!("{flag} needs a list of nodes: use --nodes, or a file with `node_list = true`");
+            return Err(Failure::new(ExitStatus::UsageError, message));
+        }
+
         self.apply_flags(&mut system)?;
         let name = match (&self.name, &system.members[..]) {
             (Some(name), _) => name.clone(),

@@ -1,5 +1,6 @@
 //! A node's configuration, and the group settings derived from it.
 
+use super::declared_cluster::DeclaredCluster;
 use super::directory::{DIRECTORY_KIND, HostedGroups};
 use super::error::NodeError;
 use super::ids::{hash_strings, is_directory_id, member_id};
@@ -107,6 +108,10 @@ pub struct NodeConfig {
     pub join_existing: bool,
     /// Present if the node is started with a list of nodes.
     pub listing: Option<NodeListing>,
+    /// Present if that list's file describes the whole cluster. `groups` then has only the groups of a bootstrap.
+    pub declared_cluster: Option<DeclaredCluster>,
+    /// The settings that only a restart changes, as the node's status reports them.
+    pub reported_settings: BTreeMap<String, String>,
     /// Whether the members and the token apply only to the first start, as etcd's flags do. Later starts use the stored data.
     pub initial_cluster_only_at_bootstrap: bool,
     /// Whether members and strategy may change while the cluster runs.
@@ -341,7 +346,7 @@ impl NodeConfig {
             let configured_group = groups.iter().find(|group| group.id.is_related_to(joined_group.id));
             // A namespace that this node's configuration does not list gets the policies of the default one.
             let template = configured_group.or(self.groups.first());
-            let group = GroupOptions {
+            let mut group = GroupOptions {
                 id: joined_group.id,
                 name: joined_group.namespace.clone(),
                 kind: configuration.kind.clone(),
@@ -351,9 +356,12 @@ impl NodeConfig {
                 observers: ReplicaSet::EMPTY,
                 volume: template.map_or(Fanout::Broadcast, |group| group.volume),
                 executes_everywhere: template.is_some_and(|group| group.executes_everywhere),
-                settings: configured_group.map(|group| group.settings.clone()).unwrap_or_default(),
+                settings: configured_group.map_or_else(|| self.configured_settings(joined_group.id), |group| group.settings.clone()),
                 checkpoint_bytes: self.checkpoint_bytes,
             };
+            if let Some(declared) = &self.declared_cluster {
+                declared.apply_policies(&mut group);
+            }
             let group = if is_directory_id(group.id) { directory_options(group) } else { group };
             memberships.push(Membership { me, configuration, group, has_joined, is_derived: true, is_hosted: false });
         }
@@ -375,7 +383,14 @@ impl NodeConfig {
 
     /// The settings that this node's configuration has for a group.
     pub(crate) fn configured_settings(&self, id: GroupId) -> NamespaceSettings {
-        self.groups.iter().find(|group| group.id.is_related_to(id)).map(|group| group.settings.clone()).unwrap_or_default()
+        self.all_configured_settings().find(|(other, _)| other.is_related_to(id)).map(|(_, settings)| settings).unwrap_or_default()
+    }
+
+    /// The settings of each group in this node's configuration. They apply where the directory has none.
+    pub(crate) fn all_configured_settings(&self) -> impl Iterator<Item = (GroupId, NamespaceSettings)> {
+        let groups = self.groups.iter().filter(|_| self.declared_cluster.is_none());
+        let declared = self.declared_cluster.iter().flat_map(DeclaredCluster::fallback_settings);
+        groups.map(|group| (group.id, group.settings.clone())).chain(declared)
     }
 
     /// The regions of the jurisdiction that this node's configuration has for a group.

@@ -17,6 +17,7 @@
 
 mod config;
 mod data_dir;
+mod declared_cluster;
 mod directory;
 mod driver;
 mod error;
@@ -54,6 +55,7 @@ pub use data_dir::lineage::record_forced_recovery;
 #[cfg(feature = "serve")]
 pub use data_dir::set_aside;
 pub use data_dir::{etcd_guard, metadata_files};
+pub use declared_cluster::{DeclaredCluster, DeclaredNamespace};
 pub use directory::{
     AccessMode, AdminError, DirectoryHandle, HostedGroups, HostedRecord, LeaseStart, PendingPlacements, RestoredOperators, Upload,
     add_pending_gaps, directory_id, load_strict_access, store_strict_access,

@@ -177,7 +177,7 @@ impl Builder<OneMember> {
         let OneMember { name, options, joins } = self.target;
         let options = ServeOptions { registry: self.registry, joins: joins || options.joins, ..options };
         let has_no_address = self.system.numbered_members().iter().any(|member| member.name == name && member.peer.is_empty());
-        if has_no_address && options.listen_peer.is_empty() {
+        if has_no_address && !self.system.node_list && options.listen_peer.is_empty() {
             self.system.validate()?;
             return Err(RunError::NoAddress { name });
         }

@@ -2,7 +2,7 @@
 
 use crate::regions::canonical_name;
 use crate::{DecisionMaking, Execution, Fanout, Member, Namespace, NamespaceKind, Network, Order, Quorums, System};
-use concur_core::{QuorumRule, QuorumSystem, REPLICAS_MAX, ReplicaId, ReplicaSet};
+use concur_core::{Ordering, QuorumRule, QuorumSystem, REPLICAS_MAX, ReplicaId, ReplicaSet};
 use concur_directory::NamespaceSettings;
 
 /// How one namespace reaches consensus.
@@ -34,6 +34,15 @@ impl GroupSpec {
         (settings.share, settings.quota_bytes, settings.etcd_port) = (Some(self.share), self.quota_bytes, self.etcd_port);
         (settings.zookeeper_port, settings.lead) = (self.zookeeper_port, self.lead.clone());
         settings
+    }
+
+    /// The order that the group runs with.
+    pub(crate) fn ordering(&self) -> Ordering {
+        match self.order {
+            Order::Total => Ordering::Total,
+            // A strategy with a single lane is totally ordered even if per-key order is requested.
+            Order::PerKey => self.strategy.0.traits.order,
+        }
     }
 
     /// The quorum system. `members` are the system's numbered members.

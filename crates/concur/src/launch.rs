@@ -82,6 +82,11 @@ impl System {
         if let Some(temp_dir) = &temp_dir {
             self.data_dir = temp_dir.path().into();
         }
+        #[cfg(feature = "serve")]
+        if self.node_list {
+            return self.start_listed_nodes(registry, temp_dir).await;
+        }
+
         self.members = self.numbered_members();
         let network = InProcessTransport::default();
         let listeners = (0..self.members.len()).map(|index| self.bind_local_member(index, &network)).collect::<Result<Vec<_>, _>>()?;
@@ -91,6 +96,25 @@ impl System {
             let member = cluster.spawn_member(index, listeners, None).await?;
             cluster.members.push(member);
         }
+        Ok(cluster)
+    }
+
+    /// Starts the nodes of a list together, because an empty node waits for the others.
+    #[cfg(feature = "serve")]
+    async fn start_listed_nodes<M>(mut self, registry: Registry, temp_dir: Option<tempfile::TempDir>) -> Result<Cluster<M>, RunError> {
+        if self.members.is_empty() {
+            return Err(RunError::NoAddress { name: "n1".into() });
+        }
+        self.members = self.numbered_members();
+        let mut cluster =
+            Cluster { members: Vec::new(), system: self, registry, network: InProcessTransport::default(), _temp_dir: temp_dir };
+
+        let mut starts = Vec::new();
+        for index in 0..cluster.system.members.len() {
+            starts.push(cluster.spawn_listed_node(index, None));
+        }
+        let members = futures_util::future::try_join_all(starts).await?;
+        cluster.members = members;
         Ok(cluster)
     }
 
@@ -126,13 +150,30 @@ impl<M> Cluster<M> {
         self.stop_member(name).await?;
 
         let index = self.index_of(name)?;
+        #[cfg(feature = "serve")]
+        if self.system.node_list {
+            self.members[index] = self.spawn_listed_node(index, Some(&self.members[index])).await?;
+            return Ok(());
+        }
+
         let listeners = self.system.bind_local_member(index, &self.network)?;
         self.members[index] = self.spawn_member(index, listeners, Some(&self.members[index])).await?;
         Ok(())
     }
 
     fn index_of(&self, name: &str) -> Result<usize, RunError> {
-        Ok(self.system.node_config(name)?.me.0.into())
+        let names = Vec::from_iter(self.system.members.iter().map(|member| member.name.as_str()));
+        let index = names.iter().position(|other| *other == name);
+        index.ok_or_else(|| RunError::NoSuchMember { name: name.into(), members: names.join(", ") })
+    }
+
+    #[cfg(feature = "serve")]
+    async fn spawn_listed_node(&self, index: usize, previous: Option<&RunningMember<M>>) -> Result<RunningMember<M>, RunError> {
+        let name = self.system.members[index].name.clone();
+        let segment_bytes = Some(crate::server_plan::IN_PROCESS_SEGMENT_BYTES);
+        let options = crate::ServeOptions { registry: self.registry.clone(), segment_bytes, ..Default::default() };
+        RunningMember::spawn(self.system.clone(), name, previous, move |system, name, owner| system.serve_until(name, &options, owner))
+            .await
     }
 
     async fn spawn_member(

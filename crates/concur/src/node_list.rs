@@ -1,6 +1,8 @@
 //! Runs a node that is given a list of hosts instead of a cluster's members.
 
 mod initial_backup;
+mod listed_node;
+mod own_node;
 
 use crate::{Member, PeerManagement, Quorums, ServeOptions, System};
 use concur_node::start::EnrolmentRecord;
@@ -15,7 +17,8 @@ use std::time::Duration;
 /// The hosts of a cluster whose nodes bootstrap, join, rebuild a lost disk and retire by themselves; see [`ServeOptions::node_list`].
 #[derive(Debug, Clone, Default)]
 pub struct NodeList {
-    /// The peer address of each node, by name. A node with data that is missing here retires.
+    /// The peer address of each node, by name. A node with data that is missing here retires. It must be empty if the
+    /// system is a [node list](System::node_list) that has members.
     pub nodes: BTreeMap<String, String>,
     /// A new cluster starts with authentication on, and with this file's first line as the password of `root`. Read only at a bootstrap.
     pub root_password_file: Option<PathBuf>,
@@ -79,9 +82,15 @@ impl NodeList {
         {
             "two nodes have the same address".into()
         } else if system.members.len() != 1 || system.quorums != Quorums::Majority || system.peer_management != PeerManagement::Dynamic {
-            "the cluster chooses its voters, so the configuration must not have members, quorums or a static membership".into()
+            "the cluster chooses its voters, so the configuration must not have members, quorums or a static membership. \
+             With `node_list = true` under `[system]`, a file's members are the list, and it may have quorums"
+                .into()
         } else if let Some(namespace) = system.namespaces.iter().find(|namespace| is_fixed(namespace)) {
-            format!("the namespace {} has members, a jurisdiction or quorums: create it with `concur namespace create`", namespace.name)
+            format!(
+                "the namespace {} has members, a jurisdiction or quorums: create it with `concur namespace create`, or set \
+                 `node_list = true` under `[system]` and run `concur apply`",
+                namespace.name
+            )
         } else if let Some(address) = peer_addresses.find(is_open).filter(|_| !system.insecure) {
             format!(
                 "anybody who reaches {address} could join the cluster. Use TLS with --peer-cert-file, --peer-key-file and \

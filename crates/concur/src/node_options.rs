@@ -100,7 +100,7 @@ impl System {
     ///
     /// # Errors
     ///
-    /// Returns [`RunError::NoSuchMember`] if no member has that name.
+    /// Returns [`RunError::NoSuchMember`] if no member has that name, and [`RunError::Invalid`] for a [node list](Self::node_list).
     pub fn node_options(&self, name: &str) -> Result<NodeOptions, RunError> {
         let config = self.node_config(name)?;
         let stores = StoreOptions::default();
@@ -169,6 +169,8 @@ impl NodeOptions {
             me: self.me,
             join_existing: self.joins,
             listing: None,
+            declared_cluster: None,
+            reported_settings: Default::default(),
             slow_request_duration: None,
             initial_cluster_only_at_bootstrap: self.described_once,
             dynamic_membership: self.dynamic,

@@ -146,7 +146,7 @@ mod tests {
     fn settings_are_normalised_and_have_no_secrets() {
         let settings = System::from_toml(FILE).unwrap().node_settings();
         assert_eq!(settings["members"], r#"["db1=db1.test:7000", "db2=db2.test:2380", "local=127.0.0.1:2380"]"#);
-        assert_eq!(settings["timeouts.election"], "\"3 s\"");
+        assert_eq!(settings["timeouts.election"], "\"3000 ms\"");
         assert_eq!(settings["namespace.a.b.volume"], "\"thrifty\"");
         assert!(!settings.contains_key("namespace.c.execution"));
         assert!(settings.values().all(|value| !value.contains("secret")), "{settings:?}");

@@ -29,6 +29,7 @@ pub struct ServeOptions {
     /// Whether to join a running cluster, whose members the system lists. A node that has data continues with its own cluster either way.
     pub joins: bool,
     /// The hosts among which the node finds its cluster. The system's only member is then this node, and `joins` forbids a bootstrap.
+    /// A system with [`node_list`](crate::System::node_list) and members has its own list, and takes only the other fields from here.
     pub node_list: Option<crate::NodeList>,
     /// Members without a vote, which this node adds to the system's namespaces unless they are or were members. They start with `joins`.
     pub observers: Vec<crate::Member>,

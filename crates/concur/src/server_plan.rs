@@ -3,8 +3,8 @@
 //! A new setting of a node goes from its field in `System` or `ServeOptions` straight into the plan here.
 
 use crate::group_spec::GroupSpec;
-use crate::{Execution, Member, Order, PeerManagement, Registry, RunError, System};
-use concur_core::{GroupId, Ordering, ReplicaId};
+use crate::{Execution, Finding, Member, PeerManagement, Registry, RunError, System, ValidationError};
+use concur_core::{GroupId, ReplicaId};
 use concur_kv_service::{StoreOptions, store_kinds};
 use concur_node::handle::IN_FLIGHT_BYTES_MAX;
 use concur_node::{GroupOptions, Kinds, NodeConfig, NodeMember, group_id};
@@ -20,7 +20,7 @@ use {
 };
 
 /// The log segment size of in-process members. It is small because they are numerous and short-lived.
-const IN_PROCESS_SEGMENT_BYTES: u64 = 4 << 20;
+pub(crate) const IN_PROCESS_SEGMENT_BYTES: u64 = 4 << 20;
 const STANDALONE_SEGMENT_BYTES: u64 = 16 << 20;
 /// The disk space reserved for when the disk fills up.
 const RESERVE_BYTES: u64 = 32 << 20;
@@ -89,7 +89,8 @@ impl System {
 
     /// The plan of a member whose peers run in this process. All members must already have their addresses.
     pub(crate) fn local_server_plan(&self, name: &str, registry: Registry, listeners: NodeListeners) -> Result<ServerPlan, RunError> {
-        let config = NodeConfig { segment_bytes: IN_PROCESS_SEGMENT_BYTES, reserve_bytes: 0, ..self.node_config(name)? };
+        let reported_settings = self.node_settings();
+        let config = NodeConfig { segment_bytes: IN_PROCESS_SEGMENT_BYTES, reserve_bytes: 0, reported_settings, ..self.node_config(name)? };
 
         #[cfg(feature = "serve")]
         {
@@ -114,6 +115,13 @@ impl System {
     /// The configuration of the member `name`, without the options of a process. It has no jurisdictions or extensions either, so that
     /// an offline restore gives the same result from a `System` as from [`NodeOptions`](crate::NodeOptions).
     pub(crate) fn node_config(&self, name: &str) -> Result<NodeConfig, RunError> {
+        if self.node_list {
+            let what = "a node of a list cannot be prepared offline".into();
+            let why = "the nodes choose their first voters together, when they start";
+            let fix = "start every node with `concur serve --restore BACKUP`, or use a file without `node_list`";
+            return Err(ValidationError { findings: vec![Finding::error("C091", "system.node_list", what, why, fix)] }.into());
+        }
+
         let members = self.numbered_members();
         let own_index = members.iter().position(|member| member.name == name).ok_or_else(|| {
             let members = members.iter().map(|member| member.name.as_str()).collect::<Vec<_>>().join(", ");
@@ -131,6 +139,8 @@ impl System {
             me: ReplicaId(own_index as u8),
             join_existing: false,
             listing: None,
+            declared_cluster: None,
+            reported_settings: BTreeMap::new(),
             initial_cluster_only_at_bootstrap: false,
             dynamic_membership: is_dynamic,
             find_strategy: crate::find,
@@ -167,7 +177,7 @@ impl System {
     }
 
     fn etcd_group_id(&self) -> GroupId {
-        group_id(if self.etcd_namespace.is_empty() { "default" } else { &self.etcd_namespace })
+        group_id(self.primary_name())
     }
 
     fn group_options(&self) -> Vec<GroupOptions> {
@@ -176,11 +186,7 @@ impl System {
             id: group_id(&group.name),
             kind: group.kind.clone(),
             strategy: group.strategy.0,
-            order: match group.order {
-                Order::Total => Ordering::Total,
-                // A strategy with a single lane is totally ordered even if per-key order is requested.
-                Order::PerKey => group.strategy.0.traits.order,
-            },
+            order: group.ordering(),
             quorums: group.quorum_system(&members),
             observers: group.observers,
             volume: group.volume,

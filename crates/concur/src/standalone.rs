@@ -1,6 +1,7 @@
 //! Runs a single member with network listeners, either as a standalone process or embedded in an application.
 
 use crate::cluster::RunningMember;
+use crate::node_settings::{MEMBERS_KEY, format_node_list};
 use crate::{Finding, Member, Network, NodeList, Registry, RunError, Security, ServeOptions, System, Transport};
 use concur_core::StateMachine;
 use concur_kv::Kv;
@@ -16,6 +17,9 @@ use std::rc::Rc;
 impl System {
     /// Runs one member on this thread until `stop` completes. Calls `on_ready` once the member knows the leader of each of its groups, or
     /// is in contact with a quorum in leaderless ones.
+    ///
+    /// In a [node list](Self::node_list), empty nodes bootstrap only `default` and the primary namespace, and the rest of the system is
+    /// applied to the running cluster. A node with data takes only its [node settings](Self::node_settings) from the system.
     ///
     /// # Errors
     ///
@@ -53,8 +57,32 @@ impl System {
     pub(crate) fn serve_until(&self, name: &str, serve_options: &ServeOptions, owner: &mut Owner) -> Result<(), RunError> {
         serve_options.registry.install()?;
 
+        if self.node_list {
+            let node = self.listed_node(Some(name), serve_options)?;
+            return node.system.run_member(&node.name, &node.options, self, owner);
+        }
+        self.run_member(name, serve_options, self, owner)
+    }
+
+    /// Runs a member of a system without `node_list`. `file` is the system that the caller gave, from which this one may be derived.
+    fn run_member(&self, name: &str, serve_options: &ServeOptions, file: &Self, owner: &mut Owner) -> Result<(), RunError> {
+        let mut reported_settings = file.node_settings();
+        if let Some(list) = &serve_options.node_list {
+            reported_settings.insert(MEMBERS_KEY.into(), format_node_list(list.nodes.iter()));
+        }
+
+        let declared_cluster = file.node_list.then(|| file.declared_cluster());
+        // A declared namespace or route may use the program's own strategy, which the directory looks up by name.
+        let route_strategies = file.keyspaces.iter().flat_map(|keyspace| &keyspace.routes).filter_map(|route| route.decision_making);
+        for strategy in file.groups().map(|group| group.strategy).chain(route_strategies).filter(|_| file.node_list) {
+            crate::known_strategies::find_or_insert(strategy.0);
+        }
+
         let make_plan = || {
-            let plan = self.prepare_start(name, serve_options)?;
+            let mut plan = self.prepare_start(name, serve_options)?;
+            plan.node.reported_settings.clone_from(&reported_settings);
+            plan.node.declared_cluster.clone_from(&declared_cluster);
+
             let policy = match &serve_options.node_list {
                 Some(list) => StartPolicy::Enrol(list.enrolment_plan(self)),
                 None => StartPolicy::CheckMembers,
@@ -70,8 +98,8 @@ impl System {
     pub(crate) fn member_data_dir(&self, name: &str, options: &ServeOptions) -> PathBuf {
         match (&options.data_dir, &options.node_list) {
             (Some(data_dir), _) => data_dir.clone(),
-            (None, Some(_)) => NodeList::default_data_dir(self, name),
-            (None, None) => self.data_dir_of(name),
+            (None, None) if !self.node_list => self.data_dir_of(name),
+            (None, _) => NodeList::default_data_dir(self, name),
         }
     }
 

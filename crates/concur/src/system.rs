@@ -422,6 +422,10 @@ impl Namespace {
 
 impl System {
     pub(crate) fn read_levels(&self) -> BTreeMap<String, Freshness> {
+        // The directory has those of a node list.
+        if self.node_list {
+            return BTreeMap::new();
+        }
         let default_level = self.reads.map(|level| ("default".to_owned(), level));
         self.namespaces.iter().map(|namespace| (namespace.name.clone(), namespace.read_level())).chain(default_level).collect()
     }

@@ -1,6 +1,7 @@
 //! `concur serve --nodes`: bootstrap, growth, lost disks and retirement without an operator.
 
 mod adoption;
+mod from_file;
 mod relocation;
 
 use super::workload::Workload;

@@ -161,7 +161,7 @@ impl Cluster {
         self
     }
 
-    /// Makes [`cli`](Self::cli) log in as `root`, and a [`StartMode::NodeList`] cluster bootstrap with authentication.
+    /// Makes [`cli`](Self::cli) log in as `root`, and a list of nodes bootstrap with authentication.
     pub fn with_root_password(mut self) -> Self {
         std::fs::write(self.dir.join("root-password"), format!("{ROOT_PASSWORD}\n")).unwrap();
         self.has_root_password = true;

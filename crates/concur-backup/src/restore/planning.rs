@@ -113,6 +113,13 @@ pub fn restore_backup(mut config: NodeConfig, backup: &Backup, file_options: Fil
         ..RestorePlan::default()
     };
 
+    // The directory adopts these, so that later edits of a node's file change nothing.
+    for group in &config.groups {
+        if let Some(declared) = config.declared_cluster.as_ref().and_then(|cluster| cluster.namespace(&group.name)) {
+            plan.hosted.settings.insert(group.id, (0, declared.settings.clone()));
+        }
+    }
+
     let mut omissions = Vec::new();
     let regions = backup.renamed_regions();
     let fallback = policy_of(&config).placement_fallback;
@@ -147,6 +154,9 @@ pub fn restore_backup(mut config: NodeConfig, backup: &Backup, file_options: Fil
         if *settings != NamespaceSettings::default() {
             let mut settings = settings.clone();
             planner.drop_unknown_leaders(namespace, &mut settings);
+            if let Some((_, declared)) = plan.hosted.settings.get(&id) {
+                settings = settings.or(declared);
+            }
             plan.hosted.settings.insert(id, (0, settings));
         }
         add_file(&mut plan.files, &config, InspectedFile { id, path: file, info: SnapshotInfo::Concur(summary), allowed_regions })?;

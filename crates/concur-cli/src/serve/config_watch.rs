@@ -38,10 +38,10 @@ impl ServeArgs {
         });
     }
 
-    /// The checks of a start that need neither the node's data nor its ports.
+    /// The checks of a start that need neither the node's data nor its ports. The status of a node list follows a file that passes.
     fn validate_config_file(&self) -> Result<(), String> {
         let (system, name, _) = self.resolve().map_err(Failure::into_message)?;
-        if let Some(name) = name.filter(|name| system.members.iter().all(|member| member.name != *name)) {
+        if let Some(name) = name.filter(|name| !system.node_list && system.members.iter().all(|member| member.name != *name)) {
             return Err(format!("it has no member named {name}"));
         }
 
@@ -50,6 +50,10 @@ impl ServeArgs {
             for path in paths.into_iter().filter(|path| !path.as_os_str().is_empty()) {
                 File::open(path).map_err(|error| format!("cannot read {}: {error}", path.display()))?;
             }
+        }
+
+        if system.node_list {
+            system.report_as_edited_file();
         }
         Ok(())
     }

@@ -7,7 +7,7 @@ use concur::System;
 /// Whether the system has several members, none of which is reachable from other machines.
 pub(super) fn can_run(system: &System) -> bool {
     let is_local = |address: &String| address.is_empty() || concur_tls::is_loopback(address);
-    system.members.len() > 1 && system.members.iter().all(|member| is_local(&member.peer) && is_local(&member.client))
+    system.members.len() > 1 && system.addressed_members().iter().all(|member| is_local(&member.peer) && is_local(&member.client))
 }
 
 /// Runs every member until the process receives a shutdown signal.

@@ -23,7 +23,7 @@ use concur_proto::concur::admin::v1::{self as admin_pb, NamespaceHealth, Namespa
 use concur_proto::concur::v1::{GroupStatus, MemberStatus, StatusReply};
 use concur_proto::etcdserverpb as pb;
 use concur_proto::etcdserverpb::maintenance_client::MaintenanceClient;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use tokio::task::{JoinHandle, JoinSet};
 use tonic::Code;
 
@@ -52,6 +52,9 @@ pub struct NodeStatus {
     pub region: String,
     /// Its health, which does not depend on that of its namespaces.
     pub health: NodeHealth,
+    /// The keys of its configuration that only a restart changes, with their values in TOML syntax. Empty if the node is unreachable, runs
+    /// an earlier release, or the user is not an operator.
+    pub settings: BTreeMap<String, String>,
     /// Its name in configurations. That differs from `name` if it was added by address only.
     pub(crate) member_name: String,
     /// The etcd API's status response, or the error.
@@ -270,6 +273,7 @@ impl ClusterStatus {
                 indirect.push(node.name.clone());
             }
             node.adopt_health(report, &self.health.findings);
+            node.settings = report.settings.clone().into_iter().collect();
 
             if let Err(reason) = &node.etcd_status
                 && report.health() != NodeHealth::Unreachable
@@ -365,6 +369,7 @@ impl NodeStatus {
             endpoint,
             region: own_entry.map(|member| member.region.clone()).unwrap_or_default(),
             health: if etcd_status.is_ok() { NodeHealth::Healthy } else { NodeHealth::Unreachable },
+            settings: BTreeMap::new(),
             member_name: native.as_ref().map_or(name, |native| &native.name).into(),
             namespace_errors: node_errors(&etcd_status, native.as_ref(), listed_ids),
             etcd_status,

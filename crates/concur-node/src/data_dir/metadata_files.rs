@@ -169,6 +169,32 @@ pub fn stored_namespaces(data_dir: &Path) -> Vec<(String, bool)> {
     namespaces.map(|(name, description)| (name.to_owned(), description.contains(", order per-key,"))).collect()
 }
 
+/// The groups in the recorded cluster description, as they were first started; empty if there is none. Each takes its other options
+/// from `template`, and its strategy too if this program no longer has the first one.
+pub(crate) fn founding_groups(config: &NodeConfig, template: &GroupOptions) -> Result<Vec<GroupOptions>, NodeError> {
+    let text = std::fs::read_to_string(config.data_dir.join("system")).unwrap_or_default();
+    // The start reports a damaged description.
+    if !is_description(&text) {
+        return Ok(Vec::new());
+    }
+    let first_starts = GROUPS.read(&config.data_dir)?.unwrap_or_default();
+
+    let mut groups = Vec::new();
+    for (name, description) in text.lines().filter_map(|line| line.strip_prefix("namespace ")?.split_once(": strategy ")) {
+        let strategy_name = description.split_once(", order ").map_or(description, |(strategy, _)| strategy);
+        let first_start = first_starts.iter().find(|record| record.namespace == name);
+        groups.push(GroupOptions {
+            id: crate::ids::group_id(name),
+            name: name.into(),
+            kind: first_start.map(|record| record.kind.clone()).unwrap_or_default(),
+            strategy: (config.find_strategy)(strategy_name).unwrap_or(template.strategy),
+            order: if description.contains(", order per-key,") { Ordering::Partial } else { Ordering::Total },
+            ..template.clone()
+        });
+    }
+    Ok(groups)
+}
+
 fn write_cluster_description(dir: &mut DataDir, text: &str) -> Result<(), NodeError> {
     let path = dir.root().join("system");
     write_atomic(&path, text.as_bytes()).map_err(io(format!("cannot write {}", path.display())))?;

@@ -187,7 +187,7 @@ impl DirectoryHandle {
         }
         let present_id =
             |id: GroupId| reply.directory.live_namespaces().map(|(id, _)| id).find(|live| live.is_related_to(id)).unwrap_or(id);
-        reply.configured_settings = self.0.node.config.groups.iter().map(|group| (present_id(group.id), group.settings.clone())).collect();
+        reply.configured_settings = self.0.node.config.all_configured_settings().map(|(id, settings)| (present_id(id), settings)).collect();
         reply.default_settings.lead = Some(self.0.node.config.preferred_leaders.clone());
         reply.default_settings.quota_bytes = self.0.default_quota_bytes;
         reply
@@ -233,6 +233,7 @@ impl DirectoryHandle {
             let is_unlisted = |id| !directory.removed_ids.contains(id) && !directory.namespaces.contains_key(id);
             if self.0.node.config.groups.iter().any(|group| group.name == *name && is_unlisted(&group.id))
                 && directory.namespace(name).is_none()
+                && self.0.node.config.declared_cluster.is_none()
             {
                 return Err(DirectoryError::AlreadyExists(format!("the namespace `{name}` already exists in the configuration file")));
             }

@@ -139,6 +139,12 @@ impl Agent {
             is_leader,
             is_removed,
         };
+
+        // A region's jurisdictions could widen a rule. After a disk's first start, only an operator applies those of a node list's file.
+        let (config, identity) = (&self.context.node.config, &self.context.node.local_identity);
+        let is_registered = directory.nodes.get(&identity.name).is_some_and(|node| node.incarnation == identity.disk.incarnation);
+        let regions = if config.declared_cluster.is_some() && is_registered { Default::default() } else { config.jurisdictions.clone() };
+
         LocalNode {
             identity: own_node(&self.context, snapshot),
             incarnation: self.context.node.local_identity.disk.incarnation,
@@ -147,7 +153,7 @@ impl Agent {
             missing_extensions: missing_extensions(&self.context, directory, snapshot),
             // Every node is a member of the directory.
             out_of_space: snapshot.directory().map(LocalGroup::names_out_of_space).unwrap_or_default(),
-            regions: self.context.node.config.jurisdictions.clone(),
+            regions,
             running_jobs: self.running_jobs.clone(),
         }
     }

@@ -18,6 +18,8 @@ pub(crate) fn load_stored(config: &NodeConfig, identity: &ClusterIdentity, engin
     if is_adopted_founder {
         // A restore records no names for the namespaces of its configuration.
         namespaces.extend(config.groups.iter().map(|group| (group.name.clone(), group.order != Ordering::Total)));
+        let declared = config.declared_cluster.iter().flat_map(|declared| &declared.namespaces);
+        namespaces.extend(declared.map(|namespace| (namespace.name.clone(), namespace.is_per_key)));
     }
     for (namespace, is_per_key) in namespaces {
         let id = group_id(&namespace);

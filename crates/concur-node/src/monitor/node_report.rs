@@ -40,7 +40,14 @@ impl NodeReport<'_> {
             replicas: members.into_iter().map(|group| self.replica_status(group)).collect(),
             removed_replicas: removed.into_iter().map(|group| self.replica_status(group)).collect(),
             findings: findings.into_iter().map(Into::into).collect(),
+            settings: context.config.reported_settings.clone().into_iter().collect(),
+            has_unapplied_file: self.has_unapplied_file(),
         }
+    }
+
+    fn has_unapplied_file(&self) -> bool {
+        let Some(declared) = &self.directory.0.node.config.declared_cluster else { return false };
+        self.directory.local_copy().is_some_and(|directory| directory.primary_namespace().is_some() && declared.differs_from(&directory))
     }
 
     /// Assesses this report alone. Of its peers, the node knows only whether they are connected.
@@ -111,7 +118,8 @@ impl NodeReport<'_> {
         let is_listed = |name: &str| listing.nodes.keys().any(|listed| listed.eq_ignore_ascii_case(name));
         let (name, _) = directory.nodes.iter().find(|(name, node)| node.state == NodeState::Active && !is_listed(name))?;
 
-        let message = format!("its --nodes lacks {name}, so the listed nodes would found a second cluster if they all lost their disks");
+        let list = if self.directory.0.node.config.declared_cluster.is_some() { "list of nodes" } else { "--nodes" };
+        let message = format!("its {list} lacks {name}, so the listed nodes would found a second cluster if they all lost their disks");
         Some(Finding::new(Cause::ListOutdated, message).with_advice("restart it with the whole list"))
     }
 

@@ -11,7 +11,7 @@ use super::waiting_room::WaitingRoom;
 use crate::config::{NodeConfig, NodeListing, NodeMember};
 use crate::data_dir::enrolment_record::{EnrolmentRecord, EnrolmentStage};
 use crate::data_dir::lineage::LineageRecord;
-use crate::data_dir::metadata_files::invalid_data_error;
+use crate::data_dir::metadata_files::{founding_groups, invalid_data_error};
 use crate::directory::DirectoryHandle;
 use crate::error::NodeError;
 use crate::join::{JoinRecord, MembershipQuery};
@@ -99,10 +99,33 @@ impl<'a> Enrolment<'a> {
         if self.record.stage == EnrolmentStage::Empty {
             self.find_cluster(room, initial_data).await?;
         } else {
+            self.use_founding_groups()?;
             self.configure(None);
             self.claim_data(room).await?;
         }
         room.set_reason("opening the data directory".into());
+        Ok(())
+    }
+
+    /// Replaces the groups of a declared cluster with those that this disk has founded, so that no edit of the file changes them.
+    fn use_founding_groups(&mut self) -> Result<(), NodeError> {
+        let config = &*self.config;
+        let is_founder = self.record.promise.is_some();
+        let (Some(declared), Some(template), true) = (&config.declared_cluster, config.groups.first(), is_founder) else { return Ok(()) };
+        let mut groups = founding_groups(config, template)?;
+        if groups.is_empty() {
+            return Ok(());
+        }
+        if groups.iter().all(|group| group.id != config.primary_group) {
+            let difference = "`[etcd]` names a namespace that the cluster was not founded with, but its primary one cannot change".into();
+            return Err(NodeError::OtherSystem { path: config.data_dir.clone(), difference });
+        }
+
+        for group in &mut groups {
+            declared.apply_policies(group);
+            group.settings = config.configured_settings(group.id);
+        }
+        self.config.groups = groups;
         Ok(())
     }
 

@@ -174,6 +174,16 @@ pub struct NodeStatus {
     /// Its replicas that have learned of their removal, and are not erased yet. They are not among `replicas`.
     #[prost(message, repeated, tag = "8")]
     pub removed_replicas: ::prost::alloc::vec::Vec<ReplicaStatus>,
+    /// The keys of its configuration that only a restart changes, after its flags, with their values in TOML syntax. It has no secrets.
+    /// Empty if the node's release does not report them.
+    #[prost(map = "string, string", tag = "9")]
+    pub settings: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// Whether its file is a node list that has a namespace or a route that the cluster lacks, or another strategy or other quorums.
+    #[prost(bool, tag = "10")]
+    pub has_unapplied_file: bool,
 }
 /// One node's view of a namespace that it hosts.
 #[derive(Eq, Hash)]

@@ -7,7 +7,7 @@ use concur_core::internal::hash_field;
 use concur_kv_service::auth::reproducible_hash;
 use concur_node::start::InitialData;
 use concur_node::{NodeConfig, group_id, io};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::BufReader;
 
 /// Every founder restores its data directory, from an empty backup if it has no other. A password is thus part of the first state, and no
@@ -26,7 +26,9 @@ impl InitialData for InitialBackup<'_> {
     fn read(&mut self, config: &NodeConfig, seed: u64) -> Result<u64, OfflineError> {
         self.open_backups().map_err(io("cannot use --restore"))?;
         let manifests = BTreeSet::from_iter(self.files.iter().map(|backup| backup.manifest.to_string()));
-        let regions = format!("{:?}", self.system.regions);
+        // The regions of a declared cluster decide only where backups are restored. Without backups, the nodes' files may differ in them.
+        let needs_same_regions = config.declared_cluster.is_none() || !self.files.is_empty();
+        let regions = format!("{:?}", if needs_same_regions { self.system.regions.clone() } else { BTreeMap::new() });
         let mut hash = manifests.iter().chain([&regions]).fold(seed, |hash, text| hash_field(hash, text.as_bytes()));
         if let Some(grace) = self.list.strict_access {
             if self.list.root_password_file.is_none() && !self.backup.is_protected {

@@ -17,6 +17,33 @@ async fn wait_for<T>(mut attempt: impl AsyncFnMut() -> Option<T>) -> T {
 }
 
 #[tokio::test]
+async fn node_list_bootstraps_only_the_default_namespace_and_stores_its_settings() {
+    let member = |name: &str| concur::Member::new(name, concur_testkit::free_address(), concur_testkit::free_address());
+    let system = System {
+        node_list: true,
+        members: vec![member("a"), member("b"), member("c")],
+        lead: vec!["b".into()],
+        reads: Some(concur::Freshness::Causal),
+        namespaces: vec![concur::Namespace::new("orders")],
+        ..System::default()
+    };
+    let mut cluster = system.concur().await.unwrap();
+    cluster.restart_member("c").await.unwrap();
+
+    let directory = cluster.members()[0].directory();
+    let view = wait_for(async || {
+        let view = directory.send(DirectoryRequest::list()).await.ok()?;
+        view.namespace("default")?.is_on_every_node.then_some(view)
+    })
+    .await;
+    let settings = &view.namespace("default").unwrap().spec.settings;
+    assert_eq!(settings.lead, Some(vec!["b".into()]));
+    assert_eq!(settings.reads.as_deref(), Some("causal"));
+    assert!(view.namespace("orders").is_none());
+    cluster.stop().await.unwrap();
+}
+
+#[tokio::test]
 async fn namespace_is_created_moved_and_removed() {
     let system = System { network: Network::InProcess, peer_management: PeerManagement::Dynamic, ..System::default() };
     let cluster = system.concur().await.unwrap();

@@ -19,8 +19,16 @@ pub enum StartMode {
     ConfigFile,
     /// `--nodes`.
     NodeList,
+    /// `--config`, with the file at [`Cluster::config_path`], which has `node_list = true` and lists the members.
+    NodeListFile,
     /// `concur zookeeper`. Member `i` has the server id `i + 1`, and its client address serves the native API.
     ZooCfg,
+}
+
+impl StartMode {
+    fn has_shared_file(self) -> bool {
+        matches!(self, Self::ConfigFile | Self::NodeListFile)
+    }
 }
 
 impl Cluster {
@@ -60,13 +68,13 @@ impl Cluster {
         self.member_list(|i| self.peer_url(i))
     }
 
-    /// The file of [`StartMode::ConfigFile`]. A test may edit it, but a change of the setup writes it anew.
+    /// The file of [`StartMode::ConfigFile`] and [`StartMode::NodeListFile`]. A test may edit it, but a change of the setup writes it anew.
     pub fn config_path(&self) -> PathBuf {
         self.dir.join("system.toml")
     }
 
     pub(super) fn write_config_file(&self) {
-        if self.members.iter().all(|member| member.start_mode != StartMode::ConfigFile) {
+        if self.members.iter().all(|member| !member.start_mode.has_shared_file()) {
             return;
         }
         let address = |url: String| url.trim_start_matches("http://").to_owned();
@@ -76,7 +84,13 @@ impl Cluster {
             format!("[[members]]\nname = \"n{i}\"\n{region}peer = \"{peer}\"\nclient = \"{client}\"\n")
         };
         let member_tables: String = self.initial_members.iter().map(member_table).collect();
-        fs::write(self.config_path(), member_tables + &self.config_sections()).unwrap();
+        let mut sections = self.config_sections();
+        if self.members.iter().any(|member| member.start_mode == StartMode::NodeListFile) {
+            let header = "[system]\nnode_list = true\n";
+            sections =
+                if sections.contains("[system]\n") { sections.replacen("[system]\n", header, 1) } else { header.to_owned() + &sections };
+        }
+        fs::write(self.config_path(), member_tables + &sections).unwrap();
     }
 
     /// The flags with which an offline restore creates a member's data directory.
@@ -92,11 +106,12 @@ impl Cluster {
         let member = &self.members[i];
         let mode_flags = match member.start_mode {
             StartMode::ConfigFile => vec![self.config_flag()],
+            StartMode::NodeListFile => [self.config_flag()].into_iter().chain(self.root_password_flag()).collect(),
             StartMode::ZooCfg => return vec![self.write_zoo_cfg(i), "--native-address".into(), self.client_url(i)],
             StartMode::Flags => self.etcd_flags(i),
             StartMode::NodeList => self.node_list_flags(i),
         };
-        let region_flag = member.region.clone().filter(|_| member.start_mode != StartMode::ConfigFile).map(|region| ("--region", region));
+        let region_flag = member.region.clone().filter(|_| !member.start_mode.has_shared_file()).map(|region| ("--region", region));
         to_words(self.identity_flags(i).into_iter().chain(mode_flags).chain(region_flag))
     }
 
@@ -137,10 +152,12 @@ impl Cluster {
         if !sections.is_empty() {
             flags.push(("--config", self.write_member_file(i, "toml", &sections)));
         }
-        if self.has_root_password {
-            flags.push(("--root-password-file", self.dir.file("root-password")));
-        }
+        flags.extend(self.root_password_flag());
         flags
+    }
+
+    fn root_password_flag(&self) -> Option<Flag> {
+        self.has_root_password.then(|| ("--root-password-file", self.dir.file("root-password")))
     }
 
     /// Writes a member's `myid` and `zoo.cfg`, and returns the path of the latter.

@@ -1,0 +1,129 @@
+//! Reduces a system with [`node_list`](System::node_list) to the start of one node with a [`NodeList`](super::NodeList).
+//!
+//! The node bootstraps only `default` and the primary namespace. The rest of the file reaches the cluster when an operator applies it.
+
+use super::refusal;
+use crate::group_spec::GroupSpec;
+use crate::placement::spelling_of;
+use crate::{Execution, Goals, Member, Namespace, Quorums, RunError, ServeOptions, System};
+use concur_core::Ordering;
+use concur_directory::QuorumChoice;
+use concur_node::{DeclaredCluster, DeclaredNamespace};
+
+/// One node of a list.
+pub(crate) struct ListedNode {
+    pub(crate) name: String,
+    /// A system whose only member is this node, with the namespaces of a bootstrap.
+    pub(crate) system: System,
+    /// The options, with the list and the listen addresses.
+    pub(crate) options: ServeOptions,
+}
+
+impl System {
+    /// Checks that a node of this [node list](Self::node_list) may start, as [`serve`](Self::serve) does, and returns its name. `name` is
+    /// resolved as in [`NodeList::own_member`](crate::NodeList::own_member), so `None` selects this machine's node.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the system is invalid, if both or neither of the system and `options` list nodes, if the node is unknown, or if
+    /// [`NodeList::check`](crate::NodeList::check) rejects the list.
+    pub fn find_listed_node(&self, name: Option<&str>, options: &ServeOptions) -> Result<String, RunError> {
+        Ok(self.listed_node(name, options)?.name)
+    }
+
+    /// Tells the nodes of this process that their file now has this content, so that their status compares the cluster with it.
+    #[doc(hidden)]
+    pub fn report_as_edited_file(&self) {
+        self.declared_cluster().report_as_edited();
+    }
+
+    pub(crate) fn listed_node(&self, name: Option<&str>, options: &ServeOptions) -> Result<ListedNode, RunError> {
+        self.validate()?;
+        let node_error = |error| RunError::Node { name: name.unwrap_or("this node").into(), error };
+        let unusable_list = |reason: &str| node_error(refusal("cannot use the list of nodes", reason.into()));
+
+        let mut list = options.node_list.clone().unwrap_or_default();
+        if list.nodes.is_empty() && self.members.is_empty() {
+            return Err(unusable_list("the file has `node_list = true`, but no nodes. List them under `[[members]]`, or in --nodes"));
+        }
+        if !list.nodes.is_empty() && !self.members.is_empty() {
+            return Err(unusable_list("the file's `[[members]]` are the list already. Remove either them or --nodes"));
+        }
+        list.nodes.extend(self.addressed_members().into_iter().map(|member| (member.name, member.peer)));
+
+        let mut options = options.clone();
+        let member = list.own_member(self, name, &mut options)?;
+        let name = member.name.clone();
+        let system = self.bootstrap_system(member);
+        list.check(&system, &options).map_err(node_error)?;
+        options.node_list = Some(list);
+        Ok(ListedNode { name, system, options })
+    }
+
+    /// The node's own settings, and the namespaces that it may bootstrap. Their leaders, read levels and shares are left out, because
+    /// they would act on each node as a fallback for the directory's.
+    fn bootstrap_system(&self, own_member: Member) -> Self {
+        let bare_namespace = |namespace: &Namespace| Namespace {
+            decision_making: namespace.decision_making,
+            order: namespace.order,
+            volume: namespace.volume,
+            execution: namespace.execution,
+            quota_bytes: namespace.quota_bytes,
+            etcd_port: namespace.etcd_port,
+            ..Namespace::new(&namespace.name)
+        };
+        let primary = self.namespaces.iter().filter(|namespace| namespace.name == self.primary_name());
+
+        Self {
+            node_list: false,
+            members: vec![own_member],
+            quorum_size: 1,
+            namespaces: primary.map(bare_namespace).collect(),
+            keyspaces: Vec::new(),
+            voters: Vec::new(),
+            quorums: Quorums::Majority,
+            lead: Vec::new(),
+            reads: None,
+            share: 1,
+            txn_scope: String::new(),
+            goals: Goals::default(),
+            links: Vec::new(),
+            ..self.clone()
+        }
+    }
+
+    pub(crate) fn declared_cluster(&self) -> DeclaredCluster {
+        let prefixes = |keyspace: &crate::Keyspace| keyspace.routes.iter().map(|route| route.prefix.clone()).collect();
+        DeclaredCluster {
+            namespaces: self.groups().map(|group| self.declared_namespace(&group)).collect(),
+            keyspaces: self.keyspaces.iter().map(|keyspace| (keyspace.name.clone(), prefixes(keyspace))).collect(),
+        }
+    }
+
+    fn declared_namespace(&self, group: &GroupSpec) -> DeclaredNamespace {
+        let table = self.namespaces.iter().find(|namespace| namespace.name == group.name);
+        let is_member = |name: &String| self.members.iter().any(|member| member.name == *name);
+        let respell = |name: &String| if is_member(name) { name.clone() } else { spelling_of(name, &self.members).to_owned() };
+        let lead: Vec<String> = group.lead.as_ref().unwrap_or(&self.lead).iter().map(respell).collect();
+
+        let mut settings = group.settings();
+        settings.lead = Some(lead).filter(|lead| !lead.is_empty());
+        settings.reads = table.map(Namespace::read_level).or(self.reads).map(|level| level.to_string());
+
+        DeclaredNamespace {
+            name: group.name.clone(),
+            strategy: group.strategy.0,
+            is_per_key: group.ordering() != Ordering::Total,
+            quorums: match group.quorums {
+                Quorums::Majority => QuorumChoice::Majority,
+                Quorums::Counts { prepare, accept, fast } => {
+                    QuorumChoice::Sizes { prepare: prepare as u64, accept: accept as u64, fast: fast as u64 }
+                }
+                Quorums::ByRegion => QuorumChoice::ByRegion,
+            },
+            volume: group.volume,
+            executes_everywhere: group.execution == Execution::Everywhere,
+            settings,
+        }
+    }
+}
