@@ -19,6 +19,7 @@
 //! - [`DirectoryRequest`] and [`ClusterView`] are the forms of requests and replies in the public crates.
 //! - [`Goal`] says whether a request has been carried out, or what it waits for.
 //! - [`plan_step`] decides where namespaces should be.
+//! - [`apply::plan_changes`] finds the requests that bring a cluster to a configuration file.
 //! - [`hosting_action`] tells a node when to start or erase its copy of a namespace.
 //! - [`next_change`] and [`next_directory_change`] tell a leader how to bring its group closer to the target.
 //! - [`Erasure`] and [`UnscrubbedCopy`] tell a node when to scrub its files.
@@ -38,6 +39,7 @@
 mod admin;
 mod agent;
 pub mod alarms;
+pub mod apply;
 mod audit;
 mod bootstrap;
 mod cluster_identity;

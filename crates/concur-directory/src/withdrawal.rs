@@ -120,7 +120,7 @@ impl Directory {
         self.previous_placements.get(&id).cloned().or_else(|| pinned_move.map(Namespace::present_placement))
     }
 
-    fn is_placed(&self, namespace: &Namespace) -> bool {
+    pub(crate) fn is_placed(&self, namespace: &Namespace) -> bool {
         let voters = namespace.voters();
         let region_of = |name: &String| self.nodes.get(name).map(|node| &node.region);
         let is_minority = |name| 2 * voters.iter().filter(|other| region_of(other) == region_of(name)).count() < voters.len();

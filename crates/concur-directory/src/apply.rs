@@ -1,0 +1,36 @@
+//! Plans the steps from a running cluster to its description, for `concur diff` and `concur apply`.
+//!
+//! [`plan_changes`] compares a [`ClusterSpec`] with a listing of the directory. It compares *intent*, so the cluster's own moves,
+//! substitute voters and elections are no differences. It then *rehearses* each change on a model of the directory, with the functions
+//! that the nodes run. The rehearsal finds invalid requests before any is sent, and shows every configuration on the way.
+//!
+//! A plan has no state. [`Rollout`] plans again before each step, and checks that the new plan is a part of the approved one. An
+//! interrupted rollout is therefore continued by starting another.
+//!
+//! Nothing here removes a namespace, changes a node or touches a user.
+
+mod consent;
+mod creation;
+mod differences;
+mod layout;
+mod model;
+mod nodes;
+mod path;
+mod plan;
+mod planner;
+mod rollout;
+mod settled;
+mod spec;
+mod step;
+
+pub use consent::{Consent, InvalidConsent, Risk};
+pub use differences::Difference;
+pub use layout::{Layout, Replica, Tolerance};
+pub use plan::{ChangePlan, PlanError, PlannedChange};
+pub use planner::{Observation, plan_changes};
+pub use rollout::{Instruction, Rollout};
+pub use spec::{ClusterSpec, DesiredGroup, DesiredKeyspace, DesiredNamespace, DesiredRoute, Voters};
+pub use step::{Action, Step, Subject};
+
+/// Looks up a strategy by name.
+pub type FindStrategy = fn(&str) -> Option<concur_core::Strategy>;

@@ -1,0 +1,116 @@
+//! The risks of a change, and the consent that an operator gives for each by name.
+
+use super::spec::read_level;
+use crate::NamespaceSettings;
+use concur_core::Freshness;
+use std::collections::BTreeSet;
+use std::fmt;
+use std::str::FromStr;
+
+/// The region in the consent for lifting a residency rule.
+const ANY_REGION: &str = "any";
+
+/// An operator's consent to one risk of one namespace or keyspace. Its text form is the value of `--allow`.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
+pub enum Consent {
+    /// `residency:NAME=REGION`: the data may go to a region that its rule excludes today.
+    Residency {
+        /// The namespace or the keyspace.
+        name: String,
+        /// The region, or `any` if the rule is lifted.
+        region: String,
+    },
+    /// `tolerance:NAME`: a step may lower the number of node or region failures that it survives.
+    Tolerance(String),
+    /// `clients:NAME`: its clients may lose a port or a transaction scope, get weaker reads, or be refused writes by a quota.
+    Clients(String),
+}
+
+/// A reason why a change needs consent.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Risk {
+    /// The consent.
+    pub consent: Consent,
+    /// The reason, as a sentence without a full stop.
+    pub reason: String,
+}
+
+/// A text that is not a [`Consent`].
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0:?} is not a consent; expected residency:NAME=REGION, tolerance:NAME or clients:NAME")]
+pub struct InvalidConsent(String);
+
+impl fmt::Display for Consent {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Residency { name, region } => write!(f, "residency:{name}={region}"),
+            Self::Tolerance(name) => write!(f, "tolerance:{name}"),
+            Self::Clients(name) => write!(f, "clients:{name}"),
+        }
+    }
+}
+
+impl FromStr for Consent {
+    type Err = InvalidConsent;
+
+    fn from_str(text: &str) -> Result<Self, InvalidConsent> {
+        let invalid = || InvalidConsent(text.into());
+        let (kind, subject) = text.trim().split_once(':').ok_or_else(invalid)?;
+        match (kind, subject.split_once('=')) {
+            ("residency", Some((name, region))) if !name.is_empty() && !region.is_empty() => {
+                Ok(Self::Residency { name: name.into(), region: region.into() })
+            }
+            ("tolerance", None) if !subject.is_empty() => Ok(Self::Tolerance(subject.into())),
+            ("clients", None) if !subject.is_empty() => Ok(Self::Clients(subject.into())),
+            _ => Err(invalid()),
+        }
+    }
+}
+
+/// A risk for each region that a rule newly allows. `None` allows any region.
+pub(super) fn residency_risks(name: &str, before: Option<&BTreeSet<String>>, after: Option<&BTreeSet<String>>) -> Vec<Risk> {
+    let risk = |region: &str, reason: String| Risk { consent: Consent::Residency { name: name.into(), region: region.into() }, reason };
+    match (before, after) {
+        (None, _) => Vec::new(),
+        (Some(_), None) => vec![risk(ANY_REGION, format!("{name} loses its residency rule, so its data may go to any region"))],
+        (Some(before), Some(after)) => {
+            let new_regions = after.difference(before);
+            new_regions
+                .map(|region| risk(region, format!("the data of {name} may go to {region}, which its rule excludes today")))
+                .collect()
+        }
+    }
+}
+
+/// The risks for clients if the `present` settings get the `changed` values.
+pub(super) fn setting_risks(name: &str, present: &NamespaceSettings, changed: &NamespaceSettings, used_bytes: Option<u64>) -> Vec<Risk> {
+    let mut reasons = Vec::new();
+    for (port, new_port) in [(present.etcd_port(), changed.etcd_port), (present.zookeeper_port(), changed.zookeeper_port)] {
+        if let (Some(port), Some(_)) = (port, new_port) {
+            reasons.push(format!("the clients of {name} lose the port {port}"));
+        }
+    }
+    if let (Some(old_level), Some(new_level)) = (read_level(present), read_level(changed))
+        && !implies(new_level, old_level)
+    {
+        reasons.push(format!("the reads of {name} that name no level become {new_level} instead of {old_level}"));
+    }
+    if let (Some(quota), Some(used)) = (changed.quota_bytes, used_bytes)
+        && quota < used
+    {
+        reasons.push(format!("{name} holds {used} bytes, which exceeds the new quota, so it will refuse writes"));
+    }
+    reasons.into_iter().map(|reason| Risk { consent: Consent::Clients(name.into()), reason }).collect()
+}
+
+/// Whether a read level gives every guarantee of another.
+fn implies(level: Freshness, other: Freshness) -> bool {
+    match (level, other) {
+        (Freshness::Strong, _) | (_, Freshness::Eventual) => true,
+        (Freshness::Bounded(staleness), Freshness::Bounded(other_staleness)) => staleness <= other_staleness,
+        (Freshness::Causal, Freshness::Monotonic | Freshness::ReadYourWrites) => true,
+        _ => level == other,
+    }
+}

@@ -1,0 +1,276 @@
+//! [`Model`] is a directory that is rebuilt from a listing, and on which changes are rehearsed.
+//!
+//! It runs the nodes' own functions, but without delays: a learner catches up at once, and a leaver erases its copy at once.
+
+use super::spec::{is_live, present_observers};
+use super::{FindStrategy, Layout, Replica, Tolerance};
+use crate::commands::new_namespace;
+use crate::route::ShardName;
+use crate::state::Listing;
+use crate::{
+    Availability, ClusterView, Command, Directory, DirectoryError, DirectoryRequest, Environment, GroupReport, Holder, Namespace,
+    NamespaceView, Node, Placement, QuorumChoice, Region, Route, next_change, plan_step,
+};
+use concur_core::internal::fnv1a;
+use concur_core::{GroupId, ReplicaId};
+use concur_peers::{Change, Configuration, FEATURE_LEVEL, Member, Role};
+use std::collections::BTreeSet;
+
+/// The incarnation of every disk.
+pub(super) const INCARNATION: u64 = 1;
+/// The maximum number of changes in one move. Replacing nine voters and 32 observers takes fewer than 200.
+const MOVE_CHANGES_MAX: usize = 512;
+
+#[derive(Debug, Clone)]
+pub(super) struct Model {
+    pub(super) directory: Directory,
+    pub(super) environment: Environment,
+}
+
+impl Model {
+    /// A cluster without nodes.
+    pub(super) fn empty(find_strategy: FindStrategy) -> Self {
+        let environment = Environment {
+            find_strategy,
+            availability: Availability::default(),
+            cluster_id: 1,
+            feature_level: FEATURE_LEVEL,
+            primary_group: GroupId(0),
+            initial_commands: Vec::new(),
+            has_stores: true,
+        };
+        Self { directory: Directory::default(), environment }
+    }
+
+    pub(super) fn of(view: &ClusterView, find_strategy: FindStrategy) -> Self {
+        let mut model = Self::empty(find_strategy);
+        for region in &view.regions {
+            model.directory.regions.insert(region.name.clone(), Region { jurisdictions: region.jurisdictions.iter().cloned().collect() });
+        }
+        for node in &view.nodes {
+            let entry = Node {
+                peer: node.peer.clone(),
+                client: node.client.clone(),
+                region: node.region.clone(),
+                state: node.state,
+                incarnation: if node.has_joined { INCARNATION } else { 0 },
+                is_explicit: true,
+                ..Node::default()
+            };
+            model.directory.nodes.insert(node.name.clone(), entry);
+            if !node.is_reachable {
+                model.environment.availability.unreachable.insert(node.name.clone());
+            }
+        }
+
+        for namespace in view.namespaces.iter().filter(|namespace| is_live(namespace)) {
+            model.add_namespace(namespace);
+        }
+        for keyspace in &view.keyspaces {
+            let routes = keyspace.routes.iter().filter_map(|route| {
+                let id = ShardName::parse(route.shards.first()?)?.route_id;
+                let shard_count = route.shards.len() as u32;
+                Some(Route { id, prefix: route.prefix.clone(), shard_count, has_stores: true, is_removing: route.is_removing })
+            });
+            model.directory.keyspaces.insert(keyspace.name.clone(), routes.collect());
+        }
+        model
+    }
+
+    /// The regions and the nodes, with only one namespace. A rehearsal then takes the same time in a cluster of any size. The nodes' loads
+    /// are lost, but they only decide between nodes that give the same tolerance.
+    pub(super) fn isolate(&self, id: GroupId) -> Self {
+        let directory = Directory {
+            regions: self.directory.regions.clone(),
+            nodes: self.directory.nodes.clone(),
+            listings: self.directory.listings.clone(),
+            preferred_voters: self.directory.preferred_voters.clone(),
+            namespaces: [(id, self.namespace(id).clone())].into(),
+            ..Directory::default()
+        };
+        Self { directory, environment: self.environment.clone() }
+    }
+
+    /// The nodes that are unreachable, or have no disk.
+    pub(super) fn missing_nodes(&self) -> BTreeSet<&String> {
+        let without_disk = self.directory.nodes.iter().filter(|(_, node)| !node.has_disk()).map(|(name, _)| name);
+        without_disk.chain(&self.environment.availability.unreachable).collect()
+    }
+
+    /// The same cluster after its missing nodes have returned.
+    pub(super) fn healed(&self) -> Self {
+        let mut model = self.clone();
+        model.environment.availability = Availability::default();
+        for node in model.directory.nodes.values_mut() {
+            node.incarnation = INCARNATION;
+        }
+        model
+    }
+
+    pub(super) fn namespace(&self, id: GroupId) -> &Namespace {
+        &self.directory.namespaces[&id]
+    }
+
+    /// Validates and records a request.
+    pub(super) fn send(&mut self, request: DirectoryRequest) -> Result<(), DirectoryError> {
+        let unused_id = fnv1a((self.directory.namespaces.len() as u64).to_le_bytes());
+        let (request, _) = request.into_parts(unused_id);
+        match self.directory.prepare(request, &self.environment)? {
+            Some(command) => self.execute(command),
+            None => Ok(()),
+        }
+    }
+
+    /// Begins a namespace's next epoch.
+    pub(super) fn reconfigure(&mut self, id: GroupId, change: &Change) -> Result<(), DirectoryError> {
+        let namespace = self.namespace(id);
+        let configuration = namespace.configuration.next(change, self.environment.find_strategy);
+        let configuration = configuration.map_err(|error| DirectoryError::Impossible(error.to_string()))?;
+        let report = GroupReport { id, name: namespace.name.clone(), is_per_key: namespace.is_per_key, configuration };
+        self.execute(Command::Report(report))?;
+
+        for (node, holder) in self.namespace(id).holders.clone() {
+            if let Holder::Leaver(epoch) = holder {
+                self.execute(Command::ConfirmErase { id, node, epoch })?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes the changes that the planner and a namespace's leader would make, and returns the tolerance after each.
+    pub(super) fn settle(&mut self, id: GroupId) -> Result<Vec<Tolerance>, DirectoryError> {
+        let mut tolerances = Vec::new();
+        for _ in 0..MOVE_CHANGES_MAX {
+            if let Some(change) = self.next_change(id) {
+                self.reconfigure(id, &change)?;
+                tolerances.push(self.tolerance(id));
+                continue;
+            }
+            let planned_move = plan_step(&self.directory, &self.environment.availability);
+            let Some(planned_move) = planned_move.filter(|planned_move| planned_move.id == id) else { return Ok(tolerances) };
+            self.execute(Command::Place { id, generation: self.namespace(id).generation, target: planned_move.target })?;
+        }
+        Err(DirectoryError::Impossible("its members would never stop changing".into()))
+    }
+
+    /// A strategy that only the nodes' program knows is taken to have majority quorums.
+    pub(super) fn tolerance(&self, id: GroupId) -> Tolerance {
+        let configuration = &self.namespace(id).configuration;
+        let find = self.environment.find_strategy;
+        let strategy = find(&configuration.strategy).or_else(|| find(concur_peers::FIRST_STRATEGIES[0]));
+        strategy.map(|strategy| Tolerance::of(configuration, &strategy)).unwrap_or_default()
+    }
+
+    pub(super) fn layout(&self, id: GroupId, lead: Option<&Vec<String>>) -> Layout {
+        let namespace = self.namespace(id);
+        let replicas = |votes: bool| {
+            let members = namespace.configuration.members.iter().filter(|member| member.role.votes() == votes);
+            members.map(|member| Replica { name: member.name.clone(), region: member.region.clone(), weight: member.weight }).collect()
+        };
+        let is_planned = match self.directory.is_on_every_node(id) {
+            true => self.directory.preferred_voters.is_empty(),
+            false => namespace.spec.placement != Placement::Pinned,
+        };
+        Layout {
+            strategy: namespace.configuration.strategy.clone(),
+            quorums: QuorumChoice::of(&namespace.configuration),
+            voters: replicas(true),
+            observers: replicas(false),
+            lead: lead.cloned().unwrap_or_default(),
+            tolerance: self.tolerance(id),
+            rule: namespace.spec.regions.clone(),
+            is_planned,
+        }
+    }
+
+    /// Makes a namespace the primary one and, in a node list, the one that is on every node.
+    pub(super) fn make_primary(&mut self, id: GroupId, is_on_every_node: bool) {
+        if let Some(namespace) = self.directory.namespaces.get_mut(&id) {
+            namespace.configuration.directory_founders = namespace.configuration.members.clone();
+        }
+        self.environment.primary_group = id;
+        if is_on_every_node {
+            self.directory.listings = self.directory.nodes.keys().map(|name| (name.clone(), Listing::Listed)).collect();
+        }
+    }
+
+    pub(super) fn execute(&mut self, command: Command) -> Result<(), DirectoryError> {
+        self.directory.change(command, &crate::Author::default())
+    }
+
+    fn next_change(&self, id: GroupId) -> Option<Change> {
+        let namespace = self.namespace(id);
+        let unreachable = &self.environment.availability.unreachable;
+        let reachable: BTreeSet<String> = self.directory.nodes.keys().filter(|name| !unreachable.contains(*name)).cloned().collect();
+
+        let promotion = || {
+            let learner = namespace.configuration.members.iter().find(|member| matches!(member.role, Role::Promised { .. }))?;
+            Some(Change::Promote { id: learner.id, incarnation: 0 })
+        };
+        let primary_change = || {
+            let change = self.directory.next_primary_change(&namespace.configuration, &reachable, &BTreeSet::new());
+            change.filter(|_| self.directory.is_on_every_node(id))
+        };
+        let mut change = next_change(&self.directory, namespace, &reachable).or_else(promotion).or_else(primary_change)?;
+        if let Change::Promote { incarnation, .. } | Change::Swap { incarnation, .. } = &mut change {
+            *incarnation = INCARNATION;
+        }
+        Some(change)
+    }
+
+    fn add_namespace(&mut self, view: &NamespaceView) {
+        let configuration = self.configuration_of(view);
+        let report = GroupReport { id: view.id, name: view.name.clone(), is_per_key: view.is_per_key, configuration };
+        let mut namespace = new_namespace(report, view.spec.clone(), Holder::Member);
+        if !view.target.is_empty() {
+            namespace.target = Some(view.target.iter().cloned().collect());
+        }
+        namespace.add_holders();
+        self.directory.namespaces.insert(view.id, namespace);
+
+        if view.is_primary {
+            self.make_primary(view.id, view.is_on_every_node);
+            self.directory.preferred_voters.clone_from(&view.preferred_voters);
+        }
+    }
+
+    /// The listing has no replica ids, so the members are numbered by name.
+    fn configuration_of(&self, view: &NamespaceView) -> Configuration {
+        let names: BTreeSet<&String> = view.voters.iter().chain(&view.learners).collect();
+        let id_of = |name: &String| names.iter().position(|member| *member == name).map(|index| ReplicaId(index as u8));
+        let observers = present_observers(view);
+        let mut replaced_voters = view.replaced_voters.iter();
+
+        let mut members = Vec::new();
+        for (index, &name) in names.iter().take(concur_core::REPLICAS_MAX).enumerate() {
+            let role = if view.voters.contains(name) {
+                Role::Voter
+            } else if observers.contains(name) {
+                Role::Observer
+            } else {
+                Role::Promised { replaces: replaced_voters.next().and_then(id_of) }
+            };
+            let node = self.directory.nodes.get(name).cloned().unwrap_or_default();
+            members.push(Member {
+                id: ReplicaId(index as u8),
+                name: name.clone(),
+                role,
+                weight: view.weights.get(name).copied().unwrap_or(1),
+                incarnation: if role.votes() { INCARNATION } else { 0 },
+                peer: node.peer,
+                client: node.client,
+                region: node.region,
+                member_id: 0,
+            });
+        }
+
+        let mut configuration = Configuration::initial(&view.strategy, members);
+        configuration.kind.clone_from(&view.kind);
+        configuration.allowed_regions = self.directory.allowed_regions(&view.spec.regions).map(Vec::from_iter);
+        if let Change::Quorums { counts, by_region } = view.quorums.change() {
+            configuration.counts = counts;
+            configuration.quorums_by_region = by_region;
+        }
+        configuration
+    }
+}

@@ -1,0 +1,490 @@
+//! [`plan_changes`] compares each region, namespace and route, and rehearses its change.
+
+use super::consent::{residency_risks, setting_risks};
+use super::differences::{UNSET, changed_settings, describe_names, group_differences, new_values};
+use super::model::Model;
+use super::nodes::compare_nodes;
+use super::path::{Path, Rehearsal, best_path, placement_action, placement_key};
+use super::spec::{ClusterSpec, DesiredGroup, DesiredKeyspace, DesiredNamespace, DesiredRoute, Voters, is_live, kind_name};
+use super::{Action, ChangePlan, Consent, Difference, FindStrategy, PlanError, PlannedChange, Risk, Subject, Tolerance};
+use crate::{ClusterView, DirectoryError, Goal, NamespaceSettings, NamespaceState, NamespaceView, Progress, RouteView};
+use concur_core::GroupId;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// What a plan knows about a running cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Observation {
+    /// A listing of the directory.
+    pub view: ClusterView,
+    /// The size of those namespaces whose size is known.
+    pub used_bytes: BTreeMap<String, u64>,
+}
+
+impl From<ClusterView> for Observation {
+    fn from(view: ClusterView) -> Self {
+        Self { view, used_bytes: BTreeMap::new() }
+    }
+}
+
+/// Plans the changes from a running cluster to `spec`: first regions, then creations, then one namespace at a time, the primary one last.
+///
+/// # Errors
+///
+/// [`PlanError::Invalid`] if the cluster cannot get there, and [`PlanError::NotReady`] if the listing is no basis for a plan.
+pub fn plan_changes(spec: &ClusterSpec, observation: &Observation, find_strategy: FindStrategy) -> Result<ChangePlan, PlanError> {
+    let view = &observation.view;
+    if let Some(outage) = view.directory_outage() {
+        return Err(PlanError::NotReady(outage));
+    }
+    let node_differences = compare_nodes(spec, view)?;
+    let mut planner = Planner { spec, observation, model: Model::of(view, find_strategy) };
+
+    let mut changes = Vec::new();
+    for (name, jurisdictions) in &spec.regions {
+        changes.extend(planner.plan_region(name, jurisdictions)?);
+    }
+    for namespace in &spec.namespaces {
+        changes.extend(planner.plan_namespace(namespace)?);
+    }
+    for keyspace in &spec.keyspaces {
+        changes.extend(planner.plan_keyspace(keyspace)?);
+    }
+    changes.sort_by_key(|change| rank(change, view));
+    Ok(ChangePlan { changes, unmanaged: unmanaged_subjects(spec, view), node_differences })
+}
+
+/// The position of a change in the plan.
+fn rank(change: &PlannedChange, view: &ClusterView) -> u8 {
+    match &change.subject {
+        Subject::Region(_) => 0,
+        _ if change.before.is_none() => 1,
+        Subject::Namespace(name) if view.namespace(name).is_some_and(|namespace| namespace.is_primary) => 3,
+        _ => 2,
+    }
+}
+
+fn unmanaged_subjects(spec: &ClusterSpec, view: &ClusterView) -> Vec<Subject> {
+    let mut subjects = Vec::new();
+    for namespace in view.namespaces.iter().filter(|namespace| is_live(namespace) && namespace.keyspace.is_none()) {
+        if spec.namespaces.iter().all(|desired| desired.name != namespace.name) {
+            subjects.push(Subject::Namespace(namespace.name.clone()));
+        }
+    }
+    for keyspace in &view.keyspaces {
+        let Some(desired) = spec.keyspaces.iter().find(|desired| desired.name == keyspace.name) else {
+            subjects.push(Subject::Keyspace(keyspace.name.clone()));
+            continue;
+        };
+        for route in keyspace.routes.iter().filter(|route| !route.is_removing) {
+            if desired.routes.iter().all(|desired| desired.prefix != route.prefix) {
+                subjects.push(Subject::Route { keyspace: keyspace.name.clone(), prefix: route.prefix.clone() });
+            }
+        }
+    }
+    subjects
+}
+
+struct Planner<'a> {
+    spec: &'a ClusterSpec,
+    observation: &'a Observation,
+    /// The cluster, with the regions, creations and settings that have been planned so far.
+    model: Model,
+}
+
+impl Planner<'_> {
+    fn plan_region(&mut self, name: &str, jurisdictions: &BTreeSet<String>) -> Result<Option<PlannedChange>, PlanError> {
+        let present = self.model.directory.regions.get(name).map(|region| &region.jurisdictions);
+        if present.is_some_and(|present| jurisdictions.is_empty() || present == jurisdictions) {
+            return Ok(None);
+        }
+        let mut change = PlannedChange::new(Subject::Region(name.into()));
+        let from = present.map(describe_names).unwrap_or_default();
+        change.differences.push(Difference { key: "jurisdictions", from, to: describe_names(jurisdictions) });
+
+        let before = self.model.directory.clone();
+        self.add_request(&mut change, Action::DeclareRegion { jurisdictions: jurisdictions.iter().cloned().collect() }, None)?;
+
+        // A region's first jurisdictions widen every rule that names one of them, also in namespaces that the file omits.
+        for (_, namespace) in before.live_namespaces() {
+            let owner = before.keyspace_of(&namespace.name).unwrap_or(&namespace.name);
+            let allowed_before = before.allowed_regions(&namespace.spec.regions);
+            let allowed_after = self.model.directory.allowed_regions(&namespace.spec.regions);
+            change.add_risks(residency_risks(owner, allowed_before.as_ref(), allowed_after.as_ref()));
+        }
+        Ok(Some(change))
+    }
+
+    fn plan_namespace(&mut self, desired: &DesiredNamespace) -> Result<Option<PlannedChange>, PlanError> {
+        let view = &self.observation.view;
+        let mut change = PlannedChange::new(Subject::Namespace(desired.name.clone()));
+        let goal = desired.group.clone().normalised();
+        let present = view.namespace(&desired.name);
+        match present {
+            Some(present) => {
+                check_immutable_fields(&change.subject, present, desired)?;
+                self.plan_groups(&mut change, &[present], &goal)?;
+            }
+            None => {
+                let settings = goal.settings_beyond(&self.node_defaults(view.default_settings.lead.clone()));
+                self.plan_creation(&mut change, desired.creation(settings.clone()), &DesiredGroup { settings, ..goal })?;
+            }
+        }
+        self.plan_txn_scope(&mut change, present, desired)?;
+        Ok((!change.steps.is_empty()).then_some(change))
+    }
+
+    fn plan_keyspace(&mut self, desired: &DesiredKeyspace) -> Result<Vec<PlannedChange>, PlanError> {
+        let present = self.observation.view.keyspace(&desired.name);
+        let mut changes = Vec::new();
+        if present.is_none() {
+            let mut change = PlannedChange::new(Subject::Keyspace(desired.name.clone()));
+            change.differences.push(Difference { key: "name", from: String::new(), to: desired.name.clone() });
+            self.add_request(&mut change, Action::CreateKeyspace, Some("name"))?;
+            changes.push(change);
+        }
+
+        for route in &desired.routes {
+            let mut change = PlannedChange::new(Subject::Route { keyspace: desired.name.clone(), prefix: route.prefix.clone() });
+            let goal = route.group.clone().normalised();
+            match present.and_then(|keyspace| keyspace.route(&route.prefix)) {
+                Some(present_route) => self.plan_route(&mut change, present_route, route, &goal)?,
+                None => {
+                    let settings = goal.settings_beyond(&self.node_defaults(None));
+                    change.differences.push(Difference { key: "shards", from: String::new(), to: route.shard_count.to_string() });
+                    self.plan_creation(&mut change, route.creation(settings.clone()), &DesiredGroup { settings, ..goal })?;
+                }
+            }
+            if !change.steps.is_empty() {
+                changes.push(change);
+            }
+        }
+        Ok(changes)
+    }
+
+    fn plan_route(
+        &mut self,
+        change: &mut PlannedChange,
+        present: &RouteView,
+        desired: &DesiredRoute,
+        goal: &DesiredGroup,
+    ) -> Result<(), PlanError> {
+        let subject = change.subject.clone();
+        let shard_count = present.shards.len();
+        if present.is_removing {
+            return Err(PlanError::NotReady(format!("the {subject} is being removed; retry when it is gone, or omit it from the file")));
+        }
+        if shard_count != desired.shard_count as usize {
+            let reason =
+                format!("its number of shards is fixed at {shard_count}; to get more, copy the keyspace with `concur keyspace copy`");
+            return Err(PlanError::invalid(&subject, Some("shards"), reason));
+        }
+
+        let view = &self.observation.view;
+        let shards: Option<Vec<&NamespaceView>> = present.shards.iter().map(|name| view.namespace(name).filter(|it| is_live(it))).collect();
+        let shards =
+            shards.ok_or_else(|| PlanError::NotReady(format!("the {subject} is only partly restored; restore its other shards")))?;
+        self.plan_groups(change, &shards, goal)?;
+
+        if change.steps.is_empty() && (present.ready_count as usize) < shard_count {
+            change.steps.push(subject.step(Action::Await(format!("{} of {shard_count} shards are ready", present.ready_count))));
+        }
+        Ok(())
+    }
+
+    /// Plans a new namespace or route. It begins with majority quorums, so custom ones are a change like any other.
+    fn plan_creation(&mut self, change: &mut PlannedChange, action: Action, goal: &DesiredGroup) -> Result<(), PlanError> {
+        change.differences.extend(new_values(goal));
+        let step = change.subject.step(action);
+        let known_ids: BTreeSet<GroupId> = self.model.directory.namespaces.keys().copied().collect();
+        if let Some(request) = step.request()
+            && self.model.send(request.clone()).is_err()
+        {
+            let mut healed = self.model.healed();
+            healed.send(request).map_err(|error| PlanError::invalid(&change.subject, creation_key(&error, goal), error))?;
+            change.obstacle = Some(self.describe_missing_nodes());
+            self.model.directory.namespaces = healed.directory.namespaces;
+            self.model.directory.keyspaces = healed.directory.keyspaces;
+        }
+        change.steps.push(step);
+
+        let new_ids = self.model.directory.namespaces.keys().filter(|id| !known_ids.contains(id));
+        let groups: Vec<Rehearsal> = new_ids.map(|id| Rehearsal::new(self.model.isolate(*id), *id)).collect();
+        let path = self.find_path(change, &groups, goal, None)?;
+        record_path(change, path, goal);
+        Ok(())
+    }
+
+    /// Plans the change of one namespace, or of all shards of a route.
+    fn plan_groups(&mut self, change: &mut PlannedChange, namespaces: &[&NamespaceView], goal: &DesiredGroup) -> Result<(), PlanError> {
+        let view = &self.observation.view;
+        let subject = change.subject.clone();
+        let mut needs_placement = false;
+        let mut settings = NamespaceSettings::default();
+        for namespace in namespaces {
+            let present = DesiredGroup::of(view, namespace, self.spec.default_quota_bytes);
+            check_kind_of_voters(&subject, &present, goal)?;
+            for difference in group_differences(&present, goal) {
+                if !change.differences.contains(&difference) && !(namespace.is_on_every_node && difference.key == "observers") {
+                    change.differences.push(difference);
+                }
+            }
+            needs_placement |= goal.voters.is_some() && goal.voters != present.voters;
+            needs_placement |= goal.regions.is_some() && goal.regions != present.regions;
+
+            let changed = changed_settings(&present.settings, &goal.settings);
+            let used_bytes = self.observation.used_bytes.get(&namespace.name).copied();
+            change.add_risks(setting_risks(subject.name(), &present.settings, &changed, used_bytes));
+            settings = settings.or(&changed);
+
+            let allowed_before = self.model.directory.allowed_regions(&namespace.spec.regions);
+            let allowed_after = self.model.directory.allowed_regions(goal.regions.as_ref().unwrap_or(&namespace.spec.regions));
+            change.add_risks(residency_risks(subject.name(), allowed_before.as_ref(), allowed_after.as_ref()));
+        }
+
+        // The cluster's own moves are no drift, but a change must not begin in the middle of one.
+        let has_differences = !change.differences.is_empty();
+        let is_awaited = |namespace: &NamespaceView| self.has_unfinished_order(namespace) || (has_differences && is_moving(namespace));
+        let awaited = namespaces.iter().find(|namespace| is_awaited(namespace) && !(needs_placement && self.is_stuck(namespace)));
+        if !has_differences && awaited.is_none() {
+            return Ok(());
+        }
+        if let Some(namespace) = awaited {
+            change.steps.push(subject.step(Action::Await(describe_wait(view, namespace))));
+            change.obstacle = namespace.blocked.as_ref().map(|reason| format!("{} cannot move: {reason}", namespace.name));
+        }
+
+        let mut groups = Vec::new();
+        for namespace in namespaces {
+            let mut model = self.model.isolate(namespace.id);
+            if awaited.is_some()
+                && let Err(error) = model.settle(namespace.id)
+            {
+                change.obstacle.get_or_insert(format!("{} cannot finish its move: {error}", namespace.name));
+            }
+            groups.push(Rehearsal::new(model, namespace.id));
+        }
+        let placement = placement_action(goal).filter(|_| needs_placement);
+        let path = self.find_path(change, &groups, goal, placement.as_ref())?;
+        if !path.actions.is_empty() {
+            change.obstacle = namespaces.iter().find_map(|namespace| describe_disruption(view, namespace)).or(change.obstacle.take());
+        }
+
+        let shown_id = record_path(change, path, goal);
+        if let Some(namespace) = namespaces.iter().find(|namespace| Some(namespace.id) == shown_id) {
+            let present = DesiredGroup::of(view, namespace, self.spec.default_quota_bytes);
+            change.before = Some(self.model.layout(namespace.id, present.settings.lead.as_ref()));
+            if let (Some(after), None) = (&mut change.after, &goal.settings.lead) {
+                after.lead = present.settings.lead.unwrap_or_default();
+            }
+        }
+
+        if settings != NamespaceSettings::default() {
+            let key = super::differences::setting_values(&settings).first().map(|(key, _)| *key);
+            self.add_request(change, Action::Configure(Box::new(settings)), key)?;
+        }
+        Ok(())
+    }
+
+    fn plan_txn_scope(
+        &mut self,
+        change: &mut PlannedChange,
+        present: Option<&NamespaceView>,
+        desired: &DesiredNamespace,
+    ) -> Result<(), PlanError> {
+        let name = &desired.name;
+        let present_scope = present.and_then(|namespace| namespace.txn_scope.as_ref());
+        if present.is_some_and(|namespace| namespace.is_txn_scope_pending)
+            && let Progress::Waiting(reason) = Goal::TxnScopeApplied(name).progress(&self.observation.view)
+        {
+            change.steps.push(change.subject.step(Action::Await(reason)));
+        }
+
+        if present_scope != desired.txn_scope.as_ref() {
+            let from = if present.is_some() { describe_names(present_scope) } else { String::new() };
+            change.differences.push(Difference { key: "txn_scope", from, to: desired.txn_scope.clone().unwrap_or(UNSET.into()) });
+            if let Some(scope) = present_scope {
+                let reason = format!("transactions can no longer span {name} and the rest of the scope {scope}");
+                change.risks.push(Risk { consent: Consent::Clients(name.clone()), reason });
+                change.steps.push(change.subject.step(Action::SetTxnScope(None)));
+            }
+            if desired.txn_scope.is_some() {
+                self.add_request(change, Action::SetTxnScope(desired.txn_scope.clone()), Some("txn_scope"))?;
+            }
+        }
+
+        if let Some(namespace) = present.filter(|_| change.before.is_none() && !change.steps.is_empty()) {
+            let present = DesiredGroup::of(&self.observation.view, namespace, self.spec.default_quota_bytes);
+            change.before = Some(self.model.layout(namespace.id, present.settings.lead.as_ref()));
+            change.after.clone_from(&change.before);
+        }
+        Ok(())
+    }
+
+    /// A path that only missing nodes prevent is valid, and has an obstacle.
+    fn find_path(
+        &self,
+        change: &mut PlannedChange,
+        groups: &[Rehearsal],
+        goal: &DesiredGroup,
+        placement: Option<&Action>,
+    ) -> Result<Path, PlanError> {
+        if let Ok(path) = best_path(groups, goal, placement) {
+            return Ok(path);
+        }
+        let healed: Vec<Rehearsal> = groups.iter().map(Rehearsal::healed).collect();
+        let path = best_path(&healed, goal, placement);
+        let path = path.map_err(|refusal| PlanError::invalid(&change.subject, Some(refusal.key), refusal.error))?;
+        change.obstacle = Some(self.describe_missing_nodes());
+        Ok(path)
+    }
+
+    /// Adds a step that is a request to the directory, if the directory would accept it.
+    fn add_request(&mut self, change: &mut PlannedChange, action: Action, key: Option<&'static str>) -> Result<(), PlanError> {
+        let step = change.subject.step(action);
+        if let Some(request) = step.request() {
+            self.model.send(request).map_err(|error| PlanError::invalid(&change.subject, key, error))?;
+        }
+        change.steps.push(step);
+        Ok(())
+    }
+
+    /// Whether a namespace has yet to become what an operator has ordered.
+    fn has_unfinished_order(&self, namespace: &NamespaceView) -> bool {
+        let view = &self.observation.view;
+        let is_erasing = |node: &String| !namespace.former_holders.contains(node) && view.scrub_obstacle(node).is_none();
+        if namespace.state == NamespaceState::Creating || !namespace.is_rule_enforced || namespace.outside.iter().any(is_erasing) {
+            return true;
+        }
+        if namespace.is_on_every_node {
+            let mut model = self.model.isolate(namespace.id);
+            let voters = model.namespace(namespace.id).voters();
+            return model.settle(namespace.id).is_ok() && model.namespace(namespace.id).voters() != voters;
+        }
+
+        // The planner's own target, for a repair or for balance, is no operator's order.
+        let mut modelled = self.model.namespace(namespace.id).clone();
+        if modelled.spec.placement != crate::Placement::Pinned {
+            modelled.target = None;
+            modelled.configuration.members.retain(|member| !namespace.replaced_voters.contains(&member.name));
+        }
+        modelled.configuration.allowed_regions = self.model.directory.allowed_regions(&modelled.spec.regions).map(Vec::from_iter);
+        let is_growing = !namespace.target.is_empty() && namespace.voters.len() != namespace.target.len();
+        let replaces_outsider = namespace.voters.iter().any(|voter| namespace.outside.contains(voter));
+        is_growing || replaces_outsider || !self.model.directory.is_placed(&modelled)
+    }
+
+    /// Whether a move cannot finish, so that a new placement must replace it instead of waiting.
+    fn is_stuck(&self, namespace: &NamespaceView) -> bool {
+        let missing_nodes = self.model.missing_nodes();
+        let needs_missing_node = namespace.target.iter().chain(&namespace.joining).any(|node| missing_nodes.contains(node));
+        namespace.state != NamespaceState::Creating && (namespace.blocked.is_some() || needs_missing_node)
+    }
+
+    fn node_defaults(&self, lead: Option<Vec<String>>) -> NamespaceSettings {
+        NamespaceSettings { lead, quota_bytes: Some(self.spec.default_quota_bytes), ..NamespaceSettings::default() }
+    }
+
+    fn describe_missing_nodes(&self) -> String {
+        format!("it needs nodes that are unreachable ({}); start them", describe_names(self.model.missing_nodes()))
+    }
+}
+
+/// Adds a path's steps and results to a change, and returns the group that it shows.
+fn record_path(change: &mut PlannedChange, path: Path, goal: &DesiredGroup) -> Option<GroupId> {
+    change.lowest_tolerance = path.lowest_tolerance();
+    change.obstacle = change.obstacle.take().or(path.obstacle().cloned());
+    let weakest = path.groups.iter().min_by_key(|group| {
+        let tolerance = group.model.tolerance(group.id);
+        (tolerance.nodes, tolerance.regions)
+    })?;
+    change.after = Some(weakest.model.layout(weakest.id, goal.settings.lead.as_ref()));
+
+    if let Some((before, after)) = path.first_decline() {
+        let name = change.subject.name();
+        let reason = describe_decline(name, before, after, weakest.model.tolerance(weakest.id));
+        change.risks.push(Risk { consent: Consent::Tolerance(name.into()), reason });
+    }
+    for action in &path.actions {
+        change.steps.push(change.subject.step(action.clone()));
+    }
+    Some(weakest.id)
+}
+
+fn describe_decline(name: &str, before: Tolerance, after: Tolerance, at_end: Tolerance) -> String {
+    match at_end.covers(before) {
+        true => format!("while its members change, {name} survives the loss of {after}, instead of {before}"),
+        false => format!("{name} will survive the loss of {at_end}, instead of {before}"),
+    }
+}
+
+fn is_moving(namespace: &NamespaceView) -> bool {
+    !namespace.target.is_empty() || !namespace.joining.is_empty()
+}
+
+fn describe_wait(view: &ClusterView, namespace: &NamespaceView) -> String {
+    let name = &namespace.name;
+    let goal = match namespace.state {
+        NamespaceState::Creating => Goal::NamespaceStarted(name),
+        _ => Goal::NamespacePlaced { name, placement_id: None },
+    };
+    match goal.progress(view) {
+        Progress::Waiting(reason) | Progress::Failed(reason) => reason,
+        Progress::Done => format!("the members of {name} are changing"),
+    }
+}
+
+/// Why a namespace cannot be reconfigured at all.
+fn describe_disruption(view: &ClusterView, namespace: &NamespaceView) -> Option<String> {
+    let name = &namespace.name;
+    let succession = view.succession(name).map(|_| format!("{name} is being recovered or restored; wait for that"));
+    succession.or_else(|| namespace.outage.as_ref().map(|outage| outage.message.clone()))
+}
+
+fn check_immutable_fields(subject: &Subject, present: &NamespaceView, desired: &DesiredNamespace) -> Result<(), PlanError> {
+    let name = &desired.name;
+    if !is_live(present) {
+        return Err(PlanError::NotReady(format!("the {subject} is being erased; retry when it is gone, or omit it from the file")));
+    }
+    if let Some(keyspace) = &present.keyspace {
+        return Err(PlanError::invalid(subject, Some("name"), format!("it is a shard of {keyspace}; describe its route instead")));
+    }
+
+    let remedy = format!("that cannot change. Keep it, or create a namespace under another name and move the data of {name} there");
+    let kind = kind_name(&present.kind);
+    // A listing calls the machine of a cluster without stores `custom`, whatever its name.
+    if kind != kind_name(&desired.kind) && kind != "custom" {
+        let key = if kind == "tree" || desired.kind == "tree" { "kind" } else { "machine" };
+        let kind = if kind.is_empty() { "store" } else { kind };
+        return Err(PlanError::invalid(subject, Some(key), format!("it is a {kind}, and {remedy}")));
+    }
+    if present.is_per_key != desired.is_per_key {
+        let order = if present.is_per_key { "per-key" } else { "total" };
+        return Err(PlanError::invalid(subject, Some("order"), format!("its order is {order}, and {remedy}")));
+    }
+    Ok(())
+}
+
+/// Only the namespace that is on every node has preferred voters, and it has no other placement.
+fn check_kind_of_voters(subject: &Subject, present: &DesiredGroup, goal: &DesiredGroup) -> Result<(), PlanError> {
+    let is_preferred = |voters: &Voters| matches!(voters, Voters::Preferred(_));
+    let is_on_every_node = present.voters.as_ref().is_some_and(is_preferred);
+    match goal.voters.as_ref().map(is_preferred) {
+        Some(true) if !is_on_every_node => {
+            Err(PlanError::NotReady(format!("the {subject} is not on every node: the cluster is still starting, or is not a node list")))
+        }
+        Some(false) if is_on_every_node => {
+            let reason = "every node holds it, so it takes no placement; name its voters with `voters` in [system]";
+            Err(PlanError::invalid(subject, Some(placement_key(goal)), reason))
+        }
+        _ if is_on_every_node && goal.regions.is_some() && goal.regions != present.regions => {
+            let reason = "every node holds it, so it takes no residency rule; keep regulated data in another namespace";
+            Err(PlanError::invalid(subject, Some("regions"), reason))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// The key at which a refused creation is reported.
+fn creation_key(error: &DirectoryError, goal: &DesiredGroup) -> Option<&'static str> {
+    matches!(error, DirectoryError::Impossible(_)).then(|| placement_key(goal))
+}
