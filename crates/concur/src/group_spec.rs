@@ -2,7 +2,7 @@
 
 use crate::regions::canonical_name;
 use crate::{DecisionMaking, Execution, Fanout, Member, Namespace, NamespaceKind, Network, Order, Quorums, System};
-use concur_core::{Ordering, QuorumRule, QuorumSystem, REPLICAS_MAX, ReplicaId, ReplicaSet};
+use concur_core::{Freshness, Ordering, QuorumRule, QuorumSystem, REPLICAS_MAX, ReplicaId, ReplicaSet};
 use concur_directory::NamespaceSettings;
 
 /// How one namespace reaches consensus.
@@ -17,6 +17,7 @@ pub(crate) struct GroupSpec {
     pub(crate) execution: Execution,
     pub(crate) quorums: Quorums,
     pub(crate) share: u32,
+    reads: Freshness,
     quota_bytes: Option<u64>,
     etcd_port: Option<u16>,
     zookeeper_port: Option<u16>,
@@ -33,6 +34,7 @@ impl GroupSpec {
         let mut settings = NamespaceSettings::default();
         (settings.share, settings.quota_bytes, settings.etcd_port) = (Some(self.share), self.quota_bytes, self.etcd_port);
         (settings.zookeeper_port, settings.lead) = (self.zookeeper_port, self.lead.clone());
+        settings.reads = (self.reads != Freshness::Strong).then(|| self.reads.to_string());
         settings
     }
 
@@ -91,6 +93,7 @@ impl System {
             execution: self.execution,
             quorums: self.quorums,
             share: self.share,
+            reads: self.reads.unwrap_or(Freshness::Strong),
             quota_bytes: None,
             etcd_port: None,
             zookeeper_port: None,
@@ -122,6 +125,7 @@ impl System {
             execution: namespace.execution.unwrap_or(default.execution),
             quorums: namespace.quorums.unwrap_or(if inherits_quorums { default.quorums } else { Quorums::Majority }),
             share: namespace.share,
+            reads: namespace.read_level(),
             quota_bytes: namespace.quota_bytes,
             etcd_port: namespace.etcd_port,
             zookeeper_port: namespace.zookeeper_port,

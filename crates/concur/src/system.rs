@@ -17,6 +17,9 @@ pub(crate) const DURATION_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 /// The maximum number of voters in a group. Beyond this, the extra messages per write outweigh the gain.
 pub(crate) const VOTERS_MAX: usize = 9;
 
+/// The highest share of a namespace.
+pub(crate) const SHARE_MAX: u32 = 100;
+
 /// The maximum number of nodes in a node list.
 pub(crate) const LISTED_NODES_MAX: usize = 32;
 

@@ -5,17 +5,18 @@
 
 mod consensus;
 mod keyspaces;
+mod names;
 mod node_list;
 mod observers;
 
-use crate::regions::canonical_name;
 use crate::registry::{CUSTOM_KIND, RESERVED_KINDS};
 use crate::schema::{self, Field};
 use crate::spelling::closest_match;
-use crate::system::{DURATION_MAX, VOTERS_MAX};
+use crate::system::{DURATION_MAX, SHARE_MAX, VOTERS_MAX};
 use crate::{Execution, Finding, NamespaceKind, Network, Order, Prediction, Quorums, RoundTripSource, System, ValidationError};
 use concur_core::{Ordering, Phase, ReplicaId, ReplicaSet, duration_to_string};
 use concur_server::ListenerKind;
+use names::{NAMESPACE_CHARS_MAX, check_leader_names, invalid_name_finding, is_valid_name, region_table_header};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -52,27 +53,12 @@ pub(crate) fn check_system(system: &System) -> Vec<Finding> {
 /// The largest value of `limits.request_bytes_max`.
 pub const REQUEST_BYTES_MAX: usize = 32 << 20;
 
-/// The maximum lengths of namespace and member names. Members are often named by their fully qualified host names.
-const NAMESPACE_CHARS_MAX: usize = 64;
-/// The highest share of a namespace.
-const SHARE_MAX: u32 = 100;
+/// The maximum length of a member's name. Members are often named by their fully qualified host names.
 const MEMBER_CHARS_MAX: usize = 253;
-
-/// Whether `name` has only letters, digits, `-`, `_` and `.`, which are safe in directory names, URLs and metric labels.
-fn is_valid_name(name: &str, chars_max: usize) -> bool {
-    let is_valid = name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
-    is_valid && !name.is_empty() && name.len() <= chars_max && !name.starts_with('.')
-}
 
 /// A member name may also have the form `user@host` or `host:port`.
 fn is_valid_member_name(name: &str) -> bool {
     is_valid_name(&name.replace(['@', ':'], "-"), MEMBER_CHARS_MAX)
-}
-
-fn invalid_name_finding(field: String, name: &str, chars_max: usize) -> Finding {
-    let why = "names are used in directory names, metric labels and URLs";
-    let fix = format!("use 1 to {chars_max} letters, digits, `-`, `_` or `.`, and do not start with `.`");
-    Finding::error("C017", field, format!("`{name}` is not a valid name"), why, fix)
 }
 
 fn check_members(system: &System, findings: &mut Vec<Finding>) {
@@ -242,39 +228,6 @@ fn check_regions(system: &System, findings: &mut Vec<Finding>) {
         let why = "the jurisdiction and the round trips of an unknown region cannot be checked";
         let fix = format!("add `{}`, or correct the name", region_table_header(&member.region));
         findings.push(Finding::error("C014", format!("members[{i}].region"), what, why, fix));
-    }
-}
-
-fn region_table_header(region: &str) -> String {
-    let is_bare_key = region.chars().all(|character| character.is_ascii_alphanumeric() || "-_".contains(character));
-    if is_bare_key { format!("[regions.{region}]") } else { format!("[regions.{region:?}]") }
-}
-
-fn check_leader_names(system: &System, table: &str, lead: &[String], findings: &mut Vec<Finding>) {
-    let members = system.numbered_members();
-    for (i, name) in lead.iter().enumerate() {
-        let field = format!("{table}.lead[{i}]");
-        let is_member = system.has_unknown_nodes() || members.iter().any(|member| member.name == *name);
-        if lead[..i].contains(name) {
-            let what = format!("`{name}` is listed twice");
-            let why = "the list is in order of preference, so each name can appear only once";
-            findings.push(Finding::error("C018", field, what, why, "remove the duplicate"));
-        } else if !is_member && !system.is_known_region(name) {
-            let names = members.iter().map(|member| member.name.as_str()).chain(system.regions.keys().map(String::as_str));
-            let suggestion = closest_match(name, names).map(|n| format!("; did you mean `{n}`?")).unwrap_or_default();
-            let what = format!("`{name}` is neither a region nor a member{suggestion}");
-            let why = "the preference would be ignored, and any elected member could lead";
-            findings.push(Finding::error("C018", field, what, why, "correct the name, or add the member or the region"));
-        } else if !is_member && !members.iter().any(|member| canonical_name(&member.region) == canonical_name(name)) {
-            let what = format!("region `{name}` has no members");
-            findings.push(Finding::warning(
-                "C053",
-                field,
-                what,
-                "a region without voters cannot host the leader",
-                "name a region that has members",
-            ));
-        }
     }
 }
 

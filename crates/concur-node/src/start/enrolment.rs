@@ -111,7 +111,9 @@ impl<'a> Enrolment<'a> {
     fn use_founding_groups(&mut self) -> Result<(), NodeError> {
         let config = &*self.config;
         let is_founder = self.record.promise.is_some();
-        let (Some(declared), Some(template), true) = (&config.declared_cluster, config.groups.first(), is_founder) else { return Ok(()) };
+        let Some(declared) = config.declared_cluster.as_ref().filter(|_| is_founder) else { return Ok(()) };
+        let Some(template) = config.groups.first() else { return Ok(()) };
+
         let mut groups = founding_groups(config, template)?;
         if groups.is_empty() {
             return Ok(());

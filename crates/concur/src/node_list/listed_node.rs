@@ -101,14 +101,12 @@ impl System {
     }
 
     fn declared_namespace(&self, group: &GroupSpec) -> DeclaredNamespace {
-        let table = self.namespaces.iter().find(|namespace| namespace.name == group.name);
         let is_member = |name: &String| self.members.iter().any(|member| member.name == *name);
         let respell = |name: &String| if is_member(name) { name.clone() } else { spelling_of(name, &self.members).to_owned() };
         let lead: Vec<String> = group.lead.as_ref().unwrap_or(&self.lead).iter().map(respell).collect();
 
         let mut settings = group.settings();
         settings.lead = Some(lead).filter(|lead| !lead.is_empty());
-        settings.reads = table.map(Namespace::read_level).or(self.reads).map(|level| level.to_string());
 
         DeclaredNamespace {
             name: group.name.clone(),

@@ -1,7 +1,8 @@
 //! Validation rules for keyspaces and their routes.
 
+use super::names::{check_leader_names, invalid_name_finding, is_valid_name};
 use super::node_list::{PlacementKeys, check_planned, check_rule};
-use super::{SHARE_MAX, check_leader_names, invalid_name_finding, is_valid_name};
+use crate::system::SHARE_MAX;
 use crate::{Finding, Keyspace, Route, System};
 use concur_core::ReplicaSet;
 use concur_directory::{

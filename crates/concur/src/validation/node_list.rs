@@ -2,7 +2,7 @@
 //!
 //! They reject what the cluster's directory would refuse, so that a file fails with a line number before anything changes.
 
-use super::{NAMESPACE_CHARS_MAX, invalid_name_finding, is_valid_name, region_table_header};
+use super::names::{NAMESPACE_CHARS_MAX, invalid_name_finding, is_valid_name, region_table_header};
 use crate::node_address::{complete_client_address, complete_peer_address};
 use crate::placement::{DEFAULT_REPLICAS, resolve_voters, spelling_of, spread_voters};
 use crate::spelling::closest_match;

@@ -28,7 +28,6 @@ async fn node_list_bootstraps_only_the_default_namespace_and_stores_its_settings
         ..System::default()
     };
     let mut cluster = system.concur().await.unwrap();
-    cluster.restart_member("c").await.unwrap();
 
     let directory = cluster.members()[0].directory();
     let view = wait_for(async || {
@@ -40,6 +39,9 @@ async fn node_list_bootstraps_only_the_default_namespace_and_stores_its_settings
     assert_eq!(settings.lead, Some(vec!["b".into()]));
     assert_eq!(settings.reads.as_deref(), Some("causal"));
     assert!(view.namespace("orders").is_none());
+
+    cluster.restart_member("c").await.unwrap();
+    cluster.members()[2].ready().await.unwrap();
     cluster.stop().await.unwrap();
 }
 
