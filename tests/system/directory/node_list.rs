@@ -2,6 +2,7 @@
 
 mod adoption;
 mod from_file;
+mod preferred_voters;
 mod relocation;
 
 use super::workload::Workload;
