@@ -5,6 +5,9 @@ use crate::{DecisionMaking, Execution, Fanout, Member, Namespace, NamespaceKind,
 use concur_core::{Freshness, Ordering, QuorumRule, QuorumSystem, REPLICAS_MAX, ReplicaId, ReplicaSet};
 use concur_directory::NamespaceSettings;
 
+/// As the only entry of a namespace's `lead`, this overrides the system's preferred leaders with none.
+pub(crate) const ANY_LEADER: &str = "any";
+
 /// How one namespace reaches consensus.
 #[derive(Debug, Clone)]
 pub(crate) struct GroupSpec {
@@ -131,8 +134,21 @@ impl System {
             zookeeper_port: namespace.zookeeper_port,
             voters,
             observers,
-            lead: Some(namespace.lead.clone()).filter(|lead| !lead.is_empty()),
+            lead: self.own_lead(namespace),
         }
+    }
+
+    fn own_lead(&self, namespace: &Namespace) -> Option<Vec<String>> {
+        if self.allows_any_leader(namespace) {
+            return Some(Vec::new());
+        }
+        Some(namespace.lead.clone()).filter(|lead| !lead.is_empty())
+    }
+
+    /// Whether a namespace has `lead = "any"`, and no member or region has that name.
+    pub(crate) fn allows_any_leader(&self, namespace: &Namespace) -> bool {
+        let is_taken = self.regions.contains_key(ANY_LEADER) || self.members.iter().any(|member| member.name == ANY_LEADER);
+        namespace.lead == [ANY_LEADER] && !is_taken
     }
 
     pub(crate) fn members_named(&self, names: &[String]) -> ReplicaSet {

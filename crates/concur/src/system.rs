@@ -217,7 +217,7 @@ pub struct Namespace {
     pub members: Vec<String>,
     /// The names of the members that hold it without voting.
     pub observers: Vec<String>,
-    /// Its preferred leaders; if empty, [`System::lead`].
+    /// Its preferred leaders; if empty, [`System::lead`]. The single entry `any` means that any voter may lead.
     pub lead: Vec<String>,
     /// The default read level.
     pub reads: Level,

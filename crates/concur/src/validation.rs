@@ -233,7 +233,7 @@ fn check_regions(system: &System, findings: &mut Vec<Finding>) {
 
 fn check_preferred_leaders(system: &System, findings: &mut Vec<Finding>) {
     check_leader_names(system, "system", &system.lead, findings);
-    for (i, namespace) in system.namespaces.iter().enumerate() {
+    for (i, namespace) in system.namespaces.iter().enumerate().filter(|(_, namespace)| !system.allows_any_leader(namespace)) {
         check_leader_names(system, &format!("namespace[{i}]"), &namespace.lead, findings);
     }
     let default_strategy = std::iter::once(system.decision_making);
