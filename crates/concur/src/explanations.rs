@@ -431,4 +431,12 @@ const EXPLANATIONS: &[Explanation] = &[
          cluster that places its own namespaces. Set `node_list = true` under `[system]`. In a file of fixed members, name each \
          namespace's `members`, and use `concur namespace set` and `concur keyspace` for the rest.",
     ),
+    entry(
+        "C097",
+        "file does not fit the cluster",
+        "The file is valid by itself, but `concur apply` cannot make the running cluster match it, and has changed nothing. A namespace's \
+         kind, machine and order, a route's number of shards, a node's region and the primary namespace never change: create another \
+         namespace or route, and move the data. A cluster is either a node list or has fixed members. The file may also describe another \
+         cluster, or need nodes that have not joined yet. `concur config export` prints a file that fits.",
+    ),
 ];

@@ -26,12 +26,15 @@
 //! A [`Store`] provides put, get, delete and watch; a [`Handle`] sends commands and queries to a custom state machine. The package's
 //! `examples/` directory shows both.
 //!
+//! [`plan`] compares a system with a running cluster, and lists the steps that change the cluster to match it.
+//!
 //! An application that runs all members over `Network::InProcess` does not need the `serve` feature. `default-features = false` omits HTTP,
 //! TLS and gRPC, which account for most of the build.
 //!
 //! This crate does not simulate systems or search for the best one. [`Scenario`] describes the input of that search; `concur-lab` runs it.
 
 mod aliases;
+pub mod apply;
 mod builder;
 mod byte_machine;
 mod cluster;
@@ -81,6 +84,7 @@ mod validation;
 mod workload_sample;
 
 pub use aliases::*;
+pub use apply::{Observed, Plan, plan};
 #[cfg(feature = "serve")]
 pub use builder::OneMember;
 pub use builder::{AllMembers, Builder};

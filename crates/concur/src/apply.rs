@@ -1,0 +1,180 @@
+//! Compares a [`System`] with a running cluster, and plans the steps that make the cluster match it.
+//!
+//! [`plan`] performs no I/O. Its input is an [`Observed`] cluster, which `concur_client::Admin` reads, and the same client carries the
+//! [`Plan`] out. [`Observed::to_system`] goes the other way, and describes a cluster as a system.
+//!
+//! An omitted key means its default. An omitted namespace, keyspace or route stays as it is, and is listed as *unmanaged*. A plan never
+//! removes one. A step that widens residency, lowers fault tolerance or may break clients needs a [`Consent`].
+
+mod desired;
+mod error;
+mod export;
+mod json;
+mod latency;
+mod observed;
+mod page;
+mod restarts;
+#[cfg(test)]
+mod tests;
+mod text;
+
+pub use concur_directory::QuorumChoice;
+pub use concur_directory::apply::{Action, Consent, Difference, Layout, PlannedChange, Replica, Risk, Step, Subject, Tolerance};
+#[doc(hidden)]
+pub use concur_directory::apply::{ChangePlan, Instruction, Observation, Rollout};
+pub use error::Error;
+pub use latency::{LatencyChange, WriteLatency};
+pub use observed::Observed;
+pub use restarts::{Restart, SettingChange};
+
+use crate::{Document, System, ValidationError};
+use concur_directory::apply::{ClusterSpec, plan_changes};
+use std::collections::BTreeSet;
+
+/// The differences between a system and a cluster, and the steps that remove them.
+///
+/// It displays as the text of `concur diff`, and serialises as that command's JSON.
+#[derive(Debug, Clone, PartialEq)]
+#[non_exhaustive]
+pub struct Plan {
+    /// The changes, in the order of execution.
+    pub changes: Vec<PlannedChange>,
+    /// The predicted write latencies of each changed namespace and route.
+    pub latencies: Vec<LatencyChange>,
+    /// The namespaces, keyspaces and routes that the system omits. They stay as they are.
+    pub unmanaged: Vec<Subject>,
+    /// How the cluster's nodes differ from the system's members, as sentences with remedies. No step changes a node.
+    pub node_differences: Vec<String>,
+    /// The nodes that have other settings than the system, until they restart with it.
+    pub restarts: Vec<Restart>,
+    /// The nodes whose settings are unknown, because they are unreachable or run an older release.
+    pub uncompared_nodes: Vec<String>,
+    system: System,
+    spec: ClusterSpec,
+    /// The planner's own result, which bounds a rollout.
+    approved: ChangePlan,
+}
+
+/// Plans the changes that make a cluster match a system.
+///
+/// # Errors
+///
+/// [`Error::Invalid`] if the system is invalid, describes another cluster, or changes an immutable field such as a namespace's kind.
+/// [`Error::NotReady`] if the cluster's state is too old or incomplete to compare.
+///
+/// # Examples
+///
+/// ```
+/// use concur::{Observed, Optimistic, System};
+///
+/// let running = System::from_toml(
+///     r#"
+///     system = { decision_making = "raft", node_list = true }
+///     members = [
+///         { name = "a", region = "virginia", peer = "127.0.0.1:2380" },
+///         { name = "b", region = "ohio", peer = "127.0.0.1:2381" },
+///         { name = "c", region = "oregon", peer = "127.0.0.1:2382" },
+///     ]
+///     namespace = [{ name = "orders" }]
+///     "#,
+/// )?;
+/// // For a real cluster, `concur_client::Admin::observe` returns this value.
+/// let observed = Observed::of(&running)?;
+/// assert!(concur::plan(&running, &observed)?.is_empty());
+///
+/// let mut desired = running.clone();
+/// desired.namespaces[0].decision_making = Some(Optimistic::EPaxos.into());
+/// let plan = concur::plan(&desired, &observed)?;
+///
+/// assert_eq!(plan.steps().map(ToString::to_string).collect::<Vec<_>>(), ["switch orders to epaxos"]);
+/// assert!(plan.consents().is_empty());
+/// println!("{plan}");
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+pub fn plan(desired: &System, observed: &Observed) -> Result<Plan, Error> {
+    desired.validate()?;
+    desired::check_cluster(desired, &observed.view)?;
+
+    let spec = desired::cluster_spec(desired, Some(&observed.view));
+    let approved = plan_changes(&spec, &observed.observation(), crate::find)
+        .map_err(|error| Error::in_system(error, desired, &observed.view.nodes))?;
+
+    let mut node_differences = approved.node_differences.clone();
+    node_differences.extend(desired::weight_differences(desired, &observed.view));
+    Ok(Plan {
+        changes: approved.changes.clone(),
+        latencies: approved.changes.iter().filter_map(|change| LatencyChange::predict(change, desired, &observed.view)).collect(),
+        unmanaged: approved.unmanaged.clone(),
+        node_differences,
+        restarts: restarts::find_restarts(desired, observed),
+        uncompared_nodes: restarts::uncompared_nodes(observed),
+        system: desired.clone(),
+        spec,
+        approved,
+    })
+}
+
+impl Plan {
+    /// Returns whether there is no step to perform. Nodes may [still differ](Self::has_differences).
+    pub fn is_empty(&self) -> bool {
+        self.changes.is_empty()
+    }
+
+    /// Returns whether the cluster differs from the system, in its nodes too. With `strict`, unmanaged subjects count as differences.
+    pub fn has_differences(&self, strict: bool) -> bool {
+        let nodes_differ = !self.restarts.is_empty() || !self.node_differences.is_empty();
+        !self.is_empty() || nodes_differ || (strict && !self.unmanaged.is_empty())
+    }
+
+    /// Returns the steps, in the order of execution.
+    pub fn steps(&self) -> impl Iterator<Item = &Step> {
+        self.changes.iter().flat_map(|change| &change.steps)
+    }
+
+    /// Returns the consents without which the plan is refused.
+    pub fn consents(&self) -> BTreeSet<Consent> {
+        self.approved.consents()
+    }
+
+    /// Returns the predicted write latencies of a changed namespace or route.
+    pub fn latency(&self, subject: &Subject) -> Option<&LatencyChange> {
+        self.latencies.iter().find(|latency| latency.subject == *subject)
+    }
+
+    /// Returns the system that the plan leads to.
+    pub fn system(&self) -> &System {
+        &self.system
+    }
+
+    /// Starts to carry the plan out.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a consent is missing, or if a change has an obstacle.
+    #[doc(hidden)]
+    pub fn rollout(&self, granted: &[Consent]) -> Result<Rollout, Error> {
+        Rollout::new(self.spec.clone(), self.approved.clone(), granted, crate::find)
+            .map_err(|error| Error::in_system(error, &self.system, &[]))
+    }
+}
+
+impl Document {
+    /// Like [`plan`], but an error has the lines of the file.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`plan`], and [`Error::Invalid`] if the file cannot be read.
+    pub fn plan(&self, observed: &Observed) -> Result<Plan, Error> {
+        if self.is_invalid() {
+            return Err(Error::Invalid(ValidationError { findings: self.findings().to_vec() }));
+        }
+
+        let mut result = plan(self.system(), observed);
+        if let Err(Error::Invalid(error)) = &mut result {
+            for finding in &mut error.findings {
+                finding.place = self.nearest_place(&finding.field);
+            }
+        }
+        result
+    }
+}
