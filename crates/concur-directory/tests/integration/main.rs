@@ -1,5 +1,6 @@
 //! Tests of the directory's requests, commands and planner, on a model of a cluster.
 
+mod apply;
 mod audit;
 mod bootstrap;
 mod conditional;

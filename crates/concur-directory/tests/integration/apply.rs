@@ -1,0 +1,257 @@
+//! Plans between two descriptions, and rollouts that meet other operators' changes. The simulator runs whole rollouts under faults.
+
+use concur_directory::apply::{
+    ChangePlan, ClusterSpec, Consent, DesiredGroup, DesiredKeyspace, DesiredNamespace, DesiredRoute, Instruction, Observation, PlanError,
+    Rollout, Subject, Voters, plan_changes,
+};
+use concur_directory::{NewNode, QuorumChoice, RegionRule, Survival};
+
+const FLEXIBLE: QuorumChoice = QuorumChoice::Sizes { prepare: 4, accept: 2, fast: 4 };
+
+/// Two nodes in each of four regions, with `default` and `orders`. The regions `a`, `b` and `c` are in the EU.
+fn cluster() -> ClusterSpec {
+    let mut spec = ClusterSpec { default_quota_bytes: 2 << 30, ..ClusterSpec::default() };
+    for region in ["a", "b", "c", "d"] {
+        spec.regions.insert(region.into(), [if region == "d" { "us" } else { "eu" }.to_owned()].into());
+        for number in 1..=2 {
+            let mut node = NewNode::new(format!("{region}{number}"), format!("{region}{number}.test:2380"));
+            node.region = region.into();
+            spec.nodes.push(node);
+        }
+    }
+    spec.namespaces.push(namespace("default", Voters::Preferred(names(&["a", "b", "c"]))));
+    spec.namespaces.push(namespace("orders", pinned(&["a1", "b1", "c1"])));
+    spec
+}
+
+fn namespace(name: &str, voters: Voters) -> DesiredNamespace {
+    DesiredNamespace { name: name.into(), kind: String::new(), is_per_key: false, txn_scope: None, group: group(voters) }
+}
+
+fn group(voters: Voters) -> DesiredGroup {
+    DesiredGroup {
+        quorums: Some(QuorumChoice::Majority),
+        voters: Some(voters),
+        regions: Some(RegionRule::Anywhere),
+        ..DesiredGroup::new("raft")
+    }
+}
+
+fn names(names: &[&str]) -> Vec<String> {
+    names.iter().map(|name| (*name).to_owned()).collect()
+}
+
+fn pinned(members: &[&str]) -> Voters {
+    Voters::Pinned(names(members).into_iter().collect())
+}
+
+fn with_orders(mut spec: ClusterSpec, edit: impl FnOnce(&mut DesiredGroup)) -> ClusterSpec {
+    edit(&mut spec.namespaces[1].group);
+    spec
+}
+
+fn observe(spec: &ClusterSpec) -> Observation {
+    spec.settled_view(concur_decision::find).unwrap().into()
+}
+
+fn plan(present: &ClusterSpec, goal: &ClusterSpec) -> Result<ChangePlan, PlanError> {
+    plan_changes(goal, &observe(present), concur_decision::find)
+}
+
+fn steps(plan: &ChangePlan) -> Vec<String> {
+    plan.steps().map(ToString::to_string).collect()
+}
+
+fn consents(plan: &ChangePlan) -> Vec<String> {
+    plan.consents().iter().map(ToString::to_string).collect()
+}
+
+fn invalid_key(result: Result<ChangePlan, PlanError>) -> Option<&'static str> {
+    match result {
+        Err(PlanError::Invalid { key, .. }) => key,
+        other => panic!("the plan is not invalid: {other:?}"),
+    }
+}
+
+fn rollout(present: &ClusterSpec, goal: &ClusterSpec, granted: &[&str]) -> Result<Rollout, PlanError> {
+    let granted: Vec<Consent> = granted.iter().map(|consent| consent.parse().unwrap()).collect();
+    Rollout::new(goal.clone(), plan(present, goal).unwrap(), &granted, concur_decision::find)
+}
+
+#[test]
+fn cluster_matches_its_description_and_its_export() {
+    let mut spec = with_orders(cluster(), |orders| orders.observers = Some(["d1".to_owned()].into()));
+    spec.namespaces[1].txn_scope = Some("shop".into());
+    let shards = DesiredGroup { quorums: None, ..group(Voters::Planned { replicas: 3, survive: Survival::Region }) };
+    let route = DesiredRoute { prefix: "eu/".into(), shard_count: 3, group: shards };
+    spec.keyspaces.push(DesiredKeyspace { name: "users".into(), routes: vec![route] });
+
+    assert_eq!(plan(&spec, &spec), Ok(ChangePlan::default()));
+    assert_eq!(plan(&spec, &ClusterSpec::of(&observe(&spec).view, 2 << 30)), Ok(ChangePlan::default()));
+}
+
+#[test]
+fn regions_and_creations_come_first_and_the_primary_namespace_last() {
+    let mut goal = with_orders(cluster(), |orders| orders.strategy = "epaxos".into());
+    goal.namespaces[0].group.strategy = "zab".into();
+    goal.namespaces.push(namespace("carts", Voters::Planned { replicas: 3, survive: Survival::Node }));
+    goal.regions.insert("e".into(), [].into());
+
+    let plan = plan(&cluster(), &goal).unwrap();
+    assert_eq!(steps(&plan), ["declare the region e", "create the namespace carts", "switch orders to epaxos", "switch default to zab"]);
+    assert!(plan.consents().is_empty());
+}
+
+#[test]
+fn omitted_namespace_is_unmanaged() {
+    let mut goal = cluster();
+    goal.namespaces.pop();
+
+    let plan = plan(&cluster(), &goal).unwrap();
+    assert!(plan.changes.is_empty());
+    assert_eq!(plan.unmanaged, [Subject::Namespace("orders".into())]);
+}
+
+#[test]
+fn only_a_wider_rule_needs_consent() {
+    let in_eu = with_orders(cluster(), |orders| orders.regions = Some(RegionRule::Jurisdiction("EU".into())));
+    let with_d = with_orders(cluster(), |orders| orders.regions = Some(RegionRule::Regions(names(&["d", "c", "b", "a"]))));
+
+    assert!(consents(&plan(&cluster(), &in_eu).unwrap()).is_empty());
+    assert_eq!(consents(&plan(&in_eu, &with_d).unwrap()), ["residency:orders=d"]);
+    assert_eq!(consents(&plan(&in_eu, &cluster()).unwrap()), ["residency:orders=any"]);
+}
+
+#[test]
+fn jurisdictions_widen_no_rule_silently() {
+    let in_eu = with_orders(cluster(), |orders| orders.regions = Some(RegionRule::Jurisdiction("eu".into())));
+    let mut goal = in_eu.clone();
+    goal.namespaces.pop();
+
+    goal.regions.insert("e".into(), ["eu".to_owned()].into());
+    assert_eq!(consents(&plan(&in_eu, &goal).unwrap()), ["residency:orders=e"]);
+
+    goal.regions.insert("d".into(), ["eu".to_owned()].into());
+    assert!(matches!(plan(&in_eu, &goal), Err(PlanError::Invalid { subject: Some(Subject::Region(_)), .. })));
+}
+
+#[test]
+fn growth_needs_consent_only_if_every_path_loses_tolerance() {
+    let four_regions = with_orders(cluster(), |orders| orders.voters = Some(pinned(&["a1", "a2", "b1", "c1", "d1"])));
+    assert!(consents(&plan(&cluster(), &four_regions).unwrap()).is_empty());
+
+    // Any four voters in three regions have two in one region, and do not survive its loss.
+    let three_regions = with_orders(cluster(), |orders| orders.voters = Some(pinned(&["a1", "a2", "b1", "b2", "c1"])));
+    let plan = plan(&cluster(), &three_regions).unwrap();
+    assert_eq!(consents(&plan), ["tolerance:orders"]);
+    assert_eq!(plan.changes[0].lowest_tolerance.unwrap().regions, 0);
+    assert_eq!(plan.changes[0].after.as_ref().unwrap().tolerance.regions, 1);
+}
+
+#[test]
+fn quorums_are_reset_only_if_they_block_a_step() {
+    let flexible = with_orders(cluster(), |orders| {
+        orders.strategy = "multipaxos".into();
+        orders.voters = Some(pinned(&["a1", "a2", "b1", "c1", "d1"]));
+        orders.quorums = Some(FLEXIBLE);
+    });
+
+    let moved = with_orders(flexible.clone(), |orders| orders.voters = Some(pinned(&["a1", "a2", "b1", "c1", "d2"])));
+    assert_eq!(steps(&plan(&flexible, &moved).unwrap()), ["place orders on a1, a2, b1, c1, d2, in any region"]);
+
+    let shrunk = with_orders(cluster(), |orders| orders.strategy = "multipaxos".into());
+    let expected = ["set the quorums of orders: majority", "place orders on a1, b1, c1, in any region"];
+    assert_eq!(steps(&plan(&flexible, &shrunk).unwrap()), expected);
+}
+
+#[test]
+fn changes_for_clients_need_consent() {
+    let present = with_orders(cluster(), |orders| {
+        orders.settings.etcd_port = Some(2400);
+        orders.settings.reads = Some("bounded:5s".into());
+    });
+    let needs_consent = |edit: fn(&mut DesiredGroup)| {
+        let mut observation = observe(&present);
+        observation.used_bytes.insert("orders".into(), 5000);
+        let plan = plan_changes(&with_orders(present.clone(), edit), &observation, concur_decision::find).unwrap();
+        assert_eq!(plan.steps().count(), 1);
+        consents(&plan) == ["clients:orders"]
+    };
+
+    assert!(needs_consent(|orders| orders.settings.etcd_port = Some(2401)));
+    assert!(needs_consent(|orders| orders.settings.reads = Some("bounded:6s".into())));
+    assert!(needs_consent(|orders| orders.settings.quota_bytes = Some(4999)));
+    assert!(!needs_consent(|orders| orders.settings.reads = Some("strong".into())));
+    assert!(!needs_consent(|orders| orders.settings.quota_bytes = Some(5000)));
+}
+
+#[test]
+fn immutable_and_impossible_choices_name_their_keys() {
+    let key_after = |edit: fn(&mut ClusterSpec)| {
+        let mut goal = cluster();
+        edit(&mut goal);
+        invalid_key(plan(&cluster(), &goal))
+    };
+
+    assert_eq!(key_after(|goal| goal.namespaces[1].kind = "tree".into()), Some("kind"));
+    assert_eq!(key_after(|goal| goal.namespaces[1].is_per_key = true), Some("order"));
+    assert_eq!(key_after(|goal| goal.namespaces[1].group.quorums = Some(FLEXIBLE)), Some("quorums"));
+    assert_eq!(key_after(|goal| goal.namespaces[1].group.voters = Some(pinned(&["a1", "z1"]))), Some("members"));
+    assert_eq!(key_after(|goal| goal.nodes[0].region = "d".into()), Some("region"));
+    assert_eq!(key_after(|goal| goal.nodes.iter_mut().for_each(|node| node.peer.insert(0, 'x'))), Some("peer"));
+}
+
+#[test]
+fn unreachable_voter_blocks_everything_but_its_replacement() {
+    let mut observation = observe(&cluster());
+    observation.view.nodes.iter_mut().find(|node| node.name == "c1").unwrap().is_reachable = false;
+    let obstacle = |edit: fn(&mut DesiredGroup)| {
+        let plan = plan_changes(&with_orders(cluster(), edit), &observation, concur_decision::find).unwrap();
+        plan.changes[0].obstacle.clone()
+    };
+
+    assert!(obstacle(|orders| orders.strategy = "epaxos".into()).unwrap().contains("c1"));
+    assert_eq!(obstacle(|orders| orders.voters = Some(pinned(&["a1", "b1", "c2"]))), None);
+    assert_eq!(obstacle(|orders| orders.settings.share = Some(2)), None);
+}
+
+#[test]
+fn rollout_needs_each_consent_by_name() {
+    let goal = with_orders(cluster(), |orders| orders.voters = Some(pinned(&["a1"])));
+
+    assert!(matches!(rollout(&cluster(), &goal, &["tolerance:default", "clients:orders"]), Err(PlanError::MissingConsent(_))));
+    assert!(rollout(&cluster(), &goal, &["tolerance:orders"]).is_ok());
+}
+
+#[test]
+fn rollout_stops_if_another_operator_has_narrowed_the_rule() {
+    let within = |regions: &[&str]| {
+        with_orders(cluster(), |orders| {
+            orders.voters = Some(pinned(&["a1"]));
+            orders.regions = Some(RegionRule::Regions(names(regions)));
+        })
+    };
+    let mut rollout = rollout(&within(&["a", "b"]), &within(&["a", "b", "c"]), &["residency:orders=c"]).unwrap();
+
+    assert!(matches!(rollout.next(&observe(&within(&["a", "b"]))), Ok(Instruction::Send { .. })));
+    assert!(matches!(rollout.next(&observe(&within(&["a"]))), Err(PlanError::Conflict(_))));
+}
+
+#[test]
+fn rollout_does_not_repeat_a_step_that_another_operator_has_undone() {
+    let switched = with_orders(cluster(), |orders| orders.strategy = "epaxos".into());
+    let goal = with_orders(switched.clone(), |orders| orders.settings.share = Some(2));
+    let mut rollout = rollout(&cluster(), &goal, &[]).unwrap();
+
+    assert!(matches!(rollout.next(&observe(&cluster())), Ok(Instruction::Reconfigure { .. })));
+    assert!(matches!(rollout.next(&observe(&switched)), Ok(Instruction::Send { .. })));
+    assert!(matches!(rollout.next(&observe(&cluster())), Err(PlanError::Conflict(_))));
+    assert!(matches!(rollout.next(&observe(&goal)), Ok(Instruction::Done(_))));
+}
+
+#[test]
+fn malformed_consent_is_refused() {
+    for text in ["", "orders", "tolerance:", "residency:orders", "residency:=a", "clients:orders=a", "all:orders"] {
+        assert!(text.parse::<Consent>().is_err(), "{text}");
+    }
+}
