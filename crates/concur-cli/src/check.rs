@@ -69,6 +69,9 @@ pub(crate) struct CheckArgs {
     /// Run a typed state machine, and check its timers, events and outbox
     #[arg(long, env = "CONCUR_COLLECTIONS", conflicts_with_all = ["replicas", "groups", "order", "overload", "namespaces", "tree", "disasters", "transactions", "keyspaces", "latency"])]
     collections: bool,
+    /// Apply random systems to a running cluster, and check their goals, fault tolerance, residency and consent
+    #[arg(long, env = "CONCUR_APPLY", conflicts_with_all = ["replicas", "groups", "overload", "namespaces", "tree", "disasters", "transactions", "keyspaces", "collections", "latency"])]
+    apply: bool,
     /// Number of threads [default: one per core]
     #[arg(long, env = "CONCUR_THREADS", value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
     threads: Option<u16>,
@@ -135,6 +138,7 @@ impl CheckArgs {
             (self.transactions, CheckMode::Transactions),
             (self.keyspaces, CheckMode::Keyspaces),
             (self.collections, CheckMode::Collections),
+            (self.apply, CheckMode::Apply),
         ];
         modes.into_iter().find_map(|(is_selected, mode)| is_selected.then_some(mode)).unwrap_or(CheckMode::Ordinary)
     }

@@ -5,7 +5,7 @@
 use crate::collections;
 use crate::fault::Fault;
 use crate::kind::{Kind, StoreKind};
-use crate::namespaces::disasters;
+use crate::namespaces::{apply, disasters};
 use crate::observation::{Observation, RecordedRun};
 use crate::recording::{record, record_world};
 use crate::report::Report;
@@ -18,13 +18,22 @@ use std::io::Write;
 use std::process::ExitCode;
 
 const USAGE: &str = "check [--strategy NAME] [--replicas N] [--groups N] [--order total|per-key] [--faults LIST] [--threads N] \
-                     [--overload | --namespaces | --disasters | --tree | --transactions | --keyspaces | --collections] \
+                     [--overload | --namespaces | --disasters | --apply | --tree | --transactions | --keyspaces | --collections] \
                      ([--seed X] | [--seeds N] [--first X] [--failures N] [--first-violation])";
 
 const VALUE_FLAGS: [&str; 10] =
     ["--strategy", "--replicas", "--groups", "--order", "--faults", "--threads", "--seed", "--seeds", "--first", "--failures"];
-const SWITCHES: [&str; 8] =
-    ["--overload", "--namespaces", "--disasters", "--tree", "--transactions", "--keyspaces", "--collections", "--first-violation"];
+const SWITCHES: [&str; 9] = [
+    "--overload",
+    "--namespaces",
+    "--disasters",
+    "--apply",
+    "--tree",
+    "--transactions",
+    "--keyspaces",
+    "--collections",
+    "--first-violation",
+];
 /// The long flags that `cargo test` and `cargo bench` may pass on.
 const HARNESS_FLAGS: &str = "--bench --color --exact --format --ignored --include-ignored --list --logfile --no-capture --nocapture \
                              --quiet --report-time --show-output --shuffle --shuffle-seed --skip --test --test-threads";
@@ -49,6 +58,8 @@ pub enum CheckMode {
     Keyspaces,
     /// The timers, the events and the outbox of a typed machine.
     Collections,
+    /// See [`apply`].
+    Apply,
 }
 
 impl CheckMode {
@@ -63,6 +74,7 @@ impl CheckMode {
             Self::Transactions => transactions::SUITE.report(config, progress),
             Self::Keyspaces => transactions::KEYSPACE_SUITE.report(config, progress),
             Self::Collections => collections::SUITE.report(config, progress),
+            Self::Apply => apply::SUITE.report(config, progress),
         }
     }
 
@@ -77,6 +89,7 @@ impl CheckMode {
             Self::Transactions => transactions::SUITE.report_seed(options, seed),
             Self::Keyspaces => transactions::KEYSPACE_SUITE.report_seed(options, seed),
             Self::Collections => collections::SUITE.report_seed(options, seed),
+            Self::Apply => apply::SUITE.report_seed(options, seed),
         }
     }
 
@@ -97,6 +110,7 @@ impl CheckMode {
             Self::Transactions => transactions::SUITE.record(options, seed, observe),
             Self::Keyspaces => transactions::KEYSPACE_SUITE.record(options, seed, observe),
             Self::Collections => collections::SUITE.record(options, seed, observe),
+            Self::Apply => apply::SUITE.record(options, seed, observe),
         }
     }
 }
@@ -158,6 +172,7 @@ fn run_check(simulator: Simulator<'_>, mut options: Options, args: &[String]) ->
             CheckMode::Transactions => transactions::SUITE.sweep(&config, |_| {}),
             CheckMode::Keyspaces => transactions::KEYSPACE_SUITE.sweep(&config, |_| {}),
             CheckMode::Collections => collections::SUITE.sweep(&config, |_| {}),
+            CheckMode::Apply => apply::SUITE.sweep(&config, |_| {}),
         }));
     }
     config.failures_max = number("--failures")?.map_or(config.failures_max, |failures| failures as usize);
@@ -182,6 +197,14 @@ fn parse_flags(args: &[String]) -> Result<BTreeMap<&str, &str>, String> {
 
 fn select_mode(flags: &BTreeMap<&str, &str>, simulator: Simulator<'_>, options: &Options) -> Result<CheckMode, &'static str> {
     let is_one_store = simulator.kind.name() == StoreKind.name() && options.groups == 1;
+    if flags.contains_key("--apply") {
+        let has_other_mode = SWITCHES.iter().any(|flag| flags.contains_key(flag) && !["--apply", "--first-violation"].contains(flag));
+        if has_other_mode || !is_one_store || options.replicas.is_some() {
+            return Err("--apply chooses its own groups, replicas and state machine, and excludes the other modes");
+        }
+        return Ok(CheckMode::Apply);
+    }
+
     let [has_disasters, has_collections] = ["--disasters", "--collections"].map(|flag| flags.contains_key(flag));
     let [has_transactions, has_keyspaces] = ["--transactions", "--keyspaces"].map(|flag| flags.contains_key(flag));
     let has_defaults = is_one_store && options.replicas.is_none() && options.ordering.is_none();

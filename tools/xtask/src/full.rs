@@ -464,6 +464,7 @@ fn run_seed_sweep(options: &Options) -> Result<()> {
         ("--replicas 5", 1),
         ("--namespaces", 10),
         ("--disasters", 10),
+        ("--apply", 40),
         ("--tree", 10),
         ("--transactions", 10),
         ("--keyspaces", 10),

@@ -58,6 +58,7 @@ impl World<'_> {
         let agent = agent.get_or_insert_with(|| {
             Agent::new(DIRECTORY_ID, self.run.absence_timeout).with_listing(self.run.has_node_list.then_some(!*is_unlisted))
         });
+        let mut availability = Arc::default();
         let (hosting, jobs) = match directory_of(&self.nodes[node]) {
             Some(directory) => {
                 self.coverage.extend(rare_situations(directory, &local_node, &self.run.ledger));
@@ -71,6 +72,7 @@ impl World<'_> {
                         return Err(self.locate(node, group, Violation::new("not empty", "it serves clients before its initial command")));
                     }
                 }
+                availability = pass.availability;
                 (pass.hosting, pass.jobs)
             }
             None => match agent.plan_directory(&local_node, None, hosting) {
@@ -89,7 +91,7 @@ impl World<'_> {
                 (Job::Lead(view), id) => {
                     let replica = if let JobId::Lead(group) = id { self.run.hosts[node].replicas.get(&group) } else { None };
                     RunningJob {
-                        reader: Some(DirectoryReader::Leader(view)),
+                        reader: Some(DirectoryReader::Leader(view, Arc::clone(&availability))),
                         replica_run: replica.map(|local| local.run),
                         ..RunningJob::default()
                     }
@@ -115,10 +117,10 @@ impl World<'_> {
             if directory_of(&self.nodes[node]).is_some_and(Directory::is_paused) {
                 return Err(self.locate(node, group, Violation::new("erased", "the operator has not resumed the recovered directory")));
             }
-            let (strategy, is_running) = (self.strategy_of(group), self.replica(node, group).is_some());
+            let is_running = self.replica(node, group).is_some();
             let history = self.run.ledger.group_mut(group);
             self.coverage.extend((is_running && history.awaits_initial_command()).then_some("removed during creation"));
-            history.record_erasure(disk, &strategy).map_err(|violation| self.locate(node, group, violation))?;
+            history.record_erasure(disk, self.schedule).map_err(|violation| self.locate(node, group, violation))?;
         }
         self.run.hosts[node].hosting = Some(hosting);
         for (group, HostedRecord { name, configuration, has_joined, .. }) in added {
@@ -294,16 +296,28 @@ impl World<'_> {
     }
 
     /// Ends a job's read or operation. `body` is the reply, if there was one.
-    pub(super) fn finish_operation(&mut self, node: usize, key: JobKey, body: Option<Bytes>) {
+    pub(super) fn finish_operation(&mut self, node: usize, key: JobKey, body: Option<Bytes>) -> Result<(), Violation> {
         if self.nodes[node].synced_end < self.run.hosts[node].jobs[&key].awaited_log_end {
-            return self.schedule_reply(SYNC_POLL_INTERVAL, node, Waiter::Job(key), body);
+            self.schedule_reply(SYNC_POLL_INTERVAL, node, Waiter::Job(key), body);
+            return Ok(());
         }
         let mut job = self.run.hosts[node].jobs.remove(&key).expect("the job is running");
         let has_succeeded = match (body, job.reader.take(), job.current_operation.take()) {
+            (body, Some(DirectoryReader::Listing { operator, number }), _) => {
+                self.answer_listing(node, operator, number, body.is_none());
+                true
+            }
             (None, ..) => false,
-            (Some(_), Some(DirectoryReader::Leader(view)), _) => {
+            (Some(_), Some(DirectoryReader::Leader(view, availability)), _) => {
                 job.duties =
                     directory_of(&self.nodes[node]).into_iter().flat_map(|directory| view.duties(directory)).map(Into::into).collect();
+                for operation in job.duties.iter().flatten() {
+                    self.record_substitution(node, operation, &availability);
+                }
+                true
+            }
+            (Some(_), Some(DirectoryReader::Step { operator, request }), _) => {
+                self.prepare_step(node, operator, request, &mut job)?;
                 true
             }
             (Some(_), Some(DirectoryReader::Operator(request)), _) => {
@@ -318,6 +332,7 @@ impl World<'_> {
             job.has_failed = true;
         }
         self.start_job(node, key, job);
+        Ok(())
     }
 
     /// Completes an operation that has got a reply. Returns whether it has succeeded.
@@ -341,6 +356,9 @@ impl World<'_> {
                 match (self.run.ledger.is_directory(*group), change) {
                     (_, Change::Rebuild { .. }) => Some("voter rebuilt"),
                     (true, Change::Promote { .. } | Change::Demote { .. } | Change::Swap { .. }) => Some("directory's voters changed"),
+                    (false, Change::Swap { .. }) => Some("voters swapped"),
+                    (false, Change::Switch { .. }) => Some("strategy switched"),
+                    (false, Change::Quorums { .. }) => Some("quorums changed"),
                     (false, Change::AllowRegions { .. }) => Some("rule changed"),
                     (false, Change::Add { newcomer, .. })
                         if newcomer.region != self.run.hosts[node_index(&newcomer.name)].identity.region =>

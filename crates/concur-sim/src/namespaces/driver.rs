@@ -27,13 +27,14 @@ impl<'a> Mode<'a> for NamespaceRun {
             Event::Reply { node, waiter: Waiter::Client(write), body, .. } => world.handle_client_reply(node, write, body.is_some())?,
             Event::Reply { node, boot, .. } | Event::Advance { node, boot, .. } | Event::EndJob { node, boot, .. }
                 if !world.is_running(node, boot) => {}
-            Event::Reply { node, waiter: Waiter::Job(job), body, .. } => world.finish_operation(node, job, body),
+            Event::Reply { node, waiter: Waiter::Job(job), body, .. } => world.finish_operation(node, job, body)?,
             Event::Advance { node, job, .. } => world.advance_job(node, job)?,
             Event::EndJob { node, job, .. } => world.end_job(node, job),
             Event::Pass { node } => world.handle_pass(node)?,
             Event::Join { node } => world.handle_join(node)?,
             Event::Retire { node } => world.retire(node),
             Event::Request(request) => world.send_request(*request),
+            Event::Step { operator, order } => world.deliver_step(operator, *order),
             Event::Crash { node, boot } if !world.is_healed && world.is_running(node, boot) => world.crash(node, 20, 500),
             Event::Crash { .. } => {}
         }
@@ -131,8 +132,12 @@ impl<'a> Mode<'a> for NamespaceRun {
         self.id_of(index)
     }
 
-    fn strategy_of(world: &World, index: usize, _epoch: Epoch) -> Strategy {
-        world.strategy_of(world.run.group_id(index))
+    fn strategy_of(world: &World, index: usize, epoch: Epoch) -> Strategy {
+        let group = world.run.group_id(index);
+        match world.run.ledger.groups.get(&group).and_then(|history| history.configurations.get(&epoch)) {
+            Some(configuration) => world.schedule.strategy_named(&configuration.strategy),
+            None => world.strategy_of(group),
+        }
     }
 
     fn locate(world: &World, index: usize, node: usize, violation: Violation) -> Violation {
@@ -193,6 +198,9 @@ impl World<'_> {
         // With a list of nodes, the primary namespace has no targets.
         if !self.run.has_node_list || next.directory_founders.is_empty() {
             self.run.ledger.groups[&group].check_move(next)?;
+        }
+        if self.run.apply.is_enabled {
+            self.check_applied_epoch(group, next)?;
         }
         self.check_newcomers(group, next)
     }

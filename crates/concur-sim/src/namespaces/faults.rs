@@ -22,7 +22,7 @@ impl World<'_> {
     pub(super) fn begin_fault(&mut self, active: &ActiveEpisode) -> Result<(), Violation> {
         let (Episode { fault, lasts, strength, .. }, node) = (active.episode.clone(), active.episode.first_node());
         match fault {
-            Fault::Kill => {
+            Fault::Kill if !self.run.apply.is_enabled => {
                 self.plan_requests_during_absence(node);
                 self.begin_machine_fault(active)?;
             }
@@ -73,8 +73,7 @@ impl World<'_> {
 
     /// Whether the directory and every namespace can continue without a disk.
     pub(super) fn can_survive_without(&self, lost_disk: u64) -> bool {
-        let can_survive =
-            |group: GroupId| self.run.ledger.groups[&group].can_survive_with(&self.strategy_of(group), |disk| disk != lost_disk);
+        let can_survive = |group: GroupId| self.run.ledger.groups[&group].can_survive_with(self.schedule, |disk| disk != lost_disk);
         self.run.ledger.directory.live_namespaces().map(|(group, _)| group).chain([self.run.ledger.directory_id()]).all(can_survive)
     }
 }

@@ -5,7 +5,7 @@ use crate::cluster::node::{node_index, node_name};
 use crate::load::PendingInput;
 use crate::namespaces::machine::WriteId;
 use concur_core::{GroupId, ReplicaId, Time};
-use concur_directory::{AdminRequest, Agent, Directory, HostingState, JobId, LeaderView, Lineage, NamespaceSpec, Operation};
+use concur_directory::{AdminRequest, Agent, Availability, Directory, HostingState, JobId, LeaderView, Lineage, NamespaceSpec, Operation};
 use concur_peers::{Configuration, DiskReport, Newcomer};
 use concur_replica::RequestId;
 use std::collections::{BTreeMap, VecDeque};
@@ -107,10 +107,21 @@ pub(super) struct RunningJob {
 }
 
 pub(super) enum DirectoryReader {
-    Leader(LeaderView),
+    /// A leader, with the availability of the nodes as it has seen it.
+    Leader(LeaderView, Arc<Availability>),
     Operator(AdminRequest),
     /// The announcement of this empty node.
     Announcement(usize),
+    /// A numbered request for a listing, by an operator who applies a system.
+    Listing {
+        operator: usize,
+        number: u64,
+    },
+    /// A step of such an operator's plan.
+    Step {
+        operator: usize,
+        request: AdminRequest,
+    },
 }
 
 impl Host {

@@ -8,8 +8,9 @@ use crate::cluster::node::Node;
 use crate::namespaces::host::DIRECTORY_ID;
 use crate::namespaces::machine::WriteId;
 use crate::namespaces::residency::Copies;
+use crate::schedule::Schedule;
 use bytes::Bytes;
-use concur_core::{ApplyContext, Epoch, GroupId, ReplicaId, ReplicaSet, StateMachine, Strategy, Value, Wire};
+use concur_core::{ApplyContext, Epoch, GroupId, ReplicaId, ReplicaSet, StateMachine, Value, Wire};
 use concur_directory::{Command, Directory, HostedRecord, Placement, SeedSource, SuccessionStep};
 use concur_network::Envelope;
 use concur_peers::{Configuration, Member, Role};
@@ -353,26 +354,26 @@ impl GroupHistory {
 
     /// Records that a disk gives up its copy. Unless the operator has removed or released the group, a quorum must have stored an
     /// epoch after its last as a voter.
-    pub(super) fn record_erasure(&mut self, disk: u64, strategy: &Strategy) -> Result<(), Violation> {
+    pub(super) fn record_erasure(&mut self, disk: u64, schedule: &Schedule) -> Result<(), Violation> {
         let votes_in = |configuration: &&Arc<Configuration>| {
             configuration.members.iter().any(|member| member.role.votes() && member.incarnation == disk)
         };
         let Some(last_epoch) = self.configurations.values().rfind(votes_in).map(|configuration| configuration.epoch) else { return Ok(()) };
         let next_epoch = Epoch(last_epoch.0 + 1);
         self.erased_epochs.insert(disk, last_epoch);
-        if self.is_released || self.configurations.range(next_epoch..).any(|(_, later)| self.has_started(later, strategy, |_| true)) {
+        if self.is_released || self.configurations.range(next_epoch..).any(|(_, later)| self.has_started(later, schedule, |_| true)) {
             return Ok(());
         }
         Err(Violation::new("erased", format!("it erases its votes of epoch {}, and no quorum has stored a later epoch", last_epoch.0)))
     }
 
     /// Whether the group can continue with these disks.
-    pub(super) fn can_survive_with(&self, strategy: &Strategy, has_disk: impl Fn(u64) -> bool + Copy) -> bool {
+    pub(super) fn can_survive_with(&self, schedule: &Schedule, has_disk: impl Fn(u64) -> bool + Copy) -> bool {
         for configuration in self.configurations.values().rev() {
-            if !has_quorum(configuration, strategy, has_disk) {
+            if !has_quorum(configuration, schedule, has_disk) {
                 return false;
             }
-            if self.has_started(configuration, strategy, has_disk) {
+            if self.has_started(configuration, schedule, has_disk) {
                 break;
             }
         }
@@ -380,13 +381,13 @@ impl GroupHistory {
     }
 
     /// Whether a quorum of these disks has stored the start of a configuration's epoch.
-    fn has_started(&self, configuration: &Configuration, strategy: &Strategy, has_disk: impl Fn(u64) -> bool) -> bool {
-        has_quorum(configuration, strategy, |disk| has_disk(disk) && self.stored_epochs.get(&disk) >= Some(&configuration.epoch))
+    fn has_started(&self, configuration: &Configuration, schedule: &Schedule, has_disk: impl Fn(u64) -> bool) -> bool {
+        has_quorum(configuration, schedule, |disk| has_disk(disk) && self.stored_epochs.get(&disk) >= Some(&configuration.epoch))
     }
 }
 
-fn has_quorum(configuration: &Configuration, strategy: &Strategy, is_counted: impl Fn(u64) -> bool) -> bool {
+fn has_quorum(configuration: &Configuration, schedule: &Schedule, is_counted: impl Fn(u64) -> bool) -> bool {
     let members: ReplicaSet =
         configuration.members.iter().filter(|member| is_counted(member.incarnation)).map(|member| member.id).collect();
-    configuration.quorum_error(strategy, members).is_none()
+    configuration.quorum_error(&schedule.strategy_named(&configuration.strategy), members).is_none()
 }

@@ -54,7 +54,7 @@ impl World<'_> {
 
     pub(super) fn environment(&self, node: usize) -> Environment {
         Environment {
-            has_stores: false,
+            has_stores: self.run.apply.is_enabled,
             find_strategy: self.schedule.strategies,
             availability: Availability { unreachable: self.view(node).unreachable, ..Availability::default() },
             cluster_id: 0,

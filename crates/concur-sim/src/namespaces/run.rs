@@ -129,7 +129,7 @@ impl World<'_> {
     }
 
     /// Waits until the cluster has converged, and every namespace has acknowledged a new write.
-    fn check_recovery(&mut self) -> Result<(), Violation> {
+    pub(super) fn check_recovery(&mut self) -> Result<(), Violation> {
         let first_write = self.run.ledger.next_write();
         self.run_until(CONVERGENCE_TIMEOUT, |world| {
             // A change that was in progress may have made a group depend on the disk that was then lost.

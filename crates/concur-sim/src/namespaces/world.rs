@@ -8,6 +8,7 @@ use crate::cluster::local_group::{group_id, group_index};
 use crate::cluster::node::Node;
 use crate::kind::Ordering;
 use crate::load::Cost;
+use crate::namespaces::apply::{ApplyRun, Order};
 use crate::namespaces::host::{Backup, ForeignDisk, Host, JobKey, Waiter};
 use crate::namespaces::ledger::Ledger;
 use bytes::Bytes;
@@ -42,6 +43,7 @@ pub(super) struct NamespaceRun {
     pub(super) lost_disk: Option<u64>,
     /// The operator's requests to create a namespace, which may be repeated at any time.
     pub(super) creations: Vec<AdminRequest>,
+    pub(super) apply: ApplyRun,
     /// The remaining fields are for runs with disasters.
     pub(super) has_disasters: bool,
     pub(super) has_had_disaster: bool,
@@ -70,6 +72,8 @@ pub(super) enum Event {
     Retire { node: usize },
     /// The operator sends a request.
     Request(Box<AdminRequest>),
+    /// A step of the plan of an operator who applies a system reaches a node.
+    Step { operator: usize, order: Box<Order> },
     /// A node loses power, unless the faults are healed.
     Crash { node: usize, boot: u64 },
 }
@@ -111,6 +115,7 @@ impl World<'_> {
         self.schedule.ordering == Ordering::PerKey && self.schedule.strategy.traits.order == concur_core::Ordering::Partial
     }
 
+    /// The strategy of a group that has never switched.
     pub(super) fn strategy_of(&self, group: GroupId) -> Strategy {
         if self.run.ledger.is_directory(group) {
             self.schedule.strategy_named(concur_peers::FIRST_STRATEGIES[0])

@@ -20,6 +20,7 @@ macro_rules! sample_and_matrix {
     };
 }
 
+mod apply;
 mod conformance;
 mod counters;
 mod disasters;

@@ -43,7 +43,9 @@ fn old_copy_never_starts_as_a_quorum_by_itself() {
 fn check_takes_values_in_both_forms_and_rejects_unknown_flags() {
     let check = |line: &str| concur_sim::check(options("raft"), line.split(' ').map(str::to_owned));
     assert_eq!(check("--seed=5 --faults none --replicas=3 --nocapture --test-threads=1 --color never -q filter"), ExitCode::SUCCESS);
-    for line in ["--sed 5", "--seed", "--seed=x", "--seed=5 --seeds=2", "--tree=yes", "--tree --namespaces", "--tree --disasters"] {
+    for line in
+        ["--sed 5", "--seed", "--seed=x", "--seed=5 --seeds=2", "--tree=yes", "--tree --namespaces", "--tree --disasters", "--apply --tree"]
+    {
         assert_eq!(check(line), ExitCode::from(64), "{line}");
     }
 }

@@ -154,7 +154,7 @@ impl World<'_> {
             let hosting = host.filter(|host| !host.is_away).and_then(|host| host.hosting.as_ref());
             hosting.is_some_and(|hosting| hosting.groups.contains_key(&group) || !hosting.tombstones.contains_key(&group))
         };
-        !self.run.ledger.groups[&group].can_survive_with(&self.strategy_of(group), has_disk)
+        !self.run.ledger.groups[&group].can_survive_with(self.schedule, has_disk)
     }
 
     /// The voters of a namespace that still have their copies, and are not away.

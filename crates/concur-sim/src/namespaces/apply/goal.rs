@@ -1,0 +1,175 @@
+//! The checker of goals: once the faults have ended, the groups' real configurations must be those of the last accepted system.
+
+use crate::checkers::ledger::Violation;
+use crate::cluster::event_loop::Pending;
+use crate::cluster::node::node_index;
+use crate::namespaces::apply::voter_names;
+use crate::namespaces::convergence::CONVERGENCE_TIMEOUT;
+use crate::namespaces::world::{PRIMARY_ID, World};
+use concur_core::{Epoch, GroupId};
+use concur_directory::apply::{ClusterSpec, DesiredGroup, Instruction, Observation, Rollout, Step, Voters, plan_changes};
+use concur_directory::{Agent, Placement, QuorumChoice};
+use concur_peers::{Configuration, Role};
+use std::collections::BTreeSet;
+
+impl World<'_> {
+    /// Waits until the cluster has converged at a goal, if it has one. Then checks that applying that again, or its export, does nothing.
+    pub(super) fn await_goal(&mut self, goal: Option<&ClusterSpec>) -> Result<(), Violation> {
+        self.run_until(CONVERGENCE_TIMEOUT, |world| {
+            if world.depends_on_lost_disk() {
+                return Ok(());
+            }
+            world.confirm_txn_scopes();
+            world.check_converged()?;
+            world.check_connected()?;
+            match goal {
+                Some(system) => world.check_goal(system),
+                None => world.check_no_pending_order(),
+            }
+        })?;
+        let Some(system) = goal.filter(|_| !self.depends_on_lost_disk()) else { return Ok(()) };
+
+        for (group, _) in self.epochs() {
+            self.check_no_needless_dip(group)?;
+        }
+        let view = self.cluster_view(0, false).expect("every node has the directory");
+        let export = ClusterSpec::of(&view, system.default_quota_bytes);
+        let observation = Observation::from(view);
+        self.check_applied_again("the system", system, &observation)?;
+        self.check_applied_again("the export", &export, &observation)?;
+
+        let epochs = self.epochs();
+        self.run_for(Agent::PASS_INTERVAL_MAX)?;
+        if self.epochs() != epochs {
+            return Err(Violation::new("goal", format!("the epochs at the goal were {epochs:?}, and are now {:?}", self.epochs())));
+        }
+        self.forget_repairs();
+        Ok(())
+    }
+
+    /// Checks that every node observes the primary namespace, and that it has as many voters as the directory, whose rule it follows.
+    pub(super) fn check_primary_is_settled(&self) -> Result<(), Pending> {
+        let primary = self.latest_configuration(PRIMARY_ID);
+        let directory = self.latest_configuration(self.run.ledger.directory_id());
+        let is_settled = primary.members.len() == self.nodes.len() && self.voter_spread(&primary) == self.voter_spread(&directory);
+        if is_settled { Ok(()) } else { Err(format!("the primary namespace has the voters {:?}", voter_names(&primary))) }
+    }
+
+    /// The numbers of voters in the regions that have any, in rising order.
+    fn voter_spread(&self, configuration: &Configuration) -> Vec<usize> {
+        let mut regions = Vec::from_iter(voter_names(configuration).iter().map(|name| self.region_of(name)));
+        regions.sort_unstable();
+        let mut counts = Vec::from_iter(regions.chunk_by(|a, b| a == b).map(<[_]>::len));
+        counts.sort_unstable();
+        counts
+    }
+
+    fn check_connected(&self) -> Result<(), Pending> {
+        match (0..self.nodes.len()).find(|&node| !self.view(node).unreachable.is_empty()) {
+            Some(node) => Err(format!("n{node} does not reach every node")),
+            None => Ok(()),
+        }
+    }
+
+    /// An operator who has given up may have left an order of preferred voters.
+    fn check_no_pending_order(&self) -> Result<(), Pending> {
+        let view = self.cluster_view(0, false).ok_or("n0 has no directory")?;
+        match view.namespaces.iter().find(|namespace| !view.is_settled(&namespace.name) || namespace.is_txn_scope_pending) {
+            Some(namespace) => Err(format!("{} waits: {:?}", namespace.name, namespace.waiting)),
+            None => Ok(()),
+        }
+    }
+
+    fn check_goal(&self, system: &ClusterSpec) -> Result<(), Pending> {
+        let directory = &self.run.ledger.directory;
+        for (name, jurisdictions) in &system.regions {
+            if !directory.regions.get(name).is_some_and(|region| region.jurisdictions.is_superset(jurisdictions)) {
+                return Err(format!("the region {name} is not in {jurisdictions:?}"));
+            }
+        }
+        for namespace in &system.namespaces {
+            let group = self.check_group(&namespace.name, &namespace.group)?;
+            if directory.txn_scope(group) != namespace.txn_scope.as_deref() || directory.is_txn_scope_pending(group) {
+                return Err(format!("{} is not in the scope {:?}", namespace.name, namespace.txn_scope));
+            }
+        }
+        for keyspace in &system.keyspaces {
+            let routes = directory.routes(&keyspace.name).map_err(|error| error.to_string())?;
+            for desired in &keyspace.routes {
+                let route = routes.iter().find(|route| route.prefix == desired.prefix && route.shard_count == desired.shard_count);
+                for shard in route.ok_or("a route is missing")?.shard_names(&keyspace.name) {
+                    self.check_group(&shard, &desired.group)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn check_group(&self, name: &str, desired: &DesiredGroup) -> Result<GroupId, Pending> {
+        let directory = &self.run.ledger.directory;
+        let (group, namespace) = directory.namespace(name).ok_or_else(|| format!("{name} does not exist"))?;
+        let configuration = self.latest_configuration(group);
+        let voters = BTreeSet::from_iter(voter_names(&configuration));
+        let observers = configuration.members.iter().filter(|member| member.role == Role::Observer);
+        let observers = BTreeSet::from_iter(observers.map(|member| member.name.clone()));
+        let rule = desired.regions.clone().unwrap_or_default();
+
+        let has_voters = match &desired.voters {
+            Some(Voters::Pinned(names)) => namespace.spec.placement == Placement::Pinned && voters == *names,
+            Some(Voters::Planned { replicas, survive }) => {
+                namespace.spec.placement == Placement::Planned { replicas: *replicas, survive: *survive }
+                    && voters.len() == *replicas as usize
+            }
+            Some(Voters::Preferred(names)) if !names.is_empty() => self.are_preferred_voters(&voters, names),
+            _ => self.check_primary_is_settled().is_ok(),
+        };
+        let quorums = match desired.quorums {
+            Some(QuorumChoice::Sizes { prepare, accept, fast }) => (Some((prepare, accept, fast)), false),
+            choice => (None, choice == Some(QuorumChoice::ByRegion)),
+        };
+        let is_inside = configuration.members.iter().all(|member| directory.allows_node(&rule, &member.name));
+        let conditions = [
+            ("strategy", configuration.strategy == desired.strategy),
+            ("quorums", (configuration.counts, configuration.quorums_by_region) == quorums),
+            ("voters", has_voters),
+            ("observers", desired.observers.as_ref().is_none_or(|names| observers == *names)),
+            ("rule", is_inside && configuration.allowed_regions == directory.allowed_regions(&rule).map(Vec::from_iter)),
+            ("share", namespace.spec.settings.share.unwrap_or(1) == desired.settings.share.unwrap_or(1)),
+        ];
+        match conditions.into_iter().find(|(_, holds)| !holds) {
+            Some((what, _)) => {
+                Err(format!("{name} lacks the {what} of {desired:?}: it has the voters {voters:?} and {:?}", namespace.spec))
+            }
+            None => Ok(group),
+        }
+    }
+
+    /// A list of these runs names either nodes or regions.
+    fn are_preferred_voters(&self, voters: &BTreeSet<String>, preferred: &[String]) -> bool {
+        let mut preferred = Vec::from_iter(preferred.iter().map(String::as_str));
+        let mut regions = Vec::from_iter(voters.iter().map(|name| self.region_of(name)));
+        preferred.sort_unstable();
+        regions.sort_unstable();
+        voters.iter().eq(&preferred) || regions == preferred
+    }
+
+    fn check_applied_again(&self, what: &str, system: &ClusterSpec, observation: &Observation) -> Result<(), Violation> {
+        let refusal = |error| Violation::new("goal", format!("{what} is refused at its goal: {error}"));
+        let plan = plan_changes(system, observation, self.schedule.strategies).map_err(refusal)?;
+        let steps = Vec::from_iter(plan.steps().map(Step::to_string));
+        let is_empty = plan.changes.is_empty();
+        let mut rollout = Rollout::new(system.clone(), plan, &[], self.schedule.strategies).map_err(refusal)?;
+        if is_empty && matches!(rollout.next(observation).map_err(refusal)?, Instruction::Done(_)) {
+            return Ok(());
+        }
+        Err(Violation::new("goal", format!("at its goal, {what} still has the steps {steps:?}")))
+    }
+
+    fn epochs(&self) -> Vec<(GroupId, Epoch)> {
+        self.run.ledger.directory.live_namespaces().map(|(group, _)| (group, self.latest_configuration(group).epoch)).collect()
+    }
+
+    fn region_of(&self, node: &str) -> &str {
+        &self.run.hosts[node_index(node)].identity.region
+    }
+}

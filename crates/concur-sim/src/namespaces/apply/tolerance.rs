@@ -1,0 +1,228 @@
+//! The checker of fault tolerance. It tries every set of failures against each epoch's own quorum system.
+//!
+//! Without consent, no epoch survives fewer node or region failures than the start. With it, none survives fewer than the plan has
+//! announced. Only two repairs of a fault may cost more, and each only one failure:
+//!
+//! - A *rebuild* takes the vote from a lost disk, or from an absent voter of a group without a leader. It is excused until that member
+//!   votes again, or has left and the group is back within its bounds.
+//! - A *substitute* is a voter that the cluster chooses because a better node is unreachable or has no disk. It may be in a crowded
+//!   region, so it is excused one region failure, and a node failure only under quorums by region. That lasts until the cluster has
+//!   converged, because nothing moves a substitute of a planned namespace back.
+
+use crate::checkers::ledger::Violation;
+use crate::cluster::node::node_index;
+use crate::namespaces::apply::voter_names;
+use crate::namespaces::world::{PRIMARY_ID, World, directory_of};
+use concur_core::{Epoch, GroupId, Phase, ReplicaSet};
+use concur_directory::apply::{ChangePlan, Consent, Subject};
+use concur_directory::{Availability, Command, Directory, Operation, keyspace_of_shard};
+use concur_peers::{Change, Configuration, Role};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The numbers of arbitrary nodes, and of arbitrary regions, that may fail.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Failures {
+    pub(super) nodes: usize,
+    regions: usize,
+}
+
+#[derive(Default)]
+pub(super) struct Bounds {
+    /// The epoch of each namespace at the start. One that is created later starts at its first.
+    start_epochs: BTreeMap<GroupId, Epoch>,
+    /// For each namespace or keyspace, the lowest tolerance of a plan that had the consent.
+    announced: BTreeMap<String, Failures>,
+    /// The members whose rebuilds are excused.
+    rebuilt_members: BTreeMap<GroupId, BTreeSet<String>>,
+    /// The epochs in which a namespace was given a substitute.
+    substitutions: BTreeMap<GroupId, BTreeSet<Epoch>>,
+    /// The namespaces that have had either repair since the start.
+    repaired: BTreeSet<GroupId>,
+}
+
+impl Failures {
+    fn covers(self, other: Self) -> bool {
+        self.nodes >= other.nodes && self.regions >= other.regions
+    }
+
+    fn weaker(self, other: Self) -> Self {
+        Self { nodes: self.nodes.min(other.nodes), regions: self.regions.min(other.regions) }
+    }
+
+    fn less(self, nodes: usize, regions: usize) -> Self {
+        Self { nodes: self.nodes.saturating_sub(nodes), regions: self.regions.saturating_sub(regions) }
+    }
+}
+
+impl Bounds {
+    /// Lowers the bounds to what an accepted plan has announced.
+    pub(super) fn approve(&mut self, plan: &ChangePlan, granted: &[Consent]) {
+        for change in &plan.changes {
+            let (Subject::Namespace(name) | Subject::Route { keyspace: name, .. }) = &change.subject else { continue };
+            let may_lower = granted.contains(&Consent::Tolerance(name.clone()));
+            if let Some(lowest) = change.lowest_tolerance.filter(|_| may_lower) {
+                let lowest = Failures { nodes: lowest.nodes, regions: lowest.regions };
+                let announced = self.announced.entry(name.clone()).or_insert(lowest);
+                *announced = announced.weaker(lowest);
+            }
+        }
+    }
+
+    pub(super) fn has_substitutes(&self) -> bool {
+        !self.substitutions.is_empty()
+    }
+}
+
+impl World<'_> {
+    pub(super) fn reset_tolerance_bounds(&mut self) {
+        let groups = self.run.ledger.directory.live_namespaces().map(|(group, _)| group);
+        let start_epochs = groups.map(|group| (group, self.latest_configuration(group).epoch)).collect();
+        let bounds = &mut self.run.apply.tolerance;
+        bounds.start_epochs = start_epochs;
+        bounds.announced.clear();
+        bounds.repaired = bounds.rebuilt_members.keys().chain(bounds.substitutions.keys()).copied().collect();
+    }
+
+    /// Ends the excuses, in a cluster that has converged without faults. Its state becomes the start.
+    pub(super) fn forget_repairs(&mut self) {
+        self.run.apply.tolerance = Bounds::default();
+        self.reset_tolerance_bounds();
+    }
+
+    pub(super) fn check_epoch_tolerance(&mut self, group: GroupId, next: &Configuration) -> Result<(), Violation> {
+        let history = &self.run.ledger.groups[&group];
+        let Some((_, previous)) = history.configurations.range(..next.epoch).next_back() else { return Ok(()) };
+        let mut floor = self.tolerance_of(self.start_configuration(group));
+        let actual = self.tolerance_of(next);
+        let bounds = &mut self.run.apply.tolerance;
+        if let Some(announced) = bounds.announced.get(keyspace_of_shard(&history.name).unwrap_or(&history.name)) {
+            floor = floor.weaker(*announced);
+        }
+        let is_swap = previous.voters() != next.voters() && previous.voters().len() == next.voters().len();
+        self.coverage.extend((group == PRIMARY_ID && is_swap && next.counts.is_some()).then_some("voters swapped under fixed sizes"));
+
+        let substitute_count = bounds.substitutions.get(&group).map_or(0, BTreeSet::len);
+        let floor_with_substitutes = floor.less(if next.quorums_by_region { substitute_count } else { 0 }, substitute_count);
+        let is_learner = |name: &String| next.member_by_name(name).is_some_and(|member| matches!(member.role, Role::Promised { .. }));
+        let mut rebuilt = bounds.rebuilt_members.remove(&group).unwrap_or_default();
+        rebuilt.extend(voter_names(previous).into_iter().filter(is_learner));
+        rebuilt.retain(|name| match next.member_by_name(name).map(|member| member.role) {
+            Some(Role::Voter) => false,
+            Some(Role::Promised { .. }) => true,
+            _ => !actual.covers(floor_with_substitutes),
+        });
+        let excused_floor = floor_with_substitutes.less(rebuilt.len(), rebuilt.len());
+
+        if !actual.covers(excused_floor) {
+            let message = format!(
+                "epoch {} survives {actual:?}, below {floor:?}, with {substitute_count} substitutes and the rebuilds {rebuilt:?}",
+                next.epoch.0
+            );
+            return Err(Violation::new("tolerance", message));
+        }
+        if !actual.covers(floor) {
+            self.coverage.insert(if actual.covers(floor_with_substitutes) { "substitute excused" } else { "rebuild excused" });
+        }
+        if !rebuilt.is_empty() {
+            bounds.repaired.insert(group);
+            bounds.rebuilt_members.insert(group, rebuilt);
+        }
+        Ok(())
+    }
+
+    /// Checks that a move between equally many voters under majorities has never been weaker than both its start and its goal. Consent
+    /// is no excuse, because some order of the replacements always achieves that.
+    pub(super) fn check_no_needless_dip(&mut self, group: GroupId) -> Result<(), Violation> {
+        let start = self.start_configuration(group);
+        let goal = self.latest_configuration(group);
+        let has_majorities = |configuration: &Configuration| configuration.counts.is_none() && !configuration.quorums_by_region;
+        let is_plain_move = has_majorities(start) && has_majorities(&goal) && start.voters().len() == goal.voters().len();
+        if !is_plain_move || voter_names(start) == voter_names(&goal) || self.run.apply.tolerance.repaired.contains(&group) {
+            return Ok(());
+        }
+
+        let floor = self.tolerance_of(start).weaker(self.tolerance_of(&goal));
+        for (epoch, configuration) in self.run.ledger.groups[&group].configurations.range(start.epoch..) {
+            let actual = self.tolerance_of(configuration);
+            if !actual.covers(floor) {
+                let message = format!("epoch {} of {} survives {actual:?}, its start and goal {floor:?}", epoch.0, self.describe(group));
+                return Err(Violation::new("needless dip", message));
+            }
+        }
+        self.coverage.insert("voters moved at equal count");
+        Ok(())
+    }
+
+    /// Records that a leader's operation chooses a substitute, if it does.
+    pub(in crate::namespaces) fn record_substitution(&mut self, node: usize, operation: &Operation, availability: &Availability) {
+        let Some(directory) = directory_of(&self.nodes[node]).filter(|_| self.run.apply.is_enabled) else { return };
+        let (group, epoch) = match operation {
+            Operation::Execute(command) => match &**command {
+                Command::Place { id, target, .. } if is_substitute_target(directory, *id, target, availability) => {
+                    (*id, directory.namespaces[id].configuration.epoch)
+                }
+                _ => return,
+            },
+            Operation::Change(PRIMARY_ID, epoch, Change::Swap { .. } | Change::Promote { .. } | Change::Demote { .. })
+                if directory.nodes.keys().any(|name| is_unusable(directory, name, availability)) =>
+            {
+                (PRIMARY_ID, *epoch)
+            }
+            _ => return,
+        };
+        self.run.apply.tolerance.substitutions.entry(group).or_default().insert(epoch);
+        self.run.apply.tolerance.repaired.insert(group);
+    }
+
+    fn start_configuration(&self, group: GroupId) -> &Configuration {
+        let start_epoch = self.run.apply.tolerance.start_epochs.get(&group).copied().unwrap_or_default();
+        &self.run.ledger.groups[&group].configurations[&start_epoch]
+    }
+
+    pub(super) fn tolerance_of(&self, configuration: &Configuration) -> Failures {
+        let quorums = configuration.quorums(&self.schedule.strategy_named(&configuration.strategy));
+        let can_continue =
+            |lost: ReplicaSet| [Phase::Prepare, Phase::Accept].iter().all(|&phase| quorums.is_quorum(phase, quorums.voters.minus(lost)));
+
+        let mut regions: BTreeMap<&str, ReplicaSet> = BTreeMap::new();
+        for voter in configuration.members.iter().filter(|member| member.role.votes()) {
+            regions.entry(&self.run.hosts[node_index(&voter.name)].identity.region).or_default().insert(voter.id);
+        }
+        let nodes = Vec::from_iter(quorums.voters.iter().map(ReplicaSet::one));
+        Failures {
+            nodes: survivable_count(&nodes, can_continue),
+            regions: survivable_count(&Vec::from_iter(regions.into_values()), can_continue),
+        }
+    }
+}
+
+/// The largest number such that a group can continue without any that many of these sets of voters.
+fn survivable_count(units: &[ReplicaSet], can_continue: impl Fn(ReplicaSet) -> bool) -> usize {
+    let mut fatal_count = units.len();
+    for selection in 1_u32..1 << units.len() {
+        let selected = (0..units.len()).filter(|index| selection & (1 << index) != 0);
+        if !can_continue(selected.flat_map(|index| units[index].iter()).collect()) {
+            fatal_count = fatal_count.min(selection.count_ones() as usize);
+        }
+    }
+    fatal_count - 1
+}
+
+/// Whether a planned namespace's target drops an unusable voter, or passes over an unusable node for a more crowded region.
+fn is_substitute_target(directory: &Directory, group: GroupId, target: &BTreeSet<String>, availability: &Availability) -> bool {
+    let namespace = &directory.namespaces[&group];
+    let previous = namespace.target.clone().unwrap_or_else(|| namespace.voters());
+    let crowding = |name: &String| {
+        let is_neighbour = |other: &&String| *other != name && directory.nodes[*other].region == directory.nodes[name].region;
+        target.iter().filter(is_neighbour).count()
+    };
+    let is_passed_over = |name: &String| {
+        let is_better = target.difference(&previous).any(|newcomer| crowding(name) < crowding(newcomer));
+        previous.contains(name) || (is_better && directory.allows_node(&namespace.spec.regions, name))
+    };
+    directory.nodes.keys().filter(|name| !target.contains(*name) && is_unusable(directory, name, availability)).any(is_passed_over)
+}
+
+fn is_unusable(directory: &Directory, name: &str, availability: &Availability) -> bool {
+    availability.unreachable.contains(name) || !directory.nodes[name].has_disk()
+}
