@@ -93,10 +93,10 @@ fn cluster_matches_its_own_file() {
 
 #[test]
 fn system_protocol_is_inherited_and_default_changes_last() {
-    let plan = plan_edit(MEMBERS, "\"raft\"", "\"multi-paxos\"");
+    let plan = plan_edit(MEMBERS, "\"raft\"", "\"multipaxos\"");
 
     let steps: Vec<String> = plan.steps().map(ToString::to_string).collect();
-    assert_eq!(steps, ["switch logs to multi-paxos", "switch default to multi-paxos"]);
+    assert_eq!(steps, ["switch logs to multipaxos", "switch default to multipaxos"]);
     assert!(plan.consents().is_empty());
 }
 

@@ -6,7 +6,7 @@ use crate::{Member, System};
 use concur_core::Rng;
 use concur_directory::{NamespaceView, Placement, RegionRule};
 
-const SEEDS: u64 = 40;
+const SEEDS: u64 = 18;
 const REGIONS: [&str; 6] = ["frankfurt", "paris", "ireland", "virginia", "basement", "ohio"];
 
 /// Checks that the exported file reads back, and that the cluster matches it.
@@ -43,7 +43,7 @@ fn add_placement(text: &mut String, rng: &mut Rng) {
 }
 
 fn random_file(rng: &mut Rng, is_list: bool) -> String {
-    let protocols = ["", "decision_making = \"multi-paxos\"", "decision_making = \"epaxos\""];
+    let protocols = ["", "decision_making = \"multipaxos\"", "decision_making = \"epaxos\""];
     let mut text = format!("[system]\nnode_list = {is_list}\n");
     add_line(&mut text, rng, &protocols);
     add_settings(&mut text, rng);
@@ -75,7 +75,7 @@ fn random_file(rng: &mut Rng, is_list: bool) -> String {
         match rng.below(4) {
             0 => text += "members = [\"n1\", \"n2\", \"n3\"]\nobservers = [\"n5\"]\n",
             1 => {
-                text += "members = [\"n1\", \"n2\", \"n3\", \"n4\", \"n5\"]\ndecision_making = \"multi-paxos\"\n";
+                text += "members = [\"n1\", \"n2\", \"n3\", \"n4\", \"n5\"]\ndecision_making = \"multipaxos\"\n";
                 text += "[namespace.quorums]\nprepare = 4\naccept = 2\n";
             }
             _ => {

@@ -12,7 +12,7 @@ fn large_plan() -> Plan {
     let mut desired = edit(&running, "jurisdiction = \"EU\"", "regions = [\"frankfurt\", \"paris\", \"virginia\"]\nlead = \"paris\"");
     desired = edit(&desired, "replicas = 5", "decision_making = \"epaxos\"\n[[namespace]]\nname = \"locks\"\nkind = \"tree\"");
     desired = edit(&desired, "node_list = true", "node_list = true\nshare = 3");
-    desired += "decision_making = \"multi-paxos\"\n[timeouts]\nelection = \"2 s\"\n[regions.vault]\njurisdiction = \"CH\"\n";
+    desired += "decision_making = \"multipaxos\"\n[timeouts]\nelection = \"2 s\"\n[regions.vault]\njurisdiction = \"CH\"\n";
 
     let mut observed = cluster(&format!("{running}[[namespace]]\nname = \"scratch\"\n"));
     observed.node_settings.remove("n5");
