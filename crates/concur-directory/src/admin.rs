@@ -83,7 +83,7 @@ pub enum AdminRequest {
         voters: Vec<String>,
     },
     /// Carries out another request, unless an operator has changed the cluster meanwhile.
-    IfUnchanged(Box<crate::ConditionalRequest>),
+    IfUnchanged(Box<ConditionalRequest>),
     /// Removes a namespace, and erases its data.
     RemoveNamespace {
         /// Its name.
@@ -185,6 +185,15 @@ impl AdminRequest {
     pub fn is_read_only(&self) -> bool {
         matches!(self, Self::List | Self::ReadAudit(_))
     }
+}
+
+/// A request that applies only while the directory has an [intent id](Directory::intent_id).
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ConditionalRequest {
+    /// The intent id; 0 if the sender's view had none.
+    pub intent_id: u64,
+    /// The request.
+    pub request: AdminRequest,
 }
 
 /// The changes of a namespace's specification. A field that is `None` stays as it is.

@@ -1,18 +1,9 @@
 //! [`ConditionalRequest`] is a request that fails if another operator has changed the cluster since its sender looked at it.
 
-use crate::{AdminRequest, Command, Directory, DirectoryError, Environment, KeyspaceChange, NamespaceChange};
+use crate::{AdminRequest, Command, ConditionalRequest, Directory, DirectoryError, Environment, KeyspaceChange, NamespaceChange};
 use concur_core::internal::fnv1a;
 use concur_core::{Malformed, Reader, Wire};
 use concur_peers::APPLY_LEVEL;
-
-/// A request that applies only while the directory has an [intent id](Directory::intent_id).
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ConditionalRequest {
-    /// The intent id; 0 if the sender's view had none.
-    pub intent_id: u64,
-    /// The request.
-    pub request: AdminRequest,
-}
 
 impl ConditionalRequest {
     /// Checks that the request can have a condition, and that the cluster had an intent id.

@@ -90,7 +90,7 @@ mod votes;
 mod waits;
 mod withdrawal;
 
-pub use admin::{AdminReply, AdminRequest, Environment, KeyspaceChange, NamespaceUpdate};
+pub use admin::{AdminReply, AdminRequest, ConditionalRequest, Environment, KeyspaceChange, NamespaceUpdate};
 pub use agent::{Agent, Job, JobId, LocalNode, Pass};
 #[cfg(feature = "audit-file")]
 pub use audit::{AuditChain, AuditFileError, AuditLogError, VerifiedLog};
@@ -102,7 +102,6 @@ pub use bootstrap::{Applicant, BootstrapRecord, EmptyNode, PollReplies, Presence
 pub use cluster_identity::ClusterIdentity;
 pub use commands::{Command, GroupReport, KeyspaceStep};
 pub use concur_peers::TRANSACTION_LEVEL;
-pub use conditional::ConditionalRequest;
 pub use directory_recovery::{DIRECTORY_HISTORY_MAX, DirectoryRecoveryPlan, DirectoryReport, plan_directory_recovery};
 pub use error::DirectoryError;
 pub use extensions::{DEFAULT_KIND_PREFIX, MissingExtensions, default_kind_extension, kind_extension, strategy_extension};

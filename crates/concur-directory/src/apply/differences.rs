@@ -1,7 +1,7 @@
 //! Compares two groups' choices, under the keys of a configuration file.
 
 use super::spec::{DesiredGroup, Voters};
-use crate::{NamespaceSettings, RegionRule, Survival};
+use crate::{NamespaceSettings, QuorumChoice, RegionRule, Survival};
 use std::time::Duration;
 
 /// The value of a key that is not set. No name can be spelt like this.
@@ -78,8 +78,12 @@ pub(super) fn describe_names<'a>(names: impl IntoIterator<Item = &'a String>) ->
 
 fn group_values(group: &DesiredGroup) -> Values {
     let mut values = vec![("decision_making", group.strategy.clone())];
-    if let Some(quorums) = group.quorums {
-        values.push(("quorums", quorums.to_string()));
+    match group.quorums {
+        Some(QuorumChoice::Sizes { prepare, accept, fast }) => {
+            values.push(("quorums", format!("prepare {prepare}, accept {accept}, fast {fast}")));
+        }
+        Some(quorums) => values.push(("quorums", quorums.to_string())),
+        None => {}
     }
 
     match &group.voters {

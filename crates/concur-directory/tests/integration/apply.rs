@@ -159,6 +159,10 @@ fn quorums_are_reset_only_if_they_block_a_step() {
     let moved = with_orders(flexible.clone(), |orders| orders.voters = Some(pinned(&["a1", "a2", "b1", "c1", "d2"])));
     assert_eq!(steps(&plan(&flexible, &moved).unwrap()), ["place orders on a1, a2, b1, c1, d2, in any region"]);
 
+    let other_fast_size =
+        with_orders(flexible.clone(), |orders| orders.quorums = Some(QuorumChoice::Sizes { prepare: 4, accept: 2, fast: 5 }));
+    assert_eq!(plan(&flexible, &other_fast_size).unwrap().steps().count(), 1);
+
     let shrunk = with_orders(cluster(), |orders| orders.strategy = "multipaxos".into());
     let expected = ["set the quorums of orders: majority", "place orders on a1, b1, c1, in any region"];
     assert_eq!(steps(&plan(&flexible, &shrunk).unwrap()), expected);
