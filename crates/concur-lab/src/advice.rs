@@ -19,12 +19,14 @@
 //!
 //! Latencies are the means of writes and strong reads, as clients see them. Every [`Alternative`] keeps the order, the number of voters
 //! and the allowed regions, and survives as many failures. An [`Autopilot`] decides over successive windows when to move leaders.
+//! [`Advice::write_into`] writes the recommendations into a configuration file.
 
 mod advisor;
 mod alternatives;
 mod autopilot;
 mod baseline;
 mod endpoints;
+mod file;
 mod findings;
 mod model;
 mod profile;
@@ -32,11 +34,13 @@ mod report;
 mod result;
 mod steps;
 mod topology;
+mod transition;
 
 pub use advisor::{Scope, advise};
 pub use alternatives::ChangeKind;
 pub use autopilot::{Autopilot, Decision};
 pub use concur_measure::ClusterMeasurements;
+pub use file::AdvisedFile;
 pub use findings::Finding;
 pub use result::{Advice, Alternative, ClientLatency, NamespaceAdvice, Verdict};
 pub use steps::{Setup, Step};

@@ -1,10 +1,15 @@
 //! The shell commands that apply recommendations to a running cluster.
+//!
+//! The planner behind `concur apply` chooses the steps and their order. This module describes the goal, and prints each step.
 
-use crate::deployment::assign_roles;
+use crate::deployment::{assign_roles, survives_region};
+use crate::node_list::{has_fixed_members, is_deployed, primary_name};
+use crate::region_names::{cluster_region_names, is_valid_name};
 use crate::result::Recommendation;
 use crate::search_space::DEFAULT_NAMESPACE;
-use concur::regions::canonical_name;
-use concur::{Design, Member, NamespaceKind, System};
+use concur::{Design, Freshness, Namespace, NamespaceKind, Region, System};
+use concur_directory::apply::{Action, DesiredGroup, DesiredNamespace, Step, Voters};
+use concur_directory::{NamespaceSettings, NewNamespace, Placement, QuorumChoice, RegionRule, Survival};
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -39,10 +44,11 @@ pub struct NamespaceCommands {
 
 impl ClusterCommands {
     /// The commands for these recommendations. `system` supplies the regions' jurisdictions and the namespaces' read levels.
+    /// The cluster is taken for a node list, unless `system` has fixed members.
     ///
-    /// A namespace with a jurisdiction gets that as its rule. Any other is restricted to its recommended regions.
+    /// A namespace with a residency rule keeps it. Any other is restricted to its recommended regions, unless every node holds it.
     pub fn new(system: &System, recommendations: &[Recommendation]) -> Self {
-        Self::for_members(system, recommendations, &[], |_| false)
+        Self::for_cluster(system, recommendations, None, |_| false)
     }
 
     /// Whether there is nothing to run, because today's system is kept.
@@ -50,85 +56,34 @@ impl ClusterCommands {
         self.namespaces.iter().all(|namespace| namespace.change.is_empty())
     }
 
-    /// The same, for a cluster that already has these members. Their regions came from a file, and keep any name.
-    pub(crate) fn for_members(
+    /// The same, for the cluster that a scenario's system describes. The regions of its members exist, and keep any name.
+    pub(crate) fn for_cluster(
         system: &System,
         recommendations: &[Recommendation],
-        members: &[Member],
+        stated: Option<&System>,
         is_unchanged: impl Fn(&str) -> bool,
     ) -> Self {
         let changed = recommendations.iter().filter(|recommendation| !is_unchanged(&recommendation.namespace));
         let regions: BTreeSet<&String> =
             changed.flat_map(|recommendation| recommendation.regions.iter().chain(&recommendation.observers)).collect();
-        let is_refused = |name: &str| to_valid_name(name) != name;
-        let new_regions =
-            regions.iter().filter(|name| cluster_spelling(name) != ***name && members.iter().all(|member| member.region != ***name));
-        let mut renamed_regions = BTreeMap::<String, String>::new();
-        for &name in new_regions {
-            // Two regions under one name would share their jurisdictions.
-            let stem = cluster_spelling(name);
-            let mut choices = std::iter::once(stem.clone()).chain((2..=regions.len() + 1).map(|number| format!("{stem:.60}-{number}")));
-            let unused = choices.find(|choice| !regions.contains(choice) && renamed_regions.values().all(|taken| taken != choice));
-            renamed_regions.extend(unused.map(|choice| (name.clone(), choice)));
-        }
+        let members = stated.map_or(&[][..], |stated| &stated.members);
+        let renamed_regions = cluster_region_names(&regions, members);
+        let cluster = TargetCluster { system, stated: stated.unwrap_or(system), renamed_regions: &renamed_regions };
+
         let add_region = |name: &String| {
-            let declared = system.regions.get(name).filter(|region| !region.jurisdiction.is_empty());
-            let flags = declared.map(|region| flag("jurisdiction", &region.jurisdiction)).unwrap_or_default();
-            let name = renamed_regions.get(name).unwrap_or(name);
-            (!is_refused(name)).then(|| command("region add", name, &flags))
+            let jurisdictions: Vec<&str> = system.regions.get(name).into_iter().flat_map(Region::all_jurisdictions).collect();
+            let flags = if jurisdictions.is_empty() { String::new() } else { flag("jurisdiction", &jurisdictions.join(",")) };
+            let name = cluster.region_name(name);
+            is_valid_name(&name).then(|| command("region add", &name, &flags))
         };
-        Self {
-            regions: regions.into_iter().filter_map(add_region).collect(),
-            namespaces: recommendations
-                .iter()
-                .map(|recommendation| match is_unchanged(&recommendation.namespace) {
-                    true => NamespaceCommands { namespace: recommendation.namespace.clone(), ..NamespaceCommands::default() },
-                    false => NamespaceCommands::new(system, recommendation, &renamed_regions),
-                })
-                .collect(),
-            renamed_regions,
-        }
-    }
-}
+        let namespace_commands = |recommendation: &Recommendation| match is_unchanged(&recommendation.namespace) {
+            true => NamespaceCommands { namespace: recommendation.namespace.clone(), ..NamespaceCommands::default() },
+            false => cluster.namespace_commands(recommendation),
+        };
 
-/// A region's name in a cluster. The lab accepts a known city in any letter case, but to a cluster `Frankfurt` is not `frankfurt`.
-fn cluster_spelling(name: &str) -> String {
-    if to_valid_name(name) != name {
-        return to_valid_name(canonical_name(name));
-    }
-    if concur::regions::find(name).is_some() { name.to_ascii_lowercase() } else { name.into() }
-}
-
-impl NamespaceCommands {
-    fn new(system: &System, recommendation: &Recommendation, renamed_regions: &BTreeMap<String, String>) -> Self {
-        let Recommendation { namespace: name, strategy, order, .. } = recommendation;
-        let (specification, selector) =
-            (specification_flags(system, recommendation, renamed_regions), flag("namespace", name) + " --if-different");
-        let set_quorums = quorum_flags(recommendation).map(|flags| format!("concur quorums set{flags}{selector}"));
-        // A node that still votes would satisfy the list of observers and then leave, so the list follows the voters.
-        let set_observers = command("namespace set", name, &flag("observers", &node_names(system, recommendation).1.join(",")));
-        let (mut create, mut limits) = (Vec::new(), limits(recommendation));
-        if name == DEFAULT_NAMESPACE {
-            let stand_in = Recommendation { namespace: crate::namespaces::unused_name(system, "app"), ..recommendation.clone() };
-            let commands = Self::new(system, &stand_in, renamed_regions).create.join(" && ");
-            limits.push(format!("under --nodes, {name} refuses a placement, so keep its data in another namespace instead: `{commands}`"));
-        } else {
-            let tree = system.namespaces.iter().find(|namespace| namespace.name == *name && namespace.kind == NamespaceKind::Tree);
-            let mut kind = tree.map(|_| flag("kind", "tree")).unwrap_or_default();
-            kind.extend(tree.and_then(|tree| tree.zookeeper_port).map(|port| flag("zookeeper-port", &port.to_string())));
-            create.push(command("namespace create", name, &(kind + &flag("strategy", strategy) + &flag("order", order) + &specification)));
-            create.extend((!recommendation.observers.is_empty()).then(|| set_observers.clone()));
-            create.extend(set_quorums.clone());
-        }
-        // Custom quorums may suit neither the new strategy nor the new voters.
-        let mut change = vec![
-            format!("concur quorums set --by majority{selector}"),
-            command("strategy switch", strategy, &selector),
-            command("namespace set", name, &specification),
-        ];
-        change.push(set_observers);
-        change.extend(set_quorums);
-        Self { namespace: name.clone(), create, change, limits }
+        let regions = regions.into_iter().filter_map(add_region).collect();
+        let namespaces = recommendations.iter().map(namespace_commands).collect();
+        Self { regions, namespaces, renamed_regions }
     }
 }
 
@@ -160,90 +115,227 @@ impl fmt::Display for ClusterCommands {
     }
 }
 
-/// The flags that `namespace create` and `namespace set` share.
-fn specification_flags(system: &System, recommendation: &Recommendation, renamed_regions: &BTreeMap<String, String>) -> String {
-    let rename = |region: &String| renamed_regions.get(region).unwrap_or(region).clone();
-    let Recommendation { namespace, regions, observers, jurisdiction, leader, critical_regions, .. } = recommendation;
-    let counts = replica_counts(recommendation);
-    // The planner judges survival by the strategy's own quorums.
-    let survives_region = critical_regions.is_empty() && counts.iter().all(|(_, count)| count * 2 < regions.len());
-    let rule = match jurisdiction {
-        Some(jurisdiction) => flag("jurisdiction", jurisdiction),
-        None => flag("regions", &Vec::from_iter(BTreeSet::from_iter(regions.iter().chain(observers).map(rename))).join(",")),
-    };
-    let configured = system.namespaces.iter().find(|configured| configured.name == *namespace);
-    // A file without a level must not reset that of a running namespace.
-    let level = configured.map(|configured| configured.read_level()).filter(|level| *level != concur::Freshness::Strong);
-    let reads = level.map(|level| flag("reads", &level.to_string()));
-    let placement = if observers.is_empty() {
-        flag("replicas", &regions.len().to_string()) + &flag("survive", if survives_region { "region" } else { "node" })
-    } else {
-        // The planner would also place voters in the observers' regions.
-        flag("members", &node_names(system, recommendation).0.join(","))
-    };
-
-    let preferred = configured.map(|configured| &configured.lead).filter(|lead| !lead.is_empty()).unwrap_or(&system.lead);
-    let successor = leader.as_ref().and_then(|leader| preferred.iter().find(|region| *region != leader && regions.contains(region)));
-    let lead: Vec<String> = leader.iter().chain(successor).map(rename).collect();
-    [placement, rule, flag("lead", &lead.join(",")), reads.unwrap_or_default()].concat()
+/// What the lab knows about the cluster on which the commands will run.
+struct TargetCluster<'a> {
+    /// The recommended system.
+    system: &'a System,
+    /// The system as the user described it.
+    stated: &'a System,
+    renamed_regions: &'a BTreeMap<String, String>,
 }
 
-/// The names of the recommended voters and observers.
-fn node_names(system: &System, recommendation: &Recommendation) -> (Vec<String>, Vec<String>) {
-    let (regions, observers) = (recommendation.regions.clone(), recommendation.observers.clone());
-    assign_roles(&system.members, &Design { regions, observers, ..Design::default() })
-}
+impl TargetCluster<'_> {
+    fn namespace_commands(&self, recommendation: &Recommendation) -> NamespaceCommands {
+        let name = &recommendation.namespace;
+        let desired = self.desired_namespace(recommendation);
+        let render = |steps: Vec<Step>| steps.iter().filter_map(|step| step_command(name, &step.action)).collect();
 
-/// A name that the directory accepts. Characters outside ASCII become their codes.
-fn to_valid_name(name: &str) -> String {
-    const NAME_BYTES_MAX: usize = 64;
-    let convert = |(index, character): (usize, char)| match character {
-        '.' if index == 0 => "_".to_owned(),
-        _ if character.is_ascii_alphanumeric() || "-_.".contains(character) => character.to_string(),
-        _ if character.is_ascii() => "-".to_owned(),
-        _ => format!("{:x}", u32::from(character)),
-    };
-    let mut name: String = name.char_indices().map(convert).collect();
-    name.truncate(NAME_BYTES_MAX);
-    name
-}
+        let always_exists = name == DEFAULT_NAMESPACE || self.is_on_every_node(name);
+        NamespaceCommands {
+            namespace: name.clone(),
+            create: if always_exists { Vec::new() } else { render(desired.creation_steps()) },
+            change: render(desired.steps_from_any_state()),
+            limits: self.limits(recommendation),
+        }
+    }
 
-/// The flags of `quorums set`, unless the quorums are the strategy's own.
-fn quorum_flags(recommendation: &Recommendation) -> Option<String> {
-    if recommendation.quorums_by_region {
-        return Some(flag("by", "region"));
-    }
-    let (prepare, accept, fast) = recommendation.quorums?;
-    Some([("prepare", prepare), ("accept", accept), ("fast", fast)].map(|(name, size)| flag(name, &size.to_string())).concat())
-}
+    fn desired_namespace(&self, recommendation: &Recommendation) -> DesiredNamespace {
+        let name = &recommendation.namespace;
+        let configured = self.system.namespaces.iter().find(|configured| configured.name == *name);
+        let tree = configured.filter(|configured| configured.kind == NamespaceKind::Tree);
 
-fn limits(recommendation: &Recommendation) -> Vec<String> {
-    let Recommendation { namespace, regions, jurisdiction, order, volume, execution, .. } = recommendation;
-    let counts: BTreeSet<usize> = replica_counts(recommendation).into_iter().map(|(_, count)| count).collect();
-    let mut limits = Vec::new();
-    if !recommendation.observers.is_empty() {
-        limits.push(format!("the nodes of {namespace} have their names from system.toml; substitute yours in the same regions"));
-        limits.push(format!("observers forward writes to the voter with the lowest id, which the latencies assume in {}", regions[0]));
-    } else if jurisdiction.is_some() || counts.len() > 1 {
-        limits.push(format!("the planner chooses the nodes of {namespace}; to get exactly {}, pass --members", regions.join(", ")));
+        let mut group = DesiredGroup::new(recommendation.strategy);
+        group.quorums = Some(match recommendation.quorums {
+            _ if recommendation.quorums_by_region => QuorumChoice::ByRegion,
+            Some((prepare, accept, fast)) => QuorumChoice::Sizes { prepare: prepare as u64, accept: accept as u64, fast: fast as u64 },
+            None => QuorumChoice::Majority,
+        });
+        self.place(&mut group, recommendation);
+
+        // A file without a level must not reset that of a running namespace.
+        let level = configured.map_or(self.system.reads, |configured| Some(configured.read_level()));
+        group.settings.reads = level.filter(|level| *level != Freshness::Strong).map(|level| level.to_string());
+        group.settings.lead = Some(self.lead(recommendation, configured));
+        group.settings.zookeeper_port = tree.and_then(|tree| tree.zookeeper_port);
+
+        let kind = if tree.is_some() { "tree" } else { "" };
+        DesiredNamespace { name: name.clone(), kind: kind.into(), is_per_key: recommendation.order != "total", txn_scope: None, group }
     }
-    if counts.iter().any(|count| *count > 1) {
-        limits.push(format!("the planner does not know zones; keep the voters of {namespace} that share a region in separate ones"));
+
+    /// Sets the voters, the observers and the rule.
+    fn place(&self, group: &mut DesiredGroup, recommendation: &Recommendation) {
+        let Recommendation { namespace, regions, jurisdiction, .. } = recommendation;
+        if self.is_on_every_node(namespace) {
+            group.voters = Some(Voters::Preferred(regions.iter().map(|region| self.region_name(region)).collect()));
+            return;
+        }
+
+        let observers = if self.knows_node_names() { recommendation.observers.clone() } else { Vec::new() };
+        let allowed_regions: BTreeSet<String> = regions.iter().chain(&observers).map(|region| self.region_name(region)).collect();
+        let stated_rule = self.stated.namespaces.iter().find(|stated| stated.name == *namespace && !stated.regions.is_empty());
+        group.regions = Some(match (jurisdiction, stated_rule) {
+            (Some(jurisdiction), _) => RegionRule::Jurisdiction(jurisdiction.clone()),
+            (None, Some(stated)) => RegionRule::Regions(stated.regions.clone()),
+            (None, None) => RegionRule::Regions(allowed_regions.into_iter().collect()),
+        });
+
+        let design = Design { regions: regions.clone(), observers, ..Design::default() };
+        let (voter_names, observer_names) = assign_roles(&self.system.members, &design);
+        group.observers = Some(observer_names.into_iter().collect());
+        group.voters = Some(if design.observers.is_empty() {
+            let survive = if survives_region(recommendation) { Survival::Region } else { Survival::Node };
+            Voters::Planned { replicas: regions.len() as u32, survive }
+        } else {
+            // The cluster would also place voters in the observers' regions.
+            Voters::Pinned(voter_names.into_iter().collect())
+        });
     }
-    if *order != "total" {
-        limits.push(format!("{namespace} is ordered {order}, and an existing namespace cannot change its order"));
+
+    /// The leader's region and that of its successor.
+    fn lead(&self, recommendation: &Recommendation, configured: Option<&Namespace>) -> Vec<String> {
+        let Some(leader) = &recommendation.leader else { return Vec::new() };
+        let preferred = configured.map(|configured| &configured.lead).filter(|lead| !lead.is_empty()).unwrap_or(&self.system.lead);
+        let successor = preferred.iter().find(|region| *region != leader && recommendation.regions.contains(region));
+        std::iter::once(leader).chain(successor).map(|region| self.region_name(region)).collect()
     }
-    if (*volume, *execution) != ("broadcast", "on-commit") {
+
+    fn limits(&self, recommendation: &Recommendation) -> Vec<String> {
+        let Recommendation { namespace, regions, order, volume, execution, .. } = recommendation;
+        let mut limits = self.placement_limits(recommendation);
+
+        if BTreeSet::from_iter(regions).len() < regions.len() {
+            limits.push(format!("the planner does not know zones; keep the voters of {namespace} that share a region in separate ones"));
+        }
+        if *order != "total" {
+            limits.push(format!("{namespace} is ordered {order}, and an existing namespace cannot change its order"));
+        }
+        if (*volume, *execution) != ("broadcast", "on-commit") {
+            limits.push(format!(
+                "the volume ({volume}) and the execution ({execution}) of {namespace} come from the nodes' configuration file"
+            ));
+        }
         limits
-            .push(format!("the volume ({volume}) and the execution ({execution}) of {namespace} come from the nodes' configuration file"));
     }
-    limits
+
+    fn placement_limits(&self, recommendation: &Recommendation) -> Vec<String> {
+        let Recommendation { namespace, regions, observers, jurisdiction, .. } = recommendation;
+        let mut limits = Vec::new();
+
+        if self.is_on_every_node(namespace) {
+            if !observers.is_empty() {
+                limits.push(format!("every other node observes {namespace}, so add nodes in {}", observers.join(", ")));
+            }
+            if !self.stated.node_list {
+                limits.push("--voters needs a node list; for a cluster from a file of members, give the lab that file".into());
+            }
+            return limits;
+        }
+
+        if !observers.is_empty() && self.knows_node_names() {
+            limits.push(format!("the nodes of {namespace} have their names from system.toml; substitute yours in the same regions"));
+            limits.push(format!("observers forward writes to the voter with the lowest id, which the latencies assume in {}", regions[0]));
+            return limits;
+        }
+
+        if !observers.is_empty() {
+            limits.push(format!("observers need the names of nodes, so only the file gives {namespace} those in {}", observers.join(", ")));
+        }
+        let voter_counts: BTreeSet<usize> = regions.iter().map(|region| regions.iter().filter(|other| *other == region).count()).collect();
+        let has_stated_regions = self.stated.namespaces.iter().any(|stated| stated.name == *namespace && !stated.regions.is_empty());
+        if jurisdiction.is_some() || has_stated_regions || voter_counts.len() > 1 {
+            limits.push(format!("the planner chooses the nodes of {namespace}; to get exactly {}, pass --members", regions.join(", ")));
+        }
+        limits
+    }
+
+    /// Whether a namespace is the primary one of a node list.
+    fn is_on_every_node(&self, namespace: &str) -> bool {
+        let primary = if is_deployed(self.stated) { primary_name(self.stated) } else { DEFAULT_NAMESPACE };
+        namespace == primary && !has_fixed_members(self.stated)
+    }
+
+    fn knows_node_names(&self) -> bool {
+        !self.stated.members.is_empty()
+    }
+
+    fn region_name(&self, region: &str) -> String {
+        self.renamed_regions.get(region).map_or(region, String::as_str).to_owned()
+    }
 }
 
-/// The recommended regions, each with its number of replicas.
-fn replica_counts(recommendation: &Recommendation) -> Vec<(&str, usize)> {
-    let regions: BTreeSet<&str> = recommendation.regions.iter().map(String::as_str).collect();
-    regions.into_iter().map(|region| (region, recommendation.regions.iter().filter(|other| *other == region).count())).collect()
+/// The command for one of the planner's steps. It can be repeated. `None` for a step that no recommendation leads to.
+fn step_command(namespace: &str, action: &Action) -> Option<String> {
+    let selector = flag("namespace", namespace) + " --if-different";
+    let set = |flags: String| command("namespace set", namespace, &flags);
+
+    Some(match action {
+        Action::Create(new) => command("namespace create", namespace, &creation_flags(new)),
+        Action::Place(update) => {
+            let members = update.members.as_deref().unwrap_or_default();
+            set(placement_flags(update.placement.as_ref(), members) + &update.regions.as_ref().map(rule_flag).unwrap_or_default())
+        }
+        Action::PreferVoters(voters) => set(flag("voters", &voters.join(","))),
+        Action::SetObservers(observers) => set(flag("observers", &observers.join(","))),
+        Action::Switch { strategy, .. } => command("strategy switch", strategy, &selector),
+        Action::SetQuorums { quorums, .. } => quorums_command(*quorums, &selector),
+        Action::Configure(settings) => set(settings_flags(settings)),
+        _ => return None,
+    })
+}
+
+fn creation_flags(new: &NewNamespace) -> String {
+    let mut flags = String::new();
+    if !new.kind.is_empty() {
+        flags += &flag("kind", &new.kind);
+    }
+    if let Some(port) = new.settings.zookeeper_port {
+        flags += &flag("zookeeper-port", &port.to_string());
+    }
+
+    flags += &flag("strategy", &new.strategy);
+    flags += &flag("order", if new.is_per_key { "per-key" } else { "total" });
+    flags += &placement_flags(Some(&new.placement), &new.members);
+    flags += &rule_flag(&new.regions);
+    if !new.observers.is_empty() {
+        flags += &flag("observers", &new.observers.join(","));
+    }
+    flags + &settings_flags(&new.settings)
+}
+
+fn placement_flags(placement: Option<&Placement>, members: &[String]) -> String {
+    match placement {
+        _ if !members.is_empty() => flag("members", &members.join(",")),
+        Some(Placement::Planned { replicas, survive }) => {
+            flag("replicas", &replicas.to_string()) + &flag("survive", if *survive == Survival::Region { "region" } else { "node" })
+        }
+        _ => String::new(),
+    }
+}
+
+fn rule_flag(rule: &RegionRule) -> String {
+    match rule {
+        RegionRule::Jurisdiction(jurisdiction) => flag("jurisdiction", jurisdiction),
+        RegionRule::Regions(regions) => flag("regions", &regions.join(",")),
+        _ => String::new(),
+    }
+}
+
+/// The settings that the lab recommends. A tree that exists keeps its port.
+fn settings_flags(settings: &NamespaceSettings) -> String {
+    let lead = settings.lead.as_ref().map(|lead| flag("lead", &lead.join(",")));
+    let reads = settings.reads.as_ref().map(|level| flag("reads", level));
+    lead.into_iter().chain(reads).collect()
+}
+
+/// `concur quorums set`, followed by `flags`.
+pub(crate) fn quorums_command(quorums: QuorumChoice, flags: &str) -> String {
+    match quorums {
+        QuorumChoice::Sizes { prepare, accept, fast } => {
+            format!("concur quorums set --prepare {prepare} --accept {accept} --fast {fast}{flags}")
+        }
+        QuorumChoice::ByRegion => format!("concur quorums set --by region{flags}"),
+        _ => format!("concur quorums set --by majority{flags}"),
+    }
 }
 
 /// A `concur` command. An argument that begins with a dash goes last, so that it is not read as a flag.
@@ -267,11 +359,6 @@ fn quote(word: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn only_known_cities_lose_their_capitals() {
-        assert_eq!(["Frankfurt", "tokyo", "DC-1"].map(cluster_spelling), ["frankfurt", "tokyo", "DC-1"]);
-    }
 
     #[test]
     fn words_are_quoted_for_a_shell_and_never_read_as_flags() {

@@ -4,7 +4,9 @@ use crate::candidate::Candidate;
 use crate::candidate_result::CandidateResult;
 use crate::namespaces::{Assignment, assign_namespaces, etcd_namespace, node_regions};
 use crate::placements::RankedCandidate;
+use crate::result::Recommendation;
 use crate::search_space::{DEFAULT_NAMESPACE, SearchSpace};
+use concur::directory::Survival;
 use concur::regions::canonical_name;
 use concur::{Api, Design, Link, Member, Namespace, Network, Quorums, RoundTripSource, Scenario, System, Timeouts};
 
@@ -15,7 +17,7 @@ const FILE_HEADER: &str = "\
 #
 # Members with an address of 127.0.0.1 run on this machine: concur serve --config system.toml
 #
-# To run them in their regions:
+# For production, use cluster.toml, which has the same system as a node list. To run these fixed members in their regions instead:
 #  1. Set each member's `peer` and `client` to its machine's addresses, such as \"https://10.0.1.5:2380\".
 #  2. Name certificates under [security.peer] and [security.client]. On a trusted network, `insecure = true` under [security] allows
 #     addresses without TLS.
@@ -38,6 +40,7 @@ impl Candidate {
 
 pub(crate) fn build_system(space: &SearchSpace<'_>, default_candidate: &Candidate, assignments: &[Assignment<'_>]) -> System {
     let (names, mut system) = (&space.places.names, space.scenario.system.clone());
+    remove_node_list_keys(&mut system);
     let nodes = node_regions(space, default_candidate, assignments);
     system.members = choose_members(space, &nodes);
     let (default_voters, _) = assign_roles(&system.members, &space.design(default_candidate));
@@ -96,6 +99,29 @@ pub(crate) fn build_system(space: &SearchSpace<'_>, default_candidate: &Candidat
         }
     }
     system
+}
+
+/// Makes a system one with fixed members. [`Comparison::cluster_system`](crate::Comparison::cluster_system) keeps these keys.
+fn remove_node_list_keys(system: &mut System) {
+    system.node_list = false;
+    system.voters.clear();
+    system.keyspaces.clear();
+    system.txn_scope.clear();
+
+    for namespace in &mut system.namespaces {
+        namespace.replicas = None;
+        namespace.survive = Survival::Node;
+        namespace.regions.clear();
+        namespace.txn_scope.clear();
+        namespace.move_interval = None;
+    }
+}
+
+/// Whether a recommendation may ask the cluster to survive a region. The cluster judges that by the strategy's own quorums.
+pub(crate) fn survives_region(recommendation: &Recommendation) -> bool {
+    let regions = &recommendation.regions;
+    let is_minority = |region: &String| 2 * regions.iter().filter(|other| *other == region).count() < regions.len();
+    recommendation.critical_regions.is_empty() && regions.iter().all(is_minority)
 }
 
 /// The file of a system, with the scenario's own tables and instructions for deploying it on real machines.

@@ -5,12 +5,14 @@
 
 use crate::candidate::Candidate;
 use crate::candidate_result::{CandidateResult, MODEL_ERROR};
+use crate::node_list::is_deployed;
 use crate::observers::OBSERVERS_MAX;
 use crate::placements::{RankedCandidate, explain_infeasible, rank_candidates};
 use crate::search_space::{DEFAULT_NAMESPACE, SearchSpace, client_shares, shared_key_conflict_rate};
 use crate::successive_halving::SearchError;
 use crate::text::{error_finding, infeasible_error, join_list, limit_error};
 use crate::volume_choice::VolumeChoice;
+use concur::regions::canonical_name;
 use concur::{Api, Goals, Namespace, NamespaceKind, NamespaceScenario, Objective, Order, Quorums, Scenario, ValidationError, Workload};
 
 /// A namespace other than the default one, and the candidate chosen for it.
@@ -22,10 +24,18 @@ pub(crate) struct Assignment<'s> {
     pub(crate) is_implicit: bool,
 }
 
-/// Whether a namespace has a jurisdiction, clients or quorum sizes of its own. The search fails unless it meets the constraints.
+/// Whether a namespace has a residency rule, clients or quorum sizes of its own. The search fails unless it meets the constraints.
 pub(crate) fn is_constrained(scenario: &Scenario, namespace: &Namespace) -> bool {
     let has_own_clients = namespace_scenario(scenario, namespace).is_some_and(|own_scenario| !own_scenario.clients.is_empty());
-    !namespace.jurisdiction.is_empty() || has_own_clients || has_own_sizes(namespace)
+    !namespace.jurisdiction.is_empty() || !namespace.regions.is_empty() || has_own_clients || has_own_sizes(namespace)
+}
+
+/// Whether a namespace's residency rule allows a region.
+pub(crate) fn allows_region(system: &concur::System, namespace: &Namespace, region: &str) -> bool {
+    let is_named = |allowed: &String| canonical_name(allowed) == canonical_name(region);
+    let is_in_regions = namespace.regions.is_empty() || namespace.regions.iter().any(is_named);
+    let is_in_jurisdiction = namespace.jurisdiction.is_empty() || system.is_in_jurisdiction(region, &namespace.jurisdiction);
+    is_in_regions && is_in_jurisdiction
 }
 
 /// Fails if a namespace contradicts its needs or a constrained one has no candidate, before anything is simulated.
@@ -185,15 +195,13 @@ pub(crate) fn namespace_space<'s>(base_space: &SearchSpace<'s>, namespace: &Name
         let problem = format!("`{}` is a store, and ZooKeeper's clients need a tree", namespace.name);
         return Err(infeasible_error("namespace", problem, "write `kind = \"tree\"` and a `zookeeper_port`"));
     }
-    let order = if workload.is_some() && namespace.kind == NamespaceKind::Store {
+    let order = if workload.is_some() && namespace.kind == NamespaceKind::Store && !is_deployed(&scenario.system) {
         own_scenario.and_then(|own_scenario| own_scenario.order)
     } else {
         Some(namespace.order)
     };
     space.set_order(order, etcd_namespace(scenario) == namespace.name)?;
-    let is_allowed = |region: &usize| {
-        namespace.jurisdiction.is_empty() || scenario.system.is_in_jurisdiction(&base_space.places.names[*region], &namespace.jurisdiction)
-    };
+    let is_allowed = |region: &usize| allows_region(&scenario.system, namespace, &base_space.places.names[*region]);
     space.set_regions(base_space.regions.iter().copied().filter(is_allowed).collect());
     if !namespace.jurisdiction.is_empty() && space.regions.iter().any(|&region| space.is_added(region)) {
         // Added regions must not impose a goal that the file does not have.
@@ -227,7 +235,7 @@ fn has_own_sizes(namespace: &Namespace) -> bool {
 /// Whether the system's stated quorums apply to a namespace that states none. Majorities apply to all; other quorums apply, as in a running
 /// system, to a namespace with the system's strategy and all of its members.
 fn inherits_quorums(scenario: &Scenario, namespace: &Namespace, quorums: Quorums) -> bool {
-    let has_all_members = namespace.members.is_empty() && namespace.jurisdiction.is_empty();
+    let has_all_members = !scenario.system.node_list && namespace.members.is_empty() && namespace.jurisdiction.is_empty();
     let has_same_strategy = namespace.decision_making.is_none_or(|strategy| strategy == scenario.system.decision_making);
     quorums == Quorums::Majority || (has_all_members && has_same_strategy)
 }
@@ -238,10 +246,11 @@ fn namespace_scenario<'s>(scenario: &'s Scenario, namespace: &Namespace) -> Opti
 
 /// Whether etcd's clients would get the default namespace, although the scenario does not say that they use it.
 fn needs_implicit_namespace(scenario: &Scenario) -> bool {
-    etcd_namespace(scenario) == DEFAULT_NAMESPACE && scenario.system.etcd_namespace.is_empty() && scenario.workload.api != Some(Api::Etcd)
+    let has_free_choice = scenario.system.etcd_namespace.is_empty() && !is_deployed(&scenario.system);
+    etcd_namespace(scenario) == DEFAULT_NAMESPACE && has_free_choice && scenario.workload.api != Some(Api::Etcd)
 }
 
-pub(crate) fn unused_name(system: &concur::System, stem: &str) -> String {
+fn unused_name(system: &concur::System, stem: &str) -> String {
     let mut name = String::from(stem);
     while system.namespaces.iter().any(|namespace| namespace.name == name) {
         name += "-api";
@@ -254,6 +263,11 @@ fn count_in(members: &[usize], region: usize) -> usize {
 }
 
 fn jurisdiction_error(namespace: &Namespace) -> ValidationError {
+    if !namespace.regions.is_empty() {
+        let problem = format!("`{}` must stay in {}, where no replica may lie", namespace.name, namespace.regions.join(", "));
+        return infeasible_error("namespace", problem, "add those regions under `[candidates]`");
+    }
+
     let jurisdiction = &namespace.jurisdiction;
     let problem =
         format!("`{}` must stay in the jurisdiction {jurisdiction}, and no region that may hold replicas lies there", namespace.name);

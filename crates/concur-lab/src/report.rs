@@ -85,7 +85,13 @@ impl Comparison<'_> {
         sections[0] = Captioned { overview, ..Captioned::new(self.map()) }.into();
 
         let commands = self.commands();
-        let run = if commands.is_empty() { String::new() } else { format!("concur serve --config system.toml\n\n{commands}") };
+        let file = self.apply_file_name();
+        let next_steps = format!(
+            "concur serve --config system.toml\n\n\
+             # To deploy it, or to change a running cluster, put your nodes into {file}. Then review the plan, and apply it:\n\
+             concur diff {file}\nconcur apply {file}\n\n{commands}"
+        );
+        let run = if commands.is_empty() { String::new() } else { next_steps };
         Ok(Page {
             title: title.into(),
             verdict: headline,

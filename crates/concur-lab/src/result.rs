@@ -33,6 +33,10 @@ pub struct SearchResult {
     pub close: bool,
     /// The file that runs the recommended system.
     pub system_toml: String,
+    /// The same system as a node list, which is the file for `concur apply`.
+    pub cluster_toml: String,
+    /// What `cluster_toml` still needs, or cannot express.
+    pub cluster_notes: Vec<String>,
     /// The commands that apply the recommendations to a running cluster.
     pub commands: ClusterCommands,
     /// The name of the objective by which candidates were ranked.
@@ -224,10 +228,10 @@ impl Comparison<'_> {
 
     /// The commands that apply the recommendations to a running cluster.
     pub fn commands(&self) -> ClusterCommands {
-        let system = &self.space.scenario.system;
+        let stated = &self.space.scenario.system;
         let is_kept = self.baseline.as_ref().is_some_and(|baseline| baseline.is_kept);
         let is_unchanged = |name: &str| is_kept && name == DEFAULT_NAMESPACE;
-        ClusterCommands::for_members(&self.system(), &self.recommendations(), &system.members, is_unchanged)
+        ClusterCommands::for_cluster(&self.system(), &self.recommendations(), Some(stated), is_unchanged)
     }
 
     /// The gain over today's system, if the scenario names one.

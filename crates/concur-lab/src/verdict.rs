@@ -32,6 +32,8 @@ impl Comparison<'_> {
             close: self.close,
             commands: self.commands(),
             system_toml: self.system_toml(),
+            cluster_toml: self.cluster_toml(),
+            cluster_notes: self.cluster_notes(),
             objective: self.space.objective().name(),
             baseline: self.baseline(),
             timeouts: self.timeouts(),

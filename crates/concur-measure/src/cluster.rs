@@ -38,6 +38,8 @@ pub struct NamespaceRules {
     pub lead: Vec<String>,
     /// Whether its members are changing.
     pub is_moving: bool,
+    /// Whether every node holds it, and an operator may name its preferred voters.
+    pub is_on_every_node: bool,
 }
 
 impl ClusterMeasurements {

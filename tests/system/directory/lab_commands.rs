@@ -1,9 +1,9 @@
 //! The commands that `concur lab` prints apply its recommendation to a running cluster.
 
 use super::{Fleet, names};
-use crate::concur;
+use crate::{SHORT_TIMEOUTS, cluster, concur};
 use concur_core::Rng;
-use concur_testkit::{CommandExt, TempDir};
+use concur_testkit::{CommandExt, StartMode, TempDir};
 use serde_json::Value;
 
 const SCENARIO: &str = r#"
@@ -54,7 +54,8 @@ fn printed_commands_create_and_change_the_recommended_namespaces() {
     assert!(report.contains("concur namespace create orders --strategy"));
 
     let regions = names(&recommendations[0]["regions"]);
-    let mut fleet = Fleet::in_regions("lab-cluster", &regions.iter().map(String::as_str).collect::<Vec<_>>(), "");
+    let nodes = cluster("lab-cluster", regions.len()).with_start_mode(StartMode::NodeList).with_args(&SHORT_TIMEOUTS);
+    let mut fleet = Fleet::of(nodes.with_regions(&Vec::from_iter(regions.iter().map(String::as_str))));
     (0..regions.len()).for_each(|i| fleet.cluster.start(i));
     fleet.retry("put key value");
     run_script(&fleet, &commands["regions"]);
@@ -68,6 +69,7 @@ fn printed_commands_create_and_change_the_recommended_namespaces() {
         assert_realised(&fleet, &recommendations[index]);
     }
     assert_eq!(fleet.json("namespace describe orders")["reads"], "eventual");
+    assert_eq!(names(&fleet.json("namespace describe default")["preferred_voters"]), regions);
 }
 
 fn generate_scenario(seed: u64) -> String {

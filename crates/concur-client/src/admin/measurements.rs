@@ -110,5 +110,6 @@ fn rules_of(view: &ClusterView, namespace: &NamespaceView) -> NamespaceRules {
         allowed_regions,
         lead: namespace.spec.settings.lead.clone().unwrap_or_default(),
         is_moving: namespace.state != NamespaceState::Ready || !namespace.target.is_empty(),
+        is_on_every_node: namespace.is_on_every_node && view.feature_level >= concur_peers::APPLY_LEVEL,
     }
 }

@@ -91,7 +91,9 @@ impl Model<'_> {
         spares.retain(|node| {
             let is_allowed = rules.allowed_regions.as_ref().is_none_or(|regions| regions.contains(&node.region));
             let is_healthy = node.errors.is_empty() && saturation(node).is_none();
-            is_allowed && is_healthy && self.profile.view.members.iter().all(|member| member.name != node.name)
+            let is_member = self.profile.view.members.iter().any(|member| member.name == node.name);
+            let is_spare = if rules.is_on_every_node { !present.voters.contains(&node.name) } else { !is_member };
+            is_allowed && is_healthy && is_spare
         });
         spares.sort_by_key(|node| (self.topology.site_of(&node.name), node.namespaces.len()));
         spares.dedup_by_key(|node| self.topology.site_of(&node.name));

@@ -9,6 +9,7 @@ use super::endpoints::describe_nearest_endpoints;
 use super::model::{KeyDistribution, Model};
 use super::result::Alternative;
 use super::steps::Setup;
+use super::transition::Transition;
 use concur_measure::ClusterMeasurements;
 
 /// A skew is fitted if one hot key misses the measured latency by more than this share.
@@ -83,14 +84,13 @@ impl<'a> Baseline<'a> {
         })
     }
 
-    /// Returns `None` if the lab has no result for the setup.
+    /// Returns `None` if the lab has no result for the setup, or the planner finds no way to it.
     pub(super) fn evaluate(&self, kind: ChangeKind, setup: &Setup, measurements: &ClusterMeasurements) -> Option<Alternative> {
         let (profile, (latencies_ms, spread_ms)) = (self.model.profile, self.predict(kind, setup)?);
         let (measured_ms, predicted_ms) = (profile.measured_ms(), profile.means(|index, _| latencies_ms[index]));
         let noise_ms = 2.0 * profile.means(|_, demand| demand.error_ms).by_requests;
         let (present, rules) = (&profile.setup, measurements.rules.get(&profile.view.name));
-        let lead = rules.filter(|_| measurements.has_directory).map(|rules| &rules.lead[..]);
-        let steps = present.steps_to(setup, lead, profile.view.is_leader_chosen);
+        let Transition { steps, risk } = Transition::plan(profile, setup, measurements).ok()?;
         let moves_clients = profile.demands.iter().any(|demand| {
             self.model.entry_site(demand, setup) != demand.site
                 || (present.voters.contains(&demand.member) && !setup.voters.contains(&demand.member))
@@ -110,7 +110,7 @@ impl<'a> Baseline<'a> {
             gain_by_clients_ms: measured_ms.by_clients - predicted_ms.by_clients,
             uncertainty_ms: self.error_ms + spread_ms + noise_ms,
             commands: steps.iter().map(|step| step.command(&profile.view.name)).collect(),
-            manual_reason: manual_reason.map(String::from),
+            manual_reason: manual_reason.map(String::from).or(risk),
             steps,
             latencies_ms,
         })

@@ -4,7 +4,7 @@ use super::profile::{Demand, NEAREST_MARGIN_MS, Profile};
 use super::steps::Setup;
 use super::topology::Topology;
 use crate::{Candidate, Conditions, SearchSpace, build_load};
-use concur::{Order, Quorums};
+use concur::Order;
 use concur_core::{Phase, ReplicaId, ReplicaSet};
 use concur_sim::load::{Keys, Load};
 
@@ -42,11 +42,7 @@ impl<'a> Model<'a> {
         let leader = setup.leader.as_ref().and_then(place).and_then(|leader| replicas.iter().position(|place| *place == leader));
         let order = if self.profile.view.is_per_key { Order::PerKey } else { Order::Total };
         let candidate = Candidate { strategy: concur::find(&setup.strategy)?.into(), replicas, leader, quorums: None, order };
-        Some(candidate.with_quorum_rule(match setup.quorum_sizes {
-            _ if setup.quorums_by_region => Quorums::ByRegion,
-            Some((prepare, accept, fast)) => Quorums::Counts { prepare: prepare as usize, accept: accept as usize, fast: fast as usize },
-            None => Quorums::Majority,
-        }))
+        Some(candidate.with_quorum_rule(setup.quorum_rule()))
     }
 
     /// The site through which a demand's clients send. They change it only if their member leaves, or if they follow the nearest member.

@@ -1,6 +1,8 @@
 //! A namespace's [`Setup`], and the [`Step`]s from one setup to another.
 
-use crate::commands::{command, flag};
+use crate::commands::{command, flag, quorums_command};
+use concur::Quorums;
+use concur_directory::QuorumChoice;
 use serde::Serialize;
 
 /// The parts of a namespace's configuration that advice may change.
@@ -32,27 +34,23 @@ pub enum Step {
     PreferLeaders(Vec<String>),
     /// Transfers leadership at once, as an operator's choice.
     MoveLeader(String),
+    /// Selects quorums by region.
+    QuorumsByRegion,
+    /// Prefers these nodes as the voters of the namespace that every node of a list holds.
+    PreferVoters(Vec<String>),
 }
 
 impl Setup {
-    /// The steps to `next`. `lead` is the namespace's preference, if a directory records one; an operator's choice overrides it.
-    pub(super) fn steps_to(&self, next: &Self, lead: Option<&[String]>, is_leader_chosen: bool) -> Vec<Step> {
-        let mut steps = Vec::new();
-        if next.strategy != self.strategy {
-            steps.push(Step::Switch(next.strategy.clone()));
-        } else if (next.quorum_sizes, next.quorums_by_region) != (self.quorum_sizes, self.quorums_by_region) {
-            steps.push(Step::Quorums(next.quorum_sizes));
+    pub(super) fn quorum_rule(&self) -> Quorums {
+        match self.quorum_sizes {
+            _ if self.quorums_by_region => Quorums::ByRegion,
+            Some((prepare, accept, fast)) => Quorums::Counts { prepare: prepare as usize, accept: accept as usize, fast: fast as usize },
+            None => Quorums::Majority,
         }
-        if next.voters != self.voters {
-            steps.push(Step::Members(next.voters.clone()));
-        }
-        if let Some(leader) = &next.leader {
-            // An operator's choice lasts through other changes, for as long as that member leads.
-            let needs_transfer = lead.is_none() || (is_leader_chosen && next.leader != self.leader);
-            steps.extend(lead.map(|lead| Step::prefer_leader(leader, lead)));
-            steps.extend(needs_transfer.then(|| Step::MoveLeader(leader.clone())));
-        }
-        steps
+    }
+
+    pub(super) fn quorum_choice(&self) -> QuorumChoice {
+        if self.quorums_by_region { QuorumChoice::ByRegion } else { sizes_or_majority(self.quorum_sizes) }
     }
 
     /// How it differs from `present`, as an instruction.
@@ -73,8 +71,7 @@ impl Setup {
 impl Step {
     /// Puts `leader` first in a namespace's `lead`. The earlier preferences remain as fallbacks.
     pub fn prefer_leader(leader: &str, lead: &[String]) -> Self {
-        let fallbacks = lead.iter().filter(|name| *name != leader).cloned();
-        Self::PreferLeaders(std::iter::once(leader.into()).chain(fallbacks).take(64).collect())
+        Self::PreferLeaders(with_first_leader(leader, lead))
     }
 
     /// The `concur` command that performs the step, quoted for a POSIX shell.
@@ -82,13 +79,22 @@ impl Step {
         let in_namespace = flag("namespace", namespace);
         match self {
             Self::Switch(strategy) => command("strategy switch", strategy, &in_namespace),
-            Self::Quorums(None) => format!("concur quorums set --by majority{in_namespace}"),
-            Self::Quorums(Some((prepare, accept, fast))) => {
-                format!("concur quorums set --prepare {prepare} --accept {accept} --fast {fast}{in_namespace}")
-            }
+            Self::Quorums(sizes) => quorums_command(sizes_or_majority(*sizes), &in_namespace),
+            Self::QuorumsByRegion => quorums_command(QuorumChoice::ByRegion, &in_namespace),
+            Self::PreferVoters(names) => command("namespace set", namespace, &flag("voters", &names.join(","))),
             Self::Members(names) => command("namespace set", namespace, &flag("members", &names.join(","))),
             Self::PreferLeaders(names) => command("namespace set", namespace, &flag("lead", &names.join(","))),
             Self::MoveLeader(name) => command("member move-leader", name, &in_namespace),
         }
     }
+}
+
+/// A `lead` that begins with `leader`, and has the earlier preferences as fallbacks.
+pub(super) fn with_first_leader(leader: &str, lead: &[String]) -> Vec<String> {
+    let fallbacks = lead.iter().filter(|name| *name != leader).cloned();
+    std::iter::once(leader.into()).chain(fallbacks).take(64).collect()
+}
+
+fn sizes_or_majority(sizes: Option<(u64, u64, u64)>) -> QuorumChoice {
+    sizes.map_or(QuorumChoice::Majority, |(prepare, accept, fast)| QuorumChoice::Sizes { prepare, accept, fast })
 }

@@ -1,7 +1,11 @@
 //! The advisor on synthetic measurements.
 
+use concur::System;
 use concur_core::MemberState;
-use concur_lab::advice::{Autopilot, ChangeKind, ClusterMeasurements, Decision, NamespaceAdvice, Scope, Step, Verdict, advise};
+use concur_lab::EditError;
+use concur_lab::advice::{
+    AdvisedFile, Autopilot, ChangeKind, ClusterMeasurements, Decision, NamespaceAdvice, Scope, Step, Verdict, advise,
+};
 use concur_measure::{MemberView, NamespaceMeasurements, NamespaceRules, NodeMeasurements, RoundTrip, Traffic, WorkloadCounters};
 use std::time::Duration;
 
@@ -403,4 +407,115 @@ fn shard_is_hot_only_in_comparison_with_its_own_route() {
     };
     assert_eq!(hot_shards(&[&[5000, 5000], &[100, 900, 100, 100]]), ["k.00000001.001"]);
     assert_eq!(hot_shards(&[&[5000], &[50, 0, 0], &[400, 200, 200]]), [""; 0]);
+}
+
+/// Gives the measured namespace another name.
+fn rename_namespace(measurements: &mut ClusterMeasurements, name: &str) {
+    for view in measurements.nodes.iter_mut().flat_map(|node| &mut node.namespaces) {
+        view.name = name.into();
+    }
+    let rules = measurements.rules.remove("orders").unwrap();
+    measurements.rules.insert(name.into(), rules);
+}
+
+/// The cluster of [`cluster_with_spare`] as a node list, whose measured namespace is `default`.
+fn node_list_with_spare() -> ClusterMeasurements {
+    let mut measurements = cluster_with_spare("ohio");
+    rules(&mut measurements).is_on_every_node = true;
+    let observer = MemberView { name: "n3".into(), id: 3, role: MemberState::Observer, weight: 1, is_connected: true };
+    for view in measurements.nodes.iter_mut().flat_map(|node| &mut node.namespaces) {
+        view.members.push(observer.clone());
+    }
+    rename_namespace(&mut measurements, "default");
+    measurements
+}
+
+#[test]
+fn observer_of_a_node_list_replaces_a_distant_voter_of_default() {
+    let advice = advice_for(&node_list_with_spare());
+    assert_eq!(recommended(&advice), Some((ChangeKind::Placement, 70.0)));
+    assert_eq!(
+        advice.alternatives[0].commands,
+        ["concur namespace set default --voters n0,n2,n3", "concur namespace set default --lead n0"]
+    );
+}
+
+/// A file with the nodes of [`cluster_with_spare`] between two texts.
+fn node_list_file(system_keys: &str, tables: &str) -> String {
+    let mut text = format!("# Production\n[system]\nnode_list = true\n{system_keys}");
+    for (index, region) in ["virginia", "ireland", "tokyo", "ohio"].into_iter().enumerate() {
+        text += &format!("[[members]]\nname = 'n{index}'\nregion = '{region}'\npeer = '127.0.0.1:{index}2380'\n");
+    }
+    text.replace(":02380", ":2380") + tables
+}
+
+/// Writes the advice into a file, and checks that a second run changes nothing.
+fn write_advice(measurements: &ClusterMeasurements, text: &str, cluster: &str) -> AdvisedFile {
+    let advice = advise(measurements, Scope::default());
+    let cluster = System::from_toml(cluster).unwrap();
+    let file = advice.write_into(text, &cluster).unwrap();
+    assert_eq!(advice.write_into(&file.text, &cluster).unwrap().text, file.text);
+    file
+}
+
+#[test]
+fn advice_for_a_namespace_changes_only_its_table() {
+    let text = node_list_file("", "[[namespace]]\nname = 'orders'\nreplicas = 3 # Enough\n\n[[namespace]]\nname = 'other'\n");
+    let file = write_advice(&cluster_with_spare("ohio"), &text, &text);
+
+    let new_keys = "# Enough\nmembers = [\"n0\", \"n2\", \"n3\"]\nlead = [\"n0\"]";
+    assert_eq!(file.text, text.replace("replicas = 3 # Enough", new_keys));
+    assert_eq!(file.namespaces, ["orders"]);
+}
+
+#[test]
+fn advice_for_default_does_not_reach_the_namespaces_that_inherit_from_it() {
+    let text = node_list_file("lead = 'tokyo'\n", "[[namespace]]\nname = 'other'\n");
+    let system = System::from_toml(&write_advice(&node_list_with_spare(), &text, &text).text).unwrap();
+    assert_eq!(system.voters, ["n0", "n2", "n3"]);
+    assert_eq!(system.lead, ["n0", "tokyo"]);
+    assert_eq!(system.namespaces[0].lead, ["tokyo"]);
+
+    let mut measurements = busy_cluster(&["virginia", "ireland", "tokyo"], 3, "n0", 80);
+    add_writes(&mut measurements, 1, 600, 160);
+    add_writes(&mut measurements, 2, 600, 230);
+    rename_namespace(&mut measurements, "default");
+    let text = node_list_file("", "[[namespace]]\nname = 'other'\n");
+    let file = write_advice(&measurements, &text, &text);
+
+    let system = System::from_toml(&file.text).unwrap();
+    assert_eq!(system.decision_making.0.traits.name, "raft-direct");
+    assert_eq!(system.namespaces[0].decision_making.unwrap().0.traits.name, "raft");
+    assert_eq!(system.namespaces[0].lead, ["any"]);
+}
+
+#[test]
+fn namespace_that_the_file_lacks_gets_a_table_with_all_its_settings() {
+    let settings = "[[namespace]]\nname = 'orders'\nmembers = ['n0', 'n1', 'n2']\nshare = 7\nreads = 'causal'\n";
+    let cluster = node_list_file("decision_making = 'multipaxos'\n", &format!("{settings}[limits]\nquota_bytes = '3 GiB'\n"));
+    let file = write_advice(&busy_cluster(&["virginia", "ireland", "tokyo"], 3, "n2", 300), &node_list_file("", ""), &cluster);
+
+    let expected = node_list_file("", &format!("{settings}decision_making = 'multipaxos'\nquota_bytes = '3 GiB'\nlead = 'n0'\n"));
+    assert_eq!(System::from_toml(&file.text), System::from_toml(&expected));
+}
+
+#[test]
+fn advice_for_a_shard_is_explained_and_not_written() {
+    let mut measurements = cluster_with_spare("ohio");
+    rename_namespace(&mut measurements, "k.00000001.001");
+    let text = node_list_file("", "");
+    let file = write_advice(&measurements, &text, &text);
+
+    assert_eq!(file.text, text);
+    assert!(file.namespaces.is_empty() && file.notes[0].contains("a whole route"), "{file:?}");
+}
+
+#[test]
+fn advice_is_not_written_into_another_clusters_file_or_into_one_that_it_would_invalidate() {
+    let advice = advise(&cluster_with_spare("ohio"), Scope::default());
+    let text = node_list_file("", "[[namespace]]\nname = 'orders'\n");
+    let cluster = System::from_toml(&text).unwrap();
+
+    assert_eq!(advice.write_into(&text.replace("name = 'n", "name = 'db"), &cluster), Err(EditError::OtherCluster));
+    assert!(matches!(advice.write_into(&text.replace("'n3'", "'n9'"), &cluster), Err(EditError::InvalidResult(_))));
 }

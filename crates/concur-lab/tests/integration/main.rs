@@ -8,6 +8,7 @@ mod failures;
 mod figures;
 mod needs;
 mod neighbours;
+mod node_lists;
 mod objectives;
 mod placement;
 mod properties;

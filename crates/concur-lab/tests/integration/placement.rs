@@ -122,5 +122,5 @@ fn commands_keep_regions_apart_and_leave_unstated_read_levels_alone() {
     let commands = search(&format!("{regions}\nnamespace = [{{ name = 'a' }}]\n{RAFT}")).commands;
     assert_eq!(commands.regions, ["concur region add dc-1", "concur region add dc-1-2"]);
     assert!(!commands.to_string().contains("--reads"), "{commands}");
-    assert!(commands.to_string().contains("instead: `concur namespace create app --strategy raft"), "{commands}");
+    assert!(commands.to_string().contains("concur namespace set default --voters dc-1,"), "{commands}");
 }
