@@ -160,6 +160,15 @@ fn omitted_key_means_its_default() {
 }
 
 #[test]
+fn size_of_the_fast_quorum_is_compared() {
+    let text = format!("{SHOP}decision_making = \"fastpaxos\"\n[namespace.quorums]\nfast = 4\n");
+    let plan = plan_edit(&text, "fast = 4", "fast = 5");
+
+    assert_eq!(plan.changes[0].differences[0].key, "quorums");
+    assert!(matches!(plan.changes[0].steps[0].action, Action::SetQuorums { .. }), "{plan}");
+}
+
+#[test]
 fn omitted_namespace_differs_only_if_strict() {
     let plan = plan_edit(SHOP, "[[namespace]]\nname = \"orders\"\nreplicas = 5", "");
 

@@ -68,7 +68,7 @@ fn summary(plan: &Plan) -> String {
 }
 
 fn write_change(page: &mut Page, plan: &Plan, change: &PlannedChange) {
-    let is_creation = change.before.is_none() && change.differences.iter().all(|difference| difference.from.is_empty());
+    let is_creation = change.before.is_none() && change.differences.first().is_some_and(|difference| difference.from.is_empty());
     page.paragraph(0, &format!("{}{}", change.subject, if is_creation { " (new)" } else { "" }));
     for difference in change.differences.iter().filter(|difference| difference.key != "name") {
         let text = match difference.from.as_str() {
