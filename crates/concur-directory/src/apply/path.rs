@@ -197,6 +197,11 @@ impl Rehearsal {
         self.note_missing_voter();
         self.model.reconfigure(self.id, change)?;
         self.tolerances.push(self.model.tolerance(self.id));
+
+        // Where the cluster chooses the voters, their number follows the quorums.
+        if self.model.directory.is_on_every_node(self.id) {
+            self.tolerances.extend(self.model.settle(self.id)?);
+        }
         Ok(())
     }
 

@@ -259,3 +259,18 @@ fn malformed_consent_is_refused() {
         assert!(text.parse::<Consent>().is_err(), "{text}");
     }
 }
+
+#[test]
+fn plan_includes_the_voters_that_the_cluster_adds_under_new_quorums() {
+    let mut goal = cluster();
+    goal.nodes.retain(|node| node.region != "d");
+    goal.namespaces[0].group.voters = Some(Voters::Preferred(Vec::new()));
+    let mut present = goal.clone();
+    present.namespaces[0].group.voters = Some(Voters::Preferred(names(&["a", "b", "c"])));
+    present.namespaces[0].group.quorums = Some(QuorumChoice::Sizes { prepare: 2, accept: 2, fast: 3 });
+
+    // Under majorities the cluster wants five voters, and four in three regions do not survive the loss of every region.
+    let plan = plan(&present, &goal).unwrap();
+    assert_eq!(plan.changes[0].after.as_ref().unwrap().voters.len(), 5);
+    assert_eq!(consents(&plan), ["tolerance:default"]);
+}
