@@ -31,6 +31,8 @@ pub(super) struct Operator {
     /// The consents that it gave to its first plan.
     pub(super) granted: Vec<Consent>,
     pub(super) progress: Progress,
+    /// The plan that it has approved last.
+    approved: ChangePlan,
     /// Whether one of its plans has been accepted.
     pub(super) has_started: bool,
     /// What it waits for, or why it has stopped.
@@ -74,6 +76,7 @@ impl Operator {
             has_rival: false,
             granted: Vec::new(),
             progress: Progress::Planning,
+            approved: ChangePlan::default(),
             has_started: false,
             status: "it has got no listing".into(),
             conflict_count: 0,
@@ -111,6 +114,9 @@ impl World<'_> {
         let Progress::Applying(rollout) = &mut self.run.apply.operators[index].progress else { return Ok(()) };
         match rollout.next(&observation) {
             Ok(instruction) => {
+                if let Instruction::Send { step, .. } | Instruction::Reconfigure { step, .. } = &instruction {
+                    check_approved(&self.run.apply.operators[index].approved, step, &observation.view)?;
+                }
                 self.follow_instruction(index, instruction);
                 Ok(())
             }
@@ -177,6 +183,7 @@ impl World<'_> {
         self.run.apply.residency.approve(&granted);
 
         let operator = &mut self.run.apply.operators[index];
+        operator.approved = plan;
         operator.has_started = true;
         operator.progress = Progress::Applying(Box::new(rollout));
         let applying_count = self.run.apply.operators.iter().filter(|other| matches!(other.progress, Progress::Applying(_))).count();
@@ -331,6 +338,20 @@ impl World<'_> {
         job.fingerprint = Some(directory.precondition_of(&request));
         Ok(())
     }
+}
+
+/// Checks that a step changes only a subject of the approved plan, and replaces only a strategy that the plan has shown.
+fn check_approved(approved: &ChangePlan, step: &Step, view: &ClusterView) -> Result<(), Violation> {
+    let Some(change) = approved.changes.iter().find(|change| change.subject == step.subject) else {
+        return Err(Violation::new("unapproved", format!("a rollout asks to {step}, but its plan leaves the {} alone", step.subject)));
+    };
+    if let (Action::Switch { .. }, Subject::Namespace(name), Some(before)) = (&step.action, &step.subject, &change.before)
+        && let Some(present) = view.namespace(name).filter(|present| present.strategy != before.strategy)
+    {
+        let message = format!("a rollout asks to {step} from {}, but its plan has shown {}", present.strategy, before.strategy);
+        return Err(Violation::new("unapproved", message));
+    }
+    Ok(())
 }
 
 /// The coverage of the steps that no change of a configuration shows.
