@@ -1,13 +1,14 @@
 //! The checker of fault tolerance. It tries every set of failures against each epoch's own quorum system.
 //!
 //! Without consent, no epoch survives fewer node or region failures than the start. With it, none survives fewer than the plan has
-//! announced. Only two repairs of a fault may cost more, and each only one failure:
+//! announced. Only three repairs of a fault may cost more, and each only one failure:
 //!
 //! - A *rebuild* takes the vote from a lost disk, or from an absent voter of a group without a leader. It is excused until that member
 //!   votes again, or has left and the group is back within its bounds.
 //! - A *substitute* is a voter that the cluster chooses because a better node is unreachable or has no disk. It may be in a crowded
 //!   region, so it is excused one region failure, and a node failure only under quorums by region. That lasts until the cluster has
 //!   converged, because nothing moves a substitute of a planned namespace back.
+//! - A *demotion* takes the vote from an absent voter of the primary namespace that no observer can replace. It is excused for as long.
 
 use crate::checkers::ledger::Violation;
 use crate::cluster::node::node_index;
@@ -36,7 +37,9 @@ pub(super) struct Bounds {
     rebuilt_members: BTreeMap<GroupId, BTreeSet<String>>,
     /// The epochs in which a namespace was given a substitute.
     substitutions: BTreeMap<GroupId, BTreeSet<Epoch>>,
-    /// The namespaces that have had either repair since the start.
+    /// Whether the primary namespace has had a demotion.
+    has_demotion: bool,
+    /// The namespaces that have had any repair since the start.
     repaired: BTreeSet<GroupId>,
 }
 
@@ -102,7 +105,9 @@ impl World<'_> {
         self.coverage.extend((group == PRIMARY_ID && is_swap && next.counts.is_some()).then_some("voters swapped under fixed sizes"));
 
         let substitute_count = bounds.substitutions.get(&group).map_or(0, BTreeSet::len);
-        let floor_with_substitutes = floor.less(if next.quorums_by_region { substitute_count } else { 0 }, substitute_count);
+        let demotion_count = usize::from(group == PRIMARY_ID && bounds.has_demotion);
+        let excused_nodes = if next.quorums_by_region { substitute_count } else { demotion_count };
+        let floor_with_substitutes = floor.less(excused_nodes, substitute_count);
         let is_learner = |name: &String| next.member_by_name(name).is_some_and(|member| matches!(member.role, Role::Promised { .. }));
         let mut rebuilt = bounds.rebuilt_members.remove(&group).unwrap_or_default();
         rebuilt.extend(voter_names(previous).into_iter().filter(is_learner));
@@ -170,6 +175,10 @@ impl World<'_> {
             }
             _ => return,
         };
+        if let Operation::Change(_, _, Change::Demote { id }) = operation {
+            let voter = self.run.ledger.groups[&group].configurations[&epoch].member(*id);
+            self.run.apply.tolerance.has_demotion |= voter.is_some_and(|voter| availability.absent.contains(&voter.name));
+        }
         self.run.apply.tolerance.substitutions.entry(group).or_default().insert(epoch);
         self.run.apply.tolerance.repaired.insert(group);
     }
