@@ -4,7 +4,7 @@
 
 use super::{Error, QuorumChoice};
 use crate::group_spec::GroupSpec;
-use crate::placement::DEFAULT_REPLICAS;
+use crate::placement::{DEFAULT_REPLICAS, spelling_of};
 use crate::registry::CUSTOM_KIND;
 use crate::{Freshness, Keyspace, Member, Namespace, Order, Quorums, Route, System};
 use concur_core::{Ordering, ReplicaSet};
@@ -148,7 +148,7 @@ impl Translator<'_> {
             }
             Quorums::ByRegion => QuorumChoice::ByRegion,
         });
-        group.settings = settings(spec.share, spec.lead.as_ref().unwrap_or(&self.system.lead), reads);
+        group.settings = settings(spec.share, self.respell(spec.lead.as_ref().unwrap_or(&self.system.lead)), reads);
         group
     }
 
@@ -179,7 +179,7 @@ impl Translator<'_> {
         if has_region_list && !self.system.node_list && namespace.jurisdiction.is_empty() {
             return None;
         }
-        Some(rule(&namespace.regions, &namespace.jurisdiction))
+        Some(rule(self.respell(&namespace.regions), &namespace.jurisdiction))
     }
 
     fn voters(&self, namespace: &Namespace, spec: &GroupSpec) -> Option<Voters> {
@@ -196,7 +196,7 @@ impl Translator<'_> {
     }
 
     fn preferred_voters(&self) -> Option<Voters> {
-        self.system.node_list.then(|| Voters::Preferred(self.system.voters.clone()))
+        self.system.node_list.then(|| Voters::Preferred(self.respell(&self.system.voters)))
     }
 
     fn keyspace(&self, keyspace: &Keyspace) -> DesiredKeyspace {
@@ -207,9 +207,9 @@ impl Translator<'_> {
         let strategy = route.decision_making.unwrap_or(self.system.decision_making).0;
         let mut group = DesiredGroup::new(crate::known_strategies::find_or_insert(strategy).traits.name);
         group.voters = Some(planned_voters(route.replicas, route.survive));
-        group.regions = Some(rule(&route.regions, &route.jurisdiction));
+        group.regions = Some(rule(self.respell(&route.regions), &route.jurisdiction));
 
-        group.settings = settings(route.share, &route.lead, route.reads.unwrap_or(Freshness::Strong));
+        group.settings = settings(route.share, self.respell(&route.lead), route.reads.unwrap_or(Freshness::Strong));
         group.settings.quota_bytes = Some(route.quota_bytes.unwrap_or(self.system.limits.quota_bytes));
         group.settings.move_interval_ms = Some(milliseconds(route.move_interval.unwrap_or_default()));
         DesiredRoute { prefix: route.prefix.clone().into(), shard_count: route.shards, group }
@@ -247,6 +247,16 @@ impl Translator<'_> {
         nodes
     }
 
+    /// Node and region names as the cluster spells them. A file may use any name of a cloud region, such as `us-east-2` for `ohio`.
+    fn respell(&self, names: &[String]) -> Vec<String> {
+        let is_exact = |name: &String| {
+            let is_member = self.members.iter().any(|member| member.name == *name);
+            let is_listed = |view: &ClusterView| view.node(name).is_some() || view.regions.iter().any(|region| region.name == *name);
+            is_member || self.view.is_some_and(is_listed)
+        };
+        names.iter().map(|name| if is_exact(name) { name.clone() } else { spelling_of(name, &self.members).to_owned() }).collect()
+    }
+
     /// Whether the file's members are the voters of its namespaces, and not a list of nodes.
     fn has_fixed_members(&self) -> bool {
         !self.system.node_list && !self.system.members.is_empty()
@@ -261,17 +271,17 @@ impl Translator<'_> {
     }
 }
 
-fn settings(share: u32, lead: &[String], reads: Freshness) -> NamespaceSettings {
+fn settings(share: u32, lead: Vec<String>, reads: Freshness) -> NamespaceSettings {
     let mut settings = NamespaceSettings::default();
     settings.share = Some(share);
-    settings.lead = Some(lead.to_vec());
+    settings.lead = Some(lead);
     settings.reads = Some(reads.to_string());
     settings
 }
 
-fn rule(regions: &[String], jurisdiction: &str) -> RegionRule {
+fn rule(regions: Vec<String>, jurisdiction: &str) -> RegionRule {
     if !regions.is_empty() {
-        RegionRule::Regions(regions.to_vec())
+        RegionRule::Regions(regions)
     } else if !jurisdiction.is_empty() {
         RegionRule::Jurisdiction(jurisdiction.into())
     } else {

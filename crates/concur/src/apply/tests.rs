@@ -264,3 +264,14 @@ fn changed_weight_is_a_difference_of_the_nodes() {
     assert!(plan.is_empty());
     assert!(plan.node_differences[0].starts_with("a has the weight 1 in the cluster and 2 in the file"), "{plan}");
 }
+
+#[test]
+fn another_name_of_a_region_is_no_difference() {
+    let keys = "replicas = 3\nregions = [\"paris\", \"virginia\", \"ohio\"]\nlead = [\"virginia\"]";
+    let running = edit(SHOP, "replicas = 5", keys);
+    let respelt = running.replace("\"virginia\"]", "\"us-east-1\"]").replace("\"ohio\"]", "\"us-east-2\"]");
+    assert_eq!(respelt.matches("us-east").count(), 3);
+
+    let plan = plan(&system(&respelt), &cluster(&running)).unwrap();
+    assert!(plan.is_empty(), "{plan}");
+}
