@@ -163,7 +163,8 @@ impl Agent {
         if let Some((_, settings)) = self.hosted.settings.get(&entry.id) {
             let mut settings = settings.or(&self.context.node.config.configured_settings(entry.id));
             settings.lead = settings.lead.map(|preferences| directory.resolve_leaders(&preferences, configuration));
-            if settings.lead.is_none() && self.context.node.config.preferred_leaders.is_empty() {
+            // A preference that was removed is stored as an empty list.
+            if settings.lead.as_ref().is_none_or(Vec::is_empty) && self.context.node.config.preferred_leaders.is_empty() {
                 settings.lead = self.shard_leaders.1.get(&entry.id).map(|leader| vec![leader.clone()]);
             }
             if settings != entry.settings() {
