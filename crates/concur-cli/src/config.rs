@@ -164,10 +164,11 @@ fn wrap_text(text: &str) -> String {
     lines.join("\n")
 }
 
-/// Validate a configuration file, and list the settings
+/// Validate or export a configuration file, and list the settings
 #[derive(Debug, Subcommand)]
 pub(crate) enum ConfigCommand {
     Validate(ValidateArgs),
+    Export(Box<crate::apply::ExportArgs>),
     #[command(aliases = ["explain", "show"])]
     List(ListArgs),
 }
@@ -195,6 +196,7 @@ impl ConfigCommand {
     pub(crate) fn run(self, root_command: &clap::Command) -> CliResult {
         match self {
             Self::Validate(validate) => validate.run(),
+            Self::Export(export) => export.run(),
             Self::List(list) => list.run(root_command),
         }
     }

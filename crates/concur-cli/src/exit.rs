@@ -20,6 +20,8 @@ pub(crate) enum ExitStatus {
     NoQuorum = 4,
     /// The cluster is available, but a member is unhealthy.
     Unhealthy = 5,
+    /// The cluster differs from a configuration file.
+    Differences = 6,
     /// The command line is invalid.
     UsageError = 64,
 }

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 /// The last words of the commands that may destroy data or copies of it.
 const DESTRUCTIVE_VERBS: &[&str] =
-    &["compact", "del", "multi", "recover", "remove", "replace", "reset-root", "resolve", "restore", "revoke", "txn"];
+    &["apply", "compact", "del", "multi", "recover", "remove", "replace", "reset-root", "resolve", "restore", "revoke", "txn"];
 
 /// Fails if `CONCUR_DRY_RUN` is set for a destructive command that has no dry run. Other commands ignore it, as they did when released.
 pub(crate) fn refuse_ignored_dry_run(matches: &ArgMatches) -> CliResult {

@@ -10,7 +10,7 @@ pub(crate) const GROUPS: &[(&str, &[(&str, &str)])] = &[
             ("demo", "Run a local cluster, and see it survive a failure"),
             ("serve", "Run a node"),
             ("zookeeper", "Run a node from ZooKeeper's zoo.cfg"),
-            ("config", "Validate a configuration file, and list the settings"),
+            ("config", "Validate or export a configuration file, and list the settings"),
         ],
     ),
     (
@@ -48,6 +48,8 @@ pub(crate) const GROUPS: &[(&str, &[(&str, &str)])] = &[
     (
         "Change the cluster",
         &[
+            ("diff", "Show how the cluster differs from a configuration file"),
+            ("apply", "Change the running cluster to match a configuration file"),
             ("node", "Add, drain and remove nodes"),
             ("region", "Add regions, and set their jurisdictions"),
             ("namespace", "Create, change, move and remove namespaces"),

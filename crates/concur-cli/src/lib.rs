@@ -10,6 +10,7 @@
 //! The commands only parse arguments, send requests and print results; the libraries do the work.
 
 mod advise;
+mod apply;
 mod auth;
 mod backup_files;
 mod backup_storage;
@@ -90,7 +91,7 @@ const CONVENTIONS: &str = "\
 A flag that is absent takes the value of its CONCUR_* variable.
 
 Exit codes: 0 ok, 1 failure, 2 unreachable or outcome unknown, 3 invalid input,
-4 no quorum, 5 unhealthy, 64 usage error.";
+4 no quorum, 5 unhealthy, 6 differences remain, 64 usage error.";
 
 #[derive(Debug, Subcommand)]
 enum Command {
@@ -126,6 +127,8 @@ enum Command {
     Role(auth::RoleCommand),
     #[command(subcommand)]
     Auth(auth::AuthCommand),
+    Diff(apply::DiffArgs),
+    Apply(apply::ApplyArgs),
     #[command(subcommand)]
     Member(member::MemberCommand),
     #[command(subcommand)]
@@ -198,6 +201,8 @@ impl Command {
             Self::User(command) => command.run(),
             Self::Role(command) => command.run(),
             Self::Auth(command) => command.run(),
+            Self::Diff(command) => command.run(),
+            Self::Apply(command) => command.run(),
             Self::Member(command) => command.run(),
             Self::Strategy(command) => command.run(),
             Self::Quorums(command) => command.run(),

@@ -2,6 +2,7 @@
 //!
 //! | task | methods of `Admin` |
 //! | --- | --- |
+//! | the whole cluster as one `System` | [`diff`](Admin::diff), [`apply`](Admin::apply), [`export_system`](Admin::export_system) |
 //! | members, leaders, strategies and quorums | [`reconfigure`](Admin::reconfigure), [`members`](Admin::members) |
 //! | nodes, regions and namespaces | [`send`](Admin::send), [`add_node`](Admin::add_node), [`wait_for`](Admin::wait_for) |
 //! | keyspaces | [`send`](Admin::send), [`keyspace_admin`](Admin::keyspace_admin), [`keyspace_status`](Admin::keyspace_status) |
@@ -20,6 +21,7 @@
 //! [`Options::login`](crate::Options::login). Dropping a call's future stops its wait, but cancels no change.
 
 mod alarms;
+mod apply;
 mod backup;
 mod backup_coverage;
 mod backup_job;
@@ -64,8 +66,10 @@ mod users;
 mod verdict;
 
 pub use alarms::Alarms;
+pub use apply::ApplyOptions;
 pub use backup::{BackupOptions, IncompleteBackup};
 pub use backup_job::{BackupDestination, BackupJob, BackupProblem, BackupVerdict};
+pub use concur::apply::{Consent, Observed, Plan};
 pub use concur::membership::{ChangeError, Configuration, Newcomer};
 #[doc(hidden)]
 pub use concur_backup::files::write_report;

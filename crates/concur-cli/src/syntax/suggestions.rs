@@ -15,6 +15,7 @@ pub(super) const EQUIVALENTS: &[(&[&str], &[&str])] = &[
     (&["rm", "remove", "unset", "deleteall"], &["del KEY", "tree remove /PATH"]),
     (&["health", "ping", "info", "endpoint", "cluster", "cluster-info", "leader"], &["status"]),
     (&["ns", "use", "select"], &["namespace list", "get KEY --namespace NAME"]),
+    (&["plan", "drift"], &["diff FILE"]),
     (&["compaction"], &["compact"]),
     (&["defragment", "vacuum"], &["defrag"]),
     (&["expire", "ttl"], &["lease grant 60"]),

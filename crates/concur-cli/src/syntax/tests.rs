@@ -74,8 +74,8 @@ fn every_noun_has_list() {
 #[test]
 fn every_command_with_a_result_has_json_output() {
     let has_json = |flag: &Arg| flag.get_long() == Some("output") && flag.get_possible_values().iter().any(|it| it.get_name() == "json");
-    // They print a script, a guided tour, a manual page and logs.
-    let exceptions = ["completions", "demo", "man", "serve"];
+    // They print a script, a configuration file, a guided tour, a manual page and logs.
+    let exceptions = ["completions", "config export", "demo", "man", "serve"];
     assert_eq!(paths_where(|command| !command.is_subcommand_required_set() && !find_flag(command, "-o").is_some_and(has_json)), exceptions);
 }
 
@@ -98,7 +98,9 @@ fn every_output_path_is_named_out() {
 fn every_flag_has_a_variable() {
     let lacks_variable =
         |flag: &Arg| flag.get_long().is_some() && !flag.get_env().is_some_and(|name| name.to_string_lossy().starts_with("CONCUR_"));
-    assert_eq!(paths_where(|command| command.get_arguments().any(lacks_variable)), [""; 0]);
+    // A variable that is left over must not consent to a risk.
+    let is_consent = |flag: &Arg| flag.get_long() == Some("allow");
+    assert_eq!(paths_where(|command| command.get_arguments().any(|flag| lacks_variable(flag) != is_consent(flag))), [""; 0]);
 }
 
 #[test]

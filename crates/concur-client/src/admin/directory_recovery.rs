@@ -64,7 +64,7 @@ impl Admin {
     }
 
     async fn observe_directory(&self) -> Result<Observation> {
-        let (view, observation) = tokio::join!(self.send(DirectoryRequest::list()), self.observe());
+        let (view, observation) = tokio::join!(self.send(DirectoryRequest::list()), self.survey_cluster());
         if view?.has_directory { observation } else { Err(Error::failed("this cluster has no directory")) }
     }
 }

@@ -11,10 +11,10 @@ use concur_proto::concur::admin::v1 as pb;
 use std::time::{Duration, Instant};
 
 /// The first and the longest interval between two listings while an operation waits.
-const POLL_INTERVAL_MIN: Duration = Duration::from_millis(25);
-const POLL_INTERVAL_MAX: Duration = Duration::from_millis(500);
+pub(super) const POLL_INTERVAL_MIN: Duration = Duration::from_millis(25);
+pub(super) const POLL_INTERVAL_MAX: Duration = Duration::from_millis(500);
 /// How long an operation waits before it asks the receiving nodes why a move does not finish.
-const STALL_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// The longest time between two such questions.
 const QUIET_TIME_MAX: Duration = Duration::from_secs(30);
 /// How long a node holds back its report of a running operation.
@@ -26,7 +26,7 @@ const REPORTS_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) struct DirectorySession {
     pub(crate) directory: Directory,
     /// Connects to single nodes, with the session's token.
-    connector: Connector,
+    pub(super) connector: Connector,
 }
 
 impl DirectorySession {

@@ -71,7 +71,7 @@ impl Error {
     }
 
     /// The [`DirectoryError`], [`ClientError`] or [`IncompleteBackup`](super::IncompleteBackup) that caused it, or the [`ChangeError`] of a
-    /// change that was rejected before it was sent.
+    /// change that was rejected before it was sent, or the [`concur::apply::Error`] of a plan.
     pub fn downcast_ref<E: std::error::Error + 'static>(&self) -> Option<&E> {
         self.cause.as_ref()?.downcast_ref()
     }

@@ -151,7 +151,7 @@ impl Admin {
         result
     }
 
-    fn warn_if_stale(&self, view: &ClusterView) {
+    pub(super) fn warn_if_stale(&self, view: &ClusterView) {
         if view.is_stale {
             self.connector.warn("the directory has no quorum, so this is one node's copy, which may be old");
         }

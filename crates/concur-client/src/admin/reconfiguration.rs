@@ -13,6 +13,7 @@ mod target;
 mod transport;
 mod warnings;
 
+pub(super) use proposal::SupersededChange;
 pub use request::{QuorumSetting, Reconfiguration, ReconfigureOptions};
 pub use target::ChangeResult;
 

@@ -129,7 +129,7 @@ impl Admin {
     async fn plan_when_settled(&self, time_max: Duration) -> Result<(RecoveryPlan, Observation)> {
         let deadline = Instant::now() + time_max;
         loop {
-            let mut observation = self.observe().await?;
+            let mut observation = self.survey_cluster().await?;
             if observation.survey.view.planner_pause.is_some() && !observation.survey.view.is_stale {
                 let directory = self.coordinator(observation.endpoint.clone()).send_directory_recovery(true).await?;
                 observation.survey.is_directory_paused = directory.is_paused;

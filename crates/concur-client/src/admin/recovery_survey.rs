@@ -88,14 +88,14 @@ impl Admin {
     ///
     /// [`ErrorKind::Failed`] if they can, and otherwise as for [`plan_recovery`](Self::plan_recovery).
     pub async fn check_quorums_lost(&self, namespaces: &[&str]) -> Result {
-        let observation = self.observe().await?;
+        let observation = self.survey_cluster().await?;
         let survey = &observation.survey;
         let mut unordered = namespaces.iter().filter(|name| survey.view.succession(name).is_none());
         let result = unordered.try_for_each(|name| survey.check_quorum_lost(name));
         result.map_err(|reason| Error::failed(observation.describe_running_nodes().unwrap_or(reason)))
     }
 
-    pub(super) async fn observe(&self) -> Result<Observation> {
+    pub(super) async fn survey_cluster(&self) -> Result<Observation> {
         let confirmed = survey_until_confirmed(|| self.ask_nodes(), |observation| observation.survey.unconfirmed_losses());
         let (same_cluster, observation) = tokio::join!(check_one_cluster(&self.connector), confirmed);
         same_cluster.and(observation)

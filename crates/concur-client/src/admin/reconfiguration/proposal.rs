@@ -23,6 +23,11 @@ pub(super) struct AcceptedChange {
     pub(super) configuration: Configuration,
 }
 
+/// The cause of an error that says that the epoch of a change has ended already.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(in crate::admin) struct SupersededChange(String);
+
 enum ProposalFailure {
     /// The change had no effect, and another member may accept it.
     WrongMember(Error),
@@ -105,6 +110,7 @@ pub(super) async fn propose_in_epoch(connector: &Connector, namespace: &str, req
             // The members of a new epoch have not exchanged their first reports yet.
             Ok(Err((Reason::NoQuorum | Reason::NotReady, message))) => ProposalFailure::NotReady(Error::new(ErrorKind::NoQuorum, message)),
             Ok(Err((Reason::NotMember, message))) => ProposalFailure::WrongMember(Error::unreachable(message)),
+            Ok(Err((Reason::Conflict, message))) => ProposalFailure::Final(Error::caused_by(ErrorKind::Failed, SupersededChange(message))),
             Ok(Err((_, message))) => ProposalFailure::Final(Error::failed(message)),
             Err(status) if matches!(status.code(), Code::FailedPrecondition | Code::NotFound) => {
                 ProposalFailure::WrongMember(Error::unreachable(status.message()))

@@ -1,0 +1,196 @@
+//! `concur diff`, `concur apply` and `concur config export`: a running cluster and the file that describes it.
+
+use crate::confirmation::{confirm_at_terminal, is_interactive};
+use crate::connection::{ConnectArgs, block_on, parse_timeout};
+use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
+use crate::output::{Format, OutputArgs, write_stdout};
+use crate::text_file;
+use clap::Args;
+use concur::apply::{self, Consent, Observed, Plan};
+use concur::{Document, System, ValidationError};
+use concur_client::admin::{self, ApplyOptions};
+use concur_core::internal::pluralise;
+use serde_json::json;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+/// How long the steps may take without `--wait-time`, as in the commands that make one change.
+const DEFAULT_WAIT_TIME: Duration = Duration::from_secs(600);
+
+const EXAMPLE: &str = "\
+Run `concur config export > system.toml`, and edit that file.
+Then `concur diff system.toml` shows the plan, and `concur apply system.toml` carries it out.";
+
+/// Show how the cluster differs from a configuration file
+///
+/// It prints the steps that `concur apply` would take, and their effect on fault tolerance, residency and latency. It changes nothing, and a
+/// viewer may run it. The exit code is 0 if nothing differs, and 6 otherwise.
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLE)]
+pub(crate) struct DiffArgs {
+    /// Configuration file (TOML); `-` reads standard input
+    file: PathBuf,
+    /// Count the namespaces, keyspaces and routes that the file omits as differences
+    #[arg(long, env = "CONCUR_STRICT")]
+    strict: bool,
+    #[command(flatten)]
+    connect_args: ConnectArgs,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+/// Change the running cluster to match a configuration file
+///
+/// It prints the plan, asks for confirmation, and takes the steps while clients run. It removes no namespace. After any interruption, repeat
+/// the command to continue. The exit code is 6 if differences remain, such as settings that only a restart changes.
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLE)]
+pub(crate) struct ApplyArgs {
+    /// Configuration file (TOML); `-` reads standard input
+    file: PathBuf,
+    /// Do not ask for confirmation; needed without a terminal
+    #[arg(long, env = "CONCUR_YES")]
+    yes: bool,
+    /// Consent to a risk that the plan names: residency:NAME=REGION, tolerance:NAME or clients:NAME. It may be repeated, and has no variable
+    #[arg(long, value_name = "CONSENT")]
+    allow: Vec<Consent>,
+    /// Maximum time for the whole command, in seconds or with a unit [default: 1min for the cluster to start, and 10min for the steps]
+    #[arg(long, env = "CONCUR_WAIT_TIME", value_parser = parse_timeout, value_name = "DURATION")]
+    wait_time: Option<Duration>,
+    #[command(flatten)]
+    connect_args: ConnectArgs,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+/// Print the running cluster as a configuration file, without secrets
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLE)]
+pub(crate) struct ExportArgs {
+    #[command(flatten)]
+    connect_args: ConnectArgs,
+}
+
+/// A configuration file without errors.
+struct SystemFile {
+    /// The file's name in messages.
+    label: String,
+    document: Document,
+    system: System,
+}
+
+impl DiffArgs {
+    pub(crate) fn run(self) -> CliResult {
+        let file = SystemFile::read(&self.file)?;
+        block_on(async {
+            let plan = file.plan(&self.connect_args.admin()?.observe().await?)?;
+            self.output.print(&json!(plan), |_| format!("{plan}\n"))?;
+            fail_if_different(&plan, self.strict)
+        })
+    }
+}
+
+impl ApplyArgs {
+    pub(crate) fn run(self) -> CliResult {
+        let file = SystemFile::read(&self.file)?;
+        block_on(async {
+            let admin = self.connect_args.admin()?;
+            let started_at = Instant::now();
+            let plan = file.plan(&admin.observe_when_ready(&file.system, self.wait_time).await?)?;
+            // The time that a person takes to answer does not count.
+            let time_left = self.wait_time.map_or(DEFAULT_WAIT_TIME, |wait_time| wait_time.saturating_sub(started_at.elapsed()));
+
+            let step_count = plan.steps().count();
+            let remaining = if step_count == 0 {
+                plan.clone()
+            } else {
+                self.review(&plan)?;
+                admin.apply_plan(&plan, &ApplyOptions { allow: self.allow.clone(), wait_time: Some(time_left) }).await?
+            };
+
+            let value = json!({ "applied": plan, "remaining": remaining });
+            self.output.print(&value, |_| summary_text(&file.label, step_count, &remaining))?;
+            fail_if_different(&remaining, false)
+        })
+    }
+
+    /// Shows the plan, and fails unless it has every consent and is confirmed.
+    fn review(&self, plan: &Plan) -> CliResult {
+        let asks = !self.yes && is_interactive();
+        if matches!(self.output.format, Format::Table | Format::Wide) {
+            self.output.print(&json!(plan), |_| format!("{plan}\n\n"))?;
+        } else if asks {
+            print_message(MessageKind::Note, &plan.to_string());
+        }
+
+        // Nobody should confirm a plan that is refused afterwards.
+        plan.rollout(&self.allow).map_err(admin::Error::from)?;
+
+        if asks {
+            return confirm_at_terminal(&format!("This takes {}", pluralise(plan.steps().count(), "step")));
+        }
+        if !self.yes {
+            return Err(Failure::new(ExitStatus::UsageError, "nothing was changed: without a terminal, pass --yes to confirm the plan"));
+        }
+        Ok(())
+    }
+}
+
+impl ExportArgs {
+    pub(crate) fn run(self) -> CliResult {
+        block_on(async {
+            let observed = self.connect_args.admin()?.observe().await?;
+            write_stdout(observed.to_system().to_toml())?;
+            for warning in observed.export_warnings() {
+                print_message(MessageKind::Warning, &warning);
+            }
+            Ok(())
+        })
+    }
+}
+
+impl SystemFile {
+    fn read(path: &Path) -> CliResult<Self> {
+        let label = if path == Path::new("-") { "the file".into() } else { path.display().to_string() };
+        let document = Document::read(&text_file::read(path)?);
+        let system = document.clone().into_system().map_err(|error| invalid_file(&format!("{label} is not a valid system"), &error))?;
+        Ok(Self { label, document, system })
+    }
+
+    fn plan(&self, observed: &Observed) -> CliResult<Plan> {
+        self.document.plan(observed).map_err(|error| match error {
+            apply::Error::Invalid(error) => invalid_file(&format!("{} cannot be applied to this cluster", self.label), &error),
+            error => admin::Error::from(error).into(),
+        })
+    }
+}
+
+fn invalid_file(headline: &str, error: &ValidationError) -> Failure {
+    Failure::new(ExitStatus::InvalidInput, format!("{headline}\n{error}"))
+}
+
+fn fail_if_different(plan: &Plan, is_strict: bool) -> CliResult {
+    if plan.has_differences(is_strict) { Err(Failure::without_message(ExitStatus::Differences)) } else { Ok(()) }
+}
+
+/// The end of an apply's output. Its last line says whether the cluster matches the file.
+fn summary_text(label: &str, step_count: usize, remaining: &Plan) -> String {
+    let work = if step_count == 0 { "Nothing was changed".into() } else { format!("Applied {}", pluralise(step_count, "step")) };
+    if !remaining.has_differences(false) {
+        return format!("{work}: the cluster matches {label}.\n");
+    }
+
+    // Otherwise the plan that was printed before the steps has the details.
+    let details = if step_count == 0 { format!("{remaining}\n\n") } else { String::new() };
+    let mut causes = Vec::new();
+    if !remaining.restarts.is_empty() {
+        causes.push("settings that only a restart changes");
+    }
+    if !remaining.node_differences.is_empty() {
+        causes.push("its nodes");
+    }
+    if !remaining.is_empty() {
+        causes.push("what has changed meanwhile");
+    }
+    format!("{details}{work}, and the cluster still differs from {label} in {}.\n", causes.join(", and in "))
+}

@@ -1,0 +1,227 @@
+//! `Executor` carries out a plan: it lists the cluster, asks the rollout for an instruction, performs that, and starts again.
+//!
+//! It never repeats a request by itself. After a conflict or a lost reply, the next listing shows whether the step is still needed.
+
+use super::progress::{PollTimer, ProgressLog};
+use crate::admin::directory_session::STALL_TIMEOUT;
+use crate::admin::error::{Error, ErrorKind, Result};
+use crate::admin::handle::Admin;
+use crate::admin::reconfiguration::{QuorumSetting, Reconfiguration, SupersededChange};
+use crate::directory::{ClusterView, DirectoryError, DirectoryRequest, NamespaceSettings};
+use concur::apply::{self, Action, Consent, Plan, Step, Subject};
+use concur::membership::Change;
+use concur_directory::apply::{Instruction, Observation, Rollout};
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+/// How long failures that may heal can follow each other before the last one ends the apply.
+const OUTAGE_TIMEOUT: Duration = Duration::from_secs(60);
+/// How often in a row the directory may accept one step before the apply concludes that it has no effect.
+const REPEATS_MAX: u32 = 3;
+
+pub(super) struct Executor<'a> {
+    admin: &'a Admin,
+    plan: &'a Plan,
+    rollout: Rollout,
+    progress: ProgressLog<'a>,
+    timer: PollTimer,
+    /// The sizes of the namespaces when the apply began; `None` before the first listing.
+    used_bytes: Option<BTreeMap<String, u64>>,
+    /// The namespace and the epoch that the last reconfiguration has ended. The directory learns of the next epoch a little later.
+    ended_epoch: Option<(String, u64)>,
+    /// How often the directory has accepted the current step.
+    accepted_count: u32,
+    /// Whether the directory has rejected the current step for a reason that waiting does not remove.
+    was_rejected: bool,
+    /// The time of the first in an unbroken series of failures.
+    failing_since: Option<Instant>,
+}
+
+impl<'a> Executor<'a> {
+    /// Fails if the plan lacks a consent, or has an obstacle.
+    pub(super) fn new(admin: &'a Admin, plan: &'a Plan, granted: &[Consent]) -> Result<Self> {
+        Ok(Self {
+            admin,
+            plan,
+            rollout: plan.rollout(granted)?,
+            progress: ProgressLog::new(&admin.connector, plan),
+            timer: PollTimer::default(),
+            used_bytes: None,
+            ended_epoch: None,
+            accepted_count: 0,
+            was_rejected: false,
+            failing_since: None,
+        })
+    }
+
+    /// Performs all steps, and returns the differences that remain.
+    pub(super) async fn run(&mut self) -> Result<Plan> {
+        loop {
+            match Box::pin(self.advance()).await {
+                Ok(Some(remaining)) => return Ok(remaining),
+                Ok(None) => self.failing_since = None,
+                Err(error) => self.handle_failure(error)?,
+            }
+            self.timer.sleep().await;
+        }
+    }
+
+    pub(super) fn describe_state(&self) -> String {
+        self.progress.describe_state()
+    }
+
+    /// Performs one instruction. Returns the remaining differences once there is none.
+    async fn advance(&mut self) -> Result<Option<Plan>> {
+        let observation = self.observe().await?;
+        let view = &observation.view;
+        if view.feature_level < concur_peers::APPLY_LEVEL {
+            self.admin.refuse_outdated_nodes(view).await?;
+        }
+
+        match self.rollout.next(&observation).map_err(apply::Error::from)? {
+            Instruction::Send { step, request } => {
+                self.start_step(&step);
+                self.send(request, view).await?;
+            }
+            Instruction::Reconfigure { step, namespace, epoch, change } => {
+                self.start_step(&step);
+                self.reconfigure(namespace, epoch, change).await?;
+            }
+            Instruction::Wait { step, reason } => {
+                // While the directory has no quorum, the rollout cannot tell which step is the current one.
+                if !view.is_stale {
+                    self.start_step(&step);
+                }
+                self.progress.report_waiting(reason);
+            }
+            Instruction::Done(_) => {
+                self.confirm_settings(view).await;
+                let observed = self.admin.add_reports(observation.view).await?;
+                return Ok(Some(concur::plan(self.plan.system(), &observed)?));
+            }
+        }
+        Ok(None)
+    }
+
+    /// A fresh listing. Reports cost a call to every node, so they are read only at the start, and to explain a slow step.
+    async fn observe(&mut self) -> Result<Observation> {
+        let mut view = self.admin.list_all_namespaces().await?;
+        if self.used_bytes.is_none() {
+            self.used_bytes = Some(self.admin.add_reports(view.clone()).await?.used_bytes);
+        } else if self.progress.step_time() >= STALL_TIMEOUT {
+            view = self.admin.directory().await?.with_health(view).await;
+        }
+
+        let mut observation = Observation::from(view);
+        observation.used_bytes = self.used_bytes.clone().unwrap_or_default();
+        Ok(observation)
+    }
+
+    fn start_step(&mut self, step: &Step) {
+        if self.progress.start_step(step) {
+            self.timer = PollTimer::default();
+            self.accepted_count = 0;
+            self.was_rejected = false;
+        }
+    }
+
+    async fn send(&mut self, request: DirectoryRequest, view: &ClusterView) -> Result {
+        if !view.has_directory {
+            // The request's precondition must come from a listing of the directory itself.
+            self.admin.send(DirectoryRequest::bootstrap()).await?;
+            return Ok(());
+        }
+        if self.accepted_count >= REPEATS_MAX {
+            return Err(Error::failed("the directory accepts this step, but does not keep it; check whether another apply undoes it"));
+        }
+
+        self.admin.send(request).await?;
+        self.accepted_count += 1;
+        Ok(())
+    }
+
+    async fn reconfigure(&mut self, namespace: String, epoch: u64, change: Change) -> Result {
+        if self.ended_epoch.as_ref().is_some_and(|(name, ended_epoch)| *name == namespace && *ended_epoch == epoch) {
+            self.progress.report_waiting(format!("{namespace} has not reported its new epoch to the directory"));
+            return Ok(());
+        }
+
+        match self.admin.reconfigure_in_epoch(&to_reconfiguration(change)?, &namespace, epoch).await {
+            Err(error) if error.downcast_ref::<SupersededChange>().is_none() => Err(error),
+            _ => {
+                self.ended_epoch = Some((namespace, epoch));
+                Ok(())
+            }
+        }
+    }
+
+    /// Fails unless another listing may lead further.
+    fn handle_failure(&mut self, error: Error) -> Result {
+        let failing_since = *self.failing_since.get_or_insert_with(Instant::now);
+        if may_heal(&error) && failing_since.elapsed() < OUTAGE_TIMEOUT {
+            self.progress.report_waiting(error.to_string());
+            return Ok(());
+        }
+
+        // Another apply may have been faster, for example to create a namespace. The next listing shows that.
+        let is_rejection = !may_heal(&error) && error.downcast_ref::<DirectoryError>().is_some();
+        if is_rejection && !self.was_rejected {
+            self.was_rejected = true;
+            return Ok(());
+        }
+        Err(error.with_context(&format!("the apply stopped {}", self.progress.describe_position())))
+    }
+
+    /// Waits for the members to apply their new settings. A failure is only a warning, because they keep trying.
+    async fn confirm_settings(&self, view: &ClusterView) {
+        for step in self.plan.steps().filter(|step| has_settings(&step.action)) {
+            for name in namespaces_of(&step.subject, view) {
+                if let Err(error) = self.admin.wait_for_settings(name).await {
+                    self.admin.connector.warn(&format!("the settings of {name} are recorded, but not confirmed by every member: {error}"));
+                    // One warning stands for all shards of a route.
+                    break;
+                }
+            }
+        }
+    }
+}
+
+/// Whether the cause of a failure may pass without the operator.
+fn may_heal(error: &Error) -> bool {
+    let is_outage = matches!(error.kind(), ErrorKind::Unreachable | ErrorKind::NoQuorum) && !error.has_found_tls_fault();
+    let is_busy = matches!(error.downcast_ref(), Some(DirectoryError::Conflict | DirectoryError::NotReady(_)));
+    let is_blocked = matches!(error.downcast_ref(), Some(apply::Error::NotReady(_)));
+    is_outage || is_busy || is_blocked
+}
+
+fn to_reconfiguration(change: Change) -> Result<Reconfiguration> {
+    let quorums = match change {
+        Change::Switch { strategy } => return Ok(Reconfiguration::SwitchStrategy(strategy)),
+        Change::Quorums { counts: Some((prepare, accept, fast)), .. } => {
+            QuorumSetting::Sizes { prepare: Some(prepare), accept: Some(accept), fast: Some(fast) }
+        }
+        Change::Quorums { by_region: true, .. } => QuorumSetting::ByRegion,
+        Change::Quorums { .. } => QuorumSetting::Majority,
+        change => return Err(Error::failed(format!("only the directory can {change}"))),
+    };
+    Ok(Reconfiguration::SetQuorums(quorums))
+}
+
+fn has_settings(action: &Action) -> bool {
+    match action {
+        Action::Configure(_) => true,
+        Action::Create(namespace) => namespace.settings != NamespaceSettings::default(),
+        _ => false,
+    }
+}
+
+/// A namespace's name, or the shards of a route.
+fn namespaces_of<'a>(subject: &'a Subject, view: &'a ClusterView) -> &'a [String] {
+    match subject {
+        Subject::Namespace(name) => std::slice::from_ref(name),
+        Subject::Route { keyspace, prefix } => {
+            view.keyspace(keyspace).and_then(|it| it.route(prefix)).map_or(&[], |route| route.shards.as_slice())
+        }
+        _ => &[],
+    }
+}

@@ -1,0 +1,101 @@
+//! Reads what the planner must know of a running cluster: the directory's listing, and the nodes' reports.
+
+use crate::admin::connector::Connector;
+use crate::admin::error::Result;
+use crate::admin::handle::Admin;
+use crate::admin::tenant::list_at;
+use crate::directory::{ClusterView, DirectoryRequest, NodeView};
+use concur::apply::Observed;
+use concur_directory::health::stalled_move;
+use futures_util::future::join_all;
+
+impl Admin {
+    /// Reads the cluster's layout, the sizes of its namespaces and the settings of its nodes, for [`concur::plan`]. It changes nothing, and a
+    /// `viewer` may call it. It warns if the directory has no quorum.
+    ///
+    /// # Errors
+    ///
+    /// Fails if no node responds, or the cluster is protected and the user is not an operator.
+    pub async fn observe(&self) -> Result<Observed> {
+        let view = self.list_all_namespaces().await?;
+        self.warn_if_stale(&view);
+        self.add_reports(view).await
+    }
+
+    /// Completes a listing with the reports of the nodes that respond.
+    pub(super) async fn add_reports(&self, mut view: ClusterView) -> Result<Observed> {
+        let reports = Box::pin(self.directory().await?.reports()).await?;
+        for namespace in &mut view.namespaces {
+            namespace.blocked = stalled_move(&reports.nodes, namespace).or(namespace.blocked.take());
+        }
+
+        let mut observed = Observed::new(view);
+        for node in reports.nodes {
+            for replica in node.replicas {
+                if observed.view.namespace(&replica.namespace).is_some() {
+                    let used_bytes = observed.used_bytes.entry(replica.namespace).or_default();
+                    *used_bytes = replica.used_bytes.max(*used_bytes);
+                }
+            }
+            if !node.settings.is_empty() {
+                observed.node_settings.insert(node.name, node.settings.into_iter().collect());
+            }
+        }
+        Ok(observed)
+    }
+
+    /// Lists the cluster. Without a directory, a node lists only its own namespaces, so this adds those of the others.
+    pub(super) async fn list_all_namespaces(&self) -> Result<ClusterView> {
+        let mut view = Box::pin(self.send(DirectoryRequest::list())).await?;
+        if view.has_directory {
+            return Ok(view);
+        }
+
+        for (_, other_view) in self.list_at_each_node(&view).await? {
+            merge_listing(&mut view, other_view);
+        }
+        Ok(view)
+    }
+
+    /// The name and the own listing of each node that responds.
+    pub(super) async fn list_at_each_node(&self, view: &ClusterView) -> Result<Vec<(String, ClusterView)>> {
+        let connector = &self.directory().await?.connector.with_status_timeout();
+        let mut listings = Vec::new();
+        for node in &view.nodes {
+            if node.is_reachable && !node.client.is_empty() {
+                listings.push(list_at_node(connector, node));
+            }
+        }
+        Ok(join_all(listings).await.into_iter().flatten().collect())
+    }
+}
+
+async fn list_at_node(connector: &Connector, node: &NodeView) -> Option<(String, ClusterView)> {
+    let address = connector.check.address_of(&node.name, &node.client);
+    let connection = connector.connect_to(&address).await.ok()?;
+    Some((node.name.clone(), list_at(&connection).await.ok()?))
+}
+
+/// Adds the regions, nodes and namespaces that only `other` has.
+fn merge_listing(view: &mut ClusterView, other: ClusterView) {
+    for region in other.regions {
+        if view.regions.iter().all(|known| known.name != region.name) {
+            view.regions.push(region);
+        }
+    }
+    for node in other.nodes {
+        if view.node(&node.name).is_none() {
+            view.nodes.push(node);
+        }
+    }
+    for mut namespace in other.namespaces {
+        if view.namespace(&namespace.name).is_none() {
+            namespace.is_primary &= view.namespaces.iter().all(|known| !known.is_primary);
+            view.namespaces.push(namespace);
+        }
+    }
+
+    view.regions.sort_by(|a, b| a.name.cmp(&b.name));
+    view.nodes.sort_by(|a, b| a.name.cmp(&b.name));
+    view.namespaces.sort_by(|a, b| a.name.cmp(&b.name));
+}

@@ -1,0 +1,139 @@
+//! Waits until a cluster that has just been started, grown or upgraded can take changes.
+
+use super::progress::PollTimer;
+use crate::admin::error::{Error, Result};
+use crate::admin::handle::Admin;
+use crate::directory::{ClusterView, NodeState};
+use concur::System;
+use concur::apply::Observed;
+use concur_peers::APPLY_LEVEL;
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+/// How long a cluster may take to start, unless the caller sets a wait time.
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+
+impl Admin {
+    /// Like [`observe`](Self::observe), but first waits until the cluster responds, has a quorum, and has raised its feature level. That may
+    /// take `wait_time`, or else one minute. For the first half of that time, and at most 30 seconds, it also waits for nodes
+    /// that have not joined, and for the end of whatever blocks the plan for `desired`.
+    ///
+    /// # Errors
+    ///
+    /// As for [`observe`](Self::observe). [`Unreachable`](crate::admin::ErrorKind::Unreachable) if the time passes, and
+    /// [`Failed`](crate::admin::ErrorKind::Failed) if nodes must be upgraded first.
+    pub async fn observe_when_ready(&self, desired: &System, wait_time: Option<Duration>) -> Result<Observed> {
+        let wait_time = wait_time.unwrap_or(START_TIMEOUT);
+        let patient_until = Instant::now() + wait_time.min(START_TIMEOUT) / 2;
+        let mut reason = String::from("it has not responded");
+
+        let wait = Box::pin(self.await_readiness(desired, patient_until, &mut reason));
+        match tokio::time::timeout(wait_time, wait).await {
+            Ok(result) => result,
+            Err(_) => {
+                Err(Error::unreachable(format!("nothing was changed, because the cluster is not ready after {wait_time:?}: {reason}")))
+            }
+        }
+    }
+
+    /// Keeps the latest reason for waiting in `last_reason`.
+    async fn await_readiness(&self, desired: &System, patient_until: Instant, last_reason: &mut String) -> Result<Observed> {
+        let mut timer = PollTimer::default();
+        loop {
+            let is_patient = Instant::now() < patient_until;
+            let reason = match self.check_readiness(desired, is_patient).await {
+                Ok(Readiness::Ready(observed)) => return Ok(*observed),
+                Ok(Readiness::Waiting(reason)) => reason,
+                Err(error) if error.is_transient() && !error.has_found_tls_fault() => error.to_string(),
+                Err(error) => return Err(error),
+            };
+
+            if reason != *last_reason {
+                self.connector.note(&format!("waiting for the cluster: {reason}"));
+                *last_reason = reason;
+            }
+            timer.sleep().await;
+        }
+    }
+
+    async fn check_readiness(&self, desired: &System, is_patient: bool) -> Result<Readiness> {
+        // Unlike a listing, this fails at once and with its cause if no node listens.
+        Box::pin(self.connector.pinned()).await?;
+
+        let view = self.list_all_namespaces().await?;
+        if let Some(outage) = view.directory_outage() {
+            return Ok(Readiness::Waiting(outage));
+        }
+        if view.feature_level < APPLY_LEVEL {
+            self.refuse_outdated_nodes(&view).await?;
+            return Ok(Readiness::Waiting(describe_low_level(&view)));
+        }
+
+        let missing_nodes = find_missing_nodes(desired, &view);
+        if is_patient && !missing_nodes.is_empty() {
+            return Ok(Readiness::Waiting(format!("these nodes have not joined yet: {}", missing_nodes.join(", "))));
+        }
+
+        let observed = self.add_reports(view).await?;
+        if is_patient && let Some(obstacle) = find_obstacle(desired, &observed) {
+            return Ok(Readiness::Waiting(obstacle));
+        }
+        Ok(Readiness::Ready(Box::new(observed)))
+    }
+
+    /// Fails if a running node has a release that cannot reach the feature level, because waiting does not help then.
+    pub(super) async fn refuse_outdated_nodes(&self, view: &ClusterView) -> Result {
+        let mut names = Vec::new();
+        for (name, listing) in self.list_at_each_node(view).await? {
+            // Earlier releases list no level.
+            if listing.feature_level == 0 {
+                names.push(name);
+            }
+        }
+
+        if names.is_empty() {
+            return Ok(());
+        }
+        let message = format!("upgrade {} first: applying a system needs the new release on every node", names.join(", "));
+        Err(Error::failed(message))
+    }
+}
+
+enum Readiness {
+    Ready(Box<Observed>),
+    Waiting(String),
+}
+
+fn describe_low_level(view: &ClusterView) -> String {
+    let reason = format!("its feature level is below {APPLY_LEVEL}, and rises once every node runs the new release");
+    let silent_nodes: Vec<&str> = view.nodes.iter().filter(|node| !node.is_reachable).map(|node| node.name.as_str()).collect();
+    if silent_nodes.is_empty() { reason } else { format!("{reason}; start or remove {}", silent_nodes.join(", ")) }
+}
+
+/// Why an apply cannot begin now, such as a voter that is restarting. Other errors are the caller's to report.
+fn find_obstacle(desired: &System, observed: &Observed) -> Option<String> {
+    match concur::plan(desired, observed) {
+        Ok(plan) => plan.changes.into_iter().find_map(|change| change.obstacle),
+        Err(concur::apply::Error::NotReady(reason)) => Some(reason),
+        Err(_) => None,
+    }
+}
+
+/// The nodes of the system or of the directory that have not joined.
+fn find_missing_nodes<'a>(desired: &'a System, view: &'a ClusterView) -> Vec<&'a str> {
+    let mut names = BTreeSet::new();
+    for node in &view.nodes {
+        if view.has_directory && node.state == NodeState::Active && !node.has_joined {
+            names.insert(node.name.as_str());
+        }
+    }
+
+    // A system that shares no node with the cluster describes another one, and the planner says so.
+    let shares_node = desired.members.iter().any(|member| view.node(&member.name).is_some());
+    for member in &desired.members {
+        if desired.node_list && shares_node && view.node(&member.name).is_none() {
+            names.insert(member.name.as_str());
+        }
+    }
+    names.into_iter().collect()
+}
