@@ -170,12 +170,13 @@ def _check_exit_code(code: int, message: str) -> None:
     match code:
         case _ExitCode.OK | _ExitCode.DIFFERENCES:
             return
-        case _ExitCode.FAILURE:
+        case _ExitCode.INVALID_INPUT if diagnostics := _parse_findings(message):
+            raise ValidationError(diagnostics)
+        # A wrong password is invalid input too.
+        case _ExitCode.FAILURE | _ExitCode.INVALID_INPUT:
             raise Rejected(message)
         case _ExitCode.UNREACHABLE | _ExitCode.NO_QUORUM | _ExitCode.UNHEALTHY:
             raise Unavailable(message)
-        case _ExitCode.INVALID_INPUT:
-            raise ValidationError(_parse_findings(message))
         case _ExitCode.USAGE_ERROR:
             raise ProgramError(f"{find_program()} refuses an argument, or is older than this package: {message}")
         case _:
@@ -183,5 +184,4 @@ def _check_exit_code(code: int, message: str) -> None:
 
 
 def _parse_findings(message: str) -> list[Diagnostic]:
-    diagnostics = [Diagnostic(severity="error", **finding.groupdict()) for finding in _FINDING.finditer(message)]
-    return diagnostics or [Diagnostic("C004", "error", "arguments", message, "the request cannot run with these values", "correct that argument")]
+    return [Diagnostic(severity="error", **finding.groupdict()) for finding in _FINDING.finditer(message)]

@@ -10,7 +10,7 @@ from ._error import ConcurError
 
 @dataclass(frozen=True)
 class Difference:
-    """A key of the configuration file, with its value in the cluster and in the system. A value is empty if the key is not set."""
+    """A key of the configuration file, with its value in the cluster and in the system. Both are texts for people to read."""
 
     key: str
     before: str

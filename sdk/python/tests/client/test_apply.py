@@ -81,7 +81,7 @@ def test_edited_export_is_applied_and_exported_again(login):
 
     remaining = weaker.apply(**login, allow=refusal.value.consents)
     assert not remaining.changes
-    assert remaining.restarts == dict.fromkeys(REGIONS, [Difference("timeouts.election", '"1 s"', '"3 s"')])
+    assert remaining.restarts == dict.fromkeys(REGIONS, [Difference("timeouts.election", '"1000 ms"', '"3000 ms"')])
 
 
 def test_regions_of_a_system_from_the_lab_choose_the_voters(login):
