@@ -199,6 +199,19 @@ def check_scaling(workload):
         workload.verify("retirement", 3)
 
 
+def check_apply(workload):
+    [system] = re.findall(r"(?s)```toml\n(.*?)```", (sandbox.REPOSITORY / "docs/operate/kubernetes.md").read_text())
+    run("cat > system.toml", system)
+    manual("apply.enabled=true")
+    assert "multipaxos" in concur("namespace describe carts")
+
+    # The second Job has another template than the finished one.
+    run("sed -i s/multipaxos/zab/ system.toml")
+    manual("apply.enabled=true")
+    assert "zab" in concur("namespace describe carts")
+    workload.verify("applied configuration", 3)
+
+
 def uninstall(release="db"):
     run(f"helm uninstall {release} --wait; kubectl delete jobs --all")
     wait_for("the Pods to end", lambda: time.sleep(0.5) or not control_plane.list_objects(f"{CORE}/pods"))
@@ -267,7 +280,7 @@ def main():
     workload.verify("installation", 3)
     manual(UPGRADE + "bootstrap=false", "concur status", "$NEW_IMAGE")
     workload.verify("upgrade", 3)
-    for check in (check_disruptions, check_scaling, check_reinstallation, check_backup, check_wrong_restore_path):
+    for check in (check_disruptions, check_scaling, check_apply, check_reinstallation, check_backup, check_wrong_restore_path):
         check(workload)
     run("helm install trial packaging/helm/concur --wait --set image=x,tls.mode=none,size=1,regionLabel=,spread.machines=false,spread.zones=false")
     run(in_pod("trial-0", "concur put hello world"))

@@ -27,7 +27,11 @@ def stop(processes):
 def check_first_cluster():
     """Types the README and then Getting started in one directory. Each page must stop the servers that it starts."""
     for page in (REPOSITORY / "README.md", REPOSITORY / "docs/start/getting-started.md"):
+        for text, name in re.findall(r"(?s)```toml\n(# (\S+)\n.*?)```", page.read_text()):
+            run(f"cat > {name}", text)
         commands = "".join(re.findall(r"(?m)^\$ (?!cargo|concur demo --global)(.*\n)", page.read_text()))
+        # The pages show a diff only after an edit, so it must find differences.
+        commands = re.sub(r"(?m)^concur diff .*", r"\g<0> && exit 1 || [ $? -eq 6 ]", commands)
         script = re.sub(r"(.* &\n)+", r"\g<0>until concur status; do sleep 0.1; done\n", commands) + "wait"
         run(f"timeout {testkit.TIMEOUT_SECONDS} bash -exc {shlex.quote(script)} > logs/{page.stem} 2>&1")
 
