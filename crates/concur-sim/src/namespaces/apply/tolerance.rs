@@ -8,7 +8,8 @@
 //! - A *substitute* is a voter that the cluster chooses because a better node is unreachable or has no disk. It may be in a crowded
 //!   region, so it is excused one region failure, and a node failure only under quorums by region. That lasts until the cluster has
 //!   converged, because nothing moves a substitute of a planned namespace back.
-//! - A *demotion* takes the vote from an absent voter of the primary namespace that no observer can replace. It is excused for as long.
+//! - A *demotion* takes the vote from an absent voter of the primary namespace without a successor: too few nodes are left, or the
+//!   cluster's own rule falls from five voters to three. It is excused for as long.
 
 use crate::checkers::ledger::Violation;
 use crate::cluster::node::node_index;
@@ -176,8 +177,13 @@ impl World<'_> {
             _ => return,
         };
         if let Operation::Change(_, _, Change::Demote { id }) = operation {
-            let voter = self.run.ledger.groups[&group].configurations[&epoch].member(*id);
-            self.run.apply.tolerance.has_demotion |= voter.is_some_and(|voter| availability.absent.contains(&voter.name));
+            let configuration = &self.run.ledger.groups[&group].configurations[&epoch];
+            let is_absent = configuration.member(*id).is_some_and(|voter| availability.absent.contains(&voter.name));
+            let usable_count = directory.nodes.keys().filter(|name| !is_unusable(directory, name, availability)).count();
+            let view = self.cluster_view(node, false);
+            let has_no_preference = view.is_some_and(|view| view.namespaces.iter().all(|namespace| namespace.preferred_voters.is_empty()));
+            let may_shrink = usable_count < configuration.voters().len() || (has_no_preference && configuration.counts.is_none());
+            self.run.apply.tolerance.has_demotion |= is_absent && may_shrink;
         }
         self.run.apply.tolerance.substitutions.entry(group).or_default().insert(epoch);
         self.run.apply.tolerance.repaired.insert(group);
