@@ -3,7 +3,10 @@
 //! The lab's costs are those of an optimised build, which `CONCUR_TEST_BINARY` names. A step of the debug build takes several times as long.
 
 use crate::{binary, concur};
+use concur::apply::QuorumChoice;
 use concur::{RoundTrips, Scenario, System};
+use concur_client::admin::Admin;
+use concur_client::directory::{ClusterView, DirectoryRequest, RegionRule};
 use concur_client::{Freshness, Options, Store};
 use concur_lab::Search;
 use concur_proto::etcdserverpb::PutRequest;
@@ -148,17 +151,96 @@ async fn check_recommendation(cluster: &Cluster, system: &System, recommendation
     assert!(mispredictions.is_empty(), "{mispredictions:#?}");
 }
 
+fn run_lab(cluster: &Cluster, scenario: &str) -> Value {
+    std::fs::write(cluster.dir().join("scenario.toml"), scenario).unwrap();
+    concur().args(["lab", "scenario.toml", "--seeds", "2"]).current_dir(&**cluster.dir()).json_output()
+}
+
 /// Returns the recommended system.
 async fn check_scenario(scenario: &str) -> System {
     let mut cluster = cluster(9);
-    std::fs::write(cluster.dir().join("scenario.toml"), scenario).unwrap();
-    let result = concur().args(["lab", "scenario.toml", "--seeds", "2"]).current_dir(&**cluster.dir()).json_output();
+    let result = run_lab(&cluster, scenario);
     let system = System::from_toml(result["system_toml"].as_str().unwrap()).unwrap();
     start_recommended_system(&mut cluster, system.clone());
     for recommendation in result["recommendations"].as_array().unwrap() {
         check_recommendation(&cluster, &system, recommendation).await;
     }
     system
+}
+
+/// Checks that a namespace has exactly the recommended voters, strategy, order, quorums and rule.
+#[track_caller]
+fn assert_deployed(view: &ClusterView, recommendation: &Value) {
+    let namespace = view.namespace(recommendation["namespace"].as_str().unwrap()).unwrap();
+    let voters = view.nodes.iter().filter(|node| namespace.voters.contains(&node.name));
+    let mut regions: Vec<String> = voters.map(|node| node.region.clone()).collect();
+    let mut recommended_regions: Vec<String> = serde_json::from_value(recommendation["regions"].clone()).unwrap();
+    regions.sort_unstable();
+    recommended_regions.sort_unstable();
+
+    let quorums = match serde_json::from_value(recommendation["quorums"].clone()).unwrap() {
+        _ if recommendation["quorums_by_region"] == true => QuorumChoice::ByRegion,
+        Some((prepare, accept, fast)) => QuorumChoice::Sizes { prepare, accept, fast },
+        None => QuorumChoice::Majority,
+    };
+    let rule = recommendation["jurisdiction"].as_str().map_or(RegionRule::Anywhere, |name| RegionRule::Jurisdiction(name.into()));
+
+    println!(
+        "{}: {} in {regions:?}, quorums: {}, regions: {}",
+        namespace.name, namespace.strategy, namespace.quorums, namespace.spec.regions
+    );
+    assert_eq!(regions, recommended_regions);
+    assert_eq!(recommendation["strategy"], namespace.strategy);
+    assert_eq!(namespace.is_per_key, recommendation["order"] == "per-key");
+    assert_eq!(namespace.quorums, quorums);
+    assert_eq!(namespace.spec.regions, rule);
+}
+
+/// Starts the lab's `cluster.toml` as a node list, applies it, and checks the namespaces, their leaders and their latencies.
+async fn check_node_list(scenario: &str) {
+    let mut cluster = cluster(12);
+    let result = run_lab(&cluster, scenario);
+    let mut system = System::from_toml(&std::fs::read_to_string(cluster.dir().join("lab/cluster.toml")).unwrap()).unwrap();
+    for namespace in &mut system.namespaces {
+        // The nodes share one host, so they cannot all bind this port.
+        namespace.etcd_port = None;
+    }
+    start_recommended_system(&mut cluster, system.clone());
+
+    let cli = cluster.cli_at(&[0]);
+    let file = cluster.config_path().display().to_string();
+    cli.retry("put k v");
+    println!("{}", cli.run(&format!("apply {file} --yes")));
+    cli.run(&format!("diff {file} --strict"));
+
+    let admin = Admin::open(Options::new([cluster.client_address(0)])).unwrap();
+    let view = admin.send(DirectoryRequest::list()).await.unwrap();
+    let recommendations = result["recommendations"].as_array().unwrap();
+    for recommendation in recommendations {
+        assert_deployed(&view, recommendation);
+    }
+
+    for mut recommendation in recommendations.iter().cloned() {
+        // In a node list, the client port serves `default` to etcd's clients, whatever its order.
+        recommendation["serves_etcd_api"] = (recommendation["namespace"] == "default").into();
+        check_recommendation(&cluster, &system, &recommendation).await;
+    }
+}
+
+#[tokio::test]
+#[ignore = "measures latency: cargo xtask full lab"]
+async fn shop_runs_as_recommended_on_a_node_list() {
+    check_node_list("clients = { virginia = 3, ireland = 2, tokyo = 1 }\nworkload = { api = 'etcd' }").await;
+}
+
+#[tokio::test]
+#[ignore = "measures latency: cargo xtask full lab"]
+async fn regulated_namespace_runs_as_recommended_on_a_node_list() {
+    let scenario = r#"
+        clients = { "New York" = 3, Germany = 2 }
+        namespace = [{ name = "customers", jurisdiction = "GDPR", workload = { reads = 0.9, needs = ["see-own-edits"] } }]
+    "#;
+    check_node_list(scenario).await;
 }
 
 #[tokio::test]

@@ -1,6 +1,7 @@
 //! `concur advise`: runs the lab on a cluster's measurements, says what would lower its latency, and carries that out on request.
 
 mod apply;
+mod write;
 
 use crate::connection::{ConnectArgs, block_on, parse_seconds, parse_timeout};
 use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
@@ -33,6 +34,9 @@ pub(crate) struct AdviseArgs {
     /// Carry out the advice, and measure the result
     #[arg(long, env = "CONCUR_APPLY")]
     apply: bool,
+    /// Write the advice into this configuration file, for `concur diff` and `concur apply`; its comments and layout stay
+    #[arg(long, env = "CONCUR_ADVISE_WRITE", conflicts_with = "watch", value_name = "FILE")]
+    write: Option<PathBuf>,
     /// How long --apply measures the result
     #[arg(long, env = "CONCUR_VERIFY_TIME", value_parser = parse_window, default_value = "30s", value_name = "DURATION")]
     verify_time: Duration,
@@ -84,6 +88,9 @@ impl AdviseArgs {
     }
 
     async fn run_once(&self, admin: &Admin) -> CliResult {
+        if let Some(file) = &self.write {
+            write::check_file(file)?;
+        }
         let measurements = self.gather(admin).await?;
         // A path that cannot be written must fail before anything changes. An earlier report is kept until the new one is ready.
         if let Some(file) = self.report.as_ref().filter(|_| self.apply) {
@@ -92,6 +99,11 @@ impl AdviseArgs {
         crate::version::note_if_unoptimised();
         let advice = advise(&measurements, Scope::default());
         let (mut value, mut text, mut submitted, mut result) = (json!(advice), String::new(), Vec::new(), Ok(()));
+        if let Some(file) = &self.write {
+            let outcome = write::write_advice(admin, &advice, file).await?;
+            text += &outcome.text();
+            value["written"] = json!(outcome);
+        }
         for namespace in advice.namespaces.iter().filter(|_| self.apply) {
             let Some(alternative) = namespace.recommendation().filter(|alternative| alternative.manual_reason.is_none()) else { continue };
             print_message(MessageKind::Note, &format!("{}: applying: {}", namespace.namespace, alternative.description));

@@ -4,6 +4,7 @@
 use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::output::{OutputArgs, Table, own_variable, write_stdout};
 use crate::text_file;
+use crate::undelete::quote;
 use clap::{Args, ValueEnum};
 use concur::{Document, Objective, Quorums, Scenario, ValidationError};
 use concur_backup::files::{Access, PendingFile, write_report};
@@ -17,7 +18,7 @@ use std::time::{Duration, Instant};
 /// Find the best strategy, placement and leader for your workload
 ///
 /// The scenario file describes the client regions, the workload and the failures to survive. `concur lab --example` prints an example,
-/// which is also the default. The command writes a report, a table of all candidates, and a configuration file for `concur serve`.
+/// which is also the default. The command writes a report, a table of all candidates, and the files for `concur serve` and `concur apply`.
 #[derive(Debug, Args)]
 pub(crate) struct LabArgs {
     /// Scenario file: a configuration file with `[clients]`, `[workload]` and `[[failure]]`; `-` reads standard input
@@ -25,7 +26,7 @@ pub(crate) struct LabArgs {
     /// Print the example scenario and exit
     #[arg(long, env = "CONCUR_EXAMPLE")]
     example: bool,
-    /// Output directory for report.html, results.csv and system.toml
+    /// Output directory for report.html, results.csv, system.toml and cluster.toml
     #[arg(long = "out", alias = "dir", env = "CONCUR_LAB_DIR", default_value = "lab", value_name = "DIRECTORY")]
     dir: PathBuf,
     /// Also print the commands that apply the recommendation to a running cluster
@@ -115,6 +116,7 @@ struct SearchArgs {
 /// A scenario, and the defaults that its file states explicitly. The search may replace only the others.
 pub(crate) struct ScenarioFile {
     pub(crate) scenario: Scenario,
+    text: String,
     states_volume: bool,
     states_quorums: bool,
 }
@@ -123,7 +125,7 @@ impl ScenarioFile {
     pub(crate) fn parse(text: &str) -> Result<Self, ValidationError> {
         let (scenario, document) = (Scenario::from_toml(text)?, Document::read(text));
         let states = |key: &str| document.place(key).is_some();
-        Ok(Self { scenario, states_volume: states("network.volume"), states_quorums: states("quorums.by") })
+        Ok(Self { scenario, text: text.into(), states_volume: states("network.volume"), states_quorums: states("quorums.by") })
     }
 
     pub(crate) fn search(&self) -> Result<Search<'_>, ValidationError> {
@@ -145,9 +147,22 @@ impl LabArgs {
         let title =
             self.file.as_deref().and_then(Path::file_stem).map_or("Consensus strategy comparison".into(), |stem| stem.to_string_lossy());
         let page = comparison.report(&title).map_err(search_failure)?;
-        let result = comparison.result();
-        self.back_up_system(&result.system_toml)?;
-        let files = [("report.html", page.html()), ("results.csv", comparison.csv()), ("system.toml", result.system_toml.clone())];
+        let mut result = comparison.result();
+        if scenario.scenario.system.node_list {
+            match comparison.edit_cluster_toml(&scenario.text) {
+                Ok(edited) => result.cluster_toml = edited,
+                Err(error) => print_message(MessageKind::Note, &format!("cluster.toml is written without your comments, because {error}")),
+            }
+        }
+
+        self.back_up("system.toml", &result.system_toml)?;
+        self.back_up("cluster.toml", &result.cluster_toml)?;
+        let files = [
+            ("report.html", page.html()),
+            ("results.csv", comparison.csv()),
+            ("system.toml", result.system_toml.clone()),
+            ("cluster.toml", result.cluster_toml.clone()),
+        ];
         for (name, text) in files {
             let file = self.dir.join(name);
             write_report(&file, text).map_err(|error| io_failure("write", &file, &error))?;
@@ -155,12 +170,12 @@ impl LabArgs {
         let mut value = json!(result);
         // The JSON key `flips` is an alias of `crossovers`, kept for compatibility.
         value["flips"] = json!(result.crossovers);
-        self.output.print(&value, |is_wide| self.result_text(&result, is_wide))
+        self.output.print(&value, |is_wide| self.result_text(&result, is_wide) + &self.next_steps(&result, comparison.apply_file_name()))
     }
 
-    /// Backs up an existing system.toml that differs from the new one, because its header invites the user to edit it.
-    fn back_up_system(&self, new_toml: &str) -> CliResult {
-        let (file, backup) = (self.dir.join("system.toml"), self.dir.join("system.toml.bak"));
+    /// Backs up an existing configuration file that differs from the new one, because its header invites the user to edit it.
+    fn back_up(&self, name: &str, new_toml: &str) -> CliResult {
+        let (file, backup) = (self.dir.join(name), self.dir.join(format!("{name}.bak")));
         if file.is_file()
             && let Ok(old_toml) = std::fs::read(&file)
             && old_toml != new_toml.as_bytes()
@@ -168,7 +183,7 @@ impl LabArgs {
             // The user may have added secrets.
             let result = PendingFile::with_contents(&backup, Access::Private, &old_toml).and_then(PendingFile::commit);
             result.map_err(|error| io_failure("write", &backup, &error))?;
-            print_message(MessageKind::Note, &format!("the previous system.toml is now {}", backup.display()));
+            print_message(MessageKind::Note, &format!("the previous {name} is now {}", backup.display()));
         }
         Ok(())
     }
@@ -210,17 +225,30 @@ impl LabArgs {
         let note = if is_mixed { "The table counts reads and writes together.\n" } else { "" };
         let answers: String = result.answers.iter().map(|answer| format!("{}\n  {}\n", answer.question, answer.answer)).collect();
 
+        format!("{}\n\n{}{}{note}\n{answers}\n", result.verdict.join("\n"), namespaces_text(result), table.render())
+    }
+
+    /// How to use the written files. Only the lines of `--commands` begin with `concur`, so that a script can select them.
+    fn next_steps(&self, result: &SearchResult, apply_file_name: &str) -> String {
         let dir = self.dir.display();
-        let commands = match self.commands || result.commands.is_empty() {
-            true => format!("\n{}", result.commands),
-            false => "To apply it to a running cluster, use the commands in the report, or pass --commands.\n".into(),
-        };
-        format!(
-            "{}\n\n{}{}{note}\n{answers}\nWrote {dir}/report.html, {dir}/results.csv and {dir}/system.toml.\nRun it: concur serve --config {dir}/system.toml\n{commands}",
-            result.verdict.join("\n"),
-            namespaces_text(result),
-            table.render()
-        )
+        let mut text = format!("Wrote {dir}/report.html, {dir}/results.csv, {dir}/system.toml and {dir}/cluster.toml.\n");
+        text += &format!("Run it: concur serve --config {dir}/system.toml\n");
+
+        if !result.commands.is_empty() {
+            let file = quote(self.dir.join(apply_file_name).as_os_str());
+            text +=
+                &format!("To deploy it, or to change a running cluster, check the nodes in {file}. Then review the plan, and apply it:\n");
+            text += &format!("  $ concur diff {file}\n  $ concur apply {file}\n");
+            for note in result.cluster_notes.iter().filter(|_| apply_file_name == "cluster.toml") {
+                text += &format!("  note: {note}\n");
+            }
+        }
+
+        if self.commands || result.commands.is_empty() {
+            text + &format!("\n{}", result.commands)
+        } else {
+            text + "To make the same changes step by step, use the commands in the report, or pass --commands.\n"
+        }
     }
 }
 

@@ -63,7 +63,7 @@ pub(crate) fn undo_note(keys: &KeyRangeArgs, data_args: &DataArgs, connect_args:
 }
 
 /// Quotes any bytes as one word of a shell, without characters that a terminal would act on or hide.
-fn quote(word: &OsStr) -> String {
+pub(crate) fn quote(word: &OsStr) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.:/,".contains(c);
     let is_visible = |c: char| c.is_alphanumeric() || c.is_ascii_graphic() || c == ' ';
     match word.to_str() {

@@ -117,6 +117,7 @@ async fn misplaced_leader_is_reported_and_moves_only_with_apply() {
     let advice = cluster
         .wait_for("advice", || Some(advise("advise --window 8s")["namespaces"][0].clone()).filter(|advice| advice["verdict"] == "change"));
     assert_eq!(advice["alternatives"][0]["commands"], serde_json::json!(["concur member move-leader n0 --namespace orders"]));
+    assert_advice_is_written(&cluster);
     assert_eq!(advise("advise")["namespaces"][0]["present"]["leader"], "n2");
     // The operator's choice outlasts this epoch, and would override `lead`.
     cluster.cli_at(&[0]).retry("region add paris");
@@ -125,6 +126,20 @@ async fn misplaced_leader_is_reported_and_moves_only_with_apply() {
     assert_eq!(cluster.wait_for("applied advice", apply)["namespace"], "orders");
     assert_eq!(advise("advise")["namespaces"][0]["present"]["leader"], "n0");
     clients.assert_nothing_lost(&cluster).await;
+}
+
+/// Checks that `--write` puts the leader n0 into a copy of the cluster's file, once.
+fn assert_advice_is_written(cluster: &Cluster) {
+    let file = cluster.dir().file("advised.toml");
+    let text = format!("# Production\n{}", std::fs::read_to_string(cluster.config_path()).unwrap());
+    std::fs::write(&file, &text).unwrap();
+
+    for is_changed in [true, false] {
+        let write = || command(cluster, &format!("advise --window 8s --write {file}")).json_output()["written"].clone();
+        let outcome = cluster.wait_for("written advice", || Some(write()).filter(|outcome| outcome["namespaces"][0] == "orders"));
+        assert_eq!(outcome["changed"], is_changed);
+        assert_eq!(std::fs::read_to_string(&file).unwrap(), text.replace("name = \"orders\"\n", "name = \"orders\"\nlead = [\"n0\"]\n"));
+    }
 }
 
 /// Starts a cluster at twice the distances. Its members share a few processors, whose delays then matter half as much.

@@ -34,38 +34,65 @@ pub(super) async fn perform(admin: &Admin, basis: &ClusterMeasurements, advice: 
         return Err(Failure::new(ExitStatus::Failure, format!("{name} was not changed: {node} is being drained")));
     }
     let mut epoch = advice.epoch;
+    let mut expected = Setup { leader: None, ..advice.present.clone().unwrap_or_default() };
+    let mut is_moving = false;
     for step in steps {
-        if let (Step::MoveLeader(_), Some(Step::Members(voters))) = (step, steps.first()) {
-            // The directory changes the members in the background, and only a voter can take over.
-            let setup = Setup { voters: voters.clone(), leader: None, ..advice.present.clone().unwrap_or_default() };
-            epoch = ChangeWaiter::new(Instant::now()).await_setup(admin, name, &setup).await?;
-        }
-        let mut update = NamespaceUpdate::default();
-        let change = match step {
-            Step::Switch(strategy) => Some(Reconfiguration::SwitchStrategy(strategy.clone())),
-            Step::Quorums(sizes) => {
-                let setting =
-                    |(prepare, accept, fast)| QuorumSetting::Sizes { prepare: Some(prepare), accept: Some(accept), fast: Some(fast) };
-                Some(Reconfiguration::SetQuorums(sizes.map_or(QuorumSetting::Majority, setting)))
+        let result = match operation(step, name)? {
+            Operation::Reconfigure(change) => {
+                if std::mem::take(&mut is_moving) {
+                    // The directory changes the members in the background. That ends the epoch, and only a voter can take over.
+                    epoch = ChangeWaiter::new(Instant::now()).await_setup(admin, name, &expected).await?;
+                }
+                admin.reconfigure_in_epoch(&change, name, epoch).await.map(|next_epoch| epoch = next_epoch)
             }
-            Step::MoveLeader(leader) => Some(Reconfiguration::MoveLeader(leader.clone())),
-            Step::Members(names) => {
-                update.members = Some(names.clone());
-                None
-            }
-            Step::PreferLeaders(names) => {
-                update.settings.lead = Some(names.clone());
-                None
-            }
-            _ => return Err(Failure::new(ExitStatus::Failure, format!("--apply cannot run `{}`", step.command(name)))),
-        };
-        let result = match change {
-            Some(change) => admin.reconfigure_in_epoch(&change, name, epoch).await.map(|next_epoch| epoch = next_epoch),
-            None => admin.send(DirectoryRequest::update_namespace(name, update)).await.map(drop),
+            Operation::Send(request) => admin.send(*request).await.map(drop),
         };
         result.map_err(|error| Failure::from(error).with_context(&format!("`{}` failed", step.command(name))))?;
+
+        match step {
+            Step::Members(voters) | Step::PreferVoters(voters) => {
+                expected.voters.clone_from(voters);
+                is_moving = true;
+            }
+            Step::Quorums(sizes) => {
+                expected.quorum_sizes = *sizes;
+                expected.quorums_by_region = false;
+            }
+            _ => {}
+        }
     }
     Ok(())
+}
+
+/// The call that performs a step.
+enum Operation {
+    Reconfigure(Reconfiguration),
+    Send(Box<DirectoryRequest>),
+}
+
+fn operation(step: &Step, name: &str) -> CliResult<Operation> {
+    let set_quorums = |setting| Operation::Reconfigure(Reconfiguration::SetQuorums(setting));
+    let mut update = NamespaceUpdate::default();
+
+    Ok(match step {
+        Step::Switch(strategy) => Operation::Reconfigure(Reconfiguration::SwitchStrategy(strategy.clone())),
+        Step::MoveLeader(leader) => Operation::Reconfigure(Reconfiguration::MoveLeader(leader.clone())),
+        Step::Quorums(None) => set_quorums(QuorumSetting::Majority),
+        Step::Quorums(Some((prepare, accept, fast))) => {
+            set_quorums(QuorumSetting::Sizes { prepare: Some(*prepare), accept: Some(*accept), fast: Some(*fast) })
+        }
+        Step::QuorumsByRegion => set_quorums(QuorumSetting::ByRegion),
+        Step::PreferVoters(names) => Operation::Send(Box::new(DirectoryRequest::set_voters(name, names.clone()))),
+        Step::Members(names) => {
+            update.members = Some(names.clone());
+            Operation::Send(Box::new(DirectoryRequest::update_namespace(name, update)))
+        }
+        Step::PreferLeaders(names) => {
+            update.settings.lead = Some(names.clone());
+            Operation::Send(Box::new(DirectoryRequest::update_namespace(name, update)))
+        }
+        _ => return Err(Failure::new(ExitStatus::Failure, format!("--apply cannot run `{}`", step.command(name)))),
+    })
 }
 
 fn new_leader(step: &Step) -> Option<&String> {

@@ -41,6 +41,7 @@ pub(super) fn search(params: Params) -> ApiResult {
         "recommendations": recommendations_table(&result.recommendations),
         "crossovers": crossovers_table(&result.crossovers),
         "system_toml": result.system_toml,
+        "cluster_toml": result.cluster_toml,
         "commands": result.commands.to_string(),
         "html": report.html(),
         "figures": figures(&comparison, &report)?,

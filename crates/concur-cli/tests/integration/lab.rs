@@ -55,8 +55,11 @@ fn lab_output_is_valid_and_deterministic() {
     assert_eq!(code, Some(0), "{text}");
     assert!(text.contains("Run ") && text.contains("(median) and") && text.contains("concur serve --config lab/system.toml"), "{text}");
     assert_eq!(text.matches("cargo run --release").count(), usize::from(env!("CONCUR_OPT_LEVEL") == "0"), "{text}");
-    let (code, text) = code_and_output(&concur(&dir, &["validate", "lab/system.toml"]));
-    assert_eq!(code, Some(0), "{text}");
+    assert!(text.contains("$ concur apply lab/cluster.toml"), "{text}");
+    for file in ["lab/system.toml", "lab/cluster.toml"] {
+        let (code, text) = code_and_output(&concur(&dir, &["validate", file]));
+        assert_eq!(code, Some(0), "{text}");
+    }
     let report = std::fs::read_to_string(dir.join("lab/report.html")).expect("the report exists");
     assert!(report.starts_with("<!") && report.len() < 1 << 20);
     let first_results = std::fs::read(dir.join("lab/results.csv")).expect("the results exist");

@@ -152,6 +152,11 @@ class Search(Params):
         return str(self._fitted("system_toml"))
 
     @property
+    def cluster_toml_(self) -> str:
+        """The same system as a node list, which is the file for `concur apply`."""
+        return str(self._fitted("cluster_toml"))
+
+    @property
     def commands_(self) -> str:
         """The commands that apply the recommendation to a running cluster."""
         return str(self._fitted("commands"))

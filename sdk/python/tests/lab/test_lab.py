@@ -42,6 +42,7 @@ def test_search_equals_the_command_for_the_same_seed(search, tmp_path):
     assert search.verdict_ == "\n".join(expected["verdict"])
     assert len(search.answers_) == 3 and all(question in search.report_.html for question in search.answers_)
     assert search.system_toml_ == expected["system_toml"]
+    assert search.cluster_toml_ == expected["cluster_toml"]
     assert list(search.crossovers_.value) == [crossover["at"] for crossover in expected["crossovers"]]
     for column, key in [("param_strategy", "param_strategy"), ("score", "score"), ("median_ms", "p50_ms"), ("p99_ms", "p99_ms")]:
         assert list(search.results_[column]) == [row[key] for row in expected["rows"]]
