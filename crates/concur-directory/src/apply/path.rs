@@ -185,11 +185,6 @@ impl Rehearsal {
     }
 
     fn switch(&mut self, strategy: &str) -> Result<(), DirectoryError> {
-        let order = (self.model.environment.find_strategy)(strategy).map(|strategy| strategy.traits.order);
-        if self.model.namespace(self.id).is_per_key && order == Some(concur_core::Ordering::Total) {
-            let reason = format!("it is ordered per key, but {strategy} orders all commands; keep a strategy such as EPaxos");
-            return Err(DirectoryError::Invalid(reason));
-        }
         self.reconfigure(&Change::Switch { strategy: strategy.into() })
     }
 
