@@ -12,10 +12,12 @@
 mod consent;
 mod creation;
 mod differences;
+mod immutable;
 mod layout;
 mod model;
 mod nodes;
 mod path;
+mod pending;
 mod plan;
 mod planner;
 mod rollout;

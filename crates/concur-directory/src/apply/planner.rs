@@ -1,13 +1,15 @@
 //! [`plan_changes`] compares each region, namespace and route, and rehearses its change.
 
 use super::consent::{residency_risks, setting_risks};
-use super::differences::{UNSET, changed_settings, describe_names, group_differences, new_values};
+use super::differences::{UNSET, changed_settings, describe_names, group_differences, new_values, setting_values};
+use super::immutable::{check_immutable_fields, check_kind_of_voters};
 use super::model::Model;
 use super::nodes::compare_nodes;
 use super::path::{Path, Rehearsal, best_path, placement_action, placement_key};
-use super::spec::{ClusterSpec, DesiredGroup, DesiredKeyspace, DesiredNamespace, DesiredRoute, Voters, is_live, kind_name};
+use super::pending::{describe_disruption, describe_wait, has_unfinished_order, is_moving, is_stuck};
+use super::spec::{ClusterSpec, DesiredGroup, DesiredKeyspace, DesiredNamespace, DesiredRoute, is_live};
 use super::{Action, ChangePlan, Consent, Difference, FindStrategy, PlanError, PlannedChange, Risk, Subject, Tolerance};
-use crate::{ClusterView, DirectoryError, Goal, NamespaceSettings, NamespaceState, NamespaceView, Progress, RouteView};
+use crate::{ClusterView, DirectoryError, Goal, NamespaceSettings, NamespaceView, Progress, RouteView};
 use concur_core::GroupId;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -243,8 +245,9 @@ impl Planner<'_> {
 
         // The cluster's own moves are no drift, but a change must not begin in the middle of one.
         let has_differences = !change.differences.is_empty();
-        let is_awaited = |namespace: &NamespaceView| self.has_unfinished_order(namespace) || (has_differences && is_moving(namespace));
-        let awaited = namespaces.iter().find(|namespace| is_awaited(namespace) && !(needs_placement && self.is_stuck(namespace)));
+        let is_awaited =
+            |namespace: &NamespaceView| has_unfinished_order(&self.model, view, namespace) || (has_differences && is_moving(namespace));
+        let awaited = namespaces.iter().find(|namespace| is_awaited(namespace) && !(needs_placement && is_stuck(&self.model, namespace)));
         if !has_differences && awaited.is_none() {
             return Ok(());
         }
@@ -279,7 +282,7 @@ impl Planner<'_> {
         }
 
         if settings != NamespaceSettings::default() {
-            let key = super::differences::setting_values(&settings).first().map(|(key, _)| *key);
+            let key = setting_values(&settings).first().map(|(key, _)| *key);
             self.add_request(change, Action::Configure(Box::new(settings)), key)?;
         }
         Ok(())
@@ -348,38 +351,6 @@ impl Planner<'_> {
         Ok(())
     }
 
-    /// Whether a namespace has yet to become what an operator has ordered.
-    fn has_unfinished_order(&self, namespace: &NamespaceView) -> bool {
-        let view = &self.observation.view;
-        let is_erasing = |node: &String| !namespace.former_holders.contains(node) && view.scrub_obstacle(node).is_none();
-        if namespace.state == NamespaceState::Creating || !namespace.is_rule_enforced || namespace.outside.iter().any(is_erasing) {
-            return true;
-        }
-        if namespace.is_on_every_node {
-            let mut model = self.model.isolate(namespace.id);
-            let voters = model.namespace(namespace.id).voters();
-            return model.settle(namespace.id).is_ok() && model.namespace(namespace.id).voters() != voters;
-        }
-
-        // The planner's own target, for a repair or for balance, is no operator's order.
-        let mut modelled = self.model.namespace(namespace.id).clone();
-        if modelled.spec.placement != crate::Placement::Pinned {
-            modelled.target = None;
-            modelled.configuration.members.retain(|member| !namespace.replaced_voters.contains(&member.name));
-        }
-        modelled.configuration.allowed_regions = self.model.directory.allowed_regions(&modelled.spec.regions).map(Vec::from_iter);
-        let is_growing = !namespace.target.is_empty() && namespace.voters.len() != namespace.target.len();
-        let replaces_outsider = namespace.voters.iter().any(|voter| namespace.outside.contains(voter));
-        is_growing || replaces_outsider || !self.model.directory.is_placed(&modelled)
-    }
-
-    /// Whether a move cannot finish, so that a new placement must replace it instead of waiting.
-    fn is_stuck(&self, namespace: &NamespaceView) -> bool {
-        let missing_nodes = self.model.missing_nodes();
-        let needs_missing_node = namespace.target.iter().chain(&namespace.joining).any(|node| missing_nodes.contains(node));
-        namespace.state != NamespaceState::Creating && (namespace.blocked.is_some() || needs_missing_node)
-    }
-
     fn node_defaults(&self, lead: Option<Vec<String>>) -> NamespaceSettings {
         NamespaceSettings { lead, quota_bytes: Some(self.spec.default_quota_bytes), ..NamespaceSettings::default() }
     }
@@ -414,73 +385,6 @@ fn describe_decline(name: &str, before: Tolerance, after: Tolerance, at_end: Tol
     match at_end.covers(before) {
         true => format!("while its members change, {name} survives the loss of {after}, instead of {before}"),
         false => format!("{name} will survive the loss of {at_end}, instead of {before}"),
-    }
-}
-
-fn is_moving(namespace: &NamespaceView) -> bool {
-    !namespace.target.is_empty() || !namespace.joining.is_empty()
-}
-
-fn describe_wait(view: &ClusterView, namespace: &NamespaceView) -> String {
-    let name = &namespace.name;
-    let goal = match namespace.state {
-        NamespaceState::Creating => Goal::NamespaceStarted(name),
-        _ => Goal::NamespacePlaced { name, placement_id: None },
-    };
-    match goal.progress(view) {
-        Progress::Waiting(reason) | Progress::Failed(reason) => reason,
-        Progress::Done => format!("the members of {name} are changing"),
-    }
-}
-
-/// Why a namespace cannot be reconfigured at all.
-fn describe_disruption(view: &ClusterView, namespace: &NamespaceView) -> Option<String> {
-    let name = &namespace.name;
-    let succession = view.succession(name).map(|_| format!("{name} is being recovered or restored; wait for that"));
-    succession.or_else(|| namespace.outage.as_ref().map(|outage| outage.message.clone()))
-}
-
-fn check_immutable_fields(subject: &Subject, present: &NamespaceView, desired: &DesiredNamespace) -> Result<(), PlanError> {
-    let name = &desired.name;
-    if !is_live(present) {
-        return Err(PlanError::NotReady(format!("the {subject} is being erased; retry when it is gone, or omit it from the file")));
-    }
-    if let Some(keyspace) = &present.keyspace {
-        return Err(PlanError::invalid(subject, Some("name"), format!("it is a shard of {keyspace}; describe its route instead")));
-    }
-
-    let remedy = format!("that cannot change. Keep it, or create a namespace under another name and move the data of {name} there");
-    let kind = kind_name(&present.kind);
-    // A listing calls the machine of a cluster without stores `custom`, whatever its name.
-    if kind != kind_name(&desired.kind) && kind != "custom" {
-        let key = if kind == "tree" || desired.kind == "tree" { "kind" } else { "machine" };
-        let kind = if kind.is_empty() { "store" } else { kind };
-        return Err(PlanError::invalid(subject, Some(key), format!("it is a {kind}, and {remedy}")));
-    }
-    if present.is_per_key != desired.is_per_key {
-        let order = if present.is_per_key { "per-key" } else { "total" };
-        return Err(PlanError::invalid(subject, Some("order"), format!("its order is {order}, and {remedy}")));
-    }
-    Ok(())
-}
-
-/// Only the namespace that is on every node has preferred voters, and it has no other placement.
-fn check_kind_of_voters(subject: &Subject, present: &DesiredGroup, goal: &DesiredGroup) -> Result<(), PlanError> {
-    let is_preferred = |voters: &Voters| matches!(voters, Voters::Preferred(_));
-    let is_on_every_node = present.voters.as_ref().is_some_and(is_preferred);
-    match goal.voters.as_ref().map(is_preferred) {
-        Some(true) if !is_on_every_node => {
-            Err(PlanError::NotReady(format!("the {subject} is not on every node: the cluster is still starting, or is not a node list")))
-        }
-        Some(false) if is_on_every_node => {
-            let reason = "every node holds it, so it takes no placement; name its voters with `voters` in [system]";
-            Err(PlanError::invalid(subject, Some(placement_key(goal)), reason))
-        }
-        _ if is_on_every_node && goal.regions.is_some() && goal.regions != present.regions => {
-            let reason = "every node holds it, so it takes no residency rule; keep regulated data in another namespace";
-            Err(PlanError::invalid(subject, Some("regions"), reason))
-        }
-        _ => Ok(()),
     }
 }
 

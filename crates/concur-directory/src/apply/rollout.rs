@@ -83,7 +83,9 @@ impl Rollout {
         for change in &plan.changes {
             self.check_approved(change)?;
         }
-        let Some(change) = plan.changes.first() else { return Ok(Instruction::Done(plan)) };
+        // Once a namespace exists, a new plan lists its remaining steps later than the approved one does.
+        let position = |change: &&PlannedChange| self.position_of(change).unwrap_or(usize::MAX);
+        let Some(change) = plan.changes.iter().min_by_key(position) else { return Ok(Instruction::Done(plan)) };
         let Some(step) = change.steps.first().cloned() else { return Ok(Instruction::Done(plan)) };
         if view.feature_level < APPLY_LEVEL {
             return Err(PlanError::NotReady(format!("applying a file needs feature level {APPLY_LEVEL}; upgrade and start every node")));
@@ -115,8 +117,12 @@ impl Rollout {
         }
     }
 
+    fn position_of(&self, change: &PlannedChange) -> Option<usize> {
+        self.remaining.changes.iter().position(|approved| approved.subject == change.subject)
+    }
+
     fn approved_change(&self, change: &PlannedChange) -> Option<&PlannedChange> {
-        self.remaining.changes.iter().find(|approved| approved.subject == change.subject)
+        self.remaining.changes.get(self.position_of(change)?)
     }
 
     /// Checks that each difference is an approved one, or results from an approved step.

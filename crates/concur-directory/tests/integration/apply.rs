@@ -254,6 +254,19 @@ fn rollout_does_not_repeat_a_step_that_another_operator_has_undone() {
 }
 
 #[test]
+fn rollout_finishes_a_new_namespace_before_it_creates_the_next() {
+    let mut created = cluster();
+    created.namespaces.push(namespace("carts", pinned(&["a1"])));
+    let mut goal = created.clone();
+    goal.namespaces[2].txn_scope = Some("shop".into());
+    goal.namespaces.push(namespace("logs", pinned(&["a1"])));
+
+    let mut rollout = rollout(&cluster(), &goal, &[]).unwrap();
+    let Ok(Instruction::Send { step, .. }) = rollout.next(&observe(&created)) else { panic!("no request follows") };
+    assert_eq!(step.to_string(), "add carts to the transaction scope shop");
+}
+
+#[test]
 fn malformed_consent_is_refused() {
     for text in ["", "orders", "tolerance:", "residency:orders", "residency:=a", "clients:orders=a", "all:orders"] {
         assert!(text.parse::<Consent>().is_err(), "{text}");

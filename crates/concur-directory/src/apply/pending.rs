@@ -1,0 +1,58 @@
+//! Tells an operator's unfinished order from the cluster's own moves, and describes what a namespace waits for.
+
+use super::model::Model;
+use crate::{ClusterView, Goal, NamespaceState, NamespaceView, Placement, Progress};
+
+/// Whether a namespace has yet to become what an operator has ordered.
+pub(super) fn has_unfinished_order(model: &Model, view: &ClusterView, namespace: &NamespaceView) -> bool {
+    let is_erasing = |node: &String| !namespace.former_holders.contains(node) && view.scrub_obstacle(node).is_none();
+    if namespace.state == NamespaceState::Creating || !namespace.is_rule_enforced || namespace.outside.iter().any(is_erasing) {
+        return true;
+    }
+    if namespace.is_on_every_node {
+        let mut model = model.isolate(namespace.id);
+        let voters = model.namespace(namespace.id).voters();
+        return model.settle(namespace.id).is_ok() && model.namespace(namespace.id).voters() != voters;
+    }
+
+    // The planner's own target, for a repair or for balance, is no operator's order.
+    let mut modelled = model.namespace(namespace.id).clone();
+    if modelled.spec.placement != Placement::Pinned {
+        modelled.target = None;
+        modelled.configuration.members.retain(|member| !namespace.replaced_voters.contains(&member.name));
+    }
+    modelled.configuration.allowed_regions = model.directory.allowed_regions(&modelled.spec.regions).map(Vec::from_iter);
+    let is_growing = !namespace.target.is_empty() && namespace.voters.len() != namespace.target.len();
+    let replaces_outsider = namespace.voters.iter().any(|voter| namespace.outside.contains(voter));
+    is_growing || replaces_outsider || !model.directory.is_placed(&modelled)
+}
+
+/// Whether a move cannot finish, so that a new placement must replace it instead of waiting.
+pub(super) fn is_stuck(model: &Model, namespace: &NamespaceView) -> bool {
+    let missing_nodes = model.missing_nodes();
+    let needs_missing_node = namespace.target.iter().chain(&namespace.joining).any(|node| missing_nodes.contains(node));
+    namespace.state != NamespaceState::Creating && (namespace.blocked.is_some() || needs_missing_node)
+}
+
+pub(super) fn is_moving(namespace: &NamespaceView) -> bool {
+    !namespace.target.is_empty() || !namespace.joining.is_empty()
+}
+
+pub(super) fn describe_wait(view: &ClusterView, namespace: &NamespaceView) -> String {
+    let name = &namespace.name;
+    let goal = match namespace.state {
+        NamespaceState::Creating => Goal::NamespaceStarted(name),
+        _ => Goal::NamespacePlaced { name, placement_id: None },
+    };
+    match goal.progress(view) {
+        Progress::Waiting(reason) | Progress::Failed(reason) => reason,
+        Progress::Done => format!("the members of {name} are changing"),
+    }
+}
+
+/// Why a namespace cannot be reconfigured at all.
+pub(super) fn describe_disruption(view: &ClusterView, namespace: &NamespaceView) -> Option<String> {
+    let name = &namespace.name;
+    let succession = view.succession(name).map(|_| format!("{name} is being recovered or restored; wait for that"));
+    succession.or_else(|| namespace.outage.as_ref().map(|outage| outage.message.clone()))
+}
