@@ -5,6 +5,8 @@ use crate::failures::timeout_failure;
 use concur_tls::{ConnectCause, ConnectFailure};
 use std::collections::BTreeMap;
 
+pub(super) const STARTING_REMEDY: &str = "Repeat the command once the nodes have started";
+
 pub(super) fn no_connection_error(endpoints: &[String], failures: &BTreeMap<String, ConnectFailure>) -> Error {
     let clearest = failures.values().max_by_key(|failure| failure.cause).cloned().unwrap_or_else(timeout_failure);
     let next_step = next_step(clearest.cause).unwrap_or("Check that the cluster is running, or set --endpoints");
@@ -23,7 +25,7 @@ pub(super) fn next_step(cause: ConnectCause) -> Option<&'static str> {
     Some(match cause {
         ConnectCause::Other | ConnectCause::Timeout | ConnectCause::Refused | ConnectCause::OtherCluster => return None,
         ConnectCause::Dns => "Check the host's name, and this machine's name servers",
-        ConnectCause::Starting => "Repeat the command once the nodes have started",
+        ConnectCause::Starting => STARTING_REMEDY,
         ConnectCause::LacksTls => "Write the endpoint with http://, or omit the TLS flags",
         ConnectCause::NeedsTls => {
             "Pass --cacert FILE, --endpoints HOST:PORT with a host from the certificate, and --user if the cluster has users"

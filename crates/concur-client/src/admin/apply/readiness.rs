@@ -1,6 +1,7 @@
 //! Waits until a cluster that has just been started, grown or upgraded can take changes.
 
 use super::progress::PollTimer;
+use crate::admin::connect_errors::STARTING_REMEDY;
 use crate::admin::error::{Error, Result};
 use crate::admin::handle::Admin;
 use crate::directory::{ClusterView, NodeState};
@@ -44,7 +45,7 @@ impl Admin {
             let reason = match self.check_readiness(desired, is_patient).await {
                 Ok(Readiness::Ready(observed)) => return Ok(*observed),
                 Ok(Readiness::Waiting(reason)) => reason,
-                Err(error) if error.is_transient() && !error.has_found_tls_fault() => error.to_string(),
+                Err(error) if error.is_transient() && !error.has_found_tls_fault() => describe_outage(&error),
                 Err(error) => return Err(error),
             };
 
@@ -104,8 +105,13 @@ enum Readiness {
     Waiting(String),
 }
 
+/// A connection's error advises to repeat the command, which this wait does already.
+fn describe_outage(error: &Error) -> String {
+    error.to_string().replace(&format!(". {STARTING_REMEDY}"), "")
+}
+
 fn describe_low_level(view: &ClusterView) -> String {
-    let reason = format!("its feature level is below {APPLY_LEVEL}, and rises once every node runs the new release");
+    let reason = format!("not every node has confirmed feature level {APPLY_LEVEL}");
     let silent_nodes: Vec<&str> = view.nodes.iter().filter(|node| !node.is_reachable).map(|node| node.name.as_str()).collect();
     if silent_nodes.is_empty() { reason } else { format!("{reason}; start or remove {}", silent_nodes.join(", ")) }
 }
