@@ -203,6 +203,17 @@ impl ServeArgs {
         Ok(())
     }
 
+    /// The node settings to which the flags give other values than their defaults.
+    fn overridden_settings(&self) -> Vec<String> {
+        let mut system = System::default();
+        let defaults = system.node_settings();
+        // The start reports an invalid flag when it applies the flags to the real system.
+        let _ = self.apply_flags(&mut system);
+
+        let changed = system.node_settings().into_iter().filter(|(key, value)| defaults.get(key) != Some(value));
+        changed.map(|(key, _)| key).collect()
+    }
+
     fn serve_options(&self) -> CliResult<ServeOptions> {
         let mut options = ServeOptions {
             region: self.region.clone().filter(|region| !region.is_empty()),
@@ -222,6 +233,7 @@ impl ServeArgs {
             log_dsync: self.log_dsync,
             group_threads: Some(self.group_threads.into()),
             distances: self.distance.iter().cloned().collect(),
+            overridden_settings: self.overridden_settings(),
             ..ServeOptions::default()
         };
         self.frontend.apply(&mut options);

@@ -8,6 +8,9 @@ use std::collections::BTreeMap;
 /// The key of the list of nodes.
 pub(crate) const MEMBERS_KEY: &str = "members";
 
+/// The key under which a node reports the settings that its flags override.
+pub(crate) const OVERRIDES_KEY: &str = "overrides";
+
 /// The tables whose keys are all node settings.
 const NODE_TABLES: [&str; 3] = ["network", "timeouts", "limits"];
 
@@ -109,6 +112,17 @@ fn is_node_setting(path: &str) -> bool {
     NODE_KEYS.contains(&path) || path.split_once('.').is_some_and(|(table, _)| NODE_TABLES.contains(&table))
 }
 
+/// The value of [`OVERRIDES_KEY`].
+#[cfg(feature = "serve")]
+pub(crate) fn format_overrides(keys: &[String]) -> String {
+    format_value(&Value::Texts(keys.to_vec()))
+}
+
+/// The settings that a node's flags override, according to its report.
+pub(crate) fn overridden_keys(reported: &BTreeMap<String, String>) -> Vec<String> {
+    reported.get(OVERRIDES_KEY).map(|text| parse_texts(text)).unwrap_or_default()
+}
+
 /// Formats names and peer addresses. It omits the scheme, which may follow from a node's flags.
 pub(crate) fn format_node_list<'a>(nodes: impl Iterator<Item = (&'a String, &'a String)>) -> String {
     let format_entry = |(name, peer): (&String, &String)| {
@@ -121,10 +135,14 @@ pub(crate) fn format_node_list<'a>(nodes: impl Iterator<Item = (&'a String, &'a 
 }
 
 fn parse_node_list(text: &str) -> Vec<Member> {
+    let entries = parse_texts(text);
+    entries.iter().filter_map(|entry| entry.split_once('=')).map(|(name, peer)| Member::new(name, peer, "")).collect()
+}
+
+fn parse_texts(text: &str) -> Vec<String> {
     let Ok(value) = toml::de::DeValue::parse(text) else { return Vec::new() };
     let Some(entries) = value.get_ref().as_array() else { return Vec::new() };
-    let entries = entries.iter().filter_map(|entry| entry.get_ref().as_str()?.split_once('='));
-    entries.map(|(name, peer)| Member::new(name, peer, "")).collect()
+    entries.iter().filter_map(|entry| entry.get_ref().as_str()).map(str::to_owned).collect()
 }
 
 #[cfg(test)]

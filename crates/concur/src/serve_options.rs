@@ -69,6 +69,9 @@ pub struct ServeOptions {
     pub trees: BTreeMap<String, TreeOptions>,
     /// The options of the trees that `trees` does not list. Their listen addresses are ignored.
     pub other_trees: TreeOptions,
+    /// The [node settings](crate::System::node_settings) that the program has set itself, such as from flags. A plan asks for no restart
+    /// because a file omits one of them.
+    pub overridden_settings: Vec<String>,
     /// The program's own protocols and kinds of namespaces.
     pub registry: crate::Registry,
 }

@@ -1,7 +1,7 @@
 //! Runs a single member with network listeners, either as a standalone process or embedded in an application.
 
 use crate::cluster::RunningMember;
-use crate::node_settings::{MEMBERS_KEY, format_node_list};
+use crate::node_settings::{MEMBERS_KEY, OVERRIDES_KEY, format_node_list, format_overrides};
 use crate::{Finding, Member, Network, NodeList, Registry, RunError, Security, ServeOptions, System, Transport};
 use concur_core::StateMachine;
 use concur_kv::Kv;
@@ -69,6 +69,9 @@ impl System {
         let mut reported_settings = file.node_settings();
         if let Some(list) = &serve_options.node_list {
             reported_settings.insert(MEMBERS_KEY.into(), format_node_list(list.nodes.iter()));
+        }
+        if !serve_options.overridden_settings.is_empty() {
+            reported_settings.insert(OVERRIDES_KEY.into(), format_overrides(&serve_options.overridden_settings));
         }
 
         let declared_cluster = file.node_list.then(|| file.declared_cluster());

@@ -2,7 +2,7 @@
 
 use super::Observed;
 use crate::System;
-use crate::node_settings::MEMBERS_KEY;
+use crate::node_settings::{MEMBERS_KEY, overridden_keys};
 use concur_directory::NodeState;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,6 +27,8 @@ pub struct SettingChange {
     pub from: Option<String>,
     /// The system's value.
     pub to: Option<String>,
+    /// Whether a flag or a variable of the node overrides the key, so that a restart alone does not change it.
+    pub is_overridden: bool,
 }
 
 pub(super) fn find_restarts(system: &System, observed: &Observed) -> Vec<Restart> {
@@ -57,12 +59,17 @@ fn setting_changes(system: &System, desired: &BTreeMap<String, String>, reported
     let reported_keys = reported.keys().filter(|key| known.contains_key(*key) && *key != MEMBERS_KEY);
     let keys: BTreeSet<&String> = desired.keys().chain(reported_keys).collect();
 
+    let overridden_keys = overridden_keys(reported);
+    let defaults = System::default().node_settings();
+
     let mut changes = Vec::new();
     for key in keys {
         let from = reported.get(key).cloned();
         let to = desired.get(key).cloned();
-        if from != to {
-            changes.push(SettingChange { key: key.clone(), from, to });
+        let is_overridden = overridden_keys.contains(key);
+        let is_left_to_flag = is_overridden && to.as_ref() == defaults.get(key);
+        if from != to && !is_left_to_flag {
+            changes.push(SettingChange { key: key.clone(), from, to, is_overridden });
         }
     }
     changes

@@ -275,3 +275,17 @@ fn another_name_of_a_region_is_no_difference() {
     let plan = plan(&system(&respelt), &cluster(&running)).unwrap();
     assert!(plan.is_empty(), "{plan}");
 }
+
+#[test]
+fn setting_from_a_flag_differs_only_if_the_file_states_another_value() {
+    let mut observed = cluster(SHOP);
+    for settings in observed.node_settings.values_mut() {
+        settings.insert("timeouts.election".into(), "\"3000 ms\"".into());
+        settings.insert("overrides".into(), "[\"timeouts.election\"]".into());
+    }
+    assert!(!plan(&system(SHOP), &observed).unwrap().has_differences(true));
+
+    let stated = plan(&system(&format!("{SHOP}[timeouts]\nelection = \"2 s\"\n")), &observed).unwrap();
+    assert_eq!(stated.restarts.len(), 5);
+    assert!(stated.to_string().contains("first remove the flag"), "{stated}");
+}

@@ -272,7 +272,8 @@ fn write_restarts(page: &mut Page, plan: &Plan) {
         page.paragraph(0, &format!("Restart {} with this file{}:", nodes.join(", "), if nodes.len() > 1 { ", one at a time" } else { "" }));
         for setting in &group[0].settings {
             let [from, to] = [&setting.from, &setting.to].map(|value| value.as_deref().unwrap_or("not set"));
-            page.item("  ", 2, &format!("{}: {from} -> {to}", setting.key));
+            let remark = if setting.is_overridden { " (first remove the flag or variable that overrides it)" } else { "" };
+            page.item("  ", 2, &format!("{}: {from} -> {to}{remark}", setting.key));
         }
     }
 
