@@ -3,6 +3,7 @@
 //! `cargo xtask full namespaces` runs these tests with more namespaces, by setting `CONCUR_NAMESPACE_COUNT`.
 
 mod admin_api;
+mod apply;
 mod auditor;
 mod backup_residency;
 mod backups;
