@@ -54,14 +54,19 @@ impl<'a> ProgressLog<'a> {
         let is_planned_as = |planned: &&Step| {
             planned.subject == step.subject && std::mem::discriminant(&planned.action) == std::mem::discriminant(&step.action)
         };
-        self.headline = match self.planned_steps[self.next_index..].iter().position(is_planned_as) {
+        let offset = self.planned_steps[self.next_index..].iter().position(is_planned_as);
+        self.headline = match offset {
             Some(offset) => {
                 self.next_index += offset + 1;
                 format!("step {} of {}: {step}", self.next_index, self.planned_steps.len())
             }
             None => step.to_string(),
         };
-        self.connector.note(&self.headline);
+
+        // A wait that the plan lacks is the end of an earlier step, and reports only its reason.
+        if offset.is_some() || !matches!(step.action, Action::Await(_)) {
+            self.connector.note(&self.headline);
+        }
 
         self.current_step = Some(step.clone());
         self.step_started_at = Instant::now();

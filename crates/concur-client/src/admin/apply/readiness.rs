@@ -70,6 +70,12 @@ impl Admin {
             return Ok(Readiness::Waiting(describe_low_level(&view)));
         }
 
+        // A node list serves clients a moment before it has a directory, and looks like a cluster from a member file until then.
+        let is_node_list = view.namespaces.iter().any(|namespace| namespace.is_on_every_node);
+        if is_patient && desired.node_list && !is_node_list {
+            return Ok(Readiness::Waiting("it has not finished its bootstrap, or is not a node list".into()));
+        }
+
         let missing_nodes = find_missing_nodes(desired, &view);
         if is_patient && !missing_nodes.is_empty() {
             return Ok(Readiness::Waiting(format!("these nodes have not joined yet: {}", missing_nodes.join(", "))));
