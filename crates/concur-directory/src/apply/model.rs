@@ -78,7 +78,8 @@ impl Model {
     }
 
     /// The regions and the nodes, with only one namespace. A rehearsal then takes the same time in a cluster of any size. The nodes' loads
-    /// are lost, but they only decide between nodes that give the same tolerance.
+    /// are lost, but they only decide between nodes that give the same tolerance, except in
+    /// [balancing](Self::tolerances_while_balanced).
     pub(super) fn isolate(&self, id: GroupId) -> Self {
         let directory = Directory {
             regions: self.directory.regions.clone(),
@@ -153,9 +154,41 @@ impl Model {
         Err(DirectoryError::Impossible("its members would never stop changing".into()))
     }
 
-    /// A strategy that only the nodes' program knows is taken to have majority quorums.
+    /// The tolerance after each move by which balancing may spread a planned namespace over more regions. That can lower it only under
+    /// quorums by region: three voters in one region survive a failure, but two and one do not.
+    pub(super) fn tolerances_while_balanced(&self, id: GroupId) -> Vec<Tolerance> {
+        let namespace = self.namespace(id);
+        let mut tolerances = Vec::new();
+        if namespace.spec.placement == Placement::Pinned || !namespace.configuration.quorums_by_region {
+            return tolerances;
+        }
+
+        let mut configuration = namespace.configuration.clone();
+        configuration.members.retain(|member| member.role.votes());
+        loop {
+            let voters = &configuration.members;
+            let count_in = |region: &String| voters.iter().filter(|voter| voter.region == *region).count();
+            let is_free = |name: &String| configuration.member_by_name(name).is_none();
+            let candidates = self.directory.nodes.iter().filter(|(name, _)| self.directory.allows_node(&namespace.spec.regions, name));
+            let newcomer = candidates.filter(|(name, _)| is_free(name)).min_by_key(|(_, node)| count_in(&node.region));
+            let leaver = (0..voters.len()).max_by_key(|&index| count_in(&voters[index].region));
+            let (Some((name, node)), Some(leaver)) = (newcomer, leaver) else { return tolerances };
+            if count_in(&node.region) + 1 >= count_in(&voters[leaver].region) {
+                return tolerances;
+            }
+
+            configuration.members[leaver].name.clone_from(name);
+            configuration.members[leaver].region.clone_from(&node.region);
+            tolerances.push(self.tolerance_of(&configuration));
+        }
+    }
+
     pub(super) fn tolerance(&self, id: GroupId) -> Tolerance {
-        let configuration = &self.namespace(id).configuration;
+        self.tolerance_of(&self.namespace(id).configuration)
+    }
+
+    /// A strategy that only the nodes' program knows is taken to have majority quorums.
+    fn tolerance_of(&self, configuration: &Configuration) -> Tolerance {
         let find = self.environment.find_strategy;
         let strategy = find(&configuration.strategy).or_else(|| find(concur_peers::FIRST_STRATEGIES[0]));
         strategy.map(|strategy| Tolerance::of(configuration, &strategy)).unwrap_or_default()

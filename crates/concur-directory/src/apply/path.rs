@@ -119,6 +119,11 @@ impl Path {
                 Stage::SetQuorums => path.set_quorums(goal.quorums)?,
             }
         }
+        if !path.actions.is_empty() {
+            for group in &mut path.groups {
+                group.tolerances.extend(group.model.tolerances_while_balanced(group.id));
+            }
+        }
         Ok(path)
     }
 

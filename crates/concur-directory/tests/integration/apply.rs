@@ -287,3 +287,21 @@ fn plan_includes_the_voters_that_the_cluster_adds_under_new_quorums() {
     assert_eq!(plan.changes[0].after.as_ref().unwrap().voters.len(), 5);
     assert_eq!(consents(&plan), ["tolerance:default"]);
 }
+
+#[test]
+fn plan_foresees_that_balancing_weakens_quorums_by_region() {
+    let mut present = with_orders(cluster(), |group| {
+        group.voters = Some(Voters::Planned { replicas: 3, survive: Survival::Node });
+        group.regions = Some(RegionRule::Regions(names(&["d"])));
+    });
+    let mut node = NewNode::new("d3", "d3.test:2380");
+    node.region = "d".into();
+    present.nodes.push(node);
+    let goal = with_orders(present.clone(), |group| {
+        group.regions = Some(RegionRule::Anywhere);
+        group.quorums = Some(QuorumChoice::ByRegion);
+    });
+
+    // A single voter in a second region is needed for every quorum.
+    assert_eq!(consents(&plan(&present, &goal).unwrap()), ["residency:orders=any", "tolerance:orders"]);
+}
