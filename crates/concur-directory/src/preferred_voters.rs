@@ -1,8 +1,9 @@
 //! The validation of *preferred voters*: the nodes that an operator wants to vote in the namespace that is on every node.
 //!
 //! An entry names a node, or a region and then stands for one further node of that region. A name that is both means the node.
+//! Any other namespace is pinned to such nodes instead, so that one command suits `default` in every kind of cluster.
 
-use crate::{Command, Directory, DirectoryError, Environment, Namespace, NodeState, REPLICAS_PER_NAMESPACE_MAX};
+use crate::{Command, Directory, DirectoryError, Environment, Namespace, NamespaceUpdate, NodeState, REPLICAS_PER_NAMESPACE_MAX};
 use DirectoryError::{Impossible, Invalid, NotFound, NotReady};
 use concur_core::ReplicaId;
 use concur_peers::{APPLY_LEVEL, Member, Role};
@@ -17,9 +18,7 @@ impl Directory {
     ) -> Result<Option<Command>, DirectoryError> {
         let (id, namespace) = self.require_namespace(name)?;
         if !self.is_on_every_node(id) {
-            return Err(Invalid(format!(
-                "only the namespace that is on every node of a node list has preferred voters; place `{name}` with --members or --replicas"
-            )));
+            return self.prepare_pinned_voters(namespace, &voters, environment).map(Some);
         }
         if voters == self.preferred_voters {
             return Ok(None);
@@ -33,14 +32,30 @@ impl Directory {
         self.check_no_succession(name)?;
 
         if !voters.is_empty() {
-            let nodes = self.example_voters(&voters)?;
+            let nodes = self.example_voters(namespace, &voters)?;
             self.check_voters(namespace, nodes, environment)?;
         }
         Ok(Some(Command::SetPreferredVoters { voters }))
     }
 
-    /// A different node for each entry.
-    fn example_voters<'a>(&'a self, entries: &'a [String]) -> Result<BTreeSet<&'a String>, DirectoryError> {
+    fn prepare_pinned_voters(
+        &self,
+        namespace: &Namespace,
+        entries: &[String],
+        environment: &Environment,
+    ) -> Result<Command, DirectoryError> {
+        let name = &namespace.name;
+        if entries.is_empty() {
+            return Err(Invalid(format!(
+                "`{name}` is not on every node of a node list; to let the cluster choose its voters, use --replicas"
+            )));
+        }
+        let members = self.example_voters(namespace, entries)?.into_iter().cloned().collect();
+        self.prepare_update(name, NamespaceUpdate { members: Some(members), ..NamespaceUpdate::default() }, environment)
+    }
+
+    /// A different node for each entry. In a region, a present voter is the first choice, and an active node the second.
+    fn example_voters<'a>(&'a self, namespace: &Namespace, entries: &'a [String]) -> Result<BTreeSet<&'a String>, DirectoryError> {
         let (named_nodes, regions): (Vec<&String>, Vec<&String>) = entries.iter().partition(|entry| self.nodes.contains_key(*entry));
         let mut chosen = BTreeSet::new();
         for name in named_nodes {
@@ -53,8 +68,10 @@ impl Directory {
             if !self.regions.contains_key(region) {
                 return Err(NotFound(format!("the voter `{region}` is neither a node nor a region; {}", self.suggest_node(region))));
             }
-            let mut nodes = self.nodes.iter().filter(|(_, node)| node.region == *region && node.state != NodeState::Leaving);
-            let Some((name, _)) = nodes.find(|(name, _)| !chosen.contains(name)) else {
+            let nodes = self.nodes.iter().filter(|(_, node)| node.region == *region && node.state != NodeState::Leaving);
+            let unused_nodes = nodes.filter(|(name, _)| !chosen.contains(name));
+            let best_node = unused_nodes.min_by_key(|(name, node)| (!namespace.has_vote(name), node.state != NodeState::Active));
+            let Some((name, _)) = best_node else {
                 return Err(Impossible(format!(
                     "the region {region} has too few nodes for these voters; each mention of a region stands for one further node in it"
                 )));

@@ -225,9 +225,6 @@ impl TargetCluster<'_> {
             if !observers.is_empty() {
                 limits.push(format!("every other node observes {namespace}, so add nodes in {}", observers.join(", ")));
             }
-            if !self.stated.node_list {
-                limits.push("--voters needs a node list; for a cluster from a file of members, give the lab that file".into());
-            }
             return limits;
         }
 

@@ -99,7 +99,7 @@ pub(crate) struct SetArgs {
     name: String,
     #[command(flatten)]
     spec: SpecArgs,
-    /// Preferred voters of `default` under --nodes, as nodes or regions; each mention of a region is one node; '' lets the cluster choose
+    /// Voters as nodes or regions, one node for each mention of a region. `default` in a node list prefers them, and '' lets the cluster choose; any other namespace is pinned
     #[arg(long, env = "CONCUR_VOTERS", value_delimiter = ',', value_name = "NAME,…", conflicts_with_all = ["members", "replicas", "survive"])]
     voters: Option<Vec<String>>,
     /// Allow any region again

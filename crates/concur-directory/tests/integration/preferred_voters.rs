@@ -163,9 +163,19 @@ fn invalid_voters_are_refused() {
     }
 
     model.create("orders", |_| {}).unwrap();
-    assert!(matches!(model.send(DirectoryRequest::set_voters("orders", names(&["n0"]))), Err(DirectoryError::Invalid(_))));
+    assert!(matches!(model.send(DirectoryRequest::set_voters("orders", Vec::new())), Err(DirectoryError::Invalid(_))));
     model.feature_level = Some(6);
     assert!(matches!(prefer(&mut model, &["a", "b", "c"]), Err(DirectoryError::NotReady(_))));
+}
+
+#[test]
+fn other_namespace_is_pinned_and_keeps_its_voter_within_a_region() {
+    let mut model = node_list(&["a", "a", "b", "c"]);
+    let id = model.create("orders", |new| new.members = names(&["n1"])).unwrap();
+
+    model.send(DirectoryRequest::set_voters("orders", names(&["a", "b", "n3"]))).unwrap();
+    model.reconfigure(id);
+    assert_eq!(Vec::from_iter(model.namespace("orders").voters()), ["n1", "n2", "n3"]);
 }
 
 #[test]

@@ -241,6 +241,13 @@ impl DirectoryHandle {
                 return Err(DirectoryError::Invalid("the id of a new namespace must be random".into()));
             }
         }
+        // The request would pin the primary namespace, and the first listing would undo that.
+        if matches!(request.without_condition(), AdminRequest::SetVoters { .. })
+            && self.0.node.config.listing.is_some()
+            && directory.primary_namespace().is_none_or(|(id, _)| !directory.is_on_every_node(id))
+        {
+            return Err(DirectoryError::NotReady("the directory does not know its list of nodes yet; retry in a moment".into()));
+        }
         if self.0.custom_default_kind.is_some() {
             check_custom_settings(directory, &request)?;
         }
