@@ -672,7 +672,7 @@ func (x Member_Role) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Member_Role.Descriptor instead.
 func (Member_Role) EnumDescriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{50, 0}
+	return file_concur_admin_proto_rawDescGZIP(), []int{51, 0}
 }
 
 type Quorums_Rule int32
@@ -727,7 +727,7 @@ func (x Quorums_Rule) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Quorums_Rule.Descriptor instead.
 func (Quorums_Rule) EnumDescriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{51, 0}
+	return file_concur_admin_proto_rawDescGZIP(), []int{52, 0}
 }
 
 // The comments name the fields that an event sets.
@@ -864,7 +864,7 @@ func (x AuditEntry_Event) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use AuditEntry_Event.Descriptor instead.
 func (AuditEntry_Event) EnumDescriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{65, 0}
+	return file_concur_admin_proto_rawDescGZIP(), []int{66, 0}
 }
 
 type AuditEntry_Origin int32
@@ -914,7 +914,7 @@ func (x AuditEntry_Origin) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use AuditEntry_Origin.Descriptor instead.
 func (AuditEntry_Origin) EnumDescriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{65, 1}
+	return file_concur_admin_proto_rawDescGZIP(), []int{66, 1}
 }
 
 type AuditEntry_Cause int32
@@ -964,7 +964,7 @@ func (x AuditEntry_Cause) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use AuditEntry_Cause.Descriptor instead.
 func (AuditEntry_Cause) EnumDescriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{65, 2}
+	return file_concur_admin_proto_rawDescGZIP(), []int{66, 2}
 }
 
 type CutBackupRequest_Step int32
@@ -1020,7 +1020,7 @@ func (x CutBackupRequest_Step) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use CutBackupRequest_Step.Descriptor instead.
 func (CutBackupRequest_Step) EnumDescriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{66, 0}
+	return file_concur_admin_proto_rawDescGZIP(), []int{67, 0}
 }
 
 type RequestRecord_Outcome int32
@@ -1070,7 +1070,7 @@ func (x RequestRecord_Outcome) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use RequestRecord_Outcome.Descriptor instead.
 func (RequestRecord_Outcome) EnumDescriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{119, 0}
+	return file_concur_admin_proto_rawDescGZIP(), []int{120, 0}
 }
 
 type Rejection struct {
@@ -1565,8 +1565,13 @@ type NodeStatus struct {
 	Findings []*Finding `protobuf:"bytes,7,rep,name=findings,proto3" json:"findings,omitempty"`
 	// Its replicas that have learned of their removal, and are not erased yet. They are not among `replicas`.
 	RemovedReplicas []*ReplicaStatus `protobuf:"bytes,8,rep,name=removed_replicas,json=removedReplicas,proto3" json:"removed_replicas,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// The keys of its configuration that only a restart changes, after its flags, with their values in TOML syntax. It has no secrets.
+	// Empty if the node's release does not report them.
+	Settings map[string]string `protobuf:"bytes,9,rep,name=settings,proto3" json:"settings,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// Whether its file is a node list that has a namespace or a route that the cluster lacks, or another strategy or other quorums.
+	HasUnappliedFile bool `protobuf:"varint,10,opt,name=has_unapplied_file,json=hasUnappliedFile,proto3" json:"has_unapplied_file,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *NodeStatus) Reset() {
@@ -1653,6 +1658,20 @@ func (x *NodeStatus) GetRemovedReplicas() []*ReplicaStatus {
 		return x.RemovedReplicas
 	}
 	return nil
+}
+
+func (x *NodeStatus) GetSettings() map[string]string {
+	if x != nil {
+		return x.Settings
+	}
+	return nil
+}
+
+func (x *NodeStatus) GetHasUnappliedFile() bool {
+	if x != nil {
+		return x.HasUnappliedFile
+	}
+	return false
 }
 
 // One node's view of a namespace that it hosts.
@@ -2153,6 +2172,13 @@ type Cluster struct {
 	DirectoryChange *string       `protobuf:"bytes,9,opt,name=directory_change,json=directoryChange,proto3,oneof" json:"directory_change,omitempty"`
 	Successions     []*Succession `protobuf:"bytes,10,rep,name=successions,proto3" json:"successions,omitempty"`
 	Keyspaces       []*Keyspace   `protobuf:"bytes,11,rep,name=keyspaces,proto3" json:"keyspaces,omitempty"`
+	// The feature level that every node supports; 0 if the responding node runs an earlier release.
+	FeatureLevel uint32 `protobuf:"varint,12,opt,name=feature_level,json=featureLevel,proto3" json:"feature_level,omitempty"`
+	// A hash of everything that operators decide; 0 below feature level 7. The planner's moves do not change it. A request with an
+	// `intent_id` fails with CONFLICT unless the cluster still has that one. Earlier releases ignore the field, so never send 0.
+	IntentId uint64 `protobuf:"varint,13,opt,name=intent_id,json=intentId,proto3" json:"intent_id,omitempty"`
+	// The responding node's `lead` and `quota_bytes` for the namespaces that set none.
+	DefaultSettings *Settings `protobuf:"bytes,14,opt,name=default_settings,json=defaultSettings,proto3" json:"default_settings,omitempty"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -2260,6 +2286,27 @@ func (x *Cluster) GetSuccessions() []*Succession {
 func (x *Cluster) GetKeyspaces() []*Keyspace {
 	if x != nil {
 		return x.Keyspaces
+	}
+	return nil
+}
+
+func (x *Cluster) GetFeatureLevel() uint32 {
+	if x != nil {
+		return x.FeatureLevel
+	}
+	return 0
+}
+
+func (x *Cluster) GetIntentId() uint64 {
+	if x != nil {
+		return x.IntentId
+	}
+	return 0
+}
+
+func (x *Cluster) GetDefaultSettings() *Settings {
+	if x != nil {
+		return x.DefaultSettings
 	}
 	return nil
 }
@@ -2784,8 +2831,10 @@ type AddRegionRequest struct {
 	SkipCatalog    bool `protobuf:"varint,3,opt,name=skip_catalog,json=skipCatalog,proto3" json:"skip_catalog,omitempty"`
 	DryRun         bool `protobuf:"varint,4,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
 	IncludeCluster bool `protobuf:"varint,5,opt,name=include_cluster,json=includeCluster,proto3" json:"include_cluster,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// See `Cluster.intent_id`.
+	IntentId      *uint64 `protobuf:"varint,6,opt,name=intent_id,json=intentId,proto3,oneof" json:"intent_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *AddRegionRequest) Reset() {
@@ -2851,6 +2900,13 @@ func (x *AddRegionRequest) GetIncludeCluster() bool {
 		return x.IncludeCluster
 	}
 	return false
+}
+
+func (x *AddRegionRequest) GetIntentId() uint64 {
+	if x != nil && x.IntentId != nil {
+		return *x.IntentId
+	}
+	return 0
 }
 
 type RegionResponse struct {
@@ -3500,9 +3556,20 @@ type Namespace struct {
 	// Whether it is still joining that scope, or leaving its last one.
 	IsTxnScopePending bool `protobuf:"varint,41,opt,name=is_txn_scope_pending,json=isTxnScopePending,proto3" json:"is_txn_scope_pending,omitempty"`
 	// The keyspace of which it is a shard.
-	Keyspace      *string `protobuf:"bytes,42,opt,name=keyspace,proto3,oneof" json:"keyspace,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Keyspace *string `protobuf:"bytes,42,opt,name=keyspace,proto3,oneof" json:"keyspace,omitempty"`
+	// The quorums that its leader last reported. They have sizes only with the rule SIZES.
+	Quorums *Quorums `protobuf:"bytes,43,opt,name=quorums,proto3" json:"quorums,omitempty"`
+	// The members whose weight is not 1.
+	Weights []*MemberWeight `protobuf:"bytes,44,rep,name=weights,proto3" json:"weights,omitempty"`
+	// The learners that vote once they have caught up.
+	Joining      []string `protobuf:"bytes,45,rep,name=joining,proto3" json:"joining,omitempty"`
+	FeatureLevel uint32   `protobuf:"varint,46,opt,name=feature_level,json=featureLevel,proto3" json:"feature_level,omitempty"`
+	// Whether every node holds it, as the primary namespace of a node list.
+	IsOnEveryNode bool `protobuf:"varint,47,opt,name=is_on_every_node,json=isOnEveryNode,proto3" json:"is_on_every_node,omitempty"`
+	// The nodes that should vote, if it is on every node. A region stands for one further node in it. Without any, the cluster chooses.
+	PreferredVoters []string `protobuf:"bytes,48,rep,name=preferred_voters,json=preferredVoters,proto3" json:"preferred_voters,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *Namespace) Reset() {
@@ -3773,6 +3840,100 @@ func (x *Namespace) GetKeyspace() string {
 	return ""
 }
 
+func (x *Namespace) GetQuorums() *Quorums {
+	if x != nil {
+		return x.Quorums
+	}
+	return nil
+}
+
+func (x *Namespace) GetWeights() []*MemberWeight {
+	if x != nil {
+		return x.Weights
+	}
+	return nil
+}
+
+func (x *Namespace) GetJoining() []string {
+	if x != nil {
+		return x.Joining
+	}
+	return nil
+}
+
+func (x *Namespace) GetFeatureLevel() uint32 {
+	if x != nil {
+		return x.FeatureLevel
+	}
+	return 0
+}
+
+func (x *Namespace) GetIsOnEveryNode() bool {
+	if x != nil {
+		return x.IsOnEveryNode
+	}
+	return false
+}
+
+func (x *Namespace) GetPreferredVoters() []string {
+	if x != nil {
+		return x.PreferredVoters
+	}
+	return nil
+}
+
+type MemberWeight struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Weight        uint64                 `protobuf:"varint,2,opt,name=weight,proto3" json:"weight,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MemberWeight) Reset() {
+	*x = MemberWeight{}
+	mi := &file_concur_admin_proto_msgTypes[33]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MemberWeight) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MemberWeight) ProtoMessage() {}
+
+func (x *MemberWeight) ProtoReflect() protoreflect.Message {
+	mi := &file_concur_admin_proto_msgTypes[33]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MemberWeight.ProtoReflect.Descriptor instead.
+func (*MemberWeight) Descriptor() ([]byte, []int) {
+	return file_concur_admin_proto_rawDescGZIP(), []int{33}
+}
+
+func (x *MemberWeight) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *MemberWeight) GetWeight() uint64 {
+	if x != nil {
+		return x.Weight
+	}
+	return 0
+}
+
 // A list for which being empty differs from being absent.
 type NameList struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -3783,7 +3944,7 @@ type NameList struct {
 
 func (x *NameList) Reset() {
 	*x = NameList{}
-	mi := &file_concur_admin_proto_msgTypes[33]
+	mi := &file_concur_admin_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3795,7 +3956,7 @@ func (x *NameList) String() string {
 func (*NameList) ProtoMessage() {}
 
 func (x *NameList) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[33]
+	mi := &file_concur_admin_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3808,7 +3969,7 @@ func (x *NameList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NameList.ProtoReflect.Descriptor instead.
 func (*NameList) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{33}
+	return file_concur_admin_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *NameList) GetNames() []string {
@@ -3839,7 +4000,7 @@ type Settings struct {
 
 func (x *Settings) Reset() {
 	*x = Settings{}
-	mi := &file_concur_admin_proto_msgTypes[34]
+	mi := &file_concur_admin_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3851,7 +4012,7 @@ func (x *Settings) String() string {
 func (*Settings) ProtoMessage() {}
 
 func (x *Settings) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[34]
+	mi := &file_concur_admin_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3864,7 +4025,7 @@ func (x *Settings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Settings.ProtoReflect.Descriptor instead.
 func (*Settings) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{34}
+	return file_concur_admin_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Settings) GetQuotaBytes() uint64 {
@@ -3928,7 +4089,7 @@ type Outage struct {
 
 func (x *Outage) Reset() {
 	*x = Outage{}
-	mi := &file_concur_admin_proto_msgTypes[35]
+	mi := &file_concur_admin_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3940,7 +4101,7 @@ func (x *Outage) String() string {
 func (*Outage) ProtoMessage() {}
 
 func (x *Outage) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[35]
+	mi := &file_concur_admin_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3953,7 +4114,7 @@ func (x *Outage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Outage.ProtoReflect.Descriptor instead.
 func (*Outage) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{35}
+	return file_concur_admin_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Outage) GetIsDataLost() bool {
@@ -3978,7 +4139,7 @@ type ListNamespacesRequest struct {
 
 func (x *ListNamespacesRequest) Reset() {
 	*x = ListNamespacesRequest{}
-	mi := &file_concur_admin_proto_msgTypes[36]
+	mi := &file_concur_admin_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3990,7 +4151,7 @@ func (x *ListNamespacesRequest) String() string {
 func (*ListNamespacesRequest) ProtoMessage() {}
 
 func (x *ListNamespacesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[36]
+	mi := &file_concur_admin_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4003,7 +4164,7 @@ func (x *ListNamespacesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNamespacesRequest.ProtoReflect.Descriptor instead.
 func (*ListNamespacesRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{36}
+	return file_concur_admin_proto_rawDescGZIP(), []int{37}
 }
 
 type ListNamespacesResponse struct {
@@ -4016,7 +4177,7 @@ type ListNamespacesResponse struct {
 
 func (x *ListNamespacesResponse) Reset() {
 	*x = ListNamespacesResponse{}
-	mi := &file_concur_admin_proto_msgTypes[37]
+	mi := &file_concur_admin_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4028,7 +4189,7 @@ func (x *ListNamespacesResponse) String() string {
 func (*ListNamespacesResponse) ProtoMessage() {}
 
 func (x *ListNamespacesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[37]
+	mi := &file_concur_admin_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4041,7 +4202,7 @@ func (x *ListNamespacesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNamespacesResponse.ProtoReflect.Descriptor instead.
 func (*ListNamespacesResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{37}
+	return file_concur_admin_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *ListNamespacesResponse) GetNamespaces() []*Namespace {
@@ -4067,7 +4228,7 @@ type GetNamespaceRequest struct {
 
 func (x *GetNamespaceRequest) Reset() {
 	*x = GetNamespaceRequest{}
-	mi := &file_concur_admin_proto_msgTypes[38]
+	mi := &file_concur_admin_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4079,7 +4240,7 @@ func (x *GetNamespaceRequest) String() string {
 func (*GetNamespaceRequest) ProtoMessage() {}
 
 func (x *GetNamespaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[38]
+	mi := &file_concur_admin_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4092,7 +4253,7 @@ func (x *GetNamespaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNamespaceRequest.ProtoReflect.Descriptor instead.
 func (*GetNamespaceRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{38}
+	return file_concur_admin_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *GetNamespaceRequest) GetName() string {
@@ -4112,7 +4273,7 @@ type GetNamespaceResponse struct {
 
 func (x *GetNamespaceResponse) Reset() {
 	*x = GetNamespaceResponse{}
-	mi := &file_concur_admin_proto_msgTypes[39]
+	mi := &file_concur_admin_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4124,7 +4285,7 @@ func (x *GetNamespaceResponse) String() string {
 func (*GetNamespaceResponse) ProtoMessage() {}
 
 func (x *GetNamespaceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[39]
+	mi := &file_concur_admin_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4137,7 +4298,7 @@ func (x *GetNamespaceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNamespaceResponse.ProtoReflect.Descriptor instead.
 func (*GetNamespaceResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{39}
+	return file_concur_admin_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *GetNamespaceResponse) GetNamespace() *Namespace {
@@ -4183,7 +4344,7 @@ type CreateNamespaceRequest struct {
 
 func (x *CreateNamespaceRequest) Reset() {
 	*x = CreateNamespaceRequest{}
-	mi := &file_concur_admin_proto_msgTypes[40]
+	mi := &file_concur_admin_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4195,7 +4356,7 @@ func (x *CreateNamespaceRequest) String() string {
 func (*CreateNamespaceRequest) ProtoMessage() {}
 
 func (x *CreateNamespaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[40]
+	mi := &file_concur_admin_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4208,7 +4369,7 @@ func (x *CreateNamespaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateNamespaceRequest.ProtoReflect.Descriptor instead.
 func (*CreateNamespaceRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{40}
+	return file_concur_admin_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *CreateNamespaceRequest) GetName() string {
@@ -4329,13 +4490,17 @@ type UpdateNamespaceRequest struct {
 	Settings       *Settings `protobuf:"bytes,11,opt,name=settings,proto3" json:"settings,omitempty"`
 	DryRun         bool      `protobuf:"varint,12,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
 	IncludeCluster bool      `protobuf:"varint,13,opt,name=include_cluster,json=includeCluster,proto3" json:"include_cluster,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// See `Cluster.intent_id`.
+	IntentId *uint64 `protobuf:"varint,14,opt,name=intent_id,json=intentId,proto3,oneof" json:"intent_id,omitempty"`
+	// Replaces `Namespace.preferred_voters`, and excludes every other change. It needs feature level 7; earlier releases ignore it.
+	PreferredVoters *NameList `protobuf:"bytes,15,opt,name=preferred_voters,json=preferredVoters,proto3" json:"preferred_voters,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *UpdateNamespaceRequest) Reset() {
 	*x = UpdateNamespaceRequest{}
-	mi := &file_concur_admin_proto_msgTypes[41]
+	mi := &file_concur_admin_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4347,7 +4512,7 @@ func (x *UpdateNamespaceRequest) String() string {
 func (*UpdateNamespaceRequest) ProtoMessage() {}
 
 func (x *UpdateNamespaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[41]
+	mi := &file_concur_admin_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4360,7 +4525,7 @@ func (x *UpdateNamespaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateNamespaceRequest.ProtoReflect.Descriptor instead.
 func (*UpdateNamespaceRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{41}
+	return file_concur_admin_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *UpdateNamespaceRequest) GetName() string {
@@ -4454,6 +4619,20 @@ func (x *UpdateNamespaceRequest) GetIncludeCluster() bool {
 	return false
 }
 
+func (x *UpdateNamespaceRequest) GetIntentId() uint64 {
+	if x != nil && x.IntentId != nil {
+		return *x.IntentId
+	}
+	return 0
+}
+
+func (x *UpdateNamespaceRequest) GetPreferredVoters() *NameList {
+	if x != nil {
+		return x.PreferredVoters
+	}
+	return nil
+}
+
 type RemoveNamespaceRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -4468,7 +4647,7 @@ type RemoveNamespaceRequest struct {
 
 func (x *RemoveNamespaceRequest) Reset() {
 	*x = RemoveNamespaceRequest{}
-	mi := &file_concur_admin_proto_msgTypes[42]
+	mi := &file_concur_admin_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4480,7 +4659,7 @@ func (x *RemoveNamespaceRequest) String() string {
 func (*RemoveNamespaceRequest) ProtoMessage() {}
 
 func (x *RemoveNamespaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[42]
+	mi := &file_concur_admin_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4493,7 +4672,7 @@ func (x *RemoveNamespaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNamespaceRequest.ProtoReflect.Descriptor instead.
 func (*RemoveNamespaceRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{42}
+	return file_concur_admin_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *RemoveNamespaceRequest) GetName() string {
@@ -4543,7 +4722,7 @@ type CancelNamespaceChangeRequest struct {
 
 func (x *CancelNamespaceChangeRequest) Reset() {
 	*x = CancelNamespaceChangeRequest{}
-	mi := &file_concur_admin_proto_msgTypes[43]
+	mi := &file_concur_admin_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4555,7 +4734,7 @@ func (x *CancelNamespaceChangeRequest) String() string {
 func (*CancelNamespaceChangeRequest) ProtoMessage() {}
 
 func (x *CancelNamespaceChangeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[43]
+	mi := &file_concur_admin_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4568,7 +4747,7 @@ func (x *CancelNamespaceChangeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelNamespaceChangeRequest.ProtoReflect.Descriptor instead.
 func (*CancelNamespaceChangeRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{43}
+	return file_concur_admin_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *CancelNamespaceChangeRequest) GetName() string {
@@ -4618,7 +4797,7 @@ type RecoverNamespaceRequest struct {
 
 func (x *RecoverNamespaceRequest) Reset() {
 	*x = RecoverNamespaceRequest{}
-	mi := &file_concur_admin_proto_msgTypes[44]
+	mi := &file_concur_admin_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4630,7 +4809,7 @@ func (x *RecoverNamespaceRequest) String() string {
 func (*RecoverNamespaceRequest) ProtoMessage() {}
 
 func (x *RecoverNamespaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[44]
+	mi := &file_concur_admin_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4643,7 +4822,7 @@ func (x *RecoverNamespaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverNamespaceRequest.ProtoReflect.Descriptor instead.
 func (*RecoverNamespaceRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{44}
+	return file_concur_admin_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *RecoverNamespaceRequest) GetName() string {
@@ -4708,7 +4887,7 @@ type RecoverNamespaceResponse struct {
 
 func (x *RecoverNamespaceResponse) Reset() {
 	*x = RecoverNamespaceResponse{}
-	mi := &file_concur_admin_proto_msgTypes[45]
+	mi := &file_concur_admin_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4720,7 +4899,7 @@ func (x *RecoverNamespaceResponse) String() string {
 func (*RecoverNamespaceResponse) ProtoMessage() {}
 
 func (x *RecoverNamespaceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[45]
+	mi := &file_concur_admin_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4733,7 +4912,7 @@ func (x *RecoverNamespaceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverNamespaceResponse.ProtoReflect.Descriptor instead.
 func (*RecoverNamespaceResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{45}
+	return file_concur_admin_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *RecoverNamespaceResponse) GetSuccession() *Succession {
@@ -4768,7 +4947,7 @@ type ReleaseFormerCopiesRequest struct {
 
 func (x *ReleaseFormerCopiesRequest) Reset() {
 	*x = ReleaseFormerCopiesRequest{}
-	mi := &file_concur_admin_proto_msgTypes[46]
+	mi := &file_concur_admin_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4780,7 +4959,7 @@ func (x *ReleaseFormerCopiesRequest) String() string {
 func (*ReleaseFormerCopiesRequest) ProtoMessage() {}
 
 func (x *ReleaseFormerCopiesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[46]
+	mi := &file_concur_admin_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4793,7 +4972,7 @@ func (x *ReleaseFormerCopiesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseFormerCopiesRequest.ProtoReflect.Descriptor instead.
 func (*ReleaseFormerCopiesRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{46}
+	return file_concur_admin_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *ReleaseFormerCopiesRequest) GetName() string {
@@ -4824,13 +5003,15 @@ type SetTransactionScopeRequest struct {
 	Scope          string `protobuf:"bytes,2,opt,name=scope,proto3" json:"scope,omitempty"`
 	DryRun         bool   `protobuf:"varint,3,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
 	IncludeCluster bool   `protobuf:"varint,4,opt,name=include_cluster,json=includeCluster,proto3" json:"include_cluster,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// See `Cluster.intent_id`.
+	IntentId      *uint64 `protobuf:"varint,5,opt,name=intent_id,json=intentId,proto3,oneof" json:"intent_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SetTransactionScopeRequest) Reset() {
 	*x = SetTransactionScopeRequest{}
-	mi := &file_concur_admin_proto_msgTypes[47]
+	mi := &file_concur_admin_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4842,7 +5023,7 @@ func (x *SetTransactionScopeRequest) String() string {
 func (*SetTransactionScopeRequest) ProtoMessage() {}
 
 func (x *SetTransactionScopeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[47]
+	mi := &file_concur_admin_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4855,7 +5036,7 @@ func (x *SetTransactionScopeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetTransactionScopeRequest.ProtoReflect.Descriptor instead.
 func (*SetTransactionScopeRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{47}
+	return file_concur_admin_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *SetTransactionScopeRequest) GetName() string {
@@ -4886,6 +5067,13 @@ func (x *SetTransactionScopeRequest) GetIncludeCluster() bool {
 	return false
 }
 
+func (x *SetTransactionScopeRequest) GetIntentId() uint64 {
+	if x != nil && x.IntentId != nil {
+		return *x.IntentId
+	}
+	return 0
+}
+
 type NamespaceResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Absent once every node has erased it.
@@ -4899,7 +5087,7 @@ type NamespaceResponse struct {
 
 func (x *NamespaceResponse) Reset() {
 	*x = NamespaceResponse{}
-	mi := &file_concur_admin_proto_msgTypes[48]
+	mi := &file_concur_admin_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4911,7 +5099,7 @@ func (x *NamespaceResponse) String() string {
 func (*NamespaceResponse) ProtoMessage() {}
 
 func (x *NamespaceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[48]
+	mi := &file_concur_admin_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4924,7 +5112,7 @@ func (x *NamespaceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NamespaceResponse.ProtoReflect.Descriptor instead.
 func (*NamespaceResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{48}
+	return file_concur_admin_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *NamespaceResponse) GetNamespace() *Namespace {
@@ -4963,7 +5151,7 @@ type Configuration struct {
 
 func (x *Configuration) Reset() {
 	*x = Configuration{}
-	mi := &file_concur_admin_proto_msgTypes[49]
+	mi := &file_concur_admin_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4975,7 +5163,7 @@ func (x *Configuration) String() string {
 func (*Configuration) ProtoMessage() {}
 
 func (x *Configuration) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[49]
+	mi := &file_concur_admin_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4988,7 +5176,7 @@ func (x *Configuration) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Configuration.ProtoReflect.Descriptor instead.
 func (*Configuration) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{49}
+	return file_concur_admin_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *Configuration) GetNamespace() string {
@@ -5051,7 +5239,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_concur_admin_proto_msgTypes[50]
+	mi := &file_concur_admin_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5063,7 +5251,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[50]
+	mi := &file_concur_admin_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5076,7 +5264,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{50}
+	return file_concur_admin_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *Member) GetName() string {
@@ -5149,7 +5337,7 @@ type Quorums struct {
 
 func (x *Quorums) Reset() {
 	*x = Quorums{}
-	mi := &file_concur_admin_proto_msgTypes[51]
+	mi := &file_concur_admin_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5161,7 +5349,7 @@ func (x *Quorums) String() string {
 func (*Quorums) ProtoMessage() {}
 
 func (x *Quorums) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[51]
+	mi := &file_concur_admin_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5174,7 +5362,7 @@ func (x *Quorums) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Quorums.ProtoReflect.Descriptor instead.
 func (*Quorums) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{51}
+	return file_concur_admin_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *Quorums) GetRule() Quorums_Rule {
@@ -5215,7 +5403,7 @@ type ListMembersRequest struct {
 
 func (x *ListMembersRequest) Reset() {
 	*x = ListMembersRequest{}
-	mi := &file_concur_admin_proto_msgTypes[52]
+	mi := &file_concur_admin_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5227,7 +5415,7 @@ func (x *ListMembersRequest) String() string {
 func (*ListMembersRequest) ProtoMessage() {}
 
 func (x *ListMembersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[52]
+	mi := &file_concur_admin_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5240,7 +5428,7 @@ func (x *ListMembersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMembersRequest.ProtoReflect.Descriptor instead.
 func (*ListMembersRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{52}
+	return file_concur_admin_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *ListMembersRequest) GetNamespace() string {
@@ -5269,7 +5457,7 @@ type MemberRequest struct {
 
 func (x *MemberRequest) Reset() {
 	*x = MemberRequest{}
-	mi := &file_concur_admin_proto_msgTypes[53]
+	mi := &file_concur_admin_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5281,7 +5469,7 @@ func (x *MemberRequest) String() string {
 func (*MemberRequest) ProtoMessage() {}
 
 func (x *MemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[53]
+	mi := &file_concur_admin_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5294,7 +5482,7 @@ func (x *MemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberRequest.ProtoReflect.Descriptor instead.
 func (*MemberRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{53}
+	return file_concur_admin_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *MemberRequest) GetNamespace() string {
@@ -5344,7 +5532,7 @@ type AddMemberRequest struct {
 
 func (x *AddMemberRequest) Reset() {
 	*x = AddMemberRequest{}
-	mi := &file_concur_admin_proto_msgTypes[54]
+	mi := &file_concur_admin_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5356,7 +5544,7 @@ func (x *AddMemberRequest) String() string {
 func (*AddMemberRequest) ProtoMessage() {}
 
 func (x *AddMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[54]
+	mi := &file_concur_admin_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5369,7 +5557,7 @@ func (x *AddMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddMemberRequest.ProtoReflect.Descriptor instead.
 func (*AddMemberRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{54}
+	return file_concur_admin_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *AddMemberRequest) GetNamespace() string {
@@ -5450,7 +5638,7 @@ type SetMemberAddressesRequest struct {
 
 func (x *SetMemberAddressesRequest) Reset() {
 	*x = SetMemberAddressesRequest{}
-	mi := &file_concur_admin_proto_msgTypes[55]
+	mi := &file_concur_admin_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5462,7 +5650,7 @@ func (x *SetMemberAddressesRequest) String() string {
 func (*SetMemberAddressesRequest) ProtoMessage() {}
 
 func (x *SetMemberAddressesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[55]
+	mi := &file_concur_admin_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5475,7 +5663,7 @@ func (x *SetMemberAddressesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMemberAddressesRequest.ProtoReflect.Descriptor instead.
 func (*SetMemberAddressesRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{55}
+	return file_concur_admin_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *SetMemberAddressesRequest) GetNamespace() string {
@@ -5533,7 +5721,7 @@ type SetMemberWeightRequest struct {
 
 func (x *SetMemberWeightRequest) Reset() {
 	*x = SetMemberWeightRequest{}
-	mi := &file_concur_admin_proto_msgTypes[56]
+	mi := &file_concur_admin_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5545,7 +5733,7 @@ func (x *SetMemberWeightRequest) String() string {
 func (*SetMemberWeightRequest) ProtoMessage() {}
 
 func (x *SetMemberWeightRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[56]
+	mi := &file_concur_admin_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5558,7 +5746,7 @@ func (x *SetMemberWeightRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMemberWeightRequest.ProtoReflect.Descriptor instead.
 func (*SetMemberWeightRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{56}
+	return file_concur_admin_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *SetMemberWeightRequest) GetNamespace() string {
@@ -5608,7 +5796,7 @@ type SwitchStrategyRequest struct {
 
 func (x *SwitchStrategyRequest) Reset() {
 	*x = SwitchStrategyRequest{}
-	mi := &file_concur_admin_proto_msgTypes[57]
+	mi := &file_concur_admin_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5620,7 +5808,7 @@ func (x *SwitchStrategyRequest) String() string {
 func (*SwitchStrategyRequest) ProtoMessage() {}
 
 func (x *SwitchStrategyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[57]
+	mi := &file_concur_admin_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5633,7 +5821,7 @@ func (x *SwitchStrategyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SwitchStrategyRequest.ProtoReflect.Descriptor instead.
 func (*SwitchStrategyRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{57}
+	return file_concur_admin_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *SwitchStrategyRequest) GetNamespace() string {
@@ -5676,7 +5864,7 @@ type SetQuorumsRequest struct {
 
 func (x *SetQuorumsRequest) Reset() {
 	*x = SetQuorumsRequest{}
-	mi := &file_concur_admin_proto_msgTypes[58]
+	mi := &file_concur_admin_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5688,7 +5876,7 @@ func (x *SetQuorumsRequest) String() string {
 func (*SetQuorumsRequest) ProtoMessage() {}
 
 func (x *SetQuorumsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[58]
+	mi := &file_concur_admin_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5701,7 +5889,7 @@ func (x *SetQuorumsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetQuorumsRequest.ProtoReflect.Descriptor instead.
 func (*SetQuorumsRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{58}
+	return file_concur_admin_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *SetQuorumsRequest) GetNamespace() string {
@@ -5745,7 +5933,7 @@ type ConfigurationResponse struct {
 
 func (x *ConfigurationResponse) Reset() {
 	*x = ConfigurationResponse{}
-	mi := &file_concur_admin_proto_msgTypes[59]
+	mi := &file_concur_admin_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5757,7 +5945,7 @@ func (x *ConfigurationResponse) String() string {
 func (*ConfigurationResponse) ProtoMessage() {}
 
 func (x *ConfigurationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[59]
+	mi := &file_concur_admin_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5770,7 +5958,7 @@ func (x *ConfigurationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfigurationResponse.ProtoReflect.Descriptor instead.
 func (*ConfigurationResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{59}
+	return file_concur_admin_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *ConfigurationResponse) GetConfiguration() *Configuration {
@@ -5814,7 +6002,7 @@ type EraseRequest struct {
 
 func (x *EraseRequest) Reset() {
 	*x = EraseRequest{}
-	mi := &file_concur_admin_proto_msgTypes[60]
+	mi := &file_concur_admin_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5826,7 +6014,7 @@ func (x *EraseRequest) String() string {
 func (*EraseRequest) ProtoMessage() {}
 
 func (x *EraseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[60]
+	mi := &file_concur_admin_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5839,7 +6027,7 @@ func (x *EraseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EraseRequest.ProtoReflect.Descriptor instead.
 func (*EraseRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{60}
+	return file_concur_admin_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *EraseRequest) GetNamespace() string {
@@ -5914,7 +6102,7 @@ type ScrubRequest struct {
 
 func (x *ScrubRequest) Reset() {
 	*x = ScrubRequest{}
-	mi := &file_concur_admin_proto_msgTypes[61]
+	mi := &file_concur_admin_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5926,7 +6114,7 @@ func (x *ScrubRequest) String() string {
 func (*ScrubRequest) ProtoMessage() {}
 
 func (x *ScrubRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[61]
+	mi := &file_concur_admin_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5939,7 +6127,7 @@ func (x *ScrubRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScrubRequest.ProtoReflect.Descriptor instead.
 func (*ScrubRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{61}
+	return file_concur_admin_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *ScrubRequest) GetNamespace() string {
@@ -6008,7 +6196,7 @@ type EraseResponse struct {
 
 func (x *EraseResponse) Reset() {
 	*x = EraseResponse{}
-	mi := &file_concur_admin_proto_msgTypes[62]
+	mi := &file_concur_admin_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6020,7 +6208,7 @@ func (x *EraseResponse) String() string {
 func (*EraseResponse) ProtoMessage() {}
 
 func (x *EraseResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[62]
+	mi := &file_concur_admin_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6033,7 +6221,7 @@ func (x *EraseResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EraseResponse.ProtoReflect.Descriptor instead.
 func (*EraseResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{62}
+	return file_concur_admin_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *EraseResponse) GetErasureId() uint64 {
@@ -6084,7 +6272,7 @@ type ListAuditEntriesRequest struct {
 
 func (x *ListAuditEntriesRequest) Reset() {
 	*x = ListAuditEntriesRequest{}
-	mi := &file_concur_admin_proto_msgTypes[63]
+	mi := &file_concur_admin_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6096,7 +6284,7 @@ func (x *ListAuditEntriesRequest) String() string {
 func (*ListAuditEntriesRequest) ProtoMessage() {}
 
 func (x *ListAuditEntriesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[63]
+	mi := &file_concur_admin_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6109,7 +6297,7 @@ func (x *ListAuditEntriesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditEntriesRequest.ProtoReflect.Descriptor instead.
 func (*ListAuditEntriesRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{63}
+	return file_concur_admin_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *ListAuditEntriesRequest) GetOffset() uint64 {
@@ -6146,7 +6334,7 @@ type ListAuditEntriesResponse struct {
 
 func (x *ListAuditEntriesResponse) Reset() {
 	*x = ListAuditEntriesResponse{}
-	mi := &file_concur_admin_proto_msgTypes[64]
+	mi := &file_concur_admin_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6158,7 +6346,7 @@ func (x *ListAuditEntriesResponse) String() string {
 func (*ListAuditEntriesResponse) ProtoMessage() {}
 
 func (x *ListAuditEntriesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[64]
+	mi := &file_concur_admin_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6171,7 +6359,7 @@ func (x *ListAuditEntriesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditEntriesResponse.ProtoReflect.Descriptor instead.
 func (*ListAuditEntriesResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{64}
+	return file_concur_admin_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *ListAuditEntriesResponse) GetEntries() []*AuditEntry {
@@ -6231,7 +6419,7 @@ type AuditEntry struct {
 
 func (x *AuditEntry) Reset() {
 	*x = AuditEntry{}
-	mi := &file_concur_admin_proto_msgTypes[65]
+	mi := &file_concur_admin_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6243,7 +6431,7 @@ func (x *AuditEntry) String() string {
 func (*AuditEntry) ProtoMessage() {}
 
 func (x *AuditEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[65]
+	mi := &file_concur_admin_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6256,7 +6444,7 @@ func (x *AuditEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditEntry.ProtoReflect.Descriptor instead.
 func (*AuditEntry) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{65}
+	return file_concur_admin_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *AuditEntry) GetTimeMs() uint64 {
@@ -6403,7 +6591,7 @@ type CutBackupRequest struct {
 
 func (x *CutBackupRequest) Reset() {
 	*x = CutBackupRequest{}
-	mi := &file_concur_admin_proto_msgTypes[66]
+	mi := &file_concur_admin_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6415,7 +6603,7 @@ func (x *CutBackupRequest) String() string {
 func (*CutBackupRequest) ProtoMessage() {}
 
 func (x *CutBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[66]
+	mi := &file_concur_admin_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6428,7 +6616,7 @@ func (x *CutBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CutBackupRequest.ProtoReflect.Descriptor instead.
 func (*CutBackupRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{66}
+	return file_concur_admin_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *CutBackupRequest) GetNamespace() string {
@@ -6486,7 +6674,7 @@ type CutBackupResponse struct {
 
 func (x *CutBackupResponse) Reset() {
 	*x = CutBackupResponse{}
-	mi := &file_concur_admin_proto_msgTypes[67]
+	mi := &file_concur_admin_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6498,7 +6686,7 @@ func (x *CutBackupResponse) String() string {
 func (*CutBackupResponse) ProtoMessage() {}
 
 func (x *CutBackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[67]
+	mi := &file_concur_admin_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6511,7 +6699,7 @@ func (x *CutBackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CutBackupResponse.ProtoReflect.Descriptor instead.
 func (*CutBackupResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{67}
+	return file_concur_admin_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *CutBackupResponse) GetVersion() uint64 {
@@ -6549,7 +6737,7 @@ type ConfirmBackupRequest struct {
 
 func (x *ConfirmBackupRequest) Reset() {
 	*x = ConfirmBackupRequest{}
-	mi := &file_concur_admin_proto_msgTypes[68]
+	mi := &file_concur_admin_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6561,7 +6749,7 @@ func (x *ConfirmBackupRequest) String() string {
 func (*ConfirmBackupRequest) ProtoMessage() {}
 
 func (x *ConfirmBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[68]
+	mi := &file_concur_admin_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6574,7 +6762,7 @@ func (x *ConfirmBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmBackupRequest.ProtoReflect.Descriptor instead.
 func (*ConfirmBackupRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{68}
+	return file_concur_admin_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *ConfirmBackupRequest) GetNamespace() string {
@@ -6615,7 +6803,7 @@ type ConfirmBackupResponse struct {
 
 func (x *ConfirmBackupResponse) Reset() {
 	*x = ConfirmBackupResponse{}
-	mi := &file_concur_admin_proto_msgTypes[69]
+	mi := &file_concur_admin_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6627,7 +6815,7 @@ func (x *ConfirmBackupResponse) String() string {
 func (*ConfirmBackupResponse) ProtoMessage() {}
 
 func (x *ConfirmBackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[69]
+	mi := &file_concur_admin_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6640,7 +6828,7 @@ func (x *ConfirmBackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmBackupResponse.ProtoReflect.Descriptor instead.
 func (*ConfirmBackupResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{69}
+	return file_concur_admin_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *ConfirmBackupResponse) GetIsRecorded() bool {
@@ -6662,7 +6850,7 @@ type LoginRequest struct {
 
 func (x *LoginRequest) Reset() {
 	*x = LoginRequest{}
-	mi := &file_concur_admin_proto_msgTypes[70]
+	mi := &file_concur_admin_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6674,7 +6862,7 @@ func (x *LoginRequest) String() string {
 func (*LoginRequest) ProtoMessage() {}
 
 func (x *LoginRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[70]
+	mi := &file_concur_admin_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6687,7 +6875,7 @@ func (x *LoginRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoginRequest.ProtoReflect.Descriptor instead.
 func (*LoginRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{70}
+	return file_concur_admin_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *LoginRequest) GetName() string {
@@ -6723,7 +6911,7 @@ type LoginResponse struct {
 
 func (x *LoginResponse) Reset() {
 	*x = LoginResponse{}
-	mi := &file_concur_admin_proto_msgTypes[71]
+	mi := &file_concur_admin_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6735,7 +6923,7 @@ func (x *LoginResponse) String() string {
 func (*LoginResponse) ProtoMessage() {}
 
 func (x *LoginResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[71]
+	mi := &file_concur_admin_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6748,7 +6936,7 @@ func (x *LoginResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoginResponse.ProtoReflect.Descriptor instead.
 func (*LoginResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{71}
+	return file_concur_admin_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *LoginResponse) GetToken() string {
@@ -6779,7 +6967,7 @@ type Operator struct {
 
 func (x *Operator) Reset() {
 	*x = Operator{}
-	mi := &file_concur_admin_proto_msgTypes[72]
+	mi := &file_concur_admin_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6791,7 +6979,7 @@ func (x *Operator) String() string {
 func (*Operator) ProtoMessage() {}
 
 func (x *Operator) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[72]
+	mi := &file_concur_admin_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6804,7 +6992,7 @@ func (x *Operator) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Operator.ProtoReflect.Descriptor instead.
 func (*Operator) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{72}
+	return file_concur_admin_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *Operator) GetName() string {
@@ -6844,7 +7032,7 @@ type RecoverDirectoryRequest struct {
 
 func (x *RecoverDirectoryRequest) Reset() {
 	*x = RecoverDirectoryRequest{}
-	mi := &file_concur_admin_proto_msgTypes[73]
+	mi := &file_concur_admin_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6856,7 +7044,7 @@ func (x *RecoverDirectoryRequest) String() string {
 func (*RecoverDirectoryRequest) ProtoMessage() {}
 
 func (x *RecoverDirectoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[73]
+	mi := &file_concur_admin_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6869,7 +7057,7 @@ func (x *RecoverDirectoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverDirectoryRequest.ProtoReflect.Descriptor instead.
 func (*RecoverDirectoryRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{73}
+	return file_concur_admin_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *RecoverDirectoryRequest) GetDryRun() bool {
@@ -6899,7 +7087,7 @@ type RecoverDirectoryResponse struct {
 
 func (x *RecoverDirectoryResponse) Reset() {
 	*x = RecoverDirectoryResponse{}
-	mi := &file_concur_admin_proto_msgTypes[74]
+	mi := &file_concur_admin_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6911,7 +7099,7 @@ func (x *RecoverDirectoryResponse) String() string {
 func (*RecoverDirectoryResponse) ProtoMessage() {}
 
 func (x *RecoverDirectoryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[74]
+	mi := &file_concur_admin_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6924,7 +7112,7 @@ func (x *RecoverDirectoryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverDirectoryResponse.ProtoReflect.Descriptor instead.
 func (*RecoverDirectoryResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{74}
+	return file_concur_admin_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *RecoverDirectoryResponse) GetSource() string {
@@ -6977,7 +7165,7 @@ type ResumeDirectoryRequest struct {
 
 func (x *ResumeDirectoryRequest) Reset() {
 	*x = ResumeDirectoryRequest{}
-	mi := &file_concur_admin_proto_msgTypes[75]
+	mi := &file_concur_admin_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6989,7 +7177,7 @@ func (x *ResumeDirectoryRequest) String() string {
 func (*ResumeDirectoryRequest) ProtoMessage() {}
 
 func (x *ResumeDirectoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[75]
+	mi := &file_concur_admin_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7002,7 +7190,7 @@ func (x *ResumeDirectoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeDirectoryRequest.ProtoReflect.Descriptor instead.
 func (*ResumeDirectoryRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{75}
+	return file_concur_admin_proto_rawDescGZIP(), []int{76}
 }
 
 type ResumeDirectoryResponse struct {
@@ -7013,7 +7201,7 @@ type ResumeDirectoryResponse struct {
 
 func (x *ResumeDirectoryResponse) Reset() {
 	*x = ResumeDirectoryResponse{}
-	mi := &file_concur_admin_proto_msgTypes[76]
+	mi := &file_concur_admin_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7025,7 +7213,7 @@ func (x *ResumeDirectoryResponse) String() string {
 func (*ResumeDirectoryResponse) ProtoMessage() {}
 
 func (x *ResumeDirectoryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[76]
+	mi := &file_concur_admin_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7038,7 +7226,7 @@ func (x *ResumeDirectoryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeDirectoryResponse.ProtoReflect.Descriptor instead.
 func (*ResumeDirectoryResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{76}
+	return file_concur_admin_proto_rawDescGZIP(), []int{77}
 }
 
 type RestoreTarget struct {
@@ -7058,7 +7246,7 @@ type RestoreTarget struct {
 
 func (x *RestoreTarget) Reset() {
 	*x = RestoreTarget{}
-	mi := &file_concur_admin_proto_msgTypes[77]
+	mi := &file_concur_admin_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7070,7 +7258,7 @@ func (x *RestoreTarget) String() string {
 func (*RestoreTarget) ProtoMessage() {}
 
 func (x *RestoreTarget) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[77]
+	mi := &file_concur_admin_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7083,7 +7271,7 @@ func (x *RestoreTarget) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreTarget.ProtoReflect.Descriptor instead.
 func (*RestoreTarget) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{77}
+	return file_concur_admin_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *RestoreTarget) GetCreation() *CreateNamespaceRequest {
@@ -7127,7 +7315,7 @@ type PlanRestoreResponse struct {
 
 func (x *PlanRestoreResponse) Reset() {
 	*x = PlanRestoreResponse{}
-	mi := &file_concur_admin_proto_msgTypes[78]
+	mi := &file_concur_admin_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7139,7 +7327,7 @@ func (x *PlanRestoreResponse) String() string {
 func (*PlanRestoreResponse) ProtoMessage() {}
 
 func (x *PlanRestoreResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[78]
+	mi := &file_concur_admin_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7152,7 +7340,7 @@ func (x *PlanRestoreResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanRestoreResponse.ProtoReflect.Descriptor instead.
 func (*PlanRestoreResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{78}
+	return file_concur_admin_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *PlanRestoreResponse) GetId() uint64 {
@@ -7188,7 +7376,7 @@ type RestoreNamespaceRequest struct {
 
 func (x *RestoreNamespaceRequest) Reset() {
 	*x = RestoreNamespaceRequest{}
-	mi := &file_concur_admin_proto_msgTypes[79]
+	mi := &file_concur_admin_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7200,7 +7388,7 @@ func (x *RestoreNamespaceRequest) String() string {
 func (*RestoreNamespaceRequest) ProtoMessage() {}
 
 func (x *RestoreNamespaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[79]
+	mi := &file_concur_admin_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7213,7 +7401,7 @@ func (x *RestoreNamespaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreNamespaceRequest.ProtoReflect.Descriptor instead.
 func (*RestoreNamespaceRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{79}
+	return file_concur_admin_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *RestoreNamespaceRequest) GetTarget() *RestoreTarget {
@@ -7239,7 +7427,7 @@ type GetRestoreRequest struct {
 
 func (x *GetRestoreRequest) Reset() {
 	*x = GetRestoreRequest{}
-	mi := &file_concur_admin_proto_msgTypes[80]
+	mi := &file_concur_admin_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7251,7 +7439,7 @@ func (x *GetRestoreRequest) String() string {
 func (*GetRestoreRequest) ProtoMessage() {}
 
 func (x *GetRestoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[80]
+	mi := &file_concur_admin_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7264,7 +7452,7 @@ func (x *GetRestoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRestoreRequest.ProtoReflect.Descriptor instead.
 func (*GetRestoreRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{80}
+	return file_concur_admin_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *GetRestoreRequest) GetId() uint64 {
@@ -7286,7 +7474,7 @@ type RestoreProgress struct {
 
 func (x *RestoreProgress) Reset() {
 	*x = RestoreProgress{}
-	mi := &file_concur_admin_proto_msgTypes[81]
+	mi := &file_concur_admin_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7298,7 +7486,7 @@ func (x *RestoreProgress) String() string {
 func (*RestoreProgress) ProtoMessage() {}
 
 func (x *RestoreProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[81]
+	mi := &file_concur_admin_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7311,7 +7499,7 @@ func (x *RestoreProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreProgress.ProtoReflect.Descriptor instead.
 func (*RestoreProgress) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{81}
+	return file_concur_admin_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *RestoreProgress) GetDone() bool {
@@ -7340,7 +7528,7 @@ type SavedOperator struct {
 
 func (x *SavedOperator) Reset() {
 	*x = SavedOperator{}
-	mi := &file_concur_admin_proto_msgTypes[82]
+	mi := &file_concur_admin_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7352,7 +7540,7 @@ func (x *SavedOperator) String() string {
 func (*SavedOperator) ProtoMessage() {}
 
 func (x *SavedOperator) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[82]
+	mi := &file_concur_admin_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7365,7 +7553,7 @@ func (x *SavedOperator) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SavedOperator.ProtoReflect.Descriptor instead.
 func (*SavedOperator) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{82}
+	return file_concur_admin_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *SavedOperator) GetName() string {
@@ -7398,7 +7586,7 @@ type SavedOperators struct {
 
 func (x *SavedOperators) Reset() {
 	*x = SavedOperators{}
-	mi := &file_concur_admin_proto_msgTypes[83]
+	mi := &file_concur_admin_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7410,7 +7598,7 @@ func (x *SavedOperators) String() string {
 func (*SavedOperators) ProtoMessage() {}
 
 func (x *SavedOperators) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[83]
+	mi := &file_concur_admin_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7423,7 +7611,7 @@ func (x *SavedOperators) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SavedOperators.ProtoReflect.Descriptor instead.
 func (*SavedOperators) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{83}
+	return file_concur_admin_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *SavedOperators) GetOperators() []*SavedOperator {
@@ -7441,7 +7629,7 @@ type ListOperatorsRequest struct {
 
 func (x *ListOperatorsRequest) Reset() {
 	*x = ListOperatorsRequest{}
-	mi := &file_concur_admin_proto_msgTypes[84]
+	mi := &file_concur_admin_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7453,7 +7641,7 @@ func (x *ListOperatorsRequest) String() string {
 func (*ListOperatorsRequest) ProtoMessage() {}
 
 func (x *ListOperatorsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[84]
+	mi := &file_concur_admin_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7466,7 +7654,7 @@ func (x *ListOperatorsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListOperatorsRequest.ProtoReflect.Descriptor instead.
 func (*ListOperatorsRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{84}
+	return file_concur_admin_proto_rawDescGZIP(), []int{85}
 }
 
 type ListOperatorsResponse struct {
@@ -7484,7 +7672,7 @@ type ListOperatorsResponse struct {
 
 func (x *ListOperatorsResponse) Reset() {
 	*x = ListOperatorsResponse{}
-	mi := &file_concur_admin_proto_msgTypes[85]
+	mi := &file_concur_admin_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7496,7 +7684,7 @@ func (x *ListOperatorsResponse) String() string {
 func (*ListOperatorsResponse) ProtoMessage() {}
 
 func (x *ListOperatorsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[85]
+	mi := &file_concur_admin_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7509,7 +7697,7 @@ func (x *ListOperatorsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListOperatorsResponse.ProtoReflect.Descriptor instead.
 func (*ListOperatorsResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{85}
+	return file_concur_admin_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *ListOperatorsResponse) GetOperators() []*Operator {
@@ -7553,7 +7741,7 @@ type AddOperatorRequest struct {
 
 func (x *AddOperatorRequest) Reset() {
 	*x = AddOperatorRequest{}
-	mi := &file_concur_admin_proto_msgTypes[86]
+	mi := &file_concur_admin_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7565,7 +7753,7 @@ func (x *AddOperatorRequest) String() string {
 func (*AddOperatorRequest) ProtoMessage() {}
 
 func (x *AddOperatorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[86]
+	mi := &file_concur_admin_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7578,7 +7766,7 @@ func (x *AddOperatorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddOperatorRequest.ProtoReflect.Descriptor instead.
 func (*AddOperatorRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{86}
+	return file_concur_admin_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *AddOperatorRequest) GetName() string {
@@ -7617,7 +7805,7 @@ type AddOperatorResponse struct {
 
 func (x *AddOperatorResponse) Reset() {
 	*x = AddOperatorResponse{}
-	mi := &file_concur_admin_proto_msgTypes[87]
+	mi := &file_concur_admin_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7629,7 +7817,7 @@ func (x *AddOperatorResponse) String() string {
 func (*AddOperatorResponse) ProtoMessage() {}
 
 func (x *AddOperatorResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[87]
+	mi := &file_concur_admin_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7642,7 +7830,7 @@ func (x *AddOperatorResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddOperatorResponse.ProtoReflect.Descriptor instead.
 func (*AddOperatorResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{87}
+	return file_concur_admin_proto_rawDescGZIP(), []int{88}
 }
 
 // A field that is not set keeps its value.
@@ -7658,7 +7846,7 @@ type UpdateOperatorRequest struct {
 
 func (x *UpdateOperatorRequest) Reset() {
 	*x = UpdateOperatorRequest{}
-	mi := &file_concur_admin_proto_msgTypes[88]
+	mi := &file_concur_admin_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7670,7 +7858,7 @@ func (x *UpdateOperatorRequest) String() string {
 func (*UpdateOperatorRequest) ProtoMessage() {}
 
 func (x *UpdateOperatorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[88]
+	mi := &file_concur_admin_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7683,7 +7871,7 @@ func (x *UpdateOperatorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateOperatorRequest.ProtoReflect.Descriptor instead.
 func (*UpdateOperatorRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{88}
+	return file_concur_admin_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *UpdateOperatorRequest) GetName() string {
@@ -7722,7 +7910,7 @@ type UpdateOperatorResponse struct {
 
 func (x *UpdateOperatorResponse) Reset() {
 	*x = UpdateOperatorResponse{}
-	mi := &file_concur_admin_proto_msgTypes[89]
+	mi := &file_concur_admin_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7734,7 +7922,7 @@ func (x *UpdateOperatorResponse) String() string {
 func (*UpdateOperatorResponse) ProtoMessage() {}
 
 func (x *UpdateOperatorResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[89]
+	mi := &file_concur_admin_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7747,7 +7935,7 @@ func (x *UpdateOperatorResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateOperatorResponse.ProtoReflect.Descriptor instead.
 func (*UpdateOperatorResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{89}
+	return file_concur_admin_proto_rawDescGZIP(), []int{90}
 }
 
 type RemoveOperatorRequest struct {
@@ -7759,7 +7947,7 @@ type RemoveOperatorRequest struct {
 
 func (x *RemoveOperatorRequest) Reset() {
 	*x = RemoveOperatorRequest{}
-	mi := &file_concur_admin_proto_msgTypes[90]
+	mi := &file_concur_admin_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7771,7 +7959,7 @@ func (x *RemoveOperatorRequest) String() string {
 func (*RemoveOperatorRequest) ProtoMessage() {}
 
 func (x *RemoveOperatorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[90]
+	mi := &file_concur_admin_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7784,7 +7972,7 @@ func (x *RemoveOperatorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveOperatorRequest.ProtoReflect.Descriptor instead.
 func (*RemoveOperatorRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{90}
+	return file_concur_admin_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *RemoveOperatorRequest) GetName() string {
@@ -7802,7 +7990,7 @@ type RemoveOperatorResponse struct {
 
 func (x *RemoveOperatorResponse) Reset() {
 	*x = RemoveOperatorResponse{}
-	mi := &file_concur_admin_proto_msgTypes[91]
+	mi := &file_concur_admin_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7814,7 +8002,7 @@ func (x *RemoveOperatorResponse) String() string {
 func (*RemoveOperatorResponse) ProtoMessage() {}
 
 func (x *RemoveOperatorResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[91]
+	mi := &file_concur_admin_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7827,7 +8015,7 @@ func (x *RemoveOperatorResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveOperatorResponse.ProtoReflect.Descriptor instead.
 func (*RemoveOperatorResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{91}
+	return file_concur_admin_proto_rawDescGZIP(), []int{92}
 }
 
 type SetStrictAccessRequest struct {
@@ -7840,7 +8028,7 @@ type SetStrictAccessRequest struct {
 
 func (x *SetStrictAccessRequest) Reset() {
 	*x = SetStrictAccessRequest{}
-	mi := &file_concur_admin_proto_msgTypes[92]
+	mi := &file_concur_admin_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7852,7 +8040,7 @@ func (x *SetStrictAccessRequest) String() string {
 func (*SetStrictAccessRequest) ProtoMessage() {}
 
 func (x *SetStrictAccessRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[92]
+	mi := &file_concur_admin_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7865,7 +8053,7 @@ func (x *SetStrictAccessRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetStrictAccessRequest.ProtoReflect.Descriptor instead.
 func (*SetStrictAccessRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{92}
+	return file_concur_admin_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *SetStrictAccessRequest) GetGraceSeconds() uint32 {
@@ -7883,7 +8071,7 @@ type SetStrictAccessResponse struct {
 
 func (x *SetStrictAccessResponse) Reset() {
 	*x = SetStrictAccessResponse{}
-	mi := &file_concur_admin_proto_msgTypes[93]
+	mi := &file_concur_admin_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7895,7 +8083,7 @@ func (x *SetStrictAccessResponse) String() string {
 func (*SetStrictAccessResponse) ProtoMessage() {}
 
 func (x *SetStrictAccessResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[93]
+	mi := &file_concur_admin_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7908,7 +8096,7 @@ func (x *SetStrictAccessResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetStrictAccessResponse.ProtoReflect.Descriptor instead.
 func (*SetStrictAccessResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{93}
+	return file_concur_admin_proto_rawDescGZIP(), []int{94}
 }
 
 type ExportUsersRequest struct {
@@ -7920,7 +8108,7 @@ type ExportUsersRequest struct {
 
 func (x *ExportUsersRequest) Reset() {
 	*x = ExportUsersRequest{}
-	mi := &file_concur_admin_proto_msgTypes[94]
+	mi := &file_concur_admin_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7932,7 +8120,7 @@ func (x *ExportUsersRequest) String() string {
 func (*ExportUsersRequest) ProtoMessage() {}
 
 func (x *ExportUsersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[94]
+	mi := &file_concur_admin_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7945,7 +8133,7 @@ func (x *ExportUsersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportUsersRequest.ProtoReflect.Descriptor instead.
 func (*ExportUsersRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{94}
+	return file_concur_admin_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *ExportUsersRequest) GetNamespace() string {
@@ -7966,7 +8154,7 @@ type ExportUsersResponse struct {
 
 func (x *ExportUsersResponse) Reset() {
 	*x = ExportUsersResponse{}
-	mi := &file_concur_admin_proto_msgTypes[95]
+	mi := &file_concur_admin_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7978,7 +8166,7 @@ func (x *ExportUsersResponse) String() string {
 func (*ExportUsersResponse) ProtoMessage() {}
 
 func (x *ExportUsersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[95]
+	mi := &file_concur_admin_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7991,7 +8179,7 @@ func (x *ExportUsersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportUsersResponse.ProtoReflect.Descriptor instead.
 func (*ExportUsersResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{95}
+	return file_concur_admin_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *ExportUsersResponse) GetAuthEnabled() bool {
@@ -8027,7 +8215,7 @@ type StoreUser struct {
 
 func (x *StoreUser) Reset() {
 	*x = StoreUser{}
-	mi := &file_concur_admin_proto_msgTypes[96]
+	mi := &file_concur_admin_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8039,7 +8227,7 @@ func (x *StoreUser) String() string {
 func (*StoreUser) ProtoMessage() {}
 
 func (x *StoreUser) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[96]
+	mi := &file_concur_admin_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8052,7 +8240,7 @@ func (x *StoreUser) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreUser.ProtoReflect.Descriptor instead.
 func (*StoreUser) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{96}
+	return file_concur_admin_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *StoreUser) GetName() string {
@@ -8093,7 +8281,7 @@ type StoreRole struct {
 
 func (x *StoreRole) Reset() {
 	*x = StoreRole{}
-	mi := &file_concur_admin_proto_msgTypes[97]
+	mi := &file_concur_admin_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8105,7 +8293,7 @@ func (x *StoreRole) String() string {
 func (*StoreRole) ProtoMessage() {}
 
 func (x *StoreRole) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[97]
+	mi := &file_concur_admin_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8118,7 +8306,7 @@ func (x *StoreRole) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreRole.ProtoReflect.Descriptor instead.
 func (*StoreRole) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{97}
+	return file_concur_admin_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *StoreRole) GetName() string {
@@ -8147,7 +8335,7 @@ type KeyPermission struct {
 
 func (x *KeyPermission) Reset() {
 	*x = KeyPermission{}
-	mi := &file_concur_admin_proto_msgTypes[98]
+	mi := &file_concur_admin_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8159,7 +8347,7 @@ func (x *KeyPermission) String() string {
 func (*KeyPermission) ProtoMessage() {}
 
 func (x *KeyPermission) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[98]
+	mi := &file_concur_admin_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8172,7 +8360,7 @@ func (x *KeyPermission) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyPermission.ProtoReflect.Descriptor instead.
 func (*KeyPermission) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{98}
+	return file_concur_admin_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *KeyPermission) GetKey() []byte {
@@ -8213,7 +8401,7 @@ type HashPasswordRequest struct {
 
 func (x *HashPasswordRequest) Reset() {
 	*x = HashPasswordRequest{}
-	mi := &file_concur_admin_proto_msgTypes[99]
+	mi := &file_concur_admin_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8225,7 +8413,7 @@ func (x *HashPasswordRequest) String() string {
 func (*HashPasswordRequest) ProtoMessage() {}
 
 func (x *HashPasswordRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[99]
+	mi := &file_concur_admin_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8238,7 +8426,7 @@ func (x *HashPasswordRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HashPasswordRequest.ProtoReflect.Descriptor instead.
 func (*HashPasswordRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{99}
+	return file_concur_admin_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *HashPasswordRequest) GetNamespace() string {
@@ -8264,7 +8452,7 @@ type HashPasswordResponse struct {
 
 func (x *HashPasswordResponse) Reset() {
 	*x = HashPasswordResponse{}
-	mi := &file_concur_admin_proto_msgTypes[100]
+	mi := &file_concur_admin_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8276,7 +8464,7 @@ func (x *HashPasswordResponse) String() string {
 func (*HashPasswordResponse) ProtoMessage() {}
 
 func (x *HashPasswordResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[100]
+	mi := &file_concur_admin_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8289,7 +8477,7 @@ func (x *HashPasswordResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HashPasswordResponse.ProtoReflect.Descriptor instead.
 func (*HashPasswordResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{100}
+	return file_concur_admin_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *HashPasswordResponse) GetPasswordHash() []byte {
@@ -8308,7 +8496,7 @@ type ConvertRootPasswordRequest struct {
 
 func (x *ConvertRootPasswordRequest) Reset() {
 	*x = ConvertRootPasswordRequest{}
-	mi := &file_concur_admin_proto_msgTypes[101]
+	mi := &file_concur_admin_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8320,7 +8508,7 @@ func (x *ConvertRootPasswordRequest) String() string {
 func (*ConvertRootPasswordRequest) ProtoMessage() {}
 
 func (x *ConvertRootPasswordRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[101]
+	mi := &file_concur_admin_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8333,7 +8521,7 @@ func (x *ConvertRootPasswordRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConvertRootPasswordRequest.ProtoReflect.Descriptor instead.
 func (*ConvertRootPasswordRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{101}
+	return file_concur_admin_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *ConvertRootPasswordRequest) GetNamespace() string {
@@ -8353,7 +8541,7 @@ type ConvertRootPasswordResponse struct {
 
 func (x *ConvertRootPasswordResponse) Reset() {
 	*x = ConvertRootPasswordResponse{}
-	mi := &file_concur_admin_proto_msgTypes[102]
+	mi := &file_concur_admin_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8365,7 +8553,7 @@ func (x *ConvertRootPasswordResponse) String() string {
 func (*ConvertRootPasswordResponse) ProtoMessage() {}
 
 func (x *ConvertRootPasswordResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[102]
+	mi := &file_concur_admin_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8378,7 +8566,7 @@ func (x *ConvertRootPasswordResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConvertRootPasswordResponse.ProtoReflect.Descriptor instead.
 func (*ConvertRootPasswordResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{102}
+	return file_concur_admin_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *ConvertRootPasswordResponse) GetConverted() bool {
@@ -8397,7 +8585,7 @@ type LocateKeyspaceRequest struct {
 
 func (x *LocateKeyspaceRequest) Reset() {
 	*x = LocateKeyspaceRequest{}
-	mi := &file_concur_admin_proto_msgTypes[103]
+	mi := &file_concur_admin_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8409,7 +8597,7 @@ func (x *LocateKeyspaceRequest) String() string {
 func (*LocateKeyspaceRequest) ProtoMessage() {}
 
 func (x *LocateKeyspaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[103]
+	mi := &file_concur_admin_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8422,7 +8610,7 @@ func (x *LocateKeyspaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LocateKeyspaceRequest.ProtoReflect.Descriptor instead.
 func (*LocateKeyspaceRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{103}
+	return file_concur_admin_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *LocateKeyspaceRequest) GetKeyspace() string {
@@ -8448,7 +8636,7 @@ type LocateKeyspaceResponse struct {
 
 func (x *LocateKeyspaceResponse) Reset() {
 	*x = LocateKeyspaceResponse{}
-	mi := &file_concur_admin_proto_msgTypes[104]
+	mi := &file_concur_admin_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8460,7 +8648,7 @@ func (x *LocateKeyspaceResponse) String() string {
 func (*LocateKeyspaceResponse) ProtoMessage() {}
 
 func (x *LocateKeyspaceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[104]
+	mi := &file_concur_admin_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8473,7 +8661,7 @@ func (x *LocateKeyspaceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LocateKeyspaceResponse.ProtoReflect.Descriptor instead.
 func (*LocateKeyspaceResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{104}
+	return file_concur_admin_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *LocateKeyspaceResponse) GetKeyspace() string {
@@ -8524,7 +8712,7 @@ type RouteLocation struct {
 
 func (x *RouteLocation) Reset() {
 	*x = RouteLocation{}
-	mi := &file_concur_admin_proto_msgTypes[105]
+	mi := &file_concur_admin_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8536,7 +8724,7 @@ func (x *RouteLocation) String() string {
 func (*RouteLocation) ProtoMessage() {}
 
 func (x *RouteLocation) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[105]
+	mi := &file_concur_admin_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8549,7 +8737,7 @@ func (x *RouteLocation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteLocation.ProtoReflect.Descriptor instead.
 func (*RouteLocation) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{105}
+	return file_concur_admin_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *RouteLocation) GetPrefix() []byte {
@@ -8576,7 +8764,7 @@ type Keyspace struct {
 
 func (x *Keyspace) Reset() {
 	*x = Keyspace{}
-	mi := &file_concur_admin_proto_msgTypes[106]
+	mi := &file_concur_admin_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8588,7 +8776,7 @@ func (x *Keyspace) String() string {
 func (*Keyspace) ProtoMessage() {}
 
 func (x *Keyspace) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[106]
+	mi := &file_concur_admin_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8601,7 +8789,7 @@ func (x *Keyspace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Keyspace.ProtoReflect.Descriptor instead.
 func (*Keyspace) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{106}
+	return file_concur_admin_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *Keyspace) GetName() string {
@@ -8634,7 +8822,7 @@ type Route struct {
 
 func (x *Route) Reset() {
 	*x = Route{}
-	mi := &file_concur_admin_proto_msgTypes[107]
+	mi := &file_concur_admin_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8646,7 +8834,7 @@ func (x *Route) String() string {
 func (*Route) ProtoMessage() {}
 
 func (x *Route) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[107]
+	mi := &file_concur_admin_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8659,7 +8847,7 @@ func (x *Route) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Route.ProtoReflect.Descriptor instead.
 func (*Route) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{107}
+	return file_concur_admin_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *Route) GetPrefix() []byte {
@@ -8717,7 +8905,7 @@ type KeyspaceResponse struct {
 
 func (x *KeyspaceResponse) Reset() {
 	*x = KeyspaceResponse{}
-	mi := &file_concur_admin_proto_msgTypes[108]
+	mi := &file_concur_admin_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8729,7 +8917,7 @@ func (x *KeyspaceResponse) String() string {
 func (*KeyspaceResponse) ProtoMessage() {}
 
 func (x *KeyspaceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[108]
+	mi := &file_concur_admin_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8742,7 +8930,7 @@ func (x *KeyspaceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyspaceResponse.ProtoReflect.Descriptor instead.
 func (*KeyspaceResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{108}
+	return file_concur_admin_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *KeyspaceResponse) GetKeyspace() *Keyspace {
@@ -8778,7 +8966,7 @@ type CreateKeyspaceRequest struct {
 
 func (x *CreateKeyspaceRequest) Reset() {
 	*x = CreateKeyspaceRequest{}
-	mi := &file_concur_admin_proto_msgTypes[109]
+	mi := &file_concur_admin_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8790,7 +8978,7 @@ func (x *CreateKeyspaceRequest) String() string {
 func (*CreateKeyspaceRequest) ProtoMessage() {}
 
 func (x *CreateKeyspaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[109]
+	mi := &file_concur_admin_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8803,7 +8991,7 @@ func (x *CreateKeyspaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateKeyspaceRequest.ProtoReflect.Descriptor instead.
 func (*CreateKeyspaceRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{109}
+	return file_concur_admin_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *CreateKeyspaceRequest) GetName() string {
@@ -8850,7 +9038,7 @@ type AddRouteRequest struct {
 
 func (x *AddRouteRequest) Reset() {
 	*x = AddRouteRequest{}
-	mi := &file_concur_admin_proto_msgTypes[110]
+	mi := &file_concur_admin_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8862,7 +9050,7 @@ func (x *AddRouteRequest) String() string {
 func (*AddRouteRequest) ProtoMessage() {}
 
 func (x *AddRouteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[110]
+	mi := &file_concur_admin_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8875,7 +9063,7 @@ func (x *AddRouteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddRouteRequest.ProtoReflect.Descriptor instead.
 func (*AddRouteRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{110}
+	return file_concur_admin_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *AddRouteRequest) GetName() string {
@@ -8971,13 +9159,15 @@ type UpdateKeyspaceRequest struct {
 	Update         *UpdateNamespaceRequest `protobuf:"bytes,3,opt,name=update,proto3" json:"update,omitempty"`
 	DryRun         bool                    `protobuf:"varint,4,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
 	IncludeCluster bool                    `protobuf:"varint,5,opt,name=include_cluster,json=includeCluster,proto3" json:"include_cluster,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// See `Cluster.intent_id`.
+	IntentId      *uint64 `protobuf:"varint,6,opt,name=intent_id,json=intentId,proto3,oneof" json:"intent_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *UpdateKeyspaceRequest) Reset() {
 	*x = UpdateKeyspaceRequest{}
-	mi := &file_concur_admin_proto_msgTypes[111]
+	mi := &file_concur_admin_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8989,7 +9179,7 @@ func (x *UpdateKeyspaceRequest) String() string {
 func (*UpdateKeyspaceRequest) ProtoMessage() {}
 
 func (x *UpdateKeyspaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[111]
+	mi := &file_concur_admin_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9002,7 +9192,7 @@ func (x *UpdateKeyspaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateKeyspaceRequest.ProtoReflect.Descriptor instead.
 func (*UpdateKeyspaceRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{111}
+	return file_concur_admin_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *UpdateKeyspaceRequest) GetName() string {
@@ -9040,6 +9230,13 @@ func (x *UpdateKeyspaceRequest) GetIncludeCluster() bool {
 	return false
 }
 
+func (x *UpdateKeyspaceRequest) GetIntentId() uint64 {
+	if x != nil && x.IntentId != nil {
+		return *x.IntentId
+	}
+	return 0
+}
+
 type RemoveRouteRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -9055,7 +9252,7 @@ type RemoveRouteRequest struct {
 
 func (x *RemoveRouteRequest) Reset() {
 	*x = RemoveRouteRequest{}
-	mi := &file_concur_admin_proto_msgTypes[112]
+	mi := &file_concur_admin_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9067,7 +9264,7 @@ func (x *RemoveRouteRequest) String() string {
 func (*RemoveRouteRequest) ProtoMessage() {}
 
 func (x *RemoveRouteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[112]
+	mi := &file_concur_admin_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9080,7 +9277,7 @@ func (x *RemoveRouteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveRouteRequest.ProtoReflect.Descriptor instead.
 func (*RemoveRouteRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{112}
+	return file_concur_admin_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *RemoveRouteRequest) GetName() string {
@@ -9131,7 +9328,7 @@ type RemoveKeyspaceRequest struct {
 
 func (x *RemoveKeyspaceRequest) Reset() {
 	*x = RemoveKeyspaceRequest{}
-	mi := &file_concur_admin_proto_msgTypes[113]
+	mi := &file_concur_admin_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9143,7 +9340,7 @@ func (x *RemoveKeyspaceRequest) String() string {
 func (*RemoveKeyspaceRequest) ProtoMessage() {}
 
 func (x *RemoveKeyspaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[113]
+	mi := &file_concur_admin_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9156,7 +9353,7 @@ func (x *RemoveKeyspaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveKeyspaceRequest.ProtoReflect.Descriptor instead.
 func (*RemoveKeyspaceRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{113}
+	return file_concur_admin_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *RemoveKeyspaceRequest) GetName() string {
@@ -9204,7 +9401,7 @@ type UsageRequest struct {
 
 func (x *UsageRequest) Reset() {
 	*x = UsageRequest{}
-	mi := &file_concur_admin_proto_msgTypes[114]
+	mi := &file_concur_admin_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9216,7 +9413,7 @@ func (x *UsageRequest) String() string {
 func (*UsageRequest) ProtoMessage() {}
 
 func (x *UsageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[114]
+	mi := &file_concur_admin_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9229,7 +9426,7 @@ func (x *UsageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageRequest.ProtoReflect.Descriptor instead.
 func (*UsageRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{114}
+	return file_concur_admin_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *UsageRequest) GetNamespace() string {
@@ -9283,7 +9480,7 @@ type UsageResponse struct {
 
 func (x *UsageResponse) Reset() {
 	*x = UsageResponse{}
-	mi := &file_concur_admin_proto_msgTypes[115]
+	mi := &file_concur_admin_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9295,7 +9492,7 @@ func (x *UsageResponse) String() string {
 func (*UsageResponse) ProtoMessage() {}
 
 func (x *UsageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[115]
+	mi := &file_concur_admin_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9308,7 +9505,7 @@ func (x *UsageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageResponse.ProtoReflect.Descriptor instead.
 func (*UsageResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{115}
+	return file_concur_admin_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *UsageResponse) GetGroups() []*UsageGroup {
@@ -9354,7 +9551,7 @@ type UsageGroup struct {
 
 func (x *UsageGroup) Reset() {
 	*x = UsageGroup{}
-	mi := &file_concur_admin_proto_msgTypes[116]
+	mi := &file_concur_admin_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9366,7 +9563,7 @@ func (x *UsageGroup) String() string {
 func (*UsageGroup) ProtoMessage() {}
 
 func (x *UsageGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[116]
+	mi := &file_concur_admin_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9379,7 +9576,7 @@ func (x *UsageGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageGroup.ProtoReflect.Descriptor instead.
 func (*UsageGroup) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{116}
+	return file_concur_admin_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *UsageGroup) GetPrefix() []byte {
@@ -9427,7 +9624,7 @@ type RequestsRequest struct {
 
 func (x *RequestsRequest) Reset() {
 	*x = RequestsRequest{}
-	mi := &file_concur_admin_proto_msgTypes[117]
+	mi := &file_concur_admin_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9439,7 +9636,7 @@ func (x *RequestsRequest) String() string {
 func (*RequestsRequest) ProtoMessage() {}
 
 func (x *RequestsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[117]
+	mi := &file_concur_admin_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9452,7 +9649,7 @@ func (x *RequestsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RequestsRequest.ProtoReflect.Descriptor instead.
 func (*RequestsRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{117}
+	return file_concur_admin_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *RequestsRequest) GetNamespace() string {
@@ -9512,7 +9709,7 @@ type RequestsResponse struct {
 
 func (x *RequestsResponse) Reset() {
 	*x = RequestsResponse{}
-	mi := &file_concur_admin_proto_msgTypes[118]
+	mi := &file_concur_admin_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9524,7 +9721,7 @@ func (x *RequestsResponse) String() string {
 func (*RequestsResponse) ProtoMessage() {}
 
 func (x *RequestsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[118]
+	mi := &file_concur_admin_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9537,7 +9734,7 @@ func (x *RequestsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RequestsResponse.ProtoReflect.Descriptor instead.
 func (*RequestsResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{118}
+	return file_concur_admin_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *RequestsResponse) GetRecords() []*RequestRecord {
@@ -9615,7 +9812,7 @@ type RequestRecord struct {
 
 func (x *RequestRecord) Reset() {
 	*x = RequestRecord{}
-	mi := &file_concur_admin_proto_msgTypes[119]
+	mi := &file_concur_admin_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9627,7 +9824,7 @@ func (x *RequestRecord) String() string {
 func (*RequestRecord) ProtoMessage() {}
 
 func (x *RequestRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[119]
+	mi := &file_concur_admin_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9640,7 +9837,7 @@ func (x *RequestRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RequestRecord.ProtoReflect.Descriptor instead.
 func (*RequestRecord) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{119}
+	return file_concur_admin_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *RequestRecord) GetNumber() uint64 {
@@ -9811,7 +10008,7 @@ type KeyOperation struct {
 
 func (x *KeyOperation) Reset() {
 	*x = KeyOperation{}
-	mi := &file_concur_admin_proto_msgTypes[120]
+	mi := &file_concur_admin_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9823,7 +10020,7 @@ func (x *KeyOperation) String() string {
 func (*KeyOperation) ProtoMessage() {}
 
 func (x *KeyOperation) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[120]
+	mi := &file_concur_admin_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9836,7 +10033,7 @@ func (x *KeyOperation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyOperation.ProtoReflect.Descriptor instead.
 func (*KeyOperation) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{120}
+	return file_concur_admin_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *KeyOperation) GetAction() string {
@@ -9911,7 +10108,7 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\vdescription\x18\x01 \x01(\tR\vdescription\x12\x18\n" +
 	"\acommand\x18\x02 \x03(\tR\acommand\x12\x1c\n" +
 	"\tcondition\x18\x03 \x01(\tR\tcondition\x12%\n" +
-	"\x0eis_destructive\x18\x04 \x01(\bR\risDestructive\"\xdc\x02\n" +
+	"\x0eis_destructive\x18\x04 \x01(\bR\risDestructive\"\x8e\x04\n" +
 	"\n" +
 	"NodeStatus\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
@@ -9921,7 +10118,13 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\aversion\x18\x05 \x01(\tR\aversion\x12:\n" +
 	"\breplicas\x18\x06 \x03(\v2\x1e.concur.admin.v1.ReplicaStatusR\breplicas\x124\n" +
 	"\bfindings\x18\a \x03(\v2\x18.concur.admin.v1.FindingR\bfindings\x12I\n" +
-	"\x10removed_replicas\x18\b \x03(\v2\x1e.concur.admin.v1.ReplicaStatusR\x0fremovedReplicas\"\x9c\x06\n" +
+	"\x10removed_replicas\x18\b \x03(\v2\x1e.concur.admin.v1.ReplicaStatusR\x0fremovedReplicas\x12E\n" +
+	"\bsettings\x18\t \x03(\v2).concur.admin.v1.NodeStatus.SettingsEntryR\bsettings\x12,\n" +
+	"\x12has_unapplied_file\x18\n" +
+	" \x01(\bR\x10hasUnappliedFile\x1a;\n" +
+	"\rSettingsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x9c\x06\n" +
 	"\rReplicaStatus\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12!\n" +
 	"\fnamespace_id\x18\x02 \x01(\x04R\vnamespaceId\x12\x19\n" +
@@ -9983,7 +10186,7 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\x10COPIED_ROOT_HASH\x10\f\"\x13\n" +
 	"\x11GetClusterRequest\"+\n" +
 	"\x10BootstrapRequest\x12\x17\n" +
-	"\adry_run\x18\x01 \x01(\bR\x06dryRun\"\xc8\x04\n" +
+	"\adry_run\x18\x01 \x01(\bR\x06dryRun\"\xd0\x05\n" +
 	"\aCluster\x12#\n" +
 	"\rhas_directory\x18\x01 \x01(\bR\fhasDirectory\x12\x19\n" +
 	"\bis_stale\x18\x02 \x01(\bR\aisStale\x121\n" +
@@ -9998,7 +10201,10 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\x10directory_change\x18\t \x01(\tH\x01R\x0fdirectoryChange\x88\x01\x01\x12=\n" +
 	"\vsuccessions\x18\n" +
 	" \x03(\v2\x1b.concur.admin.v1.SuccessionR\vsuccessions\x127\n" +
-	"\tkeyspaces\x18\v \x03(\v2\x19.concur.admin.v1.KeyspaceR\tkeyspacesB\x10\n" +
+	"\tkeyspaces\x18\v \x03(\v2\x19.concur.admin.v1.KeyspaceR\tkeyspaces\x12#\n" +
+	"\rfeature_level\x18\f \x01(\rR\ffeatureLevel\x12\x1b\n" +
+	"\tintent_id\x18\r \x01(\x04R\bintentId\x12D\n" +
+	"\x10default_settings\x18\x0e \x01(\v2\x19.concur.admin.v1.SettingsR\x0fdefaultSettingsB\x10\n" +
 	"\x0e_planner_pauseB\x13\n" +
 	"\x11_directory_change\"\xc5\x01\n" +
 	"\n" +
@@ -10048,13 +10254,16 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\x12ListRegionsRequest\"c\n" +
 	"\x13ListRegionsResponse\x121\n" +
 	"\aregions\x18\x01 \x03(\v2\x17.concur.admin.v1.RegionR\aregions\x12\x19\n" +
-	"\bis_stale\x18\x02 \x01(\bR\aisStale\"\xb1\x01\n" +
+	"\bis_stale\x18\x02 \x01(\bR\aisStale\"\xe1\x01\n" +
 	"\x10AddRegionRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12$\n" +
 	"\rjurisdictions\x18\x02 \x03(\tR\rjurisdictions\x12!\n" +
 	"\fskip_catalog\x18\x03 \x01(\bR\vskipCatalog\x12\x17\n" +
 	"\adry_run\x18\x04 \x01(\bR\x06dryRun\x12'\n" +
-	"\x0finclude_cluster\x18\x05 \x01(\bR\x0eincludeCluster\"u\n" +
+	"\x0finclude_cluster\x18\x05 \x01(\bR\x0eincludeCluster\x12 \n" +
+	"\tintent_id\x18\x06 \x01(\x04H\x00R\bintentId\x88\x01\x01B\f\n" +
+	"\n" +
+	"_intent_id\"u\n" +
 	"\x0eRegionResponse\x12/\n" +
 	"\x06region\x18\x01 \x01(\v2\x17.concur.admin.v1.RegionR\x06region\x122\n" +
 	"\acluster\x18\x02 \x01(\v2\x18.concur.admin.v1.ClusterR\acluster\"\xa1\x05\n" +
@@ -10120,7 +10329,7 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\fNodeResponse\x12)\n" +
 	"\x04node\x18\x01 \x01(\v2\x15.concur.admin.v1.NodeR\x04node\x128\n" +
 	"\toperation\x18\x02 \x01(\v2\x1a.concur.admin.v1.OperationR\toperation\x122\n" +
-	"\acluster\x18\x03 \x01(\v2\x18.concur.admin.v1.ClusterR\acluster\"\xe1\v\n" +
+	"\acluster\x18\x03 \x01(\v2\x18.concur.admin.v1.ClusterR\acluster\"\xe1\r\n" +
 	"\tNamespace\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\x04R\x02id\x126\n" +
@@ -10160,7 +10369,13 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\x0freplaced_voters\x18\x1f \x03(\tR\x0ereplacedVoters\x12 \n" +
 	"\ttxn_scope\x18( \x01(\tH\x06R\btxnScope\x88\x01\x01\x12/\n" +
 	"\x14is_txn_scope_pending\x18) \x01(\bR\x11isTxnScopePending\x12\x1f\n" +
-	"\bkeyspace\x18* \x01(\tH\aR\bkeyspace\x88\x01\x01\"Y\n" +
+	"\bkeyspace\x18* \x01(\tH\aR\bkeyspace\x88\x01\x01\x122\n" +
+	"\aquorums\x18+ \x01(\v2\x18.concur.admin.v1.QuorumsR\aquorums\x127\n" +
+	"\aweights\x18, \x03(\v2\x1d.concur.admin.v1.MemberWeightR\aweights\x12\x18\n" +
+	"\ajoining\x18- \x03(\tR\ajoining\x12#\n" +
+	"\rfeature_level\x18. \x01(\rR\ffeatureLevel\x12'\n" +
+	"\x10is_on_every_node\x18/ \x01(\bR\risOnEveryNode\x12)\n" +
+	"\x10preferred_voters\x180 \x03(\tR\x0fpreferredVoters\"Y\n" +
 	"\x05State\x12\x0f\n" +
 	"\vUNSPECIFIED\x10\x00\x12\f\n" +
 	"\bCREATING\x10\x01\x12\t\n" +
@@ -10183,7 +10398,10 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\f_source_nodeB\f\n" +
 	"\n" +
 	"_txn_scopeB\v\n" +
-	"\t_keyspace\" \n" +
+	"\t_keyspace\":\n" +
+	"\fMemberWeight\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
+	"\x06weight\x18\x02 \x01(\x04R\x06weight\" \n" +
 	"\bNameList\x12\x14\n" +
 	"\x05names\x18\x01 \x03(\tR\x05names\"\xec\x02\n" +
 	"\bSettings\x12$\n" +
@@ -10236,7 +10454,7 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\t_replicasB\n" +
 	"\n" +
 	"\b_surviveB\x0f\n" +
-	"\r_jurisdiction\"\x97\x04\n" +
+	"\r_jurisdiction\"\x8d\x05\n" +
 	"\x16UpdateNamespaceRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x13\n" +
 	"\x02id\x18\x02 \x01(\x04H\x00R\x02id\x88\x01\x01\x12\x1f\n" +
@@ -10252,12 +10470,16 @@ const file_concur_admin_proto_rawDesc = "" +
 	" \x01(\v2\x19.concur.admin.v1.NameListR\tobservers\x125\n" +
 	"\bsettings\x18\v \x01(\v2\x19.concur.admin.v1.SettingsR\bsettings\x12\x17\n" +
 	"\adry_run\x18\f \x01(\bR\x06dryRun\x12'\n" +
-	"\x0finclude_cluster\x18\r \x01(\bR\x0eincludeClusterB\x05\n" +
+	"\x0finclude_cluster\x18\r \x01(\bR\x0eincludeCluster\x12 \n" +
+	"\tintent_id\x18\x0e \x01(\x04H\x04R\bintentId\x88\x01\x01\x12D\n" +
+	"\x10preferred_voters\x18\x0f \x01(\v2\x19.concur.admin.v1.NameListR\x0fpreferredVotersB\x05\n" +
 	"\x03_idB\v\n" +
 	"\t_replicasB\n" +
 	"\n" +
 	"\b_surviveB\x0f\n" +
-	"\r_jurisdiction\"\xa0\x01\n" +
+	"\r_jurisdictionB\f\n" +
+	"\n" +
+	"_intent_id\"\xa0\x01\n" +
 	"\x16RemoveNamespaceRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x13\n" +
 	"\x02id\x18\x02 \x01(\x04H\x00R\x02id\x88\x01\x01\x12\x14\n" +
@@ -10292,12 +10514,15 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\x1aReleaseFormerCopiesRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x17\n" +
 	"\adry_run\x18\x02 \x01(\bR\x06dryRun\x12'\n" +
-	"\x0finclude_cluster\x18\x03 \x01(\bR\x0eincludeCluster\"\x88\x01\n" +
+	"\x0finclude_cluster\x18\x03 \x01(\bR\x0eincludeCluster\"\xb8\x01\n" +
 	"\x1aSetTransactionScopeRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05scope\x18\x02 \x01(\tR\x05scope\x12\x17\n" +
 	"\adry_run\x18\x03 \x01(\bR\x06dryRun\x12'\n" +
-	"\x0finclude_cluster\x18\x04 \x01(\bR\x0eincludeCluster\"\xbb\x01\n" +
+	"\x0finclude_cluster\x18\x04 \x01(\bR\x0eincludeCluster\x12 \n" +
+	"\tintent_id\x18\x05 \x01(\x04H\x00R\bintentId\x88\x01\x01B\f\n" +
+	"\n" +
+	"_intent_id\"\xbb\x01\n" +
 	"\x11NamespaceResponse\x128\n" +
 	"\tnamespace\x18\x01 \x01(\v2\x1a.concur.admin.v1.NamespaceR\tnamespace\x128\n" +
 	"\toperation\x18\x02 \x01(\v2\x1a.concur.admin.v1.OperationR\toperation\x122\n" +
@@ -10692,14 +10917,17 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\n" +
 	"\b_surviveB\x0f\n" +
 	"\r_jurisdictionB\x11\n" +
-	"\x0f_restored_shard\"\xd6\x01\n" +
+	"\x0f_restored_shard\"\x86\x02\n" +
 	"\x15UpdateKeyspaceRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1b\n" +
 	"\x06prefix\x18\x02 \x01(\fH\x00R\x06prefix\x88\x01\x01\x12?\n" +
 	"\x06update\x18\x03 \x01(\v2'.concur.admin.v1.UpdateNamespaceRequestR\x06update\x12\x17\n" +
 	"\adry_run\x18\x04 \x01(\bR\x06dryRun\x12'\n" +
-	"\x0finclude_cluster\x18\x05 \x01(\bR\x0eincludeClusterB\t\n" +
-	"\a_prefix\"\xa8\x01\n" +
+	"\x0finclude_cluster\x18\x05 \x01(\bR\x0eincludeCluster\x12 \n" +
+	"\tintent_id\x18\x06 \x01(\x04H\x01R\bintentId\x88\x01\x01B\t\n" +
+	"\a_prefixB\f\n" +
+	"\n" +
+	"_intent_id\"\xa8\x01\n" +
 	"\x12RemoveRouteRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1b\n" +
 	"\x06prefix\x18\x02 \x01(\fH\x00R\x06prefix\x88\x01\x01\x12\x14\n" +
@@ -10889,7 +11117,7 @@ func file_concur_admin_proto_rawDescGZIP() []byte {
 }
 
 var file_concur_admin_proto_enumTypes = make([]protoimpl.EnumInfo, 17)
-var file_concur_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 121)
+var file_concur_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 123)
 var file_concur_admin_proto_goTypes = []any{
 	(Severity)(0),                        // 0: concur.admin.v1.Severity
 	(NodeHealth)(0),                      // 1: concur.admin.v1.NodeHealth
@@ -10941,94 +11169,96 @@ var file_concur_admin_proto_goTypes = []any{
 	(*RemoveNodeRequest)(nil),            // 47: concur.admin.v1.RemoveNodeRequest
 	(*NodeResponse)(nil),                 // 48: concur.admin.v1.NodeResponse
 	(*Namespace)(nil),                    // 49: concur.admin.v1.Namespace
-	(*NameList)(nil),                     // 50: concur.admin.v1.NameList
-	(*Settings)(nil),                     // 51: concur.admin.v1.Settings
-	(*Outage)(nil),                       // 52: concur.admin.v1.Outage
-	(*ListNamespacesRequest)(nil),        // 53: concur.admin.v1.ListNamespacesRequest
-	(*ListNamespacesResponse)(nil),       // 54: concur.admin.v1.ListNamespacesResponse
-	(*GetNamespaceRequest)(nil),          // 55: concur.admin.v1.GetNamespaceRequest
-	(*GetNamespaceResponse)(nil),         // 56: concur.admin.v1.GetNamespaceResponse
-	(*CreateNamespaceRequest)(nil),       // 57: concur.admin.v1.CreateNamespaceRequest
-	(*UpdateNamespaceRequest)(nil),       // 58: concur.admin.v1.UpdateNamespaceRequest
-	(*RemoveNamespaceRequest)(nil),       // 59: concur.admin.v1.RemoveNamespaceRequest
-	(*CancelNamespaceChangeRequest)(nil), // 60: concur.admin.v1.CancelNamespaceChangeRequest
-	(*RecoverNamespaceRequest)(nil),      // 61: concur.admin.v1.RecoverNamespaceRequest
-	(*RecoverNamespaceResponse)(nil),     // 62: concur.admin.v1.RecoverNamespaceResponse
-	(*ReleaseFormerCopiesRequest)(nil),   // 63: concur.admin.v1.ReleaseFormerCopiesRequest
-	(*SetTransactionScopeRequest)(nil),   // 64: concur.admin.v1.SetTransactionScopeRequest
-	(*NamespaceResponse)(nil),            // 65: concur.admin.v1.NamespaceResponse
-	(*Configuration)(nil),                // 66: concur.admin.v1.Configuration
-	(*Member)(nil),                       // 67: concur.admin.v1.Member
-	(*Quorums)(nil),                      // 68: concur.admin.v1.Quorums
-	(*ListMembersRequest)(nil),           // 69: concur.admin.v1.ListMembersRequest
-	(*MemberRequest)(nil),                // 70: concur.admin.v1.MemberRequest
-	(*AddMemberRequest)(nil),             // 71: concur.admin.v1.AddMemberRequest
-	(*SetMemberAddressesRequest)(nil),    // 72: concur.admin.v1.SetMemberAddressesRequest
-	(*SetMemberWeightRequest)(nil),       // 73: concur.admin.v1.SetMemberWeightRequest
-	(*SwitchStrategyRequest)(nil),        // 74: concur.admin.v1.SwitchStrategyRequest
-	(*SetQuorumsRequest)(nil),            // 75: concur.admin.v1.SetQuorumsRequest
-	(*ConfigurationResponse)(nil),        // 76: concur.admin.v1.ConfigurationResponse
-	(*EraseRequest)(nil),                 // 77: concur.admin.v1.EraseRequest
-	(*ScrubRequest)(nil),                 // 78: concur.admin.v1.ScrubRequest
-	(*EraseResponse)(nil),                // 79: concur.admin.v1.EraseResponse
-	(*ListAuditEntriesRequest)(nil),      // 80: concur.admin.v1.ListAuditEntriesRequest
-	(*ListAuditEntriesResponse)(nil),     // 81: concur.admin.v1.ListAuditEntriesResponse
-	(*AuditEntry)(nil),                   // 82: concur.admin.v1.AuditEntry
-	(*CutBackupRequest)(nil),             // 83: concur.admin.v1.CutBackupRequest
-	(*CutBackupResponse)(nil),            // 84: concur.admin.v1.CutBackupResponse
-	(*ConfirmBackupRequest)(nil),         // 85: concur.admin.v1.ConfirmBackupRequest
-	(*ConfirmBackupResponse)(nil),        // 86: concur.admin.v1.ConfirmBackupResponse
-	(*LoginRequest)(nil),                 // 87: concur.admin.v1.LoginRequest
-	(*LoginResponse)(nil),                // 88: concur.admin.v1.LoginResponse
-	(*Operator)(nil),                     // 89: concur.admin.v1.Operator
-	(*RecoverDirectoryRequest)(nil),      // 90: concur.admin.v1.RecoverDirectoryRequest
-	(*RecoverDirectoryResponse)(nil),     // 91: concur.admin.v1.RecoverDirectoryResponse
-	(*ResumeDirectoryRequest)(nil),       // 92: concur.admin.v1.ResumeDirectoryRequest
-	(*ResumeDirectoryResponse)(nil),      // 93: concur.admin.v1.ResumeDirectoryResponse
-	(*RestoreTarget)(nil),                // 94: concur.admin.v1.RestoreTarget
-	(*PlanRestoreResponse)(nil),          // 95: concur.admin.v1.PlanRestoreResponse
-	(*RestoreNamespaceRequest)(nil),      // 96: concur.admin.v1.RestoreNamespaceRequest
-	(*GetRestoreRequest)(nil),            // 97: concur.admin.v1.GetRestoreRequest
-	(*RestoreProgress)(nil),              // 98: concur.admin.v1.RestoreProgress
-	(*SavedOperator)(nil),                // 99: concur.admin.v1.SavedOperator
-	(*SavedOperators)(nil),               // 100: concur.admin.v1.SavedOperators
-	(*ListOperatorsRequest)(nil),         // 101: concur.admin.v1.ListOperatorsRequest
-	(*ListOperatorsResponse)(nil),        // 102: concur.admin.v1.ListOperatorsResponse
-	(*AddOperatorRequest)(nil),           // 103: concur.admin.v1.AddOperatorRequest
-	(*AddOperatorResponse)(nil),          // 104: concur.admin.v1.AddOperatorResponse
-	(*UpdateOperatorRequest)(nil),        // 105: concur.admin.v1.UpdateOperatorRequest
-	(*UpdateOperatorResponse)(nil),       // 106: concur.admin.v1.UpdateOperatorResponse
-	(*RemoveOperatorRequest)(nil),        // 107: concur.admin.v1.RemoveOperatorRequest
-	(*RemoveOperatorResponse)(nil),       // 108: concur.admin.v1.RemoveOperatorResponse
-	(*SetStrictAccessRequest)(nil),       // 109: concur.admin.v1.SetStrictAccessRequest
-	(*SetStrictAccessResponse)(nil),      // 110: concur.admin.v1.SetStrictAccessResponse
-	(*ExportUsersRequest)(nil),           // 111: concur.admin.v1.ExportUsersRequest
-	(*ExportUsersResponse)(nil),          // 112: concur.admin.v1.ExportUsersResponse
-	(*StoreUser)(nil),                    // 113: concur.admin.v1.StoreUser
-	(*StoreRole)(nil),                    // 114: concur.admin.v1.StoreRole
-	(*KeyPermission)(nil),                // 115: concur.admin.v1.KeyPermission
-	(*HashPasswordRequest)(nil),          // 116: concur.admin.v1.HashPasswordRequest
-	(*HashPasswordResponse)(nil),         // 117: concur.admin.v1.HashPasswordResponse
-	(*ConvertRootPasswordRequest)(nil),   // 118: concur.admin.v1.ConvertRootPasswordRequest
-	(*ConvertRootPasswordResponse)(nil),  // 119: concur.admin.v1.ConvertRootPasswordResponse
-	(*LocateKeyspaceRequest)(nil),        // 120: concur.admin.v1.LocateKeyspaceRequest
-	(*LocateKeyspaceResponse)(nil),       // 121: concur.admin.v1.LocateKeyspaceResponse
-	(*RouteLocation)(nil),                // 122: concur.admin.v1.RouteLocation
-	(*Keyspace)(nil),                     // 123: concur.admin.v1.Keyspace
-	(*Route)(nil),                        // 124: concur.admin.v1.Route
-	(*KeyspaceResponse)(nil),             // 125: concur.admin.v1.KeyspaceResponse
-	(*CreateKeyspaceRequest)(nil),        // 126: concur.admin.v1.CreateKeyspaceRequest
-	(*AddRouteRequest)(nil),              // 127: concur.admin.v1.AddRouteRequest
-	(*UpdateKeyspaceRequest)(nil),        // 128: concur.admin.v1.UpdateKeyspaceRequest
-	(*RemoveRouteRequest)(nil),           // 129: concur.admin.v1.RemoveRouteRequest
-	(*RemoveKeyspaceRequest)(nil),        // 130: concur.admin.v1.RemoveKeyspaceRequest
-	(*UsageRequest)(nil),                 // 131: concur.admin.v1.UsageRequest
-	(*UsageResponse)(nil),                // 132: concur.admin.v1.UsageResponse
-	(*UsageGroup)(nil),                   // 133: concur.admin.v1.UsageGroup
-	(*RequestsRequest)(nil),              // 134: concur.admin.v1.RequestsRequest
-	(*RequestsResponse)(nil),             // 135: concur.admin.v1.RequestsResponse
-	(*RequestRecord)(nil),                // 136: concur.admin.v1.RequestRecord
-	(*KeyOperation)(nil),                 // 137: concur.admin.v1.KeyOperation
+	(*MemberWeight)(nil),                 // 50: concur.admin.v1.MemberWeight
+	(*NameList)(nil),                     // 51: concur.admin.v1.NameList
+	(*Settings)(nil),                     // 52: concur.admin.v1.Settings
+	(*Outage)(nil),                       // 53: concur.admin.v1.Outage
+	(*ListNamespacesRequest)(nil),        // 54: concur.admin.v1.ListNamespacesRequest
+	(*ListNamespacesResponse)(nil),       // 55: concur.admin.v1.ListNamespacesResponse
+	(*GetNamespaceRequest)(nil),          // 56: concur.admin.v1.GetNamespaceRequest
+	(*GetNamespaceResponse)(nil),         // 57: concur.admin.v1.GetNamespaceResponse
+	(*CreateNamespaceRequest)(nil),       // 58: concur.admin.v1.CreateNamespaceRequest
+	(*UpdateNamespaceRequest)(nil),       // 59: concur.admin.v1.UpdateNamespaceRequest
+	(*RemoveNamespaceRequest)(nil),       // 60: concur.admin.v1.RemoveNamespaceRequest
+	(*CancelNamespaceChangeRequest)(nil), // 61: concur.admin.v1.CancelNamespaceChangeRequest
+	(*RecoverNamespaceRequest)(nil),      // 62: concur.admin.v1.RecoverNamespaceRequest
+	(*RecoverNamespaceResponse)(nil),     // 63: concur.admin.v1.RecoverNamespaceResponse
+	(*ReleaseFormerCopiesRequest)(nil),   // 64: concur.admin.v1.ReleaseFormerCopiesRequest
+	(*SetTransactionScopeRequest)(nil),   // 65: concur.admin.v1.SetTransactionScopeRequest
+	(*NamespaceResponse)(nil),            // 66: concur.admin.v1.NamespaceResponse
+	(*Configuration)(nil),                // 67: concur.admin.v1.Configuration
+	(*Member)(nil),                       // 68: concur.admin.v1.Member
+	(*Quorums)(nil),                      // 69: concur.admin.v1.Quorums
+	(*ListMembersRequest)(nil),           // 70: concur.admin.v1.ListMembersRequest
+	(*MemberRequest)(nil),                // 71: concur.admin.v1.MemberRequest
+	(*AddMemberRequest)(nil),             // 72: concur.admin.v1.AddMemberRequest
+	(*SetMemberAddressesRequest)(nil),    // 73: concur.admin.v1.SetMemberAddressesRequest
+	(*SetMemberWeightRequest)(nil),       // 74: concur.admin.v1.SetMemberWeightRequest
+	(*SwitchStrategyRequest)(nil),        // 75: concur.admin.v1.SwitchStrategyRequest
+	(*SetQuorumsRequest)(nil),            // 76: concur.admin.v1.SetQuorumsRequest
+	(*ConfigurationResponse)(nil),        // 77: concur.admin.v1.ConfigurationResponse
+	(*EraseRequest)(nil),                 // 78: concur.admin.v1.EraseRequest
+	(*ScrubRequest)(nil),                 // 79: concur.admin.v1.ScrubRequest
+	(*EraseResponse)(nil),                // 80: concur.admin.v1.EraseResponse
+	(*ListAuditEntriesRequest)(nil),      // 81: concur.admin.v1.ListAuditEntriesRequest
+	(*ListAuditEntriesResponse)(nil),     // 82: concur.admin.v1.ListAuditEntriesResponse
+	(*AuditEntry)(nil),                   // 83: concur.admin.v1.AuditEntry
+	(*CutBackupRequest)(nil),             // 84: concur.admin.v1.CutBackupRequest
+	(*CutBackupResponse)(nil),            // 85: concur.admin.v1.CutBackupResponse
+	(*ConfirmBackupRequest)(nil),         // 86: concur.admin.v1.ConfirmBackupRequest
+	(*ConfirmBackupResponse)(nil),        // 87: concur.admin.v1.ConfirmBackupResponse
+	(*LoginRequest)(nil),                 // 88: concur.admin.v1.LoginRequest
+	(*LoginResponse)(nil),                // 89: concur.admin.v1.LoginResponse
+	(*Operator)(nil),                     // 90: concur.admin.v1.Operator
+	(*RecoverDirectoryRequest)(nil),      // 91: concur.admin.v1.RecoverDirectoryRequest
+	(*RecoverDirectoryResponse)(nil),     // 92: concur.admin.v1.RecoverDirectoryResponse
+	(*ResumeDirectoryRequest)(nil),       // 93: concur.admin.v1.ResumeDirectoryRequest
+	(*ResumeDirectoryResponse)(nil),      // 94: concur.admin.v1.ResumeDirectoryResponse
+	(*RestoreTarget)(nil),                // 95: concur.admin.v1.RestoreTarget
+	(*PlanRestoreResponse)(nil),          // 96: concur.admin.v1.PlanRestoreResponse
+	(*RestoreNamespaceRequest)(nil),      // 97: concur.admin.v1.RestoreNamespaceRequest
+	(*GetRestoreRequest)(nil),            // 98: concur.admin.v1.GetRestoreRequest
+	(*RestoreProgress)(nil),              // 99: concur.admin.v1.RestoreProgress
+	(*SavedOperator)(nil),                // 100: concur.admin.v1.SavedOperator
+	(*SavedOperators)(nil),               // 101: concur.admin.v1.SavedOperators
+	(*ListOperatorsRequest)(nil),         // 102: concur.admin.v1.ListOperatorsRequest
+	(*ListOperatorsResponse)(nil),        // 103: concur.admin.v1.ListOperatorsResponse
+	(*AddOperatorRequest)(nil),           // 104: concur.admin.v1.AddOperatorRequest
+	(*AddOperatorResponse)(nil),          // 105: concur.admin.v1.AddOperatorResponse
+	(*UpdateOperatorRequest)(nil),        // 106: concur.admin.v1.UpdateOperatorRequest
+	(*UpdateOperatorResponse)(nil),       // 107: concur.admin.v1.UpdateOperatorResponse
+	(*RemoveOperatorRequest)(nil),        // 108: concur.admin.v1.RemoveOperatorRequest
+	(*RemoveOperatorResponse)(nil),       // 109: concur.admin.v1.RemoveOperatorResponse
+	(*SetStrictAccessRequest)(nil),       // 110: concur.admin.v1.SetStrictAccessRequest
+	(*SetStrictAccessResponse)(nil),      // 111: concur.admin.v1.SetStrictAccessResponse
+	(*ExportUsersRequest)(nil),           // 112: concur.admin.v1.ExportUsersRequest
+	(*ExportUsersResponse)(nil),          // 113: concur.admin.v1.ExportUsersResponse
+	(*StoreUser)(nil),                    // 114: concur.admin.v1.StoreUser
+	(*StoreRole)(nil),                    // 115: concur.admin.v1.StoreRole
+	(*KeyPermission)(nil),                // 116: concur.admin.v1.KeyPermission
+	(*HashPasswordRequest)(nil),          // 117: concur.admin.v1.HashPasswordRequest
+	(*HashPasswordResponse)(nil),         // 118: concur.admin.v1.HashPasswordResponse
+	(*ConvertRootPasswordRequest)(nil),   // 119: concur.admin.v1.ConvertRootPasswordRequest
+	(*ConvertRootPasswordResponse)(nil),  // 120: concur.admin.v1.ConvertRootPasswordResponse
+	(*LocateKeyspaceRequest)(nil),        // 121: concur.admin.v1.LocateKeyspaceRequest
+	(*LocateKeyspaceResponse)(nil),       // 122: concur.admin.v1.LocateKeyspaceResponse
+	(*RouteLocation)(nil),                // 123: concur.admin.v1.RouteLocation
+	(*Keyspace)(nil),                     // 124: concur.admin.v1.Keyspace
+	(*Route)(nil),                        // 125: concur.admin.v1.Route
+	(*KeyspaceResponse)(nil),             // 126: concur.admin.v1.KeyspaceResponse
+	(*CreateKeyspaceRequest)(nil),        // 127: concur.admin.v1.CreateKeyspaceRequest
+	(*AddRouteRequest)(nil),              // 128: concur.admin.v1.AddRouteRequest
+	(*UpdateKeyspaceRequest)(nil),        // 129: concur.admin.v1.UpdateKeyspaceRequest
+	(*RemoveRouteRequest)(nil),           // 130: concur.admin.v1.RemoveRouteRequest
+	(*RemoveKeyspaceRequest)(nil),        // 131: concur.admin.v1.RemoveKeyspaceRequest
+	(*UsageRequest)(nil),                 // 132: concur.admin.v1.UsageRequest
+	(*UsageResponse)(nil),                // 133: concur.admin.v1.UsageResponse
+	(*UsageGroup)(nil),                   // 134: concur.admin.v1.UsageGroup
+	(*RequestsRequest)(nil),              // 135: concur.admin.v1.RequestsRequest
+	(*RequestsResponse)(nil),             // 136: concur.admin.v1.RequestsResponse
+	(*RequestRecord)(nil),                // 137: concur.admin.v1.RequestRecord
+	(*KeyOperation)(nil),                 // 138: concur.admin.v1.KeyOperation
+	nil,                                  // 139: concur.admin.v1.NodeStatus.SettingsEntry
 }
 var file_concur_admin_proto_depIdxs = []int32{
 	20,  // 0: concur.admin.v1.LocateResponse.members:type_name -> concur.admin.v1.MemberLocation
@@ -11041,218 +11271,223 @@ var file_concur_admin_proto_depIdxs = []int32{
 	26,  // 7: concur.admin.v1.NodeStatus.replicas:type_name -> concur.admin.v1.ReplicaStatus
 	23,  // 8: concur.admin.v1.NodeStatus.findings:type_name -> concur.admin.v1.Finding
 	26,  // 9: concur.admin.v1.NodeStatus.removed_replicas:type_name -> concur.admin.v1.ReplicaStatus
-	23,  // 10: concur.admin.v1.ReplicaStatus.findings:type_name -> concur.admin.v1.Finding
-	2,   // 11: concur.admin.v1.NamespaceStatus.health:type_name -> concur.admin.v1.NamespaceHealth
-	28,  // 12: concur.admin.v1.NamespaceStatus.problems:type_name -> concur.admin.v1.Problem
-	5,   // 13: concur.admin.v1.Problem.kind:type_name -> concur.admin.v1.Problem.Kind
-	37,  // 14: concur.admin.v1.Cluster.regions:type_name -> concur.admin.v1.Region
-	42,  // 15: concur.admin.v1.Cluster.nodes:type_name -> concur.admin.v1.Node
-	49,  // 16: concur.admin.v1.Cluster.namespaces:type_name -> concur.admin.v1.Namespace
-	33,  // 17: concur.admin.v1.Cluster.moves:type_name -> concur.admin.v1.Move
-	34,  // 18: concur.admin.v1.Cluster.erasures:type_name -> concur.admin.v1.PendingErasure
-	32,  // 19: concur.admin.v1.Cluster.successions:type_name -> concur.admin.v1.Succession
-	123, // 20: concur.admin.v1.Cluster.keyspaces:type_name -> concur.admin.v1.Keyspace
-	6,   // 21: concur.admin.v1.Operation.state:type_name -> concur.admin.v1.Operation.State
-	37,  // 22: concur.admin.v1.ListRegionsResponse.regions:type_name -> concur.admin.v1.Region
-	37,  // 23: concur.admin.v1.RegionResponse.region:type_name -> concur.admin.v1.Region
-	31,  // 24: concur.admin.v1.RegionResponse.cluster:type_name -> concur.admin.v1.Cluster
-	7,   // 25: concur.admin.v1.Node.state:type_name -> concur.admin.v1.Node.State
-	42,  // 26: concur.admin.v1.ListNodesResponse.nodes:type_name -> concur.admin.v1.Node
-	42,  // 27: concur.admin.v1.NodeResponse.node:type_name -> concur.admin.v1.Node
-	36,  // 28: concur.admin.v1.NodeResponse.operation:type_name -> concur.admin.v1.Operation
-	31,  // 29: concur.admin.v1.NodeResponse.cluster:type_name -> concur.admin.v1.Cluster
-	8,   // 30: concur.admin.v1.Namespace.state:type_name -> concur.admin.v1.Namespace.State
-	9,   // 31: concur.admin.v1.Namespace.survive:type_name -> concur.admin.v1.Namespace.Survival
-	50,  // 32: concur.admin.v1.Namespace.observers:type_name -> concur.admin.v1.NameList
-	51,  // 33: concur.admin.v1.Namespace.settings:type_name -> concur.admin.v1.Settings
-	51,  // 34: concur.admin.v1.Namespace.configured_settings:type_name -> concur.admin.v1.Settings
-	52,  // 35: concur.admin.v1.Namespace.outage:type_name -> concur.admin.v1.Outage
-	50,  // 36: concur.admin.v1.Namespace.dropped_voters:type_name -> concur.admin.v1.NameList
-	50,  // 37: concur.admin.v1.Settings.lead:type_name -> concur.admin.v1.NameList
-	49,  // 38: concur.admin.v1.ListNamespacesResponse.namespaces:type_name -> concur.admin.v1.Namespace
-	49,  // 39: concur.admin.v1.GetNamespaceResponse.namespace:type_name -> concur.admin.v1.Namespace
-	9,   // 40: concur.admin.v1.CreateNamespaceRequest.survive:type_name -> concur.admin.v1.Namespace.Survival
-	50,  // 41: concur.admin.v1.CreateNamespaceRequest.observers:type_name -> concur.admin.v1.NameList
-	51,  // 42: concur.admin.v1.CreateNamespaceRequest.settings:type_name -> concur.admin.v1.Settings
-	9,   // 43: concur.admin.v1.UpdateNamespaceRequest.survive:type_name -> concur.admin.v1.Namespace.Survival
-	50,  // 44: concur.admin.v1.UpdateNamespaceRequest.observers:type_name -> concur.admin.v1.NameList
-	51,  // 45: concur.admin.v1.UpdateNamespaceRequest.settings:type_name -> concur.admin.v1.Settings
-	32,  // 46: concur.admin.v1.RecoverNamespaceResponse.succession:type_name -> concur.admin.v1.Succession
-	36,  // 47: concur.admin.v1.RecoverNamespaceResponse.operation:type_name -> concur.admin.v1.Operation
-	31,  // 48: concur.admin.v1.RecoverNamespaceResponse.cluster:type_name -> concur.admin.v1.Cluster
-	49,  // 49: concur.admin.v1.NamespaceResponse.namespace:type_name -> concur.admin.v1.Namespace
-	36,  // 50: concur.admin.v1.NamespaceResponse.operation:type_name -> concur.admin.v1.Operation
-	31,  // 51: concur.admin.v1.NamespaceResponse.cluster:type_name -> concur.admin.v1.Cluster
-	67,  // 52: concur.admin.v1.Configuration.members:type_name -> concur.admin.v1.Member
-	68,  // 53: concur.admin.v1.Configuration.quorums:type_name -> concur.admin.v1.Quorums
-	10,  // 54: concur.admin.v1.Member.role:type_name -> concur.admin.v1.Member.Role
-	11,  // 55: concur.admin.v1.Quorums.rule:type_name -> concur.admin.v1.Quorums.Rule
-	68,  // 56: concur.admin.v1.SetQuorumsRequest.quorums:type_name -> concur.admin.v1.Quorums
-	66,  // 57: concur.admin.v1.ConfigurationResponse.configuration:type_name -> concur.admin.v1.Configuration
-	36,  // 58: concur.admin.v1.ConfigurationResponse.operation:type_name -> concur.admin.v1.Operation
-	36,  // 59: concur.admin.v1.EraseResponse.operation:type_name -> concur.admin.v1.Operation
-	31,  // 60: concur.admin.v1.EraseResponse.cluster:type_name -> concur.admin.v1.Cluster
-	82,  // 61: concur.admin.v1.ListAuditEntriesResponse.entries:type_name -> concur.admin.v1.AuditEntry
-	31,  // 62: concur.admin.v1.ListAuditEntriesResponse.cluster:type_name -> concur.admin.v1.Cluster
-	12,  // 63: concur.admin.v1.AuditEntry.event:type_name -> concur.admin.v1.AuditEntry.Event
-	50,  // 64: concur.admin.v1.AuditEntry.jurisdictions:type_name -> concur.admin.v1.NameList
-	50,  // 65: concur.admin.v1.AuditEntry.regions:type_name -> concur.admin.v1.NameList
-	13,  // 66: concur.admin.v1.AuditEntry.origin:type_name -> concur.admin.v1.AuditEntry.Origin
-	14,  // 67: concur.admin.v1.AuditEntry.cause:type_name -> concur.admin.v1.AuditEntry.Cause
-	15,  // 68: concur.admin.v1.CutBackupRequest.step:type_name -> concur.admin.v1.CutBackupRequest.Step
-	3,   // 69: concur.admin.v1.LoginResponse.role:type_name -> concur.admin.v1.OperatorRole
-	3,   // 70: concur.admin.v1.Operator.role:type_name -> concur.admin.v1.OperatorRole
-	57,  // 71: concur.admin.v1.RestoreTarget.creation:type_name -> concur.admin.v1.CreateNamespaceRequest
-	94,  // 72: concur.admin.v1.RestoreNamespaceRequest.target:type_name -> concur.admin.v1.RestoreTarget
-	3,   // 73: concur.admin.v1.SavedOperator.role:type_name -> concur.admin.v1.OperatorRole
-	99,  // 74: concur.admin.v1.SavedOperators.operators:type_name -> concur.admin.v1.SavedOperator
-	89,  // 75: concur.admin.v1.ListOperatorsResponse.operators:type_name -> concur.admin.v1.Operator
-	3,   // 76: concur.admin.v1.AddOperatorRequest.role:type_name -> concur.admin.v1.OperatorRole
-	3,   // 77: concur.admin.v1.UpdateOperatorRequest.role:type_name -> concur.admin.v1.OperatorRole
-	113, // 78: concur.admin.v1.ExportUsersResponse.users:type_name -> concur.admin.v1.StoreUser
-	114, // 79: concur.admin.v1.ExportUsersResponse.roles:type_name -> concur.admin.v1.StoreRole
-	115, // 80: concur.admin.v1.StoreRole.permissions:type_name -> concur.admin.v1.KeyPermission
-	122, // 81: concur.admin.v1.LocateKeyspaceResponse.routes:type_name -> concur.admin.v1.RouteLocation
-	19,  // 82: concur.admin.v1.RouteLocation.shards:type_name -> concur.admin.v1.LocateResponse
-	124, // 83: concur.admin.v1.Keyspace.routes:type_name -> concur.admin.v1.Route
-	123, // 84: concur.admin.v1.KeyspaceResponse.keyspace:type_name -> concur.admin.v1.Keyspace
-	36,  // 85: concur.admin.v1.KeyspaceResponse.operation:type_name -> concur.admin.v1.Operation
-	31,  // 86: concur.admin.v1.KeyspaceResponse.cluster:type_name -> concur.admin.v1.Cluster
-	9,   // 87: concur.admin.v1.AddRouteRequest.survive:type_name -> concur.admin.v1.Namespace.Survival
-	51,  // 88: concur.admin.v1.AddRouteRequest.settings:type_name -> concur.admin.v1.Settings
-	58,  // 89: concur.admin.v1.UpdateKeyspaceRequest.update:type_name -> concur.admin.v1.UpdateNamespaceRequest
-	133, // 90: concur.admin.v1.UsageResponse.groups:type_name -> concur.admin.v1.UsageGroup
-	133, // 91: concur.admin.v1.UsageResponse.remainder:type_name -> concur.admin.v1.UsageGroup
-	136, // 92: concur.admin.v1.RequestsResponse.records:type_name -> concur.admin.v1.RequestRecord
-	137, // 93: concur.admin.v1.RequestRecord.operations:type_name -> concur.admin.v1.KeyOperation
-	16,  // 94: concur.admin.v1.RequestRecord.outcome:type_name -> concur.admin.v1.RequestRecord.Outcome
-	87,  // 95: concur.admin.v1.Admin.Login:input_type -> concur.admin.v1.LoginRequest
-	18,  // 96: concur.admin.v1.Admin.Locate:input_type -> concur.admin.v1.LocateRequest
-	120, // 97: concur.admin.v1.Admin.LocateKeyspace:input_type -> concur.admin.v1.LocateKeyspaceRequest
-	21,  // 98: concur.admin.v1.Admin.Status:input_type -> concur.admin.v1.StatusRequest
-	29,  // 99: concur.admin.v1.Admin.GetCluster:input_type -> concur.admin.v1.GetClusterRequest
-	30,  // 100: concur.admin.v1.Admin.Bootstrap:input_type -> concur.admin.v1.BootstrapRequest
-	35,  // 101: concur.admin.v1.Admin.GetOperation:input_type -> concur.admin.v1.GetOperationRequest
-	38,  // 102: concur.admin.v1.Admin.ListRegions:input_type -> concur.admin.v1.ListRegionsRequest
-	40,  // 103: concur.admin.v1.Admin.AddRegion:input_type -> concur.admin.v1.AddRegionRequest
-	43,  // 104: concur.admin.v1.Admin.ListNodes:input_type -> concur.admin.v1.ListNodesRequest
-	45,  // 105: concur.admin.v1.Admin.AddNode:input_type -> concur.admin.v1.AddNodeRequest
-	46,  // 106: concur.admin.v1.Admin.DrainNode:input_type -> concur.admin.v1.NodeRequest
-	46,  // 107: concur.admin.v1.Admin.RebuildNode:input_type -> concur.admin.v1.NodeRequest
-	47,  // 108: concur.admin.v1.Admin.RemoveNode:input_type -> concur.admin.v1.RemoveNodeRequest
-	46,  // 109: concur.admin.v1.Admin.CancelNodeChange:input_type -> concur.admin.v1.NodeRequest
-	53,  // 110: concur.admin.v1.Admin.ListNamespaces:input_type -> concur.admin.v1.ListNamespacesRequest
-	55,  // 111: concur.admin.v1.Admin.GetNamespace:input_type -> concur.admin.v1.GetNamespaceRequest
-	57,  // 112: concur.admin.v1.Admin.CreateNamespace:input_type -> concur.admin.v1.CreateNamespaceRequest
-	58,  // 113: concur.admin.v1.Admin.UpdateNamespace:input_type -> concur.admin.v1.UpdateNamespaceRequest
-	59,  // 114: concur.admin.v1.Admin.RemoveNamespace:input_type -> concur.admin.v1.RemoveNamespaceRequest
-	60,  // 115: concur.admin.v1.Admin.CancelNamespaceChange:input_type -> concur.admin.v1.CancelNamespaceChangeRequest
-	61,  // 116: concur.admin.v1.Admin.RecoverNamespace:input_type -> concur.admin.v1.RecoverNamespaceRequest
-	63,  // 117: concur.admin.v1.Admin.ReleaseFormerCopies:input_type -> concur.admin.v1.ReleaseFormerCopiesRequest
-	64,  // 118: concur.admin.v1.Admin.SetTransactionScope:input_type -> concur.admin.v1.SetTransactionScopeRequest
-	126, // 119: concur.admin.v1.Admin.CreateKeyspace:input_type -> concur.admin.v1.CreateKeyspaceRequest
-	127, // 120: concur.admin.v1.Admin.AddRoute:input_type -> concur.admin.v1.AddRouteRequest
-	128, // 121: concur.admin.v1.Admin.UpdateKeyspace:input_type -> concur.admin.v1.UpdateKeyspaceRequest
-	129, // 122: concur.admin.v1.Admin.RemoveRoute:input_type -> concur.admin.v1.RemoveRouteRequest
-	130, // 123: concur.admin.v1.Admin.RemoveKeyspace:input_type -> concur.admin.v1.RemoveKeyspaceRequest
-	69,  // 124: concur.admin.v1.Admin.ListMembers:input_type -> concur.admin.v1.ListMembersRequest
-	71,  // 125: concur.admin.v1.Admin.AddMember:input_type -> concur.admin.v1.AddMemberRequest
-	70,  // 126: concur.admin.v1.Admin.RemoveMember:input_type -> concur.admin.v1.MemberRequest
-	70,  // 127: concur.admin.v1.Admin.PromoteMember:input_type -> concur.admin.v1.MemberRequest
-	70,  // 128: concur.admin.v1.Admin.RebuildMember:input_type -> concur.admin.v1.MemberRequest
-	72,  // 129: concur.admin.v1.Admin.SetMemberAddresses:input_type -> concur.admin.v1.SetMemberAddressesRequest
-	73,  // 130: concur.admin.v1.Admin.SetMemberWeight:input_type -> concur.admin.v1.SetMemberWeightRequest
-	70,  // 131: concur.admin.v1.Admin.TransferLeadership:input_type -> concur.admin.v1.MemberRequest
-	74,  // 132: concur.admin.v1.Admin.SwitchStrategy:input_type -> concur.admin.v1.SwitchStrategyRequest
-	75,  // 133: concur.admin.v1.Admin.SetQuorums:input_type -> concur.admin.v1.SetQuorumsRequest
-	77,  // 134: concur.admin.v1.Admin.Erase:input_type -> concur.admin.v1.EraseRequest
-	78,  // 135: concur.admin.v1.Admin.Scrub:input_type -> concur.admin.v1.ScrubRequest
-	80,  // 136: concur.admin.v1.Admin.ListAuditEntries:input_type -> concur.admin.v1.ListAuditEntriesRequest
-	85,  // 137: concur.admin.v1.Admin.ConfirmBackup:input_type -> concur.admin.v1.ConfirmBackupRequest
-	83,  // 138: concur.admin.v1.Admin.CutBackup:input_type -> concur.admin.v1.CutBackupRequest
-	94,  // 139: concur.admin.v1.Admin.PlanRestore:input_type -> concur.admin.v1.RestoreTarget
-	96,  // 140: concur.admin.v1.Admin.RestoreNamespace:input_type -> concur.admin.v1.RestoreNamespaceRequest
-	97,  // 141: concur.admin.v1.Admin.GetRestore:input_type -> concur.admin.v1.GetRestoreRequest
-	101, // 142: concur.admin.v1.Admin.ExportOperators:input_type -> concur.admin.v1.ListOperatorsRequest
-	100, // 143: concur.admin.v1.Admin.ImportOperators:input_type -> concur.admin.v1.SavedOperators
-	90,  // 144: concur.admin.v1.Admin.RecoverDirectory:input_type -> concur.admin.v1.RecoverDirectoryRequest
-	92,  // 145: concur.admin.v1.Admin.ResumeDirectory:input_type -> concur.admin.v1.ResumeDirectoryRequest
-	101, // 146: concur.admin.v1.Admin.ListOperators:input_type -> concur.admin.v1.ListOperatorsRequest
-	103, // 147: concur.admin.v1.Admin.AddOperator:input_type -> concur.admin.v1.AddOperatorRequest
-	105, // 148: concur.admin.v1.Admin.UpdateOperator:input_type -> concur.admin.v1.UpdateOperatorRequest
-	107, // 149: concur.admin.v1.Admin.RemoveOperator:input_type -> concur.admin.v1.RemoveOperatorRequest
-	109, // 150: concur.admin.v1.Admin.SetStrictAccess:input_type -> concur.admin.v1.SetStrictAccessRequest
-	118, // 151: concur.admin.v1.Admin.ConvertRootPassword:input_type -> concur.admin.v1.ConvertRootPasswordRequest
-	111, // 152: concur.admin.v1.Admin.ExportUsers:input_type -> concur.admin.v1.ExportUsersRequest
-	116, // 153: concur.admin.v1.Admin.HashPassword:input_type -> concur.admin.v1.HashPasswordRequest
-	131, // 154: concur.admin.v1.Admin.Usage:input_type -> concur.admin.v1.UsageRequest
-	134, // 155: concur.admin.v1.Admin.Requests:input_type -> concur.admin.v1.RequestsRequest
-	88,  // 156: concur.admin.v1.Admin.Login:output_type -> concur.admin.v1.LoginResponse
-	19,  // 157: concur.admin.v1.Admin.Locate:output_type -> concur.admin.v1.LocateResponse
-	121, // 158: concur.admin.v1.Admin.LocateKeyspace:output_type -> concur.admin.v1.LocateKeyspaceResponse
-	22,  // 159: concur.admin.v1.Admin.Status:output_type -> concur.admin.v1.StatusResponse
-	31,  // 160: concur.admin.v1.Admin.GetCluster:output_type -> concur.admin.v1.Cluster
-	31,  // 161: concur.admin.v1.Admin.Bootstrap:output_type -> concur.admin.v1.Cluster
-	36,  // 162: concur.admin.v1.Admin.GetOperation:output_type -> concur.admin.v1.Operation
-	39,  // 163: concur.admin.v1.Admin.ListRegions:output_type -> concur.admin.v1.ListRegionsResponse
-	41,  // 164: concur.admin.v1.Admin.AddRegion:output_type -> concur.admin.v1.RegionResponse
-	44,  // 165: concur.admin.v1.Admin.ListNodes:output_type -> concur.admin.v1.ListNodesResponse
-	48,  // 166: concur.admin.v1.Admin.AddNode:output_type -> concur.admin.v1.NodeResponse
-	48,  // 167: concur.admin.v1.Admin.DrainNode:output_type -> concur.admin.v1.NodeResponse
-	48,  // 168: concur.admin.v1.Admin.RebuildNode:output_type -> concur.admin.v1.NodeResponse
-	48,  // 169: concur.admin.v1.Admin.RemoveNode:output_type -> concur.admin.v1.NodeResponse
-	48,  // 170: concur.admin.v1.Admin.CancelNodeChange:output_type -> concur.admin.v1.NodeResponse
-	54,  // 171: concur.admin.v1.Admin.ListNamespaces:output_type -> concur.admin.v1.ListNamespacesResponse
-	56,  // 172: concur.admin.v1.Admin.GetNamespace:output_type -> concur.admin.v1.GetNamespaceResponse
-	65,  // 173: concur.admin.v1.Admin.CreateNamespace:output_type -> concur.admin.v1.NamespaceResponse
-	65,  // 174: concur.admin.v1.Admin.UpdateNamespace:output_type -> concur.admin.v1.NamespaceResponse
-	65,  // 175: concur.admin.v1.Admin.RemoveNamespace:output_type -> concur.admin.v1.NamespaceResponse
-	65,  // 176: concur.admin.v1.Admin.CancelNamespaceChange:output_type -> concur.admin.v1.NamespaceResponse
-	62,  // 177: concur.admin.v1.Admin.RecoverNamespace:output_type -> concur.admin.v1.RecoverNamespaceResponse
-	65,  // 178: concur.admin.v1.Admin.ReleaseFormerCopies:output_type -> concur.admin.v1.NamespaceResponse
-	65,  // 179: concur.admin.v1.Admin.SetTransactionScope:output_type -> concur.admin.v1.NamespaceResponse
-	125, // 180: concur.admin.v1.Admin.CreateKeyspace:output_type -> concur.admin.v1.KeyspaceResponse
-	125, // 181: concur.admin.v1.Admin.AddRoute:output_type -> concur.admin.v1.KeyspaceResponse
-	125, // 182: concur.admin.v1.Admin.UpdateKeyspace:output_type -> concur.admin.v1.KeyspaceResponse
-	125, // 183: concur.admin.v1.Admin.RemoveRoute:output_type -> concur.admin.v1.KeyspaceResponse
-	125, // 184: concur.admin.v1.Admin.RemoveKeyspace:output_type -> concur.admin.v1.KeyspaceResponse
-	66,  // 185: concur.admin.v1.Admin.ListMembers:output_type -> concur.admin.v1.Configuration
-	76,  // 186: concur.admin.v1.Admin.AddMember:output_type -> concur.admin.v1.ConfigurationResponse
-	76,  // 187: concur.admin.v1.Admin.RemoveMember:output_type -> concur.admin.v1.ConfigurationResponse
-	76,  // 188: concur.admin.v1.Admin.PromoteMember:output_type -> concur.admin.v1.ConfigurationResponse
-	76,  // 189: concur.admin.v1.Admin.RebuildMember:output_type -> concur.admin.v1.ConfigurationResponse
-	76,  // 190: concur.admin.v1.Admin.SetMemberAddresses:output_type -> concur.admin.v1.ConfigurationResponse
-	76,  // 191: concur.admin.v1.Admin.SetMemberWeight:output_type -> concur.admin.v1.ConfigurationResponse
-	76,  // 192: concur.admin.v1.Admin.TransferLeadership:output_type -> concur.admin.v1.ConfigurationResponse
-	76,  // 193: concur.admin.v1.Admin.SwitchStrategy:output_type -> concur.admin.v1.ConfigurationResponse
-	76,  // 194: concur.admin.v1.Admin.SetQuorums:output_type -> concur.admin.v1.ConfigurationResponse
-	79,  // 195: concur.admin.v1.Admin.Erase:output_type -> concur.admin.v1.EraseResponse
-	79,  // 196: concur.admin.v1.Admin.Scrub:output_type -> concur.admin.v1.EraseResponse
-	81,  // 197: concur.admin.v1.Admin.ListAuditEntries:output_type -> concur.admin.v1.ListAuditEntriesResponse
-	86,  // 198: concur.admin.v1.Admin.ConfirmBackup:output_type -> concur.admin.v1.ConfirmBackupResponse
-	84,  // 199: concur.admin.v1.Admin.CutBackup:output_type -> concur.admin.v1.CutBackupResponse
-	95,  // 200: concur.admin.v1.Admin.PlanRestore:output_type -> concur.admin.v1.PlanRestoreResponse
-	98,  // 201: concur.admin.v1.Admin.RestoreNamespace:output_type -> concur.admin.v1.RestoreProgress
-	98,  // 202: concur.admin.v1.Admin.GetRestore:output_type -> concur.admin.v1.RestoreProgress
-	100, // 203: concur.admin.v1.Admin.ExportOperators:output_type -> concur.admin.v1.SavedOperators
-	100, // 204: concur.admin.v1.Admin.ImportOperators:output_type -> concur.admin.v1.SavedOperators
-	91,  // 205: concur.admin.v1.Admin.RecoverDirectory:output_type -> concur.admin.v1.RecoverDirectoryResponse
-	93,  // 206: concur.admin.v1.Admin.ResumeDirectory:output_type -> concur.admin.v1.ResumeDirectoryResponse
-	102, // 207: concur.admin.v1.Admin.ListOperators:output_type -> concur.admin.v1.ListOperatorsResponse
-	104, // 208: concur.admin.v1.Admin.AddOperator:output_type -> concur.admin.v1.AddOperatorResponse
-	106, // 209: concur.admin.v1.Admin.UpdateOperator:output_type -> concur.admin.v1.UpdateOperatorResponse
-	108, // 210: concur.admin.v1.Admin.RemoveOperator:output_type -> concur.admin.v1.RemoveOperatorResponse
-	110, // 211: concur.admin.v1.Admin.SetStrictAccess:output_type -> concur.admin.v1.SetStrictAccessResponse
-	119, // 212: concur.admin.v1.Admin.ConvertRootPassword:output_type -> concur.admin.v1.ConvertRootPasswordResponse
-	112, // 213: concur.admin.v1.Admin.ExportUsers:output_type -> concur.admin.v1.ExportUsersResponse
-	117, // 214: concur.admin.v1.Admin.HashPassword:output_type -> concur.admin.v1.HashPasswordResponse
-	132, // 215: concur.admin.v1.Admin.Usage:output_type -> concur.admin.v1.UsageResponse
-	135, // 216: concur.admin.v1.Admin.Requests:output_type -> concur.admin.v1.RequestsResponse
-	156, // [156:217] is the sub-list for method output_type
-	95,  // [95:156] is the sub-list for method input_type
-	95,  // [95:95] is the sub-list for extension type_name
-	95,  // [95:95] is the sub-list for extension extendee
-	0,   // [0:95] is the sub-list for field type_name
+	139, // 10: concur.admin.v1.NodeStatus.settings:type_name -> concur.admin.v1.NodeStatus.SettingsEntry
+	23,  // 11: concur.admin.v1.ReplicaStatus.findings:type_name -> concur.admin.v1.Finding
+	2,   // 12: concur.admin.v1.NamespaceStatus.health:type_name -> concur.admin.v1.NamespaceHealth
+	28,  // 13: concur.admin.v1.NamespaceStatus.problems:type_name -> concur.admin.v1.Problem
+	5,   // 14: concur.admin.v1.Problem.kind:type_name -> concur.admin.v1.Problem.Kind
+	37,  // 15: concur.admin.v1.Cluster.regions:type_name -> concur.admin.v1.Region
+	42,  // 16: concur.admin.v1.Cluster.nodes:type_name -> concur.admin.v1.Node
+	49,  // 17: concur.admin.v1.Cluster.namespaces:type_name -> concur.admin.v1.Namespace
+	33,  // 18: concur.admin.v1.Cluster.moves:type_name -> concur.admin.v1.Move
+	34,  // 19: concur.admin.v1.Cluster.erasures:type_name -> concur.admin.v1.PendingErasure
+	32,  // 20: concur.admin.v1.Cluster.successions:type_name -> concur.admin.v1.Succession
+	124, // 21: concur.admin.v1.Cluster.keyspaces:type_name -> concur.admin.v1.Keyspace
+	52,  // 22: concur.admin.v1.Cluster.default_settings:type_name -> concur.admin.v1.Settings
+	6,   // 23: concur.admin.v1.Operation.state:type_name -> concur.admin.v1.Operation.State
+	37,  // 24: concur.admin.v1.ListRegionsResponse.regions:type_name -> concur.admin.v1.Region
+	37,  // 25: concur.admin.v1.RegionResponse.region:type_name -> concur.admin.v1.Region
+	31,  // 26: concur.admin.v1.RegionResponse.cluster:type_name -> concur.admin.v1.Cluster
+	7,   // 27: concur.admin.v1.Node.state:type_name -> concur.admin.v1.Node.State
+	42,  // 28: concur.admin.v1.ListNodesResponse.nodes:type_name -> concur.admin.v1.Node
+	42,  // 29: concur.admin.v1.NodeResponse.node:type_name -> concur.admin.v1.Node
+	36,  // 30: concur.admin.v1.NodeResponse.operation:type_name -> concur.admin.v1.Operation
+	31,  // 31: concur.admin.v1.NodeResponse.cluster:type_name -> concur.admin.v1.Cluster
+	8,   // 32: concur.admin.v1.Namespace.state:type_name -> concur.admin.v1.Namespace.State
+	9,   // 33: concur.admin.v1.Namespace.survive:type_name -> concur.admin.v1.Namespace.Survival
+	51,  // 34: concur.admin.v1.Namespace.observers:type_name -> concur.admin.v1.NameList
+	52,  // 35: concur.admin.v1.Namespace.settings:type_name -> concur.admin.v1.Settings
+	52,  // 36: concur.admin.v1.Namespace.configured_settings:type_name -> concur.admin.v1.Settings
+	53,  // 37: concur.admin.v1.Namespace.outage:type_name -> concur.admin.v1.Outage
+	51,  // 38: concur.admin.v1.Namespace.dropped_voters:type_name -> concur.admin.v1.NameList
+	69,  // 39: concur.admin.v1.Namespace.quorums:type_name -> concur.admin.v1.Quorums
+	50,  // 40: concur.admin.v1.Namespace.weights:type_name -> concur.admin.v1.MemberWeight
+	51,  // 41: concur.admin.v1.Settings.lead:type_name -> concur.admin.v1.NameList
+	49,  // 42: concur.admin.v1.ListNamespacesResponse.namespaces:type_name -> concur.admin.v1.Namespace
+	49,  // 43: concur.admin.v1.GetNamespaceResponse.namespace:type_name -> concur.admin.v1.Namespace
+	9,   // 44: concur.admin.v1.CreateNamespaceRequest.survive:type_name -> concur.admin.v1.Namespace.Survival
+	51,  // 45: concur.admin.v1.CreateNamespaceRequest.observers:type_name -> concur.admin.v1.NameList
+	52,  // 46: concur.admin.v1.CreateNamespaceRequest.settings:type_name -> concur.admin.v1.Settings
+	9,   // 47: concur.admin.v1.UpdateNamespaceRequest.survive:type_name -> concur.admin.v1.Namespace.Survival
+	51,  // 48: concur.admin.v1.UpdateNamespaceRequest.observers:type_name -> concur.admin.v1.NameList
+	52,  // 49: concur.admin.v1.UpdateNamespaceRequest.settings:type_name -> concur.admin.v1.Settings
+	51,  // 50: concur.admin.v1.UpdateNamespaceRequest.preferred_voters:type_name -> concur.admin.v1.NameList
+	32,  // 51: concur.admin.v1.RecoverNamespaceResponse.succession:type_name -> concur.admin.v1.Succession
+	36,  // 52: concur.admin.v1.RecoverNamespaceResponse.operation:type_name -> concur.admin.v1.Operation
+	31,  // 53: concur.admin.v1.RecoverNamespaceResponse.cluster:type_name -> concur.admin.v1.Cluster
+	49,  // 54: concur.admin.v1.NamespaceResponse.namespace:type_name -> concur.admin.v1.Namespace
+	36,  // 55: concur.admin.v1.NamespaceResponse.operation:type_name -> concur.admin.v1.Operation
+	31,  // 56: concur.admin.v1.NamespaceResponse.cluster:type_name -> concur.admin.v1.Cluster
+	68,  // 57: concur.admin.v1.Configuration.members:type_name -> concur.admin.v1.Member
+	69,  // 58: concur.admin.v1.Configuration.quorums:type_name -> concur.admin.v1.Quorums
+	10,  // 59: concur.admin.v1.Member.role:type_name -> concur.admin.v1.Member.Role
+	11,  // 60: concur.admin.v1.Quorums.rule:type_name -> concur.admin.v1.Quorums.Rule
+	69,  // 61: concur.admin.v1.SetQuorumsRequest.quorums:type_name -> concur.admin.v1.Quorums
+	67,  // 62: concur.admin.v1.ConfigurationResponse.configuration:type_name -> concur.admin.v1.Configuration
+	36,  // 63: concur.admin.v1.ConfigurationResponse.operation:type_name -> concur.admin.v1.Operation
+	36,  // 64: concur.admin.v1.EraseResponse.operation:type_name -> concur.admin.v1.Operation
+	31,  // 65: concur.admin.v1.EraseResponse.cluster:type_name -> concur.admin.v1.Cluster
+	83,  // 66: concur.admin.v1.ListAuditEntriesResponse.entries:type_name -> concur.admin.v1.AuditEntry
+	31,  // 67: concur.admin.v1.ListAuditEntriesResponse.cluster:type_name -> concur.admin.v1.Cluster
+	12,  // 68: concur.admin.v1.AuditEntry.event:type_name -> concur.admin.v1.AuditEntry.Event
+	51,  // 69: concur.admin.v1.AuditEntry.jurisdictions:type_name -> concur.admin.v1.NameList
+	51,  // 70: concur.admin.v1.AuditEntry.regions:type_name -> concur.admin.v1.NameList
+	13,  // 71: concur.admin.v1.AuditEntry.origin:type_name -> concur.admin.v1.AuditEntry.Origin
+	14,  // 72: concur.admin.v1.AuditEntry.cause:type_name -> concur.admin.v1.AuditEntry.Cause
+	15,  // 73: concur.admin.v1.CutBackupRequest.step:type_name -> concur.admin.v1.CutBackupRequest.Step
+	3,   // 74: concur.admin.v1.LoginResponse.role:type_name -> concur.admin.v1.OperatorRole
+	3,   // 75: concur.admin.v1.Operator.role:type_name -> concur.admin.v1.OperatorRole
+	58,  // 76: concur.admin.v1.RestoreTarget.creation:type_name -> concur.admin.v1.CreateNamespaceRequest
+	95,  // 77: concur.admin.v1.RestoreNamespaceRequest.target:type_name -> concur.admin.v1.RestoreTarget
+	3,   // 78: concur.admin.v1.SavedOperator.role:type_name -> concur.admin.v1.OperatorRole
+	100, // 79: concur.admin.v1.SavedOperators.operators:type_name -> concur.admin.v1.SavedOperator
+	90,  // 80: concur.admin.v1.ListOperatorsResponse.operators:type_name -> concur.admin.v1.Operator
+	3,   // 81: concur.admin.v1.AddOperatorRequest.role:type_name -> concur.admin.v1.OperatorRole
+	3,   // 82: concur.admin.v1.UpdateOperatorRequest.role:type_name -> concur.admin.v1.OperatorRole
+	114, // 83: concur.admin.v1.ExportUsersResponse.users:type_name -> concur.admin.v1.StoreUser
+	115, // 84: concur.admin.v1.ExportUsersResponse.roles:type_name -> concur.admin.v1.StoreRole
+	116, // 85: concur.admin.v1.StoreRole.permissions:type_name -> concur.admin.v1.KeyPermission
+	123, // 86: concur.admin.v1.LocateKeyspaceResponse.routes:type_name -> concur.admin.v1.RouteLocation
+	19,  // 87: concur.admin.v1.RouteLocation.shards:type_name -> concur.admin.v1.LocateResponse
+	125, // 88: concur.admin.v1.Keyspace.routes:type_name -> concur.admin.v1.Route
+	124, // 89: concur.admin.v1.KeyspaceResponse.keyspace:type_name -> concur.admin.v1.Keyspace
+	36,  // 90: concur.admin.v1.KeyspaceResponse.operation:type_name -> concur.admin.v1.Operation
+	31,  // 91: concur.admin.v1.KeyspaceResponse.cluster:type_name -> concur.admin.v1.Cluster
+	9,   // 92: concur.admin.v1.AddRouteRequest.survive:type_name -> concur.admin.v1.Namespace.Survival
+	52,  // 93: concur.admin.v1.AddRouteRequest.settings:type_name -> concur.admin.v1.Settings
+	59,  // 94: concur.admin.v1.UpdateKeyspaceRequest.update:type_name -> concur.admin.v1.UpdateNamespaceRequest
+	134, // 95: concur.admin.v1.UsageResponse.groups:type_name -> concur.admin.v1.UsageGroup
+	134, // 96: concur.admin.v1.UsageResponse.remainder:type_name -> concur.admin.v1.UsageGroup
+	137, // 97: concur.admin.v1.RequestsResponse.records:type_name -> concur.admin.v1.RequestRecord
+	138, // 98: concur.admin.v1.RequestRecord.operations:type_name -> concur.admin.v1.KeyOperation
+	16,  // 99: concur.admin.v1.RequestRecord.outcome:type_name -> concur.admin.v1.RequestRecord.Outcome
+	88,  // 100: concur.admin.v1.Admin.Login:input_type -> concur.admin.v1.LoginRequest
+	18,  // 101: concur.admin.v1.Admin.Locate:input_type -> concur.admin.v1.LocateRequest
+	121, // 102: concur.admin.v1.Admin.LocateKeyspace:input_type -> concur.admin.v1.LocateKeyspaceRequest
+	21,  // 103: concur.admin.v1.Admin.Status:input_type -> concur.admin.v1.StatusRequest
+	29,  // 104: concur.admin.v1.Admin.GetCluster:input_type -> concur.admin.v1.GetClusterRequest
+	30,  // 105: concur.admin.v1.Admin.Bootstrap:input_type -> concur.admin.v1.BootstrapRequest
+	35,  // 106: concur.admin.v1.Admin.GetOperation:input_type -> concur.admin.v1.GetOperationRequest
+	38,  // 107: concur.admin.v1.Admin.ListRegions:input_type -> concur.admin.v1.ListRegionsRequest
+	40,  // 108: concur.admin.v1.Admin.AddRegion:input_type -> concur.admin.v1.AddRegionRequest
+	43,  // 109: concur.admin.v1.Admin.ListNodes:input_type -> concur.admin.v1.ListNodesRequest
+	45,  // 110: concur.admin.v1.Admin.AddNode:input_type -> concur.admin.v1.AddNodeRequest
+	46,  // 111: concur.admin.v1.Admin.DrainNode:input_type -> concur.admin.v1.NodeRequest
+	46,  // 112: concur.admin.v1.Admin.RebuildNode:input_type -> concur.admin.v1.NodeRequest
+	47,  // 113: concur.admin.v1.Admin.RemoveNode:input_type -> concur.admin.v1.RemoveNodeRequest
+	46,  // 114: concur.admin.v1.Admin.CancelNodeChange:input_type -> concur.admin.v1.NodeRequest
+	54,  // 115: concur.admin.v1.Admin.ListNamespaces:input_type -> concur.admin.v1.ListNamespacesRequest
+	56,  // 116: concur.admin.v1.Admin.GetNamespace:input_type -> concur.admin.v1.GetNamespaceRequest
+	58,  // 117: concur.admin.v1.Admin.CreateNamespace:input_type -> concur.admin.v1.CreateNamespaceRequest
+	59,  // 118: concur.admin.v1.Admin.UpdateNamespace:input_type -> concur.admin.v1.UpdateNamespaceRequest
+	60,  // 119: concur.admin.v1.Admin.RemoveNamespace:input_type -> concur.admin.v1.RemoveNamespaceRequest
+	61,  // 120: concur.admin.v1.Admin.CancelNamespaceChange:input_type -> concur.admin.v1.CancelNamespaceChangeRequest
+	62,  // 121: concur.admin.v1.Admin.RecoverNamespace:input_type -> concur.admin.v1.RecoverNamespaceRequest
+	64,  // 122: concur.admin.v1.Admin.ReleaseFormerCopies:input_type -> concur.admin.v1.ReleaseFormerCopiesRequest
+	65,  // 123: concur.admin.v1.Admin.SetTransactionScope:input_type -> concur.admin.v1.SetTransactionScopeRequest
+	127, // 124: concur.admin.v1.Admin.CreateKeyspace:input_type -> concur.admin.v1.CreateKeyspaceRequest
+	128, // 125: concur.admin.v1.Admin.AddRoute:input_type -> concur.admin.v1.AddRouteRequest
+	129, // 126: concur.admin.v1.Admin.UpdateKeyspace:input_type -> concur.admin.v1.UpdateKeyspaceRequest
+	130, // 127: concur.admin.v1.Admin.RemoveRoute:input_type -> concur.admin.v1.RemoveRouteRequest
+	131, // 128: concur.admin.v1.Admin.RemoveKeyspace:input_type -> concur.admin.v1.RemoveKeyspaceRequest
+	70,  // 129: concur.admin.v1.Admin.ListMembers:input_type -> concur.admin.v1.ListMembersRequest
+	72,  // 130: concur.admin.v1.Admin.AddMember:input_type -> concur.admin.v1.AddMemberRequest
+	71,  // 131: concur.admin.v1.Admin.RemoveMember:input_type -> concur.admin.v1.MemberRequest
+	71,  // 132: concur.admin.v1.Admin.PromoteMember:input_type -> concur.admin.v1.MemberRequest
+	71,  // 133: concur.admin.v1.Admin.RebuildMember:input_type -> concur.admin.v1.MemberRequest
+	73,  // 134: concur.admin.v1.Admin.SetMemberAddresses:input_type -> concur.admin.v1.SetMemberAddressesRequest
+	74,  // 135: concur.admin.v1.Admin.SetMemberWeight:input_type -> concur.admin.v1.SetMemberWeightRequest
+	71,  // 136: concur.admin.v1.Admin.TransferLeadership:input_type -> concur.admin.v1.MemberRequest
+	75,  // 137: concur.admin.v1.Admin.SwitchStrategy:input_type -> concur.admin.v1.SwitchStrategyRequest
+	76,  // 138: concur.admin.v1.Admin.SetQuorums:input_type -> concur.admin.v1.SetQuorumsRequest
+	78,  // 139: concur.admin.v1.Admin.Erase:input_type -> concur.admin.v1.EraseRequest
+	79,  // 140: concur.admin.v1.Admin.Scrub:input_type -> concur.admin.v1.ScrubRequest
+	81,  // 141: concur.admin.v1.Admin.ListAuditEntries:input_type -> concur.admin.v1.ListAuditEntriesRequest
+	86,  // 142: concur.admin.v1.Admin.ConfirmBackup:input_type -> concur.admin.v1.ConfirmBackupRequest
+	84,  // 143: concur.admin.v1.Admin.CutBackup:input_type -> concur.admin.v1.CutBackupRequest
+	95,  // 144: concur.admin.v1.Admin.PlanRestore:input_type -> concur.admin.v1.RestoreTarget
+	97,  // 145: concur.admin.v1.Admin.RestoreNamespace:input_type -> concur.admin.v1.RestoreNamespaceRequest
+	98,  // 146: concur.admin.v1.Admin.GetRestore:input_type -> concur.admin.v1.GetRestoreRequest
+	102, // 147: concur.admin.v1.Admin.ExportOperators:input_type -> concur.admin.v1.ListOperatorsRequest
+	101, // 148: concur.admin.v1.Admin.ImportOperators:input_type -> concur.admin.v1.SavedOperators
+	91,  // 149: concur.admin.v1.Admin.RecoverDirectory:input_type -> concur.admin.v1.RecoverDirectoryRequest
+	93,  // 150: concur.admin.v1.Admin.ResumeDirectory:input_type -> concur.admin.v1.ResumeDirectoryRequest
+	102, // 151: concur.admin.v1.Admin.ListOperators:input_type -> concur.admin.v1.ListOperatorsRequest
+	104, // 152: concur.admin.v1.Admin.AddOperator:input_type -> concur.admin.v1.AddOperatorRequest
+	106, // 153: concur.admin.v1.Admin.UpdateOperator:input_type -> concur.admin.v1.UpdateOperatorRequest
+	108, // 154: concur.admin.v1.Admin.RemoveOperator:input_type -> concur.admin.v1.RemoveOperatorRequest
+	110, // 155: concur.admin.v1.Admin.SetStrictAccess:input_type -> concur.admin.v1.SetStrictAccessRequest
+	119, // 156: concur.admin.v1.Admin.ConvertRootPassword:input_type -> concur.admin.v1.ConvertRootPasswordRequest
+	112, // 157: concur.admin.v1.Admin.ExportUsers:input_type -> concur.admin.v1.ExportUsersRequest
+	117, // 158: concur.admin.v1.Admin.HashPassword:input_type -> concur.admin.v1.HashPasswordRequest
+	132, // 159: concur.admin.v1.Admin.Usage:input_type -> concur.admin.v1.UsageRequest
+	135, // 160: concur.admin.v1.Admin.Requests:input_type -> concur.admin.v1.RequestsRequest
+	89,  // 161: concur.admin.v1.Admin.Login:output_type -> concur.admin.v1.LoginResponse
+	19,  // 162: concur.admin.v1.Admin.Locate:output_type -> concur.admin.v1.LocateResponse
+	122, // 163: concur.admin.v1.Admin.LocateKeyspace:output_type -> concur.admin.v1.LocateKeyspaceResponse
+	22,  // 164: concur.admin.v1.Admin.Status:output_type -> concur.admin.v1.StatusResponse
+	31,  // 165: concur.admin.v1.Admin.GetCluster:output_type -> concur.admin.v1.Cluster
+	31,  // 166: concur.admin.v1.Admin.Bootstrap:output_type -> concur.admin.v1.Cluster
+	36,  // 167: concur.admin.v1.Admin.GetOperation:output_type -> concur.admin.v1.Operation
+	39,  // 168: concur.admin.v1.Admin.ListRegions:output_type -> concur.admin.v1.ListRegionsResponse
+	41,  // 169: concur.admin.v1.Admin.AddRegion:output_type -> concur.admin.v1.RegionResponse
+	44,  // 170: concur.admin.v1.Admin.ListNodes:output_type -> concur.admin.v1.ListNodesResponse
+	48,  // 171: concur.admin.v1.Admin.AddNode:output_type -> concur.admin.v1.NodeResponse
+	48,  // 172: concur.admin.v1.Admin.DrainNode:output_type -> concur.admin.v1.NodeResponse
+	48,  // 173: concur.admin.v1.Admin.RebuildNode:output_type -> concur.admin.v1.NodeResponse
+	48,  // 174: concur.admin.v1.Admin.RemoveNode:output_type -> concur.admin.v1.NodeResponse
+	48,  // 175: concur.admin.v1.Admin.CancelNodeChange:output_type -> concur.admin.v1.NodeResponse
+	55,  // 176: concur.admin.v1.Admin.ListNamespaces:output_type -> concur.admin.v1.ListNamespacesResponse
+	57,  // 177: concur.admin.v1.Admin.GetNamespace:output_type -> concur.admin.v1.GetNamespaceResponse
+	66,  // 178: concur.admin.v1.Admin.CreateNamespace:output_type -> concur.admin.v1.NamespaceResponse
+	66,  // 179: concur.admin.v1.Admin.UpdateNamespace:output_type -> concur.admin.v1.NamespaceResponse
+	66,  // 180: concur.admin.v1.Admin.RemoveNamespace:output_type -> concur.admin.v1.NamespaceResponse
+	66,  // 181: concur.admin.v1.Admin.CancelNamespaceChange:output_type -> concur.admin.v1.NamespaceResponse
+	63,  // 182: concur.admin.v1.Admin.RecoverNamespace:output_type -> concur.admin.v1.RecoverNamespaceResponse
+	66,  // 183: concur.admin.v1.Admin.ReleaseFormerCopies:output_type -> concur.admin.v1.NamespaceResponse
+	66,  // 184: concur.admin.v1.Admin.SetTransactionScope:output_type -> concur.admin.v1.NamespaceResponse
+	126, // 185: concur.admin.v1.Admin.CreateKeyspace:output_type -> concur.admin.v1.KeyspaceResponse
+	126, // 186: concur.admin.v1.Admin.AddRoute:output_type -> concur.admin.v1.KeyspaceResponse
+	126, // 187: concur.admin.v1.Admin.UpdateKeyspace:output_type -> concur.admin.v1.KeyspaceResponse
+	126, // 188: concur.admin.v1.Admin.RemoveRoute:output_type -> concur.admin.v1.KeyspaceResponse
+	126, // 189: concur.admin.v1.Admin.RemoveKeyspace:output_type -> concur.admin.v1.KeyspaceResponse
+	67,  // 190: concur.admin.v1.Admin.ListMembers:output_type -> concur.admin.v1.Configuration
+	77,  // 191: concur.admin.v1.Admin.AddMember:output_type -> concur.admin.v1.ConfigurationResponse
+	77,  // 192: concur.admin.v1.Admin.RemoveMember:output_type -> concur.admin.v1.ConfigurationResponse
+	77,  // 193: concur.admin.v1.Admin.PromoteMember:output_type -> concur.admin.v1.ConfigurationResponse
+	77,  // 194: concur.admin.v1.Admin.RebuildMember:output_type -> concur.admin.v1.ConfigurationResponse
+	77,  // 195: concur.admin.v1.Admin.SetMemberAddresses:output_type -> concur.admin.v1.ConfigurationResponse
+	77,  // 196: concur.admin.v1.Admin.SetMemberWeight:output_type -> concur.admin.v1.ConfigurationResponse
+	77,  // 197: concur.admin.v1.Admin.TransferLeadership:output_type -> concur.admin.v1.ConfigurationResponse
+	77,  // 198: concur.admin.v1.Admin.SwitchStrategy:output_type -> concur.admin.v1.ConfigurationResponse
+	77,  // 199: concur.admin.v1.Admin.SetQuorums:output_type -> concur.admin.v1.ConfigurationResponse
+	80,  // 200: concur.admin.v1.Admin.Erase:output_type -> concur.admin.v1.EraseResponse
+	80,  // 201: concur.admin.v1.Admin.Scrub:output_type -> concur.admin.v1.EraseResponse
+	82,  // 202: concur.admin.v1.Admin.ListAuditEntries:output_type -> concur.admin.v1.ListAuditEntriesResponse
+	87,  // 203: concur.admin.v1.Admin.ConfirmBackup:output_type -> concur.admin.v1.ConfirmBackupResponse
+	85,  // 204: concur.admin.v1.Admin.CutBackup:output_type -> concur.admin.v1.CutBackupResponse
+	96,  // 205: concur.admin.v1.Admin.PlanRestore:output_type -> concur.admin.v1.PlanRestoreResponse
+	99,  // 206: concur.admin.v1.Admin.RestoreNamespace:output_type -> concur.admin.v1.RestoreProgress
+	99,  // 207: concur.admin.v1.Admin.GetRestore:output_type -> concur.admin.v1.RestoreProgress
+	101, // 208: concur.admin.v1.Admin.ExportOperators:output_type -> concur.admin.v1.SavedOperators
+	101, // 209: concur.admin.v1.Admin.ImportOperators:output_type -> concur.admin.v1.SavedOperators
+	92,  // 210: concur.admin.v1.Admin.RecoverDirectory:output_type -> concur.admin.v1.RecoverDirectoryResponse
+	94,  // 211: concur.admin.v1.Admin.ResumeDirectory:output_type -> concur.admin.v1.ResumeDirectoryResponse
+	103, // 212: concur.admin.v1.Admin.ListOperators:output_type -> concur.admin.v1.ListOperatorsResponse
+	105, // 213: concur.admin.v1.Admin.AddOperator:output_type -> concur.admin.v1.AddOperatorResponse
+	107, // 214: concur.admin.v1.Admin.UpdateOperator:output_type -> concur.admin.v1.UpdateOperatorResponse
+	109, // 215: concur.admin.v1.Admin.RemoveOperator:output_type -> concur.admin.v1.RemoveOperatorResponse
+	111, // 216: concur.admin.v1.Admin.SetStrictAccess:output_type -> concur.admin.v1.SetStrictAccessResponse
+	120, // 217: concur.admin.v1.Admin.ConvertRootPassword:output_type -> concur.admin.v1.ConvertRootPasswordResponse
+	113, // 218: concur.admin.v1.Admin.ExportUsers:output_type -> concur.admin.v1.ExportUsersResponse
+	118, // 219: concur.admin.v1.Admin.HashPassword:output_type -> concur.admin.v1.HashPasswordResponse
+	133, // 220: concur.admin.v1.Admin.Usage:output_type -> concur.admin.v1.UsageResponse
+	136, // 221: concur.admin.v1.Admin.Requests:output_type -> concur.admin.v1.RequestsResponse
+	161, // [161:222] is the sub-list for method output_type
+	100, // [100:161] is the sub-list for method input_type
+	100, // [100:100] is the sub-list for extension type_name
+	100, // [100:100] is the sub-list for extension extendee
+	0,   // [0:100] is the sub-list for field type_name
 }
 
 func init() { file_concur_admin_proto_init() }
@@ -11264,15 +11499,16 @@ func file_concur_admin_proto_init() {
 	file_concur_admin_proto_msgTypes[9].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[14].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[16].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[23].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[25].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[32].OneofWrappers = []any{}
-	file_concur_admin_proto_msgTypes[34].OneofWrappers = []any{}
-	file_concur_admin_proto_msgTypes[40].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[35].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[41].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[42].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[43].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[44].OneofWrappers = []any{}
-	file_concur_admin_proto_msgTypes[51].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[45].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[48].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[52].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[53].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[54].OneofWrappers = []any{}
@@ -11282,22 +11518,23 @@ func file_concur_admin_proto_init() {
 	file_concur_admin_proto_msgTypes[58].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[59].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[60].OneofWrappers = []any{}
-	file_concur_admin_proto_msgTypes[65].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[61].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[66].OneofWrappers = []any{}
-	file_concur_admin_proto_msgTypes[68].OneofWrappers = []any{}
-	file_concur_admin_proto_msgTypes[77].OneofWrappers = []any{}
-	file_concur_admin_proto_msgTypes[92].OneofWrappers = []any{}
-	file_concur_admin_proto_msgTypes[107].OneofWrappers = []any{}
-	file_concur_admin_proto_msgTypes[110].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[67].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[69].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[78].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[93].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[108].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[111].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[112].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[113].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_concur_admin_proto_rawDesc), len(file_concur_admin_proto_rawDesc)),
 			NumEnums:      17,
-			NumMessages:   121,
+			NumMessages:   123,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -28,14 +28,15 @@ fn generate(into: &Path) {
     let files = PROTOS.iter().map(|name| root.join(name));
     let mut set = protox::compile(files, [&root]).expect("the .proto files compile");
     // Released programs may rely on these traits, which prost does not derive for a message with a list of messages.
-    let keep_traits = |builder: tonic_prost_build::Builder, name: &str| builder.type_attribute(name, "#[derive(Eq, Hash)]");
+    let keep_traits = |builder: tonic_prost_build::Builder, name: &str| builder.message_attribute(name, "#[derive(Eq, Hash)]");
     let builder = [".concur.peer.v1.Hello", ".concur.peer.v1.Frames"].into_iter().fold(tonic_prost_build::configure(), keep_traits);
     // A released trait may gain only methods that have defaults, and the administration service will grow.
     let is_admin = |name: &str| name == "concur/admin.proto";
     let mut admin_set = set.clone();
     admin_set.file.retain(|file| is_admin(file.name()));
     set.file.retain(|file| !is_admin(file.name()));
-    let admin_builder = keep_traits(tonic_prost_build::configure().generate_default_stubs(true), ".concur.admin.v1.ReplicaStatus");
+    let admin_messages = [".concur.admin.v1.ReplicaStatus", ".concur.admin.v1.Namespace", ".concur.admin.v1.GetNamespaceResponse"];
+    let admin_builder = admin_messages.into_iter().fold(tonic_prost_build::configure().generate_default_stubs(true), keep_traits);
     admin_builder.bytes(".").out_dir(into).compile_fds(admin_set).expect("the compiled file generates");
     builder.bytes(".").out_dir(into).compile_fds(set.clone()).expect("the compiled files generate");
 

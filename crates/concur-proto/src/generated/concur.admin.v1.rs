@@ -713,6 +713,7 @@ pub struct NodeResponse {
     #[prost(message, optional, tag = "3")]
     pub cluster: ::core::option::Option<Cluster>,
 }
+#[derive(Eq, Hash)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Namespace {
     #[prost(string, tag = "1")]
@@ -974,6 +975,7 @@ pub struct GetNamespaceRequest {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
 }
+#[derive(Eq, Hash)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct GetNamespaceResponse {
     #[prost(message, optional, tag = "1")]
