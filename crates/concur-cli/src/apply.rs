@@ -158,11 +158,23 @@ impl SystemFile {
     }
 
     fn plan(&self, observed: &Observed) -> CliResult<Plan> {
+        warn_of_outages(observed);
         self.document.plan(observed).map_err(|error| match error {
             apply::Error::Invalid(error) => invalid_file(&format!("{} cannot be applied to this cluster", self.label), &error),
             error => admin::Error::from(error).into(),
         })
     }
+}
+
+/// A cluster can match its file and still be unavailable.
+fn warn_of_outages(observed: &Observed) {
+    let unavailable: Vec<_> = observed.view.namespaces.iter().filter(|namespace| namespace.outage.is_some()).collect();
+    let subject = match unavailable.as_slice() {
+        [] => return,
+        [namespace] => format!("the namespace {} is", namespace.name),
+        several => format!("{} namespaces are", several.len()),
+    };
+    print_message(MessageKind::Warning, &format!("{subject} unavailable; `concur status` shows why"));
 }
 
 fn invalid_file(headline: &str, error: &ValidationError) -> Failure {
@@ -177,7 +189,9 @@ fn fail_if_different(plan: &Plan, is_strict: bool) -> CliResult {
 fn summary_text(label: &str, step_count: usize, remaining: &Plan) -> String {
     let work = if step_count == 0 { "Nothing was changed".into() } else { format!("Applied {}", pluralise(step_count, "step")) };
     if !remaining.has_differences(false) {
-        return format!("{work}: the cluster matches {label}.\n");
+        let nodes = remaining.uncompared_nodes.join(", ");
+        let reservation = if nodes.is_empty() { String::new() } else { format!(", but the settings of {nodes} could not be compared") };
+        return format!("{work}: the cluster matches {label}{reservation}.\n");
     }
 
     // Otherwise the plan that was printed before the steps has the details.

@@ -261,11 +261,13 @@ pub struct AdminReply {
     pub outages: BTreeMap<GroupId, Outage>,
     /// The page that [`AdminRequest::ReadAudit`] asked for.
     pub audit: AuditPage,
-    /// The cluster's [feature level](Environment::feature_level). The encoding omits it and the next field, because earlier releases decode
+    /// The cluster's [feature level](Environment::feature_level). The encoding omits it and the next fields, because earlier releases decode
     /// that.
     pub feature_level: u32,
     /// The responding node's `lead` and `quota_bytes` for the namespaces that set none.
     pub default_settings: NamespaceSettings,
+    /// Whether the responding node was started with a list of nodes.
+    pub is_node_list: bool,
 }
 
 /// What a request is validated against, besides the directory.
@@ -863,6 +865,7 @@ impl Wire for AdminReply {
             audit: Wire::get(r)?,
             feature_level: 0,
             default_settings: NamespaceSettings::default(),
+            is_node_list: false,
         })
     }
 }

@@ -27,6 +27,7 @@ impl AdminReply {
             audit,
             feature_level: _,
             default_settings: _,
+            is_node_list: _,
         } = self;
         let mut log = crate::AuditLog::default();
         let entries = audit_index.into_iter().flat_map(|_| directory.audit.entries_from(0));

@@ -3,7 +3,7 @@
 use crate::waits::Waits;
 use crate::{
     AdminReply, Holder, Lifecycle, Namespace, NamespaceSettings, NamespaceSpec, Node, NodeState, Outage, PlannedMove, QuorumChoice,
-    RegionRule, SuccessionView,
+    RegionRule, RestoreGapKind, SuccessionView,
 };
 use bytes::Bytes;
 use concur_core::internal::fnv1a;
@@ -44,6 +44,10 @@ pub struct ClusterView {
     pub intent_id: u64,
     /// The responding node's `lead` and `quota_bytes` for the namespaces that set none.
     pub default_settings: NamespaceSettings,
+    /// Whether the responding node was started with a list of nodes.
+    pub is_node_list: bool,
+    /// The namespaces and shards that are absent because a restore has not brought them back, until an operator accepts that.
+    pub unrestored: Vec<String>,
 }
 
 /// A keyspace.
@@ -251,6 +255,11 @@ impl ClusterView {
         self.namespaces.iter().filter(|namespace| matches!(namespace.state, NamespaceState::Ready | NamespaceState::Moving))
     }
 
+    /// Whether the cluster is a node list whose directory does not know that yet, as in its first second.
+    pub fn is_node_list_starting(&self) -> bool {
+        self.is_node_list && !self.namespaces.iter().any(|namespace| namespace.is_on_every_node)
+    }
+
     /// Why no order makes progress, if the directory has no quorum.
     pub fn directory_outage(&self) -> Option<String> {
         let voters = self.nodes.iter().filter(|node| node.is_directory_voter && !node.is_reachable);
@@ -373,6 +382,7 @@ impl AdminReply {
             audit: _,
             feature_level,
             default_settings,
+            is_node_list,
         } = &self;
         let (waits, learner_nodes) = (Waits::new(&self), directory.learner_nodes());
         let (primary_id, blocked) = (directory.primary_namespace().map(|(id, _)| id), BTreeMap::from_iter(plan.blocked.clone()));
@@ -483,6 +493,7 @@ impl AdminReply {
             succession.warnings.extend(directory.txn_scope(succession.id).map(warning));
         }
         let regions = directory.regions.iter();
+        let missing = directory.restore_gaps.open.iter().filter(|gap| gap.kind == RestoreGapKind::Missing(None));
         ClusterView {
             successions,
             keyspaces: directory.keyspace_views(),
@@ -500,6 +511,8 @@ impl AdminReply {
             feature_level: *feature_level,
             intent_id: if *feature_level >= APPLY_LEVEL { directory.intent_id() } else { 0 },
             default_settings: default_settings.clone(),
+            is_node_list: *is_node_list,
+            unrestored: sorted(missing.map(|gap| &gap.namespace)),
         }
     }
 }

@@ -40,6 +40,7 @@ impl System {
     ///
     /// - Defaults are included. A key without a value, such as an unset `security.tls_version_min`, is absent.
     /// - `namespace.NAME.volume` and `namespace.NAME.execution` are present only if they differ from the system's.
+    /// - A certificate, CA or revocation list, such as `security.peer.cert_file`, is present with the value `"set"` if it has a path.
     /// - `members` is present only for a node list that has members. It is a sorted list of `name=host:port`, in lower case.
     ///
     /// ```
@@ -53,6 +54,14 @@ impl System {
                 let path = format!("{table_path}.{}", key.name);
                 if let Some(value) = (key.get)(self).filter(|_| is_node_setting(&path)) {
                     settings.insert(path, format_value(&value));
+                }
+            }
+        }
+
+        for (side, tls) in [("client", &self.security.client), ("peer", &self.security.peer)] {
+            for (key, path) in [("cert_file", &tls.cert_file), ("trusted_ca_file", &tls.trusted_ca_file), ("crl_file", &tls.crl_file)] {
+                if !path.as_os_str().is_empty() {
+                    settings.insert(format!("security.{side}.{key}"), "\"set\"".into());
                 }
             }
         }
@@ -172,13 +181,14 @@ mod tests {
 
     #[test]
     fn applied_settings_are_reported_again_and_others_are_ignored() {
-        let settings = System::from_toml(FILE).unwrap().node_settings();
+        let mut settings = System::from_toml(FILE).unwrap().node_settings();
         let mut reported = settings.clone();
         reported.insert("limits.of_a_later_release".into(), "1".into());
         reported.insert("system.data_dir".into(), "\"/elsewhere\"".into());
 
         let mut system = System { node_list: true, namespaces: vec![Namespace::new("a.b")], ..System::default() };
         system.apply_node_settings(&reported);
+        assert_eq!(settings.remove("security.client.trusted_ca_file").as_deref(), Some("\"set\""), "a path cannot be applied");
         assert_eq!(system.node_settings(), settings);
         assert_eq!(system.data_dir, System::default().data_dir);
     }

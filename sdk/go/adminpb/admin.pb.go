@@ -2179,8 +2179,12 @@ type Cluster struct {
 	IntentId uint64 `protobuf:"varint,13,opt,name=intent_id,json=intentId,proto3" json:"intent_id,omitempty"`
 	// The responding node's `lead` and `quota_bytes` for the namespaces that set none.
 	DefaultSettings *Settings `protobuf:"bytes,14,opt,name=default_settings,json=defaultSettings,proto3" json:"default_settings,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// Whether the responding node was started with a list of nodes.
+	IsNodeList bool `protobuf:"varint,15,opt,name=is_node_list,json=isNodeList,proto3" json:"is_node_list,omitempty"`
+	// The namespaces and shards that are absent because a restore has not brought them back, until an operator accepts that.
+	Unrestored    []string `protobuf:"bytes,16,rep,name=unrestored,proto3" json:"unrestored,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Cluster) Reset() {
@@ -2307,6 +2311,20 @@ func (x *Cluster) GetIntentId() uint64 {
 func (x *Cluster) GetDefaultSettings() *Settings {
 	if x != nil {
 		return x.DefaultSettings
+	}
+	return nil
+}
+
+func (x *Cluster) GetIsNodeList() bool {
+	if x != nil {
+		return x.IsNodeList
+	}
+	return false
+}
+
+func (x *Cluster) GetUnrestored() []string {
+	if x != nil {
+		return x.Unrestored
 	}
 	return nil
 }
@@ -10186,7 +10204,7 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\x10COPIED_ROOT_HASH\x10\f\"\x13\n" +
 	"\x11GetClusterRequest\"+\n" +
 	"\x10BootstrapRequest\x12\x17\n" +
-	"\adry_run\x18\x01 \x01(\bR\x06dryRun\"\xd0\x05\n" +
+	"\adry_run\x18\x01 \x01(\bR\x06dryRun\"\x92\x06\n" +
 	"\aCluster\x12#\n" +
 	"\rhas_directory\x18\x01 \x01(\bR\fhasDirectory\x12\x19\n" +
 	"\bis_stale\x18\x02 \x01(\bR\aisStale\x121\n" +
@@ -10204,7 +10222,12 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\tkeyspaces\x18\v \x03(\v2\x19.concur.admin.v1.KeyspaceR\tkeyspaces\x12#\n" +
 	"\rfeature_level\x18\f \x01(\rR\ffeatureLevel\x12\x1b\n" +
 	"\tintent_id\x18\r \x01(\x04R\bintentId\x12D\n" +
-	"\x10default_settings\x18\x0e \x01(\v2\x19.concur.admin.v1.SettingsR\x0fdefaultSettingsB\x10\n" +
+	"\x10default_settings\x18\x0e \x01(\v2\x19.concur.admin.v1.SettingsR\x0fdefaultSettings\x12 \n" +
+	"\fis_node_list\x18\x0f \x01(\bR\n" +
+	"isNodeList\x12\x1e\n" +
+	"\n" +
+	"unrestored\x18\x10 \x03(\tR\n" +
+	"unrestoredB\x10\n" +
 	"\x0e_planner_pauseB\x13\n" +
 	"\x11_directory_change\"\xc5\x01\n" +
 	"\n" +

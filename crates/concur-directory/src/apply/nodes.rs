@@ -36,6 +36,10 @@ pub(super) fn compare_nodes(spec: &ClusterSpec, view: &ClusterView) -> Result<Ve
         if !desired.peer.is_empty() && !has_address(node, desired) {
             differences.push(format!("{name} has the address {}, not {}; restart it there with this file", node.peer, desired.peer));
         }
+        let are_clients_known = !node.client.is_empty() && !desired.client.is_empty() && !desired.client.ends_with(":0");
+        if are_clients_known && host_port(&node.client) != host_port(&desired.client) {
+            differences.push(format!("{name} has the client address {}, not {}; restart it with this file", node.client, desired.client));
+        }
     }
 
     for node in view.nodes.iter().filter(|node| node.state != NodeState::Leaving) {
@@ -63,8 +67,12 @@ fn check_same_cluster(nodes: &[NewNode], view: &ClusterView) -> Result<(), PlanE
 }
 
 fn has_address(node: &NodeView, desired: &NewNode) -> bool {
-    let host_port = |address: &str| address.rsplit("://").next().unwrap_or(address).to_ascii_lowercase();
     host_port(&node.peer) == host_port(&desired.peer)
+}
+
+/// An address without its scheme, which may follow from a node's flags.
+fn host_port(address: &str) -> String {
+    address.rsplit("://").next().unwrap_or(address).to_ascii_lowercase()
 }
 
 /// The copies outside a residency rule that no wait would remove.

@@ -1,7 +1,8 @@
 //! Tells an operator's unfinished order from the cluster's own moves, and describes what a namespace waits for.
 
+use super::Subject;
 use super::model::Model;
-use crate::{ClusterView, Goal, NamespaceState, NamespaceView, Placement, Progress};
+use crate::{ClusterView, Goal, NamespaceState, NamespaceView, Placement, Progress, keyspace_of_shard};
 
 /// Whether a namespace has yet to become what an operator has ordered.
 pub(super) fn has_unfinished_order(model: &Model, view: &ClusterView, namespace: &NamespaceView) -> bool {
@@ -55,4 +56,20 @@ pub(super) fn describe_disruption(view: &ClusterView, namespace: &NamespaceView)
     let name = &namespace.name;
     let succession = view.succession(name).map(|_| format!("{name} is being recovered or restored; wait for that"));
     succession.or_else(|| namespace.outage.as_ref().map(|outage| outage.message.clone()))
+}
+
+/// Why a namespace or a route must not be created: an empty one would hide that a restore has not brought back its data.
+pub(super) fn describe_unrestored(view: &ClusterView, subject: &Subject) -> Option<String> {
+    let name = subject.name();
+    let is_route = matches!(subject, Subject::Route { .. });
+    let is_concerned = |missing: &String| if is_route { keyspace_of_shard(missing) == Some(name) } else { missing == name };
+    if !view.unrestored.iter().any(is_concerned) {
+        return None;
+    }
+
+    let flag = if is_route { "--keyspace " } else { "" };
+    Some(format!(
+        "a restore has not brought back the data of {name}, and it would be created empty. Restore it from a backup that has it, or accept \
+         the loss with `concur namespace restore {flag}{name} --accept-gaps`"
+    ))
 }

@@ -6,7 +6,7 @@ use super::immutable::{check_immutable_fields, check_kind_of_voters};
 use super::model::Model;
 use super::nodes::compare_nodes;
 use super::path::{Path, Rehearsal, best_path, placement_action, placement_key};
-use super::pending::{describe_disruption, describe_wait, has_unfinished_order, is_moving, is_stuck};
+use super::pending::{describe_disruption, describe_unrestored, describe_wait, has_unfinished_order, is_moving, is_stuck};
 use super::spec::{ClusterSpec, DesiredGroup, DesiredKeyspace, DesiredNamespace, DesiredRoute, is_live};
 use super::{Action, ChangePlan, Consent, Difference, FindStrategy, PlanError, PlannedChange, Risk, Subject, Tolerance};
 use crate::{ClusterView, DirectoryError, Goal, NamespaceSettings, NamespaceView, Progress, RouteView};
@@ -45,7 +45,10 @@ pub fn plan_changes(spec: &ClusterSpec, observation: &Observation, find_strategy
     for (name, jurisdictions) in &spec.regions {
         changes.extend(planner.plan_region(name, jurisdictions)?);
     }
-    for namespace in &spec.namespaces {
+    // Each change is rehearsed on the result of those that are made before it.
+    let mut namespaces = Vec::from_iter(&spec.namespaces);
+    namespaces.sort_by_key(|desired| view.namespace(&desired.name).map(|present| present.is_primary));
+    for namespace in namespaces {
         changes.extend(planner.plan_namespace(namespace)?);
     }
     for keyspace in &spec.keyspaces {
@@ -208,6 +211,7 @@ impl Planner<'_> {
             self.model.directory.keyspaces = healed.directory.keyspaces;
         }
         change.steps.push(step);
+        change.obstacle = describe_unrestored(&self.observation.view, &change.subject).or(change.obstacle.take());
 
         let new_ids = self.model.directory.namespaces.keys().filter(|id| !known_ids.contains(id));
         let groups: Vec<Rehearsal> = new_ids.map(|id| Rehearsal::new(self.model.isolate(*id), *id)).collect();
@@ -337,7 +341,7 @@ impl Planner<'_> {
         let healed: Vec<Rehearsal> = groups.iter().map(Rehearsal::healed).collect();
         let path = best_path(&healed, goal, placement);
         let path = path.map_err(|refusal| PlanError::invalid(&change.subject, Some(refusal.key), refusal.error))?;
-        change.obstacle = Some(self.describe_missing_nodes());
+        change.obstacle.get_or_insert(self.describe_missing_nodes());
         Ok(path)
     }
 

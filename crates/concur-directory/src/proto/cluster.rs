@@ -38,6 +38,8 @@ impl From<ClusterView> for pb::Cluster {
             feature_level: view.feature_level,
             intent_id: view.intent_id,
             default_settings: settings_to_proto(view.default_settings),
+            is_node_list: view.is_node_list,
+            unrestored: view.unrestored,
         }
     }
 }
@@ -69,6 +71,8 @@ impl TryFrom<pb::Cluster> for ClusterView {
             erasures: cluster.erasures.into_iter().map(erasure).collect(),
             feature_level: cluster.feature_level,
             intent_id: cluster.intent_id,
+            is_node_list: cluster.is_node_list,
+            unrestored: cluster.unrestored,
             default_settings: settings_from_proto(cluster.default_settings).map_err(|_| Malformed { what: "the default settings" })?,
         })
     }

@@ -104,6 +104,8 @@ fn cluster_round_trips() {
         feature_level: 7,
         intent_id: 12,
         default_settings: settings_to_proto(settings(13)),
+        is_node_list: true,
+        unrestored: vec!["lost".into()],
     };
     assert_eq!(pb::Cluster::from(ClusterView::try_from(cluster.clone()).unwrap()), cluster);
 }

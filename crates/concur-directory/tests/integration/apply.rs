@@ -220,6 +220,34 @@ fn unreachable_voter_blocks_everything_but_its_replacement() {
 }
 
 #[test]
+fn data_that_a_restore_lacks_is_not_created_empty() {
+    let mut goal = cluster();
+    goal.namespaces.push(namespace("carts", pinned(&["a1"])));
+    let route = DesiredRoute { prefix: "eu/".into(), shard_count: 1, group: DesiredGroup::new("raft") };
+    goal.keyspaces.push(DesiredKeyspace { name: "users".into(), routes: vec![route] });
+
+    for (missing, remedy) in [("carts", "restore carts --accept-gaps"), ("users.0000002a.000", "restore --keyspace users --accept-gaps")] {
+        let mut observation = observe(&cluster());
+        observation.view.unrestored.push(missing.into());
+        let plan = plan_changes(&goal, &observation, concur_decision::find).unwrap();
+
+        let refusal = Rollout::new(goal.clone(), plan, &[], concur_decision::find).unwrap_err();
+        assert!(refusal.to_string().contains(remedy), "{refusal}");
+    }
+}
+
+#[test]
+fn new_namespace_cannot_take_a_port_that_is_freed_later() {
+    let present = with_orders(cluster(), |orders| orders.settings.etcd_port = Some(2400));
+    let mut goal = with_orders(cluster(), |orders| orders.settings.etcd_port = Some(0));
+    goal.namespaces.push(namespace("carts", pinned(&["a1"])));
+    goal.namespaces[2].group.settings.etcd_port = Some(2400);
+
+    let error = plan(&present, &goal).unwrap_err();
+    assert!(error.to_string().contains("2400 is already used"), "{error}");
+}
+
+#[test]
 fn rollout_needs_each_consent_by_name() {
     let goal = with_orders(cluster(), |orders| orders.voters = Some(pinned(&["a1"])));
 

@@ -190,6 +190,14 @@ impl DirectoryHandle {
         reply.configured_settings = self.0.node.config.all_configured_settings().map(|(id, settings)| (present_id(id), settings)).collect();
         reply.default_settings.lead = Some(self.0.node.config.preferred_leaders.clone());
         reply.default_settings.quota_bytes = self.0.default_quota_bytes;
+        reply.is_node_list = self.0.node.config.listing.is_some();
+
+        // A listing right after a restore must show what is missing, or an apply would create it empty.
+        if *request == AdminRequest::List
+            && let Some(adoption) = self.gap_adoption()
+        {
+            let _ = reply.directory.execute(adoption);
+        }
         reply
     }
 

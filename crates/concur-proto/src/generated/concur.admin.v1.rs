@@ -404,6 +404,12 @@ pub struct Cluster {
     /// The responding node's `lead` and `quota_bytes` for the namespaces that set none.
     #[prost(message, optional, tag = "14")]
     pub default_settings: ::core::option::Option<Settings>,
+    /// Whether the responding node was started with a list of nodes.
+    #[prost(bool, tag = "15")]
+    pub is_node_list: bool,
+    /// The namespaces and shards that are absent because a restore has not brought them back, until an operator accepts that.
+    #[prost(string, repeated, tag = "16")]
+    pub unrestored: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// A recovery or a restore of a namespace that has not switched the name yet.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -36,6 +36,9 @@ pub(super) fn check_cluster(system: &System, view: &ClusterView) -> Result<(), E
     if system.node_list && view.feature_level == 0 {
         return Err(Error::NotReady("the responding node runs a release without `node_list`; upgrade every node first".into()));
     }
+    if view.is_node_list_starting() {
+        return Err(Error::NotReady("the cluster has not finished its bootstrap".into()));
+    }
     if system.node_list && !is_list {
         return Err(Error::mismatch(
             "system.node_list",
@@ -234,7 +237,10 @@ impl Translator<'_> {
             // A member that has no region in the file takes the one in its flags.
             let running = self.view.and_then(|view| view.node(&member.name)).filter(|_| member.region.is_empty());
             let region = running.map_or(&member.region, |node| &node.region);
-            nodes.push(new_node(&member.name, region, &member.peer, &member.client));
+            // A client address that the file omits may come from the node's flags.
+            let is_stated = self.system.members.iter().any(|stated| stated.name == member.name && !stated.client.is_empty());
+            let client = if is_stated || self.view.is_none() { member.client.as_str() } else { "" };
+            nodes.push(new_node(&member.name, region, &member.peer, client));
         }
 
         // A file of members cannot list the nodes that were added only for other namespaces, so they are not a difference.

@@ -289,3 +289,16 @@ fn setting_from_a_flag_differs_only_if_the_file_states_another_value() {
     assert_eq!(stated.restarts.len(), 5);
     assert!(stated.to_string().contains("first remove the flag"), "{stated}");
 }
+
+#[test]
+fn file_that_turns_tls_on_or_moves_a_client_port_differs() {
+    let with_tls = format!("{SHOP}[security.client]\ncert_file = \"a.pem\"\nkey_file = \"a.key\"\n");
+    let restarts = plan(&system(&with_tls), &cluster(SHOP)).unwrap().restarts;
+    assert_eq!(restarts[0].settings[0].key, "security.client.cert_file");
+
+    // An export has no paths.
+    assert!(!plan(&system(SHOP), &cluster(&with_tls)).unwrap().has_differences(true));
+
+    let moved = plan_edit(SHOP, "peer = \"127.0.0.1:2380\"", "peer = \"127.0.0.1:2380\", client = \"127.0.0.1:2400\"");
+    assert!(moved.node_differences[0].contains("client address"), "{moved}");
+}

@@ -34,7 +34,7 @@ spec:
       containers:
         - name: apply
           {{- include "concur.containerBase" . | nindent 10 }}
-          # With exit code 6, all steps are done and only node settings differ. Those are the StatefulSet's task, and it may still be rolling.
+          # With exit code 6, all steps are done. What remains concerns the nodes, which the StatefulSet may still be rolling.
           command:
             - /bin/sh
             - -c

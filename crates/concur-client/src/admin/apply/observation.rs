@@ -1,13 +1,15 @@
 //! Reads what the planner must know of a running cluster: the directory's listing, and the nodes' reports.
 
+use super::progress::PollTimer;
 use crate::admin::connector::Connector;
-use crate::admin::error::Result;
+use crate::admin::error::{Error, Result};
 use crate::admin::handle::Admin;
 use crate::admin::tenant::list_at;
 use crate::directory::{ClusterView, DirectoryRequest, NodeView};
 use concur::apply::Observed;
 use concur_directory::health::stalled_move;
 use futures_util::future::join_all;
+use std::time::Instant;
 
 impl Admin {
     /// Reads the cluster's layout, the sizes of its namespaces and the settings of its nodes, for [`concur::plan`]. It changes nothing, and a
@@ -17,7 +19,19 @@ impl Admin {
     ///
     /// Fails if no node responds, or the cluster is protected and the user is not an operator.
     pub async fn observe(&self) -> Result<Observed> {
-        let view = self.list_all_namespaces().await?;
+        let deadline = Instant::now() + self.connector.options.timeout;
+        let mut timer = PollTimer::default();
+        let mut view = self.list_all_namespaces().await?;
+
+        // A node list serves clients a moment before it has a directory, and would be taken for a cluster of fixed members.
+        while view.is_node_list_starting() {
+            if Instant::now() >= deadline {
+                return Err(Error::unreachable("the cluster has not finished its bootstrap; `concur status` shows what it waits for"));
+            }
+            timer.sleep().await;
+            view = self.list_all_namespaces().await?;
+        }
+
         self.warn_if_stale(&view);
         self.add_reports(view).await
     }

@@ -70,10 +70,8 @@ impl Admin {
             return Ok(Readiness::Waiting(describe_low_level(&view)));
         }
 
-        // A node list serves clients a moment before it has a directory, and looks like a cluster from a member file until then.
-        let is_node_list = view.namespaces.iter().any(|namespace| namespace.is_on_every_node);
-        if is_patient && desired.node_list && !is_node_list {
-            return Ok(Readiness::Waiting("it has not finished its bootstrap, or is not a node list".into()));
+        if view.is_node_list_starting() {
+            return Ok(Readiness::Waiting("it has not finished its bootstrap".into()));
         }
 
         let missing_nodes = find_missing_nodes(desired, &view);
