@@ -210,7 +210,8 @@ async fn check_node_list(scenario: &str) {
     let cli = cluster.cli_at(&[0]);
     let file = cluster.config_path().display().to_string();
     cli.retry("put k v");
-    println!("{}", cli.run(&format!("apply {file} --yes")));
+    // The cluster starts with five voters and majorities, which survive more failures than the verdict's smaller write quorum.
+    println!("{}", cli.run(&format!("apply {file} --yes --allow tolerance:default")));
     cli.run(&format!("diff {file} --strict"));
 
     let admin = Admin::open(Options::new([cluster.client_address(0)])).unwrap();
