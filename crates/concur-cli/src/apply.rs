@@ -152,7 +152,13 @@ impl ExportArgs {
 impl SystemFile {
     fn read(path: &Path) -> CliResult<Self> {
         let label = if path == Path::new("-") { "the file".into() } else { path.display().to_string() };
-        let document = Document::read(&text_file::read(path)?);
+        let text = text_file::read(path)?;
+        // It would be valid, and reset `default`. A failed export leaves such a file.
+        if text.lines().map(str::trim).all(|line| line.is_empty() || line.starts_with('#')) {
+            return Err(Failure::new(ExitStatus::InvalidInput, format!("{label} is empty; `concur config export` describes the cluster")));
+        }
+
+        let document = Document::read(&text);
         let system = document.clone().into_system().map_err(|error| invalid_file(&format!("{label} is not a valid system"), &error))?;
         Ok(Self { label, document, system })
     }
@@ -191,7 +197,8 @@ fn summary_text(label: &str, step_count: usize, remaining: &Plan) -> String {
     if !remaining.has_differences(false) {
         let nodes = remaining.uncompared_nodes.join(", ");
         let reservation = if nodes.is_empty() { String::new() } else { format!(", but the settings of {nodes} could not be compared") };
-        return format!("{work}: the cluster matches {label}{reservation}.\n");
+        let warnings: String = remaining.warnings.iter().filter(|_| step_count == 0).map(|warning| format!("{warning}.\n")).collect();
+        return format!("{warnings}{work}: the cluster matches {label}{reservation}.\n");
     }
 
     // Otherwise the plan that was printed before the steps has the details.

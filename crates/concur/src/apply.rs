@@ -11,6 +11,7 @@ mod error;
 mod export;
 mod json;
 mod latency;
+mod leaders;
 mod observed;
 mod page;
 mod restarts;
@@ -49,6 +50,8 @@ pub struct Plan {
     pub restarts: Vec<Restart>,
     /// The nodes whose settings are unknown, because they are unreachable or run an older release.
     pub uncompared_nodes: Vec<String>,
+    /// The keys that will have no effect on this cluster, as sentences with remedies. They are no differences.
+    pub warnings: Vec<String>,
     system: System,
     spec: ClusterSpec,
     /// The planner's own result, which bounds a rollout.
@@ -108,6 +111,7 @@ pub fn plan(desired: &System, observed: &Observed) -> Result<Plan, Error> {
         node_differences,
         restarts: restarts::find_restarts(desired, observed),
         uncompared_nodes: restarts::uncompared_nodes(observed),
+        warnings: leaders::unmet_preferences(desired, &spec, &observed.view, &approved.changes),
         system: desired.clone(),
         spec,
         approved,

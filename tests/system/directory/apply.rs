@@ -140,6 +140,9 @@ fn assert_refusals(cluster: &Cluster, moved: &str) {
     apply("--allow residency:orders=ohio").assert_fails_with(1, &[consent]);
     apply("--allow residence:orders=virginia").assert_fails_with(64, &["residency"]);
 
+    write_file(cluster, "# Nothing\n");
+    apply(consent).assert_fails_with(3, &["is empty"]);
+
     // The first error is in the file alone, and the second only on this cluster.
     for (valid, invalid) in [("share = 2", "share = \"two\""), ("shards = 2", "shards = 4")] {
         let line_number = moved.lines().position(|line| line == valid).unwrap() + 1;

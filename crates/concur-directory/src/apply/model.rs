@@ -9,7 +9,7 @@ use crate::route::ShardName;
 use crate::state::Listing;
 use crate::{
     Availability, ClusterView, Command, Directory, DirectoryError, DirectoryRequest, Environment, GroupReport, Holder, Namespace,
-    NamespaceView, Node, Placement, QuorumChoice, Region, Route, next_change, plan_step,
+    NamespaceView, NewNode, Node, Placement, QuorumChoice, Region, Route, next_change, plan_step,
 };
 use concur_core::internal::fnv1a;
 use concur_core::{GroupId, ReplicaId};
@@ -77,6 +77,16 @@ impl Model {
         model
     }
 
+    /// Adds the nodes that a description lists and that have yet to join. A change that needs one then has an obstacle, and is not invalid.
+    pub(super) fn expect_nodes(&mut self, nodes: &[NewNode]) {
+        for node in nodes {
+            if !self.directory.nodes.keys().any(|name| name.eq_ignore_ascii_case(&node.name)) {
+                let entry = Node { peer: node.peer.clone(), region: node.region.clone(), is_explicit: true, ..Node::default() };
+                self.directory.nodes.insert(node.name.clone(), entry);
+            }
+        }
+    }
+
     /// The regions and the nodes, with only one namespace. A rehearsal then takes the same time in a cluster of any size. The nodes' loads
     /// are lost, but they only decide between nodes that give the same tolerance, except in
     /// [balancing](Self::tolerances_while_balanced).
@@ -104,6 +114,17 @@ impl Model {
         model.environment.availability = Availability::default();
         for node in model.directory.nodes.values_mut() {
             node.incarnation = INCARNATION;
+        }
+
+        // A new node of a list observes the primary namespace before it can vote there.
+        let primary_id = model.environment.primary_group;
+        if model.directory.is_on_every_node(primary_id)
+            && let Some(primary) = model.directory.namespaces.get_mut(&primary_id)
+        {
+            let mut nodes: BTreeSet<String> = primary.holders.keys().cloned().collect();
+            nodes.extend(self.missing_nodes().into_iter().cloned());
+            primary.spec.observers = Some(nodes);
+            primary.add_holders();
         }
         model
     }

@@ -19,7 +19,8 @@ pub(super) fn compare_nodes(spec: &ClusterSpec, view: &ClusterView) -> Result<Ve
     for desired in &spec.nodes {
         let name = &desired.name;
         let Some(node) = view.nodes.iter().find(|node| node.name.eq_ignore_ascii_case(name)) else {
-            differences.push(format!("{name} is in the file, but has not joined the cluster; start it with this file"));
+            let remedy = if view.is_node_list { "start it with this file" } else { "add it with `concur member add`" };
+            differences.push(format!("{name} is in the file, but has not joined the cluster; {remedy}"));
             continue;
         };
         if !node.region.is_empty() && node.region != desired.region {
@@ -45,7 +46,13 @@ pub(super) fn compare_nodes(spec: &ClusterSpec, view: &ClusterView) -> Result<Ve
     for node in view.nodes.iter().filter(|node| node.state != NodeState::Leaving) {
         if !spec.nodes.iter().any(|desired| desired.name.eq_ignore_ascii_case(&node.name)) {
             let name = &node.name;
-            differences.push(format!("{name} is in the cluster, but not in the file; add it to the file, or retire the node"));
+            let remedy = match node.state {
+                NodeState::Draining => "it is draining, so stop it once `concur node list` shows no namespace that waits for it",
+                _ if !node.is_reachable => "add it to the file or, if it is lost, run `concur recover`",
+                _ if view.is_node_list => "add it to the file, or retire it: restart it with this file, before any other node",
+                _ => "add it to the file, or remove it with `concur member remove`",
+            };
+            differences.push(format!("{name} is in the cluster, but not in the file; {remedy}"));
         }
     }
     Ok(differences)

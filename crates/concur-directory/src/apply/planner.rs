@@ -40,6 +40,7 @@ pub fn plan_changes(spec: &ClusterSpec, observation: &Observation, find_strategy
     }
     let node_differences = compare_nodes(spec, view)?;
     let mut planner = Planner { spec, observation, model: Model::of(view, find_strategy) };
+    planner.model.expect_nodes(&spec.nodes);
 
     let mut changes = Vec::new();
     for (name, jurisdictions) in &spec.regions {
@@ -199,6 +200,7 @@ impl Planner<'_> {
     /// Plans a new namespace or route. It begins with majority quorums, so custom ones are a change like any other.
     fn plan_creation(&mut self, change: &mut PlannedChange, action: Action, goal: &DesiredGroup) -> Result<(), PlanError> {
         change.differences.extend(new_values(goal));
+        change.obstacle = self.describe_unknown_leader(&goal.settings);
         let step = change.subject.step(action);
         let known_ids: BTreeSet<GroupId> = self.model.directory.namespaces.keys().copied().collect();
         if let Some(request) = step.request()
@@ -286,6 +288,7 @@ impl Planner<'_> {
         }
 
         if settings != NamespaceSettings::default() {
+            change.obstacle = change.obstacle.take().or(self.describe_unknown_leader(&settings));
             let key = setting_values(&settings).first().map(|(key, _)| *key);
             self.add_request(change, Action::Configure(Box::new(settings)), key)?;
         }
@@ -359,8 +362,15 @@ impl Planner<'_> {
         NamespaceSettings { lead, quota_bytes: Some(self.spec.default_quota_bytes), ..NamespaceSettings::default() }
     }
 
+    /// The directory accepts a preferred leader only once that node has joined.
+    fn describe_unknown_leader(&self, settings: &NamespaceSettings) -> Option<String> {
+        let is_expected = |name: &&String| self.model.directory.nodes.contains_key(*name) && self.observation.view.node(name).is_none();
+        let name = settings.lead.iter().flatten().find(is_expected)?;
+        Some(format!("its preferred leader {name} has not joined the cluster; start it first"))
+    }
+
     fn describe_missing_nodes(&self) -> String {
-        format!("it needs nodes that are unreachable ({}); start them", describe_names(self.model.missing_nodes()))
+        format!("it needs nodes that are not running ({}); start them first", describe_names(self.model.missing_nodes()))
     }
 }
 

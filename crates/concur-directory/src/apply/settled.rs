@@ -115,6 +115,7 @@ fn finish(model: Model) -> ClusterView {
 
     let mut view = AdminReply::new(directory, directory_members.unwrap_or_default(), Availability::default()).into_view();
     view.feature_level = FEATURE_LEVEL;
+    view.is_node_list = view.namespaces.iter().any(|namespace| namespace.is_on_every_node);
     view.directory_change = None;
     view.moves.clear();
     view

@@ -248,6 +248,26 @@ fn new_namespace_cannot_take_a_port_that_is_freed_later() {
 }
 
 #[test]
+fn change_that_needs_a_new_node_waits_for_its_start() {
+    let edits: [fn(&mut ClusterSpec); 4] = [
+        |goal| goal.namespaces[0].group.voters = Some(Voters::Preferred(names(&["a", "b", "e1"]))),
+        |goal| goal.namespaces[1].group.voters = Some(pinned(&["a1", "b1", "e1"])),
+        |goal| goal.namespaces[1].group.settings.lead = Some(names(&["e1"])),
+        |goal| goal.namespaces.push(namespace("carts", pinned(&["e1"]))),
+    ];
+    for edit in edits {
+        let mut goal = cluster();
+        let mut node = NewNode::new("e1", "e1.test:2380");
+        node.region = "d".into();
+        goal.nodes.push(node);
+        edit(&mut goal);
+
+        let plan = plan(&cluster(), &goal).unwrap();
+        assert!(plan.changes[0].obstacle.as_ref().is_some_and(|obstacle| obstacle.contains("e1")), "{plan:?}");
+    }
+}
+
+#[test]
 fn rollout_needs_each_consent_by_name() {
     let goal = with_orders(cluster(), |orders| orders.voters = Some(pinned(&["a1"])));
 

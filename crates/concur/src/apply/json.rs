@@ -15,6 +15,7 @@ impl Serialize for Plan {
             restarts: &self.restarts,
             uncompared_nodes: &self.uncompared_nodes,
             node_differences: &self.node_differences,
+            warnings: &self.warnings,
             unmanaged: texts(&self.unmanaged),
             text: self.to_string(),
         };
@@ -30,6 +31,7 @@ struct PlanJson<'a> {
     restarts: &'a [Restart],
     uncompared_nodes: &'a [String],
     node_differences: &'a [String],
+    warnings: &'a [String],
     unmanaged: Vec<String>,
     text: String,
 }

@@ -302,3 +302,27 @@ fn file_that_turns_tls_on_or_moves_a_client_port_differs() {
     let moved = plan_edit(SHOP, "peer = \"127.0.0.1:2380\"", "peer = \"127.0.0.1:2380\", client = \"127.0.0.1:2400\"");
     assert!(moved.node_differences[0].contains("client address"), "{moved}");
 }
+
+#[test]
+fn preferred_leader_without_a_vote_gets_a_warning() {
+    let outside = edit(SHOP, "jurisdiction = \"EU\"", "jurisdiction = \"EU\"\nlead = [\"ohio\"]");
+    for running in [SHOP, &outside] {
+        let plan = plan(&system(&outside), &cluster(running)).unwrap();
+        assert!(plan.to_string().contains("`lead` of customers has no effect"), "{plan}");
+    }
+
+    let inherited = plan_edit(SHOP, "node_list = true", "node_list = true\nlead = [\"virginia\"]");
+    assert!(inherited.warnings.is_empty(), "{inherited}");
+}
+
+#[test]
+fn node_list_may_leave_tls_to_the_flags_but_does_not_start_without_it() {
+    let remote = SHOP.replace("127.0.0.1", "192.0.2.1");
+    assert!(plan(&system(&remote), &cluster(&remote)).unwrap().is_empty());
+
+    #[cfg(feature = "serve")]
+    {
+        let error = system(&remote).find_listed_node(Some("n1"), &Default::default()).unwrap_err();
+        assert!(error.to_string().contains("could join the cluster"), "{error}");
+    }
+}

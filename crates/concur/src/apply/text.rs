@@ -31,6 +31,7 @@ impl fmt::Display for Plan {
         }
         write_assumptions(&mut page, self);
 
+        write_list(&mut page, "Warnings:", &self.warnings);
         write_obstacles(&mut page, self);
         write_consents(&mut page, self);
         write_restarts(&mut page, self);
