@@ -203,7 +203,7 @@ impl ServeArgs {
         Ok(())
     }
 
-    /// The node settings to which the flags give other values than their defaults.
+    /// The node settings that the flags override.
     fn overridden_settings(&self) -> Vec<String> {
         let mut system = System::default();
         let defaults = system.node_settings();
@@ -211,7 +211,18 @@ impl ServeArgs {
         let _ = self.apply_flags(&mut system);
 
         let changed = system.node_settings().into_iter().filter(|(key, value)| defaults.get(key) != Some(value));
-        changed.map(|(key, _)| key).collect()
+        let mut keys: Vec<String> = changed.map(|(key, _)| key).collect();
+
+        // Scripts often pass these flags with their default values, which override a file just as well.
+        let numeric_flags = [
+            ("timeouts.heartbeat", self.heartbeat_interval.is_some()),
+            ("timeouts.election", self.election_timeout.is_some()),
+            ("limits.quota_bytes", self.quota_backend_bytes.is_some()),
+        ];
+        keys.extend(numeric_flags.into_iter().filter(|(_, is_set)| *is_set).map(|(key, _)| key.to_owned()));
+        keys.sort_unstable();
+        keys.dedup();
+        keys
     }
 
     fn serve_options(&self) -> CliResult<ServeOptions> {

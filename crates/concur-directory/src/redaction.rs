@@ -26,7 +26,7 @@ impl AdminReply {
             outages,
             audit,
             feature_level: _,
-            default_settings: _,
+            default_settings,
             is_node_list: _,
         } = self;
         let mut log = crate::AuditLog::default();
@@ -58,6 +58,8 @@ impl AdminReply {
         availability.unreachable.retain(is_visible);
         availability.absent.retain(is_visible);
         *plan = Default::default();
+        // The preferred leaders may name any node.
+        default_settings.lead = None;
         configured_settings.retain(|other, _| *other == id);
         outages.retain(|other, _| *other == id);
     }

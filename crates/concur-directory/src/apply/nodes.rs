@@ -39,7 +39,8 @@ pub(super) fn compare_nodes(spec: &ClusterSpec, view: &ClusterView) -> Result<Ve
         }
         let are_clients_known = !node.client.is_empty() && !desired.client.is_empty() && !desired.client.ends_with(":0");
         if are_clients_known && host_port(&node.client) != host_port(&desired.client) {
-            differences.push(format!("{name} has the client address {}, not {}; restart it with this file", node.client, desired.client));
+            let remedy = "restart it with this file, and without --advertise-client-urls";
+            differences.push(format!("{name} has the client address {}, not {}; {remedy}", node.client, desired.client));
         }
     }
 

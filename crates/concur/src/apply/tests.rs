@@ -254,7 +254,8 @@ fn restarts_name_only_the_settings_of_this_file() {
 
     assert!(plan.is_empty() && plan.has_differences(false));
     assert_eq!(plan.uncompared_nodes, ["n5"]);
-    let expected = r#"[{"node":"n2","settings":[{"key":"timeouts.election","from":"\"2000 ms\"","to":"\"1000 ms\""}]}]"#;
+    let expected =
+        r#"[{"node":"n2","settings":[{"key":"timeouts.election","from":"\"2000 ms\"","to":"\"1000 ms\"","is_overridden":false}]}]"#;
     assert_eq!(serde_json::to_string(&plan.restarts).unwrap(), expected);
 }
 

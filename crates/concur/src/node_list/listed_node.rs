@@ -56,6 +56,16 @@ impl System {
         let name = member.name.clone();
         let system = self.bootstrap_system(member);
         list.check(&system, &options).map_err(node_error)?;
+
+        // Validation sees only the advertised address, which may use TLS while the listener does not.
+        let is_open = |address: &&String| !concur_tls::is_tls(address) && !concur_tls::is_loopback(address);
+        if let Some(address) = options.listen_client.iter().find(is_open).filter(|_| !self.insecure) {
+            return Err(unusable_list(&format!(
+                "anybody who reaches {address} could read and write all data (C060). Use TLS with --cert-file and --key-file, or pass \
+                 --insecure if the network is trusted"
+            )));
+        }
+
         options.node_list = Some(list);
         Ok(ListedNode { name, system, options })
     }
@@ -122,6 +132,28 @@ impl System {
             volume: group.volume,
             executes_everywhere: group.execution == Execution::Everywhere,
             settings,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn plaintext_client_listener_needs_insecure_whatever_is_advertised() {
+        let file = r#"
+            system = { node_list = true }
+            security = { peer = { cert_file = "node.pem", key_file = "node.key", trusted_ca_file = "ca.pem" } }
+            members = [{ name = "a", peer = "192.0.2.1:2380" }]
+        "#;
+        let system = System::from_toml(file).unwrap();
+
+        for advertised in [None, Some("https://192.0.2.1:2379"), Some("127.0.0.1:2379")] {
+            let options = ServeOptions { advertise_client: advertised.into_iter().map(String::from).collect(), ..ServeOptions::default() };
+            let error = system.find_listed_node(Some("a"), &options).unwrap_err();
+            assert!(error.to_string().contains("reaches 0.0.0.0:2379"), "{error}");
+            assert!(System { insecure: true, ..system.clone() }.find_listed_node(Some("a"), &options).is_ok());
         }
     }
 }
