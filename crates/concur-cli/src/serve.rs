@@ -12,9 +12,9 @@ mod tls;
 mod transport;
 mod trees;
 
-use crate::config;
 use crate::exit::{CliResult, ExitStatus, Failure};
 use crate::log_writer::{self, stream_output};
+use crate::text_file;
 use addresses::parse_address;
 use clap::{Args, ValueEnum};
 use concur::{AuthOptions, DecisionMaking, Document, Member, NodeError, Retention, RunError, ServeOptions, System, parse_duration};
@@ -418,7 +418,7 @@ pub(crate) fn system_from_file(file: &Path) -> CliResult<System> {
 /// Reads a configuration file, applies `overrides` and validates the result.
 fn system_with_overrides(file: &Path, overrides: impl FnOnce(&mut System) -> CliResult) -> CliResult<System> {
     let mut override_result = Ok(());
-    let document = Document::read_with_overrides(&config::read(file)?, |system| override_result = overrides(system));
+    let document = Document::read_with_overrides(&text_file::read(file)?, |system| override_result = overrides(system));
     override_result?;
     document.into_system().map_err(|error| Failure::new(ExitStatus::InvalidInput, format!("{}\n{error}", file.display())))
 }

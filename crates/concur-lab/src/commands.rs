@@ -2,8 +2,8 @@
 //!
 //! The planner behind `concur apply` chooses the steps and their order. This module describes the goal, and prints each step.
 
-use crate::deployment::{assign_roles, survives_region};
-use crate::node_list::{has_fixed_members, is_deployed, primary_name};
+use crate::cluster_kind::{has_fixed_members, is_deployed, primary_name};
+use crate::deployment::assign_roles;
 use crate::region_names::{cluster_region_names, is_valid_name};
 use crate::result::Recommendation;
 use crate::search_space::DEFAULT_NAMESPACE;
@@ -258,6 +258,13 @@ impl TargetCluster<'_> {
     fn region_name(&self, region: &str) -> String {
         self.renamed_regions.get(region).map_or(region, String::as_str).to_owned()
     }
+}
+
+/// Whether a recommendation may ask the cluster to survive a region. The cluster judges that by the strategy's own quorums.
+pub(crate) fn survives_region(recommendation: &Recommendation) -> bool {
+    let regions = &recommendation.regions;
+    let is_minority = |region: &String| 2 * regions.iter().filter(|other| *other == region).count() < regions.len();
+    recommendation.critical_regions.is_empty() && regions.iter().all(is_minority)
 }
 
 /// The command for one of the planner's steps. It can be repeated. `None` for a step that no recommendation leads to.

@@ -4,7 +4,6 @@ use crate::candidate::Candidate;
 use crate::candidate_result::CandidateResult;
 use crate::namespaces::{Assignment, assign_namespaces, etcd_namespace, node_regions};
 use crate::placements::RankedCandidate;
-use crate::result::Recommendation;
 use crate::search_space::{DEFAULT_NAMESPACE, SearchSpace};
 use concur::directory::Survival;
 use concur::regions::canonical_name;
@@ -115,13 +114,6 @@ fn remove_node_list_keys(system: &mut System) {
         namespace.txn_scope.clear();
         namespace.move_interval = None;
     }
-}
-
-/// Whether a recommendation may ask the cluster to survive a region. The cluster judges that by the strategy's own quorums.
-pub(crate) fn survives_region(recommendation: &Recommendation) -> bool {
-    let regions = &recommendation.regions;
-    let is_minority = |region: &String| 2 * regions.iter().filter(|other| *other == region).count() < regions.len();
-    recommendation.critical_regions.is_empty() && regions.iter().all(is_minority)
 }
 
 /// The file of a system, with the scenario's own tables and instructions for deploying it on real machines.

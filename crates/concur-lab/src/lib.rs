@@ -38,6 +38,7 @@ mod candidate_result;
 mod captioned;
 mod client_places;
 mod closed_forms;
+mod cluster_kind;
 mod commands;
 mod comparison;
 mod cost;

@@ -5,7 +5,7 @@
 
 use crate::candidate::Candidate;
 use crate::candidate_result::{CandidateResult, MODEL_ERROR};
-use crate::node_list::is_deployed;
+use crate::cluster_kind::is_deployed;
 use crate::observers::OBSERVERS_MAX;
 use crate::placements::{RankedCandidate, explain_infeasible, rank_candidates};
 use crate::search_space::{DEFAULT_NAMESPACE, SearchSpace, client_shares, shared_key_conflict_rate};

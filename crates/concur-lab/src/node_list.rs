@@ -3,8 +3,10 @@
 //! `default` stays the primary namespace, because `voters` can place no other copy of it, and because every node holds the primary one,
 //! which a regulated namespace must not be. A scenario that describes a deployed node list keeps its nodes and its primary namespace.
 
+use crate::cluster_kind::{has_fixed_members, is_deployed, primary_name};
+use crate::commands::survives_region;
 use crate::comparison::Comparison;
-use crate::deployment::{assign_roles, survives_region};
+use crate::deployment::assign_roles;
 use crate::file_edit::{EditError, edit_file};
 use crate::namespaces::allows_region;
 use crate::region_names::{cluster_region_names, rename_regions};
@@ -126,20 +128,6 @@ impl Comparison<'_> {
             }
         }
     }
-}
-
-/// Whether a scenario's system is a node list that names its nodes.
-pub(crate) fn is_deployed(stated: &System) -> bool {
-    stated.node_list && !stated.members.is_empty()
-}
-
-/// Whether a scenario's system comes from a file of members. Without members, the lab assumes a node list.
-pub(crate) fn has_fixed_members(stated: &System) -> bool {
-    !stated.node_list && !stated.members.is_empty()
-}
-
-pub(crate) fn primary_name(system: &System) -> &str {
-    if system.etcd_namespace.is_empty() { DEFAULT_NAMESPACE } else { &system.etcd_namespace }
 }
 
 /// The recommended system with the nodes of a list, and with the keys that only the scenario's node list can have.

@@ -146,7 +146,7 @@ impl<'s> SearchSpace<'s> {
         space.goals.regions_lost = space.goals.regions_lost.max(usize::from(candidates.survive == Some(FailureDomain::Region)));
         space.set_regions(if candidates.regions.is_empty() { all_regions } else { candidates.regions.iter().map(region_index).collect() });
         // A namespace that exists cannot change its order.
-        let order = if crate::node_list::is_deployed(&scenario.system) { Some(scenario.system.order) } else { candidates.order };
+        let order = if crate::cluster_kind::is_deployed(&scenario.system) { Some(scenario.system.order) } else { candidates.order };
         space.set_order(order, scenario.system.etcd_namespace == DEFAULT_NAMESPACE)?;
         Ok(space)
     }

@@ -19,6 +19,7 @@
 
 mod agent;
 pub mod apply;
+mod apply_state;
 mod capacity;
 mod clients;
 mod convergence;

@@ -1,8 +1,8 @@
 //! Validates a running node's configuration file after each edit, so that `concur status` can warn before a restart fails.
 
 use super::ServeArgs;
-use crate::config;
 use crate::exit::Failure;
+use crate::text_file;
 use concur::restart_risk::set_unusable_file;
 use std::fs::File;
 use std::time::Duration;
@@ -14,13 +14,13 @@ impl ServeArgs {
     pub(super) fn watch_config_file(self) {
         // A pipe or standard input can be read only once.
         let Some(file) = self.config.clone().filter(|file| file.is_file()) else { return };
-        let mut checked_text = config::read(&file).ok();
+        let mut checked_text = text_file::read(&file).ok();
 
         std::thread::spawn(move || {
             let mut last_result = Ok(());
             loop {
                 std::thread::sleep(POLL_INTERVAL);
-                let text = config::read(&file).ok();
+                let text = text_file::read(&file).ok();
                 // An error can also end without an edit, when a missing certificate arrives.
                 if text == checked_text && last_result.is_ok() {
                     continue;

@@ -232,7 +232,8 @@ impl Planner<'_> {
             let present = DesiredGroup::of(view, namespace, self.spec.default_quota_bytes);
             check_kind_of_voters(&subject, &present, goal)?;
             for difference in group_differences(&present, goal) {
-                if !change.differences.contains(&difference) && !(namespace.is_on_every_node && difference.key == "observers") {
+                let is_left_to_cluster = namespace.is_on_every_node && difference.key == "observers";
+                if !is_left_to_cluster && !change.differences.contains(&difference) {
                     change.differences.push(difference);
                 }
             }

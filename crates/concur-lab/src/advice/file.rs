@@ -5,8 +5,8 @@
 use super::alternatives::ChangeKind;
 use super::result::{Advice, NamespaceAdvice};
 use super::steps::{Step, with_first_leader};
+use crate::cluster_kind::{has_fixed_members, primary_name};
 use crate::file_edit::{EditError, edit_file};
-use crate::node_list::{has_fixed_members, primary_name};
 use crate::search_space::DEFAULT_NAMESPACE;
 use concur::directory::Survival;
 use concur::shard_names::keyspace_of_shard;

@@ -9,11 +9,10 @@ mod residency;
 mod systems;
 mod tolerance;
 
-pub(super) use operator::Order;
-
 use crate::checkers::ledger::Violation;
 use crate::cluster::node::{node_index, node_name};
 use crate::kind::Ordering;
+use crate::namespaces::apply_state::{Consenting, Operator, Progress};
 use crate::namespaces::convergence::CONVERGENCE_TIMEOUT;
 use crate::namespaces::faults::{CONTINUOUS_FAULTS, EPISODE_FAULTS};
 use crate::namespaces::run::{CLIENT, LONG_TIMEOUT, QUORUM_LOST, new_script, run_world, short_or_long_timeout};
@@ -22,12 +21,10 @@ use crate::outcome::Outcome;
 use crate::schedule::Options;
 use crate::script::{Script, TURN_DURATION, Turns};
 use crate::suite::Suite;
-use concur_core::{GroupId, Rng, Time};
+use concur_core::{GroupId, Rng};
 use concur_directory::apply::ClusterSpec;
 use concur_directory::{AdminRequest, Command};
 use concur_peers::Configuration;
-use operator::{Consenting, Operator, Progress};
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use systems::SystemGenerator;
@@ -82,22 +79,6 @@ pub(crate) const SUITE: Suite = Suite {
     ],
     rare_situations: &["substitute excused", "valid system refused", QUORUM_LOST],
 };
-
-/// The state that only these runs have.
-#[derive(Default)]
-pub(super) struct ApplyRun {
-    pub(super) is_enabled: bool,
-    /// Every operator so far. A delayed request may outlast its operator.
-    operators: Vec<Operator>,
-    /// The start and the consents of the system that is being applied.
-    tolerance: tolerance::Bounds,
-    residency: residency::Bounds,
-    /// When the faults began.
-    fault_start: Option<Time>,
-    turns: Turns,
-    /// For each store, when a node last confirmed its transaction scope.
-    scope_reports: BTreeMap<GroupId, Time>,
-}
 
 /// Runs one seed. Of the options, the ordering and the faults apply. The systems choose the strategy more often than any other.
 pub fn run(options: &Options, seed: u64) -> Outcome {

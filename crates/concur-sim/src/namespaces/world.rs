@@ -8,7 +8,7 @@ use crate::cluster::local_group::{group_id, group_index};
 use crate::cluster::node::Node;
 use crate::kind::Ordering;
 use crate::load::Cost;
-use crate::namespaces::apply::{ApplyRun, Order};
+use crate::namespaces::apply_state::{ApplyRun, Order};
 use crate::namespaces::host::{Backup, ForeignDisk, Host, JobKey, Waiter};
 use crate::namespaces::ledger::Ledger;
 use bytes::Bytes;

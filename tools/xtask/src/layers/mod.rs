@@ -129,7 +129,7 @@ fn protocol_is_referenced_only_in_its_folder_and_the_registry() {
         let own_folder = file.strip_prefix(&decision_src).ok().and_then(|p| p.components().next()).map(|c| c.as_os_str().to_owned());
         let is_generated = file.components().any(|c| c.as_os_str() == "generated");
         // Like an inline test module, a file of unit tests may name protocols.
-        let is_test = file.ends_with("tests.rs");
+        let is_test = file.ends_with("tests.rs") || file.parent().is_some_and(|folder| folder.ends_with("tests"));
         // The list of the first release's strategies never changes, so a new protocol does not affect it.
         if is_generated || is_test || file == decision_src.join("lib.rs") || file.ends_with("concur-peers/src/first_strategies.rs") {
             continue;

@@ -5,14 +5,12 @@
 
 use crate::checkers::ledger::Violation;
 use crate::cluster::local_group::group_id;
+use crate::namespaces::apply_state::{Consenting, Order, Progress};
 use crate::namespaces::host::{DirectoryReader, JobKey, RunningJob};
 use crate::namespaces::world::{Event, REQUEST_TIMEOUT, World, directory_of};
-use concur_core::{Epoch, Time};
-use concur_directory::apply::{
-    Action, ChangePlan, ClusterSpec, Consent, Instruction, Observation, PlanError, Rollout, Step, Subject, plan_changes,
-};
-use concur_directory::{AdminReply, AdminRequest, ClusterView, Command, DirectoryError, DirectoryRequest, KeyspaceStep, Operation};
-use concur_peers::Change;
+use concur_core::Epoch;
+use concur_directory::apply::{Action, ChangePlan, Consent, Instruction, Observation, PlanError, Rollout, Step, Subject, plan_changes};
+use concur_directory::{AdminReply, AdminRequest, ClusterView, Command, DirectoryError, KeyspaceStep, Operation};
 use std::time::Duration;
 
 pub(super) const STEP_DELAY_MAX: Duration = Duration::from_secs(2);
@@ -23,74 +21,6 @@ const WAIT_PAUSE: Duration = Duration::from_millis(200);
 const RACING_ATTEMPTS_MAX: u32 = 3;
 /// The same for their steps.
 const RACING_STEPS_MAX: u32 = 60;
-
-pub(super) struct Operator {
-    pub(super) system: ClusterSpec,
-    consenting: Consenting,
-    pub(super) has_rival: bool,
-    /// The consents that it gave to its first plan.
-    pub(super) granted: Vec<Consent>,
-    pub(super) progress: Progress,
-    /// The plan that it has approved last.
-    approved: ChangePlan,
-    /// Whether one of its plans has been accepted.
-    pub(super) has_started: bool,
-    /// What it waits for, or why it has stopped.
-    pub(super) status: String,
-    conflict_count: u32,
-    step_count: u32,
-    /// The number of its last request for a listing, and the reply until it has read it.
-    listing_number: u64,
-    listing: Option<ClusterView>,
-    next_listing_at: Time,
-}
-
-/// Whether an operator gives every consent that its first plan needs.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Consenting {
-    Always,
-    Mostly,
-}
-
-pub(super) enum Progress {
-    Planning,
-    Applying(Box<Rollout>),
-    Done,
-    /// The planner has refused the system.
-    Invalid,
-    /// It lacks a consent, or has given way to its rival.
-    Stopped,
-}
-
-/// A step on its way to a node.
-pub(in crate::namespaces) enum Order {
-    Directory(DirectoryRequest),
-    Group { namespace: String, epoch: Epoch, change: Change },
-}
-
-impl Operator {
-    pub(super) fn new(system: ClusterSpec, consenting: Consenting, start: Time) -> Self {
-        Self {
-            system,
-            consenting,
-            has_rival: false,
-            granted: Vec::new(),
-            progress: Progress::Planning,
-            approved: ChangePlan::default(),
-            has_started: false,
-            status: "it has got no listing".into(),
-            conflict_count: 0,
-            step_count: 0,
-            listing_number: 0,
-            listing: None,
-            next_listing_at: start,
-        }
-    }
-
-    pub(super) fn is_busy(&self) -> bool {
-        matches!(self.progress, Progress::Planning | Progress::Applying(_))
-    }
-}
 
 impl World<'_> {
     /// Lets an operator act on the listing that it has got, or ask for the next.

@@ -4,34 +4,21 @@
 
 use crate::checkers::ledger::Violation;
 use crate::cluster::node::node_index;
+use crate::namespaces::apply_state::ResidencyBounds;
 use crate::namespaces::world::World;
 use concur_core::GroupId;
 use concur_directory::apply::{ClusterSpec, Consent};
 use concur_directory::{Command, Directory, RegionRule, keyspace_of_shard};
 use concur_peers::Configuration;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 /// Stands for all regions, also in a consent.
 const ANY_REGION: &str = "any";
 
-#[derive(Default)]
-pub(super) struct Bounds {
-    /// The regions that each namespace had at the start, or at its creation.
-    start_regions: BTreeMap<GroupId, BTreeSet<String>>,
-    /// The consents of all operators since the start.
-    consents: Vec<Consent>,
-}
-
-impl Bounds {
-    pub(super) fn approve(&mut self, granted: &[Consent]) {
-        self.consents.extend_from_slice(granted);
-    }
-}
-
 impl World<'_> {
     pub(super) fn reset_residency_bounds(&mut self) {
         let directory = &self.run.ledger.directory;
-        let mut bounds = Bounds::default();
+        let mut bounds = ResidencyBounds::default();
         for (group, namespace) in directory.live_namespaces() {
             // The group may not have recorded its rule yet.
             let mut regions = regions_of_rule(directory, &namespace.spec.regions);
@@ -69,7 +56,7 @@ impl World<'_> {
 
     /// Checks an epoch's rule, and the true regions of its members.
     pub(super) fn check_epoch_residency(&self, group: GroupId, next: &Configuration) -> Result<(), Violation> {
-        let Bounds { start_regions, consents } = &self.run.apply.residency;
+        let ResidencyBounds { start_regions, consents } = &self.run.apply.residency;
         let name = &self.run.ledger.groups[&group].name;
         let start = &start_regions[&group];
         let member_regions = next.members.iter().map(|member| self.run.hosts[node_index(&member.name)].identity.region.clone());

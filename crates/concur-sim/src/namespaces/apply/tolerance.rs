@@ -14,68 +14,12 @@
 use crate::checkers::ledger::Violation;
 use crate::cluster::node::node_index;
 use crate::namespaces::apply::voter_names;
+use crate::namespaces::apply_state::{Failures, ToleranceBounds};
 use crate::namespaces::world::{PRIMARY_ID, World, directory_of};
-use concur_core::{Epoch, GroupId, Phase, ReplicaSet};
-use concur_directory::apply::{ChangePlan, Consent, Subject};
+use concur_core::{GroupId, Phase, ReplicaSet};
 use concur_directory::{Availability, Command, Directory, Operation, keyspace_of_shard};
 use concur_peers::{Change, Configuration, Role};
 use std::collections::{BTreeMap, BTreeSet};
-
-/// The numbers of arbitrary nodes, and of arbitrary regions, that may fail.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Failures {
-    pub(super) nodes: usize,
-    regions: usize,
-}
-
-#[derive(Default)]
-pub(super) struct Bounds {
-    /// The epoch of each namespace at the start. One that is created later starts at its first.
-    start_epochs: BTreeMap<GroupId, Epoch>,
-    /// For each namespace or keyspace, the lowest tolerance of a plan that had the consent.
-    announced: BTreeMap<String, Failures>,
-    /// The members whose rebuilds are excused.
-    rebuilt_members: BTreeMap<GroupId, BTreeSet<String>>,
-    /// The epochs in which a namespace was given a substitute.
-    substitutions: BTreeMap<GroupId, BTreeSet<Epoch>>,
-    /// Whether the primary namespace has had a demotion.
-    has_demotion: bool,
-    /// The namespaces that have had any repair since the start.
-    repaired: BTreeSet<GroupId>,
-}
-
-impl Failures {
-    fn covers(self, other: Self) -> bool {
-        self.nodes >= other.nodes && self.regions >= other.regions
-    }
-
-    fn weaker(self, other: Self) -> Self {
-        Self { nodes: self.nodes.min(other.nodes), regions: self.regions.min(other.regions) }
-    }
-
-    fn less(self, nodes: usize, regions: usize) -> Self {
-        Self { nodes: self.nodes.saturating_sub(nodes), regions: self.regions.saturating_sub(regions) }
-    }
-}
-
-impl Bounds {
-    /// Lowers the bounds to what an accepted plan has announced.
-    pub(super) fn approve(&mut self, plan: &ChangePlan, granted: &[Consent]) {
-        for change in &plan.changes {
-            let (Subject::Namespace(name) | Subject::Route { keyspace: name, .. }) = &change.subject else { continue };
-            let may_lower = granted.contains(&Consent::Tolerance(name.clone()));
-            if let Some(lowest) = change.lowest_tolerance.filter(|_| may_lower) {
-                let lowest = Failures { nodes: lowest.nodes, regions: lowest.regions };
-                let announced = self.announced.entry(name.clone()).or_insert(lowest);
-                *announced = announced.weaker(lowest);
-            }
-        }
-    }
-
-    pub(super) fn has_substitutes(&self) -> bool {
-        !self.substitutions.is_empty()
-    }
-}
 
 impl World<'_> {
     pub(super) fn reset_tolerance_bounds(&mut self) {
@@ -89,7 +33,7 @@ impl World<'_> {
 
     /// Ends the excuses, in a cluster that has converged without faults. Its state becomes the start.
     pub(super) fn forget_repairs(&mut self) {
-        self.run.apply.tolerance = Bounds::default();
+        self.run.apply.tolerance = ToleranceBounds::default();
         self.reset_tolerance_bounds();
     }
 
