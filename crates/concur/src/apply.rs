@@ -75,8 +75,8 @@ pub struct Plan {
 ///     system = { decision_making = "raft", node_list = true }
 ///     members = [
 ///         { name = "a", region = "virginia", peer = "127.0.0.1:2380" },
-///         { name = "b", region = "ohio", peer = "127.0.0.1:2381" },
-///         { name = "c", region = "oregon", peer = "127.0.0.1:2382" },
+///         { name = "b", region = "ohio", peer = "127.0.0.1:2382" },
+///         { name = "c", region = "oregon", peer = "127.0.0.1:2384" },
 ///     ]
 ///     namespace = [{ name = "orders" }]
 ///     "#,
