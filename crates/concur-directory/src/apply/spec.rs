@@ -155,7 +155,10 @@ impl DesiredGroup {
             Placement::Planned { replicas, survive } => Voters::Planned { replicas, survive },
             Placement::Pinned => Voters::Pinned(ordered_voters(namespace)),
         };
-        let observers = namespace.spec.observers.clone().unwrap_or_else(|| present_observers(namespace));
+
+        // Without a list, the present observers are meant, except those that a move is about to promote.
+        let staying_observers = || present_observers(namespace).into_iter().filter(|name| !namespace.target.contains(name)).collect();
+        let observers = namespace.spec.observers.clone().unwrap_or_else(staying_observers);
         Self {
             strategy: namespace.strategy.clone(),
             quorums: Some(namespace.quorums),

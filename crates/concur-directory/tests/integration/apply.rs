@@ -315,6 +315,22 @@ fn rollout_finishes_a_new_namespace_before_it_creates_the_next() {
 }
 
 #[test]
+fn observer_that_a_move_promotes_is_no_difference() {
+    let mut observation = observe(&with_orders(cluster(), |orders| orders.observers = Some(["d1".to_owned()].into())));
+    let orders = observation.view.namespaces.iter_mut().find(|namespace| namespace.name == "orders").unwrap();
+    orders.spec.observers = None;
+    orders.target = names(&["a1", "b1", "d1"]);
+    let goal = with_orders(cluster(), |orders| {
+        orders.voters = Some(pinned(&["a1", "b1", "d1"]));
+        orders.observers = Some([].into());
+    });
+
+    let plan = plan_changes(&goal, &observation, concur_decision::find).unwrap();
+    assert_eq!(plan.changes[0].differences, []);
+    assert_eq!(steps(&plan), ["wait for the change of orders that is in progress"]);
+}
+
+#[test]
 fn malformed_consent_is_refused() {
     for text in ["", "orders", "tolerance:", "residency:orders", "residency:=a", "clients:orders=a", "all:orders"] {
         assert!(text.parse::<Consent>().is_err(), "{text}");

@@ -5,10 +5,11 @@ use crate::cluster::event_loop::Pending;
 use crate::cluster::node::node_index;
 use crate::namespaces::apply::voter_names;
 use crate::namespaces::convergence::CONVERGENCE_TIMEOUT;
+use crate::namespaces::host::JobKey;
 use crate::namespaces::world::{PRIMARY_ID, World};
 use concur_core::{Epoch, GroupId};
 use concur_directory::apply::{ClusterSpec, DesiredGroup, Instruction, Observation, Rollout, Step, Voters, plan_changes};
-use concur_directory::{Agent, Placement, QuorumChoice};
+use concur_directory::{Agent, JobId, Placement, QuorumChoice};
 use concur_peers::{Configuration, Role};
 use std::collections::BTreeSet;
 
@@ -22,6 +23,7 @@ impl World<'_> {
             world.confirm_txn_scopes();
             world.check_converged()?;
             world.check_connected()?;
+            world.check_leaders_are_idle()?;
             match goal {
                 Some(system) => world.check_goal(system),
                 None => world.check_no_pending_order(),
@@ -67,6 +69,15 @@ impl World<'_> {
     fn check_connected(&self) -> Result<(), Pending> {
         match (0..self.nodes.len()).find(|&node| !self.view(node).unreachable.is_empty()) {
             Some(node) => Err(format!("n{node} does not reach every node")),
+            None => Ok(()),
+        }
+    }
+
+    /// A leader may still be acting on what it saw before the last node returned, and begin another epoch.
+    fn check_leaders_are_idle(&self) -> Result<(), Pending> {
+        let has_duty = |node: &usize| self.run.hosts[*node].jobs.keys().any(|key| matches!(key, JobKey::Agent(JobId::Lead(_))));
+        match (0..self.nodes.len()).find(has_duty) {
+            Some(node) => Err(format!("n{node} is performing a leader's duty")),
             None => Ok(()),
         }
     }
