@@ -112,7 +112,7 @@ fn check_addresses(system: &System, findings: &mut Vec<Finding>) {
                 let why = "anyone who can connect to the port can read and write all data, and vote";
                 let fix = "use `https://` and set certificates under `[security]`, listen on 127.0.0.1, or set `insecure = true` under \
                      `[security]` if the network is trusted";
-                // The nodes of a list may get their certificates from flags. One that has none refuses to start.
+                // The nodes of a list may get their certificates from flags. A node without a certificate refuses to start.
                 let finding = if system.node_list { Finding::warning } else { Finding::error };
                 findings.push(finding("C060", field, what, why, fix));
             }

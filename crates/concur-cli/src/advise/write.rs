@@ -1,4 +1,4 @@
-//! `concur advise --write` reads a configuration file, and replaces it by one that has the advice.
+//! `concur advise --write` writes the advice into a configuration file, atomically.
 
 use super::write_failure;
 use crate::exit::{CliResult, ExitStatus, Failure};

@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 /// Options of [`Admin::apply`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ApplyOptions {
-    /// The consents for steps that widen residency, lower fault tolerance or affect clients. One that no step needs is ignored.
+    /// The consents for steps that widen residency, lower fault tolerance or affect clients. An unneeded consent is ignored.
     pub allow: Vec<Consent>,
     /// The longest time for the whole apply. If `None`, a cluster that is still starting gets one minute, and the steps have no limit.
     pub wait_time: Option<Duration>,

@@ -97,7 +97,7 @@ impl PlannedChange {
         }
     }
 
-    /// Adds risks, without repeating one that several shards share.
+    /// Adds risks without duplicates, because the shards of a route share theirs.
     pub(super) fn add_risks(&mut self, risks: impl IntoIterator<Item = Risk>) {
         for risk in risks {
             if !self.risks.contains(&risk) {

@@ -101,7 +101,7 @@ pub(super) struct Failures {
 
 #[derive(Default)]
 pub(super) struct ToleranceBounds {
-    /// The epoch of each namespace at the start. One that is created later starts at its first.
+    /// The epoch of each namespace at the start. A namespace that is created later starts at its first epoch.
     pub(super) start_epochs: BTreeMap<GroupId, Epoch>,
     /// For each namespace or keyspace, the lowest tolerance of a plan that had the consent.
     pub(super) announced: BTreeMap<String, Failures>,
