@@ -1,0 +1,1 @@
+//! The derive macro that declares the state of a typed machine.
