@@ -116,8 +116,9 @@ impl StartingNode {
     fn bootstrap_unanimously(&self, census: &Census) -> StartStep {
         match self.identity.next_step(&census.presences) {
             StartStep::ReadSettings | StartStep::Promise(_) if !self.may_found && self.identity.promise.is_none() => StartStep::Wait(
-                "no listed node has data, and `--initial-cluster-state existing` forbids a new cluster. Check the nodes' volumes. To start \
-                 again, drop that flag, and name a backup in --restore"
+                "no listed node has data, and this node's bundle or `--initial-cluster-state existing` forbids a new cluster. Check the \
+                 nodes' volumes. To start again, install the bundles of `concur bundle create --restore` or `--new-cluster`. Without \
+                 bundles, drop that flag, and name a backup in --restore"
                     .into(),
             ),
             step => step,
