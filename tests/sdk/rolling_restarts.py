@@ -49,6 +49,10 @@ def check_rolling_restarts(fixture: Fixture, strategy: str) -> None:
 
     # The idle watches cannot resume from the revision of their creation.
     cluster.retry("compact")
+    # The command passes over a slow node, whose last progress notification could precede the compaction. A strong read lets it catch up.
+    for node in cluster.nodes:
+        cluster.call("kv/range", {"key": encode("idle/key")}, node=node)
+
     for _ in range(max(fixture.rounds // LOCK_ROUNDS_PER_ROLLOUT, 1)):
         for node in cluster.nodes:
             cluster.restart(node)
