@@ -50,7 +50,7 @@ use std::path::{Path, PathBuf};
 pub(crate) const CACHE_BYTES: usize = 16 << 20;
 
 /// Why an offline operation failed. Each message says what to do.
-#[derive(Debug, thiserror::Error)]
+#[derive(thiserror::Error)]
 pub enum OfflineError {
     /// The node's files cannot be used.
     #[error(transparent)]
@@ -132,6 +132,8 @@ pub enum OfflineError {
         path: PathBuf,
     },
 }
+
+concur_core::debug_as_display!(OfflineError);
 
 impl From<DirError> for OfflineError {
     fn from(error: DirError) -> Self {

@@ -52,7 +52,7 @@ pub struct Directory {
 }
 
 /// Why a request to the directory failed.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum AdminError {
     /// The directory rejected the request, which had no effect.
@@ -62,6 +62,8 @@ pub enum AdminError {
     #[error(transparent)]
     Client(#[from] ClientError),
 }
+
+concur_core::debug_as_display!(AdminError);
 
 impl Directory {
     /// Creates a client, which connects on its first request. The endpoints may be any nodes, and [`Options::namespace`] is ignored. Must

@@ -11,7 +11,7 @@ use std::error::Error;
 use tonic::{Code, Status};
 
 /// The reason why a request failed, and whether it had any effect.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ClientError {
     /// An address or a limit in the options is invalid.
     #[error("{0}")]
@@ -39,6 +39,8 @@ pub enum ClientError {
     #[error("the server sent an invalid response: {0}")]
     Malformed(&'static str),
 }
+
+concur_core::debug_as_display!(ClientError);
 
 impl ClientError {
     /// Whether the cluster did not respond in time, so that the request may succeed later. After [`ClientError::Unknown`], repeat only an

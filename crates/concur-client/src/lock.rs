@@ -62,10 +62,12 @@ impl std::str::FromStr for FencingToken {
 }
 
 /// The error for text that is not a [`FencingToken`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("invalid fencing token: expected EPOCH.REVISION, such as 3.1027")]
 #[non_exhaustive]
 pub struct ParseFencingTokenError;
+
+concur_core::debug_as_display!(ParseFencingTokenError);
 
 /// How to acquire a lock. Start from [`LockOptions::new`].
 #[derive(Debug, Clone)]
@@ -114,7 +116,7 @@ impl LockOptions {
 }
 
 /// Why a lock was not acquired.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum LockError {
     /// The wait time has passed.
@@ -127,6 +129,8 @@ pub enum LockError {
     #[error(transparent)]
     Client(#[from] ClientError),
 }
+
+concur_core::debug_as_display!(LockError);
 
 /// What a holder knows about its lock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

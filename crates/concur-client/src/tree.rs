@@ -38,7 +38,7 @@ pub struct Tree {
 }
 
 /// The reason why a request to a tree failed.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
     /// The request did not reach the tree, or its reply did not arrive. The error says whether it may have been applied.
@@ -48,6 +48,8 @@ pub enum Error {
     #[error(transparent)]
     Rejected(#[from] Rejection),
 }
+
+concur_core::debug_as_display!(Error);
 
 impl Error {
     /// The tree's reason, if it rejected the request.

@@ -19,6 +19,19 @@ macro_rules! check_invariant {
     };
 }
 
+/// Implements `Debug` for a public error as its message, because a `main` that returns an error prints its `Debug` form.
+#[doc(hidden)]
+#[macro_export]
+macro_rules! debug_as_display {
+    ($error:ty) => {
+        impl ::std::fmt::Debug for $error {
+            fn fmt(&self, f: &mut ::std::fmt::Formatter<'_>) -> ::std::fmt::Result {
+                ::std::fmt::Display::fmt(self, f)
+            }
+        }
+    };
+}
+
 /// The FNV-1a hash of no bytes.
 pub const FNV_OFFSET_BASIS: u64 = 0xcbf2_9ce4_8422_2325;
 

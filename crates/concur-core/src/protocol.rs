@@ -589,11 +589,13 @@ impl Inspection {
 }
 
 /// The records or the snapshot are inconsistent: this replica must not vote with them.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct Corrupt {
     /// A description of the inconsistency.
     pub what: String,
 }
+
+crate::debug_as_display!(Corrupt);
 
 impl Corrupt {
     /// Creates an error with this description.

@@ -50,8 +50,10 @@ struct GroupPosition {
 wire_struct!(GroupPosition { history, read_frontier, write_frontier });
 
 /// A token belongs to a different history than the member's.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub struct HistoryMismatch;
+
+crate::debug_as_display!(HistoryMismatch);
 
 impl fmt::Display for HistoryMismatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

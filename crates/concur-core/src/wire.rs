@@ -18,11 +18,13 @@ use std::fmt;
 pub use self::{common_prefix_len as shared_bytes, encode_to_bytes as encoded, encode_with_capacity as encoded_within};
 
 /// The bytes are not an encoding of the requested type.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Malformed {
     /// The item that failed to decode.
     pub what: &'static str,
 }
+
+crate::debug_as_display!(Malformed);
 
 impl fmt::Display for Malformed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -3,7 +3,7 @@
 use concur_core::wire_enum;
 
 /// Why the directory rejected a request. A rejected request has no effect.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum DirectoryError {
     /// A name or a setting is invalid.
@@ -25,6 +25,8 @@ pub enum DirectoryError {
     #[error("the directory was changed concurrently; retry")]
     Conflict,
 }
+
+concur_core::debug_as_display!(DirectoryError);
 
 wire_enum!(DirectoryError {
     0 => Invalid(message),

@@ -19,7 +19,7 @@ const OVERSIZED_TAG: u8 = 10;
 
 /// The reply that is sent in place of a response above the size limit. A retry in a session also gets it if the response had a key that
 /// was erased since.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Oversized {
     /// Whether the request was a write. If so, it was applied in full.
@@ -29,6 +29,8 @@ pub struct Oversized {
     /// The store's revision after the request.
     pub revision: Revision,
 }
+
+concur_core::debug_as_display!(Oversized);
 
 impl Oversized {
     /// Decodes an encoded reply; `None` if it is not an `Oversized`.

@@ -6,7 +6,7 @@
 use concur_core::wire_enum;
 
 /// The reason a request was rejected. A rejected request changes nothing.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, thiserror::Error)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum KvError {
     /// The request has no key.
     #[error("etcdserver: key is not provided")]
@@ -119,6 +119,8 @@ pub enum KvError {
     #[error("auth: authentication failed, password was given for no password user")]
     NoPasswordUser,
 }
+
+concur_core::debug_as_display!(KvError);
 
 wire_enum!(KvError {
     0 => EmptyKey, 1 => KeyNotFound, 2 => ValueProvided, 3 => LeaseProvided, 4 => TooManyOps, 5 => DuplicateKey,

@@ -144,10 +144,12 @@ pub struct Sequencer {
 }
 
 /// A text is not a [`Sequencer`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("invalid sequencer: expected MODE:EPOCH.REVISION:LEASE:NAME, as an acquisition returns it")]
 #[non_exhaustive]
 pub struct InvalidSequencer;
+
+concur_core::debug_as_display!(InvalidSequencer);
 
 impl Sequencer {
     /// The claim that acquired the lock.

@@ -7,7 +7,7 @@ use concur::{System, ValidationError};
 use toml_edit::{ArrayOfTables, Decor, DocumentMut, Item, RawString, Table, TableLike, Value};
 
 /// Why a configuration file cannot be edited.
-#[derive(Debug, Clone, PartialEq, thiserror::Error)]
+#[derive(Clone, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum EditError {
     /// The file has errors.
@@ -23,6 +23,8 @@ pub enum EditError {
     #[error("the file's layout cannot hold the change; edit it by hand, or start from `concur config export`")]
     UnsupportedLayout,
 }
+
+concur_core::debug_as_display!(EditError);
 
 /// Returns `text` with the changes that make it describe `goal`. The goal may add tables to an array, but not remove or reorder them.
 pub(crate) fn edit_file(text: &str, goal: &System) -> Result<String, EditError> {

@@ -40,13 +40,15 @@ const SATURATION_BACKLOG_MIN_S: f64 = 0.16;
 const QUEUEING_MAX_S: f64 = 600.0;
 
 /// The reason why a search has no result.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Clone, PartialEq)]
 pub enum SearchError {
     /// The scenario is invalid, exceeds a limit, or has no candidate that meets its constraints.
     Invalid(ValidationError),
     /// The simulator rejected a run.
     Load(LoadError),
 }
+
+concur_core::debug_as_display!(SearchError);
 
 /// Runs trials in parallel and reports the progress.
 pub(crate) struct Runner<'s> {

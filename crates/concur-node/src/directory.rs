@@ -65,7 +65,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 /// Why a request to the directory failed.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum AdminError {
     /// The directory rejected the request, which had no effect.
@@ -75,6 +75,8 @@ pub enum AdminError {
     #[error("the directory is unavailable: {0}")]
     Unavailable(#[from] Refused),
 }
+
+concur_core::debug_as_display!(AdminError);
 
 /// What the agent and the admin requests of one node share.
 #[derive(Debug)]

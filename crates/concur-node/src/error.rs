@@ -10,7 +10,7 @@ use std::path::PathBuf;
 pub(crate) const PERMISSION_ADVICE: &str = "Run Concur as the owner of the data directory, or give that to this user with `chown -R`";
 
 /// An error that prevents a node from starting, or stops it. Each message says what to do.
-#[derive(Debug, thiserror::Error)]
+#[derive(thiserror::Error)]
 pub enum NodeError {
     /// The data directory cannot be used.
     #[error(transparent)]
@@ -76,6 +76,8 @@ pub enum NodeError {
         source: std::io::Error,
     },
 }
+
+concur_core::debug_as_display!(NodeError);
 
 /// A frontend's reason for rejecting its authentication options.
 #[cfg(feature = "serve")]

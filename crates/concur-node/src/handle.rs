@@ -40,7 +40,7 @@ pub type Answer = Result<Reply, Refused>;
 pub type ConfirmedResult = Result<(Reply, Option<Confirmation>), Refused>;
 
 /// Why a change of membership or strategy did not succeed.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ReconfigureError {
     /// The group rejected the change; it had no effect.
     #[error(transparent)]
@@ -49,6 +49,8 @@ pub enum ReconfigureError {
     #[error(transparent)]
     Refused(#[from] Refused),
 }
+
+concur_core::debug_as_display!(ReconfigureError);
 
 /// A callback that is called once with the state for a read, on the node's thread.
 pub type ReadCallback<M> = Box<dyn FnOnce(Result<(&M, Stamp), Refused>) + Send>;
@@ -143,7 +145,7 @@ pub enum GroupRequest<M> {
 }
 
 /// Why a defragmentation failed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum DefragmentError {
     /// An open snapshot still needs its pages.
     #[error("a snapshot is in progress; retry when it has finished")]
@@ -155,6 +157,8 @@ pub enum DefragmentError {
     #[error("the node is stopping")]
     Stopped,
 }
+
+concur_core::debug_as_display!(DefragmentError);
 
 /// Access to a group's state in the engine, including everything that this node had applied when it was requested.
 #[derive(Clone)]

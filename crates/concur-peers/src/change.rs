@@ -123,7 +123,7 @@ pub struct Newcomer {
 }
 
 /// The reason why a change was rejected. A rejected change has no effect.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum ChangeError {
     /// The configuration has no such member.
     #[error("there is no member {who}; `concur members` lists the members")]
@@ -247,6 +247,8 @@ pub enum ChangeError {
     #[error("this member is not a voter, or not yet; send the request to a voter")]
     NotIn,
 }
+
+concur_core::debug_as_display!(ChangeError);
 
 /// The result of a change.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]

@@ -382,7 +382,7 @@ pub struct Reply {
 }
 
 /// The reason why a request failed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Refused {
     /// A queue is full; the request had no effect. Retry with backoff.
     Busy,
@@ -399,6 +399,8 @@ pub enum Refused {
     /// The command does not fit into a batch, or would take too much memory or time to apply.
     TooLarge,
 }
+
+concur_core::debug_as_display!(Refused);
 
 impl std::fmt::Display for Refused {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {

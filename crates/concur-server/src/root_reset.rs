@@ -26,7 +26,7 @@ const PICKUP_TIMEOUT: Duration = Duration::from_secs(10);
 const RESULT_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Why [`reset_root_password`] failed.
-#[derive(Debug, thiserror::Error)]
+#[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum RootResetError {
     /// The password, the directory or the node is unsuitable.
@@ -44,6 +44,8 @@ pub enum RootResetError {
     #[error("the password may have changed; repeat the command: {0}")]
     Unknown(String),
 }
+
+concur_core::debug_as_display!(RootResetError);
 
 /// Gives the cluster's `root` a new password, through the data directory of a running voter of the primary namespace. The audit log
 /// records that. This blocks until the node has responded, and returns its warning, if it has one.

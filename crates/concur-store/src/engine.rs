@@ -47,7 +47,7 @@ pub struct GroupWrite {
 }
 
 /// An engine failure. The engine's file is not written again.
-#[derive(Clone, Debug, PartialEq, Eq, Error)]
+#[derive(Clone, PartialEq, Eq, Error)]
 #[error("the state engine could not {operation}: {message}")]
 pub struct EngineError {
     /// The operation that failed.
@@ -57,6 +57,8 @@ pub struct EngineError {
     /// The engine's message.
     pub message: String,
 }
+
+concur_core::debug_as_display!(EngineError);
 
 impl EngineError {
     const READ_OPERATION: &str = "read its file";

@@ -6,12 +6,19 @@ use std::error::Error;
 use std::io::{self, ErrorKind};
 
 /// A failed connection.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct ConnectFailure {
     /// What programs decide by.
     pub cause: ConnectCause,
     message: String,
+}
+
+/// A `main` that returns an error prints this form.
+impl std::fmt::Debug for ConnectFailure {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        std::fmt::Display::fmt(self, f)
+    }
 }
 
 /// The kind of a [`ConnectFailure`], ordered by how much it tells about the server.

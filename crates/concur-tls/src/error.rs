@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 /// An error in the TLS configuration. Each message suggests a fix.
-#[derive(Debug, thiserror::Error)]
+#[derive(thiserror::Error)]
 pub enum TlsError {
     /// A TLS listener has no certificate.
     #[error(
@@ -90,4 +90,11 @@ pub enum TlsError {
     /// Generating or writing a self-signed certificate failed.
     #[error("cannot generate a certificate: {0}")]
     Making(String),
+}
+
+/// A `main` that returns an error prints this form.
+impl std::fmt::Debug for TlsError {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        std::fmt::Display::fmt(self, f)
+    }
 }

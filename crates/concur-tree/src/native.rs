@@ -150,7 +150,7 @@ pub struct Page {
 }
 
 /// The reason why a tree rejected a native request. It changed no node.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Rejection {
     /// The operation failed.
@@ -165,6 +165,8 @@ pub enum Rejection {
         error: TreeError,
     },
 }
+
+concur_core::debug_as_display!(Rejection);
 
 #[doc(hidden)]
 #[allow(missing_docs, reason = "each method returns the result of one operation, or `None` for that of another")]

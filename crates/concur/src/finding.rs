@@ -44,11 +44,13 @@ pub struct Finding {
 }
 
 /// The error for a system that cannot run. It holds all findings, including warnings.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Clone, PartialEq, Eq, Serialize)]
 pub struct ValidationError {
     /// The findings, in file order.
     pub findings: Vec<Finding>,
 }
+
+concur_core::debug_as_display!(ValidationError);
 
 impl Finding {
     pub(crate) fn error(

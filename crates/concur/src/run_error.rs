@@ -5,7 +5,7 @@ use concur_backup::OfflineError;
 use concur_node::NodeError;
 
 /// The error for a system that cannot start, or a member that failed.
-#[derive(Debug, thiserror::Error)]
+#[derive(thiserror::Error)]
 pub enum RunError {
     /// The system failed validation.
     #[error(transparent)]
@@ -45,3 +45,5 @@ pub enum RunError {
         source: std::io::Error,
     },
 }
+
+concur_core::debug_as_display!(RunError);

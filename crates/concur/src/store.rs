@@ -39,7 +39,7 @@ pub struct Store {
 }
 
 /// The error of a store request.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
 pub enum StoreError {
     /// The replica rejected the request, or the request timed out.
     #[error("{0}")]
@@ -49,8 +49,10 @@ pub enum StoreError {
     Kv(#[from] KvError),
 }
 
+concur_core::debug_as_display!(StoreError);
+
 /// The error of a request that carries a read token.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
     /// The replica rejected the request or its token, or the request timed out.
     #[error(transparent)]
@@ -59,6 +61,8 @@ pub enum TokenError {
     #[error(transparent)]
     Kv(#[from] KvError),
 }
+
+concur_core::debug_as_display!(TokenError);
 
 /// The response to [`Store::read`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -93,7 +97,7 @@ pub struct WatchStream {
 }
 
 /// The error that ended a watch.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
 pub enum WatchError {
     /// The requested revision was compacted.
     #[error("the requested revision was compacted: watch from revision {oldest} or later")]
@@ -108,6 +112,8 @@ pub enum WatchError {
     #[error("this member no longer serves the watch: {0}")]
     Gone(String),
 }
+
+concur_core::debug_as_display!(WatchError);
 
 impl<M> RunningMember<M> {
     /// Returns the store of a namespace, if this member votes in it.

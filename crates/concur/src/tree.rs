@@ -40,7 +40,7 @@ pub struct Tree {
 }
 
 /// The reason why a request to a tree failed.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
     /// The replica rejected the request or its token, or the request timed out. After [`Refused::Unknown`], a write may still be applied.
@@ -50,6 +50,8 @@ pub enum Error {
     #[error(transparent)]
     Rejected(#[from] Rejection),
 }
+
+concur_core::debug_as_display!(Error);
 
 impl Error {
     /// The tree's reason, if it rejected the request.

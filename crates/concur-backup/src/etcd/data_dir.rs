@@ -13,7 +13,7 @@ use std::fs::{File, TryLockError};
 use std::path::{Path, PathBuf};
 
 /// An error in reading an etcd data directory.
-#[derive(Debug, thiserror::Error)]
+#[derive(thiserror::Error)]
 pub enum DirectoryError {
     /// The path is not an etcd data directory.
     #[error("{} is not an etcd data directory: it has no {ETCD_DATABASE_PATH}. Pass the directory that etcd was started with (--data-dir)", path.display())]
@@ -47,6 +47,8 @@ pub enum DirectoryError {
     #[error(transparent)]
     Log(#[from] LogError),
 }
+
+concur_core::debug_as_display!(DirectoryError);
 
 /// An open etcd data directory. Its lock keeps etcd from starting on it.
 #[derive(Debug)]

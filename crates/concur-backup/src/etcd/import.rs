@@ -23,7 +23,7 @@ const MAGIC_OFFSET: usize = 16;
 const MAGIC: [u8; 4] = 0xED0C_DAED_u32.to_le_bytes();
 
 /// An error in reading an etcd snapshot file.
-#[derive(Debug, thiserror::Error)]
+#[derive(thiserror::Error)]
 pub enum FileError {
     /// The file is not a bbolt database, or its pages are corrupt.
     #[error("{0}. Discard the file, and take or fetch another snapshot")]
@@ -38,6 +38,8 @@ pub enum FileError {
         what: String,
     },
 }
+
+concur_core::debug_as_display!(FileError);
 
 impl From<BoltError> for FileError {
     fn from(error: BoltError) -> Self {

@@ -45,7 +45,7 @@ pub struct EtcdMember {
 }
 
 /// Why an etcd store cannot be imported. Each message says what to do.
-#[derive(Debug, thiserror::Error)]
+#[derive(thiserror::Error)]
 pub enum EtcdImportError {
     /// A directory cannot be read.
     #[error(transparent)]
@@ -99,6 +99,8 @@ pub enum EtcdImportError {
         lags: bool,
     },
 }
+
+concur_core::debug_as_display!(EtcdImportError);
 
 /// Compares the data directories of an etcd cluster's members and chooses the database to import. With `accept_loss`, succeeds even if
 /// acknowledged writes may be missing from it. The directories are not modified.

@@ -23,7 +23,7 @@ const SECTOR_BYTES: u64 = 512;
 const LENGTH_BYTES: u64 = 8;
 
 /// An error in reading etcd's write-ahead log.
-#[derive(Debug, thiserror::Error)]
+#[derive(thiserror::Error)]
 pub enum LogError {
     /// An I/O operation failed.
     #[error("cannot read {}: {source}", path.display())]
@@ -50,6 +50,8 @@ pub enum LogError {
         what: &'static str,
     },
 }
+
+concur_core::debug_as_display!(LogError);
 
 /// A position in a log. Among a majority of logs, the one with the highest last position holds every committed entry.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]

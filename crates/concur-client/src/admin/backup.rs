@@ -48,13 +48,15 @@ pub struct BackupOptions {
 }
 
 /// The cause of the error of a backup that was written, but lacks the namespaces in [`Manifest::failed`].
-#[derive(Debug, Clone, thiserror::Error)]
+#[derive(Clone, thiserror::Error)]
 #[error("the backup is incomplete: {}", describe_failures(.manifest))]
 #[non_exhaustive]
 pub struct IncompleteBackup {
     /// The manifest that was written.
     pub manifest: Manifest,
 }
+
+concur_core::debug_as_display!(IncompleteBackup);
 
 impl Admin {
     /// Saves every namespace into an empty or absent directory, one after another. Check [`Manifest::skipped`] for those that their

@@ -60,7 +60,7 @@ pub struct BackupVerdict {
 }
 
 /// Why a run has failed, although it has stored a backup.
-#[derive(Debug, Clone, thiserror::Error)]
+#[derive(Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum BackupProblem {
     /// The namespaces in [`Manifest::failed`] were not saved. The error has the cause [`IncompleteBackup`].
@@ -96,6 +96,8 @@ pub enum BackupProblem {
     )]
     SkippedNamespaces(Vec<String>),
 }
+
+concur_core::debug_as_display!(BackupProblem);
 
 impl Admin {
     /// Does all that `concur backup save` does: it agrees on cuts with other jurisdictions, saves every namespace, prunes the older

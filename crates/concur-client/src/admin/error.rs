@@ -22,7 +22,7 @@ pub(super) const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(1);
 pub type Result<T = (), E = Error> = std::result::Result<T, E>;
 
 /// Why an operation failed. The message says what has been changed, and what to do next.
-#[derive(Debug, Clone, thiserror::Error)]
+#[derive(Clone, thiserror::Error)]
 #[error("{message}")]
 pub struct Error {
     kind: ErrorKind,
@@ -30,6 +30,8 @@ pub struct Error {
     cause: Option<Arc<dyn Any + Send + Sync>>,
     server_cause: Cause,
 }
+
+concur_core::debug_as_display!(Error);
 
 /// The kind of an [`Error`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

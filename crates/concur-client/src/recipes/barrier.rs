@@ -50,7 +50,7 @@ pub struct BarrierGuard {
 }
 
 /// Why a participant did not pass a barrier.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum BarrierError {
     /// The barrier has not reached the generation: the caller has skipped one, or the cluster was restored.
@@ -76,6 +76,8 @@ pub enum BarrierError {
     #[error(transparent)]
     Client(#[from] ClientError),
 }
+
+concur_core::debug_as_display!(BarrierError);
 
 impl Store {
     /// The barrier `name`, for `size` participants.

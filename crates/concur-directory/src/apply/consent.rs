@@ -38,9 +38,11 @@ pub struct Risk {
 }
 
 /// A text that is not a [`Consent`].
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is not a consent; expected residency:NAME=REGION, tolerance:NAME or clients:NAME")]
 pub struct InvalidConsent(String);
+
+concur_core::debug_as_display!(InvalidConsent);
 
 impl fmt::Display for Consent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

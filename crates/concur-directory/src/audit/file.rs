@@ -19,7 +19,7 @@ pub struct AuditChain {
 }
 
 /// Why a line does not continue an audit file.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum AuditFileError {
     /// The line has no hash at its end.
@@ -44,6 +44,8 @@ pub enum AuditFileError {
     Undecodable(String),
 }
 
+concur_core::debug_as_display!(AuditFileError);
+
 /// An audit file whose chain is intact. [`History::findings`] checks it against its rules.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
@@ -59,7 +61,7 @@ pub struct VerifiedLog {
 }
 
 /// Why an audit file is no evidence.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum AuditLogError {
     /// The line with this number does not continue the chain.
@@ -72,6 +74,8 @@ pub enum AuditLogError {
     #[error("none of its {0} entries has the given hash: it was cut short or rewritten, or is another log")]
     HashNotFound(u64),
 }
+
+concur_core::debug_as_display!(AuditLogError);
 
 impl VerifiedLog {
     /// Verifies the text of a file. Only a hash that was kept from an export or a receipt shows that it was not cut short or rewritten.

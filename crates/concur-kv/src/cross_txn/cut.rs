@@ -35,7 +35,7 @@ pub enum CutStep {
 }
 
 /// The reason why there is no cut.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum CutError {
     /// A store did not answer.
@@ -48,6 +48,8 @@ pub enum CutError {
     #[error("{1}")]
     Refused(usize, CrossError),
 }
+
+concur_core::debug_as_display!(CutError);
 
 #[derive(Debug)]
 enum Phase {

@@ -103,7 +103,7 @@ pub struct CrossStatus {
 }
 
 /// The reason why a store rejects a command of a transaction.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum CrossError {
     /// The error that a plain request would get.
@@ -140,6 +140,8 @@ pub enum CrossError {
     #[error("the namespace has been recovered or restored since the client began to use it; run the transaction again")]
     HistoryChanged,
 }
+
+concur_core::debug_as_display!(CrossError);
 
 impl CrossError {
     /// Decodes the reply to a plain command; `None` unless it is such an error.

@@ -23,9 +23,11 @@ pub struct ShardAssignment {
 }
 
 /// A request has another shard's key, or a bound outside the route. The message omits it, because proxies and logs may keep that.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the key is outside this shard; send the request through its keyspace")]
 pub struct ForeignKey;
+
+concur_core::debug_as_display!(ForeignKey);
 
 impl ShardAssignment {
     /// Checks a client's command.

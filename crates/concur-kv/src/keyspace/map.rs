@@ -35,7 +35,7 @@ pub struct ShardRange {
 }
 
 /// Why a map, a query or a cursor is unusable.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RoutingError {
     /// Routes overlap, share a shard, or have none.
@@ -48,6 +48,8 @@ pub enum RoutingError {
     #[error("invalid watch cursor: expected SHARD=REVISION, separated by commas")]
     InvalidCursor,
 }
+
+concur_core::debug_as_display!(RoutingError);
 
 /// The bytes between a key's first `{` and the next `}`, unless they are empty. A route's keys with one tag share a shard.
 pub fn hash_tag(key: &[u8]) -> Option<&[u8]> {

@@ -51,7 +51,7 @@ pub enum TokenRequest {
 }
 
 /// Why a request with a token was rejected.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum TokenRefused {
     /// An error that also applies to requests without a token.
     #[error(transparent)]
@@ -63,6 +63,8 @@ pub enum TokenRefused {
     #[error("read levels that use a token are available only once every member runs this release")]
     TooEarly,
 }
+
+concur_core::debug_as_display!(TokenRefused);
 
 /// A reply and the token that covers it, or an error.
 pub type TokenResult = Result<(Reply, ReadToken), TokenRefused>;

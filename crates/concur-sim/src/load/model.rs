@@ -248,12 +248,14 @@ pub struct MessageRecord {
 }
 
 /// The reason why a load cannot be simulated.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{what}")]
 pub struct LoadError {
     /// The problem and its remedy.
     pub what: String,
 }
+
+concur_core::debug_as_display!(LoadError);
 
 impl LoadError {
     pub(super) fn new(what: impl Into<String>) -> Self {

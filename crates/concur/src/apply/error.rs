@@ -10,7 +10,7 @@ use concur_directory::apply::PlanError;
 const MISMATCH_CODE: &str = "C097";
 
 /// Why a system cannot be planned or applied.
-#[derive(Debug, Clone, PartialEq, thiserror::Error)]
+#[derive(Clone, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
     /// The system is invalid, or does not fit the cluster.
@@ -26,6 +26,8 @@ pub enum Error {
     #[error("{0}")]
     Conflict(String),
 }
+
+concur_core::debug_as_display!(Error);
 
 impl Error {
     pub(super) fn mismatch(field: impl Into<String>, what: String, fix: impl Into<String>) -> Self {
