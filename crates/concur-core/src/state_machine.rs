@@ -137,8 +137,8 @@ pub trait StateMachine: 'static {
     }
 
     /// Restores the machine from its stored state at startup. The stored state is not written meanwhile, and a call of
-    /// [`stored_in`](Self::stored_in) follows. The default feeds the entries to a [`loader`](Self::loader) in chunks; a machine with a
-    /// [stored index](Self::index_changes) can read less.
+    /// [`stored_in`](Self::stored_in) follows. The default reads the entries in chunks, and passes them to the machine's own
+    /// [`loader`](Self::loader), or else to [`load`](Self::load). A machine with a [stored index](Self::index_changes) can read less.
     ///
     /// # Errors
     ///
@@ -148,6 +148,10 @@ pub trait StateMachine: 'static {
         Self: Sized,
     {
         let mut loader = self.loader();
+        if loader.buffers_all_entries() {
+            return load_in_chunks(self, state.as_ref());
+        }
+
         loader.stored_in(state.clone());
         let mut chunk = read_chunk(state.as_ref(), &[])?;
         while let Some((last_key, _)) = chunk.last() {
@@ -252,6 +256,12 @@ pub trait Loader<M> {
     /// Like [`StateMachine::stored_in`], for the state that is being loaded. The machine gets the same call after [`finish`](Self::finish).
     fn stored_in(&mut self, _state: Arc<dyn StoredState>) {}
 
+    /// Whether this is the default loader, which only collects the entries for [`StateMachine::load`].
+    #[doc(hidden)]
+    fn buffers_all_entries(&self) -> bool {
+        false
+    }
+
     /// Replaces the machine's state with the loaded state.
     ///
     /// # Errors
@@ -275,6 +285,29 @@ fn read_chunk(stored_state: &dyn StoredState, from: &[u8]) -> Result<Vec<(Bytes,
     Ok(lengths.into_iter().map(|(key, value)| (bytes.split_to(key), bytes.split_to(value))).collect())
 }
 
+/// Calls [`StateMachine::load`] with an iterator that holds one chunk of the stored state at a time.
+fn load_in_chunks(machine: &mut dyn StateMachine, stored_state: &dyn StoredState) -> Result<(), Corrupt> {
+    // An iterator cannot report an error, so damage must be found before the machine takes a part of its state for the whole.
+    stored_state.scan(&[], &mut |_, _| true)?;
+
+    let mut read_result = Ok(());
+    let mut next_key = Vec::new();
+    let chunks = std::iter::from_fn(|| match read_chunk(stored_state, &next_key) {
+        Ok(chunk) => {
+            let (last_key, _) = chunk.last()?;
+            next_key = [&last_key[..], &[0]].concat();
+            Some(chunk)
+        }
+        Err(error) => {
+            read_result = Err(error);
+            None
+        }
+    });
+
+    let load_result = machine.load(&mut chunks.flatten());
+    read_result.and(load_result)
+}
+
 /// The default loader, which buffers all entries until the last has arrived.
 struct BufferingLoader(Vec<(Bytes, Bytes)>);
 
@@ -282,6 +315,10 @@ impl<M: StateMachine> Loader<M> for BufferingLoader {
     fn add(&mut self, entries: Vec<(Bytes, Bytes)>) -> Result<(), Corrupt> {
         self.0.extend(entries);
         Ok(())
+    }
+
+    fn buffers_all_entries(&self) -> bool {
+        true
     }
 
     fn finish(self: Box<Self>, machine: &mut M) -> Result<(), Corrupt> {
@@ -354,6 +391,93 @@ impl Change {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::sync::atomic::{AtomicU8, Ordering};
+
+    const ROW_COUNT: u8 = 8;
+
+    /// A stored state in which each row fills a chunk.
+    #[derive(Debug, Default)]
+    struct Rows {
+        last_read: AtomicU8,
+        damaged_row: Option<u8>,
+    }
+
+    impl StoredState for Rows {
+        fn get(&self, _: &[u8]) -> Result<Option<Bytes>, Corrupt> {
+            Ok(None)
+        }
+
+        fn scan(&self, from: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> Result<(), Corrupt> {
+            for row in (0..ROW_COUNT).filter(|row| &[*row][..] >= from) {
+                if self.damaged_row == Some(row) {
+                    return Err(Corrupt::new("damaged"));
+                }
+                self.last_read.store(row, Ordering::Relaxed);
+                if !visit(&[row], &vec![0; CHUNK_BYTES]) {
+                    break;
+                }
+            }
+            Ok(())
+        }
+
+        fn cache_bytes_max(&self) -> usize {
+            0
+        }
+    }
+
+    /// A machine with the default loader.
+    struct RowReader {
+        rows: Arc<Rows>,
+        loaded_rows: Vec<u8>,
+    }
+
+    impl StateMachine for RowReader {
+        fn footprint(&self, _: &[u8]) -> Footprint {
+            Footprint::Everything
+        }
+
+        fn apply(&mut self, _: &Bytes, _: &ApplyContext) -> Bytes {
+            Bytes::new()
+        }
+
+        fn query(&self, _: &[u8]) -> Bytes {
+            Bytes::new()
+        }
+
+        fn image(&self) -> Box<dyn Iterator<Item = (Bytes, Bytes)> + '_> {
+            Box::new(std::iter::empty())
+        }
+
+        fn load(&mut self, entries: &mut dyn Iterator<Item = (Bytes, Bytes)>) -> Result<(), Corrupt> {
+            for (key, _) in entries {
+                assert_eq!(self.rows.last_read.load(Ordering::Relaxed), key[0], "a later row is already in memory");
+                self.loaded_rows.push(key[0]);
+            }
+            Ok(())
+        }
+
+        fn digest(&self) -> u64 {
+            0
+        }
+    }
+
+    #[test]
+    fn resume_holds_one_chunk_at_a_time() {
+        let rows = Arc::new(Rows::default());
+        let mut machine = RowReader { rows: rows.clone(), loaded_rows: Vec::new() };
+
+        machine.resume(rows).unwrap();
+        assert_eq!(machine.loaded_rows, Vec::from_iter(0..ROW_COUNT));
+    }
+
+    #[test]
+    fn resume_loads_nothing_from_a_damaged_state() {
+        let rows = Arc::new(Rows { damaged_row: Some(5), ..Rows::default() });
+        let mut machine = RowReader { rows: rows.clone(), loaded_rows: Vec::new() };
+
+        assert_eq!(machine.resume(rows), Err(Corrupt::new("damaged")));
+        assert!(machine.loaded_rows.is_empty());
+    }
 
     #[test]
     fn full_state_marker_is_detected_under_a_prefix() {
