@@ -188,6 +188,18 @@ pub trait StateMachine: 'static {
     fn digest_version(&self) -> Option<u32> {
         None
     }
+
+    /// For the machine check: the size of the fields that a typed machine does not store. Other machines return `None`.
+    #[doc(hidden)]
+    fn unlisted_field_bytes(&self) -> Option<usize> {
+        None
+    }
+
+    /// For the machine check: encoded queries that a typed machine has made up from their type.
+    #[doc(hidden)]
+    fn made_up_queries(&self) -> Vec<Bytes> {
+        Vec::new()
+    }
 }
 
 /// Returns the replacement of a reply that contains erased data. It must be deterministic. See [`StateMachine::take_reply_redactor`].
