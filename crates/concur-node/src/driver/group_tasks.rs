@@ -64,6 +64,11 @@ pub trait GroupTasks<M> {
         None
     }
 
+    /// The bytes to propose in place of a client's command; `None` proposes it unchanged.
+    fn rewrite_command(&self, _command: &Bytes, _machine: &M) -> Option<Bytes> {
+        None
+    }
+
     /// How urgent a client's command is. This is called for every command, so it must be cheap.
     fn urgency(&self, _command: &Bytes) -> Urgency {
         Urgency::Normal

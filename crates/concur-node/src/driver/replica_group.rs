@@ -476,6 +476,11 @@ impl<M: StateMachine> ReplicaGroup<M> {
         if let (Some(tasks), Request::Command { timeout, .. } | Request::CommandAfter { timeout, .. }) = (&mut self.tasks, &request) {
             tasks.before_command(local, *timeout);
         }
+        if let (Some(tasks), Request::Command { body, .. } | Request::CommandAfter { body, .. }) = (&self.tasks, &mut request)
+            && let Some(rewritten) = tasks.rewrite_command(body, local.replica.machine())
+        {
+            *body = rewritten;
+        }
         local.submit_command(waiter, request, urgency, client);
     }
 
