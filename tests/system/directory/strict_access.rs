@@ -141,6 +141,7 @@ async fn cut_off_node_serves_no_data_until_it_is_recovered() {
     assert!(!refusal.is_empty() && !refusal.contains("not known whether"), "{refusal}");
     let status = text(&cluster.cli_at(&[0]).command("status").output().unwrap().stdout);
     assert!(status.lines().any(|line| line.starts_with("own ") && line.contains("unavailable")), "{status}");
+    assert!(!status.contains("no namespace has a quorum"), "{status}");
     for _ in ["before a restart", "after it"] {
         for line in ["put k v -n own", "tree ls / -n tree", "snapshot save file -n own --region a --user job:pw", "status"] {
             let is_refusal = |output: &std::process::Output| text(&[&output.stdout[..], &output.stderr].concat()).contains(CUT_OFF);

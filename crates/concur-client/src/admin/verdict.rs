@@ -141,12 +141,27 @@ fn describe_outage(health: &StatusResponse) -> Option<String> {
         _ => Some(format!("{} of {} namespaces {plural}", names.len(), namespaces.len())),
     };
 
-    let without_quorum = names_in([NoQuorum, Lost]);
+    // These need no recovery, so the headline must not suggest that they have lost their quorums.
+    let (stopped, without_quorum): (Vec<_>, Vec<_>) =
+        names_in([NoQuorum, Lost]).into_iter().partition(|name| is_stopped_by_strict_access(health, name));
+    if let Some(stop) = sentence(&stopped, "is stopped by strict access", "are stopped by strict access") {
+        return Some(match sentence(&without_quorum, "has no quorum", "have no quorum") {
+            Some(loss) => format!("{loss}, and {stop}"),
+            None => stop,
+        });
+    }
     if without_quorum.len() > 1 && without_quorum.len() == namespaces.len() {
         return Some("no namespace has a quorum".into());
     }
     sentence(&without_quorum, "has no quorum", "have no quorum")
         .or_else(|| sentence(&names_in([Full, Corrupt]), "rejects writes", "reject writes"))
+}
+
+/// Whether an unavailable namespace has no outage of its own, and only waits for its nodes to reach the directory.
+fn is_stopped_by_strict_access(health: &StatusResponse, name: &str) -> bool {
+    let has_own_outage = health.findings.iter().any(|finding| finding.namespace == name && has_cause(finding, Cause::is_outage));
+    let has_cut_off_node = health.findings.iter().any(|finding| finding.known_cause() == Some(Cause::NodeCutOff));
+    has_cut_off_node && !has_own_outage
 }
 
 /// Whether a finding only follows from another, or can wait until that is resolved.
@@ -310,5 +325,25 @@ mod tests {
         assert_eq!(verdict_without("n1").issues.len(), 1);
         assert_eq!(verdict_without("n5").headline, "UNAVAILABLE: 1 of 5 nodes is down, and the namespace orders has no quorum.");
         assert_eq!(verdict_without("n5").issues[1].lines, ["critical: orders has lost a copy"]);
+    }
+
+    #[test]
+    fn namespace_that_strict_access_stops_is_not_said_to_lack_a_quorum() {
+        let unavailable = |name: &str| {
+            let mut namespace = NamespaceStatus { name: name.into(), voters: vec!["n1".into()], ..Default::default() };
+            namespace.set_health(NamespaceHealth::NoQuorum);
+            namespace
+        };
+        let outage = health::Finding::new(Cause::NoQuorum, "default has no quorum").in_namespace("default");
+        let refusal = health::Finding::new(Cause::NodeCutOff, "this node serves no data").at_node("n1");
+        let namespaces = vec![unavailable("default"), unavailable("orders")];
+        let health = StatusResponse { findings: vec![outage.into(), refusal.into()], namespaces, ..Default::default() };
+
+        let headline = Verdict::of(&health, 3).headline;
+
+        assert!(
+            headline.ends_with("the namespace default has no quorum, and the namespace orders is stopped by strict access."),
+            "{headline}"
+        );
     }
 }

@@ -22,9 +22,10 @@ impl DirectoryHandle {
         if time_left.is_zero() || time_left + RENEWAL_TIMEOUT > self.strict_access_grace() {
             return None;
         }
-        let seconds = time_left.as_secs();
-        let message = format!("under strict access, it stops serving data in {seconds} s, unless it reaches a quorum of the directory");
-        Some(Finding::new(Cause::AccessExpiring, message))
+        let time_left = describe_time_left(time_left);
+        let message = format!("under strict access, it stops serving data in {time_left}, unless it reaches a quorum of the directory");
+        let advice = "start or reconnect the directory's voters, and keep this node running: a restart ends its grace period";
+        Some(Finding::new(Cause::AccessExpiring, message).with_advice(advice))
     }
 
     /// The grace period of strict access at this node; 0 if that is off.
@@ -124,5 +125,26 @@ impl DirectoryHandle {
             is_change
         });
         Some(())
+    }
+}
+
+/// Rounds down to the unit that a person would plan with.
+#[cfg(feature = "serve")]
+fn describe_time_left(time_left: Duration) -> String {
+    let seconds = time_left.as_secs();
+    match seconds {
+        ..3600 => format!("{seconds} s"),
+        _ => format!("{} h {} min", seconds / 3600, seconds % 3600 / 60),
+    }
+}
+
+#[cfg(all(test, feature = "serve"))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_grace_period_is_counted_down_in_hours() {
+        assert_eq!(describe_time_left(Duration::from_millis(12_900)), "12 s");
+        assert_eq!(describe_time_left(Duration::from_secs(86_391)), "23 h 59 min");
     }
 }

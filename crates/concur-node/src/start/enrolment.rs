@@ -150,7 +150,10 @@ impl<'a> Enrolment<'a> {
                     poller.reset_backoff();
                 }
                 StartStep::Found(record) => {
-                    tracing::warn!(nodes = record.applicants.len(), "every listed node was empty: bootstrapping a new cluster");
+                    // With a relative path, the usual cause of an unintended bootstrap is another working directory.
+                    let data_dir = std::path::absolute(&self.config.data_dir).unwrap_or_else(|_| self.config.data_dir.clone());
+                    let nodes = record.applicants.len();
+                    tracing::warn!(nodes, data_dir = %data_dir.display(), "every listed node was empty: bootstrapping a new cluster");
                     room.set_reason("creating the data directory".into());
                     self.configure(None);
                     initial_data.install(self.config)?;
