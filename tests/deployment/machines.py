@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Runs the manual's first cluster and its protected cluster as written, then the systemd unit's settings and the Compose file's commands.
+"""Runs the manual's first cluster and its deployment by hand as written, then the systemd unit's settings and the Compose file's commands.
 
 usage: machines.py CONCUR TOOLS     (TOOLS is a directory with docker-compose)
 """
@@ -37,14 +37,14 @@ def check_first_cluster():
 
 
 def check_protected_cluster():
-    certificates, serve, client = sandbox.manual_blocks("operate/deployment.md")[:3]
+    certificates, serve, client = sandbox.manual_blocks("reference/deployment-by-hand.md")[:3]
     names = ["db1", "db2", "db3"]
     run(certificates)
     for name in names:
         run(f"cp {shlex.quote(str(REPOSITORY))}/packaging/debian/tls.toml {name}; chown -R 2379 {name}")
     hosts = [Host(name, {"/etc/concur": name, "/var/lib/concur": volume(name)}) for name in names]
     sandbox.set_names((host.address, f"{host.name}.internal") for host in hosts)
-    processes = [host.spawn(shlex.split(serve), {}) for host in hosts]
+    processes = [host.spawn(["/bin/sh", "-c", f"exec {serve}"], {"PATH": "/opt/bin:/usr/bin"}) for host in hosts]
     wait_until_succeeds(client)
     anonymous = attempt("concur put hello anonymous --endpoints db1.internal:2379 --cacert ca.pem")
     assert anonymous.returncode != 0 and "user" in anonymous.stderr, anonymous

@@ -79,7 +79,7 @@ def logins_reach_only_members_and_outlast_tokens(fixture: Fixture) -> None:
 
 
 def recommended_cluster_is_verified_and_rebuilds_a_disk(fixture: Fixture) -> None:
-    """The cluster is that of "Start a protected cluster" in docs/operate/deployment.md."""
+    """The cluster is that of docs/reference/deployment-by-hand.md."""
     cluster = fixture.start_cluster(3, mode=StartMode.NODES, has_tls=True, root_password="root-password")
     cluster.create("orders", "n2", "n3")
     files, login = cluster.directory, {"user": "root", "password": "root-password"}

@@ -32,7 +32,7 @@ tls:
 
 # A Secret whose key `password` becomes root's password in a new cluster. Without it, authentication is off.
 rootPasswordSecret: ""
-# Founds the cluster with strict access (docs/operate/users.md), and this grace period, such as 5m.
+# Founds the cluster with strict access (docs/operate/users.md), and this grace period, such as 24h.
 strictAccess: ""
 
 # A node's region is `region` if that is set, and otherwise this label of its Pod.

@@ -14,7 +14,8 @@ const SYSTEM_TESTS: Input = Code(&["tests/system", "examples", "packaging/debian
 const SWEEP_INPUTS: &[Input] = &[Package("concur-sim")];
 const SDK: Input = Code(&["sdk", "tests/sdk"]);
 /// The tests of deployments type the manual's commands.
-const DEPLOYMENT: Input = Files(&["tests/deployment", "packaging", "docs/operate", "docs/start", "README.md"]);
+const DEPLOYMENT: Input =
+    Files(&["tests/deployment", "packaging", "docs/operate", "docs/reference/deployment-by-hand.md", "docs/start", "README.md"]);
 
 /// Parts start in this order, as soon as there is room, so the longest come first.
 pub(crate) const PARTS: &[Check] = &[
