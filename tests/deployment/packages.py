@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Installs the Debian package on three hosts under systemd, and follows the deployment guide. Then builds and runs the container image.
+"""Installs the Debian package on hosts under systemd, and types the manual's guides. Then builds and runs the container image.
 
 usage: packages.py DIST_DIR CACHE_DIR     (DIST_DIR is the output of packaging/build; CACHE_DIR keeps a Debian root between runs)
 
@@ -15,14 +15,16 @@ import sys
 from pathlib import Path
 from urllib.parse import unquote, urlsplit
 
+import guides
 import sandbox
 import systemd_hosts
 import testkit
+from guides import find_block, wait_until_healthy, wait_until_succeeds
 from sandbox import REPOSITORY, WORK_DIR, attempt, run
 
 GUIDE = "operate/deployment.md"
-LOGIN = '--cacert ca.pem --user "root:$(cat root-password)"'
-SETTINGS = "cat /etc/default/concur* /etc/concur/*.toml"
+BY_HAND = "reference/deployment-by-hand.md"
+SETTINGS = "cat /etc/default/concur* /etc/concur/*.toml /etc/concur/bundle/*"
 
 
 def main():
@@ -37,15 +39,36 @@ def main():
 
     try:
         run_check(check_archive)
-        with systemd_hosts.boot_hosts(root, ["db1", "db2", "db3"]) as hosts:
-            for check in (check_install, check_protected_cluster, check_backup_timer):
-                run_check(check, hosts)
-            for check in (check_rolling_restart, check_crash, check_reboot, check_reinstall, check_removal):
-                run_check(check, hosts)
+        check_deployment_with_bundles(root)
+        check_deployment_by_hand(root)
         run_check(check_image, root)
     except BaseException:
         sandbox.print_logs()
         raise
+
+
+def check_deployment_with_bundles(root: Path) -> None:
+    with systemd_hosts.boot_hosts(root, ["db1", "db2", "db3", "db4"]) as hosts:
+        founders = hosts[:3]
+        run_check(check_install, hosts)
+        for check in (guides.check_six_commands, check_backup_timer, check_rolling_restart, check_crash, check_reboot, check_reinstall):
+            run_check(check, founders)
+        run_check(guides.check_expired_certificates, founders)
+
+        with guides.write_continuously():
+            run_check(guides.check_renewal, founders)
+            run_check(guides.check_ca_rotation, founders)
+            run_check(guides.check_added_node, hosts)
+            run_check(guides.check_replaced_disk, hosts)
+            run_check(guides.check_replaced_machine, hosts)
+        run_check(guides.check_restore, hosts)
+        run_check(check_removal, hosts)
+
+
+def check_deployment_by_hand(root: Path) -> None:
+    with systemd_hosts.boot_hosts(root, ["db1", "db2", "db3"]) as hosts:
+        run_check(check_install, hosts)
+        run_check(check_service_finds_data_of_typed_command, hosts)
 
 
 def run_check(check, *arguments):
@@ -64,32 +87,43 @@ def check_install(hosts):
     for host in hosts:
         run(f"cp dist/concur_*.deb {host.root}/root")
         install(host)
-        assert read_property(host, "ActiveState") == "inactive"
-        assert read_property(host, "UnitFileState", "concur-backup.timer") == "disabled"
+        assert host.read_property("ActiveState") == "inactive"
+        assert host.read_property("UnitFileState", "concur-backup.timer") == "disabled"
         host.run("! command -v etcd")
     verify_manual(hosts[0].root / "usr/share/doc/concur")
 
 
-def check_protected_cluster(hosts):
-    run(find_block("openssl req"))
+def check_service_finds_data_of_typed_command(hosts: list[systemd_hosts.SystemdHost]) -> None:
+    """The command runs in root's home directory, and the service in another. They must not found two clusters."""
+    run(find_block(BY_HAND, "openssl req"))
+    processes = []
     for host in hosts:
         run(f"cp {host.name}/* {host.root}/etc/concur")
-        host.run(find_block("systemctl enable --now --no-block concur"))
-    wait_until_succeeds(find_block("concur status"))
-    # The guide's own key cannot show that data survives, because each health check writes it again.
-    run(f"concur put written-once kept --endpoints db1.internal:2379 {LOGIN}")
-    wait_until_healthy(hosts)
+        processes.append(host.spawn(["sh", "-c", "exec " + find_block(BY_HAND, "concur serve --nodes")], {}))
+    wait_until_succeeds(find_block(BY_HAND, "concur status"))
 
-    anonymous = attempt("concur get hello --endpoints db1.internal:2379 --cacert ca.pem")
+    for host in hosts:
+        host.run("kill $(grep -lx concur /proc/[0-9]*/comm | cut -d/ -f3)")
+    for process in processes:
+        assert process.wait(testkit.TIMEOUT_SECONDS) == 0
+    for host in hosts:
+        host.run(find_block(BY_HAND, "systemctl enable"))
+
+    connection = "--endpoints db1.internal:2379 --cacert ca.pem"
+    wait_until_succeeds(f'concur get hello {connection} --user "root:$(cat root-password)" | grep world')
+    wait_until_succeeds(find_block(BY_HAND, "concur status"))
+    anonymous = attempt(f"concur get hello {connection}")
     assert anonymous.returncode != 0 and "user" in anonymous.stderr, anonymous
     for host in hosts:
-        assert host.run(f"stat -c %U /proc/{read_property(host, 'MainPID')}") == "concur\n"
+        assert guides.BOOTSTRAP_MESSAGE not in host.run("journalctl -u concur"), f"the service of {host.name} founded a second cluster"
+    logs = "".join(host.log.read_text() for host in hosts)
+    assert re.search(rf"{guides.BOOTSTRAP_MESSAGE}.*/var/lib/concur/db.\.concur", logs), "the log does not name the new data directory"
 
 
 def check_backup_timer(hosts):
     host = hosts[0]
-    host.run(find_block("concur-backup.timer"))
-    assert read_property(host, "ActiveState", "concur-backup.timer") == "active"
+    guides.type_block(GUIDE, "concur-backup.timer")
+    assert host.read_property("ActiveState", "concur-backup.timer") == "active"
     [first] = host.run("ls /var/lib/concur-backup").split()
     assert "is intact and complete" in host.run(f"concur backup verify /var/lib/concur-backup/{first}")
     for path in ("/etc/default/concur-backup", "/var/lib/concur-backup"):
@@ -105,7 +139,7 @@ def check_backup_timer(hosts):
     wait_until_succeeds(host.script(["sh", "-c", "concur backup verify /srv/backups/*"], {}))
 
     # A job that starts before its cluster waits for it.
-    testkit.wait_for("the job to end", lambda: read_property(host, "ActiveState", "concur-backup") == "inactive", 0.5)
+    testkit.wait_for("the job to end", lambda: host.read_property("ActiveState", "concur-backup") == "inactive", 0.5)
     host.run(f"""rm -r /srv/backups/*
         echo CONCUR_ENDPOINTS={host.name}.internal:2379 >> /etc/default/concur-backup
         systemctl stop concur
@@ -113,21 +147,22 @@ def check_backup_timer(hosts):
     wait_until_succeeds(host.script(["sh", "-c", "journalctl -u concur-backup | grep error:"], {}))
     host.run("systemctl start concur")
     wait_until_succeeds(host.script(["sh", "-c", "concur backup verify /srv/backups/*"], {}))
+    host.run("rm -r /run/systemd/system/concur-backup.timer.d; systemctl daemon-reload")
     wait_until_healthy(hosts)
 
 
 def check_rolling_restart(hosts):
     for host in hosts:
         host.run("systemctl restart concur")
-        wait_until_succeeds(f"curl --fail --cacert ca.pem https://{host.name}.internal:2379/readyz/node")
-        run(f"concur put restarted {host.name} --endpoints {host.name}.internal:2379 {LOGIN}")
+        wait_until_succeeds(f"curl --fail --cacert prod/ca.pem https://{host.name}.internal:2379/readyz/node")
+        run(f"concur put restarted {host.name} --endpoints {host.name}.internal:2379 {guides.PROFILE_FLAG}")
         assert "Failed with result" not in host.run("journalctl -u concur"), f"{host.name} did not stop cleanly"
     wait_until_healthy(hosts)
 
 
 def check_crash(hosts):
-    hosts[0].run(f"kill -9 {read_property(hosts[0], 'MainPID')}")
-    testkit.wait_for("systemd to restart the node", lambda: read_property(hosts[0], "NRestarts") == "1", 0.5)
+    hosts[0].run(f"kill -9 {hosts[0].read_property('MainPID')}")
+    testkit.wait_for("systemd to restart the node", lambda: hosts[0].read_property("NRestarts") == "1", 0.5)
     wait_until_healthy(hosts)
 
 
@@ -144,10 +179,10 @@ def check_reinstall(hosts):
     host = hosts[0]
     host.run("echo '# edited' >> /etc/concur/tls.toml")
     settings = host.run(SETTINGS)
-    process = read_property(host, "MainPID")
+    process = host.read_property("MainPID")
 
     assert "Setting up concur" in install(host, "--reinstall")
-    assert read_property(host, "MainPID") == process, "the package restarted the node"
+    assert host.read_property("MainPID") == process, "the package restarted the node"
     assert host.run(SETTINGS) == settings, "the package changed the settings"
     wait_until_healthy(hosts)
 
@@ -155,11 +190,11 @@ def check_reinstall(hosts):
 def check_removal(hosts):
     for host in hosts:
         host.run("dpkg --remove concur; test ! -e /usr/bin/concur")
-        assert read_property(host, "ActiveState") == "inactive"
-        assert read_property(host, "LoadState") == "not-found"
+        assert host.read_property("ActiveState") == "inactive"
+        assert host.read_property("LoadState") == "not-found"
     for host in hosts:
         install(host)
-        assert read_property(host, "UnitFileState") == "enabled"
+        assert host.read_property("UnitFileState") == "enabled"
         host.run("systemctl start --no-block concur")
     wait_until_healthy(hosts)
 
@@ -227,34 +262,9 @@ def verify_manual(directory):
     assert not dead_links, "dead links:\n" + "\n".join(dead_links)
 
 
-def find_block(command):
-    [block] = [block for block in sandbox.manual_blocks(GUIDE) if command in block]
-    return block
-
-
 def install(host, flags=""):
     [command] = re.findall(r"`(apt-get install .*?)`", (REPOSITORY / "docs" / GUIDE).read_text())
     return host.run(f"{command} --yes {flags}")
-
-
-def read_property(host, name, unit="concur"):
-    return host.run(f"systemctl show {unit} --value --property {name}").strip()
-
-
-def wait_until_healthy(hosts):
-    for host in hosts:
-        wait_until_succeeds(host.script(["systemctl", "is-active", "concur"], {}))
-        wait_until_succeeds(f"concur get written-once --endpoints {host.name}.internal:2379 {LOGIN} | grep kept")
-    status = wait_until_succeeds(find_block("concur status"))
-    for host in hosts:
-        assert re.search(rf"{host.name}.*\bhealthy", status), status
-
-
-def wait_until_succeeds(script):
-    """Returns the script's output. After a timeout, the logs show its last attempt."""
-    log = WORK_DIR / "logs/last-attempt"
-    testkit.wait_for(script, lambda: attempt(f"exec &> {log}\n{script}").returncode == 0, 1)
-    return log.read_text()
 
 
 if __name__ == "__main__":

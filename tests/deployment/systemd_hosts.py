@@ -22,6 +22,18 @@ PREPARATION = """apt-get clean
     truncate -s 0 /etc/machine-id /etc/apt/sources.list /etc/resolv.conf
     rm -f /var/lib/dbus/machine-id /etc/hostname
     systemctl mask apt-daily.timer apt-daily-upgrade.timer fstrim.timer e2scrub_all.timer e2scrub_reap.service"""
+# The hosts run no SSH server. These stand-ins take `ssh root@HOST COMMAND…` and `scp [-r] FILE root@HOST:[DIRECTORY]`.
+SSH = f"""#!/bin/sh -e
+init=$(cat "{WORK_DIR}/${{1#root@}}.pid")
+shift
+exec nsenter --target "$init" --all env -i -C /root HOME=/root PATH=/usr/sbin:/usr/bin bash -c "$*"
+"""
+SCP = """#!/bin/bash -e
+set -o pipefail
+if [ "$1" = -r ]; then shift; fi
+directory=${2#*:}
+tar -C "$(dirname "$1")" -c "$(basename "$1")" | ssh "${2%%:*}" tar -C "${directory:-.}" -x
+"""
 
 
 def bootstrap(cache_dir):
@@ -52,6 +64,8 @@ def bootstrap(cache_dir):
 def boot_hosts(root, names):
     """Yields a running host for each name, with its own copy of `root`. The sandbox and all hosts know it as NAME.internal."""
     sandbox.use_cgroup_v2()
+    for name, script in (("ssh", SSH), ("scp", SCP)):
+        run(f"cat > bin/{name}; chmod +x bin/{name}", script)
     hosts = [SystemdHost(name, root) for name in names]
     sandbox.set_names((host.address, f"{host.name}.internal") for host in hosts)
 
@@ -89,6 +103,7 @@ class SystemdHost(sandbox.Host):
             return self._find_init() and self.attempt("systemctl is-active basic.target").returncode == 0
 
         testkit.wait_for(f"{self.name} to boot", has_booted, 0.5)
+        (WORK_DIR / f"{self.name}.internal.pid").write_text(self._find_init())
 
     def shut_down(self):
         """Lets systemd stop its services, and powers the host off."""
@@ -111,6 +126,9 @@ class SystemdHost(sandbox.Host):
 
     def attempt(self, script):
         return attempt(self.script(["bash", "-ec", script], {}))
+
+    def read_property(self, name: str, unit: str = "concur") -> str:
+        return self.run(f"systemctl show {unit} --value --property {name}").strip()
 
     def script(self, command, environment):
         init = self._find_init()
