@@ -362,7 +362,7 @@ impl<'c> MemberFailover<'c> {
     /// The error of a request that has used up its time or its retries, or whose outcome is unknown.
     pub(crate) fn final_failure(&self, state: RetryState) -> CallFailure {
         let cause = self.last_status.as_ref().map_or(Cause::Other, Cause::of);
-        let message = if self.last_error.is_empty() { EXPIRED_MESSAGE } else { &self.last_error }.to_owned();
+        let message = crate::error::name_in_process_member(if self.last_error.is_empty() { EXPIRED_MESSAGE } else { &self.last_error });
         let error = if state.may_be_applied { ClientError::Unknown(message) } else { ClientError::NotDone(message) };
         CallFailure { cause, error }
     }

@@ -177,6 +177,11 @@ pub(crate) fn root_cause_message(status: &Status) -> String {
     status.source().map_or_else(|| message_with_cause(status), concur_core::internal::root_cause)
 }
 
+/// Replaces the placeholder address of a member in this process, which would mean nothing to the reader of an error.
+pub(crate) fn name_in_process_member(message: &str) -> String {
+    message.replace(concur_tls::InProcessEndpoint::ADDRESS, "the member in this process")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

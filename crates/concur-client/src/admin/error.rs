@@ -1,6 +1,7 @@
 //! The error of an operation, and its classification.
 
 use crate::directory::{AdminError, DirectoryError};
+use crate::error::name_in_process_member;
 use crate::legacy::texts::{Cause, DecodeCause};
 use crate::members::NodeChannel;
 use crate::scope::probe_namespace;
@@ -79,7 +80,7 @@ impl Error {
     }
 
     pub(crate) fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
-        Self { kind, message: message.into(), cause: None, server_cause: Cause::Other }
+        Self { kind, message: name_in_process_member(&message.into()), cause: None, server_cause: Cause::Other }
     }
 
     pub(crate) fn failed(message: impl Into<String>) -> Self {
@@ -95,7 +96,8 @@ impl Error {
     }
 
     pub(crate) fn caused_by(kind: ErrorKind, cause: impl std::error::Error + Send + Sync + 'static) -> Self {
-        Self { kind, message: cause.to_string(), cause: Some(Arc::new(cause)), server_cause: Cause::Other }
+        let message = name_in_process_member(&cause.to_string());
+        Self { kind, message, cause: Some(Arc::new(cause)), server_cause: Cause::Other }
     }
 
     pub(crate) fn of_connection(failure: ConnectFailure) -> Self {
@@ -116,7 +118,7 @@ impl Error {
     }
 
     pub(crate) fn with_message(self, message: String) -> Self {
-        Self { message, ..self }
+        Self { message: name_in_process_member(&message), ..self }
     }
 
     pub(crate) fn is(&self, kind: ErrorKind) -> bool {
@@ -133,7 +135,8 @@ impl Error {
     }
 
     pub(crate) fn with_context(self, context: &str) -> Self {
-        Self { message: format!("{context}: {}", self.message), ..self }
+        let message = format!("{context}: {}", self.message);
+        self.with_message(message)
     }
 }
 

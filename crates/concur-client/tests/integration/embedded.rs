@@ -224,7 +224,14 @@ async fn store_works_in_a_member_without_listeners() {
     let options = Options { timeout: Duration::from_millis(100), ..in_process(&cluster.members()[0]) };
     drop((lock, watcher));
     cluster.stop().await.unwrap();
-    assert!(matches!(Store::open(options).unwrap().put("k", "v").await, Err(ClientError::NotDone(_))));
+    let error = Store::open(options.clone()).unwrap().put("k", "v").await.unwrap_err();
+    assert!(matches!(error, ClientError::NotDone(_)), "{error}");
+
+    // A `main` that returns an error prints its `Debug` form.
+    assert_eq!(format!("{error:?}"), error.to_string());
+    assert!(!error.to_string().contains(".invalid"), "{error}");
+    let error = Admin::open(options).unwrap().configuration("default").await.unwrap_err();
+    assert!(!error.to_string().contains(".invalid"), "{error}");
 }
 
 #[tokio::test]
