@@ -1,7 +1,8 @@
 //! Compares a [`System`] with a running cluster, and plans the steps that make the cluster match it.
 //!
 //! [`plan`] performs no I/O. Its input is an [`Observed`] cluster, which `concur_client::Admin` reads, and the same client carries the
-//! [`Plan`] out. [`Observed::to_system`] goes the other way, and describes a cluster as a system.
+//! [`Plan`] out. [`Cluster::apply`](crate::Cluster::apply) does both for members in this process. [`Observed::to_system`] goes the other
+//! way, and describes a cluster as a system.
 //!
 //! An omitted key means its default. An omitted namespace, keyspace or route stays as it is, and is listed as *unmanaged*. A plan never
 //! removes one. A step that widens residency, lowers fault tolerance or may break clients needs a [`Consent`].
@@ -13,7 +14,7 @@ mod json;
 mod latency;
 mod leaders;
 mod observed;
-mod page;
+pub(crate) mod page;
 mod restarts;
 #[cfg(test)]
 mod tests;
@@ -26,6 +27,8 @@ pub use concur_directory::apply::{ChangePlan, Instruction, Observation, Rollout}
 pub use error::Error;
 pub use latency::{LatencyChange, WriteLatency};
 pub use observed::Observed;
+#[doc(hidden)]
+pub use observed::merge_listing;
 pub use restarts::{Restart, SettingChange};
 
 use crate::{Document, System, ValidationError};

@@ -15,17 +15,36 @@ use {
     std::path::{Path, PathBuf},
 };
 
-/// The machines, protocols and options with which one member, or a whole cluster, starts in this process.
+/// The machines, protocols and options with which members start in this process. [`System::cluster`] prepares all members, and
+/// `System::member` prepares one, whose peers run elsewhere.
 ///
 /// # Examples
 ///
-/// ```no_run
-/// # async fn example<Scheduler: concur::typed::Machine>() -> Result<(), concur::RunError> {
+/// ```
+/// # use concur::typed::{Context, Machine, Map, Maps};
+/// # #[derive(Default)]
+/// # struct Counter(Map<(), u64>);
+/// # impl Machine for Counter {
+/// #     type Command = u64;
+/// #     type Reply = u64;
+/// #     type Query = ();
+/// #     type Answer = u64;
+/// #     fn introduced_in(_: &u64) -> u32 { 1 }
+/// #     fn maps(&mut self, maps: &mut Maps<'_>) { maps.add("total", &mut self.0); }
+/// #     fn apply(&mut self, amount: u64, _: &Context) -> u64 { self.0.insert((), self.query(()) + amount); self.query(()) }
+/// #     fn query(&self, (): ()) -> u64 { self.0.get(&()).unwrap_or(0) }
+/// # }
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// use concur::typed::Typed;
 /// use concur::{Namespace, System};
 ///
-/// let system = System { namespaces: vec![Namespace::machine("jobs", "scheduler")], ..System::default() };
-/// let mut cluster = system.cluster().machine::<Scheduler>("scheduler").start().await?;
-/// cluster.restart_member("n2").await?;
+/// // `Counter` implements `typed::Machine`.
+/// let mut system = System::in_regions(["ireland", "tokyo", "virginia"]);
+/// system.namespaces.push(Namespace::machine("visits", "counter"));
+///
+/// let cluster = system.cluster().machine::<Counter>("counter").start().await?;
+/// assert!(cluster.member_at("tokyo")?.machine_handle::<Typed<Counter>>("visits").is_some());
 /// # Ok(())
 /// # }
 /// ```

@@ -2,12 +2,12 @@
 
 use crate::group_observer::GroupObserver;
 use crate::{Registry, RunError, System};
-use concur_core::{Freshness, StateMachine};
+use concur_core::{Freshness, MemberState, StateMachine};
 use concur_kv_service::StoreHandle;
 use concur_node::handle::Handle;
 #[cfg(feature = "serve")]
 use concur_node::start::StopSignal;
-use concur_node::{DirectoryHandle, GroupEntry, InProcessTransport, NodeError};
+use concur_node::{DirectoryHandle, GroupEntry, GroupView, InProcessTransport, NodeError};
 use concur_server::{NodeHandles, Owner};
 #[cfg(feature = "serve")]
 use concur_tls::InProcessEndpoint;
@@ -20,10 +20,33 @@ use std::os::unix::fs::PermissionsExt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::thread::JoinHandle;
+use std::time::Duration;
 use tempfile::TempDir;
 use tokio::sync::{oneshot, watch};
 
-/// A system whose members all run in this process. Dropping it stops every member.
+/// How long [`Cluster::ready`] waits while members are stopped, because the others may lack a quorum.
+const PARTIAL_READY_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A system whose members all run in this process; see [`System::concur`]. Dropping it stops every member.
+///
+/// # Examples
+///
+/// ```
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// let mut cluster = concur::System::in_regions(["ireland", "tokyo", "virginia"]).concur().await?;
+/// cluster.store_at("tokyo")?.put("hello", "world").await?;
+///
+/// // The other two members are a majority.
+/// cluster.stop_member("tokyo").await?;
+/// cluster.ready().await?;
+/// assert_eq!(cluster.store_at("ireland")?.get("hello").await?, Some("world".into()));
+///
+/// cluster.restart_member("tokyo").await?;
+/// cluster.stop().await?;
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Debug)]
 pub struct Cluster<M> {
     pub(crate) members: Vec<RunningMember<M>>,
@@ -35,7 +58,26 @@ pub struct Cluster<M> {
     pub(crate) _temp_dir: Option<TempDir>,
 }
 
-/// A member that runs in this process. Dropping it stops the member.
+/// A member that runs in this process: one of a [`Cluster`], or one that `System::member` has started. Dropping it stops the member.
+///
+/// # Examples
+///
+/// ```
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// let cluster = concur::System::in_regions(["ireland", "tokyo", "virginia"]).concur().await?;
+/// let member = cluster.member_at("tokyo")?;
+///
+/// let mut views = member.observe("default").ok_or("not a member")?;
+/// while let Some(view) = views.next().await {
+///     if let Some(leader) = view.leader {
+///         println!("{leader} leads");
+///         break;
+///     }
+/// }
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Debug)]
 pub struct RunningMember<M> {
     name: String,
@@ -81,21 +123,38 @@ impl<M: StateMachine> Cluster<M> {
         &self.members
     }
 
-    /// Returns the member with this name.
+    /// Returns the member with this name. Prefer [`member_at`](Self::member_at), which also takes a region, and explains a failure.
     pub fn node(&self, name: &str) -> Option<&RunningMember<M>> {
         self.members.iter().find(|member| member.name == name)
     }
 
-    /// Waits until every member knows the leader of each of its namespaces, or is in contact with a quorum in leaderless ones.
+    /// Waits until every member knows the leader of each of its namespaces, or is in contact with a quorum in leaderless ones. It leaves
+    /// out the members that [`stop_member`](Self::stop_member) has stopped.
     ///
     /// # Errors
     ///
-    /// Returns [`RunError::Io`] if a member has stopped.
+    /// Returns [`RunError::Io`] if a member has stopped in another way, if none runs, or if those that run are not ready within a minute
+    /// while others are stopped.
     pub async fn ready(&self) -> Result<(), RunError> {
-        for member in &self.members {
-            member.ready().await?;
+        let (stopped, started): (Vec<_>, Vec<_>) = self.members.iter().partition(|member| member.thread.is_none());
+        let all_ready = async {
+            for member in &started {
+                member.ready().await?;
+            }
+            Ok(())
+        };
+        if stopped.is_empty() {
+            return all_ready.await;
         }
-        Ok(())
+
+        if !started.is_empty()
+            && let Ok(result) = tokio::time::timeout(PARTIAL_READY_TIMEOUT, all_ready).await
+        {
+            return result;
+        }
+        let names: Vec<&str> = stopped.iter().map(|member| member.name()).collect();
+        let source = std::io::Error::other(format!("these members are stopped: {}; call `restart_member`", names.join(", ")));
+        Err(RunError::Io { what: "the cluster is not ready".into(), source })
     }
 
     /// Stops every member.
@@ -275,8 +334,31 @@ impl<M> RunningMember<M> {
         Ok(())
     }
 
-    fn group(&self, namespace: &str) -> Option<Arc<GroupEntry>> {
+    /// Whether the member has neither stopped nor been asked to.
+    pub(crate) fn is_running(&self) -> bool {
+        !*self.stop.borrow() && self.stop_reason.borrow().is_none()
+    }
+
+    pub(crate) fn group(&self, namespace: &str) -> Option<Arc<GroupEntry>> {
         self.node.borrow().groups.get(namespace)
+    }
+
+    pub(crate) fn groups(&self) -> Vec<Arc<GroupEntry>> {
+        self.node.borrow().groups.all()
+    }
+
+    /// The epoch of this member's copy of a namespace.
+    pub(crate) fn epoch(&self, namespace: &str) -> Option<u64> {
+        self.view(namespace).map(|view| view.configuration.epoch.0)
+    }
+
+    pub(crate) fn votes_in(&self, namespace: &str) -> bool {
+        self.view(namespace).is_some_and(|view| view.state == MemberState::Voter)
+    }
+
+    fn view(&self, namespace: &str) -> Option<GroupView> {
+        let views = self.group(namespace)?.views()?;
+        Some(views.borrow().clone())
     }
 
     pub(crate) fn directory_handle(&self) -> DirectoryHandle {

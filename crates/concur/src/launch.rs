@@ -13,7 +13,8 @@ use concur_server::NodeListeners;
 use std::path::PathBuf;
 
 impl System {
-    /// Runs all members in this process, with a key-value store in each namespace.
+    /// Runs all members in this process, with a key-value store in each namespace. Without a [`data_dir`](Self::data_dir), their data lasts
+    /// as long as the cluster. To add your own state machine, use [`System::cluster`].
     ///
     /// # Errors
     ///
@@ -21,14 +22,11 @@ impl System {
     ///
     /// # Examples
     ///
-    /// ```no_run
-    /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
-    /// use concur::{Network, System};
-    ///
-    /// let cluster = System { network: Network::InProcess, ..System::default() }.concur().await?;
-    /// cluster.ready().await?;
-    /// let store = cluster.members()[0].store("default").ok_or("not a voter")?;
-    /// store.put("greeting", "hello").await?;
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// let cluster = concur::System::in_regions(["ireland", "tokyo", "virginia"]).concur().await?;
+    /// cluster.store_at("tokyo")?.put("greeting", "hello").await?;
     /// cluster.stop().await?;
     /// # Ok(())
     /// # }
@@ -38,6 +36,8 @@ impl System {
     }
 
     /// Runs all members in this process. `factory` receives a namespace's name and creates its state machine.
+    ///
+    /// Prefer [`System::cluster`] with [`Builder::byte_machine`](crate::Builder::byte_machine), which keeps stores beside the machine.
     ///
     /// # Errors
     ///

@@ -1,43 +1,57 @@
-//! Describe a replicated system as one value, then validate it, run it or embed it.
-//!
-//! A [`System`] makes four choices: how messages are sent (`network`), whether the membership can change (`peer_management`), which
-//! consensus protocol runs (`decision_making`) and when clients get a reply (`execution`). Everything else (members, regions, namespaces,
-//! timeouts, limits) has working defaults, so a literal sets only the fields that matter:
+//! Describe a replicated system as one value. Then compare its protocols, run it, and change it while it serves.
 //!
 //! ```
-//! use concur::{Leadership, Network, System};
+//! use concur::{DecisionMaking, System};
 //!
-//! let system = System { quorum_size: 3, network: Network::InProcess, decision_making: Leadership::Raft.into(), ..System::default() };
-//! let report = system.validate()?;
-//! assert_eq!(report.prediction.failures_survived, 1);
-//! # Ok::<(), concur::ValidationError>(())
+//! #[tokio::main(flavor = "current_thread")]
+//! async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//!     let system = System::in_regions(["ireland", "tokyo", "virginia"]);
+//!     println!("{}", system.compare([DecisionMaking::RAFT, DecisionMaking::EPAXOS])?);
+//!     let cluster = system.concur().await?;
+//!     cluster.store_at("tokyo")?.put("hello", "world").await?;
+//!     cluster.switch(DecisionMaking::EPAXOS).await?;
+//!     Ok(())
+//! }
 //! ```
 //!
-//! [`System::from_toml`] reads the same value from a file. [`Document`] keeps source locations, so every error and warning has a line
-//! number. Each also has a code, which [`explain()`] describes in detail.
+//! # Where to start
 //!
-//! | to run | call |
+//! Most programs need only these items. Each has an example.
+//!
+//! | to | use |
 //! | --- | --- |
-//! | all members in this process | [`System::cluster`] |
-//! | one member | [`System::member`] |
-//! | your own [`typed::Machine`] beside the stores and trees | [`Builder::machine`] |
-//! | your own byte-level [`StateMachine`] | [`Builder::byte_machine`] |
+//! | describe a system | [`System`], from [`System::in_regions`] or [`System::from_toml`] |
+//! | add stores and trees with their own protocols | [`Namespace`] |
+//! | find mistakes | [`System::validate`] |
+//! | predict the latency of each protocol | [`System::compare`] |
+//! | run all members in this process | [`System::concur`], which returns a [`Cluster`] |
+//! | put, get, delete and watch | [`Store`], from [`Cluster::store_at`] |
+//! | change the protocol | [`Cluster::switch`] |
+//! | change namespaces, voters, quorums and settings | [`Cluster::apply`] |
+//! | review such a change without a cluster | [`plan`] |
+//! | replicate your own state machine | [`typed::Machine`] |
+//! | start it, or one member for each process | [`Builder`] |
+//! | follow a member's leader and role | [`RunningMember`] |
 //!
-//! A [`Store`] provides put, get, delete and watch; a [`Handle`] sends commands and queries to a custom state machine. The package's
-//! `examples/` directory shows both.
+//! The other items are the fields of these, their errors, and lower levels such as the byte-level [`StateMachine`] and its [`Handle`].
+//! An error that `main` returns prints as text. A mistake in a system has a code, which [`explain()`] describes.
 //!
-//! [`plan`] compares a system with a running cluster, and lists the steps that change the cluster to match it.
+//! # Other crates and features
+//!
+//! `concur-client` connects to a cluster, and adds retries, leases, locks and transactions. `concur-sim` checks a state machine or a
+//! protocol in a simulator. `concur-lab` searches for the best system for a [`Scenario`].
 //!
 //! An application that runs all members over `Network::InProcess` does not need the `serve` feature. `default-features = false` omits HTTP,
 //! TLS and gRPC, which account for most of the build.
-//!
-//! This crate does not simulate systems or search for the best one. [`Scenario`] describes the input of that search; `concur-lab` runs it.
 
 mod aliases;
 pub mod apply;
 mod builder;
 mod byte_machine;
 mod cluster;
+mod cluster_changes;
+mod cluster_error;
+mod comparison;
 pub mod directory;
 mod explanations;
 mod finding;
@@ -46,6 +60,7 @@ mod group_spec;
 mod keyspace;
 mod known_strategies;
 mod launch;
+mod member_lookup;
 mod need;
 mod node_address;
 #[cfg(feature = "serve")]
@@ -90,6 +105,8 @@ pub use builder::OneMember;
 pub use builder::{AllMembers, Builder};
 pub use byte_machine::{MachineContext, PrivateDirectory};
 pub use cluster::{Cluster, RunningMember, StopReason};
+pub use cluster_error::ClusterError;
+pub use comparison::Comparison;
 pub use concur_core::{ApplyContext, Change, Consistency, Corrupt, Footprint, Frontier, ReplicaId, Span, StateMachine, Strategy};
 pub use concur_core::{ApplyStep, EpochContext, Loader, ReplyNeeds, StateLost, StoredState};
 pub use concur_core::{Confirmation, Freshness, HistoryMismatch, Level, ReadToken};

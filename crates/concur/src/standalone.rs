@@ -137,6 +137,8 @@ impl System {
 
     /// Runs one member in this process, with key-value stores. The other members run elsewhere.
     ///
+    /// Prefer [`System::member`], which also takes options and state machines.
+    ///
     /// A member without data first asks the others. If it could found a second cluster beside a member that has data, the call waits until
     /// that cluster accepts it. Dropping the future ends the wait.
     ///
@@ -162,6 +164,8 @@ impl System {
 
     /// Runs one member in this process, with state machines from `factory`. The other members run elsewhere.
     ///
+    /// Prefer [`System::member`] with [`Builder::byte_machine`](crate::Builder::byte_machine), which keeps stores beside the machine.
+    ///
     /// # Errors
     ///
     /// The same as for [`System::node`].
@@ -174,6 +178,8 @@ impl System {
     }
 
     /// Runs one member in this process, with key-value stores, and joins a running cluster.
+    ///
+    /// Prefer [`System::member`] with [`Builder::join`](crate::Builder::join), which also takes options and state machines.
     ///
     /// The system must list this member and some of the cluster's members. Add the member to the cluster with a
     /// [reconfiguration](crate::membership::Change::Add), before or after it starts. A member that already has data continues with its own
@@ -201,6 +207,8 @@ impl System {
     }
 
     /// Runs one member that [joins](System::join) a cluster, with state machines from `factory`.
+    ///
+    /// Prefer [`System::member`] with [`Builder::byte_machine`](crate::Builder::byte_machine) and [`Builder::join`](crate::Builder::join).
     ///
     /// # Errors
     ///

@@ -18,11 +18,14 @@ pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
 ///
 /// # Examples
 ///
-/// ```no_run
-/// # async fn example(member: concur::RunningMember<concur::Kv>) -> Result<(), Box<dyn std::error::Error>> {
+/// ```
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// use concur::System;
 /// use concur::watch::Watch;
 ///
-/// let store = member.store("default").ok_or("not a voter")?;
+/// let cluster = System::in_regions(["ireland", "tokyo", "virginia"]).concur().await?;
+/// let store = cluster.store_at("tokyo")?;
 /// let mut changes = store.watch(Watch { key: "greeting".into(), ..Watch::default() }).await?;
 /// store.put("greeting", "hello").await?;
 /// assert_eq!(store.get("greeting").await?.as_deref(), Some(&b"hello"[..]));

@@ -23,7 +23,21 @@ pub(crate) const SHARE_MAX: u32 = 100;
 /// The maximum number of nodes in a node list.
 pub(crate) const LISTED_NODES_MAX: usize = 32;
 
-/// A replicated system. Write a literal that ends in `..System::default()`, or read one with [`System::from_toml`].
+/// A replicated system, as plain data. Start from [`System::in_regions`] or `System::default()`, or read one with [`System::from_toml`].
+///
+/// It makes four choices: how messages are sent (`network`), whether the membership can change (`peer_management`), which protocol runs
+/// (`decision_making`) and when clients get a reply (`execution`). Every field has a working default.
+///
+/// # Examples
+///
+/// ```
+/// use concur::{DecisionMaking, System};
+///
+/// let regions = ["ireland", "tokyo", "virginia"];
+/// let system = System { decision_making: DecisionMaking::ZAB, lead: vec!["tokyo".into()], ..System::in_regions(regions) };
+/// assert_eq!(system.validate()?.prediction.leader.as_deref(), Some("tokyo"));
+/// # Ok::<(), concur::ValidationError>(())
+/// ```
 #[derive(Debug, Clone, PartialEq)]
 pub struct System {
     /// The number of voters and [`observers`](Self::observers). It must equal the number of `members`; if none are listed, this many are generated.
@@ -201,6 +215,17 @@ pub struct Link {
 }
 
 /// An additional namespace, with its own consensus group.
+///
+/// # Examples
+///
+/// ```
+/// use concur::{DecisionMaking, Namespace, Order, System};
+///
+/// let carts = Namespace { decision_making: Some(DecisionMaking::EPAXOS), order: Order::PerKey, ..Namespace::new("carts") };
+/// let system = System { namespaces: vec![carts, Namespace::tree("settings")], ..System::in_regions(["ireland", "tokyo", "virginia"]) };
+/// system.validate()?;
+/// # Ok::<(), concur::ValidationError>(())
+/// ```
 #[derive(Debug, Clone, PartialEq)]
 pub struct Namespace {
     /// The unique name.
@@ -424,6 +449,35 @@ impl Namespace {
 }
 
 impl System {
+    /// Creates a system with one member in each of these [regions](crate::regions). Its members run in this process.
+    ///
+    /// A member is named after its region. If a region is repeated, its members are `tokyo`, `tokyo-2` and so on. The regions serve
+    /// predictions and placement: members in one process exchange messages without delay.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// let system = concur::System::in_regions(["ireland", "ireland", "tokyo", "tokyo", "virginia"]);
+    /// assert_eq!(system.members[1].name, "ireland-2");
+    /// assert_eq!(system.validate()?.prediction.failures_survived, 2);
+    /// # Ok::<(), concur::ValidationError>(())
+    /// ```
+    pub fn in_regions(regions: impl IntoIterator<Item = impl AsRef<str>>) -> Self {
+        let mut members: Vec<Member> = Vec::new();
+        for region in regions {
+            let region = region.as_ref();
+            let base_name = member_name_in(region);
+            let mut name = base_name.clone();
+            let mut number = 1;
+            while members.iter().any(|member| member.name == name) {
+                number += 1;
+                name = format!("{base_name}-{number}");
+            }
+            members.push(Member { region: region.into(), ..Member::new(name, "", "") });
+        }
+        Self { quorum_size: members.len(), members, network: Network::InProcess, ..Self::default() }
+    }
+
     pub(crate) fn read_levels(&self) -> BTreeMap<String, Freshness> {
         // The directory has those of a node list.
         if self.node_list {
@@ -501,6 +555,12 @@ impl System {
 
 /// The maximum number of members generated for a system that lists none.
 const GENERATED_MEMBERS_MAX: usize = 100;
+
+/// A valid name for a member in a region, such as `europe-frankfurt` for "Europe (Frankfurt)".
+fn member_name_in(region: &str) -> String {
+    let words: Vec<&str> = region.split(|character: char| !character.is_ascii_alphanumeric()).filter(|word| !word.is_empty()).collect();
+    if words.is_empty() { "member".into() } else { words.join("-").to_ascii_lowercase() }
+}
 
 /// Splits a name into text and trailing number, so that `n2` sorts before `n10`.
 fn natural_sort_key(name: &str) -> (&str, u64, &str) {

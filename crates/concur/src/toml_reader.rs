@@ -481,6 +481,19 @@ impl System {
     /// # Errors
     ///
     /// Returns all findings if the text cannot be parsed or [`System::validate`] rejects the system.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use concur::{DecisionMaking, System};
+    ///
+    /// let system = System::from_toml("[system]\nquorum_size = 5\ndecision_making = \"epaxos\"")?;
+    /// assert_eq!(system.decision_making, DecisionMaking::EPAXOS);
+    ///
+    /// let error = System::from_toml("[system]\nquorum_size = 0").unwrap_err();
+    /// assert!(error.to_string().contains("there are no voters"));
+    /// # Ok::<(), concur::ValidationError>(())
+    /// ```
     pub fn from_toml(text: &str) -> Result<Self, ValidationError> {
         Document::read(text).into_system()
     }

@@ -16,6 +16,8 @@ pub(crate) use kind::TypedKind;
 impl System {
     /// Runs all members in this process, with an `M` in each namespace that is not a tree.
     ///
+    /// Prefer [`System::cluster`] with [`Builder::machine`](crate::Builder::machine), which keeps stores beside the machine.
+    ///
     /// # Errors
     ///
     /// The same as for [`System::concur`].
@@ -24,6 +26,8 @@ impl System {
     }
 
     /// Runs one member in this process, with an `M` in each namespace that is not a tree. The other members run elsewhere.
+    ///
+    /// Prefer [`System::member`] with [`Builder::machine`](crate::Builder::machine), which keeps stores beside the machine.
     ///
     /// # Errors
     ///
@@ -34,6 +38,8 @@ impl System {
     }
 
     /// Like [`node_typed`](Self::node_typed), for a member that [joins](System::join) a running cluster.
+    ///
+    /// Prefer [`System::member`] with [`Builder::machine`](crate::Builder::machine) and [`Builder::join`](crate::Builder::join).
     ///
     /// # Errors
     ///

@@ -56,6 +56,9 @@ pub const REQUEST_BYTES_MAX: usize = 32 << 20;
 /// The maximum length of a member's name. Members are often named by their fully qualified host names.
 const MEMBER_CHARS_MAX: usize = 253;
 
+/// The length from which a misspelt region gets a suggestion from the catalog.
+const SUGGESTED_REGION_CHARS_MIN: usize = 4;
+
 /// A member name may also have the form `user@host` or `host:port`.
 fn is_valid_member_name(name: &str) -> bool {
     is_valid_name(&name.replace(['@', ':'], "-"), MEMBER_CHARS_MAX)
@@ -222,7 +225,10 @@ fn check_regions(system: &System, findings: &mut Vec<Finding>) {
             continue;
         }
         let known_regions = system.regions.keys().map(String::as_str);
-        let suggestion = closest_match(&member.region, known_regions).map(|n| format!("; did you mean `{n}`?")).unwrap_or_default();
+        // Almost any short name is close to one of the catalog's.
+        let in_catalog = || crate::regions::suggest(&member.region).filter(|_| member.region.len() >= SUGGESTED_REGION_CHARS_MIN);
+        let closest = closest_match(&member.region, known_regions).or_else(in_catalog);
+        let suggestion = closest.map(|name| format!("; did you mean `{name}`?")).unwrap_or_default();
         let what = match crate::regions::ambiguity(&member.region) {
             Some(ambiguity) => format!("{}'s region {ambiguity}", member.name),
             None => format!("{} is in region `{}`, which has no `[regions]` table{suggestion}", member.name, member.region),

@@ -136,7 +136,7 @@ async fn restarted_member_catches_up_and_keeps_its_clients() {
         last.execute("before".into()).await.unwrap();
 
         cluster.stop_member("n3").await.unwrap();
-        assert!(cluster.ready().await.is_err());
+        cluster.ready().await.unwrap();
         first.execute("after".into()).await.unwrap();
 
         cluster.restart_member("n3").await.unwrap();

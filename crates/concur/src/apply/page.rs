@@ -10,7 +10,7 @@ const LABEL_COLUMNS_MAX: usize = 32;
 
 /// The lines of a text under construction.
 #[derive(Default)]
-pub(super) struct Page {
+pub(crate) struct Page {
     lines: Vec<String>,
 }
 
@@ -20,7 +20,7 @@ impl Page {
     }
 
     /// Adds a wrapped paragraph.
-    pub(super) fn paragraph(&mut self, indent: usize, text: &str) {
+    pub(crate) fn paragraph(&mut self, indent: usize, text: &str) {
         self.item(&" ".repeat(indent), 0, text);
     }
 
@@ -39,7 +39,7 @@ impl Page {
     }
 
     /// Adds a table whose rows have a label and equally many values. Cells wrap within their columns.
-    pub(super) fn table(&mut self, indent: usize, rows: &[Vec<String>]) {
+    pub(crate) fn table(&mut self, indent: usize, rows: &[Vec<String>]) {
         let widths = column_widths(rows, COLUMNS_MAX - indent);
         for row in rows {
             let cells: Vec<Vec<String>> = row.iter().zip(&widths).map(|(cell, width)| wrap(cell, *width)).collect();

@@ -1,6 +1,8 @@
 //! Integration tests of the public API: running systems, and diagnostics for invalid files.
 
+mod cluster_changes;
 mod directory;
 mod embedded_cluster;
+mod first_example;
 mod golden_diagnostics;
 mod observation;

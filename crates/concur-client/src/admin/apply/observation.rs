@@ -6,7 +6,7 @@ use crate::admin::error::{Error, Result};
 use crate::admin::handle::Admin;
 use crate::admin::tenant::list_at;
 use crate::directory::{ClusterView, DirectoryRequest, NodeView};
-use concur::apply::Observed;
+use concur::apply::{Observed, merge_listing};
 use concur_directory::health::stalled_move;
 use futures_util::future::join_all;
 use std::time::Instant;
@@ -88,28 +88,4 @@ async fn list_at_node(connector: &Connector, node: &NodeView) -> Option<(String,
     let address = connector.check.address_of(&node.name, &node.client);
     let connection = connector.connect_to(&address).await.ok()?;
     Some((node.name.clone(), list_at(&connection).await.ok()?))
-}
-
-/// Adds the regions, nodes and namespaces that only `other` has.
-fn merge_listing(view: &mut ClusterView, other: ClusterView) {
-    for region in other.regions {
-        if view.regions.iter().all(|known| known.name != region.name) {
-            view.regions.push(region);
-        }
-    }
-    for node in other.nodes {
-        if view.node(&node.name).is_none() {
-            view.nodes.push(node);
-        }
-    }
-    for mut namespace in other.namespaces {
-        if view.namespace(&namespace.name).is_none() {
-            namespace.is_primary &= view.namespaces.iter().all(|known| !known.is_primary);
-            view.namespaces.push(namespace);
-        }
-    }
-
-    view.regions.sort_by(|a, b| a.name.cmp(&b.name));
-    view.nodes.sort_by(|a, b| a.name.cmp(&b.name));
-    view.namespaces.sort_by(|a, b| a.name.cmp(&b.name));
 }

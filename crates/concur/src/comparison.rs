@@ -1,0 +1,92 @@
+//! [`Comparison`] sets the predictions of one system under several strategies side by side.
+
+use crate::apply::page::Page;
+use crate::{DecisionMaking, Latency, Prediction, System, ValidationError};
+use std::fmt;
+use std::time::Duration;
+
+/// The predictions of one system under several strategies; see [`System::compare`]. It displays as a table of write latencies.
+#[derive(Debug, Clone, PartialEq)]
+#[non_exhaustive]
+pub struct Comparison {
+    /// Each strategy with its prediction, in the order in which they were given.
+    pub predictions: Vec<(DecisionMaking, Prediction)>,
+}
+
+impl System {
+    /// Predicts the write latency at each voter under each of these strategies. Nothing runs: like [`predict`](Self::predict), it
+    /// computes the latencies of an idle system from the round trips between its regions.
+    ///
+    /// A strategy with a leader assumes the one that [`lead`](Self::lead) prefers, or else the best-placed voter. The table names it.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the system is invalid under one of the strategies.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use concur::{DecisionMaking, System};
+    ///
+    /// let system = System::in_regions(["ireland", "tokyo", "virginia"]);
+    /// let comparison = system.compare([DecisionMaking::RAFT, DecisionMaking::EPAXOS])?;
+    /// println!("{comparison}");
+    ///
+    /// let (_, raft) = &comparison.predictions[0];
+    /// assert_eq!(raft.leader.as_deref(), Some("virginia"));
+    ///
+    /// // Every protocol.
+    /// println!("{}", system.compare(concur::strategies().iter().copied())?);
+    /// # Ok::<(), concur::ValidationError>(())
+    /// ```
+    pub fn compare(&self, strategies: impl IntoIterator<Item = impl Into<DecisionMaking>>) -> Result<Comparison, ValidationError> {
+        let mut predictions = Vec::new();
+        for strategy in strategies {
+            let decision_making = strategy.into();
+            let report = Self { decision_making, ..self.clone() }.validate()?;
+            predictions.push((decision_making, report.prediction));
+        }
+        Ok(Comparison { predictions })
+    }
+}
+
+/// The last line has no line break.
+impl fmt::Display for Comparison {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Some((_, first)) = self.predictions.first() else {
+            return f.write_str("There is no strategy to compare.");
+        };
+        let Some(source) = first.source else {
+            return f.write_str("No latency is predicted: that needs voters in several regions, and the round trips between all of them.");
+        };
+
+        let mut header = vec!["write latency".to_owned(), "leader".to_owned()];
+        header.extend(first.latencies.iter().map(|latency| latency.member.clone()));
+        let mut rows = vec![header];
+        for (strategy, prediction) in &self.predictions {
+            let name = strategy.0.traits.name;
+            let leader = prediction.leader.as_deref().unwrap_or("none");
+            rows.push(row(name, leader, prediction, |latency| latency.usual));
+            if prediction.latencies.iter().any(|latency| latency.collided != latency.usual) {
+                rows.push(row(&format!("{name}, in a conflict"), leader, prediction, |latency| latency.collided));
+            }
+        }
+
+        let mut page = Page::default();
+        page.table(0, &rows);
+        page.paragraph(0, &format!("Predicted from round trips {source}."));
+        if self.predictions.iter().any(|(_, prediction)| prediction.leader.is_some() && !prediction.leader_preferred) {
+            page.paragraph(0, "The best-placed leader is assumed. Any voter may be elected, unless you set `lead`.");
+        }
+        page.fmt(f)
+    }
+}
+
+fn row(label: &str, leader: &str, prediction: &Prediction, latency_of: fn(&Latency) -> Duration) -> Vec<String> {
+    let mut cells = vec![label.to_owned(), leader.to_owned()];
+    for latency in &prediction.latencies {
+        let milliseconds = latency_of(latency).as_secs_f64() * 1e3;
+        cells.push(format!("{milliseconds:.0} ms"));
+    }
+    cells
+}

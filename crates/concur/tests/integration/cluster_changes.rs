@@ -1,0 +1,92 @@
+//! `Cluster::apply` makes the changes of `concur apply`, and names the others.
+
+use crate::first_example::{REGIONS, get, put, strategy_of};
+use concur::apply::{Consent, Subject};
+use concur::{ClusterError, DecisionMaking, Namespace, System};
+use concur_testkit::TempDir;
+use std::time::Duration;
+
+#[tokio::test]
+async fn applied_changes_survive_a_second_run() {
+    let dir = TempDir::new("second-run");
+    let original = System { data_dir: dir.join("data"), ..System::in_regions(REGIONS) };
+    let cluster = original.concur().await.unwrap();
+    assert!(!cluster.apply(&original).await.unwrap().has_differences(true));
+
+    let mut edited = System { decision_making: DecisionMaking::MULTI_PAXOS, lead: vec!["tokyo".into()], ..original.clone() };
+    edited.namespaces.push(Namespace { decision_making: Some(DecisionMaking::EPAXOS), ..Namespace::new("orders") });
+    assert_eq!(cluster.diff(&edited).await.unwrap().changes.len(), 2);
+    assert!(!cluster.apply(&edited).await.unwrap().has_differences(true));
+
+    put(&cluster.member_at("ireland").unwrap().store("orders").unwrap(), "tea").await;
+    assert_eq!(strategy_of(&cluster, "default").await, "multipaxos");
+    assert_eq!(strategy_of(&cluster, "orders").await, "epaxos");
+    cluster.stop().await.unwrap();
+
+    for system in [&original, &edited] {
+        let cluster = system.concur().await.unwrap();
+        assert!(!cluster.apply(&edited).await.unwrap().has_differences(true));
+        assert_eq!(get(&cluster.member_at("tokyo").unwrap().store("orders").unwrap()).await, Some("tea".into()));
+        cluster.stop().await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn apply_undoes_a_switch_and_keeps_an_omitted_namespace() {
+    let system = System::in_regions(REGIONS);
+    let cluster = System { namespaces: vec![Namespace::new("orders")], ..system.clone() }.concur().await.unwrap();
+    cluster.switch(DecisionMaking::EPAXOS).await.unwrap();
+
+    let remaining = cluster.apply(&system).await.unwrap();
+    assert_eq!(remaining.unmanaged, [Subject::Namespace("orders".into())]);
+    assert_eq!(strategy_of(&cluster, "default").await, "raft");
+}
+
+#[tokio::test]
+async fn fewer_voters_need_consent() {
+    let orders = |members: &[&str]| Namespace { members: members.iter().map(ToString::to_string).collect(), ..Namespace::new("orders") };
+    let mut system = System { namespaces: vec![orders(&REGIONS)], ..System::in_regions(REGIONS) };
+    let cluster = system.concur().await.unwrap();
+    put(&cluster.member_at("ireland").unwrap().store("orders").unwrap(), "tea").await;
+
+    system.namespaces = vec![orders(&["tokyo"])];
+    let refusal = cluster.apply(&system).await.unwrap_err();
+    assert!(matches!(refusal, ClusterError::MissingConsent(_)), "{refusal}");
+    assert!(refusal.to_string().contains("`tolerance:orders`"), "{refusal}");
+
+    cluster.apply_with_consent(&system, &[Consent::Tolerance("orders".into())]).await.unwrap();
+    let tokyo = cluster.member_at("tokyo").unwrap();
+    assert_eq!(get(&tokyo.store("orders").unwrap()).await, Some("tea".into()));
+    assert_eq!(tokyo.handle("orders").unwrap().status().await.unwrap().voters.len(), 1);
+}
+
+#[tokio::test]
+async fn apply_names_the_changes_that_it_cannot_make() {
+    let mut system = System::in_regions(REGIONS);
+    let cluster = system.concur().await.unwrap();
+
+    let larger = System::in_regions(["ireland", "tokyo", "virginia", "oregon", "sydney"]);
+    assert_eq!(cluster.apply(&larger).await.unwrap_err(), ClusterError::NewMembers(vec!["oregon".into(), "sydney".into()]));
+
+    system.decision_making = DecisionMaking::ZAB;
+    system.timeouts.election = Duration::from_secs(2);
+    system.data_dir = "elsewhere".into();
+    let ClusterError::Unapplied(changes) = cluster.apply(&system).await.unwrap_err() else { panic!("the error has another cause") };
+    assert_eq!(changes.len(), 2, "{changes:?}");
+    assert!(changes[0].contains("timeouts.election") && changes[1].contains("data_dir"), "{changes:?}");
+    assert_eq!(strategy_of(&cluster, "default").await, "zab");
+}
+
+#[tokio::test]
+async fn seven_members_get_a_namespace_and_shrink_to_three() {
+    let mut system = System::in_regions(["ireland", "tokyo", "virginia", "oregon", "sydney", "ohio", "frankfurt"]);
+    let cluster = system.concur().await.unwrap();
+    system.namespaces.push(Namespace::new("orders"));
+    cluster.apply(&system).await.unwrap();
+    put(&cluster.member_at("virginia").unwrap().store("orders").unwrap(), "tea").await;
+
+    let smaller = System::in_regions(REGIONS);
+    let result = cluster.apply_with_consent(&smaller, &[Consent::Tolerance("default".into())]).await;
+    result.unwrap();
+    assert_eq!(cluster.member_at("tokyo").unwrap().handle("default").unwrap().status().await.unwrap().voters.len(), 3);
+}
