@@ -14,7 +14,7 @@ use crate::failures::{RecentFailures, timeout_failure};
 use crate::link::{Link, LinkDialer};
 use crate::relay::{Relay, RelayHooks, SpreadWarning, lock};
 use concur_directory::ClusterIdentity;
-use concur_tls::{ConnectCause, ConnectFailure, Dialer};
+use concur_tls::{ConnectCause, ConnectFailure, Dialer, InProcessEndpoint};
 use futures_util::future::{BoxFuture, Either, select_ok};
 use futures_util::stream::BoxStream;
 use hyper_util::rt::TokioIo;
@@ -44,6 +44,8 @@ const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(500);
 pub(crate) struct ClusterCheck {
     endpoints: Vec<String>,
     dialer: Dialer,
+    /// The name of the member in this process, which is reached without the network.
+    local_name: Option<String>,
     timeout: Duration,
     /// The user gave credentials and only TLS endpoints, so no address that the cluster names may be dialled in plaintext.
     requires_tls: bool,
@@ -87,6 +89,7 @@ impl ClusterCheck {
             requires_tls: has_credentials && endpoints.iter().all(|endpoint| concur_tls::is_tls(endpoint)),
             endpoints,
             dialer: options.dialer.clone(),
+            local_name: options.local_member().map(|member| member.name().to_owned()),
             timeout: options.attempt_time_max,
             identity: Arc::default(),
             is_pinned: false,
@@ -142,6 +145,10 @@ impl ClusterCheck {
 
     /// The address of a node, as an endpoint spells it. If it advertises a load balancer's, that includes its name.
     pub(crate) fn address_of(&self, node: &str, advertised_url: &str) -> String {
+        if self.local_name.as_deref() == Some(node) {
+            return InProcessEndpoint::ADDRESS.into();
+        }
+
         let advertised = concur_tls::address(advertised_url);
         let address = self.endpoints.iter().find(|endpoint| is_same_address(endpoint, &advertised)).cloned().unwrap_or(advertised);
         if self.is_indirect(&address) && !node.is_empty() { format!("{address}#{node}") } else { address }

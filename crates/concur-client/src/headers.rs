@@ -16,6 +16,8 @@ pub struct RequestHeaders {
     namespace: Option<AsciiMetadataValue>,
     /// Whether the sender logs in again when a node asks for a user.
     pub(crate) renews_login: bool,
+    /// Whether the certificate is the local member's. It only admits the connection, so that the caller is the same at every node.
+    has_member_certificate: bool,
 }
 
 impl RequestHeaders {
@@ -24,7 +26,7 @@ impl RequestHeaders {
         if region.is_none() && !options.region.is_empty() {
             return Err(ClientError::Options("`region` must have at most 64 letters, digits, `-`, `_`, `.` and `:`".into()));
         }
-        Ok(Self { auth, region, namespace, renews_login: false })
+        Ok(Self { auth, region, namespace, renews_login: false, has_member_certificate: options.local_endpoint().is_some() })
     }
 
     pub(crate) fn with_namespace(&self, namespace: Option<AsciiMetadataValue>) -> Self {
@@ -34,7 +36,7 @@ impl RequestHeaders {
     pub(crate) fn add_to(&self, metadata: &mut MetadataMap) {
         let region = (concur_measure::REGION_HEADER, self.region.clone());
         // Like etcd, a node ignores the certificate of a request with this header.
-        let hides_certificate = self.renews_login && self.auth.is_open();
+        let hides_certificate = self.has_member_certificate || (self.renews_login && self.auth.is_open());
         let anonymity = ("grpcgateway-accept", hides_certificate.then(|| AsciiMetadataValue::from_static("*/*")));
         for (name, value) in [("token", self.auth.token()), anonymity, region, ("concur-namespace", self.namespace.clone())] {
             if let Some(value) = value {

@@ -20,6 +20,8 @@ use concur_proto::concur::v1::concur_client::ConcurClient;
 use concur_proto::concur::v1::directory_client::DirectoryClient;
 use concur_proto::etcdserverpb::lease_client::LeaseClient;
 use concur_proto::metadata::{NAMESPACE_ID, NOT_APPLIED};
+use concur_tls::InProcessEndpoint;
+use std::io::ErrorKind;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -27,7 +29,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
-use tonic::{Request, Status};
+use tonic::{Code, Request, Status};
 
 /// The metadata key with which a read requests the namespace's level, and with which the response reports the level served.
 pub(crate) const LEVEL_METADATA_KEY: &str = "concur-level";
@@ -60,6 +62,8 @@ pub(crate) struct NodeChannel {
     endpoint: Endpoint,
     headers: RequestHeaders,
     response_bytes_max: usize,
+    /// The member in this process, if the client has left it for this node.
+    left_endpoint: Option<InProcessEndpoint>,
 }
 
 impl NodeChannel {
@@ -80,6 +84,7 @@ impl NodeChannel {
             builder.connect_timeout(options.attempt_time_max).http2_keep_alive_interval(PING_INTERVAL).keep_alive_timeout(PING_TIMEOUT);
         let endpoint = builder.initial_stream_window_size(STREAM_WINDOW_BYTES).initial_connection_window_size(CONNECTION_WINDOW_BYTES);
         let connection = shared_connection(check, &endpoint, &address, 0);
+        let left_endpoint = options.local_endpoint().filter(|_| address != InProcessEndpoint::ADDRESS).cloned();
         Ok(Arc::new(Self {
             address,
             marks_outcomes: AtomicBool::new(false),
@@ -91,6 +96,7 @@ impl NodeChannel {
             endpoint,
             headers: headers.clone(),
             response_bytes_max: options.answer_bytes_max,
+            left_endpoint,
         }))
     }
 
@@ -137,6 +143,7 @@ impl NodeChannel {
         if index == 0 {
             return Ok((self.member_client().await?, (connection, permit)));
         }
+        self.check_residency()?;
         // A load balancer may have connected it to another node.
         Box::pin(self.scope.probe(&connection.channel, &self.address)).await?;
         let client = ConcurClient::new(InterceptedService::new(connection.channel.clone(), self.headers.clone()));
@@ -182,11 +189,25 @@ impl NodeChannel {
     }
 
     fn is_within_scope(&self) -> bool {
-        self.confirmed_connection.load(Ordering::Relaxed) == self.connection.connect_count.load(Ordering::Relaxed)
+        let is_confirmed = self.confirmed_connection.load(Ordering::Relaxed) == self.connection.connect_count.load(Ordering::Relaxed);
+        is_confirmed && self.check_residency().is_ok()
+    }
+
+    /// Keeps a member's own client from carrying a namespace's data out of its regions. The rule may change between any two calls.
+    fn check_residency(&self) -> Result<(), Status> {
+        let member = self.left_endpoint.as_ref().and_then(InProcessEndpoint::member);
+        let Some((member, namespace)) = member.zip(self.scope.namespace()) else { return Ok(()) };
+        let Err(error) = member.check_residency(namespace) else { return Ok(()) };
+
+        let code = if error.kind() == ErrorKind::PermissionDenied { Code::InvalidArgument } else { Code::Unavailable };
+        let mut status = Status::new(code, error.to_string());
+        status.metadata_mut().insert(NOT_APPLIED, MetadataValue::from_static("true"));
+        Err(status)
     }
 
     /// Checks that the node may receive the client's keys and credentials.
     pub(crate) async fn confirm_scope(&self) -> Result<(), Status> {
+        self.check_residency()?;
         // Boxed, so that the future of every request stays small.
         if self.scope != Scope::Cluster
             && let Err(mut status) = Box::pin(self.scope.probe(&self.anonymous_channel, &self.address)).await
@@ -200,6 +221,7 @@ impl NodeChannel {
 
     /// The channel for the calls that take their namespace from the metadata.
     async fn namespace_channel(&self) -> Result<AuthenticatedChannel, Status> {
+        self.check_residency()?;
         let namespace = self.scope.header().map_err(|error| Status::invalid_argument(error.to_string()))?;
         self.channel(self.headers.with_namespace(namespace)).await
     }

@@ -1,6 +1,7 @@
 //! The options of a client.
 
-use concur_tls::{Dialer, InProcessEndpoint};
+use concur_tls::{Dialer, InProcessEndpoint, LocalMember};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Options of a client. Use a struct literal that ends in `..Options::default()`, or start from [`Options::new`].
@@ -44,6 +45,10 @@ pub struct Options {
     /// The client's region, which members count its requests under for `concur advise`: up to 64 letters, digits, `-`, `_`, `.` and `:`. If
     /// it is empty, the client counts at its member's region.
     pub region: String,
+    /// Whether a client of a member in this process also uses other nodes, as it must while its member does not host the namespace.
+    /// [`MemberClients::client_options`](crate::MemberClients::client_options) sets it, and has the rules. Clients without such a member
+    /// always follow their namespace.
+    pub leaves_local_member: bool,
 }
 
 impl Default for Options {
@@ -65,6 +70,7 @@ impl Default for Options {
             dialer: Dialer::default(),
             prefer_nearest: true,
             region: String::new(),
+            leaves_local_member: false,
         }
     }
 }
@@ -76,15 +82,29 @@ impl Options {
     }
 
     /// The default options for a member in this process; see `concur::RunningMember::endpoint`. The client uses only that member, unless
-    /// you add [`endpoints`](Self::endpoints).
+    /// you add [`endpoints`](Self::endpoints). [`MemberClients::client_options`](crate::MemberClients::client_options) also follows a
+    /// namespace that moves.
     pub fn in_process(endpoint: InProcessEndpoint) -> Self {
         Self { dialer: Dialer::default().with_in_process(endpoint), prefer_nearest: false, ..Self::new([InProcessEndpoint::ADDRESS]) }
     }
 
     /// Whether an address that the cluster has named may be used. With only TLS endpoints, credentials must not be sent in the clear.
     pub(crate) fn may_dial(&self, address: &str) -> bool {
+        if self.local_member().is_some_and(|member| !address.is_empty() && member.may_dial(address)) {
+            return true;
+        }
+
         let mut endpoints = self.endpoints.iter().filter(|endpoint| *endpoint != InProcessEndpoint::ADDRESS);
         !address.is_empty() && endpoints.any(|endpoint| concur_tls::is_tls(address) || !concur_tls::is_tls(&concur_tls::address(endpoint)))
+    }
+
+    /// The endpoint of the member in this process, if the client may leave it for other nodes.
+    pub(crate) fn local_endpoint(&self) -> Option<&InProcessEndpoint> {
+        self.dialer.in_process_endpoint().filter(|_| self.leaves_local_member)
+    }
+
+    pub(crate) fn local_member(&self) -> Option<Arc<dyn LocalMember>> {
+        self.local_endpoint()?.member()
     }
 }
 

@@ -49,6 +49,12 @@ impl Dialer {
         Self { in_process: Some(endpoint), ..self }
     }
 
+    /// The endpoint of [`with_in_process`](Self::with_in_process).
+    #[doc(hidden)]
+    pub fn in_process_endpoint(&self) -> Option<&InProcessEndpoint> {
+        self.in_process.as_ref()
+    }
+
     /// The validity of the certificate that it presents or of its issuer, whichever ends first. May block on file I/O.
     pub fn validity(&self) -> Option<Validity> {
         let settings = self.settings.as_ref()?;

@@ -1,5 +1,6 @@
 //! `InProcessEndpoint` connects a client to a member in the same process, through an unnamed socket pair.
 
+use crate::Dialer;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
@@ -12,7 +13,26 @@ const BACKLOG: usize = 64;
 
 /// The client endpoint of a member in this process. It needs no port or certificate, and other processes cannot reach it.
 #[derive(Debug, Clone)]
-pub struct InProcessEndpoint(Arc<Mutex<mpsc::Sender<std::net::TcpStream>>>);
+pub struct InProcessEndpoint {
+    queue: Arc<Mutex<mpsc::Sender<std::net::TcpStream>>>,
+    member: Arc<Mutex<Option<Arc<dyn LocalMember>>>>,
+}
+
+/// The member behind an [`InProcessEndpoint`]. It decides whether, and how, its own clients may reach other nodes.
+#[doc(hidden)]
+pub trait LocalMember: std::fmt::Debug + Send + Sync {
+    /// Its name in the cluster.
+    fn name(&self) -> &str;
+
+    /// The dialer for the other nodes' client addresses.
+    fn dialer(&self) -> Dialer;
+
+    /// Whether a client address that the cluster has named may be used.
+    fn may_dial(&self, address: &str) -> bool;
+
+    /// Checks that this process may exchange a namespace's data with other nodes. Only [`io::ErrorKind::PermissionDenied`] is final.
+    fn check_residency(&self, namespace: &str) -> io::Result<()>;
+}
 
 impl InProcessEndpoint {
     /// The address that stands for the endpoint in options and error messages. No host has this name.
@@ -22,22 +42,34 @@ impl InProcessEndpoint {
     #[doc(hidden)]
     pub fn with_queue() -> (Self, mpsc::Receiver<std::net::TcpStream>) {
         let (sender, receiver) = mpsc::channel(BACKLOG);
-        (Self(Arc::new(Mutex::new(sender))), receiver)
+        (Self { queue: Arc::new(Mutex::new(sender)), member: Arc::default() }, receiver)
     }
 
     /// Replaces the queue, so that the clients of a restarted member can reconnect.
     #[doc(hidden)]
     pub fn listen(&self) -> mpsc::Receiver<std::net::TcpStream> {
         let (sender, receiver) = mpsc::channel(BACKLOG);
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = sender;
+        *self.queue.lock().unwrap_or_else(PoisonError::into_inner) = sender;
         receiver
+    }
+
+    /// Records the member that has started to serve this endpoint.
+    #[doc(hidden)]
+    pub fn set_member(&self, member: Arc<dyn LocalMember>) {
+        *self.member.lock().unwrap_or_else(PoisonError::into_inner) = Some(member);
+    }
+
+    /// The member that has served this endpoint last.
+    #[doc(hidden)]
+    pub fn member(&self) -> Option<Arc<dyn LocalMember>> {
+        self.member.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     pub(crate) async fn connect(&self) -> io::Result<TcpStream> {
         // A connected Unix socket uses the same system calls as a TCP socket.
         let wrap = |socket: UnixStream| socket.set_nonblocking(true).map(|()| std::net::TcpStream::from(OwnedFd::from(socket)));
         let (client, server) = UnixStream::pair()?;
-        let queue = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let queue = self.queue.lock().unwrap_or_else(PoisonError::into_inner).clone();
         queue.send(wrap(server)?).await.map_err(|_| io::Error::new(io::ErrorKind::ConnectionRefused, "the member has stopped"))?;
         TcpStream::from_std(wrap(client)?)
     }

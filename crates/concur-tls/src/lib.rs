@@ -83,7 +83,7 @@ pub use error::TlsError;
 #[cfg(feature = "connections")]
 pub use expiry::Validity;
 #[cfg(feature = "connections")]
-pub use in_process::InProcessEndpoint;
+pub use in_process::{InProcessEndpoint, LocalMember};
 #[cfg(feature = "connections")]
 pub use listener::{HANDSHAKES_MAX, ServerTls};
 #[cfg(feature = "connections")]

@@ -279,6 +279,8 @@ impl<M> RunningMember<M> {
         let endpoint = previous.map_or_else(|| InProcessEndpoint::with_queue().0, Self::endpoint);
         #[cfg(feature = "serve")]
         let node_endpoint = endpoint.clone();
+        #[cfg(feature = "serve")]
+        let security = system.security.clone();
 
         let run_member = move || {
             let mut owner = Owner {
@@ -309,6 +311,8 @@ impl<M> RunningMember<M> {
         };
         #[cfg(feature = "serve")]
         let client_addresses = node.borrow().client_addresses.clone();
+        #[cfg(feature = "serve")]
+        endpoint.set_member(Arc::new(crate::referral_policy::ReferralPolicy::new(&name, &security, node.clone())));
         Ok(Self {
             name,
             node,

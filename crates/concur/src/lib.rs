@@ -73,6 +73,8 @@ mod placement;
 pub mod places;
 mod prediction;
 mod prices;
+#[cfg(feature = "serve")]
+mod referral_policy;
 pub mod regions;
 mod registry;
 mod regulation;
