@@ -3,6 +3,7 @@
 //! The module also has the items that define a [`Machine`], so that a client program need not depend on the `concur` crate.
 
 mod delivery;
+mod error;
 mod subscription;
 
 use crate::attempt::QueryCost;
@@ -18,10 +19,11 @@ pub use concur_core::Footprint;
 use concur_core::{Freshness, Wire};
 use concur_kv::keyspace::{KeyspaceMap, ShardRange};
 use concur_kv::{Answer, Reply};
-use concur_typed::{CollectionQuery, decode_reply, encode_command, encode_query, has_lossy_option};
+use concur_typed::{CollectionQuery, Encoded, encode_command, encode_query, has_lossy_option};
 pub use concur_typed::{Context, Cursor, EffectId, Events, Machine, Map, Maps, Outbox, Rejection, Timers};
 pub use delivery::Effect;
-use serde::de::DeserializeOwned;
+pub use error::{TypedError, Undecodable, ValueKind};
+use serde::de::{DeserializeOwned, IgnoredAny};
 use std::marker::PhantomData;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -33,18 +35,6 @@ const ANNOUNCEMENT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub struct TypedClient<M> {
     client: Client,
     machine: PhantomData<fn() -> M>,
-}
-
-/// The error of a typed request.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum TypedError {
-    /// The request failed, or its reply has another type. The error states whether a command may be applied.
-    #[error(transparent)]
-    Client(#[from] ClientError),
-    /// The machine rejected the request, which had no effect.
-    #[error(transparent)]
-    Rejected(#[from] Rejection),
 }
 
 impl<M: Machine> TypedClient<M> {
@@ -67,7 +57,7 @@ impl<M: Machine> TypedClient<M> {
     ///
     /// # Errors
     ///
-    /// A [`Rejection`], or any error of [`Client::execute`].
+    /// A [`Rejection`], or any error of [`Client::execute`]. After [`Undecodable`], the command was applied.
     pub async fn execute(&self, command: &M::Command) -> Result<Stamped<M::Reply>, TypedError> {
         self.execute_encoded(checked_command::<M>(command)?).await
     }
@@ -77,9 +67,9 @@ impl<M: Machine> TypedClient<M> {
         let wait_until = deadline - self.client.inner.options.timeout / 2;
         loop {
             let (Stamped { value, stamp }, _) = self.client.execute_until(command.clone(), deadline).await.map_err(ClientError::from)?;
-            let mismatch = || ClientError::Unknown("the reply does not have the type `Machine::Reply`".into());
-            match decode_reply(&value).ok_or_else(|| store_refusal(&value).unwrap_or_else(mismatch))? {
-                Err(Rejection::InactiveVersion { outdated_members, .. }) if outdated_members.is_empty() && Instant::now() < wait_until => {}
+            match decode_response(&value, ValueKind::Reply) {
+                Err(TypedError::Rejected(Rejection::InactiveVersion { outdated_members, .. }))
+                    if outdated_members.is_empty() && Instant::now() < wait_until => {}
                 result => return Ok(Stamped { value: result?, stamp }),
             }
             tokio::time::sleep(ANNOUNCEMENT_POLL_INTERVAL).await;
@@ -90,7 +80,7 @@ impl<M: Machine> TypedClient<M> {
     ///
     /// # Errors
     ///
-    /// A [`Rejection`], or any error of [`Client::read`].
+    /// A [`Rejection`], [`Undecodable`], or any error of [`Client::read`].
     pub async fn query(&self, level: impl Into<Freshness>, query: &M::Query) -> Result<Stamped<M::Answer>, TypedError> {
         decode_answer(self.client.read(level, checked_query::<M>(query)?).await?)
     }
@@ -206,7 +196,25 @@ async fn query_collection<T: DeserializeOwned>(client: &Client, query: Collectio
 }
 
 fn decode_answer<T: DeserializeOwned>(Stamped { value, stamp }: Stamped<Bytes>) -> Result<Stamped<T>, TypedError> {
-    Ok(Stamped { value: decode_reply(&value).ok_or_else(|| store_refusal(&value).unwrap_or(MISMATCHED_REPLY))??, stamp })
+    Ok(Stamped { value: decode_response(&value, ValueKind::Answer)?, stamp })
+}
+
+/// Decodes a reply or an answer. The error tells a value that this program does not know from the response of another kind of namespace.
+fn decode_response<T: DeserializeOwned>(response: &Bytes, kind: ValueKind) -> Result<T, TypedError> {
+    let reason = match Encoded(response.clone()).try_decode::<Result<T, Rejection>>() {
+        Ok(result) => return Ok(result?),
+        Err(reason) => reason,
+    };
+    if let Some(refusal) = store_refusal(response) {
+        return Err(refusal.into());
+    }
+
+    Err(match Encoded(response.clone()).decode::<Result<IgnoredAny, IgnoredAny>>() {
+        Some(Ok(_)) => Undecodable { kind, reason }.into(),
+        Some(Err(_)) => ClientError::Refused(format!("this program does not know the machine's reason ({reason}); upgrade it")).into(),
+        None if kind == ValueKind::Reply => ClientError::Unknown("the reply does not have the type `Machine::Reply`".into()).into(),
+        None => MISMATCHED_REPLY.into(),
+    })
 }
 
 /// Recognises the reply of a store, which a client reaches if it names no namespace.

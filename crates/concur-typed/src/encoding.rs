@@ -65,7 +65,16 @@ pub struct Encoded(pub Bytes);
 impl Encoded {
     /// The value; `None` if it has another type.
     pub fn decode<T: DeserializeOwned>(&self) -> Option<T> {
-        decode(&self.0).ok()
+        self.try_decode().ok()
+    }
+
+    /// The value.
+    ///
+    /// # Errors
+    ///
+    /// The decoder's message, if the value has another type.
+    pub fn try_decode<T: DeserializeOwned>(&self) -> Result<T, String> {
+        decode(&self.0)
     }
 }
 

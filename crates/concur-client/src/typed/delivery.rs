@@ -1,6 +1,6 @@
 //! Delivers the effects of an outbox. The replicated claims decide who runs an effect, so a deliverer is an ordinary client.
 
-use super::{TypedClient, TypedError, checked_command, query_collection};
+use super::{TypedClient, TypedError, Undecodable, ValueKind, checked_command, query_collection};
 use crate::lock::FencingToken;
 use concur_core::StateMachine;
 use concur_typed::{
@@ -12,6 +12,13 @@ use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
 type HandlerError = Box<dyn std::error::Error + Send + Sync>;
+
+/// What a deliverer does after it has released an effect that it cannot decode.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum OnUndecodable {
+    Continue,
+    Return,
+}
 
 /// One attempt to perform an effect. See [`TypedClient::deliver`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -36,11 +43,43 @@ impl<M: Machine> TypedClient<M> {
     /// processes may deliver one outbox. If one dies, or drops this future, the others take its effects over after twice `timeout`.
     ///
     /// It continues through outages and upgrades. It returns only if `M` has no such outbox, or the client lacks the right to deliver it.
+    ///
+    /// An effect that is not an `E` never reaches the handler, and is never acknowledged. It is logged and retried, so that an upgraded
+    /// process can take it over. To get the error instead, call [`deliver_until_undecodable`](Self::deliver_until_undecodable).
     pub async fn deliver<E, F>(
         &self,
         outbox: &str,
         timeout: Duration,
         handler: impl Fn(Effect<E>) -> F + Send + Sync + 'static,
+    ) -> TypedError
+    where
+        E: DeserializeOwned,
+        F: Future<Output = Result<Option<M::Command>, HandlerError>> + Send + 'static,
+    {
+        self.deliver_effects(outbox, timeout, handler, OnUndecodable::Continue).await
+    }
+
+    /// Like [`deliver`](Self::deliver), but also returns [`Undecodable`] at the first effect that is not an `E`. Before that, it releases
+    /// the effect, and finishes its other attempts. An outdated process then no longer competes with the upgraded ones.
+    pub async fn deliver_until_undecodable<E, F>(
+        &self,
+        outbox: &str,
+        timeout: Duration,
+        handler: impl Fn(Effect<E>) -> F + Send + Sync + 'static,
+    ) -> TypedError
+    where
+        E: DeserializeOwned,
+        F: Future<Output = Result<Option<M::Command>, HandlerError>> + Send + 'static,
+    {
+        self.deliver_effects(outbox, timeout, handler, OnUndecodable::Return).await
+    }
+
+    async fn deliver_effects<E, F>(
+        &self,
+        outbox: &str,
+        timeout: Duration,
+        handler: impl Fn(Effect<E>) -> F + Send + Sync + 'static,
+        on_undecodable: OnUndecodable,
     ) -> TypedError
     where
         E: DeserializeOwned,
@@ -52,11 +91,13 @@ impl<M: Machine> TypedClient<M> {
         }
 
         let start_handler = Arc::new(move |Claim { id, token: (epoch, revision), attempt }, value: Encoded| {
-            Some(handler(Effect { id, token: FencingToken { epoch, revision }, attempt, value: value.decode()? }))
+            decode_effect(&value).map(|value| handler(Effect { id, token: FencingToken { epoch, revision }, attempt, value }))
         });
         let (lease, mut attempts) = (timeout.saturating_mul(2), JoinSet::new());
         // It restarts at 1 after a failed claim, whose reply may have been too large.
         let mut count_limit = CLAIMS_MAX;
+        // A process outside the namespace's regions fails in the same way for as long as it runs.
+        let mut logged_error = None;
 
         loop {
             if attempts.len() >= CLAIMS_MAX {
@@ -72,23 +113,37 @@ impl<M: Machine> TypedClient<M> {
                 }
                 // Even a rejection may pass: a member may lack the namespace, or run a version without the outbox.
                 Err(error) => {
-                    tracing::warn!(outbox, "cannot claim effects, and will retry: {error}");
+                    if logged_error.as_ref() != Some(&error) {
+                        tracing::warn!(outbox, "cannot claim effects, and will retry: {error}");
+                        logged_error = Some(error);
+                    }
                     count_limit = 1;
                     tokio::time::sleep(self.client.inner.options.backoff_max).await;
                     continue;
                 }
             };
             count_limit = CLAIMS_MAX.min(count_limit + effects.len());
+            logged_error = None;
+
+            let undecodable = match on_undecodable {
+                OnUndecodable::Continue => None,
+                OnUndecodable::Return => effects.iter().find_map(|(_, value)| decode_effect::<E>(value).err()),
+            };
 
             for (claim, value) in effects {
                 let (client, outbox, start_handler) = (self.clone(), outbox.to_owned(), start_handler.clone());
                 let run_handler = async move {
                     let lease_left = lease.checked_sub(claimed_at.elapsed()).ok_or("the claim arrived after its lease")?;
-                    let handling = start_handler(claim, value).ok_or("the effect does not have the handler's type")?;
+                    let handling = start_handler(claim, value)?;
                     let follow_up = tokio::time::timeout(timeout.min(lease_left), handling).await??;
                     Ok(follow_up.as_ref().map(checked_command::<M>).transpose()?.map(Encoded))
                 };
                 attempts.spawn(async move { client.settle(&outbox, claim, contain_panic(run_handler).await).await });
+            }
+
+            if let Some(undecodable) = undecodable {
+                while attempts.join_next().await.is_some() {}
+                return undecodable.into();
             }
         }
     }
@@ -120,6 +175,10 @@ impl<M: Machine> TypedClient<M> {
         tracing::warn!(outbox, id = %claim.id, attempt = claim.attempt, "an effect has failed, and will be retried: {error}");
         let _ = self.execute_encoded::<()>(OutboxCommand::Retry(claim).to_command(outbox)).await;
     }
+}
+
+fn decode_effect<E: DeserializeOwned>(value: &Encoded) -> Result<E, Undecodable> {
+    value.try_decode().map_err(|reason| Undecodable { kind: ValueKind::Effect, reason })
 }
 
 /// Runs a future in a task of its own, which ends when this future is dropped.

@@ -20,4 +20,5 @@ mod retries;
 mod store_client;
 mod tree;
 mod typed_services;
+mod undecodable_values;
 mod users;
