@@ -19,6 +19,7 @@
 //! WebSockets, and GET or PUT instead of POST, are not supported.
 
 mod json;
+mod machines;
 mod paths;
 
 use bytes::{Bytes, BytesMut};
@@ -41,6 +42,8 @@ use concur_http::{HttpRules, RequestMemoryBudget, ResponseFuture, copy_metadata,
 use concur_kv_grpc::not_applied;
 use concur_proto::cause::ErrorCause;
 use concur_proto::metadata::{MEMBERS, NAMESPACE, NAMESPACE_ID, NOT_APPLIED, REASON, REMEDY};
+pub(crate) use machines::handle_machine_request;
+pub use machines::is_machine_path;
 pub use paths::GATEWAY_PATHS;
 use paths::Route;
 pub(crate) use paths::find_method;
@@ -76,10 +79,12 @@ pub(crate) fn with_rules(rules: &HttpRules, request: Request<Body>, serve: impl 
         return Box::pin(std::future::ready(Ok(response)));
     }
     // A browser sends a page's POST without asking first, also to a port that only its own machine can reach.
-    if let Some(origin) = request.headers().get(ORIGIN).filter(|_| is_admin_api_path(request.uri().path()))
+    let is_machine_call = is_machine_path(request.uri().path());
+    if let Some(origin) = request.headers().get(ORIGIN).filter(|_| is_machine_call || is_admin_api_path(request.uri().path()))
         && rules.cors.iter().all(|allowed| origin != allowed)
     {
-        let status = Status::permission_denied("a web page may use the administration API only if --cors names its origin");
+        let api = if is_machine_call { "a machine's routes" } else { "the administration API" };
+        let status = Status::permission_denied(format!("a web page may use {api} only if --cors names its origin"));
         return Box::pin(std::future::ready(Ok(admin_error_response(&not_applied(status)))));
     }
     match (rules.allowed_origin(&request), serve(request)) {
@@ -120,12 +125,7 @@ async fn to_grpc_request(request: Request<Body>, budget: &RequestMemoryBudget, b
         tokio::spawn(request_task(read_request_stream(body, route.input.clone(), bytes_max, sender)));
         Body::new(StreamBody::new(ReceiverStream::new(receiver)))
     } else {
-        let body_result = Limited::new(budget.wrap_body(body), bytes_max).collect().await;
-        let body_result = body_result.map_err(|error| match error.downcast::<Status>() {
-            Ok(status) => *status,
-            Err(error) => Status::invalid_argument(format!("cannot read the request body: {error}")),
-        })?;
-        let message = json::parse_message(&route.input, &body_result.to_bytes())?;
+        let message = json::parse_message(&route.input, &read_body(body, budget, bytes_max).await?)?;
         Body::new(http_body_util::Full::new(frame_message(&message)))
     };
     let mut grpc_request = Request::new(grpc_body);
@@ -139,6 +139,15 @@ async fn to_grpc_request(request: Request<Body>, budget: &RequestMemoryBudget, b
         grpc_request.extensions_mut().remove::<concur_tls::ClientName>();
     }
     Ok((route, grpc_request))
+}
+
+async fn read_body(body: Body, budget: &RequestMemoryBudget, bytes_max: usize) -> Result<Bytes, Status> {
+    let body_result = Limited::new(budget.wrap_body(body), bytes_max).collect().await;
+    let collected = body_result.map_err(|error| match error.downcast::<Status>() {
+        Ok(status) => *status,
+        Err(error) => Status::invalid_argument(format!("cannot read the request body: {error}")),
+    })?;
+    Ok(collected.to_bytes())
 }
 
 async fn to_json_response(route: Route, grpc_response: Response<Body>) -> Result<Response<Body>, Status> {

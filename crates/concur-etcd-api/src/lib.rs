@@ -60,7 +60,7 @@ use concur_node::{GroupEntry, Identity};
 use concur_proto::cause::ErrorCause;
 pub(crate) use convert::key_value;
 pub(crate) use errors::{kv_error_status, oversized_status, rejection_status};
-pub use gateway::{GATEWAY_PATHS, is_admin_api_path};
+pub use gateway::{GATEWAY_PATHS, is_admin_api_path, is_machine_path};
 pub(crate) use large_range::LargeRange;
 pub use namespaces::{EtcdNamespaces, NAMESPACE_HEADER, PortFrontend};
 pub use split_txn::SPLIT_TXN_OPS_MAX;

@@ -8,6 +8,7 @@ use crate::health::HealthService;
 use crate::metrics::Metrics;
 use crate::private_metrics::with_caller_monitor;
 use crate::{Etcd, EtcdLimits, Hosting, SNAPSHOTS_MAX, admin_http, gateway, unary};
+use bytes::Bytes;
 use concur_access::{AccessControl, NamespaceCache};
 use concur_http::{
     CallFuture, Http2Service, HttpRules, RequestBody, RequestMemoryBudget, Responder, ResponseFuture, TrafficCounters, is_grpc,
@@ -98,6 +99,21 @@ impl EtcdNamespaces {
     ) -> ResponseFuture {
         gateway::with_rules(&self.rules, request, |request| {
             gateway::handle_request(request, self.request_budget.clone(), ADMIN_JSON_BYTES_MAX, call)
+        })
+    }
+
+    /// Handles a request to a typed machine's JSON route. `call` gets its body, and its headers as gRPC metadata.
+    pub fn serve_machine<F>(
+        &self,
+        request: Request<Body>,
+        bytes_max: usize,
+        call: impl FnOnce(Request<Bytes>) -> F + Send + 'static,
+    ) -> ResponseFuture
+    where
+        F: Future<Output = Result<Response<Bytes>, Status>> + Send + 'static,
+    {
+        gateway::with_rules(&self.rules, request, |request| {
+            gateway::handle_machine_request(request, self.request_budget.clone(), bytes_max, call)
         })
     }
 

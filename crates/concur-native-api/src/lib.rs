@@ -34,6 +34,7 @@ mod directory;
 mod frontend;
 mod large_range;
 mod large_reply;
+mod machine_json;
 mod measurements;
 mod operators;
 mod pinned_views;
@@ -123,16 +124,8 @@ impl NativeFrontend {
     }
 
     fn stamp(&self, namespace: &str, stamp: ReplicaStamp, level: Freshness, token: &ReadToken) -> Option<pb::Stamp> {
-        let level = match level {
-            Freshness::Strong => pb::Level::Strong,
-            Freshness::Bounded(_) => pb::Level::Bounded,
-            Freshness::Causal => pb::Level::Causal,
-            Freshness::Monotonic => pb::Level::Monotonic,
-            Freshness::ReadYourWrites => pb::Level::ReadYourWrites,
-            Freshness::Eventual => pb::Level::Eventual,
-        };
         Some(pb::Stamp {
-            level: level as i32,
+            level: level_to_proto(level) as i32,
             namespace: namespace.to_owned(),
             epoch: stamp.epoch.0,
             position: stamp.position,
@@ -580,6 +573,17 @@ fn member_to_proto(status: MemberStatus) -> pb::MemberStatus {
         lag: status.lag,
         region_fault: status.region_fault.unwrap_or_default(),
         refused: status.is_refused,
+    }
+}
+
+fn level_to_proto(level: Freshness) -> pb::Level {
+    match level {
+        Freshness::Strong => pb::Level::Strong,
+        Freshness::Bounded(_) => pb::Level::Bounded,
+        Freshness::Causal => pb::Level::Causal,
+        Freshness::Monotonic => pb::Level::Monotonic,
+        Freshness::ReadYourWrites => pb::Level::ReadYourWrites,
+        Freshness::Eventual => pb::Level::Eventual,
     }
 }
 

@@ -4,8 +4,9 @@ use crate::call::is_rejection;
 use crate::large_range::stream_range;
 use crate::large_reply::encode_large_reply;
 use crate::{NativeContext, NativeFrontend};
+use bytes::Bytes;
 use concur_http::{CallFuture, DuplexStream, RequestBody, RequestMemoryBudget, Responder, ResponseFuture};
-use concur_kv_grpc::guard_call;
+use concur_kv_grpc::{guard_call, not_applied};
 use concur_proto::cause::ErrorCause;
 use concur_proto::concur::admin::v1::admin_server::AdminServer;
 use concur_proto::concur::v1::concur_server::ConcurServer;
@@ -83,6 +84,17 @@ impl NativeService {
     pub fn start_pipeline(&self, request: Request<RequestBody>, responder: Responder) -> Option<CallFuture<'_>> {
         let (head, body) = request.into_parts();
         Some(Box::pin(crate::pipeline::serve(&self.frontend, head, DuplexStream::accept(body, responder)?)))
+    }
+
+    /// The largest body for [`call_machine`](Self::call_machine).
+    pub fn json_bytes_max(&self) -> usize {
+        self.frontend.shared.request_bytes_max
+    }
+
+    /// Serves a typed machine's JSON route. The request's path is `…/NAMESPACE/CALL`, and its headers are gRPC metadata.
+    pub async fn call_machine(self, request: Request<Bytes>) -> Result<Response<Bytes>, Status> {
+        let result = self.frontend.call_machine(request).await;
+        result.map_err(|status| if is_rejection(status.code()) { not_applied(status) } else { status })
     }
 
     /// Handles a request that this API [accepts](Self::accepts).

@@ -70,7 +70,7 @@ pub use frontend::{Frontend, FrontendContext};
 pub use groups::control::{GroupError, NodeControl};
 pub use groups::group_table::{GroupCallHandler, GroupEntry, Groups};
 pub use groups::group_view::GroupView;
-pub use groups::machine_service::MachineService;
+pub use groups::machine_service::{JsonCall, JsonCodec, JsonReply, MachineService};
 pub use ids::{Identity, group_id, is_directory_id};
 pub use kind::{Attachment, EntryScan, EntryVisitor, GroupContext, Kind, Kinds, ReplayedState, replay_state};
 #[cfg(feature = "serve")]

@@ -8,7 +8,7 @@ use crate::rescue_socket::bind_after_disk_loss;
 use crate::root_reset::serve_root_resets;
 use concur_access::{AccessControl, ConfiguredTrees, Namespaces, TreeLogins};
 use concur_core::Freshness;
-use concur_etcd_api::{EtcdLimits, EtcdNamespaces, is_admin_api_path};
+use concur_etcd_api::{EtcdLimits, EtcdNamespaces, is_admin_api_path, is_machine_path};
 use concur_http::{
     CallFuture, Dispatch, Http2Service, HttpRules, Listeners, RequestBody, RequestMemoryBudget, Responder, ResponseFuture, ServeLimits,
     client_limits,
@@ -203,6 +203,9 @@ impl ClientRouter {
         } else if is_admin_api_path(request.uri().path()) {
             let native = self.native.clone();
             self.etcd.serve_admin_api(request, move |call| native.handle_request(call))
+        } else if is_machine_path(request.uri().path()) {
+            let native = self.native.clone();
+            self.etcd.serve_machine(request, native.json_bytes_max(), move |call| native.call_machine(call))
         } else {
             self.etcd.route(request)
         }
@@ -218,7 +221,8 @@ impl Http2Service for ClientRouter {
         if NativeService::is_pipeline(&request) {
             return self.native.start_pipeline(request, responder);
         }
-        if !NativeService::accepts(&request) && !is_admin_api_path(request.uri().path()) {
+        let path = request.uri().path();
+        if !NativeService::accepts(&request) && !is_admin_api_path(path) && !is_machine_path(path) {
             return self.etcd.start_call(request, responder);
         }
         if NativeService::is_command(&request) {

@@ -6,7 +6,7 @@ use crate::registry::Registry;
 use crate::{RunError, System};
 use concur_core::{Protocol, StateMachine};
 use concur_kv::Kv;
-use concur_typed::Machine;
+use concur_typed::{JsonRoutes, Machine};
 #[cfg(feature = "serve")]
 use {
     crate::ServeOptions,
@@ -92,6 +92,23 @@ impl<Target> Builder<Target> {
     /// A machine named `custom` replaces the store as the default kind, as under [`System::concur_typed`].
     pub fn machine<M: Machine>(self, name: &'static str) -> Self {
         Self { registry: self.registry.machine::<M>(name), ..self }
+    }
+
+    /// Like [`machine`](Self::machine), and serves the machine's [`JsonRoutes`] on the client addresses, so that any language can call it.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # async fn example<Scheduler: concur::typed::Machine>(system: concur::System) -> Result<(), concur::RunError> {
+    /// use concur::typed::JsonRoutes;
+    ///
+    /// let routes = JsonRoutes::<Scheduler>::new().events::<String>("changes");
+    /// let member = system.member("n1").machine_with_json("scheduler", routes).start().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn machine_with_json<M: Machine>(self, name: &'static str, routes: JsonRoutes<M>) -> Self {
+        Self { registry: self.registry.machine_with_json(name, routes), ..self }
     }
 
     /// Like [`machine`](Self::machine), for a byte-level machine. Instances must share no state; see [`MachineContext`].

@@ -9,7 +9,8 @@ use crate::cluster::Cluster;
 use crate::registry::CUSTOM_KIND;
 use crate::{RunError, System};
 pub use concur_typed::{
-    Context, Cursor, EffectId, Events, Machine, Map, Maps, Outbox, Rejection, Timers, Typed, decode_reply, encode_command, encode_query,
+    Context, Cursor, EffectId, Events, JsonRoutes, Machine, Map, Maps, Outbox, Rejection, Timers, Typed, decode_reply, encode_command,
+    encode_query,
 };
 pub(crate) use kind::TypedKind;
 
@@ -54,6 +55,12 @@ impl crate::Registry {
     /// Adds a kind of namespace that replicates an `M`.
     #[must_use]
     pub fn machine<M: Machine>(self, name: &'static str) -> Self {
-        self.kind(name, TypedKind::<M>::new(), Typed::<M>::validate)
+        self.kind(name, TypedKind::<M>::new(None), Typed::<M>::validate)
+    }
+
+    /// Like [`machine`](Self::machine), and serves the machine's [`JsonRoutes`] on the client addresses.
+    #[must_use]
+    pub fn machine_with_json<M: Machine>(self, name: &'static str, routes: JsonRoutes<M>) -> Self {
+        self.kind(name, TypedKind::new(Some(routes)), Typed::<M>::validate)
     }
 }

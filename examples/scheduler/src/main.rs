@@ -1,8 +1,9 @@
 //! Runs a member of the scheduler, or sends it a request. Both read `cluster.toml` in the working directory.
 
 use concur::System;
+use concur::typed::JsonRoutes;
 use concur_client::typed::{TypedClient, TypedError};
-use concur_client::{Level, Login, Options};
+use concur_client::{Level, Login, MemberClients, Options};
 use scheduler::{Command, Job, Result, Scheduler, call_webhook};
 use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
@@ -20,13 +21,15 @@ async fn main() {
 
 async fn run(arguments: &[&str]) -> Result<()> {
     let system = System::from_toml(&std::fs::read_to_string("cluster.toml").map_err(|error| format!("cluster.toml: {error}"))?)?;
+    if let ["serve", name, webhook] = *arguments {
+        return serve(&system, name, webhook).await;
+    }
+
     let endpoints = system.members.iter().map(|member| &member.client);
-    let login = std::env::var("CONCUR_USER").unwrap_or_default().split_once(':').map(|(name, password)| Login::new(name, password));
-    let options = Options { namespace: "jobs".into(), login, timeout: Duration::from_secs(30), ..Options::new(endpoints) };
+    let options = Options { namespace: "jobs".into(), login: login(), timeout: Duration::from_secs(30), ..Options::new(endpoints) };
     let jobs = TypedClient::<Scheduler>::open(options)?;
 
     let command = match *arguments {
-        ["serve", name, webhook] => return serve(&system, name, &jobs, webhook).await,
         ["watch"] => return watch(&jobs).await,
         ["submit", task] => Command::Submit { task: task.into() },
         ["claim", seconds] => Command::Claim { timeout_s: seconds.parse()? },
@@ -37,8 +40,16 @@ async fn run(arguments: &[&str]) -> Result<()> {
     Ok(())
 }
 
-async fn serve(system: &System, name: &str, jobs: &TypedClient<Scheduler>, webhook: &str) -> Result<()> {
-    let member = system.member(name).machine::<Scheduler>("scheduler").start().await?;
+fn login() -> Option<Login> {
+    let user = std::env::var("CONCUR_USER").ok()?;
+    user.split_once(':').map(|(name, password)| Login::new(name, password))
+}
+
+async fn serve(system: &System, name: &str, webhook: &str) -> Result<()> {
+    let routes = JsonRoutes::<Scheduler>::new().events::<Job>("changes");
+    let member = system.member(name).machine_with_json("scheduler", routes).start().await?;
+
+    let jobs = TypedClient::<Scheduler>::open(Options { login: login(), ..member.client_options("jobs") })?;
     let delivery = async {
         // A missing permission or namespace must not stop the member.
         loop {

@@ -10,6 +10,7 @@ mod cluster;
 mod conflicting_metadata;
 mod embedded;
 mod in_process_queries;
+mod json_routes;
 mod member_clients;
 mod nearest;
 mod outcomes;

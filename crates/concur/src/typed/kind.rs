@@ -2,25 +2,31 @@
 
 mod announcer;
 mod health;
+mod json;
 mod service;
 
 use announcer::{VersionAnnouncer, lacks_first_version};
 use bytes::Bytes;
 use concur_node::handle::{Answer, GroupStatus, Handle};
-use concur_node::{Attachment, GroupContext, GroupOptions, GroupTasks, Kind, LocalReplica, MachineService};
-use concur_typed::{Announcement, Machine, Rejection, Typed};
+use concur_node::{Attachment, GroupContext, GroupOptions, GroupTasks, JsonCodec, Kind, LocalReplica, MachineService};
+use concur_typed::{Announcement, JsonRoutes, Machine, Rejection, Typed};
 use health::MachineHealth;
+use json::TypedJsonCodec;
 use service::{PublishedState, TypedService};
 use std::marker::PhantomData;
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 use std::time::Instant;
 use tokio::sync::watch;
 
-pub(crate) struct TypedKind<M>(PhantomData<fn() -> M>);
+pub(crate) struct TypedKind<M> {
+    json_codec: Option<Arc<dyn JsonCodec>>,
+    machine: PhantomData<fn() -> M>,
+}
 
-impl<M> TypedKind<M> {
-    pub(crate) fn new() -> Self {
-        Self(PhantomData)
+impl<M: Machine> TypedKind<M> {
+    pub(crate) fn new(json_routes: Option<JsonRoutes<M>>) -> Self {
+        let json_codec = json_routes.map(|routes| Arc::new(TypedJsonCodec(routes)) as Arc<dyn JsonCodec>);
+        Self { json_codec, machine: PhantomData }
     }
 }
 
@@ -34,7 +40,7 @@ impl<M: Machine> Kind for TypedKind<M> {
 
     fn attach(&self, context: &GroupContext, _: &Handle<Typed<M>>, local: &mut LocalReplica<Typed<M>>) -> Option<Attachment<Typed<M>>> {
         let (published, state) = watch::channel(PublishedState::of(local));
-        let service: Box<dyn MachineService> = Box::new(TypedService::<M>::new(local.name(), state));
+        let service: Box<dyn MachineService> = Box::new(TypedService::<M>::new(local.name(), state, self.json_codec.clone()));
         let announcer = VersionAnnouncer::new(context.config.election_timeout);
         let tasks = TypedTasks { announcer, health: MachineHealth::default(), published };
         Some(Attachment { tasks: Box::new(tasks), service: Box::new(service) })

@@ -1,11 +1,12 @@
 //! `TypedService` lets a frontend authorise a typed machine's requests, and delay the queries of subscribers and deliverers.
 
 use bytes::Bytes;
-use concur_node::{LocalReplica, MachineService};
+use concur_node::{JsonCodec, LocalReplica, MachineService};
 use concur_typed::{CALLER_BYTES_MAX, CALLER_LEVEL, CollectionQuery, Cursor, Machine, Typed};
 use std::collections::BTreeMap;
 use std::marker::PhantomData;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -43,13 +44,14 @@ impl PublishedState {
 pub(super) struct TypedService<M> {
     user_store: Result<Option<String>, String>,
     state: watch::Receiver<PublishedState>,
+    json_codec: Option<Arc<dyn JsonCodec>>,
     machine: PhantomData<fn() -> M>,
 }
 
 impl<M: Machine> TypedService<M> {
-    pub(super) fn new(namespace: &str, state: watch::Receiver<PublishedState>) -> Self {
+    pub(super) fn new(namespace: &str, state: watch::Receiver<PublishedState>, json_codec: Option<Arc<dyn JsonCodec>>) -> Self {
         let user_store = std::panic::catch_unwind(|| M::user_store(namespace)).map_err(|_| "`Machine::user_store` has panicked".into());
-        Self { user_store, state, machine: PhantomData }
+        Self { user_store, state, json_codec, machine: PhantomData }
     }
 }
 
@@ -84,5 +86,9 @@ impl<M: Machine> MachineService for TypedService<M> {
             let is_idle = tokio::time::timeout(timeout.min(WAIT_TIME_MAX), news).await.is_err();
             is_idle && state.borrow().is_healthy
         }))
+    }
+
+    fn json_codec(&self) -> Option<Arc<dyn JsonCodec>> {
+        self.json_codec.clone()
     }
 }
