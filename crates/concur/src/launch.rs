@@ -6,9 +6,10 @@ use crate::cluster::{Cluster, RunningMember, create_temp_dir};
 use crate::{Registry, RunError, System};
 use concur_core::StateMachine;
 use concur_kv::Kv;
-use concur_node::InProcessTransport;
 #[cfg(not(feature = "serve"))]
 use concur_node::PeerTransport;
+use concur_node::metadata_files::stored_members;
+use concur_node::{InProcessTransport, NodeError};
 use concur_server::NodeListeners;
 use std::path::PathBuf;
 
@@ -88,6 +89,7 @@ impl System {
         }
 
         self.members = self.numbered_members();
+        self.refuse_added_members()?;
         let network = InProcessTransport::default();
         let listeners = (0..self.members.len()).map(|index| self.bind_local_member(index, &network)).collect::<Result<Vec<_>, _>>()?;
 
@@ -97,6 +99,32 @@ impl System {
             cluster.members.push(member);
         }
         Ok(cluster)
+    }
+
+    /// Fails if a member without data would start beside a cluster that was founded without it. After a reconfiguration, the members with
+    /// data ignore the system's list, so the added members would found a second cluster.
+    fn refuse_added_members(&self) -> Result<(), RunError> {
+        let mut empty_members = Vec::new();
+        let mut founded_members = Vec::new();
+        for member in &self.members {
+            let data_dir = self.data_dir_of(&member.name);
+            let founders = stored_members(&data_dir);
+            if !data_dir.exists() {
+                empty_members.push(&member.name);
+            } else if !founders.is_empty() {
+                founded_members.push((&member.name, founders));
+            }
+        }
+
+        for added in empty_members {
+            let is_founder = founded_members.iter().any(|(_, founders)| founders.contains(added));
+            if !is_founder && let Some((name, founders)) = founded_members.first() {
+                let difference = format!("its cluster was founded by {}, without {added}", founders.join(", "));
+                let error = NodeError::OtherSystem { path: self.data_dir_of(name), difference };
+                return Err(RunError::Node { name: (*name).clone(), error });
+            }
+        }
+        Ok(())
     }
 
     /// Starts the nodes of a list together, because an empty node waits for the others.

@@ -162,6 +162,13 @@ pub(crate) fn check_cluster_description(dir: &mut DataDir, config: &NodeConfig, 
     Err(NodeError::OtherSystem { path: dir.root().to_owned(), difference })
 }
 
+/// The names of the members in the recorded cluster description; empty if there is none.
+pub fn stored_members(data_dir: &Path) -> Vec<String> {
+    let text = std::fs::read_to_string(data_dir.join("system")).unwrap_or_default();
+    let names = text.lines().find_map(|line| line.strip_prefix("members ")).unwrap_or_default();
+    names.split_whitespace().map(str::to_owned).collect()
+}
+
 /// The namespaces in the recorded cluster description, each with whether it is ordered per key.
 pub fn stored_namespaces(data_dir: &Path) -> Vec<(String, bool)> {
     let text = std::fs::read_to_string(data_dir.join("system")).unwrap_or_default();
