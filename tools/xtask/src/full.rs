@@ -7,7 +7,7 @@ use crate::check::{Check, Count, Options};
 use crate::gate::{ALL_FILES, PROGRAM, RUST_CODE, fuzzer_command};
 use crate::runner::Input::{self, Code, Files, Package};
 use crate::shell::{CommandExt, cache_path, command, command_line, files_below, path_with, run_parallel, script, target_path};
-use crate::{api, defects, interfaces, overload, parser_fuzz, released, runner, sdk, targets, tools};
+use crate::{api, defects, git_dependency, interfaces, overload, parser_fuzz, released, runner, sdk, targets, tools};
 use anyhow::{Context, Result, ensure};
 
 const SYSTEM_TESTS: Input = Code(&["tests/system", "examples", "packaging/debian"]);
@@ -74,6 +74,7 @@ pub(crate) const PARTS: &[Check] = &[
         .reads(&[PROGRAM, SDK, Code(&["tests/keyspaces", "tests/transactions"])])
         .counts("MiB in each of 64 shards", 64, 1),
     Check::new("embedding", Waits(1), run_scheduler_tests).needs(&["shipped"]).reads(&[PROGRAM, Code(&["examples", "tests/drill"])]),
+    Check::new("git-dependency", Computes, |_| git_dependency::check()).reads(&[ALL_FILES]),
     Check::new("findings", Waits(1), |_| system_tests("findings:: --ignored")?.env("PROMTOOL", tools::promtool()?).run())
         .needs(&["shipped"])
         .reads(&[PROGRAM, SYSTEM_TESTS, Files(&["docs/reference/monitoring.md"]), Code(&["packaging/monitoring"])]),

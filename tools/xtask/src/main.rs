@@ -9,6 +9,7 @@ mod defects;
 mod frozen_copy;
 mod full;
 mod gate;
+mod git_dependency;
 mod interfaces;
 #[cfg(test)]
 mod layers;
