@@ -47,6 +47,7 @@ fn handle_request() -> ApiResult {
         _ if version != VERSION => Err(unsupported(format!("version {version}"))),
         "validate" => system::validate(serde_json::from_value(params)?),
         "predict" => system::predict(serde_json::from_value(params)?),
+        "compare" => system::compare(serde_json::from_value(params)?),
         "simulate" => system::simulate(serde_json::from_value(params)?),
         "localize" => system::localize(serde_json::from_value(params)?),
         "search" => search::search(serde_json::from_value(params)?),

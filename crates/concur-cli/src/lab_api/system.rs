@@ -1,8 +1,8 @@
-//! The methods for one system: `validate`, `predict`, `simulate` and `localize`.
+//! The methods for one system: `validate`, `predict`, `compare`, `simulate` and `localize`.
 
 use super::reply::{ApiError, ApiResult, diagnostic, table};
 use super::scenario::{ScenarioParams, SystemParams, lists_members, parse_names};
-use concur::{Link, Member, Report, RoundTrips, Scenario, Security, System};
+use concur::{Latency, Link, Member, Report, RoundTrips, Scenario, Security, System};
 use concur_lab::{Evaluation, REGIONS_MAX, Sample};
 use serde::Deserialize;
 use serde_json::json;
@@ -24,6 +24,13 @@ pub(super) struct LocalizeParams {
     system_toml: String,
     #[serde(default)]
     distances: bool,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct CompareParams {
+    system_toml: String,
+    strategies: Vec<String>,
 }
 
 pub(super) fn validate(params: Params) -> ApiResult {
@@ -58,6 +65,28 @@ pub(super) fn validate(params: Params) -> ApiResult {
 pub(super) fn predict(params: Params) -> ApiResult {
     let scenario = params.scenario.read(Some(params.system))?.scenario;
     Ok(table("region write_ms read_ms", Evaluation::new(&scenario)?.predict().iter().map(|row| json!(row))))
+}
+
+pub(super) fn compare(params: CompareParams) -> ApiResult {
+    let mut strategies = Vec::new();
+    for name in &params.strategies {
+        let Some(strategy) = concur::find(name) else {
+            let names = Vec::from_iter(concur::all_strategies().iter().map(|strategy| strategy.traits.name));
+            return Err(ApiError::invalid("strategies", format!("there is no strategy {name:?}"), format!("use {}", names.join(", "))));
+        };
+        strategies.push(strategy);
+    }
+
+    let comparison = System::from_toml(&params.system_toml)?.compare(strategies)?;
+    let milliseconds = |duration: Duration| duration.as_secs_f64() * 1e3;
+    let mut rows = Vec::new();
+    for (strategy, prediction) in &comparison.predictions {
+        let name = strategy.0.traits.name;
+        for Latency { member, region, usual, collided } in &prediction.latencies {
+            rows.push(json!([name, prediction.leader, member, region, milliseconds(*usual), milliseconds(*collided)]));
+        }
+    }
+    Ok(json!({ "text": comparison.to_string(), "data": table("strategy leader member region write_ms conflict_write_ms", rows) }))
 }
 
 pub(super) fn simulate(params: Params) -> ApiResult {
@@ -98,7 +127,7 @@ pub(super) fn localize(params: LocalizeParams) -> ApiResult {
             })?;
             arguments.push(format!("--distance={}={}us", other.name, round_trip.time.as_micros()));
         }
-        members.push(json!({ "name": name, "endpoint": client, "arguments": arguments }));
+        members.push(json!({ "name": name, "region": region, "endpoint": client, "arguments": arguments }));
     }
     Ok(json!({ "system_toml": system.to_toml(), "members": members }))
 }

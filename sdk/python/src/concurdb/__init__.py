@@ -64,6 +64,7 @@ from ._program import Diagnostic as Diagnostic
 from ._program import ProgramError as ProgramError
 from ._program import ValidationError as ValidationError
 from ._scenario import Scenario as Scenario
+from ._system import Comparison as Comparison
 from ._system import Simulation as Simulation
 from ._system import System as System
 from ._system import Validation as Validation

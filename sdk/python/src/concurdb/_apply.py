@@ -1,4 +1,4 @@
-"""Runs `concur diff`, `concur apply` and `concur config export` against a cluster, and turns their exit codes into exceptions."""
+"""Runs `concur diff`, `concur apply`, `concur config export` and `concur strategy switch` against a cluster, and turns their exit codes into exceptions."""
 
 import math
 import os
@@ -61,6 +61,11 @@ class RemoteCluster:
 
     def export(self) -> str:
         return self._run(["config", "export"]).decode()
+
+    def switch(self, strategy: str) -> None:
+        if strategy.startswith("-"):
+            raise invalid_argument("strategy", strategy, 'pass the name of a strategy, such as "epaxos"')
+        self._run(["strategy", "switch", strategy, "--namespace=default", "--if-different"])
 
     def diff(self, system_toml: str) -> Plan:
         return Plan._from_json(parse_json(self._run(["diff", "-", "--output=json"], system_toml)))

@@ -11,6 +11,8 @@ from contextlib import closing
 from pathlib import Path
 from typing import Self
 
+from ._apply import RemoteCluster
+from ._client.blocking import Cluster, Store, connect
 from ._program import ProgramError, call, start_program
 
 
@@ -20,7 +22,7 @@ class LocalCluster:
     Args:
         system_toml: The text of a configuration file. Its addresses are replaced, and its namespaces' own ports are dropped.
         distances: Whether messages between members are delayed by their regions' round trips.
-        timeout: How many seconds to wait until every member is ready.
+        timeout: How many seconds to wait until every member is ready, and for each call of `store_at`'s stores and of `switch`.
 
     Attributes:
         endpoints: The members' client addresses.
@@ -31,6 +33,9 @@ class LocalCluster:
         plan = call("localize", system_toml=system_toml, distances=distances)
         self.members: dict[str, str] = {member["name"]: member["endpoint"] for member in plan["members"]}
         self.endpoints = list(self.members.values())
+        self._regions: dict[str, str] = {member["name"]: member.get("region", "") for member in plan["members"]}
+        self._timeout = timeout
+        self._clients: dict[str, Cluster] = {}
         self._arguments = {member["name"]: member["arguments"] for member in plan["members"]}
         self._directory = Path(tempfile.mkdtemp(prefix="concur-"))
         self._processes: dict[str, subprocess.Popen[bytes]] = {}
@@ -44,6 +49,27 @@ class LocalCluster:
         except BaseException:
             self.stop()
             raise
+
+    def store_at(self, place: str) -> Store:
+        """Returns the store `default`, through the member with this name or else a running member in this region. `stop` closes it."""
+        if not self._cleanup.alive:
+            raise ValueError("the cluster was stopped, and its data is deleted")
+        in_region = [name for name, region in self._regions.items() if region and region.casefold() == place.casefold()]
+        candidates = [place] if place in self.members else in_region
+        if not candidates:
+            raise ValueError(f"no member is named {place!r} or is in that region; the members are {', '.join(self.members)}")
+        running = [name for name in candidates if name in self._processes]
+        if not running:
+            raise ValueError(f"this call needs one of these killed members: {', '.join(candidates)}; start it with `restart`")
+
+        name = running[0]
+        if name not in self._clients:
+            self._clients[name] = connect(self.members[name], timeout=self._timeout, endpoints_only=True)
+        return self._clients[name].namespace("default")
+
+    def switch(self, strategy: str) -> None:
+        """Changes the protocol of the namespace `default` while clients run. It does nothing if the namespace has that one already."""
+        RemoteCluster(self.endpoints, timeout=self._timeout).switch(strategy)
 
     def kill(self, name: str) -> None:
         """Kills a member's process. Its data stays."""
@@ -80,7 +106,11 @@ class LocalCluster:
 
     def stop(self) -> None:
         """Ends all members, and deletes their data."""
-        self._cleanup()
+        try:
+            while self._clients:
+                self._clients.popitem()[1].close()
+        finally:
+            self._cleanup()
 
     def __enter__(self) -> Self:
         return self

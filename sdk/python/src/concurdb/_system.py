@@ -98,6 +98,11 @@ class System(Params):
         table["rows"].sort(key=lambda row: (positions.get(row[0], len(positions)), row[0]))
         return to_frame(table)
 
+    def compare(self, strategies: str | Iterable[str], scenario: Scenario | None = None) -> Comparison:
+        """Predicts the write latency at each voter under each strategy, from the round trips alone. The result prints as a table."""
+        names = [strategies] if isinstance(strategies, str) else list(strategies)
+        return Comparison(call("compare", system_toml=self.to_toml(scenario), strategies=names))
+
     def simulate(self, scenario: Scenario, seed: int = 1) -> Simulation:
         """Runs the real protocol under the scenario's workload, without faults. The same seed gives the same result."""
         return Simulation(self._call("simulate", scenario, seed=seed))
@@ -173,6 +178,22 @@ class Validation:
     failures_survived: int
     critical_regions: list[str]
     warnings: list[Diagnostic]
+
+
+class Comparison:
+    """The predicted write latencies of one system under several strategies, and the leader that each assumes."""
+
+    def __init__(self, result: Mapping[str, Any]) -> None:
+        self._text: str = result["text"]
+        self._table = result["data"]
+
+    @property
+    def data_(self) -> DataFrame:
+        """One row for each strategy and voter: `strategy`, `leader`, `member`, `region`, `write_ms` and `conflict_write_ms`."""
+        return to_frame(self._table)
+
+    def __repr__(self) -> str:
+        return self._text
 
 
 class Simulation:

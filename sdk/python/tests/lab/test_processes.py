@@ -9,7 +9,7 @@ import time
 from pathlib import Path
 
 import pytest
-from concurdb import ProgramError, Scenario, System, lab
+from concurdb import ConcurError, ProgramError, Scenario, System, ValidationError, lab
 from concurdb._display import Page
 from concurdb._program import find_program
 
@@ -94,3 +94,31 @@ def test_members_end_when_python_is_killed(tmp_path):
         while time.monotonic() < deadline:
             socket.create_connection((host, int(port))).close()
             time.sleep(0.05)
+
+
+def test_comparison_names_its_leader_and_refuses_an_unknown_strategy():
+    system = System(regions=["ireland", "tokyo", "virginia"])
+    comparison = system.compare(["raft", "epaxos"])
+    assert str(comparison).splitlines()[1].split()[:2] == ["raft", "ireland"]
+    assert comparison.data_.query("region == 'tokyo'").write_ms.round().tolist() == [275, 152]
+
+    assert "No latency is predicted" in str(System(regions=["toyko", "ireland", "ohio"]).compare("raft"))
+    with pytest.raises(ValidationError, match="epaxos"):
+        system.compare(["gossip"])
+
+
+def test_local_cluster_finds_stores_by_region_and_switches():
+    with System(regions=["ireland", "tokyo", "tokyo"]).concur() as cluster:
+        cluster.store_at("tokyo").put("hello", "world")
+        for _ in range(2):
+            cluster.switch("epaxos")
+        assert "epaxos" in run_client(cluster.endpoints[0], "namespace", "list")
+
+        cluster.kill("n1-tokyo")
+        assert cluster.store_at("Tokyo").get("hello").value == b"world"
+        with pytest.raises(ValueError, match="restart"):
+            cluster.store_at("n1-tokyo")
+        with pytest.raises(ValueError, match="n1-tokyo, n2-tokyo, n3-ireland"):
+            cluster.store_at("ohio")
+        with pytest.raises(ConcurError, match="gossip"):
+            cluster.switch("gossip")
