@@ -5,7 +5,7 @@ use crate::files::Reloadable;
 use crate::in_process::InProcessEndpoint;
 use crate::trust::TrustStore;
 use crate::verifiers::{AllowedNames, InsecureServerVerifier, ServerVerifier};
-use crate::{Stream, TlsError, TlsOptions, TlsPolicy, listener};
+use crate::{LoadedCertificates, Stream, TlsError, TlsOptions, TlsPolicy, listener};
 use http::Uri;
 use hyper_util::rt::TokioIo;
 use rustls::client::Resumption;
@@ -59,6 +59,18 @@ impl Dialer {
     pub fn validity(&self) -> Option<Validity> {
         let settings = self.settings.as_ref()?;
         shortest_validity(&settings.certificate.as_ref()?.get().cert, &settings.trust_store.as_ref()?.get().certificates)
+    }
+
+    /// The certificates of the next handshake, unless this is the default dialer. May block on file I/O.
+    pub fn loaded_certificates(&self) -> Option<LoadedCertificates> {
+        let settings = self.settings.as_ref()?;
+        let key_pair = settings.certificate.as_ref().map(Reloadable::get);
+        let trust_store = settings.trust_store.as_ref().map(Reloadable::get);
+
+        let key_pair_error = settings.certificate.as_ref().and_then(Reloadable::reload_error);
+        let trust_store_error = settings.trust_store.as_ref().and_then(Reloadable::reload_error);
+        let presented = key_pair.as_ref().and_then(|key_pair| key_pair.cert.first());
+        Some(LoadedCertificates::new(presented, trust_store.as_deref(), key_pair_error.or(trust_store_error)))
     }
 
     /// Returns a connector for tonic endpoints.

@@ -39,6 +39,8 @@ pub mod fuzzing;
 #[cfg(feature = "connections")]
 mod in_process;
 #[cfg(feature = "connections")]
+mod inspection;
+#[cfg(feature = "connections")]
 mod listener;
 #[cfg(feature = "connections")]
 mod normalisation;
@@ -85,12 +87,16 @@ pub use expiry::Validity;
 #[cfg(feature = "connections")]
 pub use in_process::{InProcessEndpoint, LocalMember};
 #[cfg(feature = "connections")]
+pub use inspection::{CertificateSummary, LISTED_CAS_MAX, LoadedCertificates, certificates, verify_node_certificate};
+#[cfg(feature = "connections")]
 pub use listener::{HANDSHAKES_MAX, ServerTls};
 #[cfg(feature = "connections")]
 pub use pem::{private_key, public_key};
 pub use policy::{TlsPolicy, Version};
 #[cfg(feature = "connections")]
 pub use resolver::{await_first_lookup, lookup_failure, start_lookup, timeout_after_lookup};
+#[cfg(feature = "connections")]
+pub use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 #[cfg(feature = "connections")]
 pub use self_signed_certificate::self_signed;
 #[cfg(feature = "connections")]

@@ -5,7 +5,7 @@ use crate::files::{self, Reloadable};
 use crate::revocation::RevokedSerials;
 use crate::trust::TrustStore;
 use crate::verifiers::{AllowedNames, ClientVerifier};
-use crate::{ClientName, Stream, TlsError, TlsOptions, TlsPolicy, certificate_info, pem};
+use crate::{ClientName, LoadedCertificates, Stream, TlsError, TlsOptions, TlsPolicy, certificate_info, pem};
 use rustls::server::{NoServerSessionStorage, ServerSessionMemoryCache};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{CertificateError, ConfigBuilder, InconsistentKeys, OtherError, ServerConfig, WantsVerifier};
@@ -108,6 +108,13 @@ impl ServerTls {
             let verification = self.verification.as_ref()?;
             verification.trust_store.reload_error().or_else(|| verification.revoked_serials.reload_error())
         })
+    }
+
+    /// The certificates of the next handshake. May block on file I/O.
+    pub fn loaded_certificates(&self) -> LoadedCertificates {
+        let identity = self.identity.get();
+        let trust_store = self.verification.as_ref().map(|verification| verification.trust_store.get());
+        LoadedCertificates::new(identity.certificate.cert.first(), trust_store.as_deref(), self.reload_error())
     }
 
     /// Performs the handshake, and returns the stream with the client's name if it is authenticated. Logs the reason and returns `None` if

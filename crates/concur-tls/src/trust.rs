@@ -51,6 +51,14 @@ impl TrustStore {
         Ok(trust_store)
     }
 
+    pub(crate) fn from_certificates(certificates: &[CertificateDer<'static>]) -> Result<Self, Error> {
+        let mut trust_store = Self { anchors: RootCertStore::empty(), certificates: Vec::new(), subjects: Vec::new() };
+        for certificate in certificates {
+            trust_store.add(certificate.clone())?;
+        }
+        Ok(trust_store)
+    }
+
     /// Reads a file now, and again whenever it changes.
     pub(crate) fn reloadable(file: PathBuf) -> Result<Reloadable<Self>, TlsError> {
         Reloadable::new(vec![file.clone()], move || Self::read(&file))

@@ -124,12 +124,19 @@ impl ServerCertVerifier for ServerVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         self.trust_store.verify(end_entity, intermediates, now, KeyUsage::server_auth(), self.algorithms)?;
-        verify_server_name(&ParsedCertificate::try_from(NormalisedCertificate::new(end_entity).certificate())?, server_name)?;
+        verify_host(end_entity, server_name)?;
         self.allowed_names.check(end_entity)?;
         Ok(ServerCertVerified::assertion())
     }
 
     signature_methods!();
+}
+
+/// Verifies that a certificate names a host.
+pub(crate) fn verify_host(certificate: &CertificateDer<'_>, host: &ServerName<'_>) -> Result<(), Error> {
+    let normalised_certificate = NormalisedCertificate::new(certificate);
+    let parsed_certificate = ParsedCertificate::try_from(normalised_certificate.certificate())?;
+    verify_server_name(&parsed_certificate, host)
 }
 
 /// Accepts any server that holds the private key of the certificate that it presents.

@@ -77,6 +77,11 @@ impl Certificate {
         Name::from_der(&self.subject).map_or_else(|_| "(unreadable subject)".into(), |name| name.to_string())
     }
 
+    /// The issuer, for messages.
+    pub(crate) fn issuer_display_name(&self) -> String {
+        Name::from_der(&self.issuer).map_or_else(|_| "(unreadable issuer)".into(), |name| name.to_string())
+    }
+
     fn decode_extensions(&mut self, extensions: &[Any]) -> Result<(), String> {
         let mut seen_ids = std::collections::BTreeSet::new();
         for extension in extensions {

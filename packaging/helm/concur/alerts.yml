@@ -65,7 +65,7 @@ groups:
           severity: critical
         annotations:
           summary: "A certificate of {{ $labels.instance }} has expired"
-          description: Open connections still work, but new ones fail. Replace the files before any node restarts. `concur status` names the certificate.
+          description: Open connections still work, but new ones fail. Replace the files before any node restarts. `concur cert list` shows the certificates, and `concur cert renew` issues new ones.
 
       # Every cause that has no alert of its own, and that an operator has not chosen.
       - alert: ConcurFinding

@@ -1,7 +1,8 @@
-//! `CertificateWatch` reports the expiry of the certificates that a node presents, and the files that it could not load again.
+//! `CertificateWatch` reports the certificates that a node has loaded, their expiry, and the files that it could not load again.
 
 use concur_directory::finding::{Cause, Finding};
-use concur_tls::{Dialer, ServerTls, Validity};
+use concur_proto::concur::admin::v1 as pb;
+use concur_tls::{CertificateSummary, Dialer, LoadedCertificates, ServerTls, Validity};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -18,6 +19,7 @@ pub(crate) type Validities = BTreeMap<&'static str, Validity>;
 #[derive(Debug, Default)]
 pub(crate) struct CertificateReport {
     pub(crate) validities: Validities,
+    pub(crate) loaded: Vec<pb::LoadedCertificates>,
     reload_errors: Vec<String>,
 }
 
@@ -57,11 +59,44 @@ impl CertificateWatch {
                 let _guard = guard;
                 let validities = listeners.iter().filter_map(|(&usage, tls)| Some((usage, shortest_validity(usage, tls, &dialer)?)));
                 let reload_errors = listeners.values().filter_map(|tls| tls.reload_error());
-                CertificateReport { validities: validities.collect(), reload_errors: reload_errors.collect() }
+                let loaded = loaded_certificates(&listeners, &dialer);
+                CertificateReport { validities: validities.collect(), loaded, reload_errors: reload_errors.collect() }
             });
             task.await.unwrap_or_default()
         };
         tokio::time::timeout(READ_TIMEOUT, read).await.unwrap_or_default()
+    }
+}
+
+fn loaded_certificates(listeners: &BTreeMap<&'static str, Arc<ServerTls>>, peer_dialer: &Dialer) -> Vec<pb::LoadedCertificates> {
+    let mut loaded = Vec::new();
+    for (usage, listener) in listeners {
+        loaded.push(loaded_to_proto(usage, listener.loaded_certificates()));
+    }
+    if listeners.contains_key("peer")
+        && let Some(certificates) = peer_dialer.loaded_certificates()
+    {
+        loaded.push(loaded_to_proto("dialer", certificates));
+    }
+    loaded
+}
+
+fn loaded_to_proto(usage: &str, certificates: LoadedCertificates) -> pb::LoadedCertificates {
+    pb::LoadedCertificates {
+        usage: usage.into(),
+        presented: certificates.presented.map(summary_to_proto),
+        trusted: certificates.trusted.into_iter().map(summary_to_proto).collect(),
+        reload_error: certificates.reload_error.unwrap_or_default(),
+    }
+}
+
+fn summary_to_proto(summary: CertificateSummary) -> pb::Certificate {
+    pb::Certificate {
+        subject: summary.subject,
+        issuer: summary.issuer,
+        fingerprint: summary.fingerprint,
+        not_before_s: summary.validity.not_before_s,
+        not_after_s: summary.validity.not_after_s,
     }
 }
 
@@ -81,7 +116,7 @@ fn expiry_finding(usage: &str, validity: &Validity, now: SystemTime) -> Option<F
         Some(left_s) if left_s < warning_period_s => Finding::new(Cause::CertificateExpiring, format!("{subject} expires on {date}")),
         Some(_) => return None,
     };
-    Some(finding.with_advice("replace the files, which needs no restart"))
+    Some(finding.with_advice("replace the files, which needs no restart; `concur cert renew DIR` issues new ones"))
 }
 
 #[cfg(test)]

@@ -42,6 +42,7 @@ impl NodeReport<'_> {
             findings: findings.into_iter().map(Into::into).collect(),
             settings: context.config.reported_settings.clone().into_iter().collect(),
             has_unapplied_file: self.has_unapplied_file(),
+            certificates: self.certificates.loaded.clone(),
         }
     }
 

@@ -184,6 +184,42 @@ pub struct NodeStatus {
     /// Whether its file is a node list that has a namespace or a route that the cluster lacks, or another strategy or other quorums.
     #[prost(bool, tag = "10")]
     pub has_unapplied_file: bool,
+    /// The certificates of its next handshakes. Empty if it uses no TLS, or its release does not report them.
+    #[prost(message, repeated, tag = "11")]
+    pub certificates: ::prost::alloc::vec::Vec<LoadedCertificates>,
+}
+/// The certificates that one of a node's listeners, or its dialer, has loaded.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct LoadedCertificates {
+    /// "client" or "peer" for those listeners, or "dialer" for the connections that it opens to its peers.
+    #[prost(string, tag = "1")]
+    pub usage: ::prost::alloc::string::String,
+    /// The certificate that it presents. Absent if it has none.
+    #[prost(message, optional, tag = "2")]
+    pub presented: ::core::option::Option<Certificate>,
+    /// The first 32 CAs that it trusts. Empty if it does not verify the other side.
+    #[prost(message, repeated, tag = "3")]
+    pub trusted: ::prost::alloc::vec::Vec<Certificate>,
+    /// Why the present files are unusable, so that it keeps earlier ones. Empty if it has loaded them.
+    #[prost(string, tag = "4")]
+    pub reload_error: ::prost::alloc::string::String,
+}
+/// A description of an X.509 certificate.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Certificate {
+    /// Distinguished names.
+    #[prost(string, tag = "1")]
+    pub subject: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub issuer: ::prost::alloc::string::String,
+    /// The SHA-256 hash of the certificate, in lowercase hexadecimal.
+    #[prost(string, tag = "3")]
+    pub fingerprint: ::prost::alloc::string::String,
+    /// The first and the last valid second, in Unix time.
+    #[prost(uint64, tag = "4")]
+    pub not_before_s: u64,
+    #[prost(uint64, tag = "5")]
+    pub not_after_s: u64,
 }
 /// One node's view of a namespace that it hosts.
 #[derive(Eq, Hash)]
