@@ -1,0 +1,16 @@
+//! The certificates of a deployment: its CA, and a key and a certificate for each node.
+//!
+//! A [`CertificateStore`] either issues the certificates itself, or imports those of the user's own CA. Both kinds pass [`verify`], which
+//! applies the rules of the nodes' handshakes. Imported files are decoded and encoded again, so a stray key in them never reaches a bundle.
+
+mod authority;
+mod credentials;
+mod rotation_state;
+mod store;
+#[cfg(test)]
+mod tests;
+mod trusted_cas;
+
+pub use credentials::{NodeCredentials, NodeIdentity, verify};
+pub use rotation_state::Phase;
+pub use store::{CertificateStore, StoreLock};

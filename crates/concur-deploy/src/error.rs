@@ -1,0 +1,60 @@
+//! The error of an operation on a deployment.
+
+use concur_client::admin;
+use std::path::Path;
+
+/// Why an operation failed. The message says what to do next.
+#[derive(Debug, Clone, thiserror::Error)]
+#[error("{message}")]
+pub struct Error {
+    kind: ErrorKind,
+    message: String,
+}
+
+/// The kind of an [`Error`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ErrorKind {
+    /// An argument, or the contents of a file, are invalid.
+    InvalidInput,
+    /// No node of the cluster responded.
+    Unreachable,
+    /// A file cannot be read or written, or the state of the deployment does not allow the operation.
+    Failed,
+}
+
+impl Error {
+    /// Its kind.
+    pub fn kind(&self) -> ErrorKind {
+        self.kind
+    }
+
+    pub(crate) fn invalid(message: impl Into<String>) -> Self {
+        Self { kind: ErrorKind::InvalidInput, message: message.into() }
+    }
+
+    pub(crate) fn failed(message: impl Into<String>) -> Self {
+        Self { kind: ErrorKind::Failed, message: message.into() }
+    }
+
+    /// `action` is a verb, such as `read`.
+    pub(crate) fn io(action: &str, path: &Path, error: std::io::Error) -> Self {
+        Self::failed(format!("cannot {action} {}: {error}", path.display()))
+    }
+
+    /// This error, with a sentence after its message.
+    pub(crate) fn with_advice(self, advice: &str) -> Self {
+        Self { message: format!("{}. {advice}", self.message.trim_end_matches('.')), ..self }
+    }
+}
+
+impl From<admin::Error> for Error {
+    fn from(error: admin::Error) -> Self {
+        let kind = match error.kind() {
+            admin::ErrorKind::Unreachable => ErrorKind::Unreachable,
+            admin::ErrorKind::InvalidInput | admin::ErrorKind::MissingInput => ErrorKind::InvalidInput,
+            _ => ErrorKind::Failed,
+        };
+        Self { kind, message: error.to_string() }
+    }
+}
