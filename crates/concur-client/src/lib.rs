@@ -20,7 +20,7 @@
 //! definitely was not.
 //!
 //! The client uses TLS, configured by [`Options::dialer`], for endpoints that begin with `https://`. With a [`Login`], it obtains and
-//! renews its auth token by itself.
+//! renews its auth token by itself. A [`Profile`] reads the endpoints, the TLS settings and the login from a file.
 //!
 //! [`Store::lease`] grants a lease and renews it in the background. [`Store::lock`] acquires a lock with a [`FencingToken`] for the
 //! resource that it protects. [`Store::acquire`] adds shared and counted locks and lock-delay, and [`Store::campaign`] elections.
@@ -71,6 +71,7 @@ mod members;
 mod nearest;
 mod options;
 mod pipeline;
+mod profile;
 pub mod recipes;
 mod relay;
 mod retry;
@@ -107,6 +108,7 @@ pub use lock::{FencingToken, Lock, LockError, LockOptions, LockState, ParseFenci
 pub use lock_queue::{LockContender, LockQueue};
 pub use member_clients::MemberClients;
 pub use options::{Login, Options};
+pub use profile::Profile;
 pub use store::Store;
 pub use transaction::{Transaction, TransactionOutcome, TransactionView};
 pub use undelete::Undeleted;
