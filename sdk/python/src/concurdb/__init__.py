@@ -49,6 +49,7 @@ from ._client.messages import Range as Range
 from ._client.messages import RangeResult as RangeResult
 from ._client.messages import Txn as Txn
 from ._client.messages import TxnResult as TxnResult
+from ._client.profile import Profile as Profile
 from ._client.range_merge import KeyspaceRangeResult as KeyspaceRangeResult
 from ._client.streams import Event as Event
 from ._client.streams import Leader as Leader

@@ -16,6 +16,7 @@ from typing import TypedDict
 
 from ._client.cluster import parse_endpoints
 from ._client.errors import OperationFailed, OperationPending, Rejected, Unavailable
+from ._client.profile import Profile
 from ._plan import ConsentRequired, Plan
 from ._program import Diagnostic, ProgramError, ValidationError, find_program, invalid_argument, parse_json, start_program
 
@@ -52,7 +53,7 @@ class _ExitCode(IntEnum):
 class RemoteCluster:
     """A cluster that the program connects to."""
 
-    endpoints: str | Sequence[str]
+    endpoints: str | Sequence[str] | Profile
     user: str | None = None
     password: str | None = field(default=None, repr=False)
     tls: ssl.SSLContext | None = None
@@ -91,12 +92,16 @@ class RemoteCluster:
 
     def _run(self, arguments: Sequence[str], system_toml: str = "", progress: Callable[[str], object] | None = None) -> bytes:
         """Returns the command's output. Any exception, including KeyboardInterrupt, ends its process."""
+        user, password = self.user, self.password
+        if isinstance(self.endpoints, Profile):
+            user, password, _ = self.endpoints._resolve(user, password, self.tls)
+
         with tempfile.TemporaryDirectory(prefix="concur-") as directory, tempfile.TemporaryFile() as stdin, tempfile.TemporaryFile() as stdout:
             arguments = [*arguments, *self._connection_flags(Path(directory))]
             stdin.write(system_toml.encode())
             stdin.seek(0)
 
-            with start_program(arguments, self._login_variables(), stdin=stdin, stdout=stdout, stderr=subprocess.PIPE) as process:
+            with start_program(arguments, _login_variables(user, password), stdin=stdin, stdout=stdout, stderr=subprocess.PIPE) as process:
                 try:
                     message = _read_messages(process.stderr or (), progress)
                     process.wait()
@@ -107,17 +112,10 @@ class RemoteCluster:
             stdout.seek(0)
             return stdout.read()
 
-    def _login_variables(self) -> dict[str, str]:
-        """Other users of the machine can read a process's arguments, but not its variables."""
-        if self.user is None:
-            return {}
-        if ":" in self.user:
-            raise ValueError(f"the program cannot log in as {self.user!r}, because a colon ends the user's name")
-        return {"CONCUR_USER": f"{self.user}:{self.password}"}
-
     def _connection_flags(self, directory: Path) -> list[str]:
+        endpoints = self.endpoints.endpoints if isinstance(self.endpoints, Profile) else self.endpoints
         urls = []
-        for address in parse_endpoints(self.endpoints, self.user, self.password, self.tls):
+        for address in parse_endpoints(endpoints, self.user, self.password, self.tls):
             host = f"[{address.host}]" if ":" in address.host else address.host
             scheme = "https://" if address.is_tls else ""
             urls.append(f"{scheme}{host}:{address.port}")
@@ -128,15 +126,31 @@ class RemoteCluster:
         elif self.tls is not None:
             flags.append(f"--cacert={_save_authorities(self.tls, directory)}")
 
-        if self.certificate is not None:
-            if not isinstance(self.certificate, tuple | list) or len(self.certificate) != 2:
+        certificate = self.certificate
+        if isinstance(profile := self.endpoints, Profile):
+            if profile.ca_file is not None:
+                flags.append(f"--cacert={profile.ca_file}")
+            if certificate is None and profile.cert_file is not None and profile.key_file is not None:
+                certificate = (profile.cert_file, profile.key_file)
+
+        if certificate is not None:
+            if not isinstance(certificate, tuple | list) or len(certificate) != 2:
                 raise TypeError("certificate must be a pair of files, such as ('client.pem', 'client.key')")
-            flags.append(f"--cert={os.fspath(self.certificate[0])}")
-            flags.append(f"--key={os.fspath(self.certificate[1])}")
+            flags.append(f"--cert={os.fspath(certificate[0])}")
+            flags.append(f"--key={os.fspath(certificate[1])}")
 
         if self.timeout is not None:
             flags.append(f"--timeout={_format_duration('timeout', self.timeout)}")
         return flags
+
+
+def _login_variables(user: str | None, password: str | None) -> dict[str, str]:
+    """Other users of the machine can read a process's arguments, but not its variables."""
+    if user is None:
+        return {}
+    if ":" in user:
+        raise ValueError(f"the program cannot log in as {user!r}, because a colon ends the user's name")
+    return {"CONCUR_USER": f"{user}:{password}"}
 
 
 def _save_authorities(tls: ssl.SSLContext, directory: Path) -> Path:

@@ -9,6 +9,7 @@ from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Literal, Self, Unpack
 
 from ._apply import ConnectionOptions, RemoteCluster
+from ._client.profile import Profile
 from ._display import to_frame
 from ._local import LocalCluster
 from ._params import Params
@@ -81,7 +82,7 @@ class System(Params):
     keyspaces: Sequence[Mapping[str, Any]] | None = None
 
     @classmethod
-    def from_cluster(cls, endpoints: str | Sequence[str] = "127.0.0.1:2379", **options: Unpack[ConnectionOptions]) -> Self:
+    def from_cluster(cls, endpoints: str | Sequence[str] | Profile = "127.0.0.1:2379", **options: Unpack[ConnectionOptions]) -> Self:
         """Describes a running cluster, without secrets, as `concur config export` does. It raises the errors of `diff`."""
         return cls(**read_file(RemoteCluster(endpoints, **options).export()))
 
@@ -115,7 +116,7 @@ class System(Params):
         """Starts a real cluster on this machine; see `LocalCluster`. A scenario adds its round trips, settings and namespaces."""
         return LocalCluster(self.to_toml(scenario), distances=distances, timeout=timeout)
 
-    def diff(self, endpoints: str | Sequence[str] = "127.0.0.1:2379", **options: Unpack[ConnectionOptions]) -> Plan:
+    def diff(self, endpoints: str | Sequence[str] | Profile = "127.0.0.1:2379", **options: Unpack[ConnectionOptions]) -> Plan:
         """Returns the plan that would make a running cluster match this system. It changes nothing, and a `viewer` may call it.
 
         An omitted parameter means its default, so start from `from_cluster` to keep the cluster's other settings.
@@ -131,7 +132,7 @@ class System(Params):
 
     def apply(
         self,
-        endpoints: str | Sequence[str] = "127.0.0.1:2379",
+        endpoints: str | Sequence[str] | Profile = "127.0.0.1:2379",
         *,
         allow: str | Iterable[str] = (),
         wait_time: float | timedelta | None = None,

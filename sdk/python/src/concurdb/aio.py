@@ -8,6 +8,7 @@ from ._client.keyspace import Keyspace
 from ._client.keyspace_watch import KeyspaceWatch
 from ._client.lease import Lease
 from ._client.lock import Lock
+from ._client.profile import Profile
 from ._client.range_merge import Pages
 from ._client.runtime import AsyncioRuntime
 from ._client.store import Store
@@ -19,7 +20,7 @@ __all__ = ["Cluster", "Keyspace", "KeyspaceWatch", "Lease", "Lock", "Pages", "St
 
 
 def connect(
-    endpoints: str | Sequence[str] = "127.0.0.1:2379",
+    endpoints: str | Sequence[str] | Profile = "127.0.0.1:2379",
     *,
     user: str | None = None,
     password: str | None = None,

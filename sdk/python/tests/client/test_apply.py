@@ -7,7 +7,7 @@ from dataclasses import fields, replace
 
 import pytest
 from client_support import BINARY
-from concurdb import ConsentRequired, Difference, OperationFailed, OperationPending, ProgramError, Rejected, System, Unavailable, ValidationError
+from concurdb import ConsentRequired, Difference, OperationFailed, OperationPending, Profile, ProgramError, Rejected, System, Unavailable, ValidationError
 from concurdb._system_file import read_file
 
 from cluster import Cluster, StartMode
@@ -125,6 +125,32 @@ def test_password_is_not_among_the_arguments(script, tmp_path):
     System.from_cluster("[::1]:1,localhost", user="ada", password="hidden", tls=None, certificate=("c.pem", "c.key"))
     assert (tmp_path / "arguments").read_text() == "config export --endpoints=[::1]:1,localhost:2379 --cert=c.pem --key=c.key\n"
     assert (tmp_path / "login").read_text() == "ada:hidden\n"
+
+
+def test_profile_password_is_not_among_the_arguments(script, tmp_path):
+    script(f'echo "$*" > {tmp_path}/arguments; echo "$CONCUR_USER" > {tmp_path}/login')
+    (tmp_path / "password").write_text("hidden\n")
+    (tmp_path / "client.toml").write_text('endpoints = ["https://localhost:1"]\nuser = "ada"\npassword_file = "password"')
+    System.from_cluster(Profile.load(tmp_path / "client.toml"))
+    assert (tmp_path / "arguments").read_text() == "config export --endpoints=https://localhost:1\n"
+    assert (tmp_path / "login").read_text() == "ada:hidden\n"
+
+
+def test_profile_connects_the_client_and_the_program(servers, connect, tmp_path):
+    (tmp_path / "password").write_text(servers.root_password)
+    files = {"ca_file": "ca.pem", "cert_file": "node.pem", "key_file": "node.key"}
+    urls = [f"https://{address}" for address in servers.endpoints]
+    lines = [f"endpoints = {urls}", "user = 'root'", "password_file = 'password'"]
+    lines += [f"{key} = '{servers.directory / name}'" for key, name in files.items()]
+    (tmp_path / "client.toml").write_text("\n".join(lines))
+    profile = Profile.load(tmp_path / "client.toml")
+
+    assert connect(profile).namespace().get("absent") is None
+    assert not System.from_cluster(profile, timeout=60).apply(profile, timeout=60).changes
+    with pytest.raises(Rejected):
+        System.from_cluster(profile, user="root", password="wrong", timeout=60)
+    with pytest.raises(ValueError, match="either a profile or `tls`"):
+        connect(profile, tls=servers.tls)
 
 
 def test_context_without_authorities_does_not_fall_back_to_those_of_the_system():

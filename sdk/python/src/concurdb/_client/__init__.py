@@ -2,7 +2,7 @@
 
 From the top: `cluster` and `store` are the interface, with `messages`, `streams`, `lease` and `lock`. `read_tokens` tracks what a store has
 seen, `location` finds its members, and `router` logs in and retries, as `status` and `legacy` allow. `probes` measures the nodes.
-`http` and `runtime` perform the I/O, with `resolver` and `semaphores`, and `blocking` wraps the coroutines for threads.
+`http` and `runtime` perform the I/O, with `resolver` and `semaphores`, and `blocking` wraps the coroutines for threads. `profile` reads client profiles.
 
 `transaction` and `txn_function` are the interface of transactions, and `tracked_part` turns a function's reads into conditions.
 `coordinator` chooses the calls, and `txn_driver` makes them through each store's `participant`.

@@ -18,6 +18,7 @@ from . import streams as _streams
 from . import transaction as _transaction
 from . import txn_function as _txn_function
 from .messages import KeyValue, Txn
+from .profile import Profile
 from .runtime import ThreadRuntime, run_blocking
 
 P = ParamSpec("P")
@@ -26,7 +27,7 @@ W = TypeVar("W")
 
 
 def connect(
-    endpoints: str | Sequence[str] = "127.0.0.1:2379",
+    endpoints: str | Sequence[str] | Profile = "127.0.0.1:2379",
     *,
     user: str | None = None,
     password: str | None = None,
@@ -38,7 +39,7 @@ def connect(
     """Returns a cluster's client, which connects at its first call.
 
     Args:
-        endpoints: Any nodes, as a list or separated by commas.
+        endpoints: Any nodes, as a list or separated by commas. A `Profile` also supplies the TLS settings and the default login.
         user: An operator, or a user of the namespaces that you open.
         password: Its password. A store sends it only to its members, and administration to any node.
         tls: The CA and the client certificate. Without it, `https://` endpoints use the system's CAs.

@@ -14,6 +14,7 @@ from .keyspace import Keyspace
 from .lease import CLEANUP_SECONDS, RETRY_DELAY_SECONDS
 from .location import ClusterRouter, MemberRouter
 from .messages import Data, encode_data
+from .profile import Profile
 from .router import Context, Effect, Request, Router
 from .runtime import Runtime, now
 from .shards import Shards
@@ -89,7 +90,7 @@ class Cluster:
     def __init__(
         self,
         runtime: Runtime,
-        endpoints: str | Sequence[str],
+        endpoints: str | Sequence[str] | Profile,
         user: str | None,
         password: str | None,
         tls: ssl.SSLContext | None,
@@ -97,6 +98,10 @@ class Cluster:
         endpoints_only: bool,
         region: str | None = None,
     ) -> None:
+        if isinstance(endpoints, Profile):
+            user, password, tls = endpoints._resolve(user, password, tls)
+            endpoints = endpoints.endpoints
+
         addresses = parse_endpoints(endpoints, user, password, tls)
         if not isinstance(timeout, int | float) or not 0 < timeout < math.inf:
             raise ValueError(f"timeout is {timeout}, but must be a positive number of seconds")
