@@ -19,6 +19,9 @@ pub use concur_core::Footprint;
 use concur_core::{Freshness, Wire};
 use concur_kv::keyspace::{KeyspaceMap, ShardRange};
 use concur_kv::{Answer, Reply};
+#[doc(hidden)]
+pub use concur_typed::StateField;
+pub use concur_typed::{ClientMachineState as MachineState, MachineState};
 use concur_typed::{CollectionQuery, Encoded, encode_command, encode_query, has_lossy_option};
 pub use concur_typed::{Context, Cursor, EffectId, Events, Machine, Map, Maps, Outbox, Rejection, Timers};
 pub use delivery::Effect;

@@ -4,13 +4,15 @@ mod commands;
 mod key_order;
 mod ticks;
 mod transaction;
+mod undecodable;
 
 use crate::collections::{Collection, Overview};
 use crate::encoding::{Rejection, decode, decode_reply, decode_request, encode};
+use crate::key_samples::make_up_values;
 use crate::machine::Machine;
 use crate::map::Environment;
 use crate::monitor::{CallbackReport, GuardedDrop, Monitor, catch_panic};
-use crate::requests::{decode_command, encode_command, split_caller, with_caller};
+use crate::requests::{decode_command, encode_command, encode_query, split_caller, with_caller};
 use crate::stored_entries::StoredEntries;
 use crate::versions::Versions;
 use bytes::Bytes;
@@ -28,8 +30,11 @@ use transaction::for_each_collection;
 const VERSIONS_KEY: &[u8] = b"\0versions";
 /// The stored key of the clock. It is absent until a collection has a deadline, so that earlier releases have the same state until then.
 const CLOCK_KEY: &[u8] = b"\0~clock";
+const UNLISTED_MAP: &str = "`Machine::maps` does not list it; a renamed field needs `#[state(name = \"...\")]` with its old name";
 
 /// A [`Machine`] as a [`StateMachine`]. Start members with `System::node_typed` or its siblings: only those announce their versions.
+///
+/// A unit test runs one copy with [`for_tests`](Self::for_tests) and [`execute`](Self::execute), as in the example of [`Machine`].
 #[derive(Debug)]
 pub struct Typed<M> {
     /// In a cell because a query may list the maps, which needs `&mut M`.
@@ -201,7 +206,7 @@ impl<M: Machine> Typed<M> {
                     }
                 });
             });
-            result.unwrap_or_else(|| Err("`Machine::maps` does not list it".into()))
+            result.unwrap_or_else(|| Err(UNLISTED_MAP.into()))
         };
         let value = catch_panic(load).unwrap_or_else(Err).map_err(|error| {
             Corrupt::new(format!(
@@ -220,12 +225,18 @@ impl<M: Machine> StateMachine for Typed<M> {
         if self.needs_total_order {
             return Footprint::Everything;
         }
+        let command = self.strip_decoded_mark(command).unwrap_or(command);
         let (_, command) = split_caller(command);
         self.monitor.run("footprint", || Ok(M::footprint(&decode_command::<M>(command)?))).unwrap_or(Footprint::Everything)
     }
 
     fn apply(&mut self, command: &Bytes, context: &ApplyContext) -> Bytes {
-        self.apply_command(command, context.time_ms).unwrap_or_else(Bytes::from)
+        let decoded_command = self.strip_decoded_mark(command);
+        let result = self.apply_command(decoded_command.unwrap_or(command), context.time_ms);
+        if let (Some(command), Err(Rejection::Malformed | Rejection::Panicked)) = (decoded_command, &result) {
+            self.stop_if_undecodable(command);
+        }
+        result.unwrap_or_else(Bytes::from)
     }
 
     fn elapse(&mut self, elapsed_ms: u64) {
@@ -295,6 +306,27 @@ impl<M: Machine> StateMachine for Typed<M> {
 
     fn digest_version(&self) -> Option<u32> {
         self.layered_digest_version().or(Some(M::VERSION))
+    }
+
+    fn unlisted_field_bytes(&self) -> Option<usize> {
+        let mut state = self.state.borrow_mut();
+        let state = state.get_mut();
+        let start = std::ptr::from_ref::<M>(state).addr();
+
+        let mut listed_bytes = 0;
+        for_each_collection(state, |_, collection| {
+            let (address, size_bytes) = collection.memory_location();
+            // A collection behind a pointer says nothing about the fields of the struct.
+            if (start..start + size_of::<M>()).contains(&address) {
+                listed_bytes += size_bytes;
+            }
+        });
+        Some(size_of::<M>().saturating_sub(listed_bytes))
+    }
+
+    fn made_up_queries(&self) -> Vec<Bytes> {
+        let queries = catch_panic(|| make_up_values::<M::Query>().iter().map(encode_query::<M>).collect());
+        queries.unwrap_or_default()
     }
 }
 

@@ -1,6 +1,7 @@
 //! `Maps` lists a machine's collections, and `Overview` summarises them.
 
 use crate::events::{Cursor, EventLog, Events};
+use crate::machine_state::MachineState;
 use crate::map::{AnyMap, Environment, Map};
 use crate::outbox::{EffectQueue, Outbox};
 use crate::timers::{TimerQueue, Timers};
@@ -10,10 +11,20 @@ use serde::de::DeserializeOwned;
 use std::any::TypeId;
 use std::collections::BTreeMap;
 
+/// The tags of the collections that consist of several maps, in their stored keys.
+pub(crate) const TIMERS_TAG: u8 = b't';
+pub(crate) const EVENTS_TAG: u8 = b'e';
+pub(crate) const OUTBOX_TAG: u8 = b'o';
+
 /// The list of a machine's collections; see [`Machine::maps`](crate::Machine::maps). All but maps need a namespace with total order.
 pub struct Maps<'a>(pub(crate) &'a mut dyn FnMut(&'static str, Collection<'_>));
 
 impl Maps<'_> {
+    /// Lists every field of a struct that derives [`MachineState`]. Prefer it to the other methods, which cannot notice a forgotten field.
+    pub fn add_fields(&mut self, state: &mut impl MachineState) {
+        state.list_fields(self);
+    }
+
     /// Lists a map. The name must be unique, non-empty and free of zero bytes, and cannot change once data is stored.
     pub fn add<K, V>(&mut self, name: &'static str, map: &mut Map<K, V>)
     where
@@ -63,9 +74,9 @@ impl Collection<'_> {
     pub(crate) fn bind(&mut self, name: &'static str) -> bool {
         let tag = match self {
             Self::Map(_) => None,
-            Self::Timers(..) => Some(b't'),
-            Self::Events(_) => Some(b'e'),
-            Self::Outbox(_) => Some(b'o'),
+            Self::Timers(..) => Some(TIMERS_TAG),
+            Self::Events(_) => Some(EVENTS_TAG),
+            Self::Outbox(_) => Some(OUTBOX_TAG),
         };
 
         let mut index = 0;
@@ -79,6 +90,20 @@ impl Collection<'_> {
             }
         });
         index > 0
+    }
+
+    /// The address and the size of the application's field. Each public collection is as large as the value that it wraps.
+    pub(crate) fn memory_location(&self) -> (usize, usize) {
+        fn locate<T: ?Sized>(value: &T) -> (usize, usize) {
+            (std::ptr::from_ref(value).addr(), size_of_val(value))
+        }
+
+        match self {
+            Self::Map(map) => locate(&**map),
+            Self::Timers(timers, _) => locate(&**timers),
+            Self::Events(events) => locate(&**events),
+            Self::Outbox(outbox) => locate(&**outbox),
+        }
     }
 
     /// Prepares it for the next command or query.

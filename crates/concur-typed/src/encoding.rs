@@ -12,7 +12,9 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 const REQUEST_DEPTH_MAX: usize = 64;
 
 /// Why a typed machine rejected a command or a query. The request had no effect.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+///
+/// `Debug` prints the same text as `Display`, so that `main` and `unwrap` show it.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum Rejection {
     /// Some member may not know the command.
@@ -51,6 +53,21 @@ pub enum Rejection {
     /// A cursor belongs to another namespace, or predates a restore or a recovery.
     #[error("the cursor belongs to another history of the namespace: query the state and its cursor again")]
     HistoryMismatch,
+}
+
+impl std::fmt::Debug for Rejection {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        std::fmt::Display::fmt(self, f)
+    }
+}
+
+/// Decodes a response as a client with the type `T` does, and encodes what that client sees.
+///
+/// # Errors
+///
+/// The decoder's message, if the response has another type.
+pub fn reencode_reply<T: Serialize + DeserializeOwned>(reply: &[u8]) -> Result<Bytes, String> {
+    encode(&decode::<Result<T, Rejection>>(reply)?)
 }
 
 /// Decodes the response to a command or a query; `None` if it has another type.

@@ -12,6 +12,33 @@ const PAGE_EVENTS_MAX: usize = 1024;
 const PAGE_BYTES_MAX: usize = 1 << 20;
 
 /// The latest events of a machine, which subscribers receive in order, without gaps or repeats.
+///
+/// ```
+/// # use concur_typed::{ConcurMachineState as MachineState, *};
+/// #[derive(Default, MachineState)]
+/// # #[state(module = "concur_typed")]
+/// struct Shop {
+///     sold_seats: Events<u32>,
+/// }
+///
+/// impl Machine for Shop {
+/// #   type Command = u32;
+/// #   type Reply = ();
+/// #   type Query = ();
+/// #   type Answer = ();
+/// #   fn introduced_in(_: &Self::Command) -> u32 { 1 }
+/// #   fn maps(&mut self, maps: &mut Maps) { maps.add_fields(self) }
+/// #   fn query(&self, (): ()) {}
+///     fn apply(&mut self, seat: u32, _: &Context) {
+///         self.sold_seats.push(seat);
+///     }
+/// }
+///
+/// let mut shop = Typed::<Shop>::for_tests();
+/// shop.execute(&7, 0)?;
+/// assert_eq!(shop.state().sold_seats.cursor().sequence, 1);
+/// # Ok::<(), Rejection>(())
+/// ```
 #[derive(Debug)]
 pub struct Events<E>(pub(crate) EventLog<Map<u64, E>>);
 

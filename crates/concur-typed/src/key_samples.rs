@@ -19,21 +19,31 @@ const LEADING_CHOICES: usize = 8;
 /// Encoded keys in ascending order.
 pub(crate) type KeySamples = Vec<Encoded>;
 
-/// Builds the key that takes the first option of every choice. Then varies one choice of an earlier key at a time, until each option of each
-/// type has been taken.
 pub(crate) fn generate<K: Ord + Serialize + DeserializeOwned>() -> KeySamples {
     // A type may panic at a made-up value.
     if !cfg!(panic = "unwind") {
         return KeySamples::new();
     }
 
-    let (mut keys, mut varied_types) = (BTreeSet::new(), BTreeSet::new());
+    let mut keys = BTreeSet::new();
+    keys.extend(make_up_values::<K>());
+
+    // A type may order made-up keys inconsistently, and a program must not stop at its own samples.
+    let samples = keys.iter().filter_map(|key| encode(key).ok().map(Encoded)).collect();
+    if find_inversion::<K>(&samples).is_some() { KeySamples::new() } else { samples }
+}
+
+/// Builds the value that takes the first option of every choice. Then varies one choice of an earlier value at a time, until each option of
+/// each type has been taken.
+pub(crate) fn make_up_values<T: Serialize + DeserializeOwned>() -> Vec<T> {
+    let mut values = Vec::new();
+    let mut varied_types = BTreeSet::new();
     let mut plans = VecDeque::from([Vec::new()]);
     for _ in 0..SAMPLES_MAX {
         let Some(plan) = plans.pop_front() else { break };
         let mut sampler = Sampler { plan, choices: Vec::new() };
-        // The round trip turns `Some(None)` into the key that would be stored.
-        keys.extend(K::deserialize(&mut sampler).ok().and_then(|key| decode::<K>(&encode(&key).ok()?).ok()));
+        // The round trip turns `Some(None)` into the value that would be stored.
+        values.extend(T::deserialize(&mut sampler).ok().and_then(|value| decode::<T>(&encode(&value).ok()?).ok()));
 
         let Sampler { mut plan, choices } = sampler;
         for (type_name, option_count) in choices.into_iter().skip(plan.len()) {
@@ -44,10 +54,7 @@ pub(crate) fn generate<K: Ord + Serialize + DeserializeOwned>() -> KeySamples {
             plan.push(0);
         }
     }
-
-    // A type may order made-up keys inconsistently, and a program must not stop at its own samples.
-    let samples = keys.iter().filter_map(|key| encode(key).ok().map(Encoded)).collect();
-    if find_inversion::<K>(&samples).is_some() { KeySamples::new() } else { samples }
+    values
 }
 
 /// Two samples that are not ascending as `K`s. Variants that this program lacks are skipped.

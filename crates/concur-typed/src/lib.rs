@@ -8,12 +8,14 @@
 
 mod adapter;
 mod collections;
+mod description;
 mod encoding;
 mod events;
 mod json;
 mod key_samples;
 mod lossy_option;
 mod machine;
+mod machine_state;
 mod map;
 mod monitor;
 mod outbox;
@@ -26,11 +28,14 @@ mod versions;
 
 pub use adapter::Typed;
 pub use collections::{Maps, Overview};
-pub use encoding::{Encoded, Rejection, decode_reply};
+pub use concur_derive::{ClientMachineState, ConcurMachineState};
+pub use description::{describe_reply, describe_stored_key, describe_stored_value, describe_value};
+pub use encoding::{Encoded, Rejection, decode_reply, reencode_reply};
 pub use events::{Cursor, EventPage, Events};
 pub use json::JsonRoutes;
 pub use lossy_option::has_lossy_option;
 pub use machine::{CALLER_BYTES_MAX, Context, Machine};
+pub use machine_state::{MachineState, StateField};
 pub use map::Map;
 pub use monitor::{CallbackReport, SLOW_CALLBACK_TIME};
 pub use outbox::{CLAIMS_MAX, Claim, ClaimedEffect, EffectId, Outbox};

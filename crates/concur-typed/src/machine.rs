@@ -8,11 +8,57 @@ use serde::de::DeserializeOwned;
 /// The longest name of a caller.
 pub const CALLER_BYTES_MAX: usize = u8::MAX as usize;
 
-/// A replicated application whose state is a struct of [`Map`](crate::Map)s. Its other fields are not stored, and must not change.
+/// A replicated application whose state is a struct of [`Map`](crate::Map)s and other collections.
+///
+/// Derive [`MachineState`](crate::MachineState) for the struct. Without it, nothing refuses a plain field, which is not stored and must not
+/// change.
 ///
 /// Every method must be deterministic: it uses no clock, no randomness and no iteration in hash order. All types are encoded in
 /// MessagePack, with the names of their fields and variants. As in JSON, `Some(())` and `Some(None)` would be decoded as `None`,
 /// so a request or a stored value that contains one is rejected. A reply that contains one raises a warning.
+///
+/// ```
+/// # use concur_typed::{ConcurMachineState as MachineState, *};
+/// #[derive(Default, MachineState)]
+/// # #[state(module = "concur_typed")]
+/// struct Shop {
+///     owners: Map<u32, String>,
+/// }
+///
+/// impl Machine for Shop {
+///     type Command = (u32, String);
+///     type Reply = Result<(), String>;
+///     type Query = u32;
+///     type Answer = Option<String>;
+///
+///     fn introduced_in(_: &Self::Command) -> u32 {
+///         1
+///     }
+///
+///     fn maps(&mut self, maps: &mut Maps) {
+///         maps.add_fields(self);
+///     }
+///
+///     fn apply(&mut self, (seat, buyer): Self::Command, _: &Context) -> Self::Reply {
+///         if self.owners.contains_key(&seat) {
+///             return Err(format!("seat {seat} is sold"));
+///         }
+///         self.owners.insert(seat, buyer);
+///         Ok(())
+///     }
+///
+///     fn query(&self, seat: u32) -> Option<String> {
+///         self.owners.get(&seat)
+///     }
+/// }
+///
+/// // `Typed` runs one copy without a cluster.
+/// let mut shop = Typed::<Shop>::for_tests();
+/// assert!(shop.execute(&(7, "Ada".into()), 0)?.is_ok());
+/// assert!(shop.execute(&(7, "Bob".into()), 0)?.is_err());
+/// assert_eq!(shop.state().query(7).as_deref(), Some("Ada"));
+/// # Ok::<(), Rejection>(())
+/// ```
 pub trait Machine: Default + 'static {
     /// A request that may change the state. Logs are replayed, so a released command keeps its fields and its effect.
     type Command: Serialize + DeserializeOwned;
@@ -29,10 +75,12 @@ pub trait Machine: Default + 'static {
     /// The version that introduced a command. The group rejects the command until every member has that [`VERSION`](Self::VERSION).
     fn introduced_in(command: &Self::Command) -> u32;
 
-    /// Lists every map and other collection, under the name with which it is stored.
+    /// Lists every map and other collection, under the name with which it is stored. Call [`Maps::add_fields`] here.
     fn maps(&mut self, maps: &mut Maps<'_>);
 
     /// Applies a command. If it panics, its writes are undone and the command is [rejected](crate::Rejection::Panicked).
+    ///
+    /// A reply is only data: one that is an `Err` keeps every write, timer, event and effect. Validate a command before you write.
     fn apply(&mut self, command: Self::Command, context: &Context) -> Self::Reply;
 
     /// Evaluates a query.

@@ -22,6 +22,36 @@ use std::ops::RangeBounds;
 /// Each read decodes a value and each write encodes one, so prefer many small entries to a large one. Equal values must have equal
 /// encodings, which excludes `HashMap` and `HashSet`. Assigning a new map has the effect of [`clear`](Self::clear), but a
 /// command is rejected if it then writes to that map, or if it moves a map to another field.
+///
+/// ```
+/// # use concur_typed::{ConcurMachineState as MachineState, *};
+/// #[derive(Default, MachineState)]
+/// # #[state(module = "concur_typed")]
+/// struct Shop {
+///     sales: Map<String, u64>,
+/// }
+///
+/// impl Machine for Shop {
+/// #   type Command = String;
+/// #   type Reply = ();
+/// #   type Query = ();
+/// #   type Answer = ();
+/// #   fn introduced_in(_: &Self::Command) -> u32 { 1 }
+/// #   fn maps(&mut self, maps: &mut Maps) { maps.add_fields(self) }
+/// #   fn query(&self, (): ()) {}
+///     fn apply(&mut self, product: String, _: &Context) {
+///         // `get` returns a copy, so a change needs an `insert`.
+///         let count = self.sales.get(&product).unwrap_or(0);
+///         self.sales.insert(product, count + 1);
+///     }
+/// }
+///
+/// let mut shop = Typed::<Shop>::for_tests();
+/// shop.execute(&"tea".into(), 0)?;
+/// shop.execute(&"tea".into(), 0)?;
+/// assert_eq!(shop.state().sales.get("tea"), Some(2));
+/// # Ok::<(), Rejection>(())
+/// ```
 #[derive(Debug)]
 pub struct Map<K, V> {
     pub(crate) binding: Binding,

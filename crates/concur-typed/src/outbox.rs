@@ -20,6 +20,33 @@ const BACKOFF_MS_MAX: u64 = 60_000;
 const FAILING_ATTEMPT: u32 = 5;
 
 /// Effects that run after their command has committed: at least once, and in any order.
+///
+/// ```
+/// # use concur_typed::{ConcurMachineState as MachineState, *};
+/// #[derive(Default, MachineState)]
+/// # #[state(module = "concur_typed")]
+/// struct Shop {
+///     mail: Outbox<String>,
+/// }
+///
+/// impl Machine for Shop {
+/// #   type Command = u32;
+/// #   type Reply = ();
+/// #   type Query = ();
+/// #   type Answer = ();
+/// #   fn introduced_in(_: &Self::Command) -> u32 { 1 }
+/// #   fn maps(&mut self, maps: &mut Maps) { maps.add_fields(self) }
+/// #   fn query(&self, (): ()) {}
+///     fn apply(&mut self, seat: u32, _: &Context) {
+///         self.mail.push(format!("Seat {seat} is yours."));
+///     }
+/// }
+///
+/// let mut shop = Typed::<Shop>::for_tests();
+/// shop.execute(&7, 0)?;
+/// assert_eq!(Vec::from_iter(shop.state().mail.iter()), ["Seat 7 is yours."]);
+/// # Ok::<(), Rejection>(())
+/// ```
 #[derive(Debug)]
 pub struct Outbox<E>(pub(crate) EffectQueue<Map<u64, E>>);
 

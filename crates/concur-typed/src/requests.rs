@@ -14,6 +14,8 @@ use serde::{Deserialize, Serialize};
 /// It is followed by the length of the caller's name in one byte, that name, and the caller's command.
 const CALLER_PREFIX: &[u8] = &[0, 0, 0, 0, INTERNAL_MARKER, b'c'];
 const OUTBOX_PREFIX: &[u8] = &[0, 0, 0, 0, INTERNAL_MARKER, b'o'];
+/// It is followed by a client's command that the proposing member could decode.
+pub(crate) const DECODED_PREFIX: &[u8] = &[0, 0, 0, 0, INTERNAL_MARKER, b'd'];
 
 /// Encodes a command. If its `Serialize` fails or would lose a `Some`, the machine rejects the result as [malformed](Rejection::Malformed).
 pub fn encode_command<M: Machine>(command: &M::Command) -> Bytes {

@@ -1,6 +1,8 @@
 mod collections;
+mod derived_state;
 mod key_order;
 mod panics;
+mod undecodable;
 
 use super::*;
 use bytes::Bytes;

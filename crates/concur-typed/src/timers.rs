@@ -18,6 +18,52 @@ const POSTPONEMENT_MS: u64 = 1000;
 ///
 /// If a timer's command panics, the timer is *parked* and the members raise an alarm. It fires again when the machine's next version becomes
 /// active, unless a command sets or cancels it. A timer that meets a full outbox is postponed.
+///
+/// ```
+/// # use concur_typed::{ConcurMachineState as MachineState, *};
+/// # use concur_core::StateMachine;
+/// # use serde::{Deserialize, Serialize};
+/// # use std::time::Duration;
+/// #[derive(Serialize, Deserialize)]
+/// enum Command {
+///     Hold(u32),
+///     Release(u32),
+/// }
+///
+/// #[derive(Default, MachineState)]
+/// # #[state(module = "concur_typed")]
+/// struct Shop {
+///     held_seats: Map<u32, ()>,
+///     timeouts: Timers<u32, Command>,
+/// }
+///
+/// impl Machine for Shop {
+/// #   type Command = Command;
+/// #   type Reply = ();
+/// #   type Query = ();
+/// #   type Answer = ();
+/// #   fn introduced_in(_: &Self::Command) -> u32 { 1 }
+/// #   fn maps(&mut self, maps: &mut Maps) { maps.add_fields(self) }
+/// #   fn query(&self, (): ()) {}
+///     fn apply(&mut self, command: Command, _: &Context) {
+///         match command {
+///             Command::Hold(seat) => {
+///                 self.held_seats.insert(seat, ());
+///                 self.timeouts.set(seat, Duration::from_secs(60), Command::Release(seat));
+///             }
+///             Command::Release(seat) => _ = self.held_seats.remove(&seat),
+///         }
+///     }
+/// }
+///
+/// let mut shop = Typed::<Shop>::for_tests();
+/// shop.execute(&Command::Hold(7), 0)?;
+/// assert!(shop.state().held_seats.contains_key(&7));
+///
+/// shop.elapse(61_000); // from the trait `StateMachine`
+/// assert!(shop.state().held_seats.is_empty());
+/// # Ok::<(), Rejection>(())
+/// ```
 #[derive(Debug)]
 pub struct Timers<K, C> {
     pub(crate) queue: TimerQueue,

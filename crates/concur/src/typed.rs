@@ -8,6 +8,9 @@ mod kind;
 use crate::cluster::Cluster;
 use crate::registry::CUSTOM_KIND;
 use crate::{RunError, System};
+#[doc(hidden)]
+pub use concur_typed::StateField;
+pub use concur_typed::{ConcurMachineState as MachineState, MachineState};
 pub use concur_typed::{
     Context, Cursor, EffectId, Events, JsonRoutes, Machine, Map, Maps, Outbox, Rejection, Timers, Typed, decode_reply, encode_command,
     encode_query,

@@ -1,6 +1,6 @@
 //! A replicated job scheduler. Workers claim jobs, a job that times out is retried, and a webhook learns each result.
 
-use concur::typed::{Context, Cursor, Events, Machine, Map, Maps, Outbox, Timers};
+use concur::typed::{Context, Cursor, Events, Machine, MachineState, Map, Maps, Outbox, Timers};
 use concur_client::typed::Effect;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -37,7 +37,7 @@ pub enum Command {
     Remove { id: u64 },
 }
 
-#[derive(Default)]
+#[derive(Default, MachineState)]
 pub struct Scheduler {
     last_id: Map<(), u64>,
     jobs: Map<u64, Job>,
@@ -58,12 +58,7 @@ impl Machine for Scheduler {
     }
 
     fn maps(&mut self, maps: &mut Maps) {
-        maps.add("last_id", &mut self.last_id);
-        maps.add("jobs", &mut self.jobs);
-        maps.add("queue", &mut self.queue);
-        maps.add_timers("timeouts", &mut self.timeouts);
-        maps.add_events("changes", &mut self.changes);
-        maps.add_outbox("results", &mut self.results);
+        maps.add_fields(self);
     }
 
     fn apply(&mut self, command: Command, _: &Context) -> Option<Job> {

@@ -21,5 +21,6 @@ mod retries;
 mod store_client;
 mod tree;
 mod typed_services;
+mod undecodable_commands;
 mod undecodable_values;
 mod users;

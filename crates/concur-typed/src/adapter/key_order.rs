@@ -3,6 +3,7 @@
 use super::Typed;
 use super::transaction::for_each_collection;
 use crate::collections::Collection;
+use crate::description::describe_value;
 use crate::encoding::{Encoded, encode};
 use crate::key_samples::KeySamples;
 use crate::machine::Machine;
@@ -36,9 +37,10 @@ impl<M: Machine> Typed<M> {
 
         if let Some(([first, second], name)) = inversions.first() {
             resume_unwind(Box::new(format!(
-                "this program orders the keys of the map `{name}` differently from version {version}, in which {:?} precedes {:?}: \
+                "this program orders the keys of the map `{name}` differently from version {version}, in which {} precedes {}: \
                  restore the order of the key type's variants and fields",
-                first.0, second.0
+                describe_value(&first.0),
+                describe_value(&second.0)
             )));
         }
     }

@@ -73,6 +73,10 @@ impl<M: Machine> GroupTasks<Typed<M>> for TypedTasks {
         Announcement::matches(command).then(|| Rejection::Malformed.into())
     }
 
+    fn rewrite_command(&self, command: &Bytes, machine: &Typed<M>) -> Option<Bytes> {
+        machine.proposal_for(command)
+    }
+
     fn fill_status(&self, machine: &Typed<M>, status: &mut GroupStatus) {
         self.health.fill_status(machine, status);
     }
