@@ -4,6 +4,7 @@
 //! and `second_process` repeats them elsewhere. `replication` then runs the machine in the fault simulator. None of them knows which replies
 //! are correct: that is for the application's own tests.
 
+mod notation;
 mod replication;
 mod rules;
 mod second_process;
@@ -13,7 +14,7 @@ mod upgrade;
 pub use upgrade::check_upgrade;
 
 use crate::checkers::ledger::Violation;
-use crate::panic_guard::forbid_panics;
+use crate::panic_guard::{forbid_panics, ignore_panics};
 use bytes::Bytes;
 use concur_core::{ELAPSED_MS_MAX, Rng, StateMachine};
 use rules::{Action, Rules, Step};
@@ -33,6 +34,7 @@ const DEFAULT_WAIT: Duration = Duration::from_secs(40 * 86_400);
 const WAIT_MAX: Duration = Duration::from_secs(100 * 365 * 86_400);
 /// A machine's work may grow with the time that passes. No longer wait follows a round that has taken this long, and twice the first round's time.
 const ROUND_TIME_MAX: Duration = Duration::from_secs(5);
+const MADE_UP_QUERIES_MAX: usize = 64;
 const START_TIME_MS: u64 = 1_700_000_000_000;
 
 /// Checks a state machine with the default [`MachineCheck`], which takes about 20 s in a debug build.
@@ -51,6 +53,9 @@ const START_TIME_MS: u64 = 1_700_000_000_000;
 /// | `timers` | nothing awaits time for longer than [`MachineCheck::timeout_max`] |
 /// | `effect` | some command changes `image`, because the other rules would otherwise test nothing |
 /// | `replication` | replicas agree under every strategy, with crashes, partitions and membership changes |
+///
+/// A typed machine's field that `Machine::maps` does not list breaks `restart` if it affects a reply, the stored state, or the answer to a
+/// query that the check makes up. Otherwise the check warns of it. It also warns if another machine has no [queries](MachineCheck::queries).
 ///
 /// # Errors
 ///
@@ -153,6 +158,7 @@ impl MachineCheck {
         check_sequences(&[sequences[..sequences.len().min(4)].concat()], &|steps| rules.check_determinism(steps, LONG_PAUSE))?;
         check_sequences(&truncated_sequences, &|steps| rules.check_determinism(steps, Duration::ZERO))?;
         check_sequences(&sequences, &|steps| rules.check_storage(steps))?;
+        check_unstored_state(&rules, &sequences)?;
         check_sequences(&sequences, &|steps| rules.check_footprints(steps))?;
 
         let round_count = check_rounds(&rounds, &|steps| {
@@ -229,12 +235,39 @@ impl fmt::Debug for MachineFailure {
 
 impl std::error::Error for MachineFailure {}
 
+/// Looks for state that only queries read, and warns if some may remain unnoticed.
+fn check_unstored_state<M: StateMachine>(rules: &Rules<'_, M>, sequences: &[Vec<Step>]) -> Result<(), MachineFailure> {
+    let machine = (rules.new_machine)();
+    match machine.unlisted_field_bytes() {
+        Some(0) => {}
+        Some(size_bytes) => {
+            let queries = make_up_queries(&machine);
+            check_sequences(sequences, &|steps| rules.check_unlisted_fields(steps, &queries))?;
+            warn(&format!(
+                "the machine has {size_bytes} bytes of fields that `Machine::maps` does not list. They are not stored, and the check cannot \
+                 tell whether they change. Derive `MachineState`, which names such fields"
+            ));
+        }
+        None if rules.queries.is_empty() => {
+            warn("no query was run, so state that only queries read may not be stored. Fill `MachineCheck::queries`");
+        }
+        None => {}
+    }
+    Ok(())
+}
+
+fn make_up_queries(machine: &dyn StateMachine) -> Vec<Bytes> {
+    let mut queries = ignore_panics(|| machine.made_up_queries()).unwrap_or_default();
+    queries.truncate(MADE_UP_QUERIES_MAX);
+    queries
+}
+
 fn truncate_commands(steps: &[Step], rng: &mut Rng) -> Vec<Step> {
     let mut steps = steps.to_vec();
     for Step { text, action } in steps.iter_mut().step_by(2) {
         if let Action::Apply { body, .. } = action {
             body.truncate(rng.below(body.len().max(1) as u64) as usize);
-            *text = format!("{text}, truncated to {body:?}");
+            *text = format!("{text}, truncated to {} bytes", body.len());
         }
     }
     steps

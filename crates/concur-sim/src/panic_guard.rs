@@ -37,6 +37,14 @@ pub(crate) fn catch_panic<T>(body: impl FnOnce() -> T) -> Result<T, Violation> {
     })
 }
 
+/// Calls `body`, and hides its panics from an enclosing [`forbid_panics`]. The result is `None` after any panic.
+pub(crate) fn ignore_panics<T>(body: impl FnOnce() -> T) -> Option<T> {
+    let earlier_panic = CAUGHT.take();
+    let result = forbid_panics(body);
+    CAUGHT.set(earlier_panic);
+    result.ok()
+}
+
 /// Like [`catch_panic`], but also fails for a panic that `body` has caught itself.
 pub(crate) fn forbid_panics<T>(body: impl FnOnce() -> T) -> Result<T, Violation> {
     CAUGHT.set(None);

@@ -3,6 +3,7 @@
 //! The simulator needs short, unique commands that each write one of its own keys. A simulated command is therefore a [`Ticket`] for one of
 //! the application's, and its footprint has that key in addition. Group time and queries are left to the checks without replicas.
 
+use super::notation::Notation;
 use super::rules::{Step, apply_command};
 use crate::checkers::ledger::Violation;
 use crate::kind::{Checker, GeneratedOperation, History, Kind, Machine, OpId, OperationMix, Ordering, ReadQuery, Workload};
@@ -111,7 +112,9 @@ impl Checker for SerialChecker {
         for command in history.applied_commands() {
             let expected = self.0.borrow_mut().apply(&command.body, &ApplyContext { time_ms: command.time_ms });
             if expected != command.reply {
-                return Verdict::Violated(Violation::new("reply", format!("replicas replied {:?} instead of {expected:?}", command.reply)));
+                let notation = Notation::of(&**self.0.borrow());
+                let message = format!("replicas replied {} instead of {}", notation.reply(&command.reply), notation.reply(&expected));
+                return Verdict::Violated(Violation::new("reply", message));
             }
         }
         Verdict::Valid
@@ -165,6 +168,10 @@ impl StateMachine for TicketMachine {
 
     fn digest(&self) -> u64 {
         self.inner.digest()
+    }
+
+    fn unlisted_field_bytes(&self) -> Option<usize> {
+        self.inner.unlisted_field_bytes()
     }
 }
 

@@ -1,6 +1,8 @@
 //! `Rules` checks one sequence of steps on copies of a state machine, without replicas.
 
+use super::notation::Notation;
 use crate::checkers::ledger::Violation;
+use crate::panic_guard::ignore_panics;
 use bytes::Bytes;
 use concur_core::{ApplyContext, ApplyStep, Change, Corrupt, ReplyNeeds, StateMachine, StoredState};
 use std::collections::BTreeMap;
@@ -68,16 +70,17 @@ struct VisibleState {
     image: Image,
     answers: Vec<Bytes>,
     digest: u64,
+    notation: Notation,
 }
 
 impl VisibleState {
     fn compare(&self, other: &Self) -> Result<(), String> {
         for (subject, own, others) in [("a reply", &self.replies, &other.replies), ("a query's answer", &self.answers, &other.answers)] {
             if let Some((own, other)) = own.iter().zip(others).find(|(own, other)| own != other) {
-                return Err(format!("{subject} is {other:?} instead of {own:?}"));
+                return Err(format!("{subject} is {} instead of {}", self.notation.reply(other), self.notation.reply(own)));
             }
         }
-        compare_images(&self.image, &other.image)?;
+        compare_images(&self.image, &other.image, self.notation)?;
         if self.digest == other.digest { Ok(()) } else { Err("the images are equal, but the digests differ".into()) }
     }
 }
@@ -129,6 +132,29 @@ impl<M: StateMachine> Rules<'_, M> {
         store_changes(&mut machine, &mut stored)
     }
 
+    /// Compares a typed machine's answers to made-up queries before and after a restart, to find a field that is not stored.
+    pub(super) fn check_unlisted_fields(&self, steps: &[Step], queries: &[Bytes]) -> Result<(), Violation> {
+        let machine = self.replay(steps);
+        let restarted = self.load(&read_image(&machine)?, None);
+        let restarted = restarted.map_err(|error| Violation::new("restart", format!("it rejects its own image: {}", error.what)))?;
+
+        for query in queries {
+            // A made-up query need not be valid.
+            let Some((before, after)) = ignore_panics(|| (machine.query(query), restarted.query(query))) else { continue };
+            if before != after {
+                let message = format!(
+                    "after a restart, the answer to the query {} is {} instead of {}. A field that `Machine::maps` does not list is not \
+                     stored: derive `MachineState`, which names that field",
+                    Notation::Typed.query(query),
+                    Notation::Typed.reply(&after),
+                    Notation::Typed.reply(&before),
+                );
+                return Err(Violation::new("restart", message));
+            }
+        }
+        Ok(())
+    }
+
     /// Swaps each pair of consecutive commands that claim not to conflict.
     pub(super) fn check_footprints(&self, steps: &[Step]) -> Result<(), Violation> {
         for (index, first) in steps.iter().enumerate() {
@@ -140,7 +166,8 @@ impl<M: StateMachine> Rules<'_, M> {
             let footprint = machine.footprint(first_body);
             for query in self.queries.iter().filter(|query| !machine.query_footprint(query).interferes(&footprint)) {
                 if machine.query(query) != self.replay(&steps[..=index]).query(query) {
-                    return Err(violation(&format!("the query {query:?}"), "the command changes its answer".into()));
+                    let query = Notation::of(&machine).query(query);
+                    return Err(violation(&format!("the query {query}"), "the command changes its answer".into()));
                 }
             }
             let Some((second, second_body)) = steps[index + 1..].iter().find_map(|step| Some((step, step.command()?))) else { continue };
@@ -196,7 +223,7 @@ impl<M: StateMachine> Rules<'_, M> {
     fn observe(&self, machine: &mut M, steps: &[&Step], is_client_waiting: bool) -> Result<VisibleState, Violation> {
         let replies = steps.iter().map(|step| step.apply(machine, is_client_waiting)).filter(|_| is_client_waiting).collect();
         let answers = self.queries.iter().map(|query| machine.query(query)).collect();
-        Ok(VisibleState { replies, image: read_image(machine)?, answers, digest: machine.digest() })
+        Ok(VisibleState { replies, image: read_image(machine)?, answers, digest: machine.digest(), notation: Notation::of(machine) })
     }
 }
 
@@ -222,14 +249,14 @@ fn store_changes(machine: &mut dyn StateMachine, stored: &mut Image) -> Result<(
             None => stored.remove(&key),
         };
     }
-    compare_images(&image, stored)
+    compare_images(&image, stored, Notation::of(machine))
         .map_err(|difference| Violation::new("changes", format!("on disk, {difference}. Report every written and every removed key")))
 }
 
-pub(super) fn compare_images(expected: &Image, actual: &Image) -> Result<(), String> {
+pub(super) fn compare_images(expected: &Image, actual: &Image, notation: Notation) -> Result<(), String> {
     let Some(key) = expected.keys().chain(actual.keys()).find(|key| expected.get(*key) != actual.get(*key)) else { return Ok(()) };
-    let describe = |image: &Image| image.get(key).map_or("absent".into(), |value| format!("{value:?}"));
-    Err(format!("the entry {key:?} is {} instead of {}", describe(actual), describe(expected)))
+    let describe = |image: &Image| image.get(key).map_or("absent".into(), |value| notation.stored_value(key, value));
+    Err(format!("the entry {} is {} instead of {}", notation.stored_key(key), describe(actual), describe(expected)))
 }
 
 #[derive(Debug)]

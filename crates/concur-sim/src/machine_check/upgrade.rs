@@ -1,14 +1,16 @@
 //! [`check_upgrade`] runs two releases of a typed machine as the members of one group.
 
+use super::notation::Notation;
 use super::rules::{Action, Rules, Step, apply_command, compare_images};
 use super::timeouts::Timeouts;
-use super::{MachineCheck, MachineFailure, check_rounds, check_sequences};
+use super::{MachineCheck, MachineFailure, check_rounds, check_sequences, make_up_queries};
 use crate::checkers::ledger::Violation;
-use crate::panic_guard::catch_panic;
+use crate::panic_guard::{catch_panic, ignore_panics};
 use bytes::Bytes;
 use concur_core::{Rng, StateMachine};
-use concur_typed::{Machine, Rejection, Typed, decode_reply, encode_command};
-use serde::de::IgnoredAny;
+use concur_typed::{Machine, Rejection, Typed, decode_reply, encode_command, reencode_reply};
+use serde::Serialize;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use std::fmt::Debug;
 
 const GATING_ADVICE: &str = "Keep the old effect while `Context::version` is lower than the new `VERSION`";
@@ -16,14 +18,15 @@ const GATING_ADVICE: &str = "Keep the old effect while `Context::version` is low
 /// Checks that members with the machine `New` can replace those with `Old` one at a time, and go back until the last is replaced.
 ///
 /// The closures generate the commands of old and of new clients. Both machines apply them at the old version, with waits for their
-/// timeouts, and load each other's snapshots. Then the new version becomes active, and `New` continues alone.
+/// timeouts, and load each other's snapshots. Then the new version becomes active, and `New` continues alone. The queries are made up
+/// from the old type, unless [`MachineCheck::queries`] has some.
 ///
 /// | rule | requirement |
 /// | --- | --- |
 /// | `version` | `VERSION` does not fall, and rises if the stored form changes |
 /// | `command` | both decode every command of the old version |
-/// | `reply` | they give the same replies, and the same answers to [`MachineCheck::queries`] |
-/// | `state` | they reach the same state, apart from new fields with their defaults |
+/// | `reply` | an old client sees the same replies and answers from both, and a new client can decode them. New fields need defaults |
+/// | `state` | they reach the same state, events and effects, apart from new fields with their defaults |
 /// | `snapshot` | each loads the other's state, and orders its keys in the same way |
 /// | `panic` | no method panics, before or after the activation |
 ///
@@ -59,7 +62,13 @@ impl MachineCheck {
         });
 
         let announcements = [announce_alone::<Old>(), announce_alone::<New>()];
-        let check = |steps: &[Step]| check_sequence::<Old, New>(steps, &self.queries, &announcements);
+        let queries = if self.queries.is_empty() {
+            let machine = ignore_panics(Typed::<Old>::default);
+            Queries::MadeUp(machine.map(|machine| make_up_queries(&machine)).unwrap_or_default())
+        } else {
+            Queries::Given(&self.queries)
+        };
+        let check = |steps: &[Step]| check_sequence::<Old, New>(steps, &queries, &announcements);
         check_sequences(&[Vec::new()], &check)?;
         check_sequences(&sequences, &check)?;
 
@@ -68,6 +77,13 @@ impl MachineCheck {
         let timeouts = old_timeouts.into_iter().chain(new_timeouts).min_by_key(|timeouts| timeouts.tick_ms_max);
         timeouts.map_or(Ok(()), |timeouts| check_rounds(&timeouts.generate_rounds(&sequences, &mut rng), &check).map(drop))
     }
+}
+
+/// The queries whose answers are compared.
+enum Queries<'a> {
+    Given(&'a [Bytes]),
+    /// They need not be valid, so they may panic.
+    MadeUp(Vec<Bytes>),
 }
 
 fn describe<M: Machine<Command: Debug>>(release: &str, command: &M::Command) -> (String, Bytes) {
@@ -81,7 +97,7 @@ fn announce_alone<M: Machine>() -> Bytes {
 
 fn check_sequence<Old: Machine, New: Machine>(
     steps: &[Step],
-    queries: &[Bytes],
+    queries: &Queries<'_>,
     [start, activation]: &[Bytes; 2],
 ) -> Result<(), Violation> {
     let mut old = Typed::<Old>::default();
@@ -99,11 +115,20 @@ fn check_sequence<Old: Machine, New: Machine>(
                 new.elapse(tick_ms);
             }
         } else {
-            compare_replies(&step.apply(&mut old, true), &step.apply(&mut new, true))?;
+            compare_replies::<Old, New>(&step.apply(&mut old, true), &step.apply(&mut new, true))?;
         }
         compare_states(&old, &new)?;
-        if let Some(query) = queries.iter().find(|query| old.query(query) != new.query(query)) {
-            return Err(Violation::new("reply", format!("the answer to the query {query:?} has changed. Add a new query instead")));
+        match queries {
+            Queries::Given(queries) => {
+                for query in *queries {
+                    compare_answers(&old, &new, query)?;
+                }
+            }
+            Queries::MadeUp(queries) => {
+                for query in queries {
+                    ignore_panics(|| compare_answers(&old, &new, query)).unwrap_or(Ok(()))?;
+                }
+            }
         }
     }
 
@@ -112,23 +137,66 @@ fn check_sequence<Old: Machine, New: Machine>(
     load_snapshot::<New>("new", &new).map(drop)
 }
 
-fn compare_replies(old: &Bytes, new: &Bytes) -> Result<(), Violation> {
-    let (rule, message) = match [old, new].map(|reply| decode_reply::<IgnoredAny>(reply).and_then(Result::err)) {
+fn compare_replies<Old: Machine, New: Machine>(old: &Bytes, new: &Bytes) -> Result<(), Violation> {
+    let (rule, message) = match [old, new].map(rejection_of) {
         [Some(Rejection::Malformed), _] => {
             ("command", "the old release cannot decode the last command. If it is new, return a new `VERSION` from `introduced_in`".into())
         }
         [_, Some(Rejection::Malformed)] => {
             ("command", "the new release cannot decode the last command. Keep its name, its fields and its `introduced_in`".into())
         }
-        _ if old != new => ("reply", format!("the new release replies {new:?} instead of {old:?}. {GATING_ADVICE}")),
-        _ => return Ok(()),
+        _ => match compare_responses::<Old::Reply, New::Reply>(old, new, GATING_ADVICE) {
+            Ok(()) => return Ok(()),
+            Err(difference) => ("reply", format!("the reply has changed: {difference}")),
+        },
     };
     Err(Violation::new(rule, message))
 }
 
+fn compare_answers<Old: Machine, New: Machine>(old: &Typed<Old>, new: &Typed<New>, query: &Bytes) -> Result<(), Violation> {
+    let old_answer = old.query(query);
+    let new_answer = new.query(query);
+    let is_new_query = rejection_of(&old_answer) == Some(Rejection::Malformed);
+    if is_new_query {
+        return Ok(());
+    }
+
+    compare_responses::<Old::Answer, New::Answer>(&old_answer, &new_answer, "Add a new query instead").map_err(|difference| {
+        Violation::new("reply", format!("the answer to the query {} has changed: {difference}", Notation::Typed.query(query)))
+    })
+}
+
+/// Checks that the clients of both releases can use the responses of both. `advice` is for a response with another meaning.
+fn compare_responses<Old, New>(old: &Bytes, new: &Bytes, advice: &str) -> Result<(), String>
+where
+    Old: Serialize + DeserializeOwned,
+    New: Serialize + DeserializeOwned,
+{
+    if old == new {
+        return Ok(());
+    }
+    let difference = format!("the new release gives {} instead of {}", Notation::Typed.reply(new), Notation::Typed.reply(old));
+
+    let old_clients_view =
+        reencode_reply::<Old>(new).map_err(|error| format!("{difference}, and an old client cannot decode that ({error}). {advice}"))?;
+    if reencode_reply::<Old>(old) != Ok(old_clients_view) {
+        return Err(format!("{difference}. {advice}"));
+    }
+
+    match reencode_reply::<New>(old) {
+        Ok(_) => Ok(()),
+        Err(error) => Err(format!("{difference}, and a new client cannot decode the old form ({error}). Add `#[serde(default)]`")),
+    }
+}
+
+fn rejection_of(response: &Bytes) -> Option<Rejection> {
+    decode_reply::<IgnoredAny>(response).and_then(Result::err)
+}
+
 fn compare_states<Old: Machine, New: Machine>(old: &Typed<Old>, new: &Typed<New>) -> Result<(), Violation> {
-    let compare =
-        |expected: &dyn StateMachine, actual: &dyn StateMachine| compare_images(&expected.image().collect(), &actual.image().collect());
+    let compare = |expected: &dyn StateMachine, actual: &dyn StateMachine| {
+        compare_images(&expected.image().collect(), &actual.image().collect(), Notation::Typed)
+    };
     let (upgraded, downgraded) = (load_snapshot::<New>("new", old)?, load_snapshot::<Old>("old", new)?);
     let result = compare(&upgraded, new).and_then(|()| compare(old, &downgraded));
     result.map_err(|difference| Violation::new("state", format!("in the new release, {difference}. {GATING_ADVICE}")))?;

@@ -29,6 +29,7 @@ mod latency;
 mod load;
 mod locks;
 mod machine_check;
+mod machine_evolution;
 mod namespaces;
 mod overload;
 mod published_results;
