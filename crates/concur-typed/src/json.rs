@@ -39,7 +39,15 @@ pub struct JsonRoutes<M> {
 #[derive(Serialize, Deserialize)]
 struct EventsRequest {
     name: String,
-    cursor: Option<Cursor>,
+    cursor: Option<JsonCursor>,
+}
+
+/// A page's cursor is text, because JavaScript would round its numbers. A machine's own answers have the fields.
+#[derive(Serialize, Deserialize)]
+#[serde(untagged, expecting = "expected the cursor of an earlier response")]
+enum JsonCursor {
+    Text(String),
+    Fields(Cursor),
 }
 
 impl<M: Machine> JsonRoutes<M> {
@@ -71,6 +79,7 @@ impl<M: Machine> JsonRoutes<M> {
         contain_faults(|| {
             let EventsRequest { name, cursor } = parse_request(json)?;
             self.event_translator(&name)?;
+            let cursor = cursor.map(JsonCursor::into_cursor).transpose()?;
             Ok(CollectionQuery::Events(name, cursor).to_query())
         })
     }
@@ -98,7 +107,7 @@ impl<M: Machine> JsonRoutes<M> {
                 }
                 cursor.sequence += 1;
             }
-            Ok(format!(r#"{{"events":[{}],"cursor":{}}}"#, texts.join(","), to_json(&cursor)?))
+            Ok(format!(r#"{{"events":[{}],"cursor":{}}}"#, texts.join(","), to_json(&JsonCursor::text_of(cursor))?))
         })
     }
 
@@ -124,6 +133,24 @@ impl<M> Clone for JsonRoutes<M> {
 impl<M> std::fmt::Debug for JsonRoutes<M> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("JsonRoutes").field("events", &self.events.keys()).finish()
+    }
+}
+
+impl JsonCursor {
+    fn text_of(Cursor { group, history, sequence }: Cursor) -> Self {
+        Self::Text(format!("{group}.{history}.{sequence}"))
+    }
+
+    fn into_cursor(self) -> Result<Cursor, String> {
+        let text = match self {
+            Self::Text(text) => text,
+            Self::Fields(cursor) => return Ok(cursor),
+        };
+        let numbers = Vec::from_iter(text.splitn(3, '.').map(|number| number.parse().ok()));
+        match numbers[..] {
+            [Some(group), Some(history), Some(sequence)] => Ok(Cursor { group, history, sequence }),
+            _ => Err("the cursor is damaged: send it back unmodified".into()),
+        }
     }
 }
 

@@ -136,7 +136,11 @@ async fn repeated_command_of_a_session_is_applied_once() {
 
     let page = service.call("events", &json!({"name": "amounts", "cursor": start["cursor"]}).to_string());
     assert_eq!(page["events"], json!([2, 2]));
-    assert_eq!(page["cursor"]["sequence"], 2);
+
+    let numbers = Vec::from_iter(page["cursor"].as_str().unwrap().split('.').map(|number| number.parse::<u64>().unwrap()));
+    assert_eq!(numbers[2], 2);
+    let cursor_of_an_answer = json!({"group": numbers[0], "history": numbers[1], "sequence": 1});
+    assert_eq!(service.call("events", &json!({"name": "amounts", "cursor": cursor_of_an_answer}).to_string())["events"], json!([2]));
 
     let (status, error) = service.post("machine/till/execute?session=1&number=1", "", ADD_TWO);
     assert_eq!(status, 409, "an unknown session: {error}");
@@ -157,6 +161,7 @@ async fn bad_request_is_refused_with_its_reason() {
         ("till/execute", r#""Subtract""#, "unknown variant `Subtract`"),
         ("till/execute", r#"{"Add":{"amount":2,"currency":"EUR"}}"#, "ignore the field \"currency\""),
         ("till/execute", too_deep.as_str(), "60 levels"),
+        ("till/events", r#"{"name":"amounts","cursor":"1.2"}"#, "damaged"),
         ("till/events", r#"{"name":"secrets"}"#, "but not \"secrets\""),
     ] {
         service.assert_refused(path, "", body, reason);
