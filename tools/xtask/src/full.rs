@@ -73,7 +73,11 @@ pub(crate) const PARTS: &[Check] = &[
         .needs(&["tools", "shipped"])
         .reads(&[PROGRAM, SDK, Code(&["tests/keyspaces", "tests/transactions"])])
         .counts("MiB in each of 64 shards", 64, 1),
-    Check::new("embedding", Waits(1), run_scheduler_tests).needs(&["shipped"]).reads(&[PROGRAM, Code(&["examples", "tests/drill"])]),
+    Check::new("embedding", Waits(1), run_scheduler_tests).needs(&["shipped"]).reads(&[
+        PROGRAM,
+        Code(&["examples", "tests/drill"]),
+        Files(&["docs/build/embedding.md"]),
+    ]),
     Check::new("git-dependency", Computes, |_| git_dependency::check()).reads(&[ALL_FILES]),
     Check::new("findings", Waits(1), |_| system_tests("findings:: --ignored")?.env("PROMTOOL", tools::promtool()?).run())
         .needs(&["shipped"])
@@ -304,7 +308,10 @@ fn run_partition_tests(options: &Options) -> Result<()> {
 
 fn run_scheduler_tests(_: &Options) -> Result<()> {
     builds::tests("concur-example-scheduler", "replication", "--ignored")?.run()?;
-    command_line("python3 tests/drill/scheduler.py").arg(shipped_program()).run()
+    command_line("python3 tests/drill/scheduler.py").arg(shipped_program()).run()?;
+
+    tools::require(&["curl", "jq"])?;
+    command_line("python3 tests/drill/scheduler_guide.py").arg(shipped_program()).run()
 }
 
 fn run_drill(options: &Options) -> Result<()> {

@@ -71,7 +71,7 @@ fn guide_quotes_the_scheduler() {
     ));
 
     let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/build/embedding.md")).unwrap();
-    let (guide, _) = page.split_once("### Run three processes").unwrap();
+    let (guide, _) = page.split_once("### Run five processes").unwrap();
     for block in guide.split("```rust,ignore\n").skip(1) {
         let (quotation, _) = block.split_once("```").unwrap();
         assert!(example.contains(&unindent(quotation)), "the example lacks:\n{quotation}");
