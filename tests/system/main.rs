@@ -10,6 +10,7 @@ mod advice;
 mod auth_commands;
 mod bench;
 mod bench_regions;
+mod bundles;
 mod client_commands;
 mod console;
 mod crashes;

@@ -96,6 +96,17 @@ impl From<admin::Error> for Failure {
     }
 }
 
+impl From<concur_deploy::Error> for Failure {
+    fn from(error: concur_deploy::Error) -> Self {
+        let status = match error.kind() {
+            concur_deploy::ErrorKind::InvalidInput => ExitStatus::InvalidInput,
+            concur_deploy::ErrorKind::Unreachable => ExitStatus::Unreachable,
+            _ => ExitStatus::Failure,
+        };
+        Self::new(status, error.to_string())
+    }
+}
+
 /// Converts the exit code of a component that prints its own messages.
 pub(crate) fn from_exit_code(code: i32) -> CliResult {
     match u8::try_from(code) {

@@ -8,6 +8,8 @@ pub(crate) const GROUPS: &[(&str, &[(&str, &str)])] = &[
         "Run a cluster",
         &[
             ("demo", "Run a local cluster, and see it survive a failure"),
+            ("init", "Write the files of a new, protected cluster"),
+            ("bundle", "Write a node's bundle, and install it on its machine"),
             ("serve", "Run a node"),
             ("zookeeper", "Run a node from ZooKeeper's zoo.cfg"),
             ("config", "Validate or export a configuration file, and list the settings"),

@@ -236,8 +236,14 @@ impl LabArgs {
 
         if !result.commands.is_empty() {
             let file = quote(self.dir.join(apply_file_name).as_os_str());
-            text +=
-                &format!("To deploy it, or to change a running cluster, check the nodes in {file}. Then review the plan, and apply it:\n");
+            match host_placeholders(&result.cluster_toml).filter(|_| apply_file_name == "cluster.toml") {
+                Some(hosts) => {
+                    text += &format!("To deploy it, name your machines:\n  $ concur init {file} --out prod --hosts {hosts}\n");
+                    text += "To change a running cluster";
+                }
+                None => text += "To deploy it, or to change a running cluster",
+            }
+            text += &format!(", check the nodes in {file}. Then review the plan, and apply it:\n");
             text += &format!("  $ concur diff {file}\n  $ concur apply {file}\n");
             for note in result.cluster_notes.iter().filter(|_| apply_file_name == "cluster.toml") {
                 text += &format!("  note: {note}\n");
@@ -250,6 +256,21 @@ impl LabArgs {
             text + "To make the same changes step by step, use the commands in the report, or pass --commands.\n"
         }
     }
+}
+
+/// The `--hosts` of `concur init` for a node list, unless it has real machines already.
+fn host_placeholders(cluster_toml: &str) -> Option<String> {
+    let members = concur::System::from_toml(cluster_toml).ok()?.addressed_members();
+    if !members.iter().all(|member| concur_tls::is_loopback(&member.peer)) {
+        return None;
+    }
+
+    let mut entries = Vec::new();
+    for (index, member) in members.iter().enumerate() {
+        let key = if member.region.is_empty() { &member.name } else { &member.region };
+        entries.push(format!("{}=HOST{}", quote(key.as_ref()), index + 1));
+    }
+    Some(entries.join(","))
 }
 
 impl VizArgs {

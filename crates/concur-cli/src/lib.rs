@@ -15,6 +15,7 @@ mod auth;
 mod backup_files;
 mod backup_storage;
 mod bench;
+mod bundle;
 mod check;
 mod cluster;
 mod config;
@@ -33,6 +34,7 @@ mod export;
 mod flag_sources;
 mod help;
 mod import;
+mod init;
 mod insight;
 mod keyspace_copy;
 mod keyspace_tables;
@@ -97,6 +99,9 @@ Exit codes: 0 ok, 1 failure, 2 unreachable or outcome unknown, 3 invalid input,
 enum Command {
     Demo(demo::DemoArgs),
     Serve(Box<serve::ServeArgs>),
+    Init(init::InitArgs),
+    #[command(subcommand)]
+    Bundle(bundle::BundleCommand),
     Zookeeper(zookeeper::ZookeeperArgs),
     Explain(config::ExplainArgs),
     Get(kv::GetArgs),
@@ -180,6 +185,8 @@ impl Command {
         match self {
             Self::Demo(command) => command.run(),
             Self::Serve(command) => logs::validate_filter().and_then(|()| command.run()),
+            Self::Init(command) => command.run(),
+            Self::Bundle(command) => command.run(),
             Self::Zookeeper(command) => command.run(),
             Self::Explain(command) => command.run(),
             Self::Get(command) => command.run(),

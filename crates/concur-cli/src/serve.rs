@@ -1,6 +1,7 @@
-//! `concur serve`: runs one node, configured by a list of nodes, a configuration file or etcd-style flags.
+//! `concur serve`: runs one node, configured by a bundle, a list of nodes, a configuration file or etcd-style flags.
 
 mod addresses;
+mod bundle;
 mod config_watch;
 mod consensus;
 mod frontend;
@@ -19,6 +20,7 @@ use addresses::parse_address;
 use clap::{Args, ValueEnum};
 use concur::{AuthOptions, DecisionMaking, Document, Member, NodeError, Retention, RunError, ServeOptions, System, parse_duration};
 use concur_core::parse_go_duration;
+use concur_deploy::InstalledBundle;
 use shutdown::shutdown_signal;
 use std::ffi::OsStr;
 use std::io::Read;
@@ -32,12 +34,15 @@ pub(crate) use transport::TransportArg;
 
 /// Run a cluster node
 ///
-/// Describe the cluster with --nodes, a configuration file or etcd-style flags. Without --name, a file whose members all have loopback
-/// addresses runs every member in this process. Logs go to standard error; set CONCUR_LOG to filter them.
+/// Describe the cluster with --bundle, --nodes, a configuration file or etcd-style flags. Without --name, a file whose members all have
+/// loopback addresses runs every member in this process. Logs go to standard error; set CONCUR_LOG to filter them.
 #[derive(Debug, Args)]
 pub(crate) struct ServeArgs {
     #[command(flatten)]
     node_list: nodes::NodeListArgs,
+    /// Directory of an installed bundle, which has the node's name, configuration, certificates and data; see `concur bundle install`
+    #[arg(long, env = "CONCUR_BUNDLE", value_name = "DIRECTORY", conflicts_with_all = bundle::CONFLICTING_FLAGS)]
+    bundle: Option<PathBuf>,
     /// Configuration file (TOML)
     #[arg(long, env = "CONCUR_CONFIG", value_name = "FILE", conflicts_with_all = ["initial_cluster", "initial_advertise_peer_urls"])]
     config: Option<PathBuf>,
@@ -94,8 +99,9 @@ pub(crate) struct ServeArgs {
     /// Whether automatic compaction retains a period of time or a number of revisions
     #[arg(long, env = "CONCUR_AUTO_COMPACTION_MODE", value_enum, default_value = "periodic", value_name = "MODE")]
     auto_compaction_mode: CompactionMode,
-    /// Automatic compaction retention: a duration (hours if it has no unit) or a number of revisions; 0 disables it
+    /// Automatic compaction retention: a duration (hours if it has no unit) or a number of revisions; 0 disables it. With --bundle, the default is 1h
     #[arg(long, env = "CONCUR_AUTO_COMPACTION_RETENTION", default_value = "0", value_name = "TIME|COUNT")]
+    #[arg(default_value_if("bundle", clap::builder::ArgPredicate::IsPresent, "1h"))]
     auto_compaction_retention: String,
     /// Auth token type: `simple`, or `jwt,sign-method=RS256,pub-key=FILE,priv-key=FILE,ttl=5m`
     #[arg(long, env = "CONCUR_AUTH_TOKEN", hide_env_values = true, default_value = "simple", value_name = "KIND,…")]
@@ -156,6 +162,7 @@ pub(crate) enum LogFormat {
 impl ServeArgs {
     pub(crate) fn run(self) -> CliResult {
         init_logging(self.log_format);
+        let bundle = self.prepare_bundle()?;
         let (system, name, options) = self.resolve()?;
         let Some(name) = name else {
             if system.node_list {
@@ -169,14 +176,17 @@ impl ServeArgs {
         }
         self.watch_config_file();
         notify_systemd("STATUS=Opening its data, or waiting for a quorum; `concur status` says which nodes are missing");
-        run_node(&NodeSpec { system, name, options }).map_err(run_failure)
+        run_node_with(&NodeSpec { system, name, options }, bundle).map_err(run_failure)
     }
 
     /// Combines the flags with the file. There is no name if this process runs all members.
     fn resolve(&self) -> CliResult<(System, Option<String>, ServeOptions)> {
         let mut options = self.serve_options()?;
-        let (system, name) =
-            if self.node_list.has_nodes() { self.resolve_node_list(&mut options)? } else { self.resolve_system(&mut options)? };
+        let (system, name) = match &self.bundle {
+            Some(directory) => self.resolve_bundle(directory, &mut options)?,
+            None if self.node_list.has_nodes() => self.resolve_node_list(&mut options)?,
+            None => self.resolve_system(&mut options)?,
+        };
         if let Some(name) = &name {
             self.check_node_flags(&system, name, &options)?;
         }
@@ -365,6 +375,11 @@ pub(crate) struct NodeSpec {
 
 /// Runs a node until it receives a shutdown signal, and reports readiness to the log and to systemd.
 pub(crate) fn run_node(spec: &NodeSpec) -> Result<(), RunError> {
+    run_node_with(spec, None)
+}
+
+/// Like [`run_node`], for a node that may have a bundle.
+fn run_node_with(spec: &NodeSpec, bundle: Option<InstalledBundle>) -> Result<(), RunError> {
     process::raise_open_file_limit();
     process::configure_allocators();
     let NodeSpec { system, name, options } = spec;
@@ -376,6 +391,9 @@ pub(crate) fn run_node(spec: &NodeSpec) -> Result<(), RunError> {
         "starting"
     );
     let on_ready = move || {
+        if let Some(bundle) = &bundle {
+            bundle::remove_used_password(bundle);
+        }
         tracing::info!("ready to serve client requests");
         notify_systemd("READY=1");
         notify_systemd("STATUS=");

@@ -31,6 +31,18 @@ pub(crate) fn replace(path: &Path, bytes: &[u8], mode: u32) -> Result<(), Error>
     sync_parent(path)
 }
 
+/// Creates or replaces a private file. If root writes it, it belongs to `uid` before it has its name, so that user can always read it.
+pub(crate) fn replace_for_user(path: &Path, bytes: &[u8], uid: u32) -> Result<(), Error> {
+    let file = stage(path, bytes, PRIVATE)?;
+    if rustix::process::geteuid().is_root() {
+        let result = std::os::unix::fs::fchown(file.as_file(), Some(uid), None).and_then(|()| file.as_file().sync_all());
+        result.map_err(|error| Error::io("change the owner of", path, error))?;
+    }
+
+    file.persist(path).map_err(|failure| Error::io("write", path, failure.error))?;
+    sync_parent(path)
+}
+
 /// Removes a file, if it exists.
 pub(crate) fn remove(path: &Path) -> Result<(), Error> {
     match std::fs::remove_file(path) {

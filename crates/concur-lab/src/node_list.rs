@@ -24,6 +24,7 @@ const DATA_DIR: &str = "concur-cluster-data";
 const FILE_HEADER: &str = "\
 # Written by `concur lab`: the recommendation as a node list. `concur config validate` checks this file, and `concur lab` reads it again.
 #
+# `concur init cluster.toml --hosts REGION=HOST,…` turns it into a protected cluster. To deploy it by hand instead:
 #  1. Set each member's `peer` and `client` to its machine's addresses, such as \"https://10.0.1.5:2380\". For a cluster that already
 #     runs, use its nodes' names too, or give the lab its file instead.
 #  2. Name certificates under [security.peer] and [security.client]. On a trusted network, `insecure = true` under [security] allows

@@ -13,7 +13,7 @@ impl ServeArgs {
     /// Watches the file on a new thread, until the process ends.
     pub(super) fn watch_config_file(self) {
         // A pipe or standard input can be read only once.
-        let Some(file) = self.config.clone().filter(|file| file.is_file()) else { return };
+        let Some(file) = self.config_file().filter(|file| file.is_file()) else { return };
         let mut checked_text = text_file::read(&file).ok();
 
         std::thread::spawn(move || {

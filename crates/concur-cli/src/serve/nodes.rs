@@ -40,7 +40,7 @@ impl NodeListArgs {
         !self.nodes.is_empty()
     }
 
-    fn to_list(&self, system: &System) -> CliResult<NodeList> {
+    pub(super) fn to_list(&self, system: &System) -> CliResult<NodeList> {
         let nodes = NodeList::parse_nodes(&self.nodes, &system.security.peer);
         Ok(NodeList {
             nodes: nodes.map_err(|error| Failure::new(ExitStatus::UsageError, error.to_string()))?,
@@ -112,7 +112,7 @@ impl ServeArgs {
 }
 
 /// `source` is the flag that gave the list.
-fn list_failure(source: &str, error: RunError) -> Failure {
+pub(super) fn list_failure(source: &str, error: RunError) -> Failure {
     match error {
         RunError::NoSuchMember { name, members } => Failure::new(
             ExitStatus::UsageError,
