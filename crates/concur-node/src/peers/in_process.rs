@@ -1,10 +1,12 @@
 //! An in-process transport, which connects members without sockets.
 
-use super::peer_info::{GroupListing, INBOX_MAX, LocalIdentity, Peer, PeerEvent, PeerInfo, PeerVerdicts, lock, stale_disk_message};
+use super::peer_info::{
+    GroupListing, INBOX_MAX, LocalIdentity, MembershipReport, Peer, PeerEvent, PeerInfo, PeerVerdicts, lock, stale_disk_message,
+};
 use super::{Links, Peers};
 use bytes::Bytes;
-use concur_core::Health;
-use concur_peers::{DiskRecord, FEATURE_LEVEL};
+use concur_core::{GroupId, Health};
+use concur_peers::{Configuration, DiskRecord, FEATURE_LEVEL};
 use concur_replica::PeerIdentity;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -25,12 +27,14 @@ struct InProcessNetwork {
     disk_records: BTreeMap<u64, DiskRecord>,
     /// What each member in `inboxes` would say in a handshake.
     hellos: BTreeMap<u64, PeerInfo>,
+    /// The groups that each member in `inboxes` runs.
+    listings: BTreeMap<u64, Vec<GroupListing>>,
 }
 
 impl InProcessTransport {
     /// Adds a member, or returns why its disk is rejected.
     fn join(&self, identity: &LocalIdentity, inbox: mpsc::Sender<PeerEvent>) -> Result<(), String> {
-        let InProcessNetwork { inboxes, disk_records, hellos } = &mut *lock(&self.network);
+        let InProcessNetwork { inboxes, disk_records, hellos, .. } = &mut *lock(&self.network);
         let disk_record = disk_records.entry(identity.node_id).or_default();
         disk_record.verify(&identity.disk).map_err(|reason| stale_disk_message(&identity.name, reason))?;
         disk_record.record_boot(&identity.disk);
@@ -56,11 +60,28 @@ impl InProcessTransport {
     }
 
     fn leave(&self, node_id: u64) {
-        let InProcessNetwork { inboxes, .. } = &mut *lock(&self.network);
+        let InProcessNetwork { inboxes, listings, .. } = &mut *lock(&self.network);
         inboxes.remove(&node_id);
+        listings.remove(&node_id);
         for inbox in inboxes.values() {
             let _ = inbox.try_send(PeerEvent::Health(node_id, Health::Down));
         }
+    }
+
+    /// Sends a member the newest configuration of each group that lists it.
+    fn report_membership(&self, node_id: u64, link_cluster_id: u64) {
+        let InProcessNetwork { inboxes, hellos, listings, .. } = &*lock(&self.network);
+        let (Some(inbox), Some(hello)) = (inboxes.get(&node_id), hellos.get(&node_id)) else { return };
+
+        let mut newest: BTreeMap<GroupId, Configuration> = BTreeMap::new();
+        for GroupListing { id, configuration, .. } in listings.values().flatten() {
+            let is_newer = newest.get(id).is_none_or(|known| known.epoch < configuration.epoch);
+            if is_newer && configuration.member_by_name(&hello.name).is_some() {
+                newest.insert(*id, Configuration::clone(configuration));
+            }
+        }
+        let report = MembershipReport { link_cluster_id, configurations: newest.into_iter().collect() };
+        let _ = inbox.try_send(PeerEvent::MembershipReport(report));
     }
 
     fn record_durable(&self, node_id: u64, durable_position: u64) {
@@ -82,6 +103,7 @@ impl InProcessTransport {
 #[derive(Debug)]
 struct InProcessLinks {
     node_id: u64,
+    link_cluster_id: u64,
     transport: InProcessTransport,
     /// The queued frames for each peer.
     frames: BTreeMap<u64, Vec<Bytes>>,
@@ -94,7 +116,13 @@ impl Peers {
         let (sender, inbox) = mpsc::channel(INBOX_MAX * 16);
         let mut peer_verdicts = PeerVerdicts::default();
         let join_result = transport.join(&identity, sender);
-        let links = InProcessLinks { node_id: identity.node_id, transport, frames: BTreeMap::new(), has_joined: join_result.is_ok() };
+        let links = InProcessLinks {
+            node_id: identity.node_id,
+            link_cluster_id: identity.link_cluster_id,
+            transport,
+            frames: BTreeMap::new(),
+            has_joined: join_result.is_ok(),
+        };
         if let Err(reason) = join_result {
             tracing::error!("this node's disk was rejected: {reason}");
             peer_verdicts.stale_disk_reason = Some(reason);
@@ -104,7 +132,10 @@ impl Peers {
 }
 
 impl Links for InProcessLinks {
-    fn set_peers(&mut self, peers: BTreeMap<u64, Peer>, _: Vec<GroupListing>) -> Vec<u64> {
+    fn set_peers(&mut self, peers: BTreeMap<u64, Peer>, groups: Vec<GroupListing>) -> Vec<u64> {
+        if self.has_joined {
+            lock(&self.transport.network).listings.insert(self.node_id, groups);
+        }
         self.frames.retain(|node, _| peers.contains_key(node));
         for node in peers.into_keys() {
             self.frames.entry(node).or_default();
@@ -129,7 +160,10 @@ impl Links for InProcessLinks {
         self.transport.record_durable(self.node_id, durable_position);
     }
 
-    fn query_membership(&self, _: String) {}
+    /// The members of one process need no addresses, so all of them answer.
+    fn query_membership(&self, _: String) {
+        self.transport.report_membership(self.node_id, self.link_cluster_id);
+    }
 
     fn close(&mut self) {
         if std::mem::take(&mut self.has_joined) {

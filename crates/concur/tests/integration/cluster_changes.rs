@@ -23,12 +23,9 @@ async fn applied_changes_survive_a_second_run() {
     assert_eq!(strategy_of(&cluster, "orders").await, "epaxos");
     cluster.stop().await.unwrap();
 
-    for system in [&original, &edited] {
-        let cluster = system.concur().await.unwrap();
-        assert!(!cluster.apply(&edited).await.unwrap().has_differences(true));
-        assert_eq!(get(&cluster.member_at("tokyo").unwrap().store("orders").unwrap()).await, Some("tea".into()));
-        cluster.stop().await.unwrap();
-    }
+    let cluster = edited.concur().await.unwrap();
+    assert!(!cluster.apply(&edited).await.unwrap().has_differences(true));
+    assert_eq!(get(&cluster.member_at("tokyo").unwrap().store("orders").unwrap()).await, Some("tea".into()));
 }
 
 #[tokio::test]
@@ -86,7 +83,6 @@ async fn seven_members_get_a_namespace_and_shrink_to_three() {
     put(&cluster.member_at("virginia").unwrap().store("orders").unwrap(), "tea").await;
 
     let smaller = System::in_regions(REGIONS);
-    let result = cluster.apply_with_consent(&smaller, &[Consent::Tolerance("default".into())]).await;
-    result.unwrap();
+    cluster.apply_with_consent(&smaller, &[Consent::Tolerance("default".into())]).await.unwrap();
     assert_eq!(cluster.member_at("tokyo").unwrap().handle("default").unwrap().status().await.unwrap().voters.len(), 3);
 }

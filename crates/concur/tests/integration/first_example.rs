@@ -49,7 +49,7 @@ async fn printed_error(system: &System) -> String {
 }
 
 #[test]
-fn readme_shows_the_table_that_the_example_prints() {
+fn manual_shows_the_table_that_the_example_prints() {
     let table = System::in_regions(REGIONS).compare(STRATEGIES).unwrap().to_string();
     assert!(include_str!("../../../../docs/build/embedding.md").contains(&table), "the guide lacks:\n{table}");
 
