@@ -71,8 +71,32 @@ def check_renewal(hosts: list[SystemdHost]) -> None:
 
 def check_ca_rotation(hosts: list[SystemdHost]) -> None:
     run("cp prod/ca.pem old-ca.pem")
+    rotate = find_block("operate/tls.md", "concur cert rotate-ca prod\n").strip()
+    confirmed = f"{rotate} --applications-trust-both"
+
+    def advance(command: str) -> list[str]:
+        """Runs one phase, and returns the installations that it prints."""
+        installations = re.findall(r"ssh root@.*", run(command))
+        assert len(installations) == len(hosts), installations
+        return installations
+
+    def assert_stopped_by(host: SystemdHost) -> None:
+        refusal = attempt(confirmed)
+        assert refusal.returncode == 1 and host.name in refusal.stderr, refusal
+
+    *others, last = advance(rotate)
+    run("\n".join(others))
+    assert_stopped_by(hosts[2])
+    run(last)
+    hosts[1].run("systemctl stop concur")
+    assert_stopped_by(hosts[1])
+    hosts[1].run("systemctl start concur")
+    wait_until_healthy(hosts)
+
     with expect_no_restart(hosts):
-        type_block("operate/tls.md", "concur cert rotate-ca")
+        run("\n".join(advance(confirmed)))
+        run("\n".join(advance(rotate)))
+        assert "ssh" not in run(rotate), "the fourth run has not ended the rotation"
 
     old_ca = (WORK_DIR / "old-ca.pem").read_text().strip()
     for host in hosts:
