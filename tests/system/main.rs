@@ -12,6 +12,7 @@ mod bench;
 mod bench_regions;
 mod bundles;
 mod client_commands;
+mod client_profiles;
 mod console;
 mod crashes;
 mod cut_off_endpoint;

@@ -61,6 +61,10 @@ pub struct LoadArgs {
     #[arg(default_value_if("zookeeper", "true", "127.0.0.1:2181"))]
     #[arg(long, env = "CONCUR_BENCH_ENDPOINTS", value_delimiter = ',', default_value = "127.0.0.1:2379", value_name = "HOST:PORT,…")]
     pub endpoints: Vec<Endpoint>,
+    /// File with a cluster's endpoints, CA and login. It implies --native, which alone has TLS and logins. CONCUR_CLIENT_PROFILE does not
+    /// apply.
+    #[arg(long, env = "CONCUR_BENCH_CLIENT_PROFILE", conflicts_with_all = ["zookeeper", "connections", "endpoints"], value_name = "FILE")]
+    pub client_profile: Option<PathBuf>,
     /// The clients' region, under which `concur advise` counts their requests [default: their member's]
     #[arg(long, env = "CONCUR_CLIENT_REGION", value_parser = parse_region, value_name = "REGION")]
     pub client_region: Option<String>,

@@ -350,6 +350,7 @@ fn build_plan(args: &CompareArgs, system: &SystemUnderTest, cluster: &Cluster, c
         endpoints,
         protocol: if is_native { ClientProtocol::Native } else { ClientProtocol::Etcd },
         client_region: None,
+        profile_options: None,
         client_count: case.clients,
         connection_count: if is_native { 1 } else { case.clients.min(CONNECTIONS_MAX) },
         thread_count: 1,

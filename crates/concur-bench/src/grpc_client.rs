@@ -62,7 +62,7 @@ impl FromStr for Endpoint {
 
     fn from_str(text: &str) -> Result<Endpoint, String> {
         if text.starts_with("https://") {
-            return Err(format!("`{text}` requires TLS, which the load generator does not support; use an http:// endpoint"));
+            return Err(format!("`{text}` requires TLS, which needs --client-profile; or use an http:// endpoint"));
         }
         let address = text.strip_prefix("http://").unwrap_or(text).trim_end_matches('/');
         let authority = Authority::from_str(address).map_err(|error| format!("`{text}` is not host:port: {error}"))?;

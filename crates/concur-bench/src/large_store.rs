@@ -146,6 +146,7 @@ fn read_random_keys(args: &LargeArgs, cluster: &Cluster) -> StepResult {
         endpoints: cluster.endpoints(),
         protocol: ClientProtocol::Etcd,
         client_region: None,
+        profile_options: None,
         client_count: READER_COUNT,
         connection_count: CONNECTIONS_MAX,
         thread_count: 1,

@@ -212,14 +212,23 @@ fn build_plan(args: &LoadArgs) -> Result<load::LoadPlan, BenchError> {
     };
     let (protocol, connections) = if args.zookeeper {
         (ClientProtocol::ZooKeeper, args.clients)
-    } else if args.native {
+    } else if args.native || args.client_profile.is_some() {
         (ClientProtocol::Native, args.threads)
     } else {
         (ClientProtocol::Etcd, args.connections.unwrap_or(CONNECTIONS_PER_ENDPOINT * args.endpoints.len()))
     };
+    let profile_options = args.client_profile.as_deref().map(load_profile).transpose()?;
+    let endpoints = match &profile_options {
+        Some(options) => {
+            let parsed = options.endpoints.iter().map(|endpoint| concur_tls::host_port(endpoint).parse());
+            parsed.collect::<Result<_, _>>().map_err(BenchError::InvalidArgument)?
+        }
+        None => args.endpoints.clone(),
+    };
     Ok(load::LoadPlan {
         protocol,
-        endpoints: args.endpoints.clone(),
+        endpoints,
+        profile_options,
         client_region: args.client_region.clone(),
         client_count: args.clients,
         connection_count: connections.min(args.clients),
@@ -238,6 +247,11 @@ fn build_plan(args: &LoadArgs) -> Result<load::LoadPlan, BenchError> {
         populate_keys: (args.zookeeper || args.workload.has_reads()) && !args.no_fill,
         show_progress: true,
     })
+}
+
+fn load_profile(path: &std::path::Path) -> Result<concur_client::Options, BenchError> {
+    let options = concur_client::Profile::load(path).and_then(|profile| profile.options());
+    options.map_err(|error| BenchError::InvalidArgument(error.to_string()))
 }
 
 /// Refuses the flags that have no meaning in the chosen protocol.

@@ -45,6 +45,8 @@ pub(crate) enum StopCondition {
 pub(crate) struct LoadPlan {
     pub(crate) protocol: ClientProtocol,
     pub(crate) endpoints: Vec<Endpoint>,
+    /// The native client's options, if a client profile gives them.
+    pub(crate) profile_options: Option<concur_client::Options>,
     pub(crate) client_region: Option<String>,
     pub(crate) client_count: usize,
     pub(crate) connection_count: usize,
@@ -72,6 +74,7 @@ impl LoadPlan {
         Connector {
             protocol: self.protocol,
             endpoints: &self.endpoints,
+            profile_options: self.profile_options.as_ref(),
             client_region: self.client_region.as_deref(),
             connection_count: self.connection_count,
             timeout: self.timeout,

@@ -38,6 +38,7 @@ pub(crate) enum ClientProtocol {
 pub(crate) struct Connector<'a> {
     pub(crate) protocol: ClientProtocol,
     pub(crate) endpoints: &'a [Endpoint],
+    pub(crate) profile_options: Option<&'a Options>,
     pub(crate) client_region: Option<&'a str>,
     /// The number of connections that etcd clients share.
     pub(crate) connection_count: usize,
@@ -144,12 +145,15 @@ impl Connector<'_> {
 
     /// Opens the native client, and checks that the servers answer it.
     async fn open_store(self) -> Result<Store, BenchError> {
-        for endpoint in self.endpoints {
+        // A profile lists all nodes, of which some may be down.
+        let required_endpoints = if self.profile_options.is_some() { &[] } else { self.endpoints };
+        for endpoint in required_endpoints {
             let socket = tokio::time::timeout(self.timeout, endpoint.connect()).await;
             socket.ok().and_then(Result::ok).ok_or_else(|| BenchError::ServerUnreachable(endpoint.clone()))?;
         }
         let region = self.client_region.unwrap_or_default().into();
-        let options = Options { timeout: self.timeout, region, ..Options::new(self.endpoints.iter().map(Endpoint::to_string)) };
+        let connection = self.profile_options.cloned().unwrap_or_else(|| Options::new(self.endpoints.iter().map(Endpoint::to_string)));
+        let options = Options { timeout: self.timeout, region, ..connection };
         let store = Store::open(options).map_err(|error| BenchError::InvalidArgument(error.to_string()))?;
         match store.get(READY_KEY, Level::Strong).await {
             Ok(_) => Ok(store),

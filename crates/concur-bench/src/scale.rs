@@ -166,6 +166,7 @@ fn build_plan(args: &ScaleArgs, cluster: &Cluster, client_count: usize, connecti
         endpoints: cluster.endpoints(),
         protocol: ClientProtocol::Etcd,
         client_region: None,
+        profile_options: None,
         client_count,
         connection_count,
         thread_count: 1,

@@ -17,7 +17,8 @@ pub(crate) struct BenchCommand {
 impl BenchCommand {
     pub(crate) fn run(self) -> CliResult {
         let Self { sources, args } = self;
-        let has_endpoints = sources.is_from_command_line("endpoints") || sources.is_from_environment("endpoints");
+        let has_endpoints =
+            sources.is_from_command_line("endpoints") || sources.is_from_environment("endpoints") || args.load.client_profile.is_some();
         // The suites start their own clusters, and ZooKeeper's protocol has other ports.
         let needs_endpoints = !has_endpoints && args.command.is_none() && !args.load.zookeeper;
         // The variable often names a production cluster, which must not get this load by accident.
@@ -25,6 +26,12 @@ impl BenchCommand {
             print_message(
                 MessageKind::Note,
                 "`bench` ignores CONCUR_ENDPOINTS and uses 127.0.0.1:2379; pass --endpoints for other servers",
+            );
+        }
+        if needs_endpoints && std::env::var_os("CONCUR_CLIENT_PROFILE").is_some_and(|path| !path.is_empty()) {
+            print_message(
+                MessageKind::Note,
+                "`bench` ignores CONCUR_CLIENT_PROFILE and uses 127.0.0.1:2379; pass --client-profile for that cluster",
             );
         }
         from_exit_code(concur_bench::run_with_chart(args, Some(|report| concur_viz::svg(&GoodputChart(report)))))

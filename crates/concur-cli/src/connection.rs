@@ -1,15 +1,19 @@
 //! The flags that reach a cluster: endpoints, timeouts, credentials and TLS.
 
+mod profile;
+
 use crate::confirmation::warn_and_confirm;
 use crate::exit::{CliResult, ExitStatus, Failure, print_notice};
-use clap::Args;
+use crate::flag_sources::FlagSources;
+use clap::{Args, ValueHint};
 use concur::{TlsOptions, TlsPolicy};
 use concur_client::admin::etcd::{Connection, Target};
 use concur_client::admin::{Admin, ErrorKind};
-use concur_client::{Login, Options};
+use concur_client::{Login, Options, Profile};
 use concur_tls::Dialer;
 use std::ffi::OsString;
 use std::path::PathBuf;
+use std::sync::OnceLock;
 use std::time::Duration;
 
 const DEFAULT_ENDPOINT: &str = "127.0.0.1:2379";
@@ -19,6 +23,14 @@ const RESPONSE_BYTES_MAX: usize = 1 << 30;
 /// The flags shared by all commands that connect to a cluster.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct ConnectArgs {
+    #[command(flatten)]
+    sources: FlagSources,
+    /// File with the cluster's endpoints, CA and login; its variable is ignored if endpoints are given
+    // Unlike a `PathBuf`, an `OsString` accepts any value of a variable that is then ignored.
+    #[arg(long, env = "CONCUR_CLIENT_PROFILE", value_hint = ValueHint::FilePath, value_name = "FILE")]
+    client_profile: Option<OsString>,
+    #[arg(skip)]
+    loaded_profile: OnceLock<Profile>,
     /// Cluster endpoints, tried in order [default: the running demo's, or 127.0.0.1:2379]
     #[arg(long, env = "CONCUR_ENDPOINTS", value_delimiter = ',', value_parser = validate_endpoint_or_socket, value_name = "HOST:PORT,…")]
     endpoints: Vec<String>,
@@ -27,7 +39,7 @@ pub(crate) struct ConnectArgs {
     timeout: Option<Duration>,
     /// User name and password for authentication
     #[arg(long, env = "CONCUR_USER", hide_env_values = true, value_name = "NAME:PASSWORD")]
-    pub(crate) user: Option<String>,
+    user: Option<String>,
     /// Digest or SASL credential for a tree's ACLs, or of its super user
     #[arg(long, env = "CONCUR_DIGEST", hide_env_values = true, value_name = "USER:PASSWORD", hide_short_help = true)]
     digest: Option<String>,
@@ -66,18 +78,42 @@ struct ClientTlsArgs {
 impl ConnectArgs {
     /// A client of the cluster, which prints the notices of its operations.
     pub(crate) fn admin(&self) -> CliResult<Admin> {
-        let login = self.user.as_deref().map(|user| user.split_once(':').unwrap_or((user, "")));
+        let connection = match self.profile()? {
+            Some(profile) => self.without_overridden_variables().options_with(profile)?,
+            None => Options { dialer: self.tls.dialer()?, login: self.login(), ..Options::new(self.endpoints()) },
+        };
         let options = Options {
             region: self.client_region.clone().unwrap_or_default(),
             token: self.digest.as_deref().map(concur_client::tree::digest_token).unwrap_or_default(),
-            login: login.map(|(name, password)| Login::new(name, password)),
             timeout: self.timeout.unwrap_or(Options::default().timeout),
             stretch_timeouts: self.timeout.is_none(),
             answer_bytes_max: RESPONSE_BYTES_MAX,
-            dialer: self.tls.dialer()?,
-            ..Options::new(self.endpoints())
+            ..connection
         };
         Ok(Admin::open(options)?.with_listener(print_notice))
+    }
+
+    /// The same connection with another `NAME:PASSWORD`, which overrides a profile's login like `--user`.
+    pub(crate) fn with_user(&self, user: &str) -> Self {
+        let mut args = self.clone();
+        args.user = Some(user.to_owned());
+        args.sources.remove("user");
+        args
+    }
+
+    /// Whether the login comes from `--user` or its variable.
+    pub(crate) fn uses_user_flag(&self) -> bool {
+        self.without_overridden_variables().user.is_some()
+    }
+
+    fn has_login(&self) -> CliResult<bool> {
+        Ok(self.user.is_some() || self.profile()?.is_some_and(|profile| profile.user.is_some()))
+    }
+
+    fn login(&self) -> Option<Login> {
+        let user = self.user.as_deref()?;
+        let (name, password) = user.split_once(':').unwrap_or((user, ""));
+        Some(Login::new(name, password))
     }
 
     /// A client for listings. If they are limited to a namespace, the user may be its `root`.
@@ -90,7 +126,7 @@ impl ConnectArgs {
 
     /// An operator may ask about a removed namespace, but a tenant has made a typo.
     async fn confirm_unknown_namespace(&self, admin: &Admin, name: &str) -> CliResult {
-        if self.user.is_some() && admin.lacks_namespace(name).await {
+        if self.has_login()? && admin.lacks_namespace(name).await {
             warn_and_confirm(&format!("There is no namespace `{}`, so the password goes to any endpoint", name.escape_debug()))?;
         }
         Ok(())
@@ -103,7 +139,7 @@ impl ConnectArgs {
         self.confirm_unknown_namespace(&admin, name).await?;
         match admin.for_namespace(name).await {
             Err(error) if error.kind() == ErrorKind::Unreachable => {
-                if self.user.is_some() {
+                if self.has_login()? {
                     warn_and_confirm(&format!("No member of `{}` responds, so the password goes to any endpoint", name.escape_debug()))?;
                 }
                 Ok(admin)
@@ -120,13 +156,18 @@ impl ConnectArgs {
     /// The flags with which another command reaches the same cluster, without passwords.
     pub(crate) fn to_arguments(&self) -> Vec<OsString> {
         let mut words = Vec::new();
-        if !self.endpoints.is_empty() {
-            words.extend(["--endpoints".into(), self.endpoints.join(",").into()]);
+        if let Ok(Some(profile)) = self.profile() {
+            words.extend(["--client-profile".into(), profile.path.clone().into()]);
         }
-        for (flag, path) in [("--cacert", &self.tls.cacert), ("--cert", &self.tls.cert), ("--key", &self.tls.key)] {
+
+        let Self { endpoints, tls, .. } = self.without_overridden_variables();
+        if !endpoints.is_empty() {
+            words.extend(["--endpoints".into(), endpoints.join(",").into()]);
+        }
+        for (flag, path) in [("--cacert", &tls.cacert), ("--cert", &tls.cert), ("--key", &tls.key)] {
             words.extend(path.iter().flat_map(|path| [flag.into(), path.into()]));
         }
-        words.extend(self.tls.insecure_skip_tls_verify.then(|| "--insecure-skip-tls-verify".into()));
+        words.extend(tls.insecure_skip_tls_verify.then(|| "--insecure-skip-tls-verify".into()));
         words
     }
 

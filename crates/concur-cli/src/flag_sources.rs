@@ -50,7 +50,7 @@ pub(crate) fn warn_of_ignored_namespace(command: &str, namespace: Option<&str>) 
 }
 
 /// The source of each flag's value, by field name. Flatten it before the other fields, because parsing a field consumes its source.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct FlagSources(BTreeMap<String, ValueSource>);
 
 impl FlagSources {
@@ -60,6 +60,11 @@ impl FlagSources {
 
     pub(crate) fn is_from_command_line(&self, field: &str) -> bool {
         self.0.get(field) == Some(&ValueSource::CommandLine)
+    }
+
+    /// Forgets the source of a field whose value the program has replaced.
+    pub(crate) fn remove(&mut self, field: &str) {
+        self.0.remove(field);
     }
 }
 

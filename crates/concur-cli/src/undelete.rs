@@ -58,7 +58,7 @@ pub(crate) fn undo_note(keys: &KeyRangeArgs, data_args: &DataArgs, connect_args:
     words.extend(keys.to_arguments());
 
     let arguments = Vec::from_iter(words.iter().map(|word| quote(word))).join(" ");
-    let condition = if connect_args.user.is_some() { ", with the same --user" } else { "" };
+    let condition = if connect_args.uses_user_flag() { ", with the same --user" } else { "" };
     format!("to undo{condition}: concur undelete {arguments}")
 }
 

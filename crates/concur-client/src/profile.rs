@@ -280,3 +280,58 @@ async fn fetch_cluster_identity(dialer: &LinkDialer, endpoint: &str, timeout: Du
         Err(_) => Err("it does not respond".into()),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn shared_vectors_give_their_options_or_errors() {
+        let vectors: Vec<serde_json::Value> = serde_json::from_str(include_str!("../../../tests/sdk/profiles.json")).unwrap();
+        for vector in vectors {
+            let name = &vector["name"];
+            let directory = tempfile::tempdir().unwrap();
+            let path = directory.path().join("client.toml");
+            std::fs::write(&path, vector["profile"].as_str().unwrap()).unwrap();
+            if let Some(text) = vector["password_file"].as_str() {
+                std::fs::write(directory.path().join("password"), text).unwrap();
+            }
+
+            match Profile::load(&path).and_then(|profile| profile.options()) {
+                Ok(options) => {
+                    assert!(!format!("{options:?}").contains("hunter2"), "{name}");
+                    let mut actual = json!({ "endpoints": Vec::from_iter(options.endpoints.iter().map(|it| concur_tls::url(it))) });
+                    if let Some(login) = options.login {
+                        actual["user"] = login.user.into();
+                        actual["password"] = login.password.into();
+                    }
+                    assert_eq!(actual, vector["expected"], "{name}");
+                }
+                Err(error) => {
+                    let message = error.to_string().replace(directory.path().to_str().unwrap(), "DIRECTORY");
+                    assert!(message.starts_with("client profile DIRECTORY/client.toml: "), "{name}: {message}");
+                    assert!(vector["error"].as_str().is_some_and(|expected| message.contains(expected)), "{name}: {message}");
+                    assert!(!message.contains("hunter2"), "{name}: {message}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn oversized_file_is_refused() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, "#".repeat(FILE_BYTES_MAX + 1)).unwrap();
+        assert!(Profile::load(&file).unwrap_err().to_string().contains("larger than 64 KiB"));
+    }
+
+    #[tokio::test]
+    async fn system_trust_store_admits_no_unlisted_endpoint() {
+        let profile = Profile::parse(Path::new("client.toml"), "endpoints = ['https://localhost:2379']").unwrap();
+        assert_eq!(profile.check_endpoint("https://LOCALHOST:2379/", Duration::ZERO).await, Ok(()));
+
+        let unlisted = format!("https://{}", concur_testkit::free_address());
+        let error = profile.check_endpoint(&unlisted, Duration::ZERO).await.unwrap_err();
+        assert!(error.to_string().contains("there is no `ca_file`"), "{error}");
+    }
+}

@@ -48,9 +48,7 @@ impl EraseArgs {
         }
         block_on(async {
             let request = &self.progress.request;
-            let mut cluster_args = request.connect_args.clone();
-            cluster_args.user.clone_from(&self.cluster_user);
-            let operator = self.cluster_user.as_ref().map(|_| cluster_args.admin()).transpose()?;
+            let operator = self.cluster_user.as_ref().map(|user| request.connect_args.with_user(user).admin()).transpose()?;
             let options = EraseOptions {
                 namespace: self.namespace_args.namespace.clone(),
                 operator,

@@ -348,8 +348,7 @@ async fn check_root_password_applies(progress: &ProgressArgs, admin: &Admin, kin
 
 /// A repeated command must not reset a password that the tenant has changed meanwhile, so it only checks that the password works.
 async fn verify_root_password(progress: &ProgressArgs, name: &str, password: &str) -> CliResult {
-    let mut connect_args = progress.request.connect_args.clone();
-    connect_args.user = Some(format!("root:{password}"));
+    let connect_args = progress.request.connect_args.with_user(&format!("root:{password}"));
     match connect_args.admin()?.connect(Target::Namespace(name)).await {
         Ok(connection) if connection.is_auth_enabled().await? => Ok(()),
         Ok(_) => Err(Failure::new(ExitStatus::Failure, "its authentication is disabled")),

@@ -16,6 +16,8 @@ A noun's `list` command lists its objects, and so does its plural, as in `concur
 Each flag can also be set by a variable, such as `CONCUR_DATA_DIR` for `--data-dir`; a flag's description names any other variable.
 [Configuration](configuration.md) has the formats of values, and the [exit codes](configuration.md#exit-codes).
 ";
+const PROFILE_NOTE: &str =
+    "\nA [client profile](configuration.md#client-profiles) replaces the flags for the endpoints, the login and TLS with one file.\n";
 /// A command refers to an earlier one if they share this many flags. Fewer are easier to read in place.
 const SHARED_FLAGS_MIN: usize = 5;
 
@@ -38,7 +40,8 @@ pub(super) fn render(root: Command) -> String {
     root.build();
     let (output, connection): (Vec<_>, Vec<_>) =
         rows(root.find_subcommand("status").unwrap()).into_iter().partition(|row| row.name == "`--output`");
-    let page = format!("{INTRODUCTION}{}\n## Connection flags\n{}\n## Output\n{}", index(&root), table(&connection), table(&output));
+    let page =
+        format!("{INTRODUCTION}{}\n## Connection flags\n{PROFILE_NOTE}{}\n## Output\n{}", index(&root), table(&connection), table(&output));
     let common_flags = [("the [connection flags](#connection-flags)", connection), ("[`--output`](#output)", output)];
     let mut reference = Reference { page, common_flags, tables: Vec::new() };
     help::command_names().for_each(|name| reference.add_command(root.find_subcommand(name).unwrap(), "##"));

@@ -37,9 +37,11 @@ impl AcrossArgs {
         }
         let (mut transaction, names) = (Transaction::new(), Vec::from_iter(parts.keys().cloned()));
         for (name, part) in parts {
-            let mut connect_args = connect_args.clone();
-            connect_args.user = users.get(name.as_str()).map(|user| (*user).to_owned()).or(connect_args.user);
-            let store = connect_args.admin()?.store(&name).await.map_err(|error| Failure::from(error).with_context(&name))?;
+            let admin = match users.get(name.as_str()) {
+                Some(user) => connect_args.with_user(user).admin()?,
+                None => connect_args.admin()?,
+            };
+            let store = admin.store(&name).await.map_err(|error| Failure::from(error).with_context(&name))?;
             transaction = transaction.part(&store, part);
             if self.home == Some(name) {
                 transaction = transaction.home(&store);
