@@ -68,6 +68,7 @@ pub(crate) const GROUPS: &[(&str, &[(&str, &str)])] = &[
             ("auth", "Enable and disable a namespace's authentication"),
             ("user", "Manage a namespace's users"),
             ("role", "Manage a namespace's roles"),
+            ("cert", "List and renew the nodes' certificates, and rotate their CA"),
         ],
     ),
     (

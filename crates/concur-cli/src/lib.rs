@@ -16,6 +16,7 @@ mod backup_files;
 mod backup_storage;
 mod bench;
 mod bundle;
+mod cert;
 mod check;
 mod cluster;
 mod config;
@@ -132,6 +133,8 @@ enum Command {
     Role(auth::RoleCommand),
     #[command(subcommand)]
     Auth(auth::AuthCommand),
+    #[command(subcommand)]
+    Cert(cert::CertCommand),
     Diff(apply::DiffArgs),
     Apply(apply::ApplyArgs),
     #[command(subcommand)]
@@ -208,6 +211,7 @@ impl Command {
             Self::User(command) => command.run(),
             Self::Role(command) => command.run(),
             Self::Auth(command) => command.run(),
+            Self::Cert(command) => command.run(),
             Self::Diff(command) => command.run(),
             Self::Apply(command) => command.run(),
             Self::Member(command) => command.run(),

@@ -26,6 +26,7 @@ mod backup;
 mod backup_coverage;
 mod backup_job;
 mod call_failover;
+mod certificates;
 mod connect_errors;
 mod connection;
 mod connector;
@@ -69,6 +70,7 @@ pub use alarms::Alarms;
 pub use apply::ApplyOptions;
 pub use backup::{BackupOptions, IncompleteBackup};
 pub use backup_job::{BackupDestination, BackupJob, BackupProblem, BackupVerdict};
+pub use certificates::NodeCertificates;
 pub use concur::apply::{Consent, Observed, Plan};
 pub use concur::membership::{ChangeError, Configuration, Newcomer};
 #[doc(hidden)]
@@ -80,7 +82,9 @@ pub use concur_directory::alarms::divergence_alarm;
 pub use concur_directory::health::{Cause, ReportedFinding};
 pub use concur_directory::recovery::{NamespaceAction, NamespaceRecovery, RecoveryPlan, RecoveryStep};
 pub use concur_measure::ClusterMeasurements;
-pub use concur_proto::concur::admin::v1::{KeyOperation, RequestRecord, RequestsRequest, UsageGroup, UsageRequest, UsageResponse};
+pub use concur_proto::concur::admin::v1::{
+    Certificate, KeyOperation, LoadedCertificates, RequestRecord, RequestsRequest, UsageGroup, UsageRequest, UsageResponse,
+};
 pub use connector::Notice;
 pub(crate) use connector::{Connector, MEMBER_STATUS_TIMEOUT};
 pub use copy::{CopyOptions, CopyReport};

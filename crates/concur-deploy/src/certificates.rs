@@ -13,4 +13,5 @@ mod trusted_cas;
 
 pub use credentials::{NodeCredentials, NodeIdentity, verify};
 pub use rotation_state::Phase;
+pub(crate) use rotation_state::RotationState;
 pub use store::{CertificateStore, StoreLock};

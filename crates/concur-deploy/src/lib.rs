@@ -12,6 +12,8 @@ mod init;
 mod install;
 mod installed;
 mod protected_system;
+pub mod renewal;
+pub mod rotation;
 #[cfg(test)]
 mod test_support;
 

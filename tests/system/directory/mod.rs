@@ -7,6 +7,7 @@ mod apply;
 mod auditor;
 mod backup_residency;
 mod backups;
+mod certificate_rotation;
 mod copy_origins;
 mod directory_recovery;
 mod disasters;

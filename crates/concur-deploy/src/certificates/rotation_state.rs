@@ -55,6 +55,11 @@ pub(crate) struct RotationState {
 }
 
 impl RotationState {
+    /// This rotation at the start of another phase.
+    pub(crate) fn entering(self, phase: Phase) -> Self {
+        Self { phase, is_written: false, ..self }
+    }
+
     /// The CAs that the nodes trust in this phase.
     pub(super) fn trusted(&self) -> TrustedCas {
         if self.phase.is_last() { self.new.clone() } else { self.old.union(&self.new) }

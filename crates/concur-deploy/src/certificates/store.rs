@@ -5,7 +5,7 @@
 //! | `ca.pem` | the trusted CAs |
 //! | `secrets/ca.key` | the key of a generated CA |
 //! | `secrets/nodes/NAME.pem` | a node's certificate and key, in one file so that they change together |
-//! | `secrets/rotation.toml` | the state of a rotation, which overrides the first two files until its last phase is written |
+//! | `secrets/rotation.toml` | the state of a rotation, which overrides the first two files |
 //! | `secrets/lock` | locked while a command changes certificates or bundles |
 
 use super::authority::{Authority, generate_ca, is_generated};
@@ -164,12 +164,8 @@ impl CertificateStore {
         Self { time: Some(time), ..self.clone() }
     }
 
-    pub(crate) fn directory(&self) -> &Path {
-        &self.directory
-    }
-
     pub(crate) fn trusted(&self) -> Result<TrustedCas, Error> {
-        match self.overriding_rotation()? {
+        match self.rotation()? {
             Some(rotation) => Ok(rotation.trusted()),
             None => TrustedCas::read(&self.ca_path()),
         }
@@ -178,7 +174,7 @@ impl CertificateStore {
     /// The CAs from which the nodes' certificates must come. In the first phase, some nodes do not trust the new CA yet. From the second
     /// on, a certificate of the old CA would stop working in the third.
     pub(crate) fn issuers(&self) -> Result<TrustedCas, Error> {
-        match self.overriding_rotation()? {
+        match self.rotation()? {
             Some(rotation) if rotation.phase == Phase::TrustBoth => Ok(rotation.old),
             Some(rotation) => Ok(rotation.new),
             None => TrustedCas::read(&self.ca_path()),
@@ -213,7 +209,7 @@ impl CertificateStore {
             return Err(Error::invalid("the certificates come from your own CA: pass --certs with a directory that has the new ones"));
         }
 
-        let new_key = self.overriding_rotation()?.and_then(|rotation| rotation.new_key_pem).map(String::into_bytes);
+        let new_key = self.rotation()?.and_then(|rotation| rotation.new_key_pem).map(String::into_bytes);
         let key_path = self.ca_key_path();
         let mut keys = new_key.into_iter().chain(files::read_if_present(&key_path)?);
         keys.find_map(|key| Authority::find(&key, issuers)).ok_or_else(|| {
@@ -302,7 +298,7 @@ impl CertificateStore {
         if let Some(own) = own {
             let path = own.join(CA_FILE);
             let new = TrustedCas::read(&path)?;
-            if new.includes(&old) && old.includes(&new) {
+            if phase == Phase::TrustBoth && new.includes(&old) && old.includes(&new) {
                 return Err(Error::invalid(format!(
                     "{} has the CA that is in use. To replace only the nodes' certificates, run `concur cert renew --certs`",
                     path.display()
@@ -354,10 +350,6 @@ impl CertificateStore {
 
     pub(crate) fn end_rotation(&self) -> Result<(), Error> {
         files::remove(&self.rotation_path())
-    }
-
-    fn overriding_rotation(&self) -> Result<Option<RotationState>, Error> {
-        Ok(self.rotation()?.filter(|rotation| !rotation.phase.is_last() || !rotation.is_written))
     }
 
     fn rotation_path(&self) -> PathBuf {

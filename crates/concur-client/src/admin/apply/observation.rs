@@ -59,7 +59,7 @@ impl Admin {
     }
 
     /// Lists the cluster. Without a directory, a node lists only its own namespaces, so this adds those of the others.
-    pub(super) async fn list_all_namespaces(&self) -> Result<ClusterView> {
+    pub(in crate::admin) async fn list_all_namespaces(&self) -> Result<ClusterView> {
         let mut view = Box::pin(self.send(DirectoryRequest::list())).await?;
         if view.has_directory {
             return Ok(view);

@@ -1,0 +1,79 @@
+//! Renews the nodes' certificates. It needs no running cluster, so it also works after they have expired.
+
+use crate::certificates::NodeIdentity;
+use crate::{Deployment, Error};
+use concur_tls::Validity;
+use std::path::{Path, PathBuf};
+
+/// A bundle that waits to be installed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct UpdatedBundle {
+    /// The node's name.
+    pub node: String,
+    /// The bundle's file.
+    pub path: PathBuf,
+    /// The validity period of the node's certificate.
+    pub validity: Validity,
+    /// A shell command that installs the bundle on the running node.
+    pub install_command: String,
+}
+
+/// The result of [`renew`].
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct Renewal {
+    /// A bundle for each renewed node.
+    pub bundles: Vec<UpdatedBundle>,
+    /// The validity period of the CA, if the new certificates end with it. Only a rotation extends them.
+    pub limiting_ca: Option<Validity>,
+}
+
+/// Gives the named nodes, or all if `names` is empty, a new certificate and a joining bundle. The certificates are issued, or taken from the
+/// directory `own`.
+///
+/// # Errors
+///
+/// Fails if a name is not a member's, or another command is changing the deployment, or as [`CertificateStore::renew`] does.
+///
+/// [`CertificateStore::renew`]: crate::certificates::CertificateStore::renew
+pub fn renew(deployment: &Deployment, names: &[String], own: Option<&Path>) -> Result<Renewal, Error> {
+    let nodes = select_nodes(deployment, names)?;
+    let store = deployment.certificates();
+    let _lock = store.lock()?;
+
+    store.renew(&nodes, own)?;
+    let bundles = write_bundles(deployment, &nodes)?;
+
+    let ca = store.issuers()?.latest().map(|ca| ca.validity);
+    let limiting_ca = ca.filter(|ca| bundles.iter().any(|bundle| bundle.validity.not_after_s >= ca.not_after_s));
+    Ok(Renewal { bundles, limiting_ca })
+}
+
+pub(crate) fn write_bundles(deployment: &Deployment, nodes: &[NodeIdentity]) -> Result<Vec<UpdatedBundle>, Error> {
+    let mut bundles = Vec::new();
+    for node in nodes {
+        bundles.push(write_bundle(deployment, node)?);
+    }
+    Ok(bundles)
+}
+
+pub(crate) fn write_bundle(deployment: &Deployment, node: &NodeIdentity) -> Result<UpdatedBundle, Error> {
+    let path = deployment.write_bundle(&node.name)?;
+    let validity = deployment.certificates().presented_certificate(node)?.validity;
+    let install_command = deployment.install_command(&node.name, false);
+    Ok(UpdatedBundle { node: node.name.clone(), path, validity, install_command })
+}
+
+fn select_nodes(deployment: &Deployment, names: &[String]) -> Result<Vec<NodeIdentity>, Error> {
+    let mut nodes = deployment.nodes();
+    if let Some(unknown) = names.iter().find(|name| nodes.iter().all(|node| node.name != **name)) {
+        let members: Vec<&str> = nodes.iter().map(|node| node.name.as_str()).collect();
+        return Err(Error::invalid(format!("`{unknown}` is not a member in system.toml; the members are {}", members.join(", "))));
+    }
+
+    if !names.is_empty() {
+        nodes.retain(|node| names.contains(&node.name));
+    }
+    Ok(nodes)
+}
