@@ -1,9 +1,9 @@
 //! A member's own clients follow a namespace between the nodes of a list.
 
 use concur::directory::{DirectoryRequest, NamespaceUpdate, NewNamespace, Placement, RegionRule};
-use concur::{Kv, Member, NodeList, RunningMember, Security, ServeOptions, System, TlsOptions};
+use concur::{Kv, Member, Namespace, NodeList, RunningMember, Security, ServeOptions, System, TlsOptions};
 use concur_client::typed::{Context, Effect, Machine, Maps, Outbox, TypedClient, TypedError};
-use concur_client::{Login, MemberClients, Options};
+use concur_client::{Login, MemberClients, Options, Store};
 use concur_testkit::{POLL_INTERVAL, TIMEOUT, TempDir, free_address};
 use std::path::Path;
 use tokio::sync::mpsc;
@@ -130,4 +130,38 @@ async fn client_and_deliverer_follow_a_protected_namespace_within_its_regions() 
     let anonymous = TypedClient::<Mailer>::open(Options { timeout: TIMEOUT, ..second.client_options("mail") }).unwrap();
     let error = anonymous.execute(&3).await.unwrap_err();
     assert!(matches!(&error, TypedError::Client(error) if error.is_unauthenticated()), "{error}");
+}
+
+#[tokio::test]
+#[ignore = "cargo xtask full matrix"]
+async fn matrix_five_members_keep_their_clients_when_the_planner_keeps_three_replicas() {
+    let directory = TempDir::new("mailer");
+    let hosts = [1, 2, 3, 4, 5].map(|number| Member::new(format!("n{number}"), free_address(), free_address()));
+    let list = NodeList { nodes: hosts.iter().map(|host| (host.name.clone(), host.peer.clone())).collect(), ..NodeList::default() };
+    let starts = hosts.map(|host| {
+        let name = host.name.clone();
+        let namespaces = vec![Namespace::machine("mail", "mailer"), Namespace::new("orders")];
+        let system = System { quorum_size: 1, members: vec![host], namespaces, data_dir: directory.to_path_buf(), ..System::default() };
+        let options = ServeOptions { node_list: Some(list.clone()), ..ServeOptions::default() };
+        tokio::spawn(system.member(&name).options(options).machine::<Mailer>("mailer").start())
+    });
+    let mut members = Vec::new();
+    for start in starts {
+        members.push(start.await.unwrap().unwrap());
+    }
+
+    let use_every_member = async || {
+        for member in &members {
+            let options = |namespace| Options { timeout: TIMEOUT, ..member.client_options(namespace) };
+            TypedClient::<Mailer>::open(options("mail")).unwrap().execute(&1).await.unwrap();
+            Store::open(options("orders")).unwrap().put("key", "value").await.unwrap();
+        }
+    };
+    let host_count = |namespace| members.iter().filter(|member| member.observe(namespace).is_some()).count();
+    wait_until("the planner removes two replicas of each namespace", async || {
+        use_every_member().await;
+        host_count("mail") == 3 && host_count("orders") == 3
+    })
+    .await;
+    use_every_member().await;
 }

@@ -68,6 +68,7 @@ async fn start() -> (Cluster<Kv>, TypedClient<Shop<OldNotice>>) {
     let namespaces = vec![Namespace::machine("shop", "shop")];
     let system = System { quorum_size: 1, network: Network::InProcess, namespaces, ..System::default() };
     let cluster = system.cluster().machine::<Shop<Notice>>("shop").start().await.unwrap();
+    cluster.ready().await.unwrap();
     let client = TypedClient::open(Options { timeout: TIMEOUT, ..cluster.members()[0].client_options("shop") }).unwrap();
     (cluster, client)
 }
