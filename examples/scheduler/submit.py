@@ -1,6 +1,7 @@
 #!/usr/bin/env python3
 """Submits each argument as a job, exactly once, through the scheduler's JSON routes. It reads `cluster.toml` in the working directory."""
 
+import functools
 import http.client
 import json
 import random
@@ -23,19 +24,24 @@ def post(url: str, body: object) -> Any:
         return json.load(response)
 
 
+@functools.cache
+def find_member() -> str:
+    location = post(f"{random.choice(NODES)}/v3/concur/admin/locate", {"namespace": "jobs"})
+    return str(random.choice(location["members"])["client_url"])
+
+
 def call(route: str, body: object) -> Any:
     """Repeats a call, unchanged, until a member of the namespace serves it."""
     for _ in range(ATTEMPTS_MAX):
         try:
-            location = post(f"{random.choice(NODES)}/v3/concur/admin/locate", {"namespace": "jobs"})
-            member = random.choice(location["members"])["client_url"]
-            return post(f"{member}/v3/concur/machine/jobs/{route}", body)
+            return post(f"{find_member()}/v3/concur/machine/jobs/{route}", body)
         except urllib.error.HTTPError as response:
             error = json.load(response)
             if error.get("code") not in TRANSIENT_CODES:
                 sys.exit(error["message"])
         except (OSError, http.client.HTTPException):
             pass
+        find_member.cache_clear()
         time.sleep(0.5)
     sys.exit("no member has responded, so the last job may or may not exist")
 

@@ -13,17 +13,18 @@ import signal
 import subprocess
 import sys
 import tempfile
+import threading
 import urllib.request
 from pathlib import Path
 from typing import Any
 
 ROOT = Path(__file__).resolve().parents[2]
 sys.path.insert(0, str(ROOT / "tools/testkit"))
-from testkit import free_port, wait_for  # noqa: E402
+from testkit import free_port, in_background, wait_for  # noqa: E402
 
 EXAMPLE = ROOT / "examples/scheduler"
 WEBHOOK_PORT = "8000"
-JOB_COUNT = 3000
+BATCH_SIZE = 200
 SCRIPT_SECONDS_MAX = 600
 
 
@@ -82,26 +83,38 @@ def check_guide_output(example: ExampleCopy, script: str) -> None:
 
 
 def check_jobs_through_faults(example: ExampleCopy) -> None:
-    tasks = [f"task-{number}" for number in range(JOB_COUNT)]
     old_members = list(example.members())
     assert len(old_members) == 3, old_members
     victim = next(name for name in old_members if name != "n1")
     new_members = [name for name in ("n1", "n2", "n3", "n4", "n5") if name not in old_members] + [victim]
 
-    submitter = example.start([sys.executable, "submit.py", *tasks])
+    tasks: list[str] = []
+    are_faults_over = threading.Event()
+
+    def submit_batch() -> None:
+        batch = [f"task-{len(tasks) + number}" for number in range(BATCH_SIZE)]
+        assert example.start([sys.executable, "submit.py", *batch]).wait(SCRIPT_SECONDS_MAX) == 0, "Python has failed"
+        tasks.extend(batch)
+
+    def submit_during_faults() -> None:
+        while not are_faults_over.is_set():
+            submit_batch()
+
+    submissions = in_background(submit_during_faults)
     try:
         wait_for("Python to submit jobs", lambda: "job 10 is Queued" in example.log.read_text())
         move = example.start(["concur", "namespace", "set", "jobs", "--members", ",".join(new_members)])
-        assert move.wait(SCRIPT_SECONDS_MAX) == 0, "the namespace has not moved"
-        assert submitter.poll() is None, "Python has finished before the kill"
+        assert move.wait(SCRIPT_SECONDS_MAX) == 0, "the move has failed"
+        wait_for("the namespace to move", lambda: set(example.members()) == set(new_members))
         os.kill(int((example.directory / f"{victim}.pid").read_text()), signal.SIGKILL)
-        assert submitter.wait(SCRIPT_SECONDS_MAX) == 0, "Python has failed"
     finally:
-        submitter.kill()
+        are_faults_over.set()
+    submissions.result()
+    submit_batch()
 
     jobs, _ = post(f"{example.members()[new_members[0]]}/v3/concur/machine/jobs/query", None)["answer"]
     assert [job["task"] for job in jobs] == ["crop", "rotate", "sharpen", *tasks], "a job is missing or repeated"
-    print(f"ok: Python has submitted {JOB_COUNT} jobs once each, through a move and a kill", flush=True)
+    print(f"ok: Python has submitted {len(tasks)} jobs once each, through a move and a kill", flush=True)
 
 
 def main() -> None:
