@@ -417,3 +417,19 @@ fn io_failure(action: &str, file: &Path, error: &std::io::Error) -> Failure {
 fn format_millis(ms: f64) -> String {
     if ms.is_finite() { concur_viz::Unit::Milliseconds.text(ms) } else { "-".into() }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn init_line_has_a_placeholder_for_each_member_without_a_machine() {
+        let file = r#"
+            system = { node_list = true }
+            security = { insecure = true }
+            members = [{ name = "a", peer = "127.0.0.1:2380", region = "ohio" }, { name = "b", peer = "127.0.0.1:12380", region = "oregon" }]
+        "#;
+        assert_eq!(host_placeholders(file).as_deref(), Some("ohio=HOST1,oregon=HOST2"));
+        assert_eq!(host_placeholders(&file.replace("127.0.0.1", "192.0.2.1")), None);
+    }
+}

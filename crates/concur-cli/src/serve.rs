@@ -392,7 +392,7 @@ fn run_node_with(spec: &NodeSpec, bundle: Option<InstalledBundle>) -> Result<(),
     );
     let on_ready = move || {
         if let Some(bundle) = &bundle {
-            bundle::remove_used_password(bundle);
+            bundle::record_membership(bundle);
         }
         tracing::info!("ready to serve client requests");
         notify_systemd("READY=1");

@@ -114,13 +114,24 @@ impl InstalledBundle {
         }
     }
 
-    /// Deletes root's password if the node has data. Call it before each start, and once the node is ready.
+    /// If the node has data, deletes root's password, and records the deployment on a disk that is newer than the bundle. Call it before
+    /// each start, and once the node is ready.
     ///
     /// # Errors
     ///
-    /// Fails if the file cannot be deleted.
-    pub fn remove_used_password(&self) -> Result<(), Error> {
-        if self.has_data() { self.data.remove_password() } else { Ok(()) }
+    /// Fails if the data volume cannot be written.
+    pub fn record_membership(&self) -> Result<(), Error> {
+        if !self.has_data() {
+            return Ok(());
+        }
+
+        self.data
+            .remove_password()
+            .map_err(|error| error.with_advice("Remove it by hand, or the nodes may found an empty cluster if they all lose their data"))?;
+        if self.data.deployment_file.exists() {
+            return Ok(());
+        }
+        files::replace(&self.data.deployment_file, format!("{}\n", self.manifest.deployment_id).as_bytes(), files::PRIVATE)
     }
 }
 

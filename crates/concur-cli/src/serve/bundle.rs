@@ -26,7 +26,7 @@ impl ServeArgs {
     pub(super) fn prepare_bundle(&self) -> CliResult<Option<InstalledBundle>> {
         let Some(directory) = &self.bundle else { return Ok(None) };
         let bundle = InstalledBundle::open(directory)?;
-        remove_used_password(&bundle);
+        record_membership(&bundle);
 
         if !bundle.has_data() && !bundle.may_found() {
             tracing::info!(data_dir = %bundle.data_dir().display(), "this node has no data, and lacks root's password, so it can only join");
@@ -60,9 +60,9 @@ impl ServeArgs {
     }
 }
 
-/// A failure does not stop a node that has data, because the password matters only once that data is lost.
-pub(super) fn remove_used_password(bundle: &InstalledBundle) {
-    if let Err(error) = bundle.remove_used_password() {
-        tracing::warn!("{error}. Remove it by hand, or the nodes may found an empty cluster if they all lose their data");
+/// A failure does not stop the node, because these files matter only once its data or its bundle is lost.
+pub(super) fn record_membership(bundle: &InstalledBundle) {
+    if let Err(error) = bundle.record_membership() {
+        tracing::warn!("{error}");
     }
 }

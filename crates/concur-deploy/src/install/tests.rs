@@ -175,8 +175,12 @@ fn bundle_never_hides_or_takes_over_other_data() {
 #[test]
 fn nodes_own_disk_is_accepted_on_a_new_machine() {
     let site = Site::new();
-    site.install(&site.bundle("n1")).unwrap();
+    let installed = site.install(&site.bundle("n1")).unwrap().bundle;
+
+    // The disk is replaced first.
+    fs::remove_dir_all(site.path("var/lib/concur")).unwrap();
     site.write_data("var/lib/concur/n1");
+    installed.record_membership().unwrap();
     fs::remove_dir_all(site.path("etc/concur/bundle")).unwrap();
 
     site.assert_refused(&Site::new().bundle("n1"), "not this bundle's");
@@ -188,11 +192,11 @@ fn used_password_returns_only_with_a_new_founding_bundle() {
     let site = Site::new();
     let founding = site.bundle("n1");
     let installed = site.install(&founding).unwrap().bundle;
-    installed.remove_used_password().unwrap();
+    installed.record_membership().unwrap();
     assert!(installed.may_found());
 
     site.write_data("var/lib/concur/n1");
-    installed.remove_used_password().unwrap();
+    installed.record_membership().unwrap();
     fs::remove_dir_all(installed.data_dir()).unwrap();
     assert!(serve_options(&site.install(&founding).unwrap().bundle).joins);
 
