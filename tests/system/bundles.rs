@@ -20,7 +20,7 @@ impl Operator {
 
     /// The commands that a command tells the operator to run next, without their first word.
     fn next_commands(&self, line: &str) -> Vec<String> {
-        let output = self.command(&format!("{line} -o json")).json_output();
+        let output = self.command(line).json_output();
         let commands = output["commands"].as_array().unwrap().iter().map(|command| command.as_str().unwrap());
         commands.map(|command| command.strip_prefix("concur ").unwrap().to_owned()).collect()
     }

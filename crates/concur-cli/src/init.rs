@@ -1,7 +1,7 @@
 //! `concur init`: writes the files of a new cluster.
 
 use crate::bundle::{command_lines, install_commands};
-use crate::exit::CliResult;
+use crate::exit::{CliResult, MessageKind, print_message};
 use crate::output::{OutputArgs, records_table};
 use crate::text_file;
 use clap::Args;
@@ -44,6 +44,9 @@ impl InitArgs {
         options.system_toml = self.file.as_deref().map(text_file::read).transpose()?;
         options.own_certificates = self.certs;
         let deployment = concur_deploy::init(&self.out, &options)?;
+        for warning in deployment.system().validate().map(|report| report.warnings).unwrap_or_default() {
+            print_message(MessageKind::Note, warning.to_string().trim_end());
+        }
 
         let names = Vec::from_iter(deployment.nodes().into_iter().map(|node| node.name));
         let commands = [install_commands(&deployment, &names), deployment.apply_commands(true).into()].concat();

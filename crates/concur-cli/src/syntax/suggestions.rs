@@ -10,7 +10,7 @@ use std::process::ExitCode;
 
 /// Leading words that other tools use, and the commands that do the same. `STRATEGY` stands for any strategy.
 pub(super) const EQUIVALENTS: &[(&[&str], &[&str])] = &[
-    (&["start", "run", "server", "up", "init"], &["serve", "demo"]),
+    (&["start", "run", "server", "up"], &["serve", "demo"]),
     (&["ls", "list", "keys", "scan"], &["get --prefix ''", "namespace list"]),
     (&["rm", "remove", "unset", "deleteall"], &["del KEY", "tree remove /PATH"]),
     (&["health", "ping", "info", "endpoint", "cluster", "cluster-info", "leader"], &["status"]),

@@ -160,7 +160,7 @@ fn other_guesses_get_suggestions() {
         ("help raft", "explain raft, learn raft, demo --strategy raft, check --strategy raft"),
         ("get nodes", "node list"),
         ("delete namespace orders", "namespace remove"),
-        ("create a", "tree create, namespace create, keyspace create"),
+        ("create a", "bundle create, tree create, namespace create, keyspace create"),
         ("where orders", "where --namespace orders"),
         ("members orders", "member list --namespace orders"),
         ("check raft", "check --strategy raft"),
