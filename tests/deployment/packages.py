@@ -24,7 +24,7 @@ from sandbox import REPOSITORY, WORK_DIR, attempt, run
 
 GUIDE = "operate/deployment.md"
 BY_HAND = "reference/deployment-by-hand.md"
-SETTINGS = "cat /etc/default/concur* /etc/concur/*.toml /etc/concur/bundle/*"
+SETTINGS = "cat /etc/default/concur* /etc/concur/*.toml /etc/concur/bundle/*.*"
 
 
 def main():
@@ -204,7 +204,7 @@ def check_removal(hosts):
     host.run("dpkg --purge concur; test ! -e /etc/default/concur")
     assert data and host.run(checksums) == data, "purging changed the data"
     host.run("test ! -e /etc/default/concur-backup; ls /var/lib/concur-backup/*/manifest.json")
-    assert not host.run("find /etc/systemd -name 'concur*'"), "a later installation would start at boot without being enabled"
+    assert not host.run("find /etc/systemd -type l -name 'concur*'"), "a later installation would start at boot without being enabled"
 
 
 def check_image(root):
