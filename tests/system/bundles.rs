@@ -49,7 +49,7 @@ impl Operator {
         self.retry(&format!("{line} --client-profile prod/client.toml"))
     }
 
-    fn assert_protected(&self, peer_port: u16) {
+    fn assert_protected(&self, peer_port: u16, grace_s: u64) {
         let line = format!("get key --endpoints 127.0.0.1:{} --cacert prod/ca.pem", peer_port - 1);
         let asks_for_login = || {
             let output = self.command(&line).output().unwrap();
@@ -57,7 +57,7 @@ impl Operator {
             text(&output.stderr).contains("--user").then_some(())
         };
         wait_for(|| "the refusal of an anonymous read".into(), asks_for_login);
-        assert!(self.retry_as_root("auth strict -o json").contains("86400"));
+        assert!(self.retry_as_root("auth strict -o json").contains(&grace_s.to_string()));
     }
 }
 
@@ -83,7 +83,7 @@ fn printed_commands_found_grow_and_restore_a_protected_cluster() {
     operator.command(&commands[3]).assert_success();
     operator.retry(&commands[4]);
     operator.retry_as_root("put key kept");
-    operator.assert_protected(ports[0]);
+    operator.assert_protected(ports[0], 86_400);
 
     let file = operator.dir.join("prod/system.toml");
     let new_member = format!("\n[[members]]\nname = \"n4\"\npeer = \"127.0.0.1:{}\"\n", ports[3]);
@@ -101,6 +101,7 @@ fn printed_commands_found_grow_and_restore_a_protected_cluster() {
         node.wait_until_ready();
     }
     assert_eq!(operator.retry_as_root("get key --value-only").trim(), "kept");
+    operator.retry_as_root("auth strict on --grace 1h");
     operator.retry_as_root("backup save monday");
 
     nodes.clear();
@@ -117,5 +118,5 @@ fn printed_commands_found_grow_and_restore_a_protected_cluster() {
     nodes.extend(commands[..4].iter().map(|line| operator.start(line)));
     operator.command(&commands[4]).assert_success();
     assert_eq!(operator.retry_as_root("get key --value-only").trim(), "kept");
-    operator.assert_protected(ports[0]);
+    operator.assert_protected(ports[0], 3600);
 }

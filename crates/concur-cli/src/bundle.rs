@@ -52,7 +52,7 @@ pub(crate) struct CreateArgs {
 pub(crate) struct InstallArgs {
     /// Bundle file; `-` reads standard input
     bundle: PathBuf,
-    /// Start or restart the service, and wait only for a node that was serving; with --dir, run the node in the foreground
+    /// Start or restart the service, and wait until a node that has data is ready; with --dir, run the node in the foreground
     #[arg(long, env = "CONCUR_START")]
     start: bool,
     /// Keep the bundle and the node's data in this directory, without root or systemd
@@ -92,6 +92,8 @@ impl CreateArgs {
         };
         let deployment = Deployment::open(&self.directory)?;
         let names = deployment.write_bundles(&self.nodes, &kind, self.certs.as_deref())?;
+        let retiring = if self.nodes.is_empty() && kind == BundleKind::Join { deployment.write_retiring_bundles()? } else { Vec::new() };
+        let retiring_commands = install_commands(&deployment, &retiring);
 
         let commands = [install_commands(&deployment, &names), deployment.apply_commands(kind != BundleKind::Join).into()].concat();
         let effect = match kind {
@@ -103,9 +105,14 @@ impl CreateArgs {
         let condition = if has_services { "" } else { " Stop a node that runs from a directory before its line." };
 
         let paths = Vec::from_iter(names.iter().map(|name| deployment.bundle_path(name).display().to_string()));
-        self.output.print(&json!({ "kind": kind.name(), "bundles": paths, "commands": commands }), |_| {
-            let names = names.join(", ");
-            format!("Wrote bundles for {names}. {effect}\nInstall them one at a time.{condition}\n{}", command_lines(&commands))
+        let value = json!({ "kind": kind.name(), "bundles": paths, "commands": commands, "retiring_commands": retiring_commands });
+        self.output.print(&value, |_| {
+            let mut text = format!("Wrote bundles for {}. {effect}\n", names.join(", "));
+            for (node, command) in retiring.iter().zip(&retiring_commands) {
+                text +=
+                    &format!("{node} has left the file. If it still runs, retire it first, and stop it once it is ready:\n  {command}\n");
+            }
+            text + &format!("Install the members' bundles one at a time.{condition}\n{}", chained_command_lines(&commands))
         })
     }
 }
@@ -131,7 +138,7 @@ impl InstallArgs {
 
         if service_start == Some(ServiceStart::NotReady) {
             let message =
-                "the node is not ready two minutes after its restart. Restart no other node until `concur status` shows it healthy";
+                "the node is not ready two minutes after its start. Restart no running node until `concur status` shows it healthy";
             return Err(Failure::new(ExitStatus::Unhealthy, message));
         }
         match &self.dir {
@@ -164,6 +171,8 @@ impl InstallArgs {
             None => "A running node reloads its certificates, and needs no restart.".to_owned(),
         };
 
+        let founding = if installation.bundle.may_found() { " If no listed node has data, the nodes found a cluster." } else { "" };
+
         let node = installation.bundle.node();
         let data_dir = installation.bundle.data_dir().display().to_string();
         let value = json!({
@@ -173,7 +182,7 @@ impl InstallArgs {
             "needs_restart": installation.needs_restart && !self.start,
             "started": self.start,
         });
-        self.output.print(&value, |_| format!("Installed the bundle of {node}, whose data is in {data_dir}. {next_step}\n"))
+        self.output.print(&value, |_| format!("Installed the bundle of {node}, whose data is in {data_dir}. {next_step}{founding}\n"))
     }
 }
 
@@ -201,6 +210,15 @@ pub(crate) fn install_commands(deployment: &Deployment, nodes: &[String]) -> Vec
 /// Indents commands, without a prompt, so that they can be pasted together.
 pub(crate) fn command_lines(commands: &[String]) -> String {
     commands.iter().map(|command| format!("  {command}\n")).collect()
+}
+
+/// Like [`command_lines`], but a failed command skips the rest, so that one fault does not stop every node.
+pub(crate) fn chained_command_lines(commands: &[String]) -> String {
+    // A command that runs in the background has no result to wait for.
+    if commands.is_empty() || commands.iter().any(|command| command.ends_with('&')) {
+        return command_lines(commands);
+    }
+    format!("  {}\n", commands.join(" &&\n  "))
 }
 
 /// Replaces this process with `concur serve`, which reads its own variables. It returns only if that fails.

@@ -1,5 +1,6 @@
 //! `concur cert`: lists and renews the nodes' certificates, and rotates their CA.
 
+use crate::bundle::{chained_command_lines, command_lines};
 use crate::confirmation::{confirm_at_terminal, is_interactive};
 use crate::connection::{ConnectArgs, block_on};
 use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
@@ -192,11 +193,13 @@ impl RotateArgs {
 }
 
 fn install_instructions(bundles: &[UpdatedBundle]) -> String {
-    let mut text = String::from("Install the bundles, which needs no restart:\n");
-    for bundle in bundles {
-        text += &format!("  {}\n", bundle.install_command);
+    let commands = Vec::from_iter(bundles.iter().map(|bundle| bundle.install_command.clone()));
+    if bundles.iter().any(|bundle| bundle.needs_restart) {
+        let warning = "The bundles also carry edits of system.toml that need a restart. Install them one at a time, and stop \
+                       a node that runs from a directory before its line";
+        return format!("{warning}:\n{}", chained_command_lines(&commands));
     }
-    text
+    format!("Install the bundles, which needs no restart:\n{}", command_lines(&commands))
 }
 
 fn bundles_json(bundles: &[UpdatedBundle]) -> Value {
@@ -205,6 +208,7 @@ fn bundles_json(bundles: &[UpdatedBundle]) -> Value {
             "node": bundle.node,
             "path": bundle.path.display().to_string(),
             "expires": bundle.validity.end_date(),
+            "needs_restart": bundle.needs_restart,
             "install_command": bundle.install_command,
         })
     };

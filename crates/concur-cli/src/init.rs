@@ -15,6 +15,10 @@ Examples:
   concur init lab/cluster.toml --hosts virginia=db1,ohio=db2,oregon=db3
   concur init --out trial --hosts localhost,localhost,localhost";
 
+const KEYS_ARE_NAMES: &str = "\
+the words before `=` are taken as the nodes' names, because none is a known region. A node's region cannot change later. If you meant \
+regions, remove the directory, and run init with names such as virginia or eu-west-1, or with a file that declares each as [regions.NAME]";
+
 /// Write the files of a new, protected cluster
 ///
 /// It writes a system file, a CA, root's password, a bundle for each node and a client profile, and prints the commands that start the
@@ -48,6 +52,10 @@ impl InitArgs {
             print_message(MessageKind::Note, warning.to_string().trim_end());
         }
 
+        if options.system_toml.is_none() && options.hosts.iter().any(|host| host.contains('=')) && !has_regions(&deployment) {
+            print_message(MessageKind::Note, KEYS_ARE_NAMES);
+        }
+
         let names = Vec::from_iter(deployment.nodes().into_iter().map(|node| node.name));
         let commands = [install_commands(&deployment, &names), deployment.apply_commands(true).into()].concat();
         let nodes = node_records(&deployment);
@@ -63,6 +71,10 @@ impl InitArgs {
             )
         })
     }
+}
+
+fn has_regions(deployment: &Deployment) -> bool {
+    deployment.system().members.iter().any(|member| !member.region.is_empty())
 }
 
 fn node_records(deployment: &Deployment) -> Vec<Value> {

@@ -8,6 +8,7 @@ use crate::certificates::{NodeCredentials, NodeIdentity};
 use std::collections::BTreeMap;
 use std::io::Read;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
 use toml_edit::{Array, DocumentMut, value};
 
 pub(crate) const MANIFEST_FILE: &str = "bundle.toml";
@@ -86,6 +87,17 @@ impl Bundle {
     /// Whether it may found a cluster.
     pub fn kind(&self) -> &BundleKind {
         &self.manifest.kind
+    }
+
+    /// The system that it carries, unless this release cannot read it.
+    pub(crate) fn system(&self) -> Option<concur::System> {
+        concur::System::from_toml(&self.system_toml).ok()
+    }
+
+    /// The time since it was written.
+    pub(crate) fn age(&self) -> Duration {
+        let written = Duration::from_millis(self.manifest.serial.unsigned_abs());
+        SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().saturating_sub(written)
     }
 
     pub(crate) fn encode(&self) -> std::io::Result<Vec<u8>> {

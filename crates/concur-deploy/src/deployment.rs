@@ -3,7 +3,7 @@
 use crate::bundle::{Bundle, BundleKind, Manifest, SYSTEM_FILE};
 use crate::certificates::{self, CertificateStore, NodeIdentity};
 use crate::protected_system::{self, is_loopback_host};
-use crate::{Error, files};
+use crate::{Error, client_profile, files};
 use concur::{Quorums, System};
 use concur_directory::finding::quote_for_shell;
 use std::path::{Path, PathBuf};
@@ -119,7 +119,8 @@ impl Deployment {
     }
 
     /// Replaces the bundles of some nodes, or of all members if `nodes` is empty. It returns their names in the order of installation,
-    /// which begins with the new nodes. A node that has left the system file gets a bundle with which it retires.
+    /// which begins with the new nodes. A named node that has left the system file gets a bundle with which it retires. The client
+    /// profile's endpoints follow the members.
     ///
     /// `own_certificates` is a directory with the operator's own certificates for the named nodes, or else for the new ones.
     ///
@@ -130,6 +131,51 @@ impl Deployment {
         check_kind(kind, nodes)?;
         let _lock = self.certificates.lock()?;
         self.replace_bundles(nodes, kind, own_certificates)
+    }
+
+    /// Gives a retiring bundle to each node that has left the system file since its last bundle, and returns their names. Otherwise an
+    /// operator could install that last bundle, and then stop a node that still votes.
+    ///
+    /// # Errors
+    ///
+    /// Fails if another command is changing the deployment, or a bundle cannot be written.
+    pub fn write_retiring_bundles(&self) -> Result<Vec<String>, Error> {
+        let _lock = self.certificates.lock()?;
+        let lists = |system: &System, node: &str| system.members.iter().any(|member| member.name == node);
+
+        let mut names = Vec::new();
+        for bundle in self.stored_bundles() {
+            let node = bundle.node();
+            let has_left = !lists(&self.system, node) && bundle.system().is_some_and(|system| lists(&system, node));
+            if !has_left {
+                continue;
+            }
+
+            // A node whose certificate is no longer valid cannot reach the others, and so cannot retire.
+            if self.build_bundle(bundle.manifest.node.clone(), &BundleKind::Join).is_err() {
+                files::remove(&self.bundle_path(node))?;
+                continue;
+            }
+            self.write_bundle(node)?;
+            names.push(node.to_owned());
+        }
+        Ok(names)
+    }
+
+    /// Whether a node reads something only at its start that differs between the system file and its last bundle.
+    pub(crate) fn has_new_settings(&self, node: &str) -> bool {
+        let previous = Bundle::open(&self.bundle_path(node)).ok().and_then(|bundle| bundle.system());
+        previous.is_some_and(|previous| previous.node_settings() != self.system.node_settings())
+    }
+
+    /// The readable bundles of present and former members, ordered by name.
+    fn stored_bundles(&self) -> Vec<Bundle> {
+        let mut bundles = Vec::new();
+        for entry in std::fs::read_dir(self.directory.join(BUNDLES_DIR)).into_iter().flatten().flatten() {
+            bundles.extend(Bundle::open(&entry.path()).ok().filter(|bundle| entry.path() == self.bundle_path(bundle.node())));
+        }
+        bundles.sort_by(|first, second| first.node().cmp(second.node()));
+        bundles
     }
 
     fn replace_bundles(&self, nodes: &[String], kind: &BundleKind, own_certificates: Option<&Path>) -> Result<Vec<String>, Error> {
@@ -150,6 +196,11 @@ impl Deployment {
 
         // No bundle is replaced unless all can be.
         let bundles = identities.into_iter().map(|node| self.build_bundle(node, kind)).collect::<Result<Vec<_>, _>>()?;
+        let newest_bundle = self.stored_bundles().into_iter().max_by_key(|bundle| bundle.manifest.serial);
+        if let Some(old_system) = newest_bundle.and_then(|bundle| bundle.system()) {
+            client_profile::update_endpoints(&self.profile_path(), &old_system, &self.system)?;
+        }
+
         files::create_private_directory(&self.directory.join(BUNDLES_DIR))?;
         for bundle in &bundles {
             let path = self.bundle_path(bundle.node());

@@ -4,12 +4,14 @@ use concur_client::admin;
 use std::path::Path;
 
 /// Why an operation failed. The message says what to do next.
-#[derive(Debug, Clone, thiserror::Error)]
+#[derive(Clone, thiserror::Error)]
 #[error("{message}")]
 pub struct Error {
     kind: ErrorKind,
     message: String,
 }
+
+concur_core::debug_as_display!(Error);
 
 /// The kind of an [`Error`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -8,7 +8,7 @@ mod tests;
 use crate::bundle::{BundleKind, SYSTEM_FILE, to_hex};
 use crate::certificates::CertificateStore;
 use crate::deployment::{ID_FILE, PASSWORD_FILE, PROFILE_FILE};
-use crate::{Deployment, Error, files, protected_system};
+use crate::{Deployment, Error, client_profile, files, protected_system};
 use concur::System;
 use ring::rand::{SecureRandom, SystemRandom};
 use std::fs;
@@ -93,20 +93,9 @@ fn write_files(directory: &Path, system_toml: &str, system: &System, own_certifi
         files::write_new(&path, line.as_bytes(), files::PRIVATE)?;
     }
     files::write_new(&directory.join(SYSTEM_FILE), system_toml.as_bytes(), files::PUBLIC)?;
-    files::write_new(&directory.join(PROFILE_FILE), profile_toml(system).as_bytes(), files::PUBLIC)?;
+    files::write_new(&directory.join(PROFILE_FILE), client_profile::to_toml(system).as_bytes(), files::PUBLIC)?;
 
     Deployment::open(directory)?.write_bundles(&[], &BundleKind::NewCluster, None).map(drop)
-}
-
-fn profile_toml(system: &System) -> String {
-    let endpoints = toml_edit::Array::from_iter(system.addressed_members().into_iter().map(|member| member.client));
-    format!(
-        "# A client profile: pass it as --client-profile, or in CONCUR_CLIENT_PROFILE. Relative paths start at this file.\n\
-         endpoints = {endpoints}\n\
-         ca_file = \"ca.pem\"\n\
-         user = \"root\"\n\
-         password_file = \"{PASSWORD_FILE}\"\n"
-    )
 }
 
 /// A line with 128 random bits.

@@ -18,9 +18,14 @@ use concur::System;
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 /// How far below a data volume other nodes' directories are looked for. A relative `data_dir` puts them two levels down.
 const SEARCH_DEPTH: usize = 2;
+
+/// How long a bundle may found a cluster. Provisioning scripts keep the first bundles for years, and would otherwise start an empty cluster
+/// with the old CA and password once all machines are replaced.
+const FOUNDING_AGE_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// Where a bundle is installed.
 #[derive(Debug, Clone)]
@@ -64,6 +69,10 @@ pub fn install(bundle: &Bundle, destination: &Destination) -> Result<Installatio
     if !bundle.kind().backups().is_empty() && installer.has_data() {
         warnings.push("this node has data, so the backup will not be restored".into());
     }
+    if bundle.root_password.is_some() && installer.founding_password().is_none() && !installer.has_data() {
+        let remedy = "write new bundles with `concur bundle create` and --restore or --new-cluster";
+        warnings.push(format!("this bundle is older than seven days, so its node can only join. If no node has data, {remedy}"));
+    }
 
     // Another installation may have finished before the lock is taken.
     create_dir(&installer.directory, 0o755)?;
@@ -106,6 +115,10 @@ impl<'a> Installer<'a> {
         holds_data(&self.data.directory)
     }
 
+    fn founding_password(&self) -> Option<&str> {
+        self.bundle.root_password.as_deref().filter(|_| self.bundle.age() <= FOUNDING_AGE_MAX)
+    }
+
     /// Checks that the bundle may be installed, and returns the one that it replaces.
     fn check(&self) -> Result<Option<InstalledBundle>, Error> {
         let previous = InstalledBundle::find(&self.directory)?;
@@ -120,7 +133,23 @@ impl<'a> Installer<'a> {
         if !self.has_data() {
             self.check_empty_node()?;
         }
+        self.check_other_tls_files()?;
         Ok(previous)
+    }
+
+    /// Fails if the system names a CA or a revocation list that is neither in the bundle nor on this machine. The node would not start again.
+    fn check_other_tls_files(&self) -> Result<(), Error> {
+        let concur::Security { client, peer, .. } = &self.system.security;
+        for path in [&client.trusted_ca_file, &client.crl_file, &peer.crl_file] {
+            let is_in_bundle = self.service.is_some() && *path == Path::new(protected_system::SERVICE_BUNDLE_DIR).join(CA_FILE);
+            if path.is_absolute() && !path.exists() && !is_in_bundle {
+                return Err(Error::invalid(format!(
+                    "the bundle's system file names {}, which is not on this machine. Copy that file there first",
+                    path.display()
+                )));
+            }
+        }
+        Ok(())
     }
 
     fn check_successor(&self, previous: &InstalledBundle) -> Result<(), Error> {
@@ -223,7 +252,7 @@ impl<'a> Installer<'a> {
         write_public(&self.directory.join(MANIFEST_FILE), &bundle.manifest.to_toml())?;
 
         // The password follows the manifest, so that it never meets one that lacks the backups.
-        if let Some(password) = bundle.root_password.as_ref().filter(|_| !is_repeated && !self.has_data()) {
+        if let Some(password) = self.founding_password().filter(|_| !is_repeated && !self.has_data()) {
             write_private(&self.data.password_file, password)?;
         }
         self.service.map_or(Ok(()), Service::write_drop_in)

@@ -108,9 +108,13 @@ impl InstalledBundle {
 
         let list = options.node_list.get_or_insert_default();
         list.root_password_file = Some(self.data.password_file.clone());
-        list.strict_access.get_or_insert(STRICT_ACCESS_GRACE);
         if list.backups.is_empty() {
             list.backups = self.manifest.kind.backups().to_vec();
+        }
+
+        // A backup brings its own setting.
+        if list.backups.is_empty() {
+            list.strict_access.get_or_insert(STRICT_ACCESS_GRACE);
         }
     }
 

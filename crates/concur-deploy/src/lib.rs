@@ -5,6 +5,7 @@
 
 mod bundle;
 pub mod certificates;
+mod client_profile;
 mod deployment;
 mod error;
 mod files;

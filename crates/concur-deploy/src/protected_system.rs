@@ -38,7 +38,8 @@ pub(crate) fn relocate(system: &mut System, directory: &Path) {
 
 pub(crate) fn node_identities(system: &System) -> Vec<NodeIdentity> {
     let identity = |member: &Member| {
-        let mut hosts = vec![host_of(&member.peer).to_owned(), host_of(&member.client).to_owned()];
+        // A certificate names an absolute host without its last dot.
+        let mut hosts = Vec::from([&member.peer, &member.client].map(|address| host_of(address).trim_end_matches('.').to_owned()));
         hosts.dedup();
         NodeIdentity { name: member.name.clone(), hosts }
     };

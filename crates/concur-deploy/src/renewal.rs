@@ -15,7 +15,9 @@ pub struct UpdatedBundle {
     pub path: PathBuf,
     /// The validity period of the node's certificate.
     pub validity: Validity,
-    /// A shell command that installs the bundle on the running node.
+    /// Whether the system file has edits that the node's last bundle lacks, and that only a restart applies.
+    pub needs_restart: bool,
+    /// A shell command that installs the bundle on the running node, and restarts it if it needs that.
     pub install_command: String,
 }
 
@@ -59,10 +61,11 @@ pub(crate) fn write_bundles(deployment: &Deployment, nodes: &[NodeIdentity]) -> 
 }
 
 pub(crate) fn write_bundle(deployment: &Deployment, node: &NodeIdentity) -> Result<UpdatedBundle, Error> {
+    let needs_restart = deployment.has_new_settings(&node.name);
     let path = deployment.write_bundle(&node.name)?;
     let validity = deployment.certificates().presented_certificate(node)?.validity;
-    let install_command = deployment.install_command(&node.name, false);
-    Ok(UpdatedBundle { node: node.name.clone(), path, validity, install_command })
+    let install_command = deployment.install_command(&node.name, needs_restart);
+    Ok(UpdatedBundle { node: node.name.clone(), path, validity, needs_restart, install_command })
 }
 
 fn select_nodes(deployment: &Deployment, names: &[String]) -> Result<Vec<NodeIdentity>, Error> {

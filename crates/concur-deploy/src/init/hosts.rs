@@ -39,6 +39,10 @@ fn parse_entry(text: &str, earlier: &[Entry]) -> Result<Entry, Error> {
         return Err(Error::invalid(format!("--hosts: expected HOST, HOST:PEER-PORT, REGION=HOST or MEMBER=HOST, but found {text:?}")));
     };
 
+    if peer.ends_with(&format!(":{}", PEER_PORT - 1)) {
+        return Err(Error::invalid(format!("--hosts: {text:?} has the default client port, but needs the peer port. Leave the port out")));
+    }
+
     let host = host_of(&url).to_owned();
     let has_port = peer.trim_matches(['[', ']']) != host;
     let neighbours = earlier.iter().filter(|entry| entry.host.eq_ignore_ascii_case(&host)).count();

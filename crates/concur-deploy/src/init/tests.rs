@@ -110,6 +110,7 @@ fn invalid_input_is_explained_and_writes_nothing() {
         ("a.test,,b.test", None, "but found \"\""),
         ("root@a.test", None, "expected HOST"),
         ("http://a.test", None, "expected HOST"),
+        ("a.test:2379", None, "needs the peer port"),
         ("a.test,A.test", None, "twice"),
         ("a.test:2380,a.test:2381", None, "not a valid system"),
         ("../a=a.test", None, "../a"),

@@ -55,9 +55,9 @@ pub struct Service {
 pub enum ServiceStart {
     /// The node is starting, and may wait for the others.
     Starting,
-    /// The node was serving, and is ready again.
+    /// The node has data, and is ready.
     Restarted,
-    /// The node was serving, and is not ready two minutes after its restart began.
+    /// The node has data, and is not ready two minutes after its start began.
     NotReady,
 }
 
@@ -84,17 +84,16 @@ impl Service {
         }
     }
 
-    /// Enables the service, and starts or restarts its node. It waits only for a node that was serving, so that a loop over the machines
-    /// restarts one at a time, while a first start returns although it needs the other nodes.
+    /// Enables the service, and starts or restarts its node. It waits for a node that has data, even if it was down, so that a loop over
+    /// the machines never stops a second one. A first start returns at once, because it needs the other nodes.
     ///
     /// # Errors
     ///
     /// Fails if `systemctl` does.
     pub fn start(&self, bundle: &InstalledBundle) -> Result<ServiceStart, Error> {
-        let is_serving = bundle.has_data() && systemctl(&["is-active", "--quiet", UNIT]).is_ok();
         self.reload()?;
         systemctl(&["enable", "--quiet", UNIT])?;
-        if !is_serving {
+        if !bundle.has_data() {
             systemctl(&["restart", "--no-block", UNIT])?;
             return Ok(ServiceStart::Starting);
         }

@@ -218,7 +218,9 @@ fn restore_needs_a_backup_that_the_service_can_read() {
 
     site.write("var/backups/monday/manifest", "");
     let installed = site.install(&restore("var/backups/monday")).unwrap().bundle;
-    assert_eq!(serve_options(&installed).node_list.unwrap().backups, [site.path("var/backups/monday")]);
+    let list = serve_options(&installed).node_list.unwrap();
+    assert_eq!(list.backups, [site.path("var/backups/monday")]);
+    assert_eq!(list.strict_access, None, "the backup's own setting must apply");
 
     let error = site.deployment.write_bundles(&[], &BundleKind::Restore(vec!["monday".into()]), None).unwrap_err();
     assert!(error.to_string().contains("absolute path"), "{error}");
@@ -236,9 +238,59 @@ fn changed_list_needs_a_restart_and_a_removed_node_gets_a_retiring_bundle() {
 
     site.edit_system(|text| text.replace("\"n1\"", "\"n3\""));
     assert_eq!(site.deployment.write_bundles(&[], &BundleKind::Join, None).unwrap(), ["n3", "n2"]);
-    site.deployment.write_bundle("n1").unwrap();
+    assert_eq!(site.deployment.write_retiring_bundles().unwrap(), ["n1"]);
+    assert_eq!(site.bundle("n1").system_toml, site.bundle("n2").system_toml);
+    assert!(site.deployment.write_retiring_bundles().unwrap().is_empty());
     assert!(site.install(&site.bundle("n1")).unwrap().needs_restart);
 
     let error = site.deployment.write_bundle("n4").unwrap_err();
     assert!(error.to_string().contains("choose among n3, n2"), "{error}");
+}
+
+#[test]
+fn old_founding_bundle_can_only_join() {
+    let site = Site::new();
+    let mut bundle = site.bundle("n1");
+    bundle.manifest.serial -= FOUNDING_AGE_MAX.as_millis() as i64 + 1000;
+
+    let installation = site.install(&bundle).unwrap();
+    assert!(serve_options(&installation.bundle).joins);
+    assert!(installation.warnings[0].contains("older than seven days"), "{:?}", installation.warnings);
+}
+
+#[test]
+fn bundle_that_names_a_missing_ca_is_refused() {
+    let mut site = Site::new();
+    let client_ca = format!("[security.client]\ntrusted_ca_file = {:?}\n", site.path("client-ca.pem"));
+    site.edit_system(|text| text.replace("[security.client]\n", &client_ca));
+    let bundle = site.new_bundle("n1", BundleKind::Join);
+    site.assert_refused(&bundle, "client-ca.pem, which is not on this machine");
+
+    site.write("client-ca.pem", &bundle.trusted_pem);
+    site.install(&bundle).unwrap();
+}
+
+#[test]
+fn profile_follows_the_members_and_keeps_the_operators_endpoints() {
+    let mut site = Site::with_hosts(&["db1.internal", "db2.internal"]);
+    let profile = fs::read_to_string(site.path("prod/client.toml")).unwrap();
+    site.write("prod/client.toml", &profile.replace("endpoints = [", "endpoints = [\"https://balancer.internal:2379\", "));
+
+    site.edit_system(|text| text.replace("db2", "db3"));
+    site.new_bundle("db1", BundleKind::Join);
+    let endpoints = concur_client::Profile::load(site.deployment.profile_path()).unwrap().endpoints;
+    assert_eq!(endpoints, ["balancer", "db1", "db3"].map(|host| format!("https://{host}.internal:2379")));
+}
+
+#[test]
+fn renewal_restarts_the_nodes_only_after_an_edit_of_their_settings() {
+    let mut site = Site::with_hosts(&["db1.internal.", "db2.internal"]);
+    let restarts = |site: &Site| {
+        let bundles = crate::renewal::renew(&site.deployment, &[], None).unwrap().bundles;
+        Vec::from_iter(bundles.iter().map(|bundle| bundle.install_command.contains("--start")))
+    };
+    assert_eq!(restarts(&site), [false, false]);
+
+    site.edit_system(|text| text.replace("db2.internal", "moved.internal"));
+    assert_eq!(restarts(&site), [true, true]);
 }

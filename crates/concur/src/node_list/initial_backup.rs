@@ -60,7 +60,7 @@ impl InitialData for InitialBackup<'_> {
         for restored in restored.namespaces.iter().filter(|restored| restored.from.is_some()) {
             tracing::info!(namespace = restored.namespace, "restored from the backup");
             if let Some(warning) = restored.kept_password_warning().filter(|_| self.list.root_password_file.is_some()) {
-                tracing::warn!("--root-password-file does not change the backup's users: {warning}");
+                tracing::warn!("the backup's users keep their passwords: {warning}");
             }
         }
         Ok(())
