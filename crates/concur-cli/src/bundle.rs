@@ -168,7 +168,7 @@ impl InstallArgs {
             None if self.start => "The node is starting.".into(),
             None if installation.is_first => format!("Start the node with `{start_command}`."),
             None if installation.needs_restart => "Restart the node, so that it takes its new settings.".into(),
-            None => "A running node reloads its certificates, and needs no restart.".to_owned(),
+            None => "A running node reloads its certificates by itself.".to_owned(),
         };
 
         let founding = if installation.bundle.may_found() { " If no listed node has data, the nodes found a cluster." } else { "" };

@@ -116,7 +116,8 @@ fn documented_commands_parse() {
 fn every_alert_names_a_command_that_finds_its_cause() {
     let rules = std::fs::read_to_string(repository_path("packaging/monitoring/alerts.yml")).unwrap();
     let rules: serde_json::Value = serde_saphyr::from_str(&rules).unwrap();
-    let only_reads = |span: &str| ["status", "usage", "requests", "backup list"].iter().any(|it| span.starts_with(&format!("concur {it}")));
+    let only_reads =
+        |span: &str| ["status", "usage", "requests", "backup list", "cert list"].iter().any(|it| span.starts_with(&format!("concur {it}")));
 
     for rule in rules["groups"].as_array().unwrap().iter().flat_map(|group| group["rules"].as_array().unwrap()) {
         let commands = Vec::from_iter(rule["annotations"]["description"].as_str().unwrap().split('`').filter(|span| only_reads(span)));

@@ -53,6 +53,8 @@ pub(crate) struct Manifest {
     pub(crate) node: NodeIdentity,
     /// Orders a node's bundles. It is the Unix time in milliseconds, raised above that of the previous bundle.
     pub(crate) serial: i64,
+    /// Orders the states of the deployment's CAs. It is zero before the first rotation.
+    pub(crate) ca_serial: i64,
     pub(crate) kind: BundleKind,
 }
 
@@ -188,6 +190,7 @@ impl Manifest {
         document["node"] = value(&self.node.name);
         document["hosts"] = value(Array::from_iter(&self.node.hosts));
         document["serial"] = value(self.serial);
+        document["ca_serial"] = value(self.ca_serial);
         document["kind"] = value(self.kind.name());
         document["backups"] = value(Array::from_iter(self.kind.backups().iter().map(|path| path.display().to_string())));
         document.to_string()
@@ -221,7 +224,8 @@ impl Manifest {
         concur_directory::check_listed_name("node", &name).ok()?;
 
         let node = NodeIdentity { name, hosts: texts("hosts")? };
-        Some(Self { deployment_id: text("deployment")?, node, serial: document.get("serial")?.as_integer()?, kind })
+        let number = |key: &str| document.get(key)?.as_integer();
+        Some(Self { deployment_id: text("deployment")?, node, serial: number("serial")?, ca_serial: number("ca_serial")?, kind })
     }
 }
 

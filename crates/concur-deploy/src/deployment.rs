@@ -165,7 +165,7 @@ impl Deployment {
     /// Whether a node reads something only at its start that differs between the system file and its last bundle.
     pub(crate) fn has_new_settings(&self, node: &str) -> bool {
         let previous = Bundle::open(&self.bundle_path(node)).ok().and_then(|bundle| bundle.system());
-        previous.is_some_and(|previous| previous.node_settings() != self.system.node_settings())
+        previous.is_some_and(|previous| protected_system::needs_restart(&previous, &self.system))
     }
 
     /// The readable bundles of present and former members, ordered by name.
@@ -287,7 +287,8 @@ impl Deployment {
         let previous_serial = Bundle::open(&self.bundle_path(&node.name)).map_or(0, |previous| previous.manifest.serial);
         let serial = now_ms.max(previous_serial.saturating_add(1));
 
-        let manifest = Manifest { deployment_id: self.id.clone(), node, serial, kind: kind.clone() };
+        let ca_serial = self.certificates.ca_serial()?;
+        let manifest = Manifest { deployment_id: self.id.clone(), node, serial, ca_serial, kind: kind.clone() };
         Ok(Bundle { manifest, system_toml: self.system_toml.clone(), trusted_pem, credentials, root_password })
     }
 

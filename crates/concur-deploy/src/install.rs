@@ -82,7 +82,7 @@ pub fn install(bundle: &Bundle, destination: &Destination) -> Result<Installatio
     let could_found = previous.as_ref().is_some_and(InstalledBundle::may_found);
     let has_new_settings = previous.as_ref().is_some_and(|previous| {
         let old_system = read_text(&previous.system_path()).ok().and_then(|text| System::from_toml(&text).ok());
-        old_system.is_none_or(|old| old.node_settings() != system.node_settings())
+        old_system.is_none_or(|old| protected_system::needs_restart(&old, &system))
     });
     let is_repeated = previous.as_ref().is_some_and(|previous| previous.manifest.serial == bundle.manifest.serial);
     installer.write(is_repeated)?;
@@ -165,6 +165,11 @@ impl<'a> Installer<'a> {
             )
         } else if old.node.name != new.node.name {
             format!("the bundle is for {}, but {directory} belongs to {1}. Install {1}.tar here", new.node.name, old.node.name)
+        } else if old.ca_serial > new.ca_serial {
+            format!(
+                "the bundle would undo a rotation of the CA in {directory}. Write it from the current deployment directory. If only an \
+                 older copy remains, run `concur cert rotate-ca --offline` on that"
+            )
         } else if old.serial > new.serial {
             format!(
                 "the bundle is older than the one in {directory}, and could undo a renewal or a change. Write a new one with `concur \

@@ -36,6 +36,11 @@ pub(crate) fn relocate(system: &mut System, directory: &Path) {
     }
 }
 
+/// Whether two systems differ in something that a node reads only at its start.
+pub(crate) fn needs_restart(old: &System, new: &System) -> bool {
+    old.node_settings() != new.node_settings() || old.addressed_members() != new.addressed_members()
+}
+
 pub(crate) fn node_identities(system: &System) -> Vec<NodeIdentity> {
     let identity = |member: &Member| {
         // A certificate names an absolute host without its last dot.

@@ -116,6 +116,7 @@ fn write_phase(deployment: &Deployment, mut rotation: RotationState, own: Option
     store.check_own(&rotation, &nodes, own)?;
     store.save_rotation(&rotation)?;
 
+    store.raise_ca_serial()?;
     store.write_ca_files(&rotation)?;
     if rotation.phase.reissues() {
         store.renew(&nodes, own)?;

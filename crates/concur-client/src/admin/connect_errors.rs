@@ -33,6 +33,8 @@ pub(super) fn next_step(cause: ConnectCause) -> Option<&'static str> {
         ConnectCause::Alert => "Pass a valid client certificate with --cert and --key",
         ConnectCause::UntrustedCertificate => "Pass the cluster's CA with --cacert",
         ConnectCause::WrongName => "Pass one of the certificate's hosts, as --endpoints HOST:PORT",
-        ConnectCause::InvalidCertificate => "Check this machine's clock, or replace the node's certificate, which needs no restart",
+        ConnectCause::InvalidCertificate => {
+            "Check this machine's clock, or replace the node's certificate, as with `concur cert renew`, which needs no restart"
+        }
     })
 }

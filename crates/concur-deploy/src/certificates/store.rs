@@ -6,6 +6,7 @@
 //! | `secrets/ca.key` | the key of a generated CA |
 //! | `secrets/nodes/NAME.pem` | a node's certificate and key, in one file so that they change together |
 //! | `secrets/rotation.toml` | the state of a rotation, which overrides the first two files |
+//! | `secrets/ca-serial` | a number that rises with each phase of a rotation |
 //! | `secrets/lock` | locked while a command changes certificates or bundles |
 
 use super::authority::{Authority, generate_ca, is_generated};
@@ -350,6 +351,25 @@ impl CertificateStore {
 
     pub(crate) fn end_rotation(&self) -> Result<(), Error> {
         files::remove(&self.rotation_path())
+    }
+
+    /// Orders the states of the CAs, so that a node can refuse a bundle from an outdated copy of the directory.
+    pub(crate) fn ca_serial(&self) -> Result<i64, Error> {
+        let path = self.ca_serial_path();
+        let Some(bytes) = files::read_if_present(&path)? else { return Ok(0) };
+        let serial = String::from_utf8_lossy(&bytes).trim().parse();
+        serial.map_err(|_| Error::invalid(format!("{} is damaged. Restore it from the backup of the secrets", path.display())))
+    }
+
+    /// The serial follows the clock, so that a rotation from a restored copy overtakes the lost directory.
+    pub(crate) fn raise_ca_serial(&self) -> Result<(), Error> {
+        let now_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as i64;
+        let serial = now_ms.max(self.ca_serial()?.saturating_add(1));
+        files::replace(&self.ca_serial_path(), format!("{serial}\n").as_bytes(), files::PRIVATE)
+    }
+
+    fn ca_serial_path(&self) -> PathBuf {
+        self.directory.join("secrets/ca-serial")
     }
 
     fn rotation_path(&self) -> PathBuf {

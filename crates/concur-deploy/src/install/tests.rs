@@ -294,3 +294,24 @@ fn renewal_restarts_the_nodes_only_after_an_edit_of_their_settings() {
     site.edit_system(|text| text.replace("db2.internal", "moved.internal"));
     assert_eq!(restarts(&site), [true, true]);
 }
+
+#[test]
+fn outdated_copy_of_the_directory_cannot_undo_a_rotation() {
+    let site = Site::new();
+    let mut outdated = site.bundle("n1");
+    crate::rotation::replace_ca(&site.deployment, None).unwrap();
+    site.install(&site.bundle("n1")).unwrap();
+
+    // The copy has written this bundle after the rotation.
+    outdated.manifest.serial = i64::MAX;
+    site.assert_refused(&outdated, "would undo a rotation");
+}
+
+#[test]
+fn added_region_needs_a_restart() {
+    let mut site = Site::new();
+    site.install(&site.new_bundle("n1", BundleKind::Join)).unwrap();
+
+    site.edit_system(|text| text.replace("[[members]]\n", "[[members]]\nregion = \"tokyo\"\n"));
+    assert!(site.install(&site.new_bundle("n1", BundleKind::Join)).unwrap().needs_restart);
+}

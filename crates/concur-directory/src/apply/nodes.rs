@@ -48,6 +48,7 @@ pub(super) fn compare_nodes(spec: &ClusterSpec, view: &ClusterView) -> Result<Ve
         if !spec.nodes.iter().any(|desired| desired.name.eq_ignore_ascii_case(&node.name)) {
             let name = &node.name;
             let remedy = match node.state {
+                NodeState::Draining if view.is_node_list => "it is draining; if it has this file, stop it once its /readyz/node passes",
                 NodeState::Draining => "it is draining, so stop it once `concur node list` shows no namespace that waits for it",
                 _ if !node.is_reachable => "add it to the file or, if it is lost, run `concur recover`",
                 _ if view.is_node_list => "add it to the file, or retire it: restart it with this file, before any other node",

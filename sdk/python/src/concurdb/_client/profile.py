@@ -111,6 +111,9 @@ class Profile:
         except OSError as error:
             raise self._unusable_file("ca_file", str(error)) from None
 
+        # The Rust and Go clients also trust an intermediate CA without its root.
+        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+
         if self.cert_file is not None:
             try:
                 # Without a passphrase, OpenSSL would prompt for that of an encrypted key.
