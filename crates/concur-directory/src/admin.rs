@@ -1,5 +1,6 @@
 //! Operators' requests, and their validation against the directory.
 
+use crate::extensions::NamespaceNeeds;
 use crate::planner::choose_voters;
 use crate::scrub::ERASURES_MAX;
 use crate::withdrawal::placement_command;
@@ -649,14 +650,15 @@ impl Directory {
             )));
         }
         self.check_spec(GroupId(0), &NamespaceSpec { settings: NamespaceSettings::default(), ..spec.clone() })?;
+        let needs = NamespaceNeeds::new(kind, strategy_name);
         let voters = match spec.placement {
             Placement::Pinned => self.check_members(members, spec, &BTreeSet::new())?,
             Placement::Planned { .. } if !members.is_empty() => return Err(Invalid("name either the members or their number".into())),
             Placement::Planned { .. } => {
-                environment.availability.among_fit_nodes(kind, strategy_name, |nodes| choose_voters(self, spec, &BTreeSet::new(), nodes))?
+                environment.availability.among_fit_nodes(&needs, |nodes| choose_voters(self, spec, &BTreeSet::new(), nodes))?
             }
         };
-        environment.availability.missing_extensions.check(kind, strategy_name, voters.iter().chain(spec.observers.iter().flatten()))?;
+        environment.availability.missing_extensions.check(&needs, voters.iter().chain(spec.observers.iter().flatten()))?;
 
         let member = |(id, name): (u8, String)| {
             let Node { peer, client, region, incarnation, .. } = self.nodes[&name].clone();
@@ -715,10 +717,10 @@ impl Directory {
                 spec.observers = Some(observers.into_iter().filter(|name| self.allows_node(&spec.regions, name)).collect());
             }
         }
-        let Configuration { kind, strategy, .. } = &namespace.configuration;
+        let needs = NamespaceNeeds::of(&namespace.configuration);
         let named_nodes = update.members.iter().flatten().chain(spec.observers.iter().flatten());
         let newcomers = named_nodes.filter(|name| namespace.configuration.member_by_name(name).is_none());
-        environment.availability.missing_extensions.check(kind, strategy, newcomers)?;
+        environment.availability.missing_extensions.check(&needs, newcomers)?;
 
         let target = match (update.members, &spec.placement) {
             (Some(members), _) => Some(self.check_members(&members, &spec, &voters)?),
@@ -734,8 +736,7 @@ impl Directory {
                     weight: 1,
                     ..Member::default()
                 };
-                let chosen =
-                    environment.availability.among_fit_nodes(kind, strategy, |nodes| choose_voters(self, &spec, &voters, nodes))?;
+                let chosen = environment.availability.among_fit_nodes(&needs, |nodes| choose_voters(self, &spec, &voters, nodes))?;
                 configuration.members = (0..).zip(chosen).map(voter).collect();
                 if let Some(strategy) = (environment.find_strategy)(&configuration.strategy) {
                     configuration.check_strategy(&strategy).map_err(|error| Impossible(error.to_string()))?;

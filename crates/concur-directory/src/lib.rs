@@ -104,7 +104,9 @@ pub use commands::{Command, GroupReport, KeyspaceStep};
 pub use concur_peers::TRANSACTION_LEVEL;
 pub use directory_recovery::{DIRECTORY_HISTORY_MAX, DirectoryRecoveryPlan, DirectoryReport, plan_directory_recovery};
 pub use error::DirectoryError;
-pub use extensions::{DEFAULT_KIND_PREFIX, MissingExtensions, default_kind_extension, kind_extension, strategy_extension};
+pub use extensions::{
+    DEFAULT_KIND_PREFIX, MissingExtensions, default_kind_extension, kind_extension, strategy_extension, version_extension,
+};
 pub use goal::{Goal, Progress};
 pub use hosting::{HostedRecord, HostingAction, HostingState, LocalCopy, hosting_action, may_join_with_empty_disk};
 pub use leader::LeaderView;

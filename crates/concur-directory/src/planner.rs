@@ -6,6 +6,7 @@
 //!
 //! The planner runs on a node's main thread, so it numbers the nodes and works on bit sets.
 
+use crate::extensions::NamespaceNeeds;
 use crate::{
     Directory, DirectoryError, Holder, Lifecycle, MissingExtensions, NAMESPACES_PER_NODE_MAX, Namespace, NamespaceSpec, NodeState,
     Placement, RegionRule, Survival,
@@ -45,12 +46,11 @@ impl Availability {
     /// Lets `choose` place a namespace on the nodes that can run it. Its error also names the others.
     pub(crate) fn among_fit_nodes<T>(
         &self,
-        kind: &str,
-        strategy: &str,
+        needs: &NamespaceNeeds<'_>,
         choose: impl FnOnce(&Self) -> Result<T, DirectoryError>,
     ) -> Result<T, DirectoryError> {
         let (mut narrowed, mut notes) = (self.clone(), String::new());
-        for (node, extension) in self.missing_extensions.unfit_nodes(kind, strategy) {
+        for (node, extension) in self.missing_extensions.unfit_nodes(needs) {
             if narrowed.unreachable.insert(node.clone()) {
                 notes += &format!("; {node} lacks the {extension}");
             }
@@ -143,7 +143,7 @@ pub fn plan(directory: &Directory, availability: &Availability) -> Plan {
         if let Some(reason) = planner.unmet_need(group).filter(|_| plan.moves.len() < PLAN_STEPS_MAX || !group.is_planned()) {
             let remedy = match group.is_planned() {
                 true if group.unsupporting & planner.receivers() != 0 => {
-                    "no other node can take it: add one with its kind and its strategy"
+                    "no other node can take it: add one with its kind, its machine's version and its strategy"
                 }
                 true => "no other node can take it: add one in an allowed region",
                 false if directory.is_on_every_node(group.id) => "it keeps three voters: add a node",
@@ -335,7 +335,7 @@ impl<'a> Planner<'a> {
                 planner.route_loads.resize_with(routes.len(), || vec![0; transfers.len()]);
                 nodes_in(voters).for_each(|node| planner.route_loads[route][node] += 1);
             }
-            let unfit_nodes = availability.missing_extensions.unfit_nodes(&namespace.configuration.kind, &namespace.configuration.strategy);
+            let unfit_nodes = availability.missing_extensions.unfit_nodes(&NamespaceNeeds::of(&namespace.configuration));
             planner.groups.push(Group {
                 route,
                 id,

@@ -68,6 +68,11 @@ pub trait Kind: Send + Sync + 'static {
         None
     }
 
+    /// The version of this program's machine, if its groups stop a member whose version is below the active one.
+    fn machine_version(&self) -> Option<u32> {
+        None
+    }
+
     /// Creates the background tasks of a group whose state is loaded, before its first request.
     fn attach(
         &self,
@@ -162,6 +167,16 @@ impl Kinds {
         self.0.iter().find_map(|(_, kind)| kind.quota_bytes())
     }
 
+    /// The announcements of the machines' versions. A group of the default kind names none.
+    pub(crate) fn version_extensions(&self) -> Vec<String> {
+        let mut extensions = Vec::new();
+        for (index, (name, kind)) in self.0.iter().enumerate() {
+            let name = if index == 0 { "" } else { name };
+            extensions.extend(kind.version().map(|version| concur_directory::version_extension(name, version)));
+        }
+        extensions
+    }
+
     /// The names of the kinds besides the default.
     pub(crate) fn other_names(&self) -> Vec<&'static str> {
         self.0.iter().skip(1).map(|(name, _)| *name).collect()
@@ -222,6 +237,8 @@ pub(crate) struct SealedCopy {
 pub(crate) trait AnyKind: Send + Sync {
     fn quota_bytes(&self) -> Option<u64>;
 
+    fn version(&self) -> Option<u32>;
+
     fn check_entries(&self, group: &GroupOptions, entries: &mut dyn Iterator<Item = (Bytes, Bytes)>) -> Result<(), Corrupt>;
 
     fn start_group(&self, group: UnstartedGroup, memory_share: Arc<MemoryShare>) -> Result<StartedGroup, NodeError>;
@@ -234,6 +251,10 @@ pub(crate) trait AnyKind: Send + Sync {
 impl<K: Kind> AnyKind for K {
     fn quota_bytes(&self) -> Option<u64> {
         self.default_quota_bytes()
+    }
+
+    fn version(&self) -> Option<u32> {
+        self.machine_version()
     }
 
     fn check_entries(&self, group: &GroupOptions, entries: &mut dyn Iterator<Item = (Bytes, Bytes)>) -> Result<(), Corrupt> {

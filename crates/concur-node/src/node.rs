@@ -84,6 +84,7 @@ impl Node {
         config.extensions.insert([concur_directory::DEFAULT_KIND_PREFIX, kinds.name_of("")].concat());
         // Earlier releases have trees, and announce nothing.
         config.extensions.extend(other_kinds.iter().filter(|name| **name != "tree").map(|name| concur_directory::kind_extension(name)));
+        config.extensions.extend(kinds.version_extensions());
         let custom_default_kind = Some(kinds.name_of("")).filter(|name| *name != "store");
         let OpenedStorage { data_dir, log, engine, launcher, launches, stopped_groups, hosted, identity: public_identity } =
             open_storage(config, kinds.with(DIRECTORY_KIND, DirectoryKind(directory_sender.clone())), &transport)?;

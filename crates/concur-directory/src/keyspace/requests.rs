@@ -2,6 +2,7 @@
 
 use crate::DirectoryError::{self, AlreadyExists, Conflict, Impossible, Invalid, NotFound, NotReady};
 use crate::admin::check_name;
+use crate::extensions::NamespaceNeeds;
 use crate::planner::choose_shard_voters;
 use crate::route::{KEYSPACE_NAME_CHARS_MAX, KEYSPACES_MAX, PREFIX_BYTES_MAX, ROUTES_MAX, SHARDS_PER_ROUTE_MAX, ShardName};
 use crate::{
@@ -139,8 +140,9 @@ impl Directory {
         let random = |index: u32| fnv1a((index, fnv1a(seed.to_le_bytes())).to_bytes());
         let route = Route { id: random(u32::MAX) as u32, prefix, shard_count, has_stores: environment.has_stores, is_removing: false };
         let (pinned, mut shards) = (NamespaceSpec { placement: Placement::Pinned, ..spec.clone() }, Vec::new());
-        let chosen =
-            environment.availability.among_fit_nodes("", &strategy, |nodes| choose_shard_voters(self, &spec, shard_count, nodes))?;
+        let chosen = environment
+            .availability
+            .among_fit_nodes(&NamespaceNeeds::new("", &strategy), |nodes| choose_shard_voters(self, &spec, shard_count, nodes))?;
         for (name, voters) in route.shard_names(name).zip(chosen) {
             let id = GroupId(random(shards.len() as u32));
             self.check_new_namespace(id, &name)?;

@@ -1,6 +1,7 @@
 //! Validates the orders to recover or restore a namespace, and to release its former copies.
 
 use super::{RestoreRequest, SeedSource, Succession};
+use crate::extensions::NamespaceNeeds;
 use crate::planner::choose_voters;
 use crate::{
     AdminRequest, Availability, Command, Directory, DirectoryError, Environment, Holder, Lifecycle, Namespace, NamespaceSpec, NodeState,
@@ -195,8 +196,8 @@ impl Directory {
         // The planner pauses after a large loss, so the order itself names as many voters as the cluster has room for.
         let choose = |replicas| {
             let spec = NamespaceSpec { placement: Placement::Planned { replicas, survive: Survival::Node }, ..namespace.spec.clone() };
-            let (kind, strategy) = (&namespace.configuration.kind, &namespace.configuration.strategy);
-            availability.among_fit_nodes(kind, strategy, |nodes| choose_voters(self, &spec, &remaining, nodes)).ok()
+            let needs = NamespaceNeeds::of(&namespace.configuration);
+            availability.among_fit_nodes(&needs, |nodes| choose_voters(self, &spec, &remaining, nodes)).ok()
         };
         succession.voters = (1..=replicas_max).rev().find_map(choose).unwrap_or(remaining);
         succession.base.level = succession.base.level.max(environment.feature_level);

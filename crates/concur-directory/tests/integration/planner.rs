@@ -3,7 +3,7 @@
 use crate::model::{Model, names};
 use concur_directory::{
     Directory, DirectoryRequest, MissingExtensions, Namespace, NamespaceUpdate, NodeState, Placement, RegionRule, Survival, kind_extension,
-    plan, plan_step,
+    plan, plan_step, version_extension,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -181,6 +181,26 @@ fn namespace_never_moves_to_a_node_without_its_kind() {
 
     model.send(DirectoryRequest::drain_node(&nodes[4])).unwrap();
     assert!(plan(&model.directory, &model.availability).blocked[0].1.contains("with its kind"));
+}
+
+#[test]
+fn namespace_never_moves_to_a_node_whose_machine_is_older_than_every_members() {
+    let mut model = Model::with_nodes(&["a"; 5]);
+    let nodes = Vec::from_iter(model.directory.nodes.keys().cloned());
+    let announce = |versions: [u32; 5]| {
+        let announced = versions.map(|version| BTreeSet::from([kind_extension("tally"), version_extension("tally", version)]));
+        MissingExtensions::among(nodes.iter().zip(announced.iter().map(Some)), None)
+    };
+    model.create("app", |namespace| namespace.kind = "tally".into()).unwrap();
+    assert_eq!(Vec::from_iter(model.namespace("app").voters()), nodes[..3]);
+    model.send(DirectoryRequest::drain_node(&nodes[0])).unwrap();
+
+    for (versions, destination) in [([2, 1, 2, 1, 1], Some(3)), ([2, 2, 2, 1, 3], Some(4)), ([2, 2, 2, 1, 1], None)] {
+        model.availability.missing_extensions = announce(versions);
+        let step = plan_step(&model.directory, &model.availability);
+        assert_eq!(step.and_then(|step| step.to), destination.map(|index: usize| nodes[index].clone()), "{versions:?}");
+    }
+    assert!(plan(&model.directory, &model.availability).blocked[0].1.contains("its machine's version"));
 }
 
 #[test]

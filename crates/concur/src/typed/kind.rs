@@ -38,6 +38,10 @@ impl<M: Machine> Kind for TypedKind<M> {
         Typed::default().with_stopwatch(|| STARTED_AT.elapsed())
     }
 
+    fn machine_version(&self) -> Option<u32> {
+        Some(M::VERSION)
+    }
+
     fn attach(&self, context: &GroupContext, _: &Handle<Typed<M>>, local: &mut LocalReplica<Typed<M>>) -> Option<Attachment<Typed<M>>> {
         let (published, state) = watch::channel(PublishedState::of(local));
         let service: Box<dyn MachineService> = Box::new(TypedService::<M>::new(local.name(), state, self.json_codec.clone()));
