@@ -28,7 +28,7 @@ pub enum Rejection {
         outdated_members: Vec<String>,
     },
     /// The request does not have the machine's type, or is nested too deeply.
-    #[error("the state machine cannot decode the request: check the namespace, and the versions of the client and the member")]
+    #[error("the state machine cannot decode the request: check the namespace, the name of its events or outbox, and both sides' versions")]
     Malformed,
     /// The machine panicked.
     #[error("the state machine panicked, and the request had no effect: see the member's standard error")]

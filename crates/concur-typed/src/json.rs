@@ -3,7 +3,7 @@
 //! A request is decoded into the machine's own type, and encoded by the functions that a Rust client uses. The log, the versions and the
 //! permissions therefore cannot tell the two clients apart.
 
-mod field_names;
+mod fields;
 
 use crate::encoding::{Encoded, Rejection, decode};
 use crate::events::{Cursor, EventPage};
@@ -12,7 +12,7 @@ use crate::machine::Machine;
 use crate::monitor::catch_panic;
 use crate::requests::{CollectionQuery, encode_command, encode_query};
 use bytes::Bytes;
-use field_names::field_names;
+use fields::Fields;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -159,15 +159,15 @@ fn parse_request<T: Serialize + DeserializeOwned>(json: &[u8]) -> Result<T, Stri
     let json = json.strip_prefix(BYTE_ORDER_MARK).unwrap_or(json).trim_ascii();
     let json = if json.is_empty() { b"null".as_slice() } else { json };
 
-    let given_names = field_names(json, DEPTH_MAX)?;
-    let request = serde_json::from_slice(json).map_err(|error| format!("cannot decode the request: {error}"))?;
+    let given_fields = Fields::scan(json, DEPTH_MAX)?;
+    let request: T = serde_json::from_slice(json).map_err(|error| format!("cannot decode the request: {error}"))?;
     if has_lossy_option(&request) {
         return Err(Rejection::LossyOption.to_string());
     }
 
     // Serde ignores unknown fields. An older member would then log a newer command without its new field, and so evade its version.
-    let kept_names = field_names(to_json(&request)?.as_bytes(), usize::MAX)?;
-    match given_names.difference(&kept_names).next() {
+    let kept_json = to_json(&request)?;
+    match given_fields.find_ignored::<T>(&Fields::scan(kept_json.as_bytes(), usize::MAX)?) {
         Some(name) => Err(format!("this member's machine would ignore the field {name:?}: correct or omit it, or upgrade the member")),
         None => Ok(request),
     }

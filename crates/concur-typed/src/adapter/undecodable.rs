@@ -59,7 +59,7 @@ impl<M: Machine> Typed<M> {
 
 /// The result of decoding a command with this program's types.
 enum Decoding {
-    /// This program would encode the command in the same way.
+    /// This program would encode the command with the same bytes. A hash map may put them in another order.
     Exact,
     /// The bytes may hold more than this program has read, such as unknown fields.
     Inexact,
@@ -80,11 +80,20 @@ fn try_decoding<M: Machine>(command: &[u8]) -> Option<(u32, Decoding)> {
     let (version, payload) = split_version(command).ok()?;
     let decoding = match reject_panic(|| decode_command::<M>(command)) {
         Ok(decoded) => match catch_panic(move || encode(&decoded)) {
-            Ok(Ok(encoded)) if encoded == payload => Decoding::Exact,
+            Ok(Ok(encoded)) if encoded == payload || count_bytes(&encoded) == count_bytes(payload) => Decoding::Exact,
             _ => Decoding::Inexact,
         },
         Err(Rejection::Panicked) => Decoding::Panicked,
         Err(_) => Decoding::Malformed,
     };
     Some((version, decoding))
+}
+
+/// How often each value of a byte occurs.
+fn count_bytes(bytes: &[u8]) -> [usize; 256] {
+    let mut counts = [0; 256];
+    for byte in bytes {
+        counts[usize::from(*byte)] += 1;
+    }
+    counts
 }

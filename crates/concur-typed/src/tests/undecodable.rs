@@ -7,6 +7,7 @@ use bytes::Bytes;
 use concur_core::{Epoch, EpochContext, GroupId, StateMachine};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use std::collections::HashMap;
 use std::marker::PhantomData;
 
 #[derive(Serialize, Deserialize)]
@@ -19,6 +20,7 @@ enum OldCommand {
 enum NewCommand {
     Sell { seat: u8 },
     Refund,
+    Reprice(HashMap<u8, u8>),
 }
 
 struct Shop<C, const VERSION: u32>(PhantomData<C>);
@@ -79,6 +81,13 @@ fn member_stops_at_a_command_that_only_its_proposer_decodes() {
 fn member_stops_at_such_a_follow_up() {
     let logged = propose::<New>(with_follow_up(encode_command::<New>(&NewCommand::Refund)));
     let _ = apply(&mut member::<Old>(7), logged);
+}
+
+#[test]
+#[should_panic(expected = "that another member has accepted")]
+fn member_stops_at_such_a_command_with_a_hash_map() {
+    let prices = HashMap::from_iter((0..50).map(|seat| (seat, 10)));
+    let _ = apply(&mut member::<Old>(7), propose::<New>(encode_command::<New>(&NewCommand::Reprice(prices))));
 }
 
 #[test]
