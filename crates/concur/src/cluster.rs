@@ -1,6 +1,7 @@
 //! In-process members. Each runs on its own thread with its own runtime.
 
 use crate::group_observer::GroupObserver;
+use crate::partial_readiness::QuorumLost;
 use crate::{Registry, RunError, System};
 use concur_core::{Freshness, MemberState, StateMachine};
 use concur_kv_service::StoreHandle;
@@ -24,7 +25,7 @@ use std::time::Duration;
 use tempfile::TempDir;
 use tokio::sync::{oneshot, watch};
 
-/// How long [`Cluster::ready`] waits while members are stopped, because the others may lack a quorum.
+/// How long [`Cluster::ready`] waits while members are stopped, because the others may be unable to elect a leader.
 const PARTIAL_READY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A system whose members all run in this process; see [`System::concur`]. Dropping it stops every member.
@@ -133,8 +134,8 @@ impl<M: StateMachine> Cluster<M> {
     ///
     /// # Errors
     ///
-    /// Returns [`RunError::Io`] if a member has stopped in another way, if none runs, or if those that run are not ready within a minute
-    /// while others are stopped.
+    /// Returns [`RunError::Io`] if a member has stopped in another way, or if those that run are not a quorum, or are not ready within
+    /// a minute while others are stopped.
     pub async fn ready(&self) -> Result<(), RunError> {
         let (stopped, started): (Vec<_>, Vec<_>) = self.members.iter().partition(|member| member.thread.is_none());
         let all_ready = async {
@@ -147,14 +148,25 @@ impl<M: StateMachine> Cluster<M> {
             return all_ready.await;
         }
 
+        let names: Vec<&str> = stopped.iter().map(|member| member.name()).collect();
+        let not_ready = |what: String| {
+            let source = std::io::Error::other(format!("these members are stopped: {}; call `restart_member`", names.join(", ")));
+            RunError::Io { what, source }
+        };
+        let others_ready = async {
+            for member in &started {
+                let leaders = member.wait_for_running_leaders(&names).await;
+                leaders.map_err(|QuorumLost(namespace)| not_ready(format!("the namespace {namespace} has no quorum")))?;
+            }
+            all_ready.await
+        };
+
         if !started.is_empty()
-            && let Ok(result) = tokio::time::timeout(PARTIAL_READY_TIMEOUT, all_ready).await
+            && let Ok(result) = tokio::time::timeout(PARTIAL_READY_TIMEOUT, others_ready).await
         {
             return result;
         }
-        let names: Vec<&str> = stopped.iter().map(|member| member.name()).collect();
-        let source = std::io::Error::other(format!("these members are stopped: {}; call `restart_member`", names.join(", ")));
-        Err(RunError::Io { what: "the cluster is not ready".into(), source })
+        Err(not_ready("the cluster is not ready".into()))
     }
 
     /// Stops every member.

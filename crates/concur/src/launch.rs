@@ -109,7 +109,7 @@ impl System {
         for member in &self.members {
             let data_dir = self.data_dir_of(&member.name);
             let founders = stored_members(&data_dir);
-            if !data_dir.exists() {
+            if !data_dir.join("identity").exists() {
                 empty_members.push(&member.name);
             } else if !founders.is_empty() {
                 founded_members.push((&member.name, founders));

@@ -69,6 +69,7 @@ mod node_options;
 mod node_settings;
 #[cfg(feature = "serve")]
 pub mod offline;
+mod partial_readiness;
 mod placement;
 pub mod places;
 mod prediction;

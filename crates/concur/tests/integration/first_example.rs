@@ -138,6 +138,12 @@ async fn second_run_keeps_the_data_and_the_strategy() {
     let other_members = System { data_dir: dir.join("data"), ..System::in_regions(["ireland", "tokyo", "virginia", "oregon", "sydney"]) };
     let refusal = printed_error(&other_members).await;
     assert!(refusal.contains("oregon"), "{refusal}");
+
+    // A mounted volume exists before it has data.
+    for name in ["oregon", "sydney"] {
+        std::fs::create_dir_all(dir.join("data").join(name)).unwrap();
+    }
+    assert_eq!(printed_error(&other_members).await, refusal);
 }
 
 #[tokio::test]
@@ -151,6 +157,7 @@ async fn stopped_members_are_left_out() {
     put(&cluster.store_at("tokyo").unwrap(), "world").await;
 
     cluster.stop_member("tokyo-2").await.unwrap();
+    assert!(cluster.ready().await.unwrap_err().to_string().contains("has no quorum"));
     assert_eq!(cluster.store_at("tokyo").unwrap_err(), ClusterError::Stopped(vec!["tokyo".into(), "tokyo-2".into()]));
 
     cluster.stop_member("ireland").await.unwrap();
