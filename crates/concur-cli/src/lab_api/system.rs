@@ -2,7 +2,7 @@
 
 use super::reply::{ApiError, ApiResult, diagnostic, table};
 use super::scenario::{ScenarioParams, SystemParams, lists_members, parse_names};
-use concur::{Latency, Link, Member, Report, RoundTrips, Scenario, Security, System};
+use concur::{Comparison, Latency, Link, Member, Report, RoundTrips, Scenario, Security, Strategy, System};
 use concur_lab::{Evaluation, REGIONS_MAX, Sample};
 use serde::Deserialize;
 use serde_json::json;
@@ -31,6 +31,12 @@ pub(super) struct LocalizeParams {
 pub(super) struct CompareParams {
     system_toml: String,
     strategies: Vec<String>,
+    /// The voters' regions, if they alone place the system.
+    #[serde(default)]
+    regions: Vec<String>,
+    /// The preferred leaders that the user has stated. The file also has the lab's default.
+    #[serde(default)]
+    lead: Vec<String>,
 }
 
 pub(super) fn validate(params: Params) -> ApiResult {
@@ -77,7 +83,7 @@ pub(super) fn compare(params: CompareParams) -> ApiResult {
         strategies.push(strategy);
     }
 
-    let comparison = System::from_toml(&params.system_toml)?.compare(strategies)?;
+    let comparison = compare_systems(&params, &strategies)?;
     let milliseconds = |duration: Duration| duration.as_secs_f64() * 1e3;
     let mut rows = Vec::new();
     for (strategy, prediction) in &comparison.predictions {
@@ -87,6 +93,23 @@ pub(super) fn compare(params: CompareParams) -> ApiResult {
         }
     }
     Ok(json!({ "text": comparison.to_string(), "data": table("strategy leader member region write_ms conflict_write_ms", rows) }))
+}
+
+/// A system that is given by its regions gets the table that Rust prints for them, and the same error for an unknown one.
+fn compare_systems(params: &CompareParams, strategies: &[Strategy]) -> ApiResult<Comparison> {
+    let system = System::from_toml(&params.system_toml)?;
+    let comparison = system.compare(strategies.iter().copied())?;
+    if params.regions.is_empty() {
+        return Ok(comparison);
+    }
+
+    let in_regions =
+        System { lead: params.lead.clone(), quorums: system.quorums, order: system.order, ..System::in_regions(&params.regions) };
+    match in_regions.compare(strategies.iter().copied()) {
+        // The lab also knows the round trips between cities.
+        Err(_) if comparison.predictions.iter().any(|(_, prediction)| prediction.source.is_some()) => Ok(comparison),
+        result => Ok(result?),
+    }
 }
 
 pub(super) fn simulate(params: Params) -> ApiResult {

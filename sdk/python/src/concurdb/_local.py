@@ -54,8 +54,7 @@ class LocalCluster:
         """Returns the store `default`, through the member with this name or else a running member in this region. `stop` closes it."""
         if not self._cleanup.alive:
             raise ValueError("the cluster was stopped, and its data is deleted")
-        in_region = [name for name, region in self._regions.items() if region and region.casefold() == place.casefold()]
-        candidates = [place] if place in self.members else in_region
+        candidates = self._members_at(place)
         if not candidates:
             raise ValueError(f"no member is named {place!r} or is in that region; the members are {', '.join(self.members)}")
         running = [name for name in candidates if name in self._processes]
@@ -72,16 +71,15 @@ class LocalCluster:
         RemoteCluster(self.endpoints, timeout=self._timeout).switch(strategy)
 
     def kill(self, name: str) -> None:
-        """Kills a member's process. Its data stays."""
-        if name not in self.members:
-            raise ValueError(f"there is no member {name!r}; the members are {', '.join(self.members)}")
-        if process := self._processes.pop(name, None):
+        """Kills the process of the member with this name, or of the only one in this region. Its data stays."""
+        if process := self._processes.pop(self._only_member_at(name), None):
             _kill(process)
 
     def restart(self, name: str) -> None:
         """Kills a member if it runs, and starts it from its data."""
         if not self._cleanup.alive:
             raise ValueError("the cluster was stopped, and its data is deleted")
+        name = self._only_member_at(name)
         self.kill(name)
         with (self._directory / f"{name}.log").open("ab") as log:
             # The pipe closes, and so ends the member, even if Python is killed.
@@ -111,6 +109,17 @@ class LocalCluster:
                 self._clients.popitem()[1].close()
         finally:
             self._cleanup()
+
+    def _members_at(self, place: str) -> list[str]:
+        if place in self.members:
+            return [place]
+        return [name for name, region in self._regions.items() if region and region.casefold() == place.casefold()]
+
+    def _only_member_at(self, place: str) -> str:
+        names = self._members_at(place)
+        if len(names) != 1:
+            raise ValueError(f"there is no member {place!r}; the members are {', '.join(self.members)}")
+        return names[0]
 
     def __enter__(self) -> Self:
         return self

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import warnings
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass, replace
 from datetime import timedelta
@@ -100,9 +101,20 @@ class System(Params):
         return to_frame(table)
 
     def compare(self, strategies: str | Iterable[str], scenario: Scenario | None = None) -> Comparison:
-        """Predicts the write latency at each voter under each strategy, from the round trips alone. The result prints as a table."""
+        """Predicts the write latency at each voter under each strategy, from the round trips alone. The result prints as a table.
+
+        The table names the leader that it assumes. For a system that is only a list of regions, that is the best-placed voter.
+        """
         names = [strategies] if isinstance(strategies, str) else list(strategies)
-        return Comparison(call("compare", system_toml=self.to_toml(scenario), strategies=names))
+        system_toml = self.to_toml(scenario)
+
+        other_placements = (scenario, self.members, self.observers, self.quorum_size, self.links)
+        is_region_list = not isinstance(self.regions, Mapping | str) and all(value is None for value in other_placements)
+        regions = list(self.regions) if is_region_list and len(set(self.regions)) > 1 else []
+        lead = self.lead or self.leader or []
+        return Comparison(
+            call("compare", system_toml=system_toml, strategies=names, regions=regions, lead=[lead] if isinstance(lead, str) else list(lead))
+        )
 
     def simulate(self, scenario: Scenario, seed: int = 1) -> Simulation:
         """Runs the real protocol under the scenario's workload, without faults. The same seed gives the same result."""
@@ -114,6 +126,9 @@ class System(Params):
 
     def concur(self, scenario: Scenario | None = None, *, distances: bool = False, timeout: float = 60) -> LocalCluster:
         """Starts a real cluster on this machine; see `LocalCluster`. A scenario adds its round trips, settings and namespaces."""
+        if self.data_dir is not None:
+            message = "a local cluster ignores data_dir, and deletes its data when it stops; to keep data, run `to_toml()` with `concur serve`"
+            warnings.warn(message, stacklevel=2)
         return LocalCluster(self.to_toml(scenario), distances=distances, timeout=timeout)
 
     def diff(self, endpoints: str | Sequence[str] | Profile = "127.0.0.1:2379", **options: Unpack[ConnectionOptions]) -> Plan:

@@ -99,12 +99,24 @@ def test_members_end_when_python_is_killed(tmp_path):
 def test_comparison_names_its_leader_and_refuses_an_unknown_strategy():
     system = System(regions=["ireland", "tokyo", "virginia"])
     comparison = system.compare(["raft", "epaxos"])
-    assert str(comparison).splitlines()[1].split()[:2] == ["raft", "ireland"]
-    assert comparison.data_.query("region == 'tokyo'").write_ms.round().tolist() == [275, 152]
+    assert str(comparison).splitlines()[1].split()[:2] == ["raft", "virginia"]
+    assert comparison.data_.query("region == 'tokyo'").write_ms.round().tolist() == [223, 152]
+    assert system.set_params(leader="ireland").compare("raft").data_.write_ms.round().max() == 275
 
-    assert "No latency is predicted" in str(System(regions=["toyko", "ireland", "ohio"]).compare("raft"))
+    assert "No latency is predicted" in str(System().compare("raft"))
+    with pytest.raises(ValidationError, match="did you mean `virginia`"):
+        System(regions=["virgina", "ireland", "ohio"]).compare("raft")
     with pytest.raises(ValidationError, match="epaxos"):
         system.compare(["gossip"])
+
+
+def test_local_cluster_warns_of_its_temporary_data_and_kills_by_region():
+    with pytest.warns(UserWarning, match="ignores data_dir"):
+        cluster = System(regions=["tokyo"], data_dir="kept").concur()
+    with cluster:
+        cluster.kill("tokyo")
+        with pytest.raises(ValueError, match="restart"):
+            cluster.store_at("tokyo")
 
 
 def test_local_cluster_finds_stores_by_region_and_switches():
