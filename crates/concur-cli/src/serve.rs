@@ -4,6 +4,7 @@ mod addresses;
 mod bundle;
 mod config_watch;
 mod consensus;
+mod failure;
 mod frontend;
 mod local_cluster;
 mod nodes;
@@ -18,7 +19,7 @@ use crate::log_writer::{self, stream_output};
 use crate::text_file;
 use addresses::parse_address;
 use clap::{Args, ValueEnum};
-use concur::{AuthOptions, DecisionMaking, Document, Member, NodeError, Retention, RunError, ServeOptions, System, parse_duration};
+use concur::{AuthOptions, DecisionMaking, Document, Member, Retention, RunError, ServeOptions, System, parse_duration};
 use concur_core::parse_go_duration;
 use concur_deploy::InstalledBundle;
 use shutdown::shutdown_signal;
@@ -29,6 +30,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 pub(crate) use addresses::{is_unix_socket, parse_addresses};
+pub(crate) use failure::run_failure;
 pub(crate) use process::become_service;
 pub(crate) use transport::TransportArg;
 
@@ -463,16 +465,6 @@ pub(crate) fn parse_strategy(name: Option<&str>) -> CliResult<DecisionMaking> {
         let names: Vec<&str> = concur::all_strategies().iter().map(|strategy| strategy.traits.name).collect();
         Failure::new(ExitStatus::InvalidInput, format!("error[C005]: unknown strategy `{name}`; the strategies are {}", names.join(", ")))
     })
-}
-
-pub(crate) fn run_failure(error: RunError) -> Failure {
-    let exit_status = match &error {
-        RunError::Invalid(_) | RunError::NoSuchMember { .. } | RunError::NoAddress { .. } => ExitStatus::InvalidInput,
-        RunError::Node { error: NodeError::OtherSystem { .. } | NodeError::Tls(_) | NodeError::Auth(_), .. } => ExitStatus::InvalidInput,
-        RunError::Node { error, .. } if error.is_etcd_directory() => ExitStatus::InvalidInput,
-        RunError::Node { .. } | RunError::Offline(_) | RunError::Io { .. } => ExitStatus::Failure,
-    };
-    Failure::new(exit_status, error.to_string())
 }
 
 /// Parses milliseconds, as etcd does, or a duration with a unit.

@@ -36,7 +36,7 @@ pub trait LocalMember: std::fmt::Debug + Send + Sync {
 
 impl InProcessEndpoint {
     /// The address that stands for the endpoint in options and error messages. No host has this name.
-    pub const ADDRESS: &str = "in-process.invalid:1";
+    pub const ADDRESS: &str = crate::IN_PROCESS_ADDRESS;
 
     /// Creates an endpoint, and the queue of its connections' non-blocking server sockets.
     #[doc(hidden)]

@@ -101,7 +101,7 @@ pub fn verify_node_certificate(
 
     // A listener presents the certificate that matches the key, wherever it is in the file.
     let mut intermediates = chain.to_vec();
-    let leaf_index = chain.iter().position(|der| matches_key(der)).ok_or("the key does not match the certificate")?;
+    let leaf_index = chain.iter().position(&matches_key).ok_or("the key does not match the certificate")?;
     let leaf = intermediates.remove(leaf_index);
     if chain.iter().chain(trusted).any(|der| matches_key(der) && may_sign_certificates(der)) {
         return Err("its key may sign certificates, and a CA's key must not reach a node: issue it with basicConstraints CA:FALSE".into());

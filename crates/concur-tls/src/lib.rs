@@ -155,6 +155,9 @@ pub fn host_port(address: &str) -> &str {
     without_scheme.trim_end_matches('/')
 }
 
+/// The value of [`InProcessEndpoint::ADDRESS`].
+const IN_PROCESS_ADDRESS: &str = "in-process.invalid:1";
+
 /// Returns the path of a Unix socket address: `unix:PATH`, or `https://unix:PATH` for TLS.
 pub fn unix_path(address: &str) -> Option<&str> {
     // `unix:PORT` is a TCP address on a host named `unix`.

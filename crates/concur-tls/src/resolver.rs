@@ -3,7 +3,7 @@
 //! Later connections use the last known addresses, unless a new look-up ends promptly. That is safe, because the handshake proves a
 //! server's identity, and not its address. A look-up has its own thread, so it outlives a caller that gives up, and delays no exit.
 
-use crate::{ConnectCause, ConnectFailure, InProcessEndpoint};
+use crate::{ConnectCause, ConnectFailure, IN_PROCESS_ADDRESS};
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
@@ -76,7 +76,7 @@ pub(crate) async fn resolve(host: &str, port: u16) -> Result<Vec<SocketAddr>, Co
 /// The host of an address, unless it needs no look-up.
 fn host_name(address: &str) -> Option<&str> {
     let authority = crate::host_port(address).split('#').next()?;
-    if crate::unix_path(address).is_some() || authority == InProcessEndpoint::ADDRESS {
+    if crate::unix_path(address).is_some() || authority == IN_PROCESS_ADDRESS {
         return None;
     }
 
@@ -228,7 +228,7 @@ mod tests {
     #[test]
     fn only_names_are_looked_up() {
         assert_eq!(host_name("https://db1:2379#n1"), Some("db1"));
-        for address in ["", "127.0.0.1:1", "https://[::1]:1", "unix:/run/db1:2379", InProcessEndpoint::ADDRESS] {
+        for address in ["", "127.0.0.1:1", "https://[::1]:1", "unix:/run/db1:2379", IN_PROCESS_ADDRESS] {
             assert_eq!(host_name(address), None, "{address}");
         }
     }
