@@ -167,10 +167,8 @@ fn parse_request<T: Serialize + DeserializeOwned>(json: &[u8]) -> Result<T, Stri
 
     // Serde ignores unknown fields. An older member would then log a newer command without its new field, and so evade its version.
     let kept_json = to_json(&request)?;
-    match given_fields.find_ignored::<T>(&Fields::scan(kept_json.as_bytes(), usize::MAX)?) {
-        Some(name) => Err(format!("this member's machine would ignore the field {name:?}: correct or omit it, or upgrade the member")),
-        None => Ok(request),
-    }
+    given_fields.check_known::<T>(&Fields::scan(kept_json.as_bytes(), usize::MAX)?)?;
+    Ok(request)
 }
 
 fn translate<T: DeserializeOwned>(response: &[u8], to_object: impl FnOnce(T) -> Result<String, String>) -> Result<Translation, String> {

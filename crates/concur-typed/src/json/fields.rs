@@ -8,20 +8,20 @@ use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::Range;
 
-/// The most bytes that all probes of one request parse. Any further suspect counts as ignored.
-const PROBED_BYTES_MAX: usize = 4 << 20;
+/// The most bytes that all probes of one request parse. A request that needs more is refused.
+const PROBED_BYTES_MAX: usize = 16 << 20;
 
 /// The fields of a JSON text whose value is not `null`. Each is keyed by a hash of its name and the names around it, and has the position of
-/// its first quoted name.
+/// its quoted name in each element of the enclosing arrays.
 pub(super) struct Fields<'a> {
     json: &'a [u8],
-    names: HashMap<u64, Range<usize>>,
+    names: HashMap<u64, Vec<Range<usize>>>,
 }
 
 impl<'a> Fields<'a> {
     /// Lists the fields and bounds the depth, in one pass that does not recurse. It is the parser's job to reject a malformed text.
     pub(super) fn scan(json: &'a [u8], depth_max: usize) -> Result<Self, String> {
-        let mut names = HashMap::new();
+        let mut names: HashMap<_, Vec<_>> = HashMap::new();
         let mut enclosing_paths = Vec::new();
         let mut path = 0;
         let mut start = 0;
@@ -36,7 +36,7 @@ impl<'a> Fields<'a> {
                 b']' | b'}' => path = enclosing_paths.pop().unwrap_or_default(),
                 b'"' if begins_with_value(&json[end..]) => {
                     path = child_path(enclosing_paths.last().copied().unwrap_or_default(), &unquote(&json[start..end]));
-                    names.entry(path).or_insert(start..end);
+                    names.entry(path).or_default().push(start..end);
                 }
                 _ => {}
             }
@@ -45,18 +45,27 @@ impl<'a> Fields<'a> {
         Ok(Self { json, names })
     }
 
-    /// The name of the first field that `T` ignores. `kept` has the fields of the decoded value.
-    pub(super) fn find_ignored<T: DeserializeOwned>(&self, kept: &Fields<'_>) -> Option<String> {
-        let mut suspects = Vec::from_iter(self.names.iter().filter(|(path, _)| !kept.names.contains_key(path)).map(|(_, name)| name));
+    /// Fails if `T` ignores one of these fields. `kept` has the fields of the decoded value.
+    pub(super) fn check_known<T: DeserializeOwned>(&self, kept: &Fields<'_>) -> Result<(), String> {
+        let mut suspects = Vec::new();
+        for (path, occurrences) in &self.names {
+            if occurrences.len() > kept.names.get(path).map_or(0, Vec::len) {
+                suspects.extend(occurrences);
+            }
+        }
         suspects.sort_by_key(|name| name.start);
 
         let probes_max = PROBED_BYTES_MAX / self.json.len().max(1);
-        for (index, name) in suspects.into_iter().enumerate() {
-            if index >= probes_max || serde_json::from_slice::<T>(&self.with_repeated_field(name)).is_ok() {
-                return Some(unquote(&self.json[name.clone()]));
+        for (index, position) in suspects.into_iter().enumerate() {
+            let name = unquote(&self.json[position.clone()]);
+            if index >= probes_max {
+                return Err(format!("the request has too many default values or aliases to check, such as {name:?}: omit or rename them"));
+            }
+            if serde_json::from_slice::<T>(&self.with_repeated_field(position)).is_ok() {
+                return Err(format!("this member's machine would ignore the field {name:?}: correct or omit it, or upgrade the member"));
             }
         }
-        None
+        Ok(())
     }
 
     fn with_repeated_field(&self, name: &Range<usize>) -> Vec<u8> {
@@ -115,6 +124,7 @@ mod tests {
             #[serde(default, skip_serializing_if = "Vec::is_empty")]
             tags: Vec<String>,
         },
+        Cancel {},
     }
 
     #[test]
@@ -137,6 +147,18 @@ mod tests {
             let error = parse_request::<Command>(json.as_bytes()).unwrap_err();
             assert!(error.contains(&format!("ignore the field {name:?}")), "{json}: {error}");
         }
+    }
+
+    #[test]
+    fn unknown_field_is_refused_although_another_element_has_it() {
+        let json = r#"[{"type":"Order","items":[]},{"type":"Cancel","items":[]}]"#;
+        assert!(parse_request::<Vec<Command>>(json.as_bytes()).unwrap_err().contains("ignore the field \"items\""));
+    }
+
+    #[test]
+    fn probes_are_bounded() {
+        let json = format!(r#"[{}{{"id":1}}]"#, r#"{"id":1,"urgent":false},"#.repeat(20_000));
+        assert!(parse_request::<Vec<Item>>(json.as_bytes()).unwrap_err().contains("too many default values"));
     }
 
     #[test]
