@@ -108,10 +108,7 @@ impl CreateArgs {
         let value = json!({ "kind": kind.name(), "bundles": paths, "commands": commands, "retiring_commands": retiring_commands });
         self.output.print(&value, |_| {
             let mut text = format!("Wrote bundles for {}. {effect}\n", names.join(", "));
-            for (node, command) in retiring.iter().zip(&retiring_commands) {
-                text +=
-                    &format!("{node} has left the file. If it still runs, retire it first, and stop it once it is ready:\n  {command}\n");
-            }
+            text += &retirement_instructions(&deployment, &retiring);
             text + &format!("Install the members' bundles one at a time.{condition}\n{}", chained_command_lines(&commands))
         })
     }
@@ -205,6 +202,16 @@ impl ListArgs {
 /// The commands that install these nodes' bundles and start them.
 pub(crate) fn install_commands(deployment: &Deployment, nodes: &[String]) -> Vec<String> {
     nodes.iter().map(|node| deployment.install_command(node, true)).collect()
+}
+
+/// Tells the operator to install the retiring bundles of these nodes.
+pub(crate) fn retirement_instructions(deployment: &Deployment, nodes: &[String]) -> String {
+    let mut text = String::new();
+    for node in nodes {
+        let command = deployment.install_command(node, true);
+        text += &format!("{node} has left the file. If it still runs, retire it first, and stop it once it is ready:\n  {command}\n");
+    }
+    text
 }
 
 /// Indents commands, without a prompt, so that they can be pasted together.

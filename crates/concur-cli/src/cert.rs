@@ -1,6 +1,6 @@
 //! `concur cert`: lists and renews the nodes' certificates, and rotates their CA.
 
-use crate::bundle::{chained_command_lines, command_lines};
+use crate::bundle::{chained_command_lines, command_lines, retirement_instructions};
 use crate::confirmation::{confirm_at_terminal, is_interactive};
 use crate::connection::{ConnectArgs, block_on};
 use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
@@ -26,7 +26,7 @@ pub(crate) enum CertCommand {
     ///
     /// The exit code is 5 if a node is silent, or cannot load its present files.
     List(Box<ListArgs>),
-    /// Issue new certificates, and write bundles that install them without a restart
+    /// Issue new certificates, and write bundles that running nodes reload
     ///
     /// It does not contact the cluster, so it also works after the certificates have expired.
     Renew(RenewArgs),
@@ -109,6 +109,7 @@ impl RenewArgs {
             let warning = format!("the certificates end with their CA, on {}. Replace it with `concur cert rotate-ca`", ca.end_date());
             print_message(MessageKind::Warning, &warning);
         }
+        report_departed_nodes(&deployment)?;
 
         self.output.print(&json!({ "bundles": bundles_json(&renewal.bundles) }), |_| {
             let mut text = String::new();
@@ -127,6 +128,7 @@ impl RotateArgs {
 
         match step {
             RotationStep::Written(phase, bundles) => {
+                report_departed_nodes(&deployment)?;
                 let value = json!({ "phase": phase.as_str(), "bundles": bundles_json(&bundles) });
                 self.output.print(&value, |_| self.describe_phase(phase, &bundles))
             }
@@ -192,11 +194,20 @@ impl RotateArgs {
     }
 }
 
+/// The new bundles give the members the shorter list, so a node that has left the file needs its retiring bundle too.
+fn report_departed_nodes(deployment: &Deployment) -> CliResult {
+    let instructions = retirement_instructions(deployment, &deployment.write_retiring_bundles()?);
+    if !instructions.is_empty() {
+        print_message(MessageKind::Warning, instructions.trim_end());
+    }
+    Ok(())
+}
+
 fn install_instructions(bundles: &[UpdatedBundle]) -> String {
     let commands = Vec::from_iter(bundles.iter().map(|bundle| bundle.install_command.clone()));
     if bundles.iter().any(|bundle| bundle.needs_restart) {
-        let warning = "The bundles also carry edits of system.toml that need a restart. Install them one at a time, and stop \
-                       a node that runs from a directory before its line";
+        let warning = "The bundles also carry edits of system.toml that need a restart. If the nodes cannot connect to each other, first \
+                       install all without --start. Then run these commands, and stop a node that runs from a directory before its line";
         return format!("{warning}:\n{}", chained_command_lines(&commands));
     }
     format!("Install the bundles, which needs no restart:\n{}", command_lines(&commands))

@@ -22,6 +22,10 @@ const CHECKSUMS_FILE: &str = "SHA256SUMS";
 const FORMAT: i64 = 1;
 const BUNDLE_BYTES_MAX: u64 = 8 << 20;
 
+/// How long a bundle may found a cluster. Provisioning scripts keep the first bundles for years, and would otherwise start an empty cluster
+/// with the old CA and password once all machines are replaced.
+pub(crate) const FOUNDING_AGE_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
+
 /// The files of one node.
 #[derive(Clone)]
 pub struct Bundle {
@@ -94,12 +98,6 @@ impl Bundle {
     /// The system that it carries, unless this release cannot read it.
     pub(crate) fn system(&self) -> Option<concur::System> {
         concur::System::from_toml(&self.system_toml).ok()
-    }
-
-    /// The time since it was written.
-    pub(crate) fn age(&self) -> Duration {
-        let written = Duration::from_millis(self.manifest.serial.unsigned_abs());
-        SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().saturating_sub(written)
     }
 
     pub(crate) fn encode(&self) -> std::io::Result<Vec<u8>> {
@@ -183,6 +181,13 @@ impl BundleKind {
 }
 
 impl Manifest {
+    /// Whether the bundle has root's password, and is recent enough to found a cluster with it.
+    pub(crate) fn may_found(&self) -> bool {
+        let written = Duration::from_millis(self.serial.unsigned_abs());
+        let age = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().saturating_sub(written);
+        self.kind != BundleKind::Join && age <= FOUNDING_AGE_MAX
+    }
+
     pub(crate) fn to_toml(&self) -> String {
         let mut document = DocumentMut::new();
         document["format"] = value(FORMAT);

@@ -18,14 +18,9 @@ use concur::System;
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 /// How far below a data volume other nodes' directories are looked for. A relative `data_dir` puts them two levels down.
 const SEARCH_DEPTH: usize = 2;
-
-/// How long a bundle may found a cluster. Provisioning scripts keep the first bundles for years, and would otherwise start an empty cluster
-/// with the old CA and password once all machines are replaced.
-const FOUNDING_AGE_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// Where a bundle is installed.
 #[derive(Debug, Clone)]
@@ -69,7 +64,7 @@ pub fn install(bundle: &Bundle, destination: &Destination) -> Result<Installatio
     if !bundle.kind().backups().is_empty() && installer.has_data() {
         warnings.push("this node has data, so the backup will not be restored".into());
     }
-    if bundle.root_password.is_some() && installer.founding_password().is_none() && !installer.has_data() {
+    if bundle.root_password.is_some() && !bundle.manifest.may_found() && !installer.has_data() {
         let remedy = "write new bundles with `concur bundle create` and --restore or --new-cluster";
         warnings.push(format!("this bundle is older than seven days, so its node can only join. If no node has data, {remedy}"));
     }
@@ -113,10 +108,6 @@ impl<'a> Installer<'a> {
 
     fn has_data(&self) -> bool {
         holds_data(&self.data.directory)
-    }
-
-    fn founding_password(&self) -> Option<&str> {
-        self.bundle.root_password.as_deref().filter(|_| self.bundle.age() <= FOUNDING_AGE_MAX)
     }
 
     /// Checks that the bundle may be installed, and returns the one that it replaces.
@@ -257,7 +248,7 @@ impl<'a> Installer<'a> {
         write_public(&self.directory.join(MANIFEST_FILE), &bundle.manifest.to_toml())?;
 
         // The password follows the manifest, so that it never meets one that lacks the backups.
-        if let Some(password) = self.founding_password().filter(|_| !is_repeated && !self.has_data()) {
+        if let Some(password) = bundle.root_password.as_ref().filter(|_| bundle.manifest.may_found() && !is_repeated && !self.has_data()) {
             write_private(&self.data.password_file, password)?;
         }
         self.service.map_or(Ok(()), Service::write_drop_in)

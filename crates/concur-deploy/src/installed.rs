@@ -3,7 +3,7 @@
 //! Root's password is the right to found a cluster. It lies beside the data, and the node deletes it once it has data. So nodes that have
 //! lost their disks wait, even if their bundles' directories have survived.
 
-use crate::bundle::{BundleKind, MANIFEST_FILE, Manifest, SYSTEM_FILE};
+use crate::bundle::{MANIFEST_FILE, Manifest, SYSTEM_FILE};
 use crate::deployment::read_text;
 use crate::{Error, files, protected_system};
 use concur::{NodeList, ServeOptions, System};
@@ -88,7 +88,7 @@ impl InstalledBundle {
 
     /// Whether the node would found a cluster if no listed node had data.
     pub fn may_found(&self) -> bool {
-        self.manifest.kind != BundleKind::Join && self.data.password_file.exists() && !self.has_data()
+        self.manifest.may_found() && self.data.password_file.exists() && !self.has_data()
     }
 
     /// Makes the system of [`system_path`](Self::system_path) use this directory's certificates.

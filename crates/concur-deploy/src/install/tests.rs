@@ -1,4 +1,5 @@
 use super::*;
+use crate::bundle::FOUNDING_AGE_MAX;
 use crate::{BundleKind, Deployment, InitOptions};
 use concur::ServeOptions;
 use tempfile::TempDir;
@@ -251,7 +252,13 @@ fn changed_list_needs_a_restart_and_a_removed_node_gets_a_retiring_bundle() {
 fn old_founding_bundle_can_only_join() {
     let site = Site::new();
     let mut bundle = site.bundle("n1");
+    let mut installed = site.install(&bundle).unwrap().bundle;
     bundle.manifest.serial -= FOUNDING_AGE_MAX.as_millis() as i64 + 1000;
+
+    // A machine's image keeps an installed bundle for as long as a script keeps the file.
+    installed.manifest.serial = bundle.manifest.serial;
+    assert!(serve_options(&installed).joins);
+    fs::remove_dir_all(site.path("etc/concur/bundle")).unwrap();
 
     let installation = site.install(&bundle).unwrap();
     assert!(serve_options(&installation.bundle).joins);
