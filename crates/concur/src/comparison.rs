@@ -76,7 +76,7 @@ impl fmt::Display for Comparison {
         page.table(0, &rows);
         page.paragraph(0, &format!("Predicted from round trips {source}."));
         if self.predictions.iter().any(|(_, prediction)| prediction.leader.is_some() && !prediction.leader_preferred) {
-            page.paragraph(0, "The best-placed leader is assumed. Any voter may be elected, unless you set `lead`.");
+            page.paragraph(0, "The best-placed leader is assumed. Another voter may lead, unless you set `lead`.");
         }
         page.fmt(f)
     }

@@ -103,13 +103,15 @@ class System(Params):
     def compare(self, strategies: str | Iterable[str], scenario: Scenario | None = None) -> Comparison:
         """Predicts the write latency at each voter under each strategy, from the round trips alone. The result prints as a table.
 
-        The table names the leader that it assumes. For a system that is only a list of regions, that is the best-placed voter.
+        The table names the leader that it assumes. For a system that is only a list of regions, that is the best-placed voter,
+        although `concur` and `predict` take the first region.
         """
         names = [strategies] if isinstance(strategies, str) else list(strategies)
         system_toml = self.to_toml(scenario)
 
-        other_placements = (scenario, self.members, self.observers, self.quorum_size, self.links)
-        is_region_list = not isinstance(self.regions, Mapping | str) and all(value is None for value in other_placements)
+        placements = (scenario, self.members, self.observers, self.quorum_size, self.links)
+        latency_settings = (self.execution, self.volume, self.network, self.timeouts)
+        is_region_list = not isinstance(self.regions, Mapping | str) and all(value is None for value in placements + latency_settings)
         regions = list(self.regions) if is_region_list and len(set(self.regions)) > 1 else []
         lead = self.lead or self.leader or []
         return Comparison(
