@@ -405,7 +405,7 @@ func (x Problem_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Problem_Kind.Descriptor instead.
 func (Problem_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{11, 0}
+	return file_concur_admin_proto_rawDescGZIP(), []int{13, 0}
 }
 
 type Operation_State int32
@@ -458,7 +458,7 @@ func (x Operation_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Operation_State.Descriptor instead.
 func (Operation_State) EnumDescriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{19, 0}
+	return file_concur_admin_proto_rawDescGZIP(), []int{21, 0}
 }
 
 type Node_State int32
@@ -511,7 +511,7 @@ func (x Node_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Node_State.Descriptor instead.
 func (Node_State) EnumDescriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{25, 0}
+	return file_concur_admin_proto_rawDescGZIP(), []int{27, 0}
 }
 
 type Namespace_State int32
@@ -572,7 +572,7 @@ func (x Namespace_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Namespace_State.Descriptor instead.
 func (Namespace_State) EnumDescriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{32, 0}
+	return file_concur_admin_proto_rawDescGZIP(), []int{34, 0}
 }
 
 // The failure that a majority of the voters must survive.
@@ -619,7 +619,7 @@ func (x Namespace_Survival) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Namespace_Survival.Descriptor instead.
 func (Namespace_Survival) EnumDescriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{32, 1}
+	return file_concur_admin_proto_rawDescGZIP(), []int{34, 1}
 }
 
 type Member_Role int32
@@ -672,7 +672,7 @@ func (x Member_Role) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Member_Role.Descriptor instead.
 func (Member_Role) EnumDescriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{51, 0}
+	return file_concur_admin_proto_rawDescGZIP(), []int{53, 0}
 }
 
 type Quorums_Rule int32
@@ -727,7 +727,7 @@ func (x Quorums_Rule) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Quorums_Rule.Descriptor instead.
 func (Quorums_Rule) EnumDescriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{52, 0}
+	return file_concur_admin_proto_rawDescGZIP(), []int{54, 0}
 }
 
 // The comments name the fields that an event sets.
@@ -864,7 +864,7 @@ func (x AuditEntry_Event) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use AuditEntry_Event.Descriptor instead.
 func (AuditEntry_Event) EnumDescriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{66, 0}
+	return file_concur_admin_proto_rawDescGZIP(), []int{68, 0}
 }
 
 type AuditEntry_Origin int32
@@ -914,7 +914,7 @@ func (x AuditEntry_Origin) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use AuditEntry_Origin.Descriptor instead.
 func (AuditEntry_Origin) EnumDescriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{66, 1}
+	return file_concur_admin_proto_rawDescGZIP(), []int{68, 1}
 }
 
 type AuditEntry_Cause int32
@@ -964,7 +964,7 @@ func (x AuditEntry_Cause) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use AuditEntry_Cause.Descriptor instead.
 func (AuditEntry_Cause) EnumDescriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{66, 2}
+	return file_concur_admin_proto_rawDescGZIP(), []int{68, 2}
 }
 
 type CutBackupRequest_Step int32
@@ -1020,7 +1020,7 @@ func (x CutBackupRequest_Step) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use CutBackupRequest_Step.Descriptor instead.
 func (CutBackupRequest_Step) EnumDescriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{67, 0}
+	return file_concur_admin_proto_rawDescGZIP(), []int{69, 0}
 }
 
 type RequestRecord_Outcome int32
@@ -1070,7 +1070,7 @@ func (x RequestRecord_Outcome) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use RequestRecord_Outcome.Descriptor instead.
 func (RequestRecord_Outcome) EnumDescriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{120, 0}
+	return file_concur_admin_proto_rawDescGZIP(), []int{122, 0}
 }
 
 type Rejection struct {
@@ -1570,8 +1570,10 @@ type NodeStatus struct {
 	Settings map[string]string `protobuf:"bytes,9,rep,name=settings,proto3" json:"settings,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// Whether its file is a node list that has a namespace or a route that the cluster lacks, or another strategy or other quorums.
 	HasUnappliedFile bool `protobuf:"varint,10,opt,name=has_unapplied_file,json=hasUnappliedFile,proto3" json:"has_unapplied_file,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// The certificates of its next handshakes. Empty if it uses no TLS, or its release does not report them.
+	Certificates  []*LoadedCertificates `protobuf:"bytes,11,rep,name=certificates,proto3" json:"certificates,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *NodeStatus) Reset() {
@@ -1674,6 +1676,166 @@ func (x *NodeStatus) GetHasUnappliedFile() bool {
 	return false
 }
 
+func (x *NodeStatus) GetCertificates() []*LoadedCertificates {
+	if x != nil {
+		return x.Certificates
+	}
+	return nil
+}
+
+// The certificates that one of a node's listeners, or its dialer, has loaded.
+type LoadedCertificates struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// "client" or "peer" for those listeners, or "dialer" for the connections that it opens to its peers.
+	Usage string `protobuf:"bytes,1,opt,name=usage,proto3" json:"usage,omitempty"`
+	// The certificate that it presents. Absent if it has none.
+	Presented *Certificate `protobuf:"bytes,2,opt,name=presented,proto3" json:"presented,omitempty"`
+	// The first 32 CAs that it trusts. Empty if it does not verify the other side.
+	Trusted []*Certificate `protobuf:"bytes,3,rep,name=trusted,proto3" json:"trusted,omitempty"`
+	// Why the present files are unusable, so that it keeps earlier ones. Empty if it has loaded them.
+	ReloadError   string `protobuf:"bytes,4,opt,name=reload_error,json=reloadError,proto3" json:"reload_error,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LoadedCertificates) Reset() {
+	*x = LoadedCertificates{}
+	mi := &file_concur_admin_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LoadedCertificates) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LoadedCertificates) ProtoMessage() {}
+
+func (x *LoadedCertificates) ProtoReflect() protoreflect.Message {
+	mi := &file_concur_admin_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LoadedCertificates.ProtoReflect.Descriptor instead.
+func (*LoadedCertificates) Descriptor() ([]byte, []int) {
+	return file_concur_admin_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *LoadedCertificates) GetUsage() string {
+	if x != nil {
+		return x.Usage
+	}
+	return ""
+}
+
+func (x *LoadedCertificates) GetPresented() *Certificate {
+	if x != nil {
+		return x.Presented
+	}
+	return nil
+}
+
+func (x *LoadedCertificates) GetTrusted() []*Certificate {
+	if x != nil {
+		return x.Trusted
+	}
+	return nil
+}
+
+func (x *LoadedCertificates) GetReloadError() string {
+	if x != nil {
+		return x.ReloadError
+	}
+	return ""
+}
+
+// A description of an X.509 certificate.
+type Certificate struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Distinguished names.
+	Subject string `protobuf:"bytes,1,opt,name=subject,proto3" json:"subject,omitempty"`
+	Issuer  string `protobuf:"bytes,2,opt,name=issuer,proto3" json:"issuer,omitempty"`
+	// The SHA-256 hash of the certificate, in lowercase hexadecimal.
+	Fingerprint string `protobuf:"bytes,3,opt,name=fingerprint,proto3" json:"fingerprint,omitempty"`
+	// The first and the last valid second, in Unix time.
+	NotBeforeS    uint64 `protobuf:"varint,4,opt,name=not_before_s,json=notBeforeS,proto3" json:"not_before_s,omitempty"`
+	NotAfterS     uint64 `protobuf:"varint,5,opt,name=not_after_s,json=notAfterS,proto3" json:"not_after_s,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Certificate) Reset() {
+	*x = Certificate{}
+	mi := &file_concur_admin_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Certificate) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Certificate) ProtoMessage() {}
+
+func (x *Certificate) ProtoReflect() protoreflect.Message {
+	mi := &file_concur_admin_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Certificate.ProtoReflect.Descriptor instead.
+func (*Certificate) Descriptor() ([]byte, []int) {
+	return file_concur_admin_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *Certificate) GetSubject() string {
+	if x != nil {
+		return x.Subject
+	}
+	return ""
+}
+
+func (x *Certificate) GetIssuer() string {
+	if x != nil {
+		return x.Issuer
+	}
+	return ""
+}
+
+func (x *Certificate) GetFingerprint() string {
+	if x != nil {
+		return x.Fingerprint
+	}
+	return ""
+}
+
+func (x *Certificate) GetNotBeforeS() uint64 {
+	if x != nil {
+		return x.NotBeforeS
+	}
+	return 0
+}
+
+func (x *Certificate) GetNotAfterS() uint64 {
+	if x != nil {
+		return x.NotAfterS
+	}
+	return 0
+}
+
 // One node's view of a namespace that it hosts.
 type ReplicaStatus struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
@@ -1723,7 +1885,7 @@ type ReplicaStatus struct {
 
 func (x *ReplicaStatus) Reset() {
 	*x = ReplicaStatus{}
-	mi := &file_concur_admin_proto_msgTypes[9]
+	mi := &file_concur_admin_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1735,7 +1897,7 @@ func (x *ReplicaStatus) String() string {
 func (*ReplicaStatus) ProtoMessage() {}
 
 func (x *ReplicaStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[9]
+	mi := &file_concur_admin_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1748,7 +1910,7 @@ func (x *ReplicaStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaStatus.ProtoReflect.Descriptor instead.
 func (*ReplicaStatus) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{9}
+	return file_concur_admin_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ReplicaStatus) GetNamespace() string {
@@ -1941,7 +2103,7 @@ type NamespaceStatus struct {
 
 func (x *NamespaceStatus) Reset() {
 	*x = NamespaceStatus{}
-	mi := &file_concur_admin_proto_msgTypes[10]
+	mi := &file_concur_admin_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1953,7 +2115,7 @@ func (x *NamespaceStatus) String() string {
 func (*NamespaceStatus) ProtoMessage() {}
 
 func (x *NamespaceStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[10]
+	mi := &file_concur_admin_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1966,7 +2128,7 @@ func (x *NamespaceStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NamespaceStatus.ProtoReflect.Descriptor instead.
 func (*NamespaceStatus) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{10}
+	return file_concur_admin_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *NamespaceStatus) GetName() string {
@@ -2025,7 +2187,7 @@ type Problem struct {
 
 func (x *Problem) Reset() {
 	*x = Problem{}
-	mi := &file_concur_admin_proto_msgTypes[11]
+	mi := &file_concur_admin_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2037,7 +2199,7 @@ func (x *Problem) String() string {
 func (*Problem) ProtoMessage() {}
 
 func (x *Problem) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[11]
+	mi := &file_concur_admin_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2050,7 +2212,7 @@ func (x *Problem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Problem.ProtoReflect.Descriptor instead.
 func (*Problem) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{11}
+	return file_concur_admin_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Problem) GetKind() Problem_Kind {
@@ -2082,7 +2244,7 @@ type GetClusterRequest struct {
 
 func (x *GetClusterRequest) Reset() {
 	*x = GetClusterRequest{}
-	mi := &file_concur_admin_proto_msgTypes[12]
+	mi := &file_concur_admin_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2094,7 +2256,7 @@ func (x *GetClusterRequest) String() string {
 func (*GetClusterRequest) ProtoMessage() {}
 
 func (x *GetClusterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[12]
+	mi := &file_concur_admin_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2107,7 +2269,7 @@ func (x *GetClusterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetClusterRequest.ProtoReflect.Descriptor instead.
 func (*GetClusterRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{12}
+	return file_concur_admin_proto_rawDescGZIP(), []int{14}
 }
 
 type BootstrapRequest struct {
@@ -2119,7 +2281,7 @@ type BootstrapRequest struct {
 
 func (x *BootstrapRequest) Reset() {
 	*x = BootstrapRequest{}
-	mi := &file_concur_admin_proto_msgTypes[13]
+	mi := &file_concur_admin_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2131,7 +2293,7 @@ func (x *BootstrapRequest) String() string {
 func (*BootstrapRequest) ProtoMessage() {}
 
 func (x *BootstrapRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[13]
+	mi := &file_concur_admin_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2144,7 +2306,7 @@ func (x *BootstrapRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BootstrapRequest.ProtoReflect.Descriptor instead.
 func (*BootstrapRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{13}
+	return file_concur_admin_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *BootstrapRequest) GetDryRun() bool {
@@ -2189,7 +2351,7 @@ type Cluster struct {
 
 func (x *Cluster) Reset() {
 	*x = Cluster{}
-	mi := &file_concur_admin_proto_msgTypes[14]
+	mi := &file_concur_admin_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2201,7 +2363,7 @@ func (x *Cluster) String() string {
 func (*Cluster) ProtoMessage() {}
 
 func (x *Cluster) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[14]
+	mi := &file_concur_admin_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2214,7 +2376,7 @@ func (x *Cluster) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Cluster.ProtoReflect.Descriptor instead.
 func (*Cluster) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{14}
+	return file_concur_admin_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Cluster) GetHasDirectory() bool {
@@ -2350,7 +2512,7 @@ type Succession struct {
 
 func (x *Succession) Reset() {
 	*x = Succession{}
-	mi := &file_concur_admin_proto_msgTypes[15]
+	mi := &file_concur_admin_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2362,7 +2524,7 @@ func (x *Succession) String() string {
 func (*Succession) ProtoMessage() {}
 
 func (x *Succession) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[15]
+	mi := &file_concur_admin_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2375,7 +2537,7 @@ func (x *Succession) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Succession.ProtoReflect.Descriptor instead.
 func (*Succession) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{15}
+	return file_concur_admin_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Succession) GetNamespace() string {
@@ -2442,7 +2604,7 @@ type Move struct {
 
 func (x *Move) Reset() {
 	*x = Move{}
-	mi := &file_concur_admin_proto_msgTypes[16]
+	mi := &file_concur_admin_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2454,7 +2616,7 @@ func (x *Move) String() string {
 func (*Move) ProtoMessage() {}
 
 func (x *Move) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[16]
+	mi := &file_concur_admin_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2467,7 +2629,7 @@ func (x *Move) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Move.ProtoReflect.Descriptor instead.
 func (*Move) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{16}
+	return file_concur_admin_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Move) GetNamespace() string {
@@ -2524,7 +2686,7 @@ type PendingErasure struct {
 
 func (x *PendingErasure) Reset() {
 	*x = PendingErasure{}
-	mi := &file_concur_admin_proto_msgTypes[17]
+	mi := &file_concur_admin_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2536,7 +2698,7 @@ func (x *PendingErasure) String() string {
 func (*PendingErasure) ProtoMessage() {}
 
 func (x *PendingErasure) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[17]
+	mi := &file_concur_admin_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2549,7 +2711,7 @@ func (x *PendingErasure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PendingErasure.ProtoReflect.Descriptor instead.
 func (*PendingErasure) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{17}
+	return file_concur_admin_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *PendingErasure) GetId() uint64 {
@@ -2584,7 +2746,7 @@ type GetOperationRequest struct {
 
 func (x *GetOperationRequest) Reset() {
 	*x = GetOperationRequest{}
-	mi := &file_concur_admin_proto_msgTypes[18]
+	mi := &file_concur_admin_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2596,7 +2758,7 @@ func (x *GetOperationRequest) String() string {
 func (*GetOperationRequest) ProtoMessage() {}
 
 func (x *GetOperationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[18]
+	mi := &file_concur_admin_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2609,7 +2771,7 @@ func (x *GetOperationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetOperationRequest.ProtoReflect.Descriptor instead.
 func (*GetOperationRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{18}
+	return file_concur_admin_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *GetOperationRequest) GetName() string {
@@ -2643,7 +2805,7 @@ type Operation struct {
 
 func (x *Operation) Reset() {
 	*x = Operation{}
-	mi := &file_concur_admin_proto_msgTypes[19]
+	mi := &file_concur_admin_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2655,7 +2817,7 @@ func (x *Operation) String() string {
 func (*Operation) ProtoMessage() {}
 
 func (x *Operation) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[19]
+	mi := &file_concur_admin_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2668,7 +2830,7 @@ func (x *Operation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Operation.ProtoReflect.Descriptor instead.
 func (*Operation) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{19}
+	return file_concur_admin_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Operation) GetName() string {
@@ -2710,7 +2872,7 @@ type Region struct {
 
 func (x *Region) Reset() {
 	*x = Region{}
-	mi := &file_concur_admin_proto_msgTypes[20]
+	mi := &file_concur_admin_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2722,7 +2884,7 @@ func (x *Region) String() string {
 func (*Region) ProtoMessage() {}
 
 func (x *Region) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[20]
+	mi := &file_concur_admin_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2735,7 +2897,7 @@ func (x *Region) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Region.ProtoReflect.Descriptor instead.
 func (*Region) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{20}
+	return file_concur_admin_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Region) GetName() string {
@@ -2760,7 +2922,7 @@ type ListRegionsRequest struct {
 
 func (x *ListRegionsRequest) Reset() {
 	*x = ListRegionsRequest{}
-	mi := &file_concur_admin_proto_msgTypes[21]
+	mi := &file_concur_admin_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2772,7 +2934,7 @@ func (x *ListRegionsRequest) String() string {
 func (*ListRegionsRequest) ProtoMessage() {}
 
 func (x *ListRegionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[21]
+	mi := &file_concur_admin_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2785,7 +2947,7 @@ func (x *ListRegionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRegionsRequest.ProtoReflect.Descriptor instead.
 func (*ListRegionsRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{21}
+	return file_concur_admin_proto_rawDescGZIP(), []int{23}
 }
 
 type ListRegionsResponse struct {
@@ -2798,7 +2960,7 @@ type ListRegionsResponse struct {
 
 func (x *ListRegionsResponse) Reset() {
 	*x = ListRegionsResponse{}
-	mi := &file_concur_admin_proto_msgTypes[22]
+	mi := &file_concur_admin_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2810,7 +2972,7 @@ func (x *ListRegionsResponse) String() string {
 func (*ListRegionsResponse) ProtoMessage() {}
 
 func (x *ListRegionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[22]
+	mi := &file_concur_admin_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2823,7 +2985,7 @@ func (x *ListRegionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRegionsResponse.ProtoReflect.Descriptor instead.
 func (*ListRegionsResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{22}
+	return file_concur_admin_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *ListRegionsResponse) GetRegions() []*Region {
@@ -2857,7 +3019,7 @@ type AddRegionRequest struct {
 
 func (x *AddRegionRequest) Reset() {
 	*x = AddRegionRequest{}
-	mi := &file_concur_admin_proto_msgTypes[23]
+	mi := &file_concur_admin_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2869,7 +3031,7 @@ func (x *AddRegionRequest) String() string {
 func (*AddRegionRequest) ProtoMessage() {}
 
 func (x *AddRegionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[23]
+	mi := &file_concur_admin_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2882,7 +3044,7 @@ func (x *AddRegionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddRegionRequest.ProtoReflect.Descriptor instead.
 func (*AddRegionRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{23}
+	return file_concur_admin_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *AddRegionRequest) GetName() string {
@@ -2937,7 +3099,7 @@ type RegionResponse struct {
 
 func (x *RegionResponse) Reset() {
 	*x = RegionResponse{}
-	mi := &file_concur_admin_proto_msgTypes[24]
+	mi := &file_concur_admin_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2949,7 +3111,7 @@ func (x *RegionResponse) String() string {
 func (*RegionResponse) ProtoMessage() {}
 
 func (x *RegionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[24]
+	mi := &file_concur_admin_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2962,7 +3124,7 @@ func (x *RegionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegionResponse.ProtoReflect.Descriptor instead.
 func (*RegionResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{24}
+	return file_concur_admin_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *RegionResponse) GetRegion() *Region {
@@ -3010,7 +3172,7 @@ type Node struct {
 
 func (x *Node) Reset() {
 	*x = Node{}
-	mi := &file_concur_admin_proto_msgTypes[25]
+	mi := &file_concur_admin_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3022,7 +3184,7 @@ func (x *Node) String() string {
 func (*Node) ProtoMessage() {}
 
 func (x *Node) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[25]
+	mi := &file_concur_admin_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3035,7 +3197,7 @@ func (x *Node) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Node.ProtoReflect.Descriptor instead.
 func (*Node) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{25}
+	return file_concur_admin_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Node) GetName() string {
@@ -3158,7 +3320,7 @@ type ListNodesRequest struct {
 
 func (x *ListNodesRequest) Reset() {
 	*x = ListNodesRequest{}
-	mi := &file_concur_admin_proto_msgTypes[26]
+	mi := &file_concur_admin_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3170,7 +3332,7 @@ func (x *ListNodesRequest) String() string {
 func (*ListNodesRequest) ProtoMessage() {}
 
 func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[26]
+	mi := &file_concur_admin_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3183,7 +3345,7 @@ func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesRequest.ProtoReflect.Descriptor instead.
 func (*ListNodesRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{26}
+	return file_concur_admin_proto_rawDescGZIP(), []int{28}
 }
 
 type ListNodesResponse struct {
@@ -3196,7 +3358,7 @@ type ListNodesResponse struct {
 
 func (x *ListNodesResponse) Reset() {
 	*x = ListNodesResponse{}
-	mi := &file_concur_admin_proto_msgTypes[27]
+	mi := &file_concur_admin_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3208,7 +3370,7 @@ func (x *ListNodesResponse) String() string {
 func (*ListNodesResponse) ProtoMessage() {}
 
 func (x *ListNodesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[27]
+	mi := &file_concur_admin_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3221,7 +3383,7 @@ func (x *ListNodesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesResponse.ProtoReflect.Descriptor instead.
 func (*ListNodesResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{27}
+	return file_concur_admin_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *ListNodesResponse) GetNodes() []*Node {
@@ -3255,7 +3417,7 @@ type AddNodeRequest struct {
 
 func (x *AddNodeRequest) Reset() {
 	*x = AddNodeRequest{}
-	mi := &file_concur_admin_proto_msgTypes[28]
+	mi := &file_concur_admin_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3267,7 +3429,7 @@ func (x *AddNodeRequest) String() string {
 func (*AddNodeRequest) ProtoMessage() {}
 
 func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[28]
+	mi := &file_concur_admin_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3280,7 +3442,7 @@ func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddNodeRequest.ProtoReflect.Descriptor instead.
 func (*AddNodeRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{28}
+	return file_concur_admin_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *AddNodeRequest) GetName() string {
@@ -3336,7 +3498,7 @@ type NodeRequest struct {
 
 func (x *NodeRequest) Reset() {
 	*x = NodeRequest{}
-	mi := &file_concur_admin_proto_msgTypes[29]
+	mi := &file_concur_admin_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3348,7 +3510,7 @@ func (x *NodeRequest) String() string {
 func (*NodeRequest) ProtoMessage() {}
 
 func (x *NodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[29]
+	mi := &file_concur_admin_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3361,7 +3523,7 @@ func (x *NodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeRequest.ProtoReflect.Descriptor instead.
 func (*NodeRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{29}
+	return file_concur_admin_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *NodeRequest) GetName() string {
@@ -3398,7 +3560,7 @@ type RemoveNodeRequest struct {
 
 func (x *RemoveNodeRequest) Reset() {
 	*x = RemoveNodeRequest{}
-	mi := &file_concur_admin_proto_msgTypes[30]
+	mi := &file_concur_admin_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3410,7 +3572,7 @@ func (x *RemoveNodeRequest) String() string {
 func (*RemoveNodeRequest) ProtoMessage() {}
 
 func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[30]
+	mi := &file_concur_admin_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3423,7 +3585,7 @@ func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveNodeRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{30}
+	return file_concur_admin_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *RemoveNodeRequest) GetName() string {
@@ -3467,7 +3629,7 @@ type NodeResponse struct {
 
 func (x *NodeResponse) Reset() {
 	*x = NodeResponse{}
-	mi := &file_concur_admin_proto_msgTypes[31]
+	mi := &file_concur_admin_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3479,7 +3641,7 @@ func (x *NodeResponse) String() string {
 func (*NodeResponse) ProtoMessage() {}
 
 func (x *NodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[31]
+	mi := &file_concur_admin_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3492,7 +3654,7 @@ func (x *NodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeResponse.ProtoReflect.Descriptor instead.
 func (*NodeResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{31}
+	return file_concur_admin_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *NodeResponse) GetNode() *Node {
@@ -3592,7 +3754,7 @@ type Namespace struct {
 
 func (x *Namespace) Reset() {
 	*x = Namespace{}
-	mi := &file_concur_admin_proto_msgTypes[32]
+	mi := &file_concur_admin_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3604,7 +3766,7 @@ func (x *Namespace) String() string {
 func (*Namespace) ProtoMessage() {}
 
 func (x *Namespace) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[32]
+	mi := &file_concur_admin_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3617,7 +3779,7 @@ func (x *Namespace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Namespace.ProtoReflect.Descriptor instead.
 func (*Namespace) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{32}
+	return file_concur_admin_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Namespace) GetName() string {
@@ -3910,7 +4072,7 @@ type MemberWeight struct {
 
 func (x *MemberWeight) Reset() {
 	*x = MemberWeight{}
-	mi := &file_concur_admin_proto_msgTypes[33]
+	mi := &file_concur_admin_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3922,7 +4084,7 @@ func (x *MemberWeight) String() string {
 func (*MemberWeight) ProtoMessage() {}
 
 func (x *MemberWeight) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[33]
+	mi := &file_concur_admin_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3935,7 +4097,7 @@ func (x *MemberWeight) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberWeight.ProtoReflect.Descriptor instead.
 func (*MemberWeight) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{33}
+	return file_concur_admin_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *MemberWeight) GetName() string {
@@ -3962,7 +4124,7 @@ type NameList struct {
 
 func (x *NameList) Reset() {
 	*x = NameList{}
-	mi := &file_concur_admin_proto_msgTypes[34]
+	mi := &file_concur_admin_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3974,7 +4136,7 @@ func (x *NameList) String() string {
 func (*NameList) ProtoMessage() {}
 
 func (x *NameList) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[34]
+	mi := &file_concur_admin_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3987,7 +4149,7 @@ func (x *NameList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NameList.ProtoReflect.Descriptor instead.
 func (*NameList) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{34}
+	return file_concur_admin_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *NameList) GetNames() []string {
@@ -4018,7 +4180,7 @@ type Settings struct {
 
 func (x *Settings) Reset() {
 	*x = Settings{}
-	mi := &file_concur_admin_proto_msgTypes[35]
+	mi := &file_concur_admin_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4030,7 +4192,7 @@ func (x *Settings) String() string {
 func (*Settings) ProtoMessage() {}
 
 func (x *Settings) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[35]
+	mi := &file_concur_admin_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4043,7 +4205,7 @@ func (x *Settings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Settings.ProtoReflect.Descriptor instead.
 func (*Settings) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{35}
+	return file_concur_admin_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Settings) GetQuotaBytes() uint64 {
@@ -4107,7 +4269,7 @@ type Outage struct {
 
 func (x *Outage) Reset() {
 	*x = Outage{}
-	mi := &file_concur_admin_proto_msgTypes[36]
+	mi := &file_concur_admin_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4119,7 +4281,7 @@ func (x *Outage) String() string {
 func (*Outage) ProtoMessage() {}
 
 func (x *Outage) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[36]
+	mi := &file_concur_admin_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4132,7 +4294,7 @@ func (x *Outage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Outage.ProtoReflect.Descriptor instead.
 func (*Outage) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{36}
+	return file_concur_admin_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Outage) GetIsDataLost() bool {
@@ -4157,7 +4319,7 @@ type ListNamespacesRequest struct {
 
 func (x *ListNamespacesRequest) Reset() {
 	*x = ListNamespacesRequest{}
-	mi := &file_concur_admin_proto_msgTypes[37]
+	mi := &file_concur_admin_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4169,7 +4331,7 @@ func (x *ListNamespacesRequest) String() string {
 func (*ListNamespacesRequest) ProtoMessage() {}
 
 func (x *ListNamespacesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[37]
+	mi := &file_concur_admin_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4182,7 +4344,7 @@ func (x *ListNamespacesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNamespacesRequest.ProtoReflect.Descriptor instead.
 func (*ListNamespacesRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{37}
+	return file_concur_admin_proto_rawDescGZIP(), []int{39}
 }
 
 type ListNamespacesResponse struct {
@@ -4195,7 +4357,7 @@ type ListNamespacesResponse struct {
 
 func (x *ListNamespacesResponse) Reset() {
 	*x = ListNamespacesResponse{}
-	mi := &file_concur_admin_proto_msgTypes[38]
+	mi := &file_concur_admin_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4207,7 +4369,7 @@ func (x *ListNamespacesResponse) String() string {
 func (*ListNamespacesResponse) ProtoMessage() {}
 
 func (x *ListNamespacesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[38]
+	mi := &file_concur_admin_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4220,7 +4382,7 @@ func (x *ListNamespacesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNamespacesResponse.ProtoReflect.Descriptor instead.
 func (*ListNamespacesResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{38}
+	return file_concur_admin_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ListNamespacesResponse) GetNamespaces() []*Namespace {
@@ -4246,7 +4408,7 @@ type GetNamespaceRequest struct {
 
 func (x *GetNamespaceRequest) Reset() {
 	*x = GetNamespaceRequest{}
-	mi := &file_concur_admin_proto_msgTypes[39]
+	mi := &file_concur_admin_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4258,7 +4420,7 @@ func (x *GetNamespaceRequest) String() string {
 func (*GetNamespaceRequest) ProtoMessage() {}
 
 func (x *GetNamespaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[39]
+	mi := &file_concur_admin_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4271,7 +4433,7 @@ func (x *GetNamespaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNamespaceRequest.ProtoReflect.Descriptor instead.
 func (*GetNamespaceRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{39}
+	return file_concur_admin_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *GetNamespaceRequest) GetName() string {
@@ -4291,7 +4453,7 @@ type GetNamespaceResponse struct {
 
 func (x *GetNamespaceResponse) Reset() {
 	*x = GetNamespaceResponse{}
-	mi := &file_concur_admin_proto_msgTypes[40]
+	mi := &file_concur_admin_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4303,7 +4465,7 @@ func (x *GetNamespaceResponse) String() string {
 func (*GetNamespaceResponse) ProtoMessage() {}
 
 func (x *GetNamespaceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[40]
+	mi := &file_concur_admin_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4316,7 +4478,7 @@ func (x *GetNamespaceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNamespaceResponse.ProtoReflect.Descriptor instead.
 func (*GetNamespaceResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{40}
+	return file_concur_admin_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *GetNamespaceResponse) GetNamespace() *Namespace {
@@ -4362,7 +4524,7 @@ type CreateNamespaceRequest struct {
 
 func (x *CreateNamespaceRequest) Reset() {
 	*x = CreateNamespaceRequest{}
-	mi := &file_concur_admin_proto_msgTypes[41]
+	mi := &file_concur_admin_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4374,7 +4536,7 @@ func (x *CreateNamespaceRequest) String() string {
 func (*CreateNamespaceRequest) ProtoMessage() {}
 
 func (x *CreateNamespaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[41]
+	mi := &file_concur_admin_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4387,7 +4549,7 @@ func (x *CreateNamespaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateNamespaceRequest.ProtoReflect.Descriptor instead.
 func (*CreateNamespaceRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{41}
+	return file_concur_admin_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *CreateNamespaceRequest) GetName() string {
@@ -4518,7 +4680,7 @@ type UpdateNamespaceRequest struct {
 
 func (x *UpdateNamespaceRequest) Reset() {
 	*x = UpdateNamespaceRequest{}
-	mi := &file_concur_admin_proto_msgTypes[42]
+	mi := &file_concur_admin_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4530,7 +4692,7 @@ func (x *UpdateNamespaceRequest) String() string {
 func (*UpdateNamespaceRequest) ProtoMessage() {}
 
 func (x *UpdateNamespaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[42]
+	mi := &file_concur_admin_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4543,7 +4705,7 @@ func (x *UpdateNamespaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateNamespaceRequest.ProtoReflect.Descriptor instead.
 func (*UpdateNamespaceRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{42}
+	return file_concur_admin_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *UpdateNamespaceRequest) GetName() string {
@@ -4665,7 +4827,7 @@ type RemoveNamespaceRequest struct {
 
 func (x *RemoveNamespaceRequest) Reset() {
 	*x = RemoveNamespaceRequest{}
-	mi := &file_concur_admin_proto_msgTypes[43]
+	mi := &file_concur_admin_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4677,7 +4839,7 @@ func (x *RemoveNamespaceRequest) String() string {
 func (*RemoveNamespaceRequest) ProtoMessage() {}
 
 func (x *RemoveNamespaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[43]
+	mi := &file_concur_admin_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4690,7 +4852,7 @@ func (x *RemoveNamespaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNamespaceRequest.ProtoReflect.Descriptor instead.
 func (*RemoveNamespaceRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{43}
+	return file_concur_admin_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *RemoveNamespaceRequest) GetName() string {
@@ -4740,7 +4902,7 @@ type CancelNamespaceChangeRequest struct {
 
 func (x *CancelNamespaceChangeRequest) Reset() {
 	*x = CancelNamespaceChangeRequest{}
-	mi := &file_concur_admin_proto_msgTypes[44]
+	mi := &file_concur_admin_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4752,7 +4914,7 @@ func (x *CancelNamespaceChangeRequest) String() string {
 func (*CancelNamespaceChangeRequest) ProtoMessage() {}
 
 func (x *CancelNamespaceChangeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[44]
+	mi := &file_concur_admin_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4765,7 +4927,7 @@ func (x *CancelNamespaceChangeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelNamespaceChangeRequest.ProtoReflect.Descriptor instead.
 func (*CancelNamespaceChangeRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{44}
+	return file_concur_admin_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *CancelNamespaceChangeRequest) GetName() string {
@@ -4815,7 +4977,7 @@ type RecoverNamespaceRequest struct {
 
 func (x *RecoverNamespaceRequest) Reset() {
 	*x = RecoverNamespaceRequest{}
-	mi := &file_concur_admin_proto_msgTypes[45]
+	mi := &file_concur_admin_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4827,7 +4989,7 @@ func (x *RecoverNamespaceRequest) String() string {
 func (*RecoverNamespaceRequest) ProtoMessage() {}
 
 func (x *RecoverNamespaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[45]
+	mi := &file_concur_admin_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4840,7 +5002,7 @@ func (x *RecoverNamespaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverNamespaceRequest.ProtoReflect.Descriptor instead.
 func (*RecoverNamespaceRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{45}
+	return file_concur_admin_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *RecoverNamespaceRequest) GetName() string {
@@ -4905,7 +5067,7 @@ type RecoverNamespaceResponse struct {
 
 func (x *RecoverNamespaceResponse) Reset() {
 	*x = RecoverNamespaceResponse{}
-	mi := &file_concur_admin_proto_msgTypes[46]
+	mi := &file_concur_admin_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4917,7 +5079,7 @@ func (x *RecoverNamespaceResponse) String() string {
 func (*RecoverNamespaceResponse) ProtoMessage() {}
 
 func (x *RecoverNamespaceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[46]
+	mi := &file_concur_admin_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4930,7 +5092,7 @@ func (x *RecoverNamespaceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverNamespaceResponse.ProtoReflect.Descriptor instead.
 func (*RecoverNamespaceResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{46}
+	return file_concur_admin_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *RecoverNamespaceResponse) GetSuccession() *Succession {
@@ -4965,7 +5127,7 @@ type ReleaseFormerCopiesRequest struct {
 
 func (x *ReleaseFormerCopiesRequest) Reset() {
 	*x = ReleaseFormerCopiesRequest{}
-	mi := &file_concur_admin_proto_msgTypes[47]
+	mi := &file_concur_admin_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4977,7 +5139,7 @@ func (x *ReleaseFormerCopiesRequest) String() string {
 func (*ReleaseFormerCopiesRequest) ProtoMessage() {}
 
 func (x *ReleaseFormerCopiesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[47]
+	mi := &file_concur_admin_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4990,7 +5152,7 @@ func (x *ReleaseFormerCopiesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseFormerCopiesRequest.ProtoReflect.Descriptor instead.
 func (*ReleaseFormerCopiesRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{47}
+	return file_concur_admin_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *ReleaseFormerCopiesRequest) GetName() string {
@@ -5029,7 +5191,7 @@ type SetTransactionScopeRequest struct {
 
 func (x *SetTransactionScopeRequest) Reset() {
 	*x = SetTransactionScopeRequest{}
-	mi := &file_concur_admin_proto_msgTypes[48]
+	mi := &file_concur_admin_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5041,7 +5203,7 @@ func (x *SetTransactionScopeRequest) String() string {
 func (*SetTransactionScopeRequest) ProtoMessage() {}
 
 func (x *SetTransactionScopeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[48]
+	mi := &file_concur_admin_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5054,7 +5216,7 @@ func (x *SetTransactionScopeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetTransactionScopeRequest.ProtoReflect.Descriptor instead.
 func (*SetTransactionScopeRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{48}
+	return file_concur_admin_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *SetTransactionScopeRequest) GetName() string {
@@ -5105,7 +5267,7 @@ type NamespaceResponse struct {
 
 func (x *NamespaceResponse) Reset() {
 	*x = NamespaceResponse{}
-	mi := &file_concur_admin_proto_msgTypes[49]
+	mi := &file_concur_admin_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5117,7 +5279,7 @@ func (x *NamespaceResponse) String() string {
 func (*NamespaceResponse) ProtoMessage() {}
 
 func (x *NamespaceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[49]
+	mi := &file_concur_admin_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5130,7 +5292,7 @@ func (x *NamespaceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NamespaceResponse.ProtoReflect.Descriptor instead.
 func (*NamespaceResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{49}
+	return file_concur_admin_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *NamespaceResponse) GetNamespace() *Namespace {
@@ -5169,7 +5331,7 @@ type Configuration struct {
 
 func (x *Configuration) Reset() {
 	*x = Configuration{}
-	mi := &file_concur_admin_proto_msgTypes[50]
+	mi := &file_concur_admin_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5181,7 +5343,7 @@ func (x *Configuration) String() string {
 func (*Configuration) ProtoMessage() {}
 
 func (x *Configuration) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[50]
+	mi := &file_concur_admin_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5194,7 +5356,7 @@ func (x *Configuration) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Configuration.ProtoReflect.Descriptor instead.
 func (*Configuration) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{50}
+	return file_concur_admin_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *Configuration) GetNamespace() string {
@@ -5257,7 +5419,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_concur_admin_proto_msgTypes[51]
+	mi := &file_concur_admin_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5269,7 +5431,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[51]
+	mi := &file_concur_admin_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5282,7 +5444,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{51}
+	return file_concur_admin_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *Member) GetName() string {
@@ -5355,7 +5517,7 @@ type Quorums struct {
 
 func (x *Quorums) Reset() {
 	*x = Quorums{}
-	mi := &file_concur_admin_proto_msgTypes[52]
+	mi := &file_concur_admin_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5367,7 +5529,7 @@ func (x *Quorums) String() string {
 func (*Quorums) ProtoMessage() {}
 
 func (x *Quorums) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[52]
+	mi := &file_concur_admin_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5380,7 +5542,7 @@ func (x *Quorums) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Quorums.ProtoReflect.Descriptor instead.
 func (*Quorums) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{52}
+	return file_concur_admin_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *Quorums) GetRule() Quorums_Rule {
@@ -5421,7 +5583,7 @@ type ListMembersRequest struct {
 
 func (x *ListMembersRequest) Reset() {
 	*x = ListMembersRequest{}
-	mi := &file_concur_admin_proto_msgTypes[53]
+	mi := &file_concur_admin_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5433,7 +5595,7 @@ func (x *ListMembersRequest) String() string {
 func (*ListMembersRequest) ProtoMessage() {}
 
 func (x *ListMembersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[53]
+	mi := &file_concur_admin_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5446,7 +5608,7 @@ func (x *ListMembersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMembersRequest.ProtoReflect.Descriptor instead.
 func (*ListMembersRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{53}
+	return file_concur_admin_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *ListMembersRequest) GetNamespace() string {
@@ -5475,7 +5637,7 @@ type MemberRequest struct {
 
 func (x *MemberRequest) Reset() {
 	*x = MemberRequest{}
-	mi := &file_concur_admin_proto_msgTypes[54]
+	mi := &file_concur_admin_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5487,7 +5649,7 @@ func (x *MemberRequest) String() string {
 func (*MemberRequest) ProtoMessage() {}
 
 func (x *MemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[54]
+	mi := &file_concur_admin_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5500,7 +5662,7 @@ func (x *MemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberRequest.ProtoReflect.Descriptor instead.
 func (*MemberRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{54}
+	return file_concur_admin_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *MemberRequest) GetNamespace() string {
@@ -5550,7 +5712,7 @@ type AddMemberRequest struct {
 
 func (x *AddMemberRequest) Reset() {
 	*x = AddMemberRequest{}
-	mi := &file_concur_admin_proto_msgTypes[55]
+	mi := &file_concur_admin_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5562,7 +5724,7 @@ func (x *AddMemberRequest) String() string {
 func (*AddMemberRequest) ProtoMessage() {}
 
 func (x *AddMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[55]
+	mi := &file_concur_admin_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5575,7 +5737,7 @@ func (x *AddMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddMemberRequest.ProtoReflect.Descriptor instead.
 func (*AddMemberRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{55}
+	return file_concur_admin_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *AddMemberRequest) GetNamespace() string {
@@ -5656,7 +5818,7 @@ type SetMemberAddressesRequest struct {
 
 func (x *SetMemberAddressesRequest) Reset() {
 	*x = SetMemberAddressesRequest{}
-	mi := &file_concur_admin_proto_msgTypes[56]
+	mi := &file_concur_admin_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5668,7 +5830,7 @@ func (x *SetMemberAddressesRequest) String() string {
 func (*SetMemberAddressesRequest) ProtoMessage() {}
 
 func (x *SetMemberAddressesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[56]
+	mi := &file_concur_admin_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5681,7 +5843,7 @@ func (x *SetMemberAddressesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMemberAddressesRequest.ProtoReflect.Descriptor instead.
 func (*SetMemberAddressesRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{56}
+	return file_concur_admin_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *SetMemberAddressesRequest) GetNamespace() string {
@@ -5739,7 +5901,7 @@ type SetMemberWeightRequest struct {
 
 func (x *SetMemberWeightRequest) Reset() {
 	*x = SetMemberWeightRequest{}
-	mi := &file_concur_admin_proto_msgTypes[57]
+	mi := &file_concur_admin_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5751,7 +5913,7 @@ func (x *SetMemberWeightRequest) String() string {
 func (*SetMemberWeightRequest) ProtoMessage() {}
 
 func (x *SetMemberWeightRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[57]
+	mi := &file_concur_admin_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5764,7 +5926,7 @@ func (x *SetMemberWeightRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMemberWeightRequest.ProtoReflect.Descriptor instead.
 func (*SetMemberWeightRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{57}
+	return file_concur_admin_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *SetMemberWeightRequest) GetNamespace() string {
@@ -5814,7 +5976,7 @@ type SwitchStrategyRequest struct {
 
 func (x *SwitchStrategyRequest) Reset() {
 	*x = SwitchStrategyRequest{}
-	mi := &file_concur_admin_proto_msgTypes[58]
+	mi := &file_concur_admin_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5826,7 +5988,7 @@ func (x *SwitchStrategyRequest) String() string {
 func (*SwitchStrategyRequest) ProtoMessage() {}
 
 func (x *SwitchStrategyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[58]
+	mi := &file_concur_admin_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5839,7 +6001,7 @@ func (x *SwitchStrategyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SwitchStrategyRequest.ProtoReflect.Descriptor instead.
 func (*SwitchStrategyRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{58}
+	return file_concur_admin_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *SwitchStrategyRequest) GetNamespace() string {
@@ -5882,7 +6044,7 @@ type SetQuorumsRequest struct {
 
 func (x *SetQuorumsRequest) Reset() {
 	*x = SetQuorumsRequest{}
-	mi := &file_concur_admin_proto_msgTypes[59]
+	mi := &file_concur_admin_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5894,7 +6056,7 @@ func (x *SetQuorumsRequest) String() string {
 func (*SetQuorumsRequest) ProtoMessage() {}
 
 func (x *SetQuorumsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[59]
+	mi := &file_concur_admin_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5907,7 +6069,7 @@ func (x *SetQuorumsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetQuorumsRequest.ProtoReflect.Descriptor instead.
 func (*SetQuorumsRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{59}
+	return file_concur_admin_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *SetQuorumsRequest) GetNamespace() string {
@@ -5951,7 +6113,7 @@ type ConfigurationResponse struct {
 
 func (x *ConfigurationResponse) Reset() {
 	*x = ConfigurationResponse{}
-	mi := &file_concur_admin_proto_msgTypes[60]
+	mi := &file_concur_admin_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5963,7 +6125,7 @@ func (x *ConfigurationResponse) String() string {
 func (*ConfigurationResponse) ProtoMessage() {}
 
 func (x *ConfigurationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[60]
+	mi := &file_concur_admin_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5976,7 +6138,7 @@ func (x *ConfigurationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfigurationResponse.ProtoReflect.Descriptor instead.
 func (*ConfigurationResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{60}
+	return file_concur_admin_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *ConfigurationResponse) GetConfiguration() *Configuration {
@@ -6020,7 +6182,7 @@ type EraseRequest struct {
 
 func (x *EraseRequest) Reset() {
 	*x = EraseRequest{}
-	mi := &file_concur_admin_proto_msgTypes[61]
+	mi := &file_concur_admin_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6032,7 +6194,7 @@ func (x *EraseRequest) String() string {
 func (*EraseRequest) ProtoMessage() {}
 
 func (x *EraseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[61]
+	mi := &file_concur_admin_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6045,7 +6207,7 @@ func (x *EraseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EraseRequest.ProtoReflect.Descriptor instead.
 func (*EraseRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{61}
+	return file_concur_admin_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *EraseRequest) GetNamespace() string {
@@ -6120,7 +6282,7 @@ type ScrubRequest struct {
 
 func (x *ScrubRequest) Reset() {
 	*x = ScrubRequest{}
-	mi := &file_concur_admin_proto_msgTypes[62]
+	mi := &file_concur_admin_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6132,7 +6294,7 @@ func (x *ScrubRequest) String() string {
 func (*ScrubRequest) ProtoMessage() {}
 
 func (x *ScrubRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[62]
+	mi := &file_concur_admin_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6145,7 +6307,7 @@ func (x *ScrubRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScrubRequest.ProtoReflect.Descriptor instead.
 func (*ScrubRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{62}
+	return file_concur_admin_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *ScrubRequest) GetNamespace() string {
@@ -6214,7 +6376,7 @@ type EraseResponse struct {
 
 func (x *EraseResponse) Reset() {
 	*x = EraseResponse{}
-	mi := &file_concur_admin_proto_msgTypes[63]
+	mi := &file_concur_admin_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6226,7 +6388,7 @@ func (x *EraseResponse) String() string {
 func (*EraseResponse) ProtoMessage() {}
 
 func (x *EraseResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[63]
+	mi := &file_concur_admin_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6239,7 +6401,7 @@ func (x *EraseResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EraseResponse.ProtoReflect.Descriptor instead.
 func (*EraseResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{63}
+	return file_concur_admin_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *EraseResponse) GetErasureId() uint64 {
@@ -6290,7 +6452,7 @@ type ListAuditEntriesRequest struct {
 
 func (x *ListAuditEntriesRequest) Reset() {
 	*x = ListAuditEntriesRequest{}
-	mi := &file_concur_admin_proto_msgTypes[64]
+	mi := &file_concur_admin_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6302,7 +6464,7 @@ func (x *ListAuditEntriesRequest) String() string {
 func (*ListAuditEntriesRequest) ProtoMessage() {}
 
 func (x *ListAuditEntriesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[64]
+	mi := &file_concur_admin_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6315,7 +6477,7 @@ func (x *ListAuditEntriesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditEntriesRequest.ProtoReflect.Descriptor instead.
 func (*ListAuditEntriesRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{64}
+	return file_concur_admin_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *ListAuditEntriesRequest) GetOffset() uint64 {
@@ -6352,7 +6514,7 @@ type ListAuditEntriesResponse struct {
 
 func (x *ListAuditEntriesResponse) Reset() {
 	*x = ListAuditEntriesResponse{}
-	mi := &file_concur_admin_proto_msgTypes[65]
+	mi := &file_concur_admin_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6364,7 +6526,7 @@ func (x *ListAuditEntriesResponse) String() string {
 func (*ListAuditEntriesResponse) ProtoMessage() {}
 
 func (x *ListAuditEntriesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[65]
+	mi := &file_concur_admin_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6377,7 +6539,7 @@ func (x *ListAuditEntriesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditEntriesResponse.ProtoReflect.Descriptor instead.
 func (*ListAuditEntriesResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{65}
+	return file_concur_admin_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *ListAuditEntriesResponse) GetEntries() []*AuditEntry {
@@ -6437,7 +6599,7 @@ type AuditEntry struct {
 
 func (x *AuditEntry) Reset() {
 	*x = AuditEntry{}
-	mi := &file_concur_admin_proto_msgTypes[66]
+	mi := &file_concur_admin_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6449,7 +6611,7 @@ func (x *AuditEntry) String() string {
 func (*AuditEntry) ProtoMessage() {}
 
 func (x *AuditEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[66]
+	mi := &file_concur_admin_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6462,7 +6624,7 @@ func (x *AuditEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditEntry.ProtoReflect.Descriptor instead.
 func (*AuditEntry) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{66}
+	return file_concur_admin_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *AuditEntry) GetTimeMs() uint64 {
@@ -6609,7 +6771,7 @@ type CutBackupRequest struct {
 
 func (x *CutBackupRequest) Reset() {
 	*x = CutBackupRequest{}
-	mi := &file_concur_admin_proto_msgTypes[67]
+	mi := &file_concur_admin_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6621,7 +6783,7 @@ func (x *CutBackupRequest) String() string {
 func (*CutBackupRequest) ProtoMessage() {}
 
 func (x *CutBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[67]
+	mi := &file_concur_admin_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6634,7 +6796,7 @@ func (x *CutBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CutBackupRequest.ProtoReflect.Descriptor instead.
 func (*CutBackupRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{67}
+	return file_concur_admin_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *CutBackupRequest) GetNamespace() string {
@@ -6692,7 +6854,7 @@ type CutBackupResponse struct {
 
 func (x *CutBackupResponse) Reset() {
 	*x = CutBackupResponse{}
-	mi := &file_concur_admin_proto_msgTypes[68]
+	mi := &file_concur_admin_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6704,7 +6866,7 @@ func (x *CutBackupResponse) String() string {
 func (*CutBackupResponse) ProtoMessage() {}
 
 func (x *CutBackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[68]
+	mi := &file_concur_admin_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6717,7 +6879,7 @@ func (x *CutBackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CutBackupResponse.ProtoReflect.Descriptor instead.
 func (*CutBackupResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{68}
+	return file_concur_admin_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *CutBackupResponse) GetVersion() uint64 {
@@ -6755,7 +6917,7 @@ type ConfirmBackupRequest struct {
 
 func (x *ConfirmBackupRequest) Reset() {
 	*x = ConfirmBackupRequest{}
-	mi := &file_concur_admin_proto_msgTypes[69]
+	mi := &file_concur_admin_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6767,7 +6929,7 @@ func (x *ConfirmBackupRequest) String() string {
 func (*ConfirmBackupRequest) ProtoMessage() {}
 
 func (x *ConfirmBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[69]
+	mi := &file_concur_admin_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6780,7 +6942,7 @@ func (x *ConfirmBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmBackupRequest.ProtoReflect.Descriptor instead.
 func (*ConfirmBackupRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{69}
+	return file_concur_admin_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *ConfirmBackupRequest) GetNamespace() string {
@@ -6821,7 +6983,7 @@ type ConfirmBackupResponse struct {
 
 func (x *ConfirmBackupResponse) Reset() {
 	*x = ConfirmBackupResponse{}
-	mi := &file_concur_admin_proto_msgTypes[70]
+	mi := &file_concur_admin_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6833,7 +6995,7 @@ func (x *ConfirmBackupResponse) String() string {
 func (*ConfirmBackupResponse) ProtoMessage() {}
 
 func (x *ConfirmBackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[70]
+	mi := &file_concur_admin_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6846,7 +7008,7 @@ func (x *ConfirmBackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmBackupResponse.ProtoReflect.Descriptor instead.
 func (*ConfirmBackupResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{70}
+	return file_concur_admin_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *ConfirmBackupResponse) GetIsRecorded() bool {
@@ -6868,7 +7030,7 @@ type LoginRequest struct {
 
 func (x *LoginRequest) Reset() {
 	*x = LoginRequest{}
-	mi := &file_concur_admin_proto_msgTypes[71]
+	mi := &file_concur_admin_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6880,7 +7042,7 @@ func (x *LoginRequest) String() string {
 func (*LoginRequest) ProtoMessage() {}
 
 func (x *LoginRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[71]
+	mi := &file_concur_admin_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6893,7 +7055,7 @@ func (x *LoginRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoginRequest.ProtoReflect.Descriptor instead.
 func (*LoginRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{71}
+	return file_concur_admin_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *LoginRequest) GetName() string {
@@ -6929,7 +7091,7 @@ type LoginResponse struct {
 
 func (x *LoginResponse) Reset() {
 	*x = LoginResponse{}
-	mi := &file_concur_admin_proto_msgTypes[72]
+	mi := &file_concur_admin_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6941,7 +7103,7 @@ func (x *LoginResponse) String() string {
 func (*LoginResponse) ProtoMessage() {}
 
 func (x *LoginResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[72]
+	mi := &file_concur_admin_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6954,7 +7116,7 @@ func (x *LoginResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoginResponse.ProtoReflect.Descriptor instead.
 func (*LoginResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{72}
+	return file_concur_admin_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *LoginResponse) GetToken() string {
@@ -6985,7 +7147,7 @@ type Operator struct {
 
 func (x *Operator) Reset() {
 	*x = Operator{}
-	mi := &file_concur_admin_proto_msgTypes[73]
+	mi := &file_concur_admin_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6997,7 +7159,7 @@ func (x *Operator) String() string {
 func (*Operator) ProtoMessage() {}
 
 func (x *Operator) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[73]
+	mi := &file_concur_admin_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7010,7 +7172,7 @@ func (x *Operator) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Operator.ProtoReflect.Descriptor instead.
 func (*Operator) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{73}
+	return file_concur_admin_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *Operator) GetName() string {
@@ -7050,7 +7212,7 @@ type RecoverDirectoryRequest struct {
 
 func (x *RecoverDirectoryRequest) Reset() {
 	*x = RecoverDirectoryRequest{}
-	mi := &file_concur_admin_proto_msgTypes[74]
+	mi := &file_concur_admin_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7062,7 +7224,7 @@ func (x *RecoverDirectoryRequest) String() string {
 func (*RecoverDirectoryRequest) ProtoMessage() {}
 
 func (x *RecoverDirectoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[74]
+	mi := &file_concur_admin_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7075,7 +7237,7 @@ func (x *RecoverDirectoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverDirectoryRequest.ProtoReflect.Descriptor instead.
 func (*RecoverDirectoryRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{74}
+	return file_concur_admin_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *RecoverDirectoryRequest) GetDryRun() bool {
@@ -7105,7 +7267,7 @@ type RecoverDirectoryResponse struct {
 
 func (x *RecoverDirectoryResponse) Reset() {
 	*x = RecoverDirectoryResponse{}
-	mi := &file_concur_admin_proto_msgTypes[75]
+	mi := &file_concur_admin_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7117,7 +7279,7 @@ func (x *RecoverDirectoryResponse) String() string {
 func (*RecoverDirectoryResponse) ProtoMessage() {}
 
 func (x *RecoverDirectoryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[75]
+	mi := &file_concur_admin_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7130,7 +7292,7 @@ func (x *RecoverDirectoryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverDirectoryResponse.ProtoReflect.Descriptor instead.
 func (*RecoverDirectoryResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{75}
+	return file_concur_admin_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *RecoverDirectoryResponse) GetSource() string {
@@ -7183,7 +7345,7 @@ type ResumeDirectoryRequest struct {
 
 func (x *ResumeDirectoryRequest) Reset() {
 	*x = ResumeDirectoryRequest{}
-	mi := &file_concur_admin_proto_msgTypes[76]
+	mi := &file_concur_admin_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7195,7 +7357,7 @@ func (x *ResumeDirectoryRequest) String() string {
 func (*ResumeDirectoryRequest) ProtoMessage() {}
 
 func (x *ResumeDirectoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[76]
+	mi := &file_concur_admin_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7208,7 +7370,7 @@ func (x *ResumeDirectoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeDirectoryRequest.ProtoReflect.Descriptor instead.
 func (*ResumeDirectoryRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{76}
+	return file_concur_admin_proto_rawDescGZIP(), []int{78}
 }
 
 type ResumeDirectoryResponse struct {
@@ -7219,7 +7381,7 @@ type ResumeDirectoryResponse struct {
 
 func (x *ResumeDirectoryResponse) Reset() {
 	*x = ResumeDirectoryResponse{}
-	mi := &file_concur_admin_proto_msgTypes[77]
+	mi := &file_concur_admin_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7231,7 +7393,7 @@ func (x *ResumeDirectoryResponse) String() string {
 func (*ResumeDirectoryResponse) ProtoMessage() {}
 
 func (x *ResumeDirectoryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[77]
+	mi := &file_concur_admin_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7244,7 +7406,7 @@ func (x *ResumeDirectoryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeDirectoryResponse.ProtoReflect.Descriptor instead.
 func (*ResumeDirectoryResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{77}
+	return file_concur_admin_proto_rawDescGZIP(), []int{79}
 }
 
 type RestoreTarget struct {
@@ -7264,7 +7426,7 @@ type RestoreTarget struct {
 
 func (x *RestoreTarget) Reset() {
 	*x = RestoreTarget{}
-	mi := &file_concur_admin_proto_msgTypes[78]
+	mi := &file_concur_admin_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7276,7 +7438,7 @@ func (x *RestoreTarget) String() string {
 func (*RestoreTarget) ProtoMessage() {}
 
 func (x *RestoreTarget) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[78]
+	mi := &file_concur_admin_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7289,7 +7451,7 @@ func (x *RestoreTarget) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreTarget.ProtoReflect.Descriptor instead.
 func (*RestoreTarget) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{78}
+	return file_concur_admin_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *RestoreTarget) GetCreation() *CreateNamespaceRequest {
@@ -7333,7 +7495,7 @@ type PlanRestoreResponse struct {
 
 func (x *PlanRestoreResponse) Reset() {
 	*x = PlanRestoreResponse{}
-	mi := &file_concur_admin_proto_msgTypes[79]
+	mi := &file_concur_admin_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7345,7 +7507,7 @@ func (x *PlanRestoreResponse) String() string {
 func (*PlanRestoreResponse) ProtoMessage() {}
 
 func (x *PlanRestoreResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[79]
+	mi := &file_concur_admin_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7358,7 +7520,7 @@ func (x *PlanRestoreResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanRestoreResponse.ProtoReflect.Descriptor instead.
 func (*PlanRestoreResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{79}
+	return file_concur_admin_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *PlanRestoreResponse) GetId() uint64 {
@@ -7394,7 +7556,7 @@ type RestoreNamespaceRequest struct {
 
 func (x *RestoreNamespaceRequest) Reset() {
 	*x = RestoreNamespaceRequest{}
-	mi := &file_concur_admin_proto_msgTypes[80]
+	mi := &file_concur_admin_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7406,7 +7568,7 @@ func (x *RestoreNamespaceRequest) String() string {
 func (*RestoreNamespaceRequest) ProtoMessage() {}
 
 func (x *RestoreNamespaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[80]
+	mi := &file_concur_admin_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7419,7 +7581,7 @@ func (x *RestoreNamespaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreNamespaceRequest.ProtoReflect.Descriptor instead.
 func (*RestoreNamespaceRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{80}
+	return file_concur_admin_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *RestoreNamespaceRequest) GetTarget() *RestoreTarget {
@@ -7445,7 +7607,7 @@ type GetRestoreRequest struct {
 
 func (x *GetRestoreRequest) Reset() {
 	*x = GetRestoreRequest{}
-	mi := &file_concur_admin_proto_msgTypes[81]
+	mi := &file_concur_admin_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7457,7 +7619,7 @@ func (x *GetRestoreRequest) String() string {
 func (*GetRestoreRequest) ProtoMessage() {}
 
 func (x *GetRestoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[81]
+	mi := &file_concur_admin_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7470,7 +7632,7 @@ func (x *GetRestoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRestoreRequest.ProtoReflect.Descriptor instead.
 func (*GetRestoreRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{81}
+	return file_concur_admin_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *GetRestoreRequest) GetId() uint64 {
@@ -7492,7 +7654,7 @@ type RestoreProgress struct {
 
 func (x *RestoreProgress) Reset() {
 	*x = RestoreProgress{}
-	mi := &file_concur_admin_proto_msgTypes[82]
+	mi := &file_concur_admin_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7504,7 +7666,7 @@ func (x *RestoreProgress) String() string {
 func (*RestoreProgress) ProtoMessage() {}
 
 func (x *RestoreProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[82]
+	mi := &file_concur_admin_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7517,7 +7679,7 @@ func (x *RestoreProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreProgress.ProtoReflect.Descriptor instead.
 func (*RestoreProgress) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{82}
+	return file_concur_admin_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *RestoreProgress) GetDone() bool {
@@ -7546,7 +7708,7 @@ type SavedOperator struct {
 
 func (x *SavedOperator) Reset() {
 	*x = SavedOperator{}
-	mi := &file_concur_admin_proto_msgTypes[83]
+	mi := &file_concur_admin_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7558,7 +7720,7 @@ func (x *SavedOperator) String() string {
 func (*SavedOperator) ProtoMessage() {}
 
 func (x *SavedOperator) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[83]
+	mi := &file_concur_admin_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7571,7 +7733,7 @@ func (x *SavedOperator) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SavedOperator.ProtoReflect.Descriptor instead.
 func (*SavedOperator) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{83}
+	return file_concur_admin_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *SavedOperator) GetName() string {
@@ -7604,7 +7766,7 @@ type SavedOperators struct {
 
 func (x *SavedOperators) Reset() {
 	*x = SavedOperators{}
-	mi := &file_concur_admin_proto_msgTypes[84]
+	mi := &file_concur_admin_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7616,7 +7778,7 @@ func (x *SavedOperators) String() string {
 func (*SavedOperators) ProtoMessage() {}
 
 func (x *SavedOperators) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[84]
+	mi := &file_concur_admin_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7629,7 +7791,7 @@ func (x *SavedOperators) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SavedOperators.ProtoReflect.Descriptor instead.
 func (*SavedOperators) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{84}
+	return file_concur_admin_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *SavedOperators) GetOperators() []*SavedOperator {
@@ -7647,7 +7809,7 @@ type ListOperatorsRequest struct {
 
 func (x *ListOperatorsRequest) Reset() {
 	*x = ListOperatorsRequest{}
-	mi := &file_concur_admin_proto_msgTypes[85]
+	mi := &file_concur_admin_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7659,7 +7821,7 @@ func (x *ListOperatorsRequest) String() string {
 func (*ListOperatorsRequest) ProtoMessage() {}
 
 func (x *ListOperatorsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[85]
+	mi := &file_concur_admin_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7672,7 +7834,7 @@ func (x *ListOperatorsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListOperatorsRequest.ProtoReflect.Descriptor instead.
 func (*ListOperatorsRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{85}
+	return file_concur_admin_proto_rawDescGZIP(), []int{87}
 }
 
 type ListOperatorsResponse struct {
@@ -7690,7 +7852,7 @@ type ListOperatorsResponse struct {
 
 func (x *ListOperatorsResponse) Reset() {
 	*x = ListOperatorsResponse{}
-	mi := &file_concur_admin_proto_msgTypes[86]
+	mi := &file_concur_admin_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7702,7 +7864,7 @@ func (x *ListOperatorsResponse) String() string {
 func (*ListOperatorsResponse) ProtoMessage() {}
 
 func (x *ListOperatorsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[86]
+	mi := &file_concur_admin_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7715,7 +7877,7 @@ func (x *ListOperatorsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListOperatorsResponse.ProtoReflect.Descriptor instead.
 func (*ListOperatorsResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{86}
+	return file_concur_admin_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *ListOperatorsResponse) GetOperators() []*Operator {
@@ -7759,7 +7921,7 @@ type AddOperatorRequest struct {
 
 func (x *AddOperatorRequest) Reset() {
 	*x = AddOperatorRequest{}
-	mi := &file_concur_admin_proto_msgTypes[87]
+	mi := &file_concur_admin_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7771,7 +7933,7 @@ func (x *AddOperatorRequest) String() string {
 func (*AddOperatorRequest) ProtoMessage() {}
 
 func (x *AddOperatorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[87]
+	mi := &file_concur_admin_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7784,7 +7946,7 @@ func (x *AddOperatorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddOperatorRequest.ProtoReflect.Descriptor instead.
 func (*AddOperatorRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{87}
+	return file_concur_admin_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *AddOperatorRequest) GetName() string {
@@ -7823,7 +7985,7 @@ type AddOperatorResponse struct {
 
 func (x *AddOperatorResponse) Reset() {
 	*x = AddOperatorResponse{}
-	mi := &file_concur_admin_proto_msgTypes[88]
+	mi := &file_concur_admin_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7835,7 +7997,7 @@ func (x *AddOperatorResponse) String() string {
 func (*AddOperatorResponse) ProtoMessage() {}
 
 func (x *AddOperatorResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[88]
+	mi := &file_concur_admin_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7848,7 +8010,7 @@ func (x *AddOperatorResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddOperatorResponse.ProtoReflect.Descriptor instead.
 func (*AddOperatorResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{88}
+	return file_concur_admin_proto_rawDescGZIP(), []int{90}
 }
 
 // A field that is not set keeps its value.
@@ -7864,7 +8026,7 @@ type UpdateOperatorRequest struct {
 
 func (x *UpdateOperatorRequest) Reset() {
 	*x = UpdateOperatorRequest{}
-	mi := &file_concur_admin_proto_msgTypes[89]
+	mi := &file_concur_admin_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7876,7 +8038,7 @@ func (x *UpdateOperatorRequest) String() string {
 func (*UpdateOperatorRequest) ProtoMessage() {}
 
 func (x *UpdateOperatorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[89]
+	mi := &file_concur_admin_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7889,7 +8051,7 @@ func (x *UpdateOperatorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateOperatorRequest.ProtoReflect.Descriptor instead.
 func (*UpdateOperatorRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{89}
+	return file_concur_admin_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *UpdateOperatorRequest) GetName() string {
@@ -7928,7 +8090,7 @@ type UpdateOperatorResponse struct {
 
 func (x *UpdateOperatorResponse) Reset() {
 	*x = UpdateOperatorResponse{}
-	mi := &file_concur_admin_proto_msgTypes[90]
+	mi := &file_concur_admin_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7940,7 +8102,7 @@ func (x *UpdateOperatorResponse) String() string {
 func (*UpdateOperatorResponse) ProtoMessage() {}
 
 func (x *UpdateOperatorResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[90]
+	mi := &file_concur_admin_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7953,7 +8115,7 @@ func (x *UpdateOperatorResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateOperatorResponse.ProtoReflect.Descriptor instead.
 func (*UpdateOperatorResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{90}
+	return file_concur_admin_proto_rawDescGZIP(), []int{92}
 }
 
 type RemoveOperatorRequest struct {
@@ -7965,7 +8127,7 @@ type RemoveOperatorRequest struct {
 
 func (x *RemoveOperatorRequest) Reset() {
 	*x = RemoveOperatorRequest{}
-	mi := &file_concur_admin_proto_msgTypes[91]
+	mi := &file_concur_admin_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7977,7 +8139,7 @@ func (x *RemoveOperatorRequest) String() string {
 func (*RemoveOperatorRequest) ProtoMessage() {}
 
 func (x *RemoveOperatorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[91]
+	mi := &file_concur_admin_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7990,7 +8152,7 @@ func (x *RemoveOperatorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveOperatorRequest.ProtoReflect.Descriptor instead.
 func (*RemoveOperatorRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{91}
+	return file_concur_admin_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *RemoveOperatorRequest) GetName() string {
@@ -8008,7 +8170,7 @@ type RemoveOperatorResponse struct {
 
 func (x *RemoveOperatorResponse) Reset() {
 	*x = RemoveOperatorResponse{}
-	mi := &file_concur_admin_proto_msgTypes[92]
+	mi := &file_concur_admin_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8020,7 +8182,7 @@ func (x *RemoveOperatorResponse) String() string {
 func (*RemoveOperatorResponse) ProtoMessage() {}
 
 func (x *RemoveOperatorResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[92]
+	mi := &file_concur_admin_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8033,7 +8195,7 @@ func (x *RemoveOperatorResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveOperatorResponse.ProtoReflect.Descriptor instead.
 func (*RemoveOperatorResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{92}
+	return file_concur_admin_proto_rawDescGZIP(), []int{94}
 }
 
 type SetStrictAccessRequest struct {
@@ -8046,7 +8208,7 @@ type SetStrictAccessRequest struct {
 
 func (x *SetStrictAccessRequest) Reset() {
 	*x = SetStrictAccessRequest{}
-	mi := &file_concur_admin_proto_msgTypes[93]
+	mi := &file_concur_admin_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8058,7 +8220,7 @@ func (x *SetStrictAccessRequest) String() string {
 func (*SetStrictAccessRequest) ProtoMessage() {}
 
 func (x *SetStrictAccessRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[93]
+	mi := &file_concur_admin_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8071,7 +8233,7 @@ func (x *SetStrictAccessRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetStrictAccessRequest.ProtoReflect.Descriptor instead.
 func (*SetStrictAccessRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{93}
+	return file_concur_admin_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *SetStrictAccessRequest) GetGraceSeconds() uint32 {
@@ -8089,7 +8251,7 @@ type SetStrictAccessResponse struct {
 
 func (x *SetStrictAccessResponse) Reset() {
 	*x = SetStrictAccessResponse{}
-	mi := &file_concur_admin_proto_msgTypes[94]
+	mi := &file_concur_admin_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8101,7 +8263,7 @@ func (x *SetStrictAccessResponse) String() string {
 func (*SetStrictAccessResponse) ProtoMessage() {}
 
 func (x *SetStrictAccessResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[94]
+	mi := &file_concur_admin_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8114,7 +8276,7 @@ func (x *SetStrictAccessResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetStrictAccessResponse.ProtoReflect.Descriptor instead.
 func (*SetStrictAccessResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{94}
+	return file_concur_admin_proto_rawDescGZIP(), []int{96}
 }
 
 type ExportUsersRequest struct {
@@ -8126,7 +8288,7 @@ type ExportUsersRequest struct {
 
 func (x *ExportUsersRequest) Reset() {
 	*x = ExportUsersRequest{}
-	mi := &file_concur_admin_proto_msgTypes[95]
+	mi := &file_concur_admin_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8138,7 +8300,7 @@ func (x *ExportUsersRequest) String() string {
 func (*ExportUsersRequest) ProtoMessage() {}
 
 func (x *ExportUsersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[95]
+	mi := &file_concur_admin_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8151,7 +8313,7 @@ func (x *ExportUsersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportUsersRequest.ProtoReflect.Descriptor instead.
 func (*ExportUsersRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{95}
+	return file_concur_admin_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *ExportUsersRequest) GetNamespace() string {
@@ -8172,7 +8334,7 @@ type ExportUsersResponse struct {
 
 func (x *ExportUsersResponse) Reset() {
 	*x = ExportUsersResponse{}
-	mi := &file_concur_admin_proto_msgTypes[96]
+	mi := &file_concur_admin_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8184,7 +8346,7 @@ func (x *ExportUsersResponse) String() string {
 func (*ExportUsersResponse) ProtoMessage() {}
 
 func (x *ExportUsersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[96]
+	mi := &file_concur_admin_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8197,7 +8359,7 @@ func (x *ExportUsersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportUsersResponse.ProtoReflect.Descriptor instead.
 func (*ExportUsersResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{96}
+	return file_concur_admin_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *ExportUsersResponse) GetAuthEnabled() bool {
@@ -8233,7 +8395,7 @@ type StoreUser struct {
 
 func (x *StoreUser) Reset() {
 	*x = StoreUser{}
-	mi := &file_concur_admin_proto_msgTypes[97]
+	mi := &file_concur_admin_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8245,7 +8407,7 @@ func (x *StoreUser) String() string {
 func (*StoreUser) ProtoMessage() {}
 
 func (x *StoreUser) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[97]
+	mi := &file_concur_admin_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8258,7 +8420,7 @@ func (x *StoreUser) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreUser.ProtoReflect.Descriptor instead.
 func (*StoreUser) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{97}
+	return file_concur_admin_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *StoreUser) GetName() string {
@@ -8299,7 +8461,7 @@ type StoreRole struct {
 
 func (x *StoreRole) Reset() {
 	*x = StoreRole{}
-	mi := &file_concur_admin_proto_msgTypes[98]
+	mi := &file_concur_admin_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8311,7 +8473,7 @@ func (x *StoreRole) String() string {
 func (*StoreRole) ProtoMessage() {}
 
 func (x *StoreRole) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[98]
+	mi := &file_concur_admin_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8324,7 +8486,7 @@ func (x *StoreRole) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreRole.ProtoReflect.Descriptor instead.
 func (*StoreRole) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{98}
+	return file_concur_admin_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *StoreRole) GetName() string {
@@ -8353,7 +8515,7 @@ type KeyPermission struct {
 
 func (x *KeyPermission) Reset() {
 	*x = KeyPermission{}
-	mi := &file_concur_admin_proto_msgTypes[99]
+	mi := &file_concur_admin_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8365,7 +8527,7 @@ func (x *KeyPermission) String() string {
 func (*KeyPermission) ProtoMessage() {}
 
 func (x *KeyPermission) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[99]
+	mi := &file_concur_admin_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8378,7 +8540,7 @@ func (x *KeyPermission) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyPermission.ProtoReflect.Descriptor instead.
 func (*KeyPermission) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{99}
+	return file_concur_admin_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *KeyPermission) GetKey() []byte {
@@ -8419,7 +8581,7 @@ type HashPasswordRequest struct {
 
 func (x *HashPasswordRequest) Reset() {
 	*x = HashPasswordRequest{}
-	mi := &file_concur_admin_proto_msgTypes[100]
+	mi := &file_concur_admin_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8431,7 +8593,7 @@ func (x *HashPasswordRequest) String() string {
 func (*HashPasswordRequest) ProtoMessage() {}
 
 func (x *HashPasswordRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[100]
+	mi := &file_concur_admin_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8444,7 +8606,7 @@ func (x *HashPasswordRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HashPasswordRequest.ProtoReflect.Descriptor instead.
 func (*HashPasswordRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{100}
+	return file_concur_admin_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *HashPasswordRequest) GetNamespace() string {
@@ -8470,7 +8632,7 @@ type HashPasswordResponse struct {
 
 func (x *HashPasswordResponse) Reset() {
 	*x = HashPasswordResponse{}
-	mi := &file_concur_admin_proto_msgTypes[101]
+	mi := &file_concur_admin_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8482,7 +8644,7 @@ func (x *HashPasswordResponse) String() string {
 func (*HashPasswordResponse) ProtoMessage() {}
 
 func (x *HashPasswordResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[101]
+	mi := &file_concur_admin_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8495,7 +8657,7 @@ func (x *HashPasswordResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HashPasswordResponse.ProtoReflect.Descriptor instead.
 func (*HashPasswordResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{101}
+	return file_concur_admin_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *HashPasswordResponse) GetPasswordHash() []byte {
@@ -8514,7 +8676,7 @@ type ConvertRootPasswordRequest struct {
 
 func (x *ConvertRootPasswordRequest) Reset() {
 	*x = ConvertRootPasswordRequest{}
-	mi := &file_concur_admin_proto_msgTypes[102]
+	mi := &file_concur_admin_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8526,7 +8688,7 @@ func (x *ConvertRootPasswordRequest) String() string {
 func (*ConvertRootPasswordRequest) ProtoMessage() {}
 
 func (x *ConvertRootPasswordRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[102]
+	mi := &file_concur_admin_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8539,7 +8701,7 @@ func (x *ConvertRootPasswordRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConvertRootPasswordRequest.ProtoReflect.Descriptor instead.
 func (*ConvertRootPasswordRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{102}
+	return file_concur_admin_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *ConvertRootPasswordRequest) GetNamespace() string {
@@ -8559,7 +8721,7 @@ type ConvertRootPasswordResponse struct {
 
 func (x *ConvertRootPasswordResponse) Reset() {
 	*x = ConvertRootPasswordResponse{}
-	mi := &file_concur_admin_proto_msgTypes[103]
+	mi := &file_concur_admin_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8571,7 +8733,7 @@ func (x *ConvertRootPasswordResponse) String() string {
 func (*ConvertRootPasswordResponse) ProtoMessage() {}
 
 func (x *ConvertRootPasswordResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[103]
+	mi := &file_concur_admin_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8584,7 +8746,7 @@ func (x *ConvertRootPasswordResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConvertRootPasswordResponse.ProtoReflect.Descriptor instead.
 func (*ConvertRootPasswordResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{103}
+	return file_concur_admin_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *ConvertRootPasswordResponse) GetConverted() bool {
@@ -8603,7 +8765,7 @@ type LocateKeyspaceRequest struct {
 
 func (x *LocateKeyspaceRequest) Reset() {
 	*x = LocateKeyspaceRequest{}
-	mi := &file_concur_admin_proto_msgTypes[104]
+	mi := &file_concur_admin_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8615,7 +8777,7 @@ func (x *LocateKeyspaceRequest) String() string {
 func (*LocateKeyspaceRequest) ProtoMessage() {}
 
 func (x *LocateKeyspaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[104]
+	mi := &file_concur_admin_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8628,7 +8790,7 @@ func (x *LocateKeyspaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LocateKeyspaceRequest.ProtoReflect.Descriptor instead.
 func (*LocateKeyspaceRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{104}
+	return file_concur_admin_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *LocateKeyspaceRequest) GetKeyspace() string {
@@ -8654,7 +8816,7 @@ type LocateKeyspaceResponse struct {
 
 func (x *LocateKeyspaceResponse) Reset() {
 	*x = LocateKeyspaceResponse{}
-	mi := &file_concur_admin_proto_msgTypes[105]
+	mi := &file_concur_admin_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8666,7 +8828,7 @@ func (x *LocateKeyspaceResponse) String() string {
 func (*LocateKeyspaceResponse) ProtoMessage() {}
 
 func (x *LocateKeyspaceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[105]
+	mi := &file_concur_admin_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8679,7 +8841,7 @@ func (x *LocateKeyspaceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LocateKeyspaceResponse.ProtoReflect.Descriptor instead.
 func (*LocateKeyspaceResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{105}
+	return file_concur_admin_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *LocateKeyspaceResponse) GetKeyspace() string {
@@ -8730,7 +8892,7 @@ type RouteLocation struct {
 
 func (x *RouteLocation) Reset() {
 	*x = RouteLocation{}
-	mi := &file_concur_admin_proto_msgTypes[106]
+	mi := &file_concur_admin_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8742,7 +8904,7 @@ func (x *RouteLocation) String() string {
 func (*RouteLocation) ProtoMessage() {}
 
 func (x *RouteLocation) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[106]
+	mi := &file_concur_admin_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8755,7 +8917,7 @@ func (x *RouteLocation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteLocation.ProtoReflect.Descriptor instead.
 func (*RouteLocation) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{106}
+	return file_concur_admin_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *RouteLocation) GetPrefix() []byte {
@@ -8782,7 +8944,7 @@ type Keyspace struct {
 
 func (x *Keyspace) Reset() {
 	*x = Keyspace{}
-	mi := &file_concur_admin_proto_msgTypes[107]
+	mi := &file_concur_admin_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8794,7 +8956,7 @@ func (x *Keyspace) String() string {
 func (*Keyspace) ProtoMessage() {}
 
 func (x *Keyspace) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[107]
+	mi := &file_concur_admin_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8807,7 +8969,7 @@ func (x *Keyspace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Keyspace.ProtoReflect.Descriptor instead.
 func (*Keyspace) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{107}
+	return file_concur_admin_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *Keyspace) GetName() string {
@@ -8840,7 +9002,7 @@ type Route struct {
 
 func (x *Route) Reset() {
 	*x = Route{}
-	mi := &file_concur_admin_proto_msgTypes[108]
+	mi := &file_concur_admin_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8852,7 +9014,7 @@ func (x *Route) String() string {
 func (*Route) ProtoMessage() {}
 
 func (x *Route) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[108]
+	mi := &file_concur_admin_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8865,7 +9027,7 @@ func (x *Route) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Route.ProtoReflect.Descriptor instead.
 func (*Route) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{108}
+	return file_concur_admin_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *Route) GetPrefix() []byte {
@@ -8923,7 +9085,7 @@ type KeyspaceResponse struct {
 
 func (x *KeyspaceResponse) Reset() {
 	*x = KeyspaceResponse{}
-	mi := &file_concur_admin_proto_msgTypes[109]
+	mi := &file_concur_admin_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8935,7 +9097,7 @@ func (x *KeyspaceResponse) String() string {
 func (*KeyspaceResponse) ProtoMessage() {}
 
 func (x *KeyspaceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[109]
+	mi := &file_concur_admin_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8948,7 +9110,7 @@ func (x *KeyspaceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyspaceResponse.ProtoReflect.Descriptor instead.
 func (*KeyspaceResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{109}
+	return file_concur_admin_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *KeyspaceResponse) GetKeyspace() *Keyspace {
@@ -8984,7 +9146,7 @@ type CreateKeyspaceRequest struct {
 
 func (x *CreateKeyspaceRequest) Reset() {
 	*x = CreateKeyspaceRequest{}
-	mi := &file_concur_admin_proto_msgTypes[110]
+	mi := &file_concur_admin_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8996,7 +9158,7 @@ func (x *CreateKeyspaceRequest) String() string {
 func (*CreateKeyspaceRequest) ProtoMessage() {}
 
 func (x *CreateKeyspaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[110]
+	mi := &file_concur_admin_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9009,7 +9171,7 @@ func (x *CreateKeyspaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateKeyspaceRequest.ProtoReflect.Descriptor instead.
 func (*CreateKeyspaceRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{110}
+	return file_concur_admin_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *CreateKeyspaceRequest) GetName() string {
@@ -9056,7 +9218,7 @@ type AddRouteRequest struct {
 
 func (x *AddRouteRequest) Reset() {
 	*x = AddRouteRequest{}
-	mi := &file_concur_admin_proto_msgTypes[111]
+	mi := &file_concur_admin_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9068,7 +9230,7 @@ func (x *AddRouteRequest) String() string {
 func (*AddRouteRequest) ProtoMessage() {}
 
 func (x *AddRouteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[111]
+	mi := &file_concur_admin_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9081,7 +9243,7 @@ func (x *AddRouteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddRouteRequest.ProtoReflect.Descriptor instead.
 func (*AddRouteRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{111}
+	return file_concur_admin_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *AddRouteRequest) GetName() string {
@@ -9185,7 +9347,7 @@ type UpdateKeyspaceRequest struct {
 
 func (x *UpdateKeyspaceRequest) Reset() {
 	*x = UpdateKeyspaceRequest{}
-	mi := &file_concur_admin_proto_msgTypes[112]
+	mi := &file_concur_admin_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9197,7 +9359,7 @@ func (x *UpdateKeyspaceRequest) String() string {
 func (*UpdateKeyspaceRequest) ProtoMessage() {}
 
 func (x *UpdateKeyspaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[112]
+	mi := &file_concur_admin_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9210,7 +9372,7 @@ func (x *UpdateKeyspaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateKeyspaceRequest.ProtoReflect.Descriptor instead.
 func (*UpdateKeyspaceRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{112}
+	return file_concur_admin_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *UpdateKeyspaceRequest) GetName() string {
@@ -9270,7 +9432,7 @@ type RemoveRouteRequest struct {
 
 func (x *RemoveRouteRequest) Reset() {
 	*x = RemoveRouteRequest{}
-	mi := &file_concur_admin_proto_msgTypes[113]
+	mi := &file_concur_admin_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9282,7 +9444,7 @@ func (x *RemoveRouteRequest) String() string {
 func (*RemoveRouteRequest) ProtoMessage() {}
 
 func (x *RemoveRouteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[113]
+	mi := &file_concur_admin_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9295,7 +9457,7 @@ func (x *RemoveRouteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveRouteRequest.ProtoReflect.Descriptor instead.
 func (*RemoveRouteRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{113}
+	return file_concur_admin_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *RemoveRouteRequest) GetName() string {
@@ -9346,7 +9508,7 @@ type RemoveKeyspaceRequest struct {
 
 func (x *RemoveKeyspaceRequest) Reset() {
 	*x = RemoveKeyspaceRequest{}
-	mi := &file_concur_admin_proto_msgTypes[114]
+	mi := &file_concur_admin_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9358,7 +9520,7 @@ func (x *RemoveKeyspaceRequest) String() string {
 func (*RemoveKeyspaceRequest) ProtoMessage() {}
 
 func (x *RemoveKeyspaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[114]
+	mi := &file_concur_admin_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9371,7 +9533,7 @@ func (x *RemoveKeyspaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveKeyspaceRequest.ProtoReflect.Descriptor instead.
 func (*RemoveKeyspaceRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{114}
+	return file_concur_admin_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *RemoveKeyspaceRequest) GetName() string {
@@ -9419,7 +9581,7 @@ type UsageRequest struct {
 
 func (x *UsageRequest) Reset() {
 	*x = UsageRequest{}
-	mi := &file_concur_admin_proto_msgTypes[115]
+	mi := &file_concur_admin_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9431,7 +9593,7 @@ func (x *UsageRequest) String() string {
 func (*UsageRequest) ProtoMessage() {}
 
 func (x *UsageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[115]
+	mi := &file_concur_admin_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9444,7 +9606,7 @@ func (x *UsageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageRequest.ProtoReflect.Descriptor instead.
 func (*UsageRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{115}
+	return file_concur_admin_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *UsageRequest) GetNamespace() string {
@@ -9498,7 +9660,7 @@ type UsageResponse struct {
 
 func (x *UsageResponse) Reset() {
 	*x = UsageResponse{}
-	mi := &file_concur_admin_proto_msgTypes[116]
+	mi := &file_concur_admin_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9510,7 +9672,7 @@ func (x *UsageResponse) String() string {
 func (*UsageResponse) ProtoMessage() {}
 
 func (x *UsageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[116]
+	mi := &file_concur_admin_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9523,7 +9685,7 @@ func (x *UsageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageResponse.ProtoReflect.Descriptor instead.
 func (*UsageResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{116}
+	return file_concur_admin_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *UsageResponse) GetGroups() []*UsageGroup {
@@ -9569,7 +9731,7 @@ type UsageGroup struct {
 
 func (x *UsageGroup) Reset() {
 	*x = UsageGroup{}
-	mi := &file_concur_admin_proto_msgTypes[117]
+	mi := &file_concur_admin_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9581,7 +9743,7 @@ func (x *UsageGroup) String() string {
 func (*UsageGroup) ProtoMessage() {}
 
 func (x *UsageGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[117]
+	mi := &file_concur_admin_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9594,7 +9756,7 @@ func (x *UsageGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageGroup.ProtoReflect.Descriptor instead.
 func (*UsageGroup) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{117}
+	return file_concur_admin_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *UsageGroup) GetPrefix() []byte {
@@ -9642,7 +9804,7 @@ type RequestsRequest struct {
 
 func (x *RequestsRequest) Reset() {
 	*x = RequestsRequest{}
-	mi := &file_concur_admin_proto_msgTypes[118]
+	mi := &file_concur_admin_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9654,7 +9816,7 @@ func (x *RequestsRequest) String() string {
 func (*RequestsRequest) ProtoMessage() {}
 
 func (x *RequestsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[118]
+	mi := &file_concur_admin_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9667,7 +9829,7 @@ func (x *RequestsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RequestsRequest.ProtoReflect.Descriptor instead.
 func (*RequestsRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{118}
+	return file_concur_admin_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *RequestsRequest) GetNamespace() string {
@@ -9727,7 +9889,7 @@ type RequestsResponse struct {
 
 func (x *RequestsResponse) Reset() {
 	*x = RequestsResponse{}
-	mi := &file_concur_admin_proto_msgTypes[119]
+	mi := &file_concur_admin_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9739,7 +9901,7 @@ func (x *RequestsResponse) String() string {
 func (*RequestsResponse) ProtoMessage() {}
 
 func (x *RequestsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[119]
+	mi := &file_concur_admin_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9752,7 +9914,7 @@ func (x *RequestsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RequestsResponse.ProtoReflect.Descriptor instead.
 func (*RequestsResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{119}
+	return file_concur_admin_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *RequestsResponse) GetRecords() []*RequestRecord {
@@ -9830,7 +9992,7 @@ type RequestRecord struct {
 
 func (x *RequestRecord) Reset() {
 	*x = RequestRecord{}
-	mi := &file_concur_admin_proto_msgTypes[120]
+	mi := &file_concur_admin_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9842,7 +10004,7 @@ func (x *RequestRecord) String() string {
 func (*RequestRecord) ProtoMessage() {}
 
 func (x *RequestRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[120]
+	mi := &file_concur_admin_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9855,7 +10017,7 @@ func (x *RequestRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RequestRecord.ProtoReflect.Descriptor instead.
 func (*RequestRecord) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{120}
+	return file_concur_admin_proto_rawDescGZIP(), []int{122}
 }
 
 func (x *RequestRecord) GetNumber() uint64 {
@@ -10026,7 +10188,7 @@ type KeyOperation struct {
 
 func (x *KeyOperation) Reset() {
 	*x = KeyOperation{}
-	mi := &file_concur_admin_proto_msgTypes[121]
+	mi := &file_concur_admin_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10038,7 +10200,7 @@ func (x *KeyOperation) String() string {
 func (*KeyOperation) ProtoMessage() {}
 
 func (x *KeyOperation) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[121]
+	mi := &file_concur_admin_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10051,7 +10213,7 @@ func (x *KeyOperation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyOperation.ProtoReflect.Descriptor instead.
 func (*KeyOperation) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{121}
+	return file_concur_admin_proto_rawDescGZIP(), []int{123}
 }
 
 func (x *KeyOperation) GetAction() string {
@@ -10126,7 +10288,7 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\vdescription\x18\x01 \x01(\tR\vdescription\x12\x18\n" +
 	"\acommand\x18\x02 \x03(\tR\acommand\x12\x1c\n" +
 	"\tcondition\x18\x03 \x01(\tR\tcondition\x12%\n" +
-	"\x0eis_destructive\x18\x04 \x01(\bR\risDestructive\"\x8e\x04\n" +
+	"\x0eis_destructive\x18\x04 \x01(\bR\risDestructive\"\xd7\x04\n" +
 	"\n" +
 	"NodeStatus\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
@@ -10139,10 +10301,23 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\x10removed_replicas\x18\b \x03(\v2\x1e.concur.admin.v1.ReplicaStatusR\x0fremovedReplicas\x12E\n" +
 	"\bsettings\x18\t \x03(\v2).concur.admin.v1.NodeStatus.SettingsEntryR\bsettings\x12,\n" +
 	"\x12has_unapplied_file\x18\n" +
-	" \x01(\bR\x10hasUnappliedFile\x1a;\n" +
+	" \x01(\bR\x10hasUnappliedFile\x12G\n" +
+	"\fcertificates\x18\v \x03(\v2#.concur.admin.v1.LoadedCertificatesR\fcertificates\x1a;\n" +
 	"\rSettingsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x9c\x06\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xc1\x01\n" +
+	"\x12LoadedCertificates\x12\x14\n" +
+	"\x05usage\x18\x01 \x01(\tR\x05usage\x12:\n" +
+	"\tpresented\x18\x02 \x01(\v2\x1c.concur.admin.v1.CertificateR\tpresented\x126\n" +
+	"\atrusted\x18\x03 \x03(\v2\x1c.concur.admin.v1.CertificateR\atrusted\x12!\n" +
+	"\freload_error\x18\x04 \x01(\tR\vreloadError\"\xa3\x01\n" +
+	"\vCertificate\x12\x18\n" +
+	"\asubject\x18\x01 \x01(\tR\asubject\x12\x16\n" +
+	"\x06issuer\x18\x02 \x01(\tR\x06issuer\x12 \n" +
+	"\vfingerprint\x18\x03 \x01(\tR\vfingerprint\x12 \n" +
+	"\fnot_before_s\x18\x04 \x01(\x04R\n" +
+	"notBeforeS\x12\x1e\n" +
+	"\vnot_after_s\x18\x05 \x01(\x04R\tnotAfterS\"\x9c\x06\n" +
 	"\rReplicaStatus\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12!\n" +
 	"\fnamespace_id\x18\x02 \x01(\x04R\vnamespaceId\x12\x19\n" +
@@ -11140,7 +11315,7 @@ func file_concur_admin_proto_rawDescGZIP() []byte {
 }
 
 var file_concur_admin_proto_enumTypes = make([]protoimpl.EnumInfo, 17)
-var file_concur_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 123)
+var file_concur_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 125)
 var file_concur_admin_proto_goTypes = []any{
 	(Severity)(0),                        // 0: concur.admin.v1.Severity
 	(NodeHealth)(0),                      // 1: concur.admin.v1.NodeHealth
@@ -11168,349 +11343,354 @@ var file_concur_admin_proto_goTypes = []any{
 	(*Finding)(nil),                      // 23: concur.admin.v1.Finding
 	(*Remedy)(nil),                       // 24: concur.admin.v1.Remedy
 	(*NodeStatus)(nil),                   // 25: concur.admin.v1.NodeStatus
-	(*ReplicaStatus)(nil),                // 26: concur.admin.v1.ReplicaStatus
-	(*NamespaceStatus)(nil),              // 27: concur.admin.v1.NamespaceStatus
-	(*Problem)(nil),                      // 28: concur.admin.v1.Problem
-	(*GetClusterRequest)(nil),            // 29: concur.admin.v1.GetClusterRequest
-	(*BootstrapRequest)(nil),             // 30: concur.admin.v1.BootstrapRequest
-	(*Cluster)(nil),                      // 31: concur.admin.v1.Cluster
-	(*Succession)(nil),                   // 32: concur.admin.v1.Succession
-	(*Move)(nil),                         // 33: concur.admin.v1.Move
-	(*PendingErasure)(nil),               // 34: concur.admin.v1.PendingErasure
-	(*GetOperationRequest)(nil),          // 35: concur.admin.v1.GetOperationRequest
-	(*Operation)(nil),                    // 36: concur.admin.v1.Operation
-	(*Region)(nil),                       // 37: concur.admin.v1.Region
-	(*ListRegionsRequest)(nil),           // 38: concur.admin.v1.ListRegionsRequest
-	(*ListRegionsResponse)(nil),          // 39: concur.admin.v1.ListRegionsResponse
-	(*AddRegionRequest)(nil),             // 40: concur.admin.v1.AddRegionRequest
-	(*RegionResponse)(nil),               // 41: concur.admin.v1.RegionResponse
-	(*Node)(nil),                         // 42: concur.admin.v1.Node
-	(*ListNodesRequest)(nil),             // 43: concur.admin.v1.ListNodesRequest
-	(*ListNodesResponse)(nil),            // 44: concur.admin.v1.ListNodesResponse
-	(*AddNodeRequest)(nil),               // 45: concur.admin.v1.AddNodeRequest
-	(*NodeRequest)(nil),                  // 46: concur.admin.v1.NodeRequest
-	(*RemoveNodeRequest)(nil),            // 47: concur.admin.v1.RemoveNodeRequest
-	(*NodeResponse)(nil),                 // 48: concur.admin.v1.NodeResponse
-	(*Namespace)(nil),                    // 49: concur.admin.v1.Namespace
-	(*MemberWeight)(nil),                 // 50: concur.admin.v1.MemberWeight
-	(*NameList)(nil),                     // 51: concur.admin.v1.NameList
-	(*Settings)(nil),                     // 52: concur.admin.v1.Settings
-	(*Outage)(nil),                       // 53: concur.admin.v1.Outage
-	(*ListNamespacesRequest)(nil),        // 54: concur.admin.v1.ListNamespacesRequest
-	(*ListNamespacesResponse)(nil),       // 55: concur.admin.v1.ListNamespacesResponse
-	(*GetNamespaceRequest)(nil),          // 56: concur.admin.v1.GetNamespaceRequest
-	(*GetNamespaceResponse)(nil),         // 57: concur.admin.v1.GetNamespaceResponse
-	(*CreateNamespaceRequest)(nil),       // 58: concur.admin.v1.CreateNamespaceRequest
-	(*UpdateNamespaceRequest)(nil),       // 59: concur.admin.v1.UpdateNamespaceRequest
-	(*RemoveNamespaceRequest)(nil),       // 60: concur.admin.v1.RemoveNamespaceRequest
-	(*CancelNamespaceChangeRequest)(nil), // 61: concur.admin.v1.CancelNamespaceChangeRequest
-	(*RecoverNamespaceRequest)(nil),      // 62: concur.admin.v1.RecoverNamespaceRequest
-	(*RecoverNamespaceResponse)(nil),     // 63: concur.admin.v1.RecoverNamespaceResponse
-	(*ReleaseFormerCopiesRequest)(nil),   // 64: concur.admin.v1.ReleaseFormerCopiesRequest
-	(*SetTransactionScopeRequest)(nil),   // 65: concur.admin.v1.SetTransactionScopeRequest
-	(*NamespaceResponse)(nil),            // 66: concur.admin.v1.NamespaceResponse
-	(*Configuration)(nil),                // 67: concur.admin.v1.Configuration
-	(*Member)(nil),                       // 68: concur.admin.v1.Member
-	(*Quorums)(nil),                      // 69: concur.admin.v1.Quorums
-	(*ListMembersRequest)(nil),           // 70: concur.admin.v1.ListMembersRequest
-	(*MemberRequest)(nil),                // 71: concur.admin.v1.MemberRequest
-	(*AddMemberRequest)(nil),             // 72: concur.admin.v1.AddMemberRequest
-	(*SetMemberAddressesRequest)(nil),    // 73: concur.admin.v1.SetMemberAddressesRequest
-	(*SetMemberWeightRequest)(nil),       // 74: concur.admin.v1.SetMemberWeightRequest
-	(*SwitchStrategyRequest)(nil),        // 75: concur.admin.v1.SwitchStrategyRequest
-	(*SetQuorumsRequest)(nil),            // 76: concur.admin.v1.SetQuorumsRequest
-	(*ConfigurationResponse)(nil),        // 77: concur.admin.v1.ConfigurationResponse
-	(*EraseRequest)(nil),                 // 78: concur.admin.v1.EraseRequest
-	(*ScrubRequest)(nil),                 // 79: concur.admin.v1.ScrubRequest
-	(*EraseResponse)(nil),                // 80: concur.admin.v1.EraseResponse
-	(*ListAuditEntriesRequest)(nil),      // 81: concur.admin.v1.ListAuditEntriesRequest
-	(*ListAuditEntriesResponse)(nil),     // 82: concur.admin.v1.ListAuditEntriesResponse
-	(*AuditEntry)(nil),                   // 83: concur.admin.v1.AuditEntry
-	(*CutBackupRequest)(nil),             // 84: concur.admin.v1.CutBackupRequest
-	(*CutBackupResponse)(nil),            // 85: concur.admin.v1.CutBackupResponse
-	(*ConfirmBackupRequest)(nil),         // 86: concur.admin.v1.ConfirmBackupRequest
-	(*ConfirmBackupResponse)(nil),        // 87: concur.admin.v1.ConfirmBackupResponse
-	(*LoginRequest)(nil),                 // 88: concur.admin.v1.LoginRequest
-	(*LoginResponse)(nil),                // 89: concur.admin.v1.LoginResponse
-	(*Operator)(nil),                     // 90: concur.admin.v1.Operator
-	(*RecoverDirectoryRequest)(nil),      // 91: concur.admin.v1.RecoverDirectoryRequest
-	(*RecoverDirectoryResponse)(nil),     // 92: concur.admin.v1.RecoverDirectoryResponse
-	(*ResumeDirectoryRequest)(nil),       // 93: concur.admin.v1.ResumeDirectoryRequest
-	(*ResumeDirectoryResponse)(nil),      // 94: concur.admin.v1.ResumeDirectoryResponse
-	(*RestoreTarget)(nil),                // 95: concur.admin.v1.RestoreTarget
-	(*PlanRestoreResponse)(nil),          // 96: concur.admin.v1.PlanRestoreResponse
-	(*RestoreNamespaceRequest)(nil),      // 97: concur.admin.v1.RestoreNamespaceRequest
-	(*GetRestoreRequest)(nil),            // 98: concur.admin.v1.GetRestoreRequest
-	(*RestoreProgress)(nil),              // 99: concur.admin.v1.RestoreProgress
-	(*SavedOperator)(nil),                // 100: concur.admin.v1.SavedOperator
-	(*SavedOperators)(nil),               // 101: concur.admin.v1.SavedOperators
-	(*ListOperatorsRequest)(nil),         // 102: concur.admin.v1.ListOperatorsRequest
-	(*ListOperatorsResponse)(nil),        // 103: concur.admin.v1.ListOperatorsResponse
-	(*AddOperatorRequest)(nil),           // 104: concur.admin.v1.AddOperatorRequest
-	(*AddOperatorResponse)(nil),          // 105: concur.admin.v1.AddOperatorResponse
-	(*UpdateOperatorRequest)(nil),        // 106: concur.admin.v1.UpdateOperatorRequest
-	(*UpdateOperatorResponse)(nil),       // 107: concur.admin.v1.UpdateOperatorResponse
-	(*RemoveOperatorRequest)(nil),        // 108: concur.admin.v1.RemoveOperatorRequest
-	(*RemoveOperatorResponse)(nil),       // 109: concur.admin.v1.RemoveOperatorResponse
-	(*SetStrictAccessRequest)(nil),       // 110: concur.admin.v1.SetStrictAccessRequest
-	(*SetStrictAccessResponse)(nil),      // 111: concur.admin.v1.SetStrictAccessResponse
-	(*ExportUsersRequest)(nil),           // 112: concur.admin.v1.ExportUsersRequest
-	(*ExportUsersResponse)(nil),          // 113: concur.admin.v1.ExportUsersResponse
-	(*StoreUser)(nil),                    // 114: concur.admin.v1.StoreUser
-	(*StoreRole)(nil),                    // 115: concur.admin.v1.StoreRole
-	(*KeyPermission)(nil),                // 116: concur.admin.v1.KeyPermission
-	(*HashPasswordRequest)(nil),          // 117: concur.admin.v1.HashPasswordRequest
-	(*HashPasswordResponse)(nil),         // 118: concur.admin.v1.HashPasswordResponse
-	(*ConvertRootPasswordRequest)(nil),   // 119: concur.admin.v1.ConvertRootPasswordRequest
-	(*ConvertRootPasswordResponse)(nil),  // 120: concur.admin.v1.ConvertRootPasswordResponse
-	(*LocateKeyspaceRequest)(nil),        // 121: concur.admin.v1.LocateKeyspaceRequest
-	(*LocateKeyspaceResponse)(nil),       // 122: concur.admin.v1.LocateKeyspaceResponse
-	(*RouteLocation)(nil),                // 123: concur.admin.v1.RouteLocation
-	(*Keyspace)(nil),                     // 124: concur.admin.v1.Keyspace
-	(*Route)(nil),                        // 125: concur.admin.v1.Route
-	(*KeyspaceResponse)(nil),             // 126: concur.admin.v1.KeyspaceResponse
-	(*CreateKeyspaceRequest)(nil),        // 127: concur.admin.v1.CreateKeyspaceRequest
-	(*AddRouteRequest)(nil),              // 128: concur.admin.v1.AddRouteRequest
-	(*UpdateKeyspaceRequest)(nil),        // 129: concur.admin.v1.UpdateKeyspaceRequest
-	(*RemoveRouteRequest)(nil),           // 130: concur.admin.v1.RemoveRouteRequest
-	(*RemoveKeyspaceRequest)(nil),        // 131: concur.admin.v1.RemoveKeyspaceRequest
-	(*UsageRequest)(nil),                 // 132: concur.admin.v1.UsageRequest
-	(*UsageResponse)(nil),                // 133: concur.admin.v1.UsageResponse
-	(*UsageGroup)(nil),                   // 134: concur.admin.v1.UsageGroup
-	(*RequestsRequest)(nil),              // 135: concur.admin.v1.RequestsRequest
-	(*RequestsResponse)(nil),             // 136: concur.admin.v1.RequestsResponse
-	(*RequestRecord)(nil),                // 137: concur.admin.v1.RequestRecord
-	(*KeyOperation)(nil),                 // 138: concur.admin.v1.KeyOperation
-	nil,                                  // 139: concur.admin.v1.NodeStatus.SettingsEntry
+	(*LoadedCertificates)(nil),           // 26: concur.admin.v1.LoadedCertificates
+	(*Certificate)(nil),                  // 27: concur.admin.v1.Certificate
+	(*ReplicaStatus)(nil),                // 28: concur.admin.v1.ReplicaStatus
+	(*NamespaceStatus)(nil),              // 29: concur.admin.v1.NamespaceStatus
+	(*Problem)(nil),                      // 30: concur.admin.v1.Problem
+	(*GetClusterRequest)(nil),            // 31: concur.admin.v1.GetClusterRequest
+	(*BootstrapRequest)(nil),             // 32: concur.admin.v1.BootstrapRequest
+	(*Cluster)(nil),                      // 33: concur.admin.v1.Cluster
+	(*Succession)(nil),                   // 34: concur.admin.v1.Succession
+	(*Move)(nil),                         // 35: concur.admin.v1.Move
+	(*PendingErasure)(nil),               // 36: concur.admin.v1.PendingErasure
+	(*GetOperationRequest)(nil),          // 37: concur.admin.v1.GetOperationRequest
+	(*Operation)(nil),                    // 38: concur.admin.v1.Operation
+	(*Region)(nil),                       // 39: concur.admin.v1.Region
+	(*ListRegionsRequest)(nil),           // 40: concur.admin.v1.ListRegionsRequest
+	(*ListRegionsResponse)(nil),          // 41: concur.admin.v1.ListRegionsResponse
+	(*AddRegionRequest)(nil),             // 42: concur.admin.v1.AddRegionRequest
+	(*RegionResponse)(nil),               // 43: concur.admin.v1.RegionResponse
+	(*Node)(nil),                         // 44: concur.admin.v1.Node
+	(*ListNodesRequest)(nil),             // 45: concur.admin.v1.ListNodesRequest
+	(*ListNodesResponse)(nil),            // 46: concur.admin.v1.ListNodesResponse
+	(*AddNodeRequest)(nil),               // 47: concur.admin.v1.AddNodeRequest
+	(*NodeRequest)(nil),                  // 48: concur.admin.v1.NodeRequest
+	(*RemoveNodeRequest)(nil),            // 49: concur.admin.v1.RemoveNodeRequest
+	(*NodeResponse)(nil),                 // 50: concur.admin.v1.NodeResponse
+	(*Namespace)(nil),                    // 51: concur.admin.v1.Namespace
+	(*MemberWeight)(nil),                 // 52: concur.admin.v1.MemberWeight
+	(*NameList)(nil),                     // 53: concur.admin.v1.NameList
+	(*Settings)(nil),                     // 54: concur.admin.v1.Settings
+	(*Outage)(nil),                       // 55: concur.admin.v1.Outage
+	(*ListNamespacesRequest)(nil),        // 56: concur.admin.v1.ListNamespacesRequest
+	(*ListNamespacesResponse)(nil),       // 57: concur.admin.v1.ListNamespacesResponse
+	(*GetNamespaceRequest)(nil),          // 58: concur.admin.v1.GetNamespaceRequest
+	(*GetNamespaceResponse)(nil),         // 59: concur.admin.v1.GetNamespaceResponse
+	(*CreateNamespaceRequest)(nil),       // 60: concur.admin.v1.CreateNamespaceRequest
+	(*UpdateNamespaceRequest)(nil),       // 61: concur.admin.v1.UpdateNamespaceRequest
+	(*RemoveNamespaceRequest)(nil),       // 62: concur.admin.v1.RemoveNamespaceRequest
+	(*CancelNamespaceChangeRequest)(nil), // 63: concur.admin.v1.CancelNamespaceChangeRequest
+	(*RecoverNamespaceRequest)(nil),      // 64: concur.admin.v1.RecoverNamespaceRequest
+	(*RecoverNamespaceResponse)(nil),     // 65: concur.admin.v1.RecoverNamespaceResponse
+	(*ReleaseFormerCopiesRequest)(nil),   // 66: concur.admin.v1.ReleaseFormerCopiesRequest
+	(*SetTransactionScopeRequest)(nil),   // 67: concur.admin.v1.SetTransactionScopeRequest
+	(*NamespaceResponse)(nil),            // 68: concur.admin.v1.NamespaceResponse
+	(*Configuration)(nil),                // 69: concur.admin.v1.Configuration
+	(*Member)(nil),                       // 70: concur.admin.v1.Member
+	(*Quorums)(nil),                      // 71: concur.admin.v1.Quorums
+	(*ListMembersRequest)(nil),           // 72: concur.admin.v1.ListMembersRequest
+	(*MemberRequest)(nil),                // 73: concur.admin.v1.MemberRequest
+	(*AddMemberRequest)(nil),             // 74: concur.admin.v1.AddMemberRequest
+	(*SetMemberAddressesRequest)(nil),    // 75: concur.admin.v1.SetMemberAddressesRequest
+	(*SetMemberWeightRequest)(nil),       // 76: concur.admin.v1.SetMemberWeightRequest
+	(*SwitchStrategyRequest)(nil),        // 77: concur.admin.v1.SwitchStrategyRequest
+	(*SetQuorumsRequest)(nil),            // 78: concur.admin.v1.SetQuorumsRequest
+	(*ConfigurationResponse)(nil),        // 79: concur.admin.v1.ConfigurationResponse
+	(*EraseRequest)(nil),                 // 80: concur.admin.v1.EraseRequest
+	(*ScrubRequest)(nil),                 // 81: concur.admin.v1.ScrubRequest
+	(*EraseResponse)(nil),                // 82: concur.admin.v1.EraseResponse
+	(*ListAuditEntriesRequest)(nil),      // 83: concur.admin.v1.ListAuditEntriesRequest
+	(*ListAuditEntriesResponse)(nil),     // 84: concur.admin.v1.ListAuditEntriesResponse
+	(*AuditEntry)(nil),                   // 85: concur.admin.v1.AuditEntry
+	(*CutBackupRequest)(nil),             // 86: concur.admin.v1.CutBackupRequest
+	(*CutBackupResponse)(nil),            // 87: concur.admin.v1.CutBackupResponse
+	(*ConfirmBackupRequest)(nil),         // 88: concur.admin.v1.ConfirmBackupRequest
+	(*ConfirmBackupResponse)(nil),        // 89: concur.admin.v1.ConfirmBackupResponse
+	(*LoginRequest)(nil),                 // 90: concur.admin.v1.LoginRequest
+	(*LoginResponse)(nil),                // 91: concur.admin.v1.LoginResponse
+	(*Operator)(nil),                     // 92: concur.admin.v1.Operator
+	(*RecoverDirectoryRequest)(nil),      // 93: concur.admin.v1.RecoverDirectoryRequest
+	(*RecoverDirectoryResponse)(nil),     // 94: concur.admin.v1.RecoverDirectoryResponse
+	(*ResumeDirectoryRequest)(nil),       // 95: concur.admin.v1.ResumeDirectoryRequest
+	(*ResumeDirectoryResponse)(nil),      // 96: concur.admin.v1.ResumeDirectoryResponse
+	(*RestoreTarget)(nil),                // 97: concur.admin.v1.RestoreTarget
+	(*PlanRestoreResponse)(nil),          // 98: concur.admin.v1.PlanRestoreResponse
+	(*RestoreNamespaceRequest)(nil),      // 99: concur.admin.v1.RestoreNamespaceRequest
+	(*GetRestoreRequest)(nil),            // 100: concur.admin.v1.GetRestoreRequest
+	(*RestoreProgress)(nil),              // 101: concur.admin.v1.RestoreProgress
+	(*SavedOperator)(nil),                // 102: concur.admin.v1.SavedOperator
+	(*SavedOperators)(nil),               // 103: concur.admin.v1.SavedOperators
+	(*ListOperatorsRequest)(nil),         // 104: concur.admin.v1.ListOperatorsRequest
+	(*ListOperatorsResponse)(nil),        // 105: concur.admin.v1.ListOperatorsResponse
+	(*AddOperatorRequest)(nil),           // 106: concur.admin.v1.AddOperatorRequest
+	(*AddOperatorResponse)(nil),          // 107: concur.admin.v1.AddOperatorResponse
+	(*UpdateOperatorRequest)(nil),        // 108: concur.admin.v1.UpdateOperatorRequest
+	(*UpdateOperatorResponse)(nil),       // 109: concur.admin.v1.UpdateOperatorResponse
+	(*RemoveOperatorRequest)(nil),        // 110: concur.admin.v1.RemoveOperatorRequest
+	(*RemoveOperatorResponse)(nil),       // 111: concur.admin.v1.RemoveOperatorResponse
+	(*SetStrictAccessRequest)(nil),       // 112: concur.admin.v1.SetStrictAccessRequest
+	(*SetStrictAccessResponse)(nil),      // 113: concur.admin.v1.SetStrictAccessResponse
+	(*ExportUsersRequest)(nil),           // 114: concur.admin.v1.ExportUsersRequest
+	(*ExportUsersResponse)(nil),          // 115: concur.admin.v1.ExportUsersResponse
+	(*StoreUser)(nil),                    // 116: concur.admin.v1.StoreUser
+	(*StoreRole)(nil),                    // 117: concur.admin.v1.StoreRole
+	(*KeyPermission)(nil),                // 118: concur.admin.v1.KeyPermission
+	(*HashPasswordRequest)(nil),          // 119: concur.admin.v1.HashPasswordRequest
+	(*HashPasswordResponse)(nil),         // 120: concur.admin.v1.HashPasswordResponse
+	(*ConvertRootPasswordRequest)(nil),   // 121: concur.admin.v1.ConvertRootPasswordRequest
+	(*ConvertRootPasswordResponse)(nil),  // 122: concur.admin.v1.ConvertRootPasswordResponse
+	(*LocateKeyspaceRequest)(nil),        // 123: concur.admin.v1.LocateKeyspaceRequest
+	(*LocateKeyspaceResponse)(nil),       // 124: concur.admin.v1.LocateKeyspaceResponse
+	(*RouteLocation)(nil),                // 125: concur.admin.v1.RouteLocation
+	(*Keyspace)(nil),                     // 126: concur.admin.v1.Keyspace
+	(*Route)(nil),                        // 127: concur.admin.v1.Route
+	(*KeyspaceResponse)(nil),             // 128: concur.admin.v1.KeyspaceResponse
+	(*CreateKeyspaceRequest)(nil),        // 129: concur.admin.v1.CreateKeyspaceRequest
+	(*AddRouteRequest)(nil),              // 130: concur.admin.v1.AddRouteRequest
+	(*UpdateKeyspaceRequest)(nil),        // 131: concur.admin.v1.UpdateKeyspaceRequest
+	(*RemoveRouteRequest)(nil),           // 132: concur.admin.v1.RemoveRouteRequest
+	(*RemoveKeyspaceRequest)(nil),        // 133: concur.admin.v1.RemoveKeyspaceRequest
+	(*UsageRequest)(nil),                 // 134: concur.admin.v1.UsageRequest
+	(*UsageResponse)(nil),                // 135: concur.admin.v1.UsageResponse
+	(*UsageGroup)(nil),                   // 136: concur.admin.v1.UsageGroup
+	(*RequestsRequest)(nil),              // 137: concur.admin.v1.RequestsRequest
+	(*RequestsResponse)(nil),             // 138: concur.admin.v1.RequestsResponse
+	(*RequestRecord)(nil),                // 139: concur.admin.v1.RequestRecord
+	(*KeyOperation)(nil),                 // 140: concur.admin.v1.KeyOperation
+	nil,                                  // 141: concur.admin.v1.NodeStatus.SettingsEntry
 }
 var file_concur_admin_proto_depIdxs = []int32{
 	20,  // 0: concur.admin.v1.LocateResponse.members:type_name -> concur.admin.v1.MemberLocation
 	25,  // 1: concur.admin.v1.StatusResponse.nodes:type_name -> concur.admin.v1.NodeStatus
-	27,  // 2: concur.admin.v1.StatusResponse.namespaces:type_name -> concur.admin.v1.NamespaceStatus
+	29,  // 2: concur.admin.v1.StatusResponse.namespaces:type_name -> concur.admin.v1.NamespaceStatus
 	23,  // 3: concur.admin.v1.StatusResponse.findings:type_name -> concur.admin.v1.Finding
 	0,   // 4: concur.admin.v1.Finding.severity:type_name -> concur.admin.v1.Severity
 	24,  // 5: concur.admin.v1.Finding.remedy:type_name -> concur.admin.v1.Remedy
 	1,   // 6: concur.admin.v1.NodeStatus.health:type_name -> concur.admin.v1.NodeHealth
-	26,  // 7: concur.admin.v1.NodeStatus.replicas:type_name -> concur.admin.v1.ReplicaStatus
+	28,  // 7: concur.admin.v1.NodeStatus.replicas:type_name -> concur.admin.v1.ReplicaStatus
 	23,  // 8: concur.admin.v1.NodeStatus.findings:type_name -> concur.admin.v1.Finding
-	26,  // 9: concur.admin.v1.NodeStatus.removed_replicas:type_name -> concur.admin.v1.ReplicaStatus
-	139, // 10: concur.admin.v1.NodeStatus.settings:type_name -> concur.admin.v1.NodeStatus.SettingsEntry
-	23,  // 11: concur.admin.v1.ReplicaStatus.findings:type_name -> concur.admin.v1.Finding
-	2,   // 12: concur.admin.v1.NamespaceStatus.health:type_name -> concur.admin.v1.NamespaceHealth
-	28,  // 13: concur.admin.v1.NamespaceStatus.problems:type_name -> concur.admin.v1.Problem
-	5,   // 14: concur.admin.v1.Problem.kind:type_name -> concur.admin.v1.Problem.Kind
-	37,  // 15: concur.admin.v1.Cluster.regions:type_name -> concur.admin.v1.Region
-	42,  // 16: concur.admin.v1.Cluster.nodes:type_name -> concur.admin.v1.Node
-	49,  // 17: concur.admin.v1.Cluster.namespaces:type_name -> concur.admin.v1.Namespace
-	33,  // 18: concur.admin.v1.Cluster.moves:type_name -> concur.admin.v1.Move
-	34,  // 19: concur.admin.v1.Cluster.erasures:type_name -> concur.admin.v1.PendingErasure
-	32,  // 20: concur.admin.v1.Cluster.successions:type_name -> concur.admin.v1.Succession
-	124, // 21: concur.admin.v1.Cluster.keyspaces:type_name -> concur.admin.v1.Keyspace
-	52,  // 22: concur.admin.v1.Cluster.default_settings:type_name -> concur.admin.v1.Settings
-	6,   // 23: concur.admin.v1.Operation.state:type_name -> concur.admin.v1.Operation.State
-	37,  // 24: concur.admin.v1.ListRegionsResponse.regions:type_name -> concur.admin.v1.Region
-	37,  // 25: concur.admin.v1.RegionResponse.region:type_name -> concur.admin.v1.Region
-	31,  // 26: concur.admin.v1.RegionResponse.cluster:type_name -> concur.admin.v1.Cluster
-	7,   // 27: concur.admin.v1.Node.state:type_name -> concur.admin.v1.Node.State
-	42,  // 28: concur.admin.v1.ListNodesResponse.nodes:type_name -> concur.admin.v1.Node
-	42,  // 29: concur.admin.v1.NodeResponse.node:type_name -> concur.admin.v1.Node
-	36,  // 30: concur.admin.v1.NodeResponse.operation:type_name -> concur.admin.v1.Operation
-	31,  // 31: concur.admin.v1.NodeResponse.cluster:type_name -> concur.admin.v1.Cluster
-	8,   // 32: concur.admin.v1.Namespace.state:type_name -> concur.admin.v1.Namespace.State
-	9,   // 33: concur.admin.v1.Namespace.survive:type_name -> concur.admin.v1.Namespace.Survival
-	51,  // 34: concur.admin.v1.Namespace.observers:type_name -> concur.admin.v1.NameList
-	52,  // 35: concur.admin.v1.Namespace.settings:type_name -> concur.admin.v1.Settings
-	52,  // 36: concur.admin.v1.Namespace.configured_settings:type_name -> concur.admin.v1.Settings
-	53,  // 37: concur.admin.v1.Namespace.outage:type_name -> concur.admin.v1.Outage
-	51,  // 38: concur.admin.v1.Namespace.dropped_voters:type_name -> concur.admin.v1.NameList
-	69,  // 39: concur.admin.v1.Namespace.quorums:type_name -> concur.admin.v1.Quorums
-	50,  // 40: concur.admin.v1.Namespace.weights:type_name -> concur.admin.v1.MemberWeight
-	51,  // 41: concur.admin.v1.Settings.lead:type_name -> concur.admin.v1.NameList
-	49,  // 42: concur.admin.v1.ListNamespacesResponse.namespaces:type_name -> concur.admin.v1.Namespace
-	49,  // 43: concur.admin.v1.GetNamespaceResponse.namespace:type_name -> concur.admin.v1.Namespace
-	9,   // 44: concur.admin.v1.CreateNamespaceRequest.survive:type_name -> concur.admin.v1.Namespace.Survival
-	51,  // 45: concur.admin.v1.CreateNamespaceRequest.observers:type_name -> concur.admin.v1.NameList
-	52,  // 46: concur.admin.v1.CreateNamespaceRequest.settings:type_name -> concur.admin.v1.Settings
-	9,   // 47: concur.admin.v1.UpdateNamespaceRequest.survive:type_name -> concur.admin.v1.Namespace.Survival
-	51,  // 48: concur.admin.v1.UpdateNamespaceRequest.observers:type_name -> concur.admin.v1.NameList
-	52,  // 49: concur.admin.v1.UpdateNamespaceRequest.settings:type_name -> concur.admin.v1.Settings
-	51,  // 50: concur.admin.v1.UpdateNamespaceRequest.preferred_voters:type_name -> concur.admin.v1.NameList
-	32,  // 51: concur.admin.v1.RecoverNamespaceResponse.succession:type_name -> concur.admin.v1.Succession
-	36,  // 52: concur.admin.v1.RecoverNamespaceResponse.operation:type_name -> concur.admin.v1.Operation
-	31,  // 53: concur.admin.v1.RecoverNamespaceResponse.cluster:type_name -> concur.admin.v1.Cluster
-	49,  // 54: concur.admin.v1.NamespaceResponse.namespace:type_name -> concur.admin.v1.Namespace
-	36,  // 55: concur.admin.v1.NamespaceResponse.operation:type_name -> concur.admin.v1.Operation
-	31,  // 56: concur.admin.v1.NamespaceResponse.cluster:type_name -> concur.admin.v1.Cluster
-	68,  // 57: concur.admin.v1.Configuration.members:type_name -> concur.admin.v1.Member
-	69,  // 58: concur.admin.v1.Configuration.quorums:type_name -> concur.admin.v1.Quorums
-	10,  // 59: concur.admin.v1.Member.role:type_name -> concur.admin.v1.Member.Role
-	11,  // 60: concur.admin.v1.Quorums.rule:type_name -> concur.admin.v1.Quorums.Rule
-	69,  // 61: concur.admin.v1.SetQuorumsRequest.quorums:type_name -> concur.admin.v1.Quorums
-	67,  // 62: concur.admin.v1.ConfigurationResponse.configuration:type_name -> concur.admin.v1.Configuration
-	36,  // 63: concur.admin.v1.ConfigurationResponse.operation:type_name -> concur.admin.v1.Operation
-	36,  // 64: concur.admin.v1.EraseResponse.operation:type_name -> concur.admin.v1.Operation
-	31,  // 65: concur.admin.v1.EraseResponse.cluster:type_name -> concur.admin.v1.Cluster
-	83,  // 66: concur.admin.v1.ListAuditEntriesResponse.entries:type_name -> concur.admin.v1.AuditEntry
-	31,  // 67: concur.admin.v1.ListAuditEntriesResponse.cluster:type_name -> concur.admin.v1.Cluster
-	12,  // 68: concur.admin.v1.AuditEntry.event:type_name -> concur.admin.v1.AuditEntry.Event
-	51,  // 69: concur.admin.v1.AuditEntry.jurisdictions:type_name -> concur.admin.v1.NameList
-	51,  // 70: concur.admin.v1.AuditEntry.regions:type_name -> concur.admin.v1.NameList
-	13,  // 71: concur.admin.v1.AuditEntry.origin:type_name -> concur.admin.v1.AuditEntry.Origin
-	14,  // 72: concur.admin.v1.AuditEntry.cause:type_name -> concur.admin.v1.AuditEntry.Cause
-	15,  // 73: concur.admin.v1.CutBackupRequest.step:type_name -> concur.admin.v1.CutBackupRequest.Step
-	3,   // 74: concur.admin.v1.LoginResponse.role:type_name -> concur.admin.v1.OperatorRole
-	3,   // 75: concur.admin.v1.Operator.role:type_name -> concur.admin.v1.OperatorRole
-	58,  // 76: concur.admin.v1.RestoreTarget.creation:type_name -> concur.admin.v1.CreateNamespaceRequest
-	95,  // 77: concur.admin.v1.RestoreNamespaceRequest.target:type_name -> concur.admin.v1.RestoreTarget
-	3,   // 78: concur.admin.v1.SavedOperator.role:type_name -> concur.admin.v1.OperatorRole
-	100, // 79: concur.admin.v1.SavedOperators.operators:type_name -> concur.admin.v1.SavedOperator
-	90,  // 80: concur.admin.v1.ListOperatorsResponse.operators:type_name -> concur.admin.v1.Operator
-	3,   // 81: concur.admin.v1.AddOperatorRequest.role:type_name -> concur.admin.v1.OperatorRole
-	3,   // 82: concur.admin.v1.UpdateOperatorRequest.role:type_name -> concur.admin.v1.OperatorRole
-	114, // 83: concur.admin.v1.ExportUsersResponse.users:type_name -> concur.admin.v1.StoreUser
-	115, // 84: concur.admin.v1.ExportUsersResponse.roles:type_name -> concur.admin.v1.StoreRole
-	116, // 85: concur.admin.v1.StoreRole.permissions:type_name -> concur.admin.v1.KeyPermission
-	123, // 86: concur.admin.v1.LocateKeyspaceResponse.routes:type_name -> concur.admin.v1.RouteLocation
-	19,  // 87: concur.admin.v1.RouteLocation.shards:type_name -> concur.admin.v1.LocateResponse
-	125, // 88: concur.admin.v1.Keyspace.routes:type_name -> concur.admin.v1.Route
-	124, // 89: concur.admin.v1.KeyspaceResponse.keyspace:type_name -> concur.admin.v1.Keyspace
-	36,  // 90: concur.admin.v1.KeyspaceResponse.operation:type_name -> concur.admin.v1.Operation
-	31,  // 91: concur.admin.v1.KeyspaceResponse.cluster:type_name -> concur.admin.v1.Cluster
-	9,   // 92: concur.admin.v1.AddRouteRequest.survive:type_name -> concur.admin.v1.Namespace.Survival
-	52,  // 93: concur.admin.v1.AddRouteRequest.settings:type_name -> concur.admin.v1.Settings
-	59,  // 94: concur.admin.v1.UpdateKeyspaceRequest.update:type_name -> concur.admin.v1.UpdateNamespaceRequest
-	134, // 95: concur.admin.v1.UsageResponse.groups:type_name -> concur.admin.v1.UsageGroup
-	134, // 96: concur.admin.v1.UsageResponse.remainder:type_name -> concur.admin.v1.UsageGroup
-	137, // 97: concur.admin.v1.RequestsResponse.records:type_name -> concur.admin.v1.RequestRecord
-	138, // 98: concur.admin.v1.RequestRecord.operations:type_name -> concur.admin.v1.KeyOperation
-	16,  // 99: concur.admin.v1.RequestRecord.outcome:type_name -> concur.admin.v1.RequestRecord.Outcome
-	88,  // 100: concur.admin.v1.Admin.Login:input_type -> concur.admin.v1.LoginRequest
-	18,  // 101: concur.admin.v1.Admin.Locate:input_type -> concur.admin.v1.LocateRequest
-	121, // 102: concur.admin.v1.Admin.LocateKeyspace:input_type -> concur.admin.v1.LocateKeyspaceRequest
-	21,  // 103: concur.admin.v1.Admin.Status:input_type -> concur.admin.v1.StatusRequest
-	29,  // 104: concur.admin.v1.Admin.GetCluster:input_type -> concur.admin.v1.GetClusterRequest
-	30,  // 105: concur.admin.v1.Admin.Bootstrap:input_type -> concur.admin.v1.BootstrapRequest
-	35,  // 106: concur.admin.v1.Admin.GetOperation:input_type -> concur.admin.v1.GetOperationRequest
-	38,  // 107: concur.admin.v1.Admin.ListRegions:input_type -> concur.admin.v1.ListRegionsRequest
-	40,  // 108: concur.admin.v1.Admin.AddRegion:input_type -> concur.admin.v1.AddRegionRequest
-	43,  // 109: concur.admin.v1.Admin.ListNodes:input_type -> concur.admin.v1.ListNodesRequest
-	45,  // 110: concur.admin.v1.Admin.AddNode:input_type -> concur.admin.v1.AddNodeRequest
-	46,  // 111: concur.admin.v1.Admin.DrainNode:input_type -> concur.admin.v1.NodeRequest
-	46,  // 112: concur.admin.v1.Admin.RebuildNode:input_type -> concur.admin.v1.NodeRequest
-	47,  // 113: concur.admin.v1.Admin.RemoveNode:input_type -> concur.admin.v1.RemoveNodeRequest
-	46,  // 114: concur.admin.v1.Admin.CancelNodeChange:input_type -> concur.admin.v1.NodeRequest
-	54,  // 115: concur.admin.v1.Admin.ListNamespaces:input_type -> concur.admin.v1.ListNamespacesRequest
-	56,  // 116: concur.admin.v1.Admin.GetNamespace:input_type -> concur.admin.v1.GetNamespaceRequest
-	58,  // 117: concur.admin.v1.Admin.CreateNamespace:input_type -> concur.admin.v1.CreateNamespaceRequest
-	59,  // 118: concur.admin.v1.Admin.UpdateNamespace:input_type -> concur.admin.v1.UpdateNamespaceRequest
-	60,  // 119: concur.admin.v1.Admin.RemoveNamespace:input_type -> concur.admin.v1.RemoveNamespaceRequest
-	61,  // 120: concur.admin.v1.Admin.CancelNamespaceChange:input_type -> concur.admin.v1.CancelNamespaceChangeRequest
-	62,  // 121: concur.admin.v1.Admin.RecoverNamespace:input_type -> concur.admin.v1.RecoverNamespaceRequest
-	64,  // 122: concur.admin.v1.Admin.ReleaseFormerCopies:input_type -> concur.admin.v1.ReleaseFormerCopiesRequest
-	65,  // 123: concur.admin.v1.Admin.SetTransactionScope:input_type -> concur.admin.v1.SetTransactionScopeRequest
-	127, // 124: concur.admin.v1.Admin.CreateKeyspace:input_type -> concur.admin.v1.CreateKeyspaceRequest
-	128, // 125: concur.admin.v1.Admin.AddRoute:input_type -> concur.admin.v1.AddRouteRequest
-	129, // 126: concur.admin.v1.Admin.UpdateKeyspace:input_type -> concur.admin.v1.UpdateKeyspaceRequest
-	130, // 127: concur.admin.v1.Admin.RemoveRoute:input_type -> concur.admin.v1.RemoveRouteRequest
-	131, // 128: concur.admin.v1.Admin.RemoveKeyspace:input_type -> concur.admin.v1.RemoveKeyspaceRequest
-	70,  // 129: concur.admin.v1.Admin.ListMembers:input_type -> concur.admin.v1.ListMembersRequest
-	72,  // 130: concur.admin.v1.Admin.AddMember:input_type -> concur.admin.v1.AddMemberRequest
-	71,  // 131: concur.admin.v1.Admin.RemoveMember:input_type -> concur.admin.v1.MemberRequest
-	71,  // 132: concur.admin.v1.Admin.PromoteMember:input_type -> concur.admin.v1.MemberRequest
-	71,  // 133: concur.admin.v1.Admin.RebuildMember:input_type -> concur.admin.v1.MemberRequest
-	73,  // 134: concur.admin.v1.Admin.SetMemberAddresses:input_type -> concur.admin.v1.SetMemberAddressesRequest
-	74,  // 135: concur.admin.v1.Admin.SetMemberWeight:input_type -> concur.admin.v1.SetMemberWeightRequest
-	71,  // 136: concur.admin.v1.Admin.TransferLeadership:input_type -> concur.admin.v1.MemberRequest
-	75,  // 137: concur.admin.v1.Admin.SwitchStrategy:input_type -> concur.admin.v1.SwitchStrategyRequest
-	76,  // 138: concur.admin.v1.Admin.SetQuorums:input_type -> concur.admin.v1.SetQuorumsRequest
-	78,  // 139: concur.admin.v1.Admin.Erase:input_type -> concur.admin.v1.EraseRequest
-	79,  // 140: concur.admin.v1.Admin.Scrub:input_type -> concur.admin.v1.ScrubRequest
-	81,  // 141: concur.admin.v1.Admin.ListAuditEntries:input_type -> concur.admin.v1.ListAuditEntriesRequest
-	86,  // 142: concur.admin.v1.Admin.ConfirmBackup:input_type -> concur.admin.v1.ConfirmBackupRequest
-	84,  // 143: concur.admin.v1.Admin.CutBackup:input_type -> concur.admin.v1.CutBackupRequest
-	95,  // 144: concur.admin.v1.Admin.PlanRestore:input_type -> concur.admin.v1.RestoreTarget
-	97,  // 145: concur.admin.v1.Admin.RestoreNamespace:input_type -> concur.admin.v1.RestoreNamespaceRequest
-	98,  // 146: concur.admin.v1.Admin.GetRestore:input_type -> concur.admin.v1.GetRestoreRequest
-	102, // 147: concur.admin.v1.Admin.ExportOperators:input_type -> concur.admin.v1.ListOperatorsRequest
-	101, // 148: concur.admin.v1.Admin.ImportOperators:input_type -> concur.admin.v1.SavedOperators
-	91,  // 149: concur.admin.v1.Admin.RecoverDirectory:input_type -> concur.admin.v1.RecoverDirectoryRequest
-	93,  // 150: concur.admin.v1.Admin.ResumeDirectory:input_type -> concur.admin.v1.ResumeDirectoryRequest
-	102, // 151: concur.admin.v1.Admin.ListOperators:input_type -> concur.admin.v1.ListOperatorsRequest
-	104, // 152: concur.admin.v1.Admin.AddOperator:input_type -> concur.admin.v1.AddOperatorRequest
-	106, // 153: concur.admin.v1.Admin.UpdateOperator:input_type -> concur.admin.v1.UpdateOperatorRequest
-	108, // 154: concur.admin.v1.Admin.RemoveOperator:input_type -> concur.admin.v1.RemoveOperatorRequest
-	110, // 155: concur.admin.v1.Admin.SetStrictAccess:input_type -> concur.admin.v1.SetStrictAccessRequest
-	119, // 156: concur.admin.v1.Admin.ConvertRootPassword:input_type -> concur.admin.v1.ConvertRootPasswordRequest
-	112, // 157: concur.admin.v1.Admin.ExportUsers:input_type -> concur.admin.v1.ExportUsersRequest
-	117, // 158: concur.admin.v1.Admin.HashPassword:input_type -> concur.admin.v1.HashPasswordRequest
-	132, // 159: concur.admin.v1.Admin.Usage:input_type -> concur.admin.v1.UsageRequest
-	135, // 160: concur.admin.v1.Admin.Requests:input_type -> concur.admin.v1.RequestsRequest
-	89,  // 161: concur.admin.v1.Admin.Login:output_type -> concur.admin.v1.LoginResponse
-	19,  // 162: concur.admin.v1.Admin.Locate:output_type -> concur.admin.v1.LocateResponse
-	122, // 163: concur.admin.v1.Admin.LocateKeyspace:output_type -> concur.admin.v1.LocateKeyspaceResponse
-	22,  // 164: concur.admin.v1.Admin.Status:output_type -> concur.admin.v1.StatusResponse
-	31,  // 165: concur.admin.v1.Admin.GetCluster:output_type -> concur.admin.v1.Cluster
-	31,  // 166: concur.admin.v1.Admin.Bootstrap:output_type -> concur.admin.v1.Cluster
-	36,  // 167: concur.admin.v1.Admin.GetOperation:output_type -> concur.admin.v1.Operation
-	39,  // 168: concur.admin.v1.Admin.ListRegions:output_type -> concur.admin.v1.ListRegionsResponse
-	41,  // 169: concur.admin.v1.Admin.AddRegion:output_type -> concur.admin.v1.RegionResponse
-	44,  // 170: concur.admin.v1.Admin.ListNodes:output_type -> concur.admin.v1.ListNodesResponse
-	48,  // 171: concur.admin.v1.Admin.AddNode:output_type -> concur.admin.v1.NodeResponse
-	48,  // 172: concur.admin.v1.Admin.DrainNode:output_type -> concur.admin.v1.NodeResponse
-	48,  // 173: concur.admin.v1.Admin.RebuildNode:output_type -> concur.admin.v1.NodeResponse
-	48,  // 174: concur.admin.v1.Admin.RemoveNode:output_type -> concur.admin.v1.NodeResponse
-	48,  // 175: concur.admin.v1.Admin.CancelNodeChange:output_type -> concur.admin.v1.NodeResponse
-	55,  // 176: concur.admin.v1.Admin.ListNamespaces:output_type -> concur.admin.v1.ListNamespacesResponse
-	57,  // 177: concur.admin.v1.Admin.GetNamespace:output_type -> concur.admin.v1.GetNamespaceResponse
-	66,  // 178: concur.admin.v1.Admin.CreateNamespace:output_type -> concur.admin.v1.NamespaceResponse
-	66,  // 179: concur.admin.v1.Admin.UpdateNamespace:output_type -> concur.admin.v1.NamespaceResponse
-	66,  // 180: concur.admin.v1.Admin.RemoveNamespace:output_type -> concur.admin.v1.NamespaceResponse
-	66,  // 181: concur.admin.v1.Admin.CancelNamespaceChange:output_type -> concur.admin.v1.NamespaceResponse
-	63,  // 182: concur.admin.v1.Admin.RecoverNamespace:output_type -> concur.admin.v1.RecoverNamespaceResponse
-	66,  // 183: concur.admin.v1.Admin.ReleaseFormerCopies:output_type -> concur.admin.v1.NamespaceResponse
-	66,  // 184: concur.admin.v1.Admin.SetTransactionScope:output_type -> concur.admin.v1.NamespaceResponse
-	126, // 185: concur.admin.v1.Admin.CreateKeyspace:output_type -> concur.admin.v1.KeyspaceResponse
-	126, // 186: concur.admin.v1.Admin.AddRoute:output_type -> concur.admin.v1.KeyspaceResponse
-	126, // 187: concur.admin.v1.Admin.UpdateKeyspace:output_type -> concur.admin.v1.KeyspaceResponse
-	126, // 188: concur.admin.v1.Admin.RemoveRoute:output_type -> concur.admin.v1.KeyspaceResponse
-	126, // 189: concur.admin.v1.Admin.RemoveKeyspace:output_type -> concur.admin.v1.KeyspaceResponse
-	67,  // 190: concur.admin.v1.Admin.ListMembers:output_type -> concur.admin.v1.Configuration
-	77,  // 191: concur.admin.v1.Admin.AddMember:output_type -> concur.admin.v1.ConfigurationResponse
-	77,  // 192: concur.admin.v1.Admin.RemoveMember:output_type -> concur.admin.v1.ConfigurationResponse
-	77,  // 193: concur.admin.v1.Admin.PromoteMember:output_type -> concur.admin.v1.ConfigurationResponse
-	77,  // 194: concur.admin.v1.Admin.RebuildMember:output_type -> concur.admin.v1.ConfigurationResponse
-	77,  // 195: concur.admin.v1.Admin.SetMemberAddresses:output_type -> concur.admin.v1.ConfigurationResponse
-	77,  // 196: concur.admin.v1.Admin.SetMemberWeight:output_type -> concur.admin.v1.ConfigurationResponse
-	77,  // 197: concur.admin.v1.Admin.TransferLeadership:output_type -> concur.admin.v1.ConfigurationResponse
-	77,  // 198: concur.admin.v1.Admin.SwitchStrategy:output_type -> concur.admin.v1.ConfigurationResponse
-	77,  // 199: concur.admin.v1.Admin.SetQuorums:output_type -> concur.admin.v1.ConfigurationResponse
-	80,  // 200: concur.admin.v1.Admin.Erase:output_type -> concur.admin.v1.EraseResponse
-	80,  // 201: concur.admin.v1.Admin.Scrub:output_type -> concur.admin.v1.EraseResponse
-	82,  // 202: concur.admin.v1.Admin.ListAuditEntries:output_type -> concur.admin.v1.ListAuditEntriesResponse
-	87,  // 203: concur.admin.v1.Admin.ConfirmBackup:output_type -> concur.admin.v1.ConfirmBackupResponse
-	85,  // 204: concur.admin.v1.Admin.CutBackup:output_type -> concur.admin.v1.CutBackupResponse
-	96,  // 205: concur.admin.v1.Admin.PlanRestore:output_type -> concur.admin.v1.PlanRestoreResponse
-	99,  // 206: concur.admin.v1.Admin.RestoreNamespace:output_type -> concur.admin.v1.RestoreProgress
-	99,  // 207: concur.admin.v1.Admin.GetRestore:output_type -> concur.admin.v1.RestoreProgress
-	101, // 208: concur.admin.v1.Admin.ExportOperators:output_type -> concur.admin.v1.SavedOperators
-	101, // 209: concur.admin.v1.Admin.ImportOperators:output_type -> concur.admin.v1.SavedOperators
-	92,  // 210: concur.admin.v1.Admin.RecoverDirectory:output_type -> concur.admin.v1.RecoverDirectoryResponse
-	94,  // 211: concur.admin.v1.Admin.ResumeDirectory:output_type -> concur.admin.v1.ResumeDirectoryResponse
-	103, // 212: concur.admin.v1.Admin.ListOperators:output_type -> concur.admin.v1.ListOperatorsResponse
-	105, // 213: concur.admin.v1.Admin.AddOperator:output_type -> concur.admin.v1.AddOperatorResponse
-	107, // 214: concur.admin.v1.Admin.UpdateOperator:output_type -> concur.admin.v1.UpdateOperatorResponse
-	109, // 215: concur.admin.v1.Admin.RemoveOperator:output_type -> concur.admin.v1.RemoveOperatorResponse
-	111, // 216: concur.admin.v1.Admin.SetStrictAccess:output_type -> concur.admin.v1.SetStrictAccessResponse
-	120, // 217: concur.admin.v1.Admin.ConvertRootPassword:output_type -> concur.admin.v1.ConvertRootPasswordResponse
-	113, // 218: concur.admin.v1.Admin.ExportUsers:output_type -> concur.admin.v1.ExportUsersResponse
-	118, // 219: concur.admin.v1.Admin.HashPassword:output_type -> concur.admin.v1.HashPasswordResponse
-	133, // 220: concur.admin.v1.Admin.Usage:output_type -> concur.admin.v1.UsageResponse
-	136, // 221: concur.admin.v1.Admin.Requests:output_type -> concur.admin.v1.RequestsResponse
-	161, // [161:222] is the sub-list for method output_type
-	100, // [100:161] is the sub-list for method input_type
-	100, // [100:100] is the sub-list for extension type_name
-	100, // [100:100] is the sub-list for extension extendee
-	0,   // [0:100] is the sub-list for field type_name
+	28,  // 9: concur.admin.v1.NodeStatus.removed_replicas:type_name -> concur.admin.v1.ReplicaStatus
+	141, // 10: concur.admin.v1.NodeStatus.settings:type_name -> concur.admin.v1.NodeStatus.SettingsEntry
+	26,  // 11: concur.admin.v1.NodeStatus.certificates:type_name -> concur.admin.v1.LoadedCertificates
+	27,  // 12: concur.admin.v1.LoadedCertificates.presented:type_name -> concur.admin.v1.Certificate
+	27,  // 13: concur.admin.v1.LoadedCertificates.trusted:type_name -> concur.admin.v1.Certificate
+	23,  // 14: concur.admin.v1.ReplicaStatus.findings:type_name -> concur.admin.v1.Finding
+	2,   // 15: concur.admin.v1.NamespaceStatus.health:type_name -> concur.admin.v1.NamespaceHealth
+	30,  // 16: concur.admin.v1.NamespaceStatus.problems:type_name -> concur.admin.v1.Problem
+	5,   // 17: concur.admin.v1.Problem.kind:type_name -> concur.admin.v1.Problem.Kind
+	39,  // 18: concur.admin.v1.Cluster.regions:type_name -> concur.admin.v1.Region
+	44,  // 19: concur.admin.v1.Cluster.nodes:type_name -> concur.admin.v1.Node
+	51,  // 20: concur.admin.v1.Cluster.namespaces:type_name -> concur.admin.v1.Namespace
+	35,  // 21: concur.admin.v1.Cluster.moves:type_name -> concur.admin.v1.Move
+	36,  // 22: concur.admin.v1.Cluster.erasures:type_name -> concur.admin.v1.PendingErasure
+	34,  // 23: concur.admin.v1.Cluster.successions:type_name -> concur.admin.v1.Succession
+	126, // 24: concur.admin.v1.Cluster.keyspaces:type_name -> concur.admin.v1.Keyspace
+	54,  // 25: concur.admin.v1.Cluster.default_settings:type_name -> concur.admin.v1.Settings
+	6,   // 26: concur.admin.v1.Operation.state:type_name -> concur.admin.v1.Operation.State
+	39,  // 27: concur.admin.v1.ListRegionsResponse.regions:type_name -> concur.admin.v1.Region
+	39,  // 28: concur.admin.v1.RegionResponse.region:type_name -> concur.admin.v1.Region
+	33,  // 29: concur.admin.v1.RegionResponse.cluster:type_name -> concur.admin.v1.Cluster
+	7,   // 30: concur.admin.v1.Node.state:type_name -> concur.admin.v1.Node.State
+	44,  // 31: concur.admin.v1.ListNodesResponse.nodes:type_name -> concur.admin.v1.Node
+	44,  // 32: concur.admin.v1.NodeResponse.node:type_name -> concur.admin.v1.Node
+	38,  // 33: concur.admin.v1.NodeResponse.operation:type_name -> concur.admin.v1.Operation
+	33,  // 34: concur.admin.v1.NodeResponse.cluster:type_name -> concur.admin.v1.Cluster
+	8,   // 35: concur.admin.v1.Namespace.state:type_name -> concur.admin.v1.Namespace.State
+	9,   // 36: concur.admin.v1.Namespace.survive:type_name -> concur.admin.v1.Namespace.Survival
+	53,  // 37: concur.admin.v1.Namespace.observers:type_name -> concur.admin.v1.NameList
+	54,  // 38: concur.admin.v1.Namespace.settings:type_name -> concur.admin.v1.Settings
+	54,  // 39: concur.admin.v1.Namespace.configured_settings:type_name -> concur.admin.v1.Settings
+	55,  // 40: concur.admin.v1.Namespace.outage:type_name -> concur.admin.v1.Outage
+	53,  // 41: concur.admin.v1.Namespace.dropped_voters:type_name -> concur.admin.v1.NameList
+	71,  // 42: concur.admin.v1.Namespace.quorums:type_name -> concur.admin.v1.Quorums
+	52,  // 43: concur.admin.v1.Namespace.weights:type_name -> concur.admin.v1.MemberWeight
+	53,  // 44: concur.admin.v1.Settings.lead:type_name -> concur.admin.v1.NameList
+	51,  // 45: concur.admin.v1.ListNamespacesResponse.namespaces:type_name -> concur.admin.v1.Namespace
+	51,  // 46: concur.admin.v1.GetNamespaceResponse.namespace:type_name -> concur.admin.v1.Namespace
+	9,   // 47: concur.admin.v1.CreateNamespaceRequest.survive:type_name -> concur.admin.v1.Namespace.Survival
+	53,  // 48: concur.admin.v1.CreateNamespaceRequest.observers:type_name -> concur.admin.v1.NameList
+	54,  // 49: concur.admin.v1.CreateNamespaceRequest.settings:type_name -> concur.admin.v1.Settings
+	9,   // 50: concur.admin.v1.UpdateNamespaceRequest.survive:type_name -> concur.admin.v1.Namespace.Survival
+	53,  // 51: concur.admin.v1.UpdateNamespaceRequest.observers:type_name -> concur.admin.v1.NameList
+	54,  // 52: concur.admin.v1.UpdateNamespaceRequest.settings:type_name -> concur.admin.v1.Settings
+	53,  // 53: concur.admin.v1.UpdateNamespaceRequest.preferred_voters:type_name -> concur.admin.v1.NameList
+	34,  // 54: concur.admin.v1.RecoverNamespaceResponse.succession:type_name -> concur.admin.v1.Succession
+	38,  // 55: concur.admin.v1.RecoverNamespaceResponse.operation:type_name -> concur.admin.v1.Operation
+	33,  // 56: concur.admin.v1.RecoverNamespaceResponse.cluster:type_name -> concur.admin.v1.Cluster
+	51,  // 57: concur.admin.v1.NamespaceResponse.namespace:type_name -> concur.admin.v1.Namespace
+	38,  // 58: concur.admin.v1.NamespaceResponse.operation:type_name -> concur.admin.v1.Operation
+	33,  // 59: concur.admin.v1.NamespaceResponse.cluster:type_name -> concur.admin.v1.Cluster
+	70,  // 60: concur.admin.v1.Configuration.members:type_name -> concur.admin.v1.Member
+	71,  // 61: concur.admin.v1.Configuration.quorums:type_name -> concur.admin.v1.Quorums
+	10,  // 62: concur.admin.v1.Member.role:type_name -> concur.admin.v1.Member.Role
+	11,  // 63: concur.admin.v1.Quorums.rule:type_name -> concur.admin.v1.Quorums.Rule
+	71,  // 64: concur.admin.v1.SetQuorumsRequest.quorums:type_name -> concur.admin.v1.Quorums
+	69,  // 65: concur.admin.v1.ConfigurationResponse.configuration:type_name -> concur.admin.v1.Configuration
+	38,  // 66: concur.admin.v1.ConfigurationResponse.operation:type_name -> concur.admin.v1.Operation
+	38,  // 67: concur.admin.v1.EraseResponse.operation:type_name -> concur.admin.v1.Operation
+	33,  // 68: concur.admin.v1.EraseResponse.cluster:type_name -> concur.admin.v1.Cluster
+	85,  // 69: concur.admin.v1.ListAuditEntriesResponse.entries:type_name -> concur.admin.v1.AuditEntry
+	33,  // 70: concur.admin.v1.ListAuditEntriesResponse.cluster:type_name -> concur.admin.v1.Cluster
+	12,  // 71: concur.admin.v1.AuditEntry.event:type_name -> concur.admin.v1.AuditEntry.Event
+	53,  // 72: concur.admin.v1.AuditEntry.jurisdictions:type_name -> concur.admin.v1.NameList
+	53,  // 73: concur.admin.v1.AuditEntry.regions:type_name -> concur.admin.v1.NameList
+	13,  // 74: concur.admin.v1.AuditEntry.origin:type_name -> concur.admin.v1.AuditEntry.Origin
+	14,  // 75: concur.admin.v1.AuditEntry.cause:type_name -> concur.admin.v1.AuditEntry.Cause
+	15,  // 76: concur.admin.v1.CutBackupRequest.step:type_name -> concur.admin.v1.CutBackupRequest.Step
+	3,   // 77: concur.admin.v1.LoginResponse.role:type_name -> concur.admin.v1.OperatorRole
+	3,   // 78: concur.admin.v1.Operator.role:type_name -> concur.admin.v1.OperatorRole
+	60,  // 79: concur.admin.v1.RestoreTarget.creation:type_name -> concur.admin.v1.CreateNamespaceRequest
+	97,  // 80: concur.admin.v1.RestoreNamespaceRequest.target:type_name -> concur.admin.v1.RestoreTarget
+	3,   // 81: concur.admin.v1.SavedOperator.role:type_name -> concur.admin.v1.OperatorRole
+	102, // 82: concur.admin.v1.SavedOperators.operators:type_name -> concur.admin.v1.SavedOperator
+	92,  // 83: concur.admin.v1.ListOperatorsResponse.operators:type_name -> concur.admin.v1.Operator
+	3,   // 84: concur.admin.v1.AddOperatorRequest.role:type_name -> concur.admin.v1.OperatorRole
+	3,   // 85: concur.admin.v1.UpdateOperatorRequest.role:type_name -> concur.admin.v1.OperatorRole
+	116, // 86: concur.admin.v1.ExportUsersResponse.users:type_name -> concur.admin.v1.StoreUser
+	117, // 87: concur.admin.v1.ExportUsersResponse.roles:type_name -> concur.admin.v1.StoreRole
+	118, // 88: concur.admin.v1.StoreRole.permissions:type_name -> concur.admin.v1.KeyPermission
+	125, // 89: concur.admin.v1.LocateKeyspaceResponse.routes:type_name -> concur.admin.v1.RouteLocation
+	19,  // 90: concur.admin.v1.RouteLocation.shards:type_name -> concur.admin.v1.LocateResponse
+	127, // 91: concur.admin.v1.Keyspace.routes:type_name -> concur.admin.v1.Route
+	126, // 92: concur.admin.v1.KeyspaceResponse.keyspace:type_name -> concur.admin.v1.Keyspace
+	38,  // 93: concur.admin.v1.KeyspaceResponse.operation:type_name -> concur.admin.v1.Operation
+	33,  // 94: concur.admin.v1.KeyspaceResponse.cluster:type_name -> concur.admin.v1.Cluster
+	9,   // 95: concur.admin.v1.AddRouteRequest.survive:type_name -> concur.admin.v1.Namespace.Survival
+	54,  // 96: concur.admin.v1.AddRouteRequest.settings:type_name -> concur.admin.v1.Settings
+	61,  // 97: concur.admin.v1.UpdateKeyspaceRequest.update:type_name -> concur.admin.v1.UpdateNamespaceRequest
+	136, // 98: concur.admin.v1.UsageResponse.groups:type_name -> concur.admin.v1.UsageGroup
+	136, // 99: concur.admin.v1.UsageResponse.remainder:type_name -> concur.admin.v1.UsageGroup
+	139, // 100: concur.admin.v1.RequestsResponse.records:type_name -> concur.admin.v1.RequestRecord
+	140, // 101: concur.admin.v1.RequestRecord.operations:type_name -> concur.admin.v1.KeyOperation
+	16,  // 102: concur.admin.v1.RequestRecord.outcome:type_name -> concur.admin.v1.RequestRecord.Outcome
+	90,  // 103: concur.admin.v1.Admin.Login:input_type -> concur.admin.v1.LoginRequest
+	18,  // 104: concur.admin.v1.Admin.Locate:input_type -> concur.admin.v1.LocateRequest
+	123, // 105: concur.admin.v1.Admin.LocateKeyspace:input_type -> concur.admin.v1.LocateKeyspaceRequest
+	21,  // 106: concur.admin.v1.Admin.Status:input_type -> concur.admin.v1.StatusRequest
+	31,  // 107: concur.admin.v1.Admin.GetCluster:input_type -> concur.admin.v1.GetClusterRequest
+	32,  // 108: concur.admin.v1.Admin.Bootstrap:input_type -> concur.admin.v1.BootstrapRequest
+	37,  // 109: concur.admin.v1.Admin.GetOperation:input_type -> concur.admin.v1.GetOperationRequest
+	40,  // 110: concur.admin.v1.Admin.ListRegions:input_type -> concur.admin.v1.ListRegionsRequest
+	42,  // 111: concur.admin.v1.Admin.AddRegion:input_type -> concur.admin.v1.AddRegionRequest
+	45,  // 112: concur.admin.v1.Admin.ListNodes:input_type -> concur.admin.v1.ListNodesRequest
+	47,  // 113: concur.admin.v1.Admin.AddNode:input_type -> concur.admin.v1.AddNodeRequest
+	48,  // 114: concur.admin.v1.Admin.DrainNode:input_type -> concur.admin.v1.NodeRequest
+	48,  // 115: concur.admin.v1.Admin.RebuildNode:input_type -> concur.admin.v1.NodeRequest
+	49,  // 116: concur.admin.v1.Admin.RemoveNode:input_type -> concur.admin.v1.RemoveNodeRequest
+	48,  // 117: concur.admin.v1.Admin.CancelNodeChange:input_type -> concur.admin.v1.NodeRequest
+	56,  // 118: concur.admin.v1.Admin.ListNamespaces:input_type -> concur.admin.v1.ListNamespacesRequest
+	58,  // 119: concur.admin.v1.Admin.GetNamespace:input_type -> concur.admin.v1.GetNamespaceRequest
+	60,  // 120: concur.admin.v1.Admin.CreateNamespace:input_type -> concur.admin.v1.CreateNamespaceRequest
+	61,  // 121: concur.admin.v1.Admin.UpdateNamespace:input_type -> concur.admin.v1.UpdateNamespaceRequest
+	62,  // 122: concur.admin.v1.Admin.RemoveNamespace:input_type -> concur.admin.v1.RemoveNamespaceRequest
+	63,  // 123: concur.admin.v1.Admin.CancelNamespaceChange:input_type -> concur.admin.v1.CancelNamespaceChangeRequest
+	64,  // 124: concur.admin.v1.Admin.RecoverNamespace:input_type -> concur.admin.v1.RecoverNamespaceRequest
+	66,  // 125: concur.admin.v1.Admin.ReleaseFormerCopies:input_type -> concur.admin.v1.ReleaseFormerCopiesRequest
+	67,  // 126: concur.admin.v1.Admin.SetTransactionScope:input_type -> concur.admin.v1.SetTransactionScopeRequest
+	129, // 127: concur.admin.v1.Admin.CreateKeyspace:input_type -> concur.admin.v1.CreateKeyspaceRequest
+	130, // 128: concur.admin.v1.Admin.AddRoute:input_type -> concur.admin.v1.AddRouteRequest
+	131, // 129: concur.admin.v1.Admin.UpdateKeyspace:input_type -> concur.admin.v1.UpdateKeyspaceRequest
+	132, // 130: concur.admin.v1.Admin.RemoveRoute:input_type -> concur.admin.v1.RemoveRouteRequest
+	133, // 131: concur.admin.v1.Admin.RemoveKeyspace:input_type -> concur.admin.v1.RemoveKeyspaceRequest
+	72,  // 132: concur.admin.v1.Admin.ListMembers:input_type -> concur.admin.v1.ListMembersRequest
+	74,  // 133: concur.admin.v1.Admin.AddMember:input_type -> concur.admin.v1.AddMemberRequest
+	73,  // 134: concur.admin.v1.Admin.RemoveMember:input_type -> concur.admin.v1.MemberRequest
+	73,  // 135: concur.admin.v1.Admin.PromoteMember:input_type -> concur.admin.v1.MemberRequest
+	73,  // 136: concur.admin.v1.Admin.RebuildMember:input_type -> concur.admin.v1.MemberRequest
+	75,  // 137: concur.admin.v1.Admin.SetMemberAddresses:input_type -> concur.admin.v1.SetMemberAddressesRequest
+	76,  // 138: concur.admin.v1.Admin.SetMemberWeight:input_type -> concur.admin.v1.SetMemberWeightRequest
+	73,  // 139: concur.admin.v1.Admin.TransferLeadership:input_type -> concur.admin.v1.MemberRequest
+	77,  // 140: concur.admin.v1.Admin.SwitchStrategy:input_type -> concur.admin.v1.SwitchStrategyRequest
+	78,  // 141: concur.admin.v1.Admin.SetQuorums:input_type -> concur.admin.v1.SetQuorumsRequest
+	80,  // 142: concur.admin.v1.Admin.Erase:input_type -> concur.admin.v1.EraseRequest
+	81,  // 143: concur.admin.v1.Admin.Scrub:input_type -> concur.admin.v1.ScrubRequest
+	83,  // 144: concur.admin.v1.Admin.ListAuditEntries:input_type -> concur.admin.v1.ListAuditEntriesRequest
+	88,  // 145: concur.admin.v1.Admin.ConfirmBackup:input_type -> concur.admin.v1.ConfirmBackupRequest
+	86,  // 146: concur.admin.v1.Admin.CutBackup:input_type -> concur.admin.v1.CutBackupRequest
+	97,  // 147: concur.admin.v1.Admin.PlanRestore:input_type -> concur.admin.v1.RestoreTarget
+	99,  // 148: concur.admin.v1.Admin.RestoreNamespace:input_type -> concur.admin.v1.RestoreNamespaceRequest
+	100, // 149: concur.admin.v1.Admin.GetRestore:input_type -> concur.admin.v1.GetRestoreRequest
+	104, // 150: concur.admin.v1.Admin.ExportOperators:input_type -> concur.admin.v1.ListOperatorsRequest
+	103, // 151: concur.admin.v1.Admin.ImportOperators:input_type -> concur.admin.v1.SavedOperators
+	93,  // 152: concur.admin.v1.Admin.RecoverDirectory:input_type -> concur.admin.v1.RecoverDirectoryRequest
+	95,  // 153: concur.admin.v1.Admin.ResumeDirectory:input_type -> concur.admin.v1.ResumeDirectoryRequest
+	104, // 154: concur.admin.v1.Admin.ListOperators:input_type -> concur.admin.v1.ListOperatorsRequest
+	106, // 155: concur.admin.v1.Admin.AddOperator:input_type -> concur.admin.v1.AddOperatorRequest
+	108, // 156: concur.admin.v1.Admin.UpdateOperator:input_type -> concur.admin.v1.UpdateOperatorRequest
+	110, // 157: concur.admin.v1.Admin.RemoveOperator:input_type -> concur.admin.v1.RemoveOperatorRequest
+	112, // 158: concur.admin.v1.Admin.SetStrictAccess:input_type -> concur.admin.v1.SetStrictAccessRequest
+	121, // 159: concur.admin.v1.Admin.ConvertRootPassword:input_type -> concur.admin.v1.ConvertRootPasswordRequest
+	114, // 160: concur.admin.v1.Admin.ExportUsers:input_type -> concur.admin.v1.ExportUsersRequest
+	119, // 161: concur.admin.v1.Admin.HashPassword:input_type -> concur.admin.v1.HashPasswordRequest
+	134, // 162: concur.admin.v1.Admin.Usage:input_type -> concur.admin.v1.UsageRequest
+	137, // 163: concur.admin.v1.Admin.Requests:input_type -> concur.admin.v1.RequestsRequest
+	91,  // 164: concur.admin.v1.Admin.Login:output_type -> concur.admin.v1.LoginResponse
+	19,  // 165: concur.admin.v1.Admin.Locate:output_type -> concur.admin.v1.LocateResponse
+	124, // 166: concur.admin.v1.Admin.LocateKeyspace:output_type -> concur.admin.v1.LocateKeyspaceResponse
+	22,  // 167: concur.admin.v1.Admin.Status:output_type -> concur.admin.v1.StatusResponse
+	33,  // 168: concur.admin.v1.Admin.GetCluster:output_type -> concur.admin.v1.Cluster
+	33,  // 169: concur.admin.v1.Admin.Bootstrap:output_type -> concur.admin.v1.Cluster
+	38,  // 170: concur.admin.v1.Admin.GetOperation:output_type -> concur.admin.v1.Operation
+	41,  // 171: concur.admin.v1.Admin.ListRegions:output_type -> concur.admin.v1.ListRegionsResponse
+	43,  // 172: concur.admin.v1.Admin.AddRegion:output_type -> concur.admin.v1.RegionResponse
+	46,  // 173: concur.admin.v1.Admin.ListNodes:output_type -> concur.admin.v1.ListNodesResponse
+	50,  // 174: concur.admin.v1.Admin.AddNode:output_type -> concur.admin.v1.NodeResponse
+	50,  // 175: concur.admin.v1.Admin.DrainNode:output_type -> concur.admin.v1.NodeResponse
+	50,  // 176: concur.admin.v1.Admin.RebuildNode:output_type -> concur.admin.v1.NodeResponse
+	50,  // 177: concur.admin.v1.Admin.RemoveNode:output_type -> concur.admin.v1.NodeResponse
+	50,  // 178: concur.admin.v1.Admin.CancelNodeChange:output_type -> concur.admin.v1.NodeResponse
+	57,  // 179: concur.admin.v1.Admin.ListNamespaces:output_type -> concur.admin.v1.ListNamespacesResponse
+	59,  // 180: concur.admin.v1.Admin.GetNamespace:output_type -> concur.admin.v1.GetNamespaceResponse
+	68,  // 181: concur.admin.v1.Admin.CreateNamespace:output_type -> concur.admin.v1.NamespaceResponse
+	68,  // 182: concur.admin.v1.Admin.UpdateNamespace:output_type -> concur.admin.v1.NamespaceResponse
+	68,  // 183: concur.admin.v1.Admin.RemoveNamespace:output_type -> concur.admin.v1.NamespaceResponse
+	68,  // 184: concur.admin.v1.Admin.CancelNamespaceChange:output_type -> concur.admin.v1.NamespaceResponse
+	65,  // 185: concur.admin.v1.Admin.RecoverNamespace:output_type -> concur.admin.v1.RecoverNamespaceResponse
+	68,  // 186: concur.admin.v1.Admin.ReleaseFormerCopies:output_type -> concur.admin.v1.NamespaceResponse
+	68,  // 187: concur.admin.v1.Admin.SetTransactionScope:output_type -> concur.admin.v1.NamespaceResponse
+	128, // 188: concur.admin.v1.Admin.CreateKeyspace:output_type -> concur.admin.v1.KeyspaceResponse
+	128, // 189: concur.admin.v1.Admin.AddRoute:output_type -> concur.admin.v1.KeyspaceResponse
+	128, // 190: concur.admin.v1.Admin.UpdateKeyspace:output_type -> concur.admin.v1.KeyspaceResponse
+	128, // 191: concur.admin.v1.Admin.RemoveRoute:output_type -> concur.admin.v1.KeyspaceResponse
+	128, // 192: concur.admin.v1.Admin.RemoveKeyspace:output_type -> concur.admin.v1.KeyspaceResponse
+	69,  // 193: concur.admin.v1.Admin.ListMembers:output_type -> concur.admin.v1.Configuration
+	79,  // 194: concur.admin.v1.Admin.AddMember:output_type -> concur.admin.v1.ConfigurationResponse
+	79,  // 195: concur.admin.v1.Admin.RemoveMember:output_type -> concur.admin.v1.ConfigurationResponse
+	79,  // 196: concur.admin.v1.Admin.PromoteMember:output_type -> concur.admin.v1.ConfigurationResponse
+	79,  // 197: concur.admin.v1.Admin.RebuildMember:output_type -> concur.admin.v1.ConfigurationResponse
+	79,  // 198: concur.admin.v1.Admin.SetMemberAddresses:output_type -> concur.admin.v1.ConfigurationResponse
+	79,  // 199: concur.admin.v1.Admin.SetMemberWeight:output_type -> concur.admin.v1.ConfigurationResponse
+	79,  // 200: concur.admin.v1.Admin.TransferLeadership:output_type -> concur.admin.v1.ConfigurationResponse
+	79,  // 201: concur.admin.v1.Admin.SwitchStrategy:output_type -> concur.admin.v1.ConfigurationResponse
+	79,  // 202: concur.admin.v1.Admin.SetQuorums:output_type -> concur.admin.v1.ConfigurationResponse
+	82,  // 203: concur.admin.v1.Admin.Erase:output_type -> concur.admin.v1.EraseResponse
+	82,  // 204: concur.admin.v1.Admin.Scrub:output_type -> concur.admin.v1.EraseResponse
+	84,  // 205: concur.admin.v1.Admin.ListAuditEntries:output_type -> concur.admin.v1.ListAuditEntriesResponse
+	89,  // 206: concur.admin.v1.Admin.ConfirmBackup:output_type -> concur.admin.v1.ConfirmBackupResponse
+	87,  // 207: concur.admin.v1.Admin.CutBackup:output_type -> concur.admin.v1.CutBackupResponse
+	98,  // 208: concur.admin.v1.Admin.PlanRestore:output_type -> concur.admin.v1.PlanRestoreResponse
+	101, // 209: concur.admin.v1.Admin.RestoreNamespace:output_type -> concur.admin.v1.RestoreProgress
+	101, // 210: concur.admin.v1.Admin.GetRestore:output_type -> concur.admin.v1.RestoreProgress
+	103, // 211: concur.admin.v1.Admin.ExportOperators:output_type -> concur.admin.v1.SavedOperators
+	103, // 212: concur.admin.v1.Admin.ImportOperators:output_type -> concur.admin.v1.SavedOperators
+	94,  // 213: concur.admin.v1.Admin.RecoverDirectory:output_type -> concur.admin.v1.RecoverDirectoryResponse
+	96,  // 214: concur.admin.v1.Admin.ResumeDirectory:output_type -> concur.admin.v1.ResumeDirectoryResponse
+	105, // 215: concur.admin.v1.Admin.ListOperators:output_type -> concur.admin.v1.ListOperatorsResponse
+	107, // 216: concur.admin.v1.Admin.AddOperator:output_type -> concur.admin.v1.AddOperatorResponse
+	109, // 217: concur.admin.v1.Admin.UpdateOperator:output_type -> concur.admin.v1.UpdateOperatorResponse
+	111, // 218: concur.admin.v1.Admin.RemoveOperator:output_type -> concur.admin.v1.RemoveOperatorResponse
+	113, // 219: concur.admin.v1.Admin.SetStrictAccess:output_type -> concur.admin.v1.SetStrictAccessResponse
+	122, // 220: concur.admin.v1.Admin.ConvertRootPassword:output_type -> concur.admin.v1.ConvertRootPasswordResponse
+	115, // 221: concur.admin.v1.Admin.ExportUsers:output_type -> concur.admin.v1.ExportUsersResponse
+	120, // 222: concur.admin.v1.Admin.HashPassword:output_type -> concur.admin.v1.HashPasswordResponse
+	135, // 223: concur.admin.v1.Admin.Usage:output_type -> concur.admin.v1.UsageResponse
+	138, // 224: concur.admin.v1.Admin.Requests:output_type -> concur.admin.v1.RequestsResponse
+	164, // [164:225] is the sub-list for method output_type
+	103, // [103:164] is the sub-list for method input_type
+	103, // [103:103] is the sub-list for extension type_name
+	103, // [103:103] is the sub-list for extension extendee
+	0,   // [0:103] is the sub-list for field type_name
 }
 
 func init() { file_concur_admin_proto_init() }
@@ -11519,21 +11699,19 @@ func file_concur_admin_proto_init() {
 		return
 	}
 	file_concur_admin_proto_msgTypes[5].OneofWrappers = []any{}
-	file_concur_admin_proto_msgTypes[9].OneofWrappers = []any{}
-	file_concur_admin_proto_msgTypes[14].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[11].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[16].OneofWrappers = []any{}
-	file_concur_admin_proto_msgTypes[23].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[18].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[25].OneofWrappers = []any{}
-	file_concur_admin_proto_msgTypes[32].OneofWrappers = []any{}
-	file_concur_admin_proto_msgTypes[35].OneofWrappers = []any{}
-	file_concur_admin_proto_msgTypes[41].OneofWrappers = []any{}
-	file_concur_admin_proto_msgTypes[42].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[27].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[34].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[37].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[43].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[44].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[45].OneofWrappers = []any{}
-	file_concur_admin_proto_msgTypes[48].OneofWrappers = []any{}
-	file_concur_admin_proto_msgTypes[52].OneofWrappers = []any{}
-	file_concur_admin_proto_msgTypes[53].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[46].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[47].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[50].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[54].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[55].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[56].OneofWrappers = []any{}
@@ -11542,22 +11720,24 @@ func file_concur_admin_proto_init() {
 	file_concur_admin_proto_msgTypes[59].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[60].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[61].OneofWrappers = []any{}
-	file_concur_admin_proto_msgTypes[66].OneofWrappers = []any{}
-	file_concur_admin_proto_msgTypes[67].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[62].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[63].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[68].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[69].OneofWrappers = []any{}
-	file_concur_admin_proto_msgTypes[78].OneofWrappers = []any{}
-	file_concur_admin_proto_msgTypes[93].OneofWrappers = []any{}
-	file_concur_admin_proto_msgTypes[108].OneofWrappers = []any{}
-	file_concur_admin_proto_msgTypes[111].OneofWrappers = []any{}
-	file_concur_admin_proto_msgTypes[112].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[71].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[80].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[95].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[110].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[113].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[114].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[115].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_concur_admin_proto_rawDesc), len(file_concur_admin_proto_rawDesc)),
 			NumEnums:      17,
-			NumMessages:   123,
+			NumMessages:   125,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
