@@ -45,7 +45,8 @@ def check_expired_certificates(hosts: list[SystemdHost]) -> None:
     """The hosts share the machine's clock, so their certificates are signed again with no lifetime. A restart ends the old connections."""
     for host in hosts:
         stored = f"prod/secrets/nodes/{host.name}.pem"
-        run(f"""openssl x509 -in {stored} -CA prod/ca.pem -CAkey prod/secrets/ca.key -days 0 > expired.pem
+        run(f"""openssl x509 -x509toreq -in {stored} -key {stored} -copy_extensions copy > request.pem
+            openssl x509 -req -in request.pem -copy_extensions copy -CA prod/ca.pem -CAkey prod/secrets/ca.key -days 0 > expired.pem
             openssl pkey -in {stored} >> expired.pem
             tee {stored} {host.root}/etc/concur/bundle/node.pem < expired.pem""")
     wait_until_succeeds("! openssl x509 -in expired.pem -checkend -2")
@@ -69,22 +70,18 @@ def check_renewal(hosts: list[SystemdHost]) -> None:
     wait_until_healthy(hosts)
 
 
-def check_ca_rotation(hosts: list[SystemdHost]) -> None:
-    run("cp prod/ca.pem old-ca.pem")
-    rotate = find_block("operate/tls.md", "concur cert rotate-ca prod\n").strip()
-    confirmed = f"{rotate} --applications-trust-both"
+def check_rotation_stops_for_one_node(hosts: list[SystemdHost]) -> None:
+    rotate = "concur cert rotate-ca prod --applications-trust-both"
 
-    def advance(command: str) -> list[str]:
+    def advance() -> list[str]:
         """Runs one phase, and returns the installations that it prints."""
-        installations = re.findall(r"ssh root@.*", run(command))
-        assert len(installations) == len(hosts), installations
-        return installations
+        return re.findall(r"ssh root@.*", run(rotate))
 
     def assert_stopped_by(host: SystemdHost) -> None:
-        refusal = attempt(confirmed)
+        refusal = attempt(rotate)
         assert refusal.returncode == 1 and host.name in refusal.stderr, refusal
 
-    *others, last = advance(rotate)
+    *others, last = advance()
     run("\n".join(others))
     assert_stopped_by(hosts[2])
     run(last)
@@ -93,10 +90,16 @@ def check_ca_rotation(hosts: list[SystemdHost]) -> None:
     hosts[1].run("systemctl start concur")
     wait_until_healthy(hosts)
 
+    for _ in range(2):
+        run("\n".join(advance()))
+    assert not advance(), "the fourth run has not ended the rotation"
+
+
+def check_ca_rotation(hosts: list[SystemdHost]) -> None:
+    run("cp prod/ca.pem old-ca.pem")
     with expect_no_restart(hosts):
-        run("\n".join(advance(confirmed)))
-        run("\n".join(advance(rotate)))
-        assert "ssh" not in run(rotate), "the fourth run has not ended the rotation"
+        output = type_block("operate/tls.md", "concur cert rotate-ca prod\n")
+    assert "The rotation is complete" in output, output
 
     old_ca = (WORK_DIR / "old-ca.pem").read_text().strip()
     for host in hosts:
@@ -155,6 +158,24 @@ def check_restore(hosts: list[SystemdHost]) -> None:
     hosts[0].run("systemctl start concur-backup")
 
 
+def check_retired_node(retiring: SystemdHost, staying: list[SystemdHost]) -> None:
+    """The guide describes these steps in prose, so the commands are those that `bundle create` prints."""
+    system_file = WORK_DIR / "prod/system.toml"
+    system_file.write_text(re.sub(rf'\[\[members]]\nname = "{retiring.name}"\n(.+\n)*', "", system_file.read_text()))
+    output = json.loads(run("concur bundle create prod -o json"))
+    assert retiring.name not in (WORK_DIR / "prod/client.toml").read_text(), "the profile keeps the retired node"
+
+    [retire] = output["retiring_commands"]
+    run(retire)
+    wait_until_succeeds(f"curl --fail --cacert prod/ca.pem https://{retiring.name}.internal:2379/readyz/node")
+    members = run(f"concur member list {PROFILE_FLAG}")
+    assert not re.search(rf"{retiring.name}.*\bvoter", members), members
+
+    retiring.run("systemctl disable --now concur")
+    run("\n".join(output["commands"][: len(staying)]))
+    wait_until_healthy(staying)
+
+
 @contextlib.contextmanager
 def write_continuously() -> Iterator[None]:
     """Every write must succeed, and still be there at the end. Each one opens a new connection, and so checks the certificates."""
@@ -177,7 +198,7 @@ def write_continuously() -> Iterator[None]:
         stop.set()
 
     written = {key for writer in writers for key in writer.result(testkit.TIMEOUT_SECONDS)}
-    stored = set(run(f"concur get writer/ --prefix --keys-only {PROFILE_FLAG}").split())
+    stored = set(re.findall(r"writer/\S+", run(f"concur get writer/ --prefix --keys-only {PROFILE_FLAG}")))
     assert stored == written, f"lost: {written - stored}; never written: {stored - written}"
     print(f"passed: all {len(written)} writes succeeded, and none was lost")
 

@@ -57,12 +57,16 @@ def check_deployment_with_bundles(root: Path) -> None:
 
         with guides.write_continuously():
             run_check(guides.check_renewal, founders)
+            run_check(guides.check_rotation_stops_for_one_node, founders)
             run_check(guides.check_ca_rotation, founders)
             run_check(guides.check_added_node, hosts)
             run_check(guides.check_replaced_disk, hosts)
             run_check(guides.check_replaced_machine, hosts)
         run_check(guides.check_restore, hosts)
-        run_check(check_removal, hosts)
+
+        staying = [host for host in hosts if host is not hosts[1]]
+        run_check(guides.check_retired_node, hosts[1], staying)
+        run_check(check_removal, staying)
 
 
 def check_deployment_by_hand(root: Path) -> None:

@@ -34,7 +34,7 @@ def enter(concur, tools):
 
 def use_cgroup_v2():
     """Gives the sandbox the usual layout of cgroups, even on a machine that mixes versions 1 and 2."""
-    run("mount --bind $(findmnt --noheadings --types cgroup2 --output TARGET | tail -n 1) /sys/fs/cgroup")
+    run("mount --bind $(findmnt --list --noheadings --types cgroup2 --output TARGET | tail -n 1) /sys/fs/cgroup")
 
 
 def attempt(script, stdin=""):
