@@ -156,6 +156,7 @@ pub fn host_port(address: &str) -> &str {
 }
 
 /// The value of [`InProcessEndpoint::ADDRESS`].
+#[cfg(feature = "connections")]
 const IN_PROCESS_ADDRESS: &str = "in-process.invalid:1";
 
 /// Returns the path of a Unix socket address: `unix:PATH`, or `https://unix:PATH` for TLS.

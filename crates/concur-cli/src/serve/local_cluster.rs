@@ -1,6 +1,8 @@
 //! Runs all members in one process, to try out a configuration file whose addresses are all local.
 
-use super::{process, run_failure, shutdown_signal};
+use super::failure::run_failure;
+use super::process;
+use super::shutdown::shutdown_signal;
 use crate::exit::{CliResult, ExitStatus, Failure};
 use concur::System;
 
