@@ -8,7 +8,7 @@ use bytes::Bytes;
 use concur_core::{Footprint, Wire};
 use concur_http::scheduling::{admit_in_order, connection_id};
 use concur_kv::cross_txn::{
-    Age, CrossCommand, CrossError, CrossReply, Decision, Guard, Inquiry, PartState, PreparedPart, StoreId, TxnId, Vote, check_part,
+    Age, CrossCommand, CrossError, CrossReply, Decision, Guard, Inquiry, PartState, PreparedPart, StoreId, TxnId, Vote, check_part_size,
 };
 use concur_kv::{Kv, RangeAnswer, TXN_OPS_MAX, Txn};
 use concur_kv_grpc::{TransactionStore, WriteSummary, cross_error_status, describe_cross_command, describe_cross_reply, paced};
@@ -283,9 +283,11 @@ impl Etcd {
     }
 
     fn parse_part(&self, part: Option<TxnRequest>) -> Result<Txn, Status> {
-        let (part, ops_max) = (part.unwrap_or_default(), self.limits.txn_ops_max.min(TXN_OPS_MAX));
+        // An operator who has lowered the limit on operations has done so for parts too.
+        let ops_max = if self.limits.txn_ops_max < TXN_OPS_MAX { self.limits.txn_ops_max } else { usize::MAX };
+        let part = part.unwrap_or_default();
         let part = convert::check_txn(&part, ops_max).and_then(|()| convert::txn(part)).map_err(kv_error_status)?;
-        check_part(&part, ops_max).map_err(cross_error_status)?;
+        check_part_size(&part).map_err(cross_error_status)?;
         if self.is_per_key() {
             per_key::check_txn(&part)?;
         }
@@ -349,7 +351,7 @@ fn parse_age(age: Option<pb::Age>) -> Result<Age, Status> {
 }
 
 fn parse_guard(message: Option<pb::Guard>, part: &Txn) -> Result<Guard, Status> {
-    let (pb::Guard { ticket, counts }, mut guard) = (message.unwrap_or_default(), Guard::default());
+    let (pb::Guard { ticket, counts, ttls }, mut guard) = (message.unwrap_or_default(), Guard::default());
     if !ticket.is_empty() {
         let id = parse_id(&format!("{ticket}-0")).map_err(|_| Status::invalid_argument("`guard.ticket` must be a ticket from Begin"))?;
         guard.store = Some(id.home);
@@ -357,6 +359,11 @@ fn parse_guard(message: Option<pb::Guard>, part: &Txn) -> Result<Guard, Status> 
     for pb::KeyCount { condition, count } in counts {
         if condition as usize >= part.compare.len() || guard.counts.insert(condition, count).is_some() {
             return Err(Status::invalid_argument("each of `guard.counts` must name another condition of the part"));
+        }
+    }
+    for pb::PutTtl { operation, ttl_s } in ttls {
+        if operation as usize >= part.success.len() || guard.ttls.insert(operation, ttl_s).is_some() {
+            return Err(Status::invalid_argument("each of `guard.ttls` must name another put of the part"));
         }
     }
     Ok(guard)

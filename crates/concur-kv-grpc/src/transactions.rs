@@ -6,8 +6,8 @@ use bytes::Bytes;
 use concur_core::{Epoch, RESERVATION_DELAY, Wire};
 use concur_directory::{AdminRequest, Directory, StoreFate};
 use concur_kv::cross_txn::{
-    CrossCommand, CrossError, CrossReply, CrossStatus, FenceState, Inquiry, InquiryAnswer, SNAPSHOT_LEVEL, STORES_MAX, StoreId,
-    TURN_WAIT_MAX, Turn,
+    CrossCommand, CrossError, CrossReply, CrossStatus, FenceState, Inquiry, InquiryAnswer, LARGE_PART_LEVEL, SNAPSHOT_LEVEL, STORES_MAX,
+    StoreId, TURN_WAIT_MAX, Turn,
 };
 use concur_kv::{Account, Kv, KvError, Txn};
 use concur_kv_service::StoreHandle;
@@ -150,9 +150,16 @@ impl TransactionStore {
         let level = || self.handle.serving_state().feature_level();
         let is_new =
             command.needs_snapshot_level() || matches!(command, CrossCommand::AdvanceFence { state: Some(FenceState::Moved(_)), .. });
+        let (needed, subject) = match is_new {
+            _ if command.needs_large_part_level() => {
+                (LARGE_PART_LEVEL, "a part with a TTL, or with more than 128 conditions or operations,")
+            }
+            true => (SNAPSHOT_LEVEL, "the request"),
+            false => return Ok(level()),
+        };
         // This member may be behind.
-        if is_new && level() < SNAPSHOT_LEVEL && self.status(Level::Strong).await.map(|_| level())? < SNAPSHOT_LEVEL {
-            return Err(rejection(Reason::NotReady, "the request needs feature level 6; upgrade every member first"));
+        if level() < needed && self.status(Level::Strong).await.map(|_| level())? < needed {
+            return Err(rejection(Reason::NotReady, format!("{subject} needs feature level {needed}; upgrade every member first")));
         }
         Ok(level())
     }

@@ -26,7 +26,8 @@ impl Kv {
     /// # Errors
     ///
     /// [`KvError::TooManyOps`] if a transaction would take too long, and [`KvError::NoSpace`] at the limit on users and roles, or on alarms.
-    /// [`KvError::PermissionDenied`] if the store is a shard, and the command names a foreign key.
+    /// [`KvError::PermissionDenied`] if the store is a shard, and the command names a foreign key. [`KvError::LeaseExists`] for the grant
+    /// of an id that is reserved for private leases.
     #[doc(hidden)]
     pub fn check_limits(&self, encoded: &Bytes) -> Result<(), KvError> {
         if self.has_foreign_key(encoded) {
@@ -44,6 +45,7 @@ impl Kv {
         };
         let result = match command {
             Command::Txn(txn) | Command::Read(Query::Txn(txn)) => self.check_txn_cost(txn),
+            Command::LeaseGrant { id, .. } if id.is_private() => Err(KvError::LeaseExists),
             Command::AlarmArm { alarm } if self.alarms.len() >= ALARMS_MAX && !self.alarms.contains(alarm) => Err(KvError::NoSpace),
             Command::Auth(AuthCommand::UserChangePassword { password, .. }) if password.len() > PASSWORD_HASH_BYTES_MAX => {
                 check_auth_size()

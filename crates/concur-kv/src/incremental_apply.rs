@@ -113,7 +113,7 @@ impl Kv {
                 }
                 job.replies.push(OpReply::DeleteRange(DeleteReply { revision: self.store.visible_revision(), ..reply }));
             }
-            Step::ExpireLease(due_lease, time_ms) if self.leases.is_still_due(due_lease, time_ms) => {
+            Step::ExpireLease(due_lease, time_ms) if self.admit_expiry(due_lease, time_ms) => {
                 job.expired_lease_ids.push(due_lease.id);
                 return self.leases.take_keys(due_lease.id).ok().map(Step::DeleteLeaseKeys);
             }

@@ -184,6 +184,7 @@ impl Kv {
             Command::Txn(txn) => Reply::Txn(self.run_txn(txn, budget)?),
             Command::Compact { revision } => Reply::Done { revision: self.compact(*revision)? },
             Command::LeaseGrant { id, ttl_s } => self.grant_lease(*id, *ttl_s, time_ms)?,
+            Command::LeaseRevoke { id } if self.leases.is_private(*id) => return Err(KvError::LeaseNotFound),
             Command::LeaseRevoke { id } => Reply::Done { revision: self.revoke_lease(*id)? },
             Command::LeaseRenew { ids } => self.renew_leases(ids, time_ms),
             Command::LeaseExpire { leases } => self.expire_leases(leases, time_ms),
@@ -294,6 +295,8 @@ impl Kv {
         let previous_view = previous_record.as_ref().map(Record::view);
         let value = if put.ignore_value { previous_view.map_or(&[][..], |view| view.value) } else { &put.value };
         let lease = if put.ignore_lease { previous_view.map_or(LeaseId::NONE, |view| view.lease) } else { put.lease };
+        // Likewise, the key's private lease has ended with that deletion.
+        let lease = if self.leases.contains(lease) { lease } else { LeaseId::NONE };
         let previous_lease = self.store.write(&put.key, Some((value, lease)));
         self.leases.reattach_key(&put.key, previous_lease, lease);
         let prev_kv = previous_record.filter(|_| returns_previous).map(|record| record.key_value());
@@ -303,6 +306,9 @@ impl Kv {
     /// Checks a put against the state. A transaction calls this before it applies any operation.
     pub(crate) fn check_put_preconditions(&self, put: &Put) -> Result<(), KvError> {
         if put.lease != LeaseId::NONE && !self.leases.contains(put.lease) {
+            return Err(KvError::LeaseNotFound);
+        }
+        if self.leases.is_private(put.lease) && self.store.live_version(&put.key).is_none_or(|version| version.lease != put.lease) {
             return Err(KvError::LeaseNotFound);
         }
         if (put.ignore_value || put.ignore_lease) && self.store.live_version(&put.key).is_none() {

@@ -14,6 +14,8 @@
 //!
 //! A lease that is due cannot be renewed, even before it is revoked, because its holder must already treat it as lost.
 //!
+//! A key with a TTL has a [private lease](crate::private_lease).
+//!
 //! Out of scope: which node proposes an expiry and how often, and enforcing the minimum TTL; [`ttl_min_s`] recommends one.
 
 use crate::command::DueLease;
@@ -23,7 +25,7 @@ use crate::{Kv, KvError, LeaseId, Revision};
 use bytes::Bytes;
 #[cfg(doc)]
 use concur_core::StateMachine;
-use concur_core::{DEADLINE_TOLERANCE_MS, wire_struct};
+use concur_core::{DEADLINE_TOLERANCE_MS, Malformed, Reader, Wire};
 use std::collections::{BTreeMap, BTreeSet, btree_set};
 
 /// The size of a lease, as the quota counts it.
@@ -68,9 +70,25 @@ pub(crate) struct LeaseTerms {
     /// The deadline on the lease clock.
     pub(crate) deadline_ms: u64,
     pub(crate) renewals: u64,
+    /// The id does not decide this, because earlier releases let clients choose any id.
+    pub(crate) is_private: bool,
 }
 
-wire_struct!(LeaseTerms { ttl_s, deadline_ms, renewals });
+/// An ordinary lease keeps the encoding of the feature levels below 7.
+impl Wire for LeaseTerms {
+    fn put(&self, out: &mut Vec<u8>) {
+        (self.ttl_s, self.deadline_ms, self.renewals).put(out);
+        if self.is_private {
+            true.put(out);
+        }
+    }
+
+    fn get(reader: &mut Reader) -> Result<Self, Malformed> {
+        let (ttl_s, deadline_ms, renewals) = Wire::get(reader)?;
+        let is_private = !reader.is_empty() && bool::get(reader)?;
+        Ok(Self { ttl_s, deadline_ms, renewals, is_private })
+    }
+}
 
 impl Leases {
     pub(crate) fn len(&self) -> usize {
@@ -79,6 +97,14 @@ impl Leases {
 
     pub(crate) fn contains(&self, id: LeaseId) -> bool {
         self.by_id.contains_key(&id)
+    }
+
+    pub(crate) fn is_private(&self, id: LeaseId) -> bool {
+        self.by_id.get(&id).is_some_and(|lease| lease.terms.is_private)
+    }
+
+    pub(crate) fn is_due(&self, id: LeaseId, time_ms: u64) -> bool {
+        self.by_id.get(&id).is_some_and(|lease| lease.terms.is_due(self.clock_ms(time_ms)))
     }
 
     pub(crate) fn tolerance_ms(&self) -> u64 {
@@ -104,17 +130,25 @@ impl Leases {
         Ok(self.remove(id).ok_or(KvError::LeaseNotFound)?.keys.into_iter())
     }
 
-    /// Moves a key from one lease to another. Either may be [`LeaseId::NONE`].
+    /// Moves a key from one lease to another. Either may be [`LeaseId::NONE`]. A private lease ends when its key leaves.
     pub(crate) fn reattach_key(&mut self, key: &[u8], from: LeaseId, to: LeaseId) {
         if from == to {
             return;
         }
         if let Some(lease) = self.by_id.get_mut(&from) {
             lease.keys.remove(key);
+            if lease.terms.is_private {
+                self.remove(from);
+            }
         }
         if let Some(lease) = self.by_id.get_mut(&to) {
             lease.keys.insert(key.into());
         }
+    }
+
+    pub(crate) fn grant(&mut self, id: LeaseId, ttl_s: i64, time_ms: u64, is_private: bool) {
+        self.insert(id, LeaseTerms { ttl_s, deadline_ms: self.deadline_ms(time_ms, ttl_s), renewals: 0, is_private });
+        self.dirty_ids.insert(id);
     }
 
     pub(crate) fn insert(&mut self, id: LeaseId, terms: LeaseTerms) {
@@ -191,7 +225,7 @@ impl Leases {
         let clock_ms = self.clock_ms(time_ms);
         let terms = self.by_id.get(&id)?.terms;
         let deadline_ms = self.deadline_ms(time_ms, terms.ttl_s);
-        if terms.is_due(clock_ms) {
+        if terms.is_due(clock_ms) || terms.is_private {
             return None;
         }
         self.update_terms(id, |terms| {
@@ -249,6 +283,7 @@ impl Kv {
     pub fn expired(&self, now_ms: u64, leases_max: usize) -> Vec<DueLease> {
         let clock_ms = self.leases.clock_ms(now_ms);
         let due_leases = self.leases.by_deadline.iter().take_while(|(deadline_ms, _)| *deadline_ms <= clock_ms);
+        let due_leases = due_leases.filter(|&&(_, id)| !self.is_expiry_stalled(id));
         due_leases.take(leases_max).map(|&(_, id)| DueLease { id, renewals: self.leases.by_id[&id].terms.renewals }).collect()
     }
 
@@ -270,9 +305,9 @@ impl Kv {
         self.leases.by_id.get(&id).into_iter().flat_map(|lease| lease.keys.iter().map(|key| &key[..]))
     }
 
-    /// All lease ids, earliest deadline first.
+    /// The ids of all leases but the private ones, earliest deadline first.
     pub fn lease_ids(&self) -> Vec<LeaseId> {
-        self.leases.by_deadline.iter().map(|&(_, id)| id).collect()
+        self.leases.by_deadline.iter().map(|&(_, id)| id).filter(|&id| !self.leases.is_private(id)).collect()
     }
 
     /// The remaining TTL of a lease at `now_ms`.
@@ -295,9 +330,7 @@ impl Kv {
             return Err(KvError::LeaseExists);
         }
         let ttl_s = ttl_s.max(1);
-        let terms = LeaseTerms { ttl_s, deadline_ms: self.leases.deadline_ms(time_ms, ttl_s), renewals: 0 };
-        self.leases.insert(id, terms);
-        self.leases.dirty_ids.insert(id);
+        self.leases.grant(id, ttl_s, time_ms, false);
         Ok(Reply::LeaseGranted { revision: self.revision(), id, ttl_s })
     }
 
@@ -317,7 +350,7 @@ impl Kv {
     pub(crate) fn expire_leases(&mut self, leases: &[DueLease], time_ms: u64) -> Reply {
         let mut ids = Vec::new();
         for &due in leases {
-            if self.leases.is_still_due(due, time_ms) && self.revoke_lease(due.id).is_ok() {
+            if self.admit_expiry(due, time_ms) && self.revoke_lease(due.id).is_ok() {
                 ids.push(due.id);
             }
         }

@@ -57,6 +57,7 @@ mod live_cache;
 pub mod lock;
 mod outline;
 mod portable;
+mod private_lease;
 mod quota;
 mod range;
 mod record;

@@ -103,7 +103,7 @@ impl PortableEntry {
                 Ok((key, value))
             }
             Self::Lease(PortableLease { id, ttl_s, deadline_ms }) => {
-                let terms = LeaseTerms { ttl_s: *ttl_s, deadline_ms: *deadline_ms, renewals: 0 };
+                let terms = LeaseTerms { ttl_s: *ttl_s, deadline_ms: *deadline_ms, renewals: 0, is_private: false };
                 Ok((lease_key(*id), terms.to_bytes()))
             }
             Self::Summary(summary) => {

@@ -181,7 +181,7 @@ impl Kv {
             }
             Query::Leases => {
                 auth.check_user(account)?;
-                self.leases.by_id.keys().try_for_each(|id| self.authorise_lease(account, *id, KeyAccess::Read))
+                self.lease_ids().into_iter().try_for_each(|id| self.authorise_lease(account, id, KeyAccess::Read))
             }
             // etcd's clients list alarms during health checks, even with certificates that name no user.
             Query::Alarms if matches!(account, Account::User { .. }) => Ok(()),

@@ -4,17 +4,18 @@ use super::call::Call;
 use super::command::{Age, CrossCommand, PartState, TxnId, Vote};
 use super::fence::{Fence, FenceState};
 use super::locks::split_spans;
-use super::part::{Guard, PreparedPart, check_part};
+use super::part::{Guard, PreparedPart, check_part, check_part_size};
 use super::reply::{CrossError, CrossReply, CrossStatus, DELETED_KEYS_MAX};
 use crate::budget::Budget;
 use crate::cost::RECORD_NS;
 use crate::hash::hash;
 use crate::incremental_apply::SLICE_NS;
+use crate::lease::LEASE_BYTES;
 use crate::record::RECORD_OVERHEAD_BYTES;
-use crate::{Account, AlarmKind, Kv, KvError, LeaseId, Op, RESPONSE_BYTES_MAX, RangeAnswer, Txn};
+use crate::{Account, AlarmKind, Kv, KvError, LeaseId, Op, Put, RESPONSE_BYTES_MAX, RangeAnswer, Txn};
 use bytes::Bytes;
 use concur_core::{ApplyStep, KeyLocks, ReplyNeeds, Span, Wire};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 impl Kv {
     /// A summary of the store's transactions across stores.
@@ -41,8 +42,14 @@ impl Kv {
     /// Applies an encoded command; `None` if it is malformed, or the group's feature level is too low.
     pub(crate) fn apply_cross(&mut self, encoded: &Bytes, time_ms: u64, needs: ReplyNeeds) -> Option<ApplyStep> {
         let (account, store, command) = CrossCommand::decode(encoded).filter(|_| needs.can_block)?;
-        let call =
-            Call { account, store, time_ms, is_client_waiting: needs.is_client_waiting, is_legacy: CrossCommand::is_legacy(encoded) };
+        let call = Call {
+            account,
+            store,
+            time_ms,
+            is_client_waiting: needs.is_client_waiting,
+            is_legacy: CrossCommand::is_legacy(encoded),
+            allows_large_part: CrossCommand::allows_large_part(encoded),
+        };
         let mut reply = self.dispatch_cross(command, &call).unwrap_or_else(CrossReply::Refused);
         self.end_command(false);
         let client_reply = reply.to_bytes();
@@ -77,7 +84,7 @@ impl Kv {
             CrossCommand::Resolve { id, votes } => match self.cross.parts.get(&id) {
                 Some(part) => {
                     self.check_owner(&part.owner, call)?;
-                    self.resolve(id, votes.contains(&part.vote));
+                    self.resolve(id, votes.contains(&part.vote), call);
                 }
                 None if !votes.is_empty() && votes.iter().all(|vote| vote.store != call.store) => return Ok(CrossReply::HistoryChanged),
                 None => {}
@@ -102,7 +109,7 @@ impl Kv {
             CrossCommand::ForceResolve { id, commit } => {
                 self.auth.check_root(&call.account)?;
                 self.cross.parts.get(&id).filter(|part| part.state == PartState::InDoubt).ok_or(CrossError::NotInDoubt)?;
-                self.resolve(id, commit);
+                self.resolve(id, commit, call);
             }
             _ if call.account != Account::Node => return Err(KvError::PermissionDenied.into()),
             CrossCommand::SetScope { scope } if scope == self.cross.summary().scope => {}
@@ -120,11 +127,11 @@ impl Kv {
     }
 
     fn prepare(&mut self, id: TxnId, age: Age, txn: Txn, guard: &Guard, call: &Call) -> Result<CrossReply, CrossError> {
-        self.authorise_part(&txn, &call.account)?;
+        self.authorise_call(&txn, call)?;
         self.check_scope()?;
         self.check_any_permission(call)?;
         match self.cross.parts.get(&id) {
-            Some(held) if held.txn == txn => {
+            Some(held) if held.txn == txn && held.ttls == guard.ttls => {
                 return Ok(CrossReply::Prepared { vote: held.vote, reads: self.read_part(&txn, RESPONSE_BYTES_MAX, call) });
             }
             None if id.home.group != call.store.group => {}
@@ -139,8 +146,12 @@ impl Kv {
         if !self.evaluate_part(&txn, guard)? {
             return Ok(CrossReply::ConditionFailed);
         }
-        if self.touches_lease(&txn) {
+        if self.touches_lease(&txn, |lease| !self.leases.is_private(lease)) {
             return Err(CrossError::LeasedKey);
+        }
+        // Overlapping parts could otherwise keep a key from expiring for ever.
+        if self.touches_lease(&txn, |lease| self.leases.is_due(lease, call.time_ms)) {
+            return Ok(CrossReply::Conflict);
         }
 
         // Only the preparing client knows its age's nonce and its part, so another cannot guess the vote.
@@ -148,13 +159,14 @@ impl Kv {
         let number = if call.is_legacy { counter } else { hash(&((counter, call.time_ms), age, txn.to_bytes()).to_bytes()) };
         let (vote, reads) = (Vote { store: call.store, number }, self.read_part(&txn, RESPONSE_BYTES_MAX, call));
         let owner = call.user_name().to_owned();
-        self.cross.add_part(id, &PreparedPart { vote, owner, txn, state: PartState::Prepared, prepared_ms: call.time_ms });
+        let part = PreparedPart { vote, owner, txn, state: PartState::Prepared, prepared_ms: call.time_ms, ttls: guard.ttls.clone() };
+        self.cross.add_part(id, &part);
         Ok(CrossReply::Prepared { vote, reads })
     }
 
-    fn resolve(&mut self, id: TxnId, is_committed: bool) {
+    fn resolve(&mut self, id: TxnId, is_committed: bool, call: &Call) {
         if let Some(part) = self.cross.remove_part(id).filter(|_| is_committed) {
-            self.write_part(&part.txn);
+            self.write_part(&part.txn, &part.ttls, call);
         }
     }
 
@@ -172,7 +184,7 @@ impl Kv {
         call: &Call,
     ) -> Result<CrossReply, CrossError> {
         let mut fence = self.read_fence(call)?;
-        self.authorise_part(part, &call.account)?;
+        self.authorise_call(part, call)?;
         self.check_scope()?;
         if fence.token == expected {
             if self.cross.is_locked(&part.footprint()) {
@@ -181,7 +193,7 @@ impl Kv {
             if !self.evaluate_part(part, &Guard::default())? {
                 return Ok(CrossReply::ConditionFailed);
             }
-            self.write_part(part);
+            self.write_part(part, &BTreeMap::new(), call);
             fence = Fence { token, state: state.unwrap_or(fence.state) };
             self.cross.fence.insert((), &fence);
         }
@@ -198,8 +210,21 @@ impl Kv {
         if self.cross.summary().scope.is_some() { Ok(()) } else { Err(CrossError::NotInScope) }
     }
 
-    pub(super) fn authorise_part(&self, part: &Txn, account: &Account) -> Result<(), CrossError> {
+    /// Checks the part of a logged command, which keeps the limit that it was proposed with.
+    pub(super) fn authorise_call(&self, part: &Txn, call: &Call) -> Result<(), CrossError> {
+        if call.allows_large_part {
+            return self.authorise_part(part, &call.account);
+        }
         check_part(part, self.config.txn_ops_max)?;
+        self.check_permissions(part, &call.account)
+    }
+
+    pub(super) fn authorise_part(&self, part: &Txn, account: &Account) -> Result<(), CrossError> {
+        check_part_size(part)?;
+        self.check_permissions(part, account)
+    }
+
+    fn check_permissions(&self, part: &Txn, account: &Account) -> Result<(), CrossError> {
         self.auth.check_user(account)?;
         Ok(self.authorise_txn(account, part, &mut BTreeSet::new())?)
     }
@@ -218,9 +243,10 @@ impl Kv {
         if self.alarms().any(|alarm| alarm.kind == AlarmKind::Corrupt) {
             return Err(KvError::Corrupt.into());
         }
+        guard.check_ttls(part)?;
         // As in plain requests, reads and deletes pass a full store. Parts and outcomes have limits of their own.
         if let cost_bytes @ 1.. = Self::txn_cost_bytes(part) {
-            self.check_quota(cost_bytes + RECORD_OVERHEAD_BYTES)?;
+            self.check_quota(cost_bytes + RECORD_OVERHEAD_BYTES + guard.ttls.len() as u64 * LEASE_BYTES)?;
         }
         self.record_part_work(part);
         let has_count = |(&index, &count): (&u32, &u64)| {
@@ -236,22 +262,23 @@ impl Kv {
         if deleted_keys.nth(DELETED_KEYS_MAX).is_some() { Err(CrossError::TooManyDeletes) } else { Ok(true) }
     }
 
-    fn touches_lease(&self, part: &Txn) -> bool {
+    /// Whether one of a part's keys has a matching lease, or gets one.
+    fn touches_lease(&self, part: &Txn, matches: impl Fn(LeaseId) -> bool) -> bool {
         if self.leases.len() == 0 {
             return false;
         }
+        let is_match = |lease: LeaseId| lease != LeaseId::NONE && matches(lease);
         let has_leased_key = |span: &Span| {
             let range_end: &[u8] = match span {
                 Span::Key(_) => &[],
                 Span::Range { end, .. } => end,
                 Span::From(_) => &[0],
             };
-            self.store.range(span.start(), range_end, None).any(|(_, version)| version.lease != LeaseId::NONE)
+            self.store.range(span.start(), range_end, None).any(|(_, version)| is_match(version.lease))
         };
         let keys = part.footprint();
         let (reads, writes) = split_spans(&keys);
-        reads.iter().chain(writes).any(has_leased_key)
-            || part.success.iter().any(|op| matches!(op, Op::Put(put) if put.lease != LeaseId::NONE))
+        reads.iter().chain(writes).any(has_leased_key) || part.success.iter().any(|op| matches!(op, Op::Put(put) if is_match(put.lease)))
     }
 
     pub(super) fn read_part(&self, part: &Txn, bytes_max: usize, call: &Call) -> Option<Vec<RangeAnswer>> {
@@ -262,10 +289,16 @@ impl Kv {
         (!budget.is_exceeded()).then_some(reads)
     }
 
-    pub(super) fn write_part(&mut self, part: &Txn) {
-        for op in &part.success {
+    pub(super) fn write_part(&mut self, part: &Txn, ttls: &BTreeMap<u32, i64>, call: &Call) {
+        for (index, op) in (0..).zip(&part.success) {
             match op {
-                Op::Put(put) => drop(self.apply_put(put, &mut Budget::exhausted())),
+                Op::Put(put) => {
+                    let lease = match ttls.get(&index) {
+                        Some(&ttl_s) => self.grant_private_lease(ttl_s, call.time_ms, self.cross.summary().counter),
+                        None => put.lease,
+                    };
+                    self.apply_put(&Put { lease, ..put.clone() }, &mut Budget::exhausted());
+                }
                 Op::DeleteRange(delete) => drop(self.delete_keys(delete, usize::MAX)),
                 Op::Range(_) | Op::Txn(_) => {}
             }

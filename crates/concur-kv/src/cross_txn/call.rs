@@ -10,6 +10,8 @@ pub(super) struct Call {
     pub(super) is_client_waiting: bool,
     /// Whether the command was proposed below [`SNAPSHOT_LEVEL`](super::SNAPSHOT_LEVEL), whose rules then do not apply.
     pub(super) is_legacy: bool,
+    /// Whether the command's part is limited by its bytes, rather than by the store's limit on operations.
+    pub(super) allows_large_part: bool,
 }
 
 impl Call {

@@ -1,7 +1,7 @@
 //! The commands of transactions across stores, and the ids in them.
 
 use super::fence::FenceState;
-use super::part::Guard;
+use super::part::{Guard, is_large_part};
 use crate::command::FORMAT;
 use crate::keyspace::{ForeignKey, ShardAssignment};
 use crate::{Account, Txn};
@@ -17,9 +17,13 @@ const HEADER: &[u8] = &[FORMAT, 17];
 ///
 /// It must extend [`HEADER`]. Earlier releases propose a client's command with any other tag as it is, so it could name its own sender.
 const SNAPSHOT_LEVEL_HEADER: &[u8] = &[FORMAT, 17, 0xff];
+/// The header of a command that needs [`LARGE_PART_LEVEL`]. The rules of [`SNAPSHOT_LEVEL`] apply to it too.
+const LARGE_PART_HEADER: &[u8] = &[FORMAT, 17, 0xfe];
 
 /// The feature level that adds snapshot locks, turns, guards and the limits on readers.
 pub const SNAPSHOT_LEVEL: u32 = 6;
+/// The feature level that adds parts with more than [`TXN_OPS_MAX`](crate::TXN_OPS_MAX) conditions or operations, and puts with TTLs.
+pub const LARGE_PART_LEVEL: u32 = 7;
 
 /// A command of the commit protocol. Each may be repeated or delayed, so none needs a session.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -253,8 +257,15 @@ impl CrossCommand {
 
     /// Like [`encode`](Self::encode), for a group at this feature level. The command keeps that level's meaning in the log.
     pub fn encode_at_level(&self, account: &Account, store: StoreId, level: u32) -> Bytes {
+        let header = if self.needs_large_part_level() {
+            LARGE_PART_HEADER
+        } else if level >= SNAPSHOT_LEVEL || self.needs_snapshot_level() {
+            SNAPSHOT_LEVEL_HEADER
+        } else {
+            HEADER
+        };
         encode_to_bytes(|out| {
-            out.extend(if level >= SNAPSHOT_LEVEL || self.needs_snapshot_level() { SNAPSHOT_LEVEL_HEADER } else { HEADER });
+            out.extend(header);
             account.put(out);
             store.put(out);
             self.put(out);
@@ -268,7 +279,24 @@ impl CrossCommand {
 
     /// Whether an encoded command has the meaning of the levels below [`SNAPSHOT_LEVEL`].
     pub(super) fn is_legacy(bytes: &[u8]) -> bool {
-        !bytes.starts_with(SNAPSHOT_LEVEL_HEADER)
+        !bytes.starts_with(SNAPSHOT_LEVEL_HEADER) && !Self::allows_large_part(bytes)
+    }
+
+    /// Whether an encoded command has the meaning of [`LARGE_PART_LEVEL`].
+    pub(super) fn allows_large_part(bytes: &[u8]) -> bool {
+        bytes.starts_with(LARGE_PART_HEADER)
+    }
+
+    /// Whether the command may be proposed only from [`LARGE_PART_LEVEL`] on.
+    pub fn needs_large_part_level(&self) -> bool {
+        self.has_ttls() || self.part().is_some_and(is_large_part)
+    }
+
+    fn has_ttls(&self) -> bool {
+        match self {
+            Self::PrepareGuarded { guard, .. } | Self::CommitGuarded { guard, .. } | Self::Lock { guard, .. } => !guard.ttls.is_empty(),
+            _ => false,
+        }
     }
 
     /// Whether the command may be proposed only from [`SNAPSHOT_LEVEL`] on.
@@ -301,10 +329,11 @@ impl CrossCommand {
 
     /// Reverses [`encode`](Self::encode).
     pub fn decode(bytes: &Bytes) -> Option<(Account, StoreId, Self)> {
-        let header = [SNAPSHOT_LEVEL_HEADER, HEADER].into_iter().find(|header| bytes.starts_with(header))?;
+        let header = [LARGE_PART_HEADER, SNAPSHOT_LEVEL_HEADER, HEADER].into_iter().find(|header| bytes.starts_with(header))?;
         let body = bytes.slice(header.len()..);
         let (account, store, command): (_, _, Self) = Wire::from_bytes(&body).ok()?;
-        let is_malformed = Self::is_legacy(bytes) && command.needs_snapshot_level();
+        let is_malformed =
+            (Self::is_legacy(bytes) && command.needs_snapshot_level()) || (command.has_ttls() && !Self::allows_large_part(bytes));
         (!is_malformed).then_some((account, store, command))
     }
 

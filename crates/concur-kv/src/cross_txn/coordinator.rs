@@ -7,9 +7,9 @@ mod attempt;
 mod retry;
 
 use super::command::{Age, CrossCommand, TxnId, Vote};
-use super::part::{Guard, check_part};
+use super::part::{Guard, check_part_size};
 use super::reply::{CrossError, CrossReply, STORES_MAX};
-use crate::{KvError, RangeAnswer, Revision, TXN_OPS_MAX, Txn};
+use crate::{KvError, RangeAnswer, Revision, Txn};
 use concur_core::Rng;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -132,7 +132,7 @@ impl Coordinator {
         if home >= parts.len() || parts.len() > STORES_MAX {
             return Err((0, CrossError::InvalidParts));
         }
-        parts.iter().enumerate().try_for_each(|(index, part)| check_part(part, TXN_OPS_MAX).map_err(|error| (index, error)))?;
+        parts.iter().enumerate().try_for_each(|(index, part)| check_part_size(part).map_err(|error| (index, error)))?;
         Ok(Self {
             parts,
             home,

@@ -44,7 +44,7 @@ impl Kv {
         }
 
         let reads = self.read_part(part, RESPONSE_BYTES_MAX, call);
-        self.write_part(part);
+        self.write_part(part, &guard.ttls, call);
         if let Some(age) = age.filter(|&age| self.check_reservation_owner(age, call).is_ok()) {
             self.cross.reservations.remove(&age);
         }
@@ -73,7 +73,7 @@ impl Kv {
     }
 
     fn check_commit(&self, part: &Txn, guard: &Guard, votes: &[Vote], call: &Call) -> Result<(), CrossError> {
-        self.authorise_part(part, &call.account)?;
+        self.authorise_call(part, call)?;
         if call.is_legacy || !votes.is_empty() {
             self.check_scope()?;
         }

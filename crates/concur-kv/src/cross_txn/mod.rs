@@ -19,6 +19,8 @@
 //! From [`SNAPSHOT_LEVEL`] on, a transaction without writes needs no decision (`snapshot.rs`), retries queue for a [`Turn`], and users
 //! without write permission are limited (`readers.rs`). A [`TrackedPart`] makes parts from the reads and writes of a function.
 //!
+//! From [`LARGE_PART_LEVEL`] on, a part is [limited by its bytes](check_part_size), and its puts may have [TTLs](Guard::ttls).
+//!
 //! Three procedures without I/O send the [`CrossCommand`]s: a client's [`Coordinator`], a leader's [`Resolver`], and a backup's [`Cut`].
 
 mod apply;
@@ -39,14 +41,14 @@ mod table;
 mod tracked_part;
 mod turns;
 
-pub use command::{Age, CrossCommand, PartState, SNAPSHOT_LEVEL, StoreId, TxnId, Vote};
+pub use command::{Age, CrossCommand, LARGE_PART_LEVEL, PartState, SNAPSHOT_LEVEL, StoreId, TxnId, Vote};
 pub use coordinator::{Coordinator, PartResult, Step, TxnOutcome};
 pub use cut::{Cut, CutError, CutStep};
 pub use fence::{CopyTarget, Fence, FenceState};
 pub use locks::{all_keys, all_keys_exclusively};
-pub use part::{Guard, PreparedPart, check_part};
+pub use part::{Guard, PART_ENTRIES_MAX, PreparedPart, check_part, check_part_size, is_large_part};
 pub use reply::{CrossError, CrossReply, CrossStatus, DELETED_KEYS_MAX, Decision, STORES_MAX};
 pub use resolver::{Inquiry, InquiryAnswer, Resolver, ResolverAction, ResolverOptions};
 pub use state::{FENCE_STATE_KEY, SHARD_STATE_KEY, is_omitted_from_export};
-pub use tracked_part::TrackedPart;
+pub use tracked_part::{TrackedPart, TrackedValue};
 pub use turns::{TURN_WAIT_MAX, Turn};

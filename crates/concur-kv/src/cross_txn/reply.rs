@@ -115,7 +115,7 @@ pub enum CrossError {
     /// The part uses a feature that only a plain transaction has.
     #[error("a part has conditions, then reads, then writes; it cannot have a failure branch, nesting, a past revision or prev_kv")]
     UnsupportedPart,
-    /// A participant's part touches a leased key, or attaches a lease.
+    /// A participant's part touches a key with an ordinary lease, or attaches such a lease.
     #[error("only the home's part may touch leased keys or attach leases; make this namespace the home")]
     LeasedKey,
     /// The part deletes more than [`DELETED_KEYS_MAX`] keys.
@@ -139,6 +139,15 @@ pub enum CrossError {
     /// The part's [`Guard`](super::Guard) names another history of the store.
     #[error("the namespace has been recovered or restored since the client began to use it; run the transaction again")]
     HistoryChanged,
+    /// The part exceeds the limits of [`check_part_size`](super::check_part_size).
+    #[error(
+        "a part with more than 128 conditions or operations may have 1.5 MiB of keys and values, where each counts at least 384 bytes, and \
+         256 ranges; use fewer keys in one transaction"
+    )]
+    PartTooLarge,
+    /// One of the [TTLs](super::Guard::ttls) is below one second, or names no put without a lease.
+    #[error("a TTL must be at least one second, and belong to a put without a lease")]
+    InvalidTtl,
 }
 
 concur_core::debug_as_display!(CrossError);
@@ -183,6 +192,7 @@ wire_enum!(CrossReply {
 wire_enum!(Decision { 0 => Committed(votes), 1 => ConditionFailed, 2 => Conflict, 3 => Aborted });
 wire_enum!(CrossError {
     0 => Store(error), 1 => NotInScope, 2 => UnsupportedPart, 3 => LeasedKey, 4 => TooManyDeletes, 5 => InvalidParts,
-    6 => ResponseTooLarge, 7 => NotInDoubt, 8 => ReadOnly, 9 => Moved(target), 10 => HistoryChanged,
+    6 => ResponseTooLarge, 7 => NotInDoubt, 8 => ReadOnly, 9 => Moved(target), 10 => HistoryChanged, 11 => PartTooLarge,
+    12 => InvalidTtl,
 });
 wire_struct!(CrossStatus { scope, ticket, version, part_count, outcome_count, reservation_count, unsettled, shard });

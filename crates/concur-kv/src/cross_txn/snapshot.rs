@@ -13,6 +13,7 @@ use super::reply::{CrossError, CrossReply};
 use crate::{Kv, Ordering, RESPONSE_BYTES_MAX, Txn};
 use bytes::Bytes;
 use concur_core::{Footprint, KeyLocks};
+use std::collections::BTreeMap;
 
 /// Larger reads would prolong the locks on a slow link, so the client makes them afterwards, from the history.
 const INLINE_READ_BYTES_MAX: usize = 16 << 10;
@@ -32,7 +33,7 @@ impl Kv {
         is_only_part: bool,
         call: &Call,
     ) -> Result<CrossReply, CrossError> {
-        self.authorise_part(&txn, &call.account)?;
+        self.authorise_call(&txn, call)?;
         if !is_only_part {
             self.check_scope()?;
         }
@@ -57,7 +58,8 @@ impl Kv {
         let reply = self.locked_reply(vote, &txn, call);
         if !is_only_part {
             let owner = call.user_name().to_owned();
-            self.cross.add_snapshot_lock(id, &PreparedPart { vote, owner, txn, state: PartState::Prepared, prepared_ms: call.time_ms });
+            let lock = PreparedPart { vote, owner, txn, state: PartState::Prepared, prepared_ms: call.time_ms, ttls: BTreeMap::new() };
+            self.cross.add_snapshot_lock(id, &lock);
         }
         Ok(reply)
     }

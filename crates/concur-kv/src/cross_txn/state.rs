@@ -12,6 +12,7 @@ use super::table::Table;
 use crate::footprint::key_span;
 use crate::hash::hash;
 use crate::keyspace::ShardAssignment;
+use crate::lease::LEASE_BYTES;
 use crate::{Account, Command, Ordering, footprint};
 use bytes::Bytes;
 use concur_core::{Change, Corrupt, Epoch, Footprint, GroupId, KeyLocks, Malformed, Reader, Span, Wire, wire_struct};
@@ -64,6 +65,8 @@ pub(crate) struct CrossState {
     locks: LockIndex,
     /// The locks of the parts that are overdue or in doubt. Reserving keys behind them would only spread the outage.
     overdue_locks: LockIndex,
+    /// The number of private leases that the prepared parts will need.
+    reserved_lease_count: u64,
 }
 
 #[derive(Debug, Clone)]
@@ -198,7 +201,8 @@ impl CrossState {
         }
     }
 
-    /// The keys for which a plain command must wait, if it meets a lock. Lease commands never wait: no prepared key has a lease.
+    /// The keys for which a plain command must wait, if it meets a lock. Lease commands never wait: a prepared key has no
+    /// ordinary lease, and the expiry of a private one skips it.
     pub(crate) fn blocking_keys(&self, command: &Command) -> Option<Footprint> {
         if !self.has_locks() {
             return None;
@@ -208,6 +212,19 @@ impl CrossState {
             command => footprint(command, Ordering::PerKey),
         };
         self.is_locked(&keys).then_some(keys)
+    }
+
+    /// Ends the snapshot locks that conflict with these keys, and returns whether a prepared part does.
+    pub(crate) fn is_prepared_after_breaking_snapshots(&mut self, keys: &Footprint) -> bool {
+        if self.is_locked(keys) {
+            self.remove_snapshot_locks(|lock| lock.txn.footprint().interferes(keys));
+        }
+        self.is_locked(keys)
+    }
+
+    /// Whether a part that is overdue or in doubt conflicts with these keys.
+    pub(crate) fn is_overdue(&self, keys: &Footprint) -> bool {
+        self.overdue_locks.conflicts_with(keys)
     }
 
     pub(super) fn has_locks(&self) -> bool {
@@ -267,6 +284,7 @@ impl CrossState {
     fn update_locks(&mut self, part: &PreparedPart, change: isize) {
         let keys = part.txn.footprint();
         self.locks.update(&keys, change);
+        self.reserved_lease_count = self.reserved_lease_count.saturating_add_signed(change as i64 * part.ttls.len() as i64);
         if part.state != PartState::Prepared {
             self.overdue_locks.update(&keys, change);
         }
@@ -353,7 +371,7 @@ impl CrossState {
 impl CrossState {
     /// The size that counts towards the quota.
     pub(crate) fn size_bytes(&self) -> u64 {
-        self.parts.size_bytes + self.outcomes.size_bytes
+        self.parts.size_bytes + self.outcomes.size_bytes + self.reserved_lease_count * LEASE_BYTES
     }
 
     /// The sum of the entries' hashes, which is 0 without any.

@@ -6,8 +6,9 @@
 use super::command::StoreId;
 use super::part::Guard;
 use crate::footprint::key_span;
-use crate::{Compare, DeleteRange, Op, Ordering, Put, RangeAnswer, RangeQuery, Relation, Revision, Target, Txn};
+use crate::{Compare, DeleteRange, KeyValue, LeaseId, Op, Ordering, Put, RangeAnswer, RangeQuery, Relation, Revision, Target, Txn};
 use bytes::Bytes;
+use concur_core::Footprint;
 use std::collections::BTreeMap;
 
 /// The reads and the buffered writes of one run of a function in one store.
@@ -17,27 +18,60 @@ pub struct TrackedPart {
     conditions: Vec<Compare>,
     guard: Guard,
     /// The single keys that were read.
-    values: BTreeMap<Bytes, Option<Bytes>>,
-    /// `None` deletes the key.
-    writes: BTreeMap<Bytes, Option<Put>>,
+    values: BTreeMap<Bytes, Option<TrackedValue>>,
+    /// `None` deletes the key. A put may have a TTL.
+    writes: BTreeMap<Bytes, Option<(Put, Option<i64>)>>,
+}
+
+/// A key's value and lease, as a function sees them.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct TrackedValue {
+    /// The value.
+    pub value: Bytes,
+    /// The lease. A key that the function has written with a TTL has none yet.
+    pub lease: LeaseId,
+    /// The TTL in seconds, if the function has written the key with one.
+    pub ttl_s: Option<i64>,
 }
 
 impl TrackedPart {
     /// Starts without reads. The store's id must have been obtained before the first read.
     pub fn new(store: StoreId, ordering: Ordering) -> Self {
-        let guard = Guard { store: Some(store), counts: BTreeMap::new() };
+        let guard = Guard { store: Some(store), ..Guard::default() };
         Self { ordering, conditions: Vec::new(), guard, values: BTreeMap::new(), writes: BTreeMap::new() }
     }
 
     /// The value or the absence that the function sees; `None` if the key must first be read.
     pub fn get(&self, key: &[u8]) -> Option<Option<Bytes>> {
-        let written = self.writes.get(key).map(|write| write.as_ref().map(|put| put.value.clone()));
+        self.get_with_lease(key).map(|known| known.map(|tracked| tracked.value))
+    }
+
+    /// Like [`get`](Self::get), with the key's lease.
+    pub fn get_with_lease(&self, key: &[u8]) -> Option<Option<TrackedValue>> {
+        let written = self.writes.get(key).map(|write| write.as_ref().map(TrackedValue::of_put));
         written.or_else(|| self.values.get(key).cloned())
     }
 
     /// Buffers a put.
     pub fn put(&mut self, put: Put) {
-        self.writes.insert(put.key.clone(), Some(put));
+        self.writes.insert(put.key.clone(), Some((put, None)));
+    }
+
+    /// Buffers a put without a lease, whose key expires `ttl_s` seconds after it is applied.
+    pub fn put_with_ttl(&mut self, put: Put, ttl_s: i64) {
+        self.writes.insert(put.key.clone(), Some((put, Some(ttl_s))));
+    }
+
+    /// Adds conditions that no read has made, such as a lock's guard.
+    pub fn require(&mut self, conditions: impl IntoIterator<Item = Compare>) {
+        self.conditions.extend(conditions);
+    }
+
+    /// The keys of the latest read or condition.
+    pub fn latest_read(&self) -> Footprint {
+        let reads = self.conditions.last().map(|condition| key_span(&condition.key, &condition.range_end));
+        Footprint::Spans { reads: Vec::from_iter(reads), writes: Vec::new() }
     }
 
     /// Buffers the deletion of a key.
@@ -55,6 +89,11 @@ impl TrackedPart {
 
     /// Records the answer to a [`query`](Self::query). Returns the keys and values that the function sees, which may exceed its limit.
     pub fn record(&mut self, query: &RangeQuery, answer: RangeAnswer) -> BTreeMap<Bytes, Bytes> {
+        self.record_with_leases(query, answer).into_iter().map(|(key, tracked)| (key, tracked.value)).collect()
+    }
+
+    /// Like [`record`](Self::record), with the keys' leases.
+    pub fn record_with_leases(&mut self, query: &RangeQuery, answer: RangeAnswer) -> BTreeMap<Bytes, TrackedValue> {
         // The keys beyond a limit have not been read, and may change.
         let range_end = match answer.kvs.last() {
             Some(last) if answer.more => [&last.key[..], &[0]].concat().into(),
@@ -63,16 +102,16 @@ impl TrackedPart {
         if range_end.is_empty() {
             let entry = answer.kvs.first();
             self.require_key(&query.key, entry.map_or(Revision(0), |entry| entry.mod_revision));
-            self.values.insert(query.key.clone(), entry.map(|entry| entry.value.clone()));
+            self.values.insert(query.key.clone(), entry.map(TrackedValue::of_stored));
         } else {
             self.require_range(&query.key, &range_end, &answer);
         }
 
         let span = key_span(&query.key, &range_end);
-        let mut visible: BTreeMap<_, _> = answer.kvs.into_iter().map(|entry| (entry.key, entry.value)).collect();
+        let mut visible: BTreeMap<_, _> = answer.kvs.iter().map(|entry| (entry.key.clone(), TrackedValue::of_stored(entry))).collect();
         for (key, write) in self.writes.iter().filter(|(key, _)| span.contains(key)) {
             match write {
-                Some(put) => visible.insert(key.clone(), put.value.clone()),
+                Some(put) => visible.insert(key.clone(), TrackedValue::of_put(put)),
                 None => visible.remove(key),
             };
         }
@@ -81,9 +120,18 @@ impl TrackedPart {
 
     /// The part and its guard.
     pub fn finish(self) -> (Txn, Guard) {
-        let to_op =
-            |(key, write): (Bytes, Option<Put>)| write.map_or(Op::DeleteRange(DeleteRange { key, ..DeleteRange::default() }), Op::Put);
-        (Txn { compare: self.conditions, success: self.writes.into_iter().map(to_op).collect(), failure: Vec::new() }, self.guard)
+        let mut guard = self.guard;
+        let mut success = Vec::new();
+        for (index, (key, write)) in (0..).zip(self.writes) {
+            match write {
+                Some((put, ttl_s)) => {
+                    guard.ttls.extend(ttl_s.map(|ttl_s| (index, ttl_s)));
+                    success.push(Op::Put(put));
+                }
+                None => success.push(Op::DeleteRange(DeleteRange { key, ..DeleteRange::default() })),
+            }
+        }
+        (Txn { compare: self.conditions, success, failure: Vec::new() }, guard)
     }
 
     fn require_key(&mut self, key: &Bytes, revision: Revision) {
@@ -107,5 +155,15 @@ impl TrackedPart {
         };
         self.guard.counts.insert(self.conditions.len() as u32, answer.kvs.len() as u64);
         self.conditions.push(Compare { key: key.clone(), range_end: range_end.clone(), relation, target });
+    }
+}
+
+impl TrackedValue {
+    fn of_stored(entry: &KeyValue) -> Self {
+        Self { value: entry.value.clone(), lease: entry.lease, ttl_s: None }
+    }
+
+    fn of_put((put, ttl_s): &(Put, Option<i64>)) -> Self {
+        Self { value: put.value.clone(), lease: put.lease, ttl_s: *ttl_s }
     }
 }

@@ -78,7 +78,7 @@ impl Kv {
     }
 
     pub(super) fn reserve(&mut self, age: Age, part: &Txn, call: &Call) -> Result<CrossReply, CrossError> {
-        self.authorise_part(part, &call.account)?;
+        self.authorise_call(part, call)?;
         if call.is_legacy {
             self.check_scope()?;
         }

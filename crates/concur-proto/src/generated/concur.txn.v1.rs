@@ -17,6 +17,20 @@ pub struct Guard {
     pub ticket: ::prost::alloc::string::String,
     #[prost(message, repeated, tag = "2")]
     pub counts: ::prost::alloc::vec::Vec<KeyCount>,
+    /// Send them only if Begin reports feature level 7.
+    #[prost(message, repeated, tag = "3")]
+    pub ttls: ::prost::alloc::vec::Vec<PutTtl>,
+}
+/// The key of a put expires. It gets a private lease when the put is applied, which no client can renew, revoke or attach to another key.
+/// Unlike other leased keys, it may be in a participant's part. The lease's id, shifted right by 40 bits, is -4194304.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PutTtl {
+    /// An index into the part's `success`. The put must not have a lease or `ignore_lease`.
+    #[prost(uint32, tag = "1")]
+    pub operation: u32,
+    /// From 1 to 9,000,000,000.
+    #[prost(int64, tag = "2")]
+    pub ttl_s: i64,
 }
 /// The range of a condition must have this many keys.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -366,6 +380,9 @@ pub mod transactions_client {
     ///
     /// From feature level 6, a transaction without writes needs no decision: Lock and then Unlock all its namespaces. A transaction with one part
     /// then needs no scope.
+    ///
+    /// A part has up to 128 conditions and 128 operations. From feature level 7 it may have more, up to 1.5 MiB of keys and values, where each
+    /// condition and operation counts at least 384 bytes, and at most 256 of them name a range.
     #[derive(Debug, Clone)]
     pub struct TransactionsClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -860,6 +877,9 @@ pub mod transactions_server {
     ///
     /// From feature level 6, a transaction without writes needs no decision: Lock and then Unlock all its namespaces. A transaction with one part
     /// then needs no scope.
+    ///
+    /// A part has up to 128 conditions and 128 operations. From feature level 7 it may have more, up to 1.5 MiB of keys and values, where each
+    /// condition and operation counts at least 384 bytes, and at most 256 of them name a range.
     #[derive(Debug)]
     pub struct TransactionsServer<T> {
         inner: Arc<T>,
