@@ -29,6 +29,9 @@ pub(crate) struct FrontendArgs {
     /// Maximum open connections; further connections are rejected with an error
     #[arg(long, env = "CONCUR_MAX_CONNECTIONS", value_name = "COUNT", default_value_t = 8192)]
     max_connections: usize,
+    /// Maximum operations in each list of a transaction of etcd's API, up to 4096
+    #[arg(long, env = "CONCUR_MAX_TXN_OPS", value_name = "COUNT", default_value_t = 128, value_parser = clap::value_parser!(u16).range(1..=4096))]
+    max_txn_ops: u16,
     /// Number of threads that serve client connections, including the main thread
     #[arg(long = "serve-threads", env = "CONCUR_SERVE_THREADS", value_name = "COUNT", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=64))]
     pub(super) threads: u16,
@@ -67,6 +70,7 @@ impl FrontendArgs {
             threads: self.threads.into(),
             ..ServeLimits::default()
         };
+        options.txn_ops_max = Some(self.max_txn_ops.into());
         options.slow_request_duration = self.warning_unary_request_duration;
         options.notify_interval = Some(self.watch_progress_notify_interval);
     }
