@@ -1,6 +1,6 @@
 //! Client errors, and the classification of gRPC statuses for retries.
 
-use crate::legacy::texts::{Cause, DecodeCause, message_with_cause};
+use crate::legacy::texts::{Cause, DecodeCause, LOCK_LOST, OWN_WRITE_CONFLICT, message_with_cause};
 use bytes::Bytes;
 use concur_core::Malformed;
 use concur_kv::cross_txn::CrossError;
@@ -63,6 +63,16 @@ impl ClientError {
     /// A read or a watch is rejected only once the keys have moved, and the message then names the target.
     pub fn is_read_only(&self) -> bool {
         matches!(self, Self::Refused(reason) if Cause::of_message(reason) == Cause::ReadOnlyShard)
+    }
+
+    /// Whether a [transaction function](crate::Store::run) conflicts with its own plain writes, so that a retry would only repeat them.
+    pub fn is_own_write_conflict(&self) -> bool {
+        matches!(self, Self::NotDone(reason) if reason == OWN_WRITE_CONFLICT)
+    }
+
+    /// Whether a transaction function wrote nothing because a lock that it [requires](crate::TransactionView::require) was lost.
+    pub fn is_lock_lost(&self) -> bool {
+        matches!(self, Self::Refused(reason) if reason == LOCK_LOST)
     }
 
     /// Why the last member that gave a cause failed the request. Its [`remedy`](Cause::remedy) says what a person can do.

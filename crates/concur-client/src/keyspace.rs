@@ -191,7 +191,8 @@ impl Keyspace {
     /// Runs a strictly serializable transaction: conditions, and in `success` the reads and then the writes.
     ///
     /// Within one shard it is a single command. Across shards it is a [`Transaction`](crate::Transaction), whose home is the shard of the
-    /// first put. It may then span 256 shards and delete 4,096 keys in each. If it writes, only its home may have leased keys.
+    /// first put, or else the one with leased keys. It may then span 256 shards and delete 4,096 keys in each. If it writes, only one shard
+    /// may have keys with ordinary leases.
     ///
     /// # Errors
     ///

@@ -165,6 +165,10 @@ impl Lock {
         &self.sequencer
     }
 
+    pub(crate) fn store(&self) -> &Store {
+        &self.contender.cleanup.store
+    }
+
     /// Whether the user has no permission for the prefix `name/`. The lock then has no queue, and does not exclude etcd's lock clients.
     pub fn lacks_queue_permission(&self) -> bool {
         self.lacks_queue_permission

@@ -3,6 +3,7 @@
 use crate::attempt::QueryCost;
 use crate::client::{Client, ReadOptions, Stamped};
 use crate::error::ClientError;
+use crate::function_run::record_plain_command;
 use crate::lease::Lease;
 use crate::options::Options;
 use crate::retry::random_nonzero;
@@ -290,16 +291,18 @@ impl Store {
             }
             command => command,
         };
-        let (command, deadline) = (command.to_bytes(), self.client.deadline());
+        let (encoded, deadline) = (command.to_bytes(), self.client.deadline());
         let execute = || async {
-            let (Stamped { value, stamp }, confirmation) = self.client.execute_until(command.clone(), deadline).await?;
+            let (Stamped { value, stamp }, confirmation) = self.client.execute_until(encoded.clone(), deadline).await?;
             match Reply::from_bytes(&value) {
                 Ok(Reply::Refused(error)) => Err(error.into()),
                 Ok(reply) => Ok((Stamped { value: reply, stamp }, confirmation)),
                 Err(malformed) => Err(ClientError::from_invalid_reply(&value, &malformed).into()),
             }
         };
-        Ok(self.client.inner.with_login(deadline, execute).await?)
+        let (reply, confirmation) = self.client.inner.with_login(deadline, execute).await?;
+        record_plain_command(self.client.namespace(), &command, &reply.value);
+        Ok((reply, confirmation))
     }
 
     /// Runs any store query.

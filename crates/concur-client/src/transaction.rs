@@ -2,12 +2,14 @@
 
 mod calls;
 mod driver;
+mod entries;
 mod function;
 mod history;
 mod reservations;
 mod ticket;
 mod view;
 
+pub use entries::TransactionEntry;
 pub(crate) use history::read_in_pages;
 pub(crate) use ticket::Ticket;
 pub use view::TransactionView;
@@ -20,7 +22,7 @@ use crate::store::Store;
 use calls::TICKET_REUSE_TIME;
 use concur_kv::cross_txn::{CrossError, Guard, PartResult, TxnId};
 use concur_kv::{Op, RangeQuery, Txn};
-use driver::{Driver, new_age};
+use driver::{Completion, Driver, new_age};
 use futures_util::future::try_join_all;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -54,6 +56,8 @@ pub struct Transaction {
     clients: Vec<Client>,
     parts: Vec<Txn>,
     home: Option<String>,
+    /// Whether a part with leased keys replaces the home.
+    follows_leases: bool,
 }
 
 /// The result of a [`Transaction`].
@@ -95,9 +99,14 @@ impl Transaction {
     }
 
     /// Chooses the namespace that decides; by default, the one with the lowest id. It gets one request and the others two, so choose the
-    /// most distant. Only its part may touch leased keys.
+    /// most distant. Only its part may touch keys with ordinary leases.
     pub fn home(self, store: &Store) -> Self {
         Self { home: Some(store.client().namespace().into()), ..self }
+    }
+
+    /// Like [`home`](Self::home), unless another part turns out to have leased keys.
+    pub(crate) fn preferred_home(self, store: &Store) -> Self {
+        Self { follows_leases: true, ..self.home(store) }
     }
 
     /// Runs the transaction, and retries conflicts until the shortest of the stores' timeouts. Releasing its locks may take a few seconds
@@ -141,24 +150,35 @@ impl Transaction {
     async fn coordinate(&self, tickets: &[Ticket], deadline: Instant) -> Result<TransactionOutcome, CallFailure> {
         let chosen_home = self.clients.iter().position(|client| Some(client.namespace()) == self.home.as_deref());
         let home = chosen_home.or_else(|| (0..tickets.len()).min_by_key(|&part| tickets[part].id.home)).unwrap_or(0);
-        let has_snapshots = tickets.iter().all(|ticket| ticket.has_snapshots);
-        let is_snapshot = has_snapshots && self.parts.iter().all(Txn::is_read_only);
-        let ticket = if is_snapshot { tickets[home] } else { self.clients[home].ticket(TICKET_REUSE_TIME, false, deadline).await? };
-
-        let (age, mut guards) = (new_age(), vec![Guard::default(); tickets.len()]);
-        if is_snapshot {
-            guards.iter_mut().zip(tickets).for_each(|(guard, ticket)| guard.store = Some(ticket.id.home));
+        let is_snapshot = tickets.iter().all(|ticket| ticket.has_snapshots) && self.parts.iter().all(Txn::is_read_only);
+        for ((client, part), &ticket) in self.clients.iter().zip(&self.parts).zip(tickets) {
+            client.check_level(ticket, part, &Guard::default(), deadline).await?;
         }
-        let driver = Driver::new(self.clients.clone(), age, deadline);
-        let coordinator = driver.coordinator(self.parts.clone(), home, ticket)?;
-        let coordinator = if has_snapshots { coordinator.with_guards(age, guards) } else { coordinator };
 
-        let mut outcome = driver.run(coordinator).await?.result?;
+        let mut completion = self.drive(tickets, home, is_snapshot, deadline).await?;
+        if let Some(part) = completion.leased_part().filter(|_| self.follows_leases) {
+            completion = self.drive(tickets, part, is_snapshot, deadline).await?;
+        }
+
+        let mut outcome = completion.result?;
         if let (true, TransactionOutcome::Committed { parts, .. }) = (is_snapshot, &mut outcome) {
             let reads = parts.iter_mut().enumerate().map(|(part, result)| self.complete_reads(part, tickets[part], result));
             try_join_all(Vec::from_iter(reads)).await?;
         }
         Ok(outcome)
+    }
+
+    async fn drive(&self, tickets: &[Ticket], home: usize, is_snapshot: bool, deadline: Instant) -> Result<Completion, CallFailure> {
+        let ticket = if is_snapshot { tickets[home] } else { self.clients[home].ticket(TICKET_REUSE_TIME, false, deadline).await? };
+        let (age, mut guards) = (new_age(), vec![Guard::default(); tickets.len()]);
+        if is_snapshot {
+            guards.iter_mut().zip(tickets).for_each(|(guard, ticket)| guard.store = Some(ticket.id.home));
+        }
+
+        let driver = Driver::new(self.clients.clone(), age, deadline);
+        let coordinator = driver.coordinator(self.parts.clone(), home, ticket)?;
+        let has_snapshots = tickets.iter().all(|ticket| ticket.has_snapshots);
+        Ok(driver.run(if has_snapshots { coordinator.with_guards(age, guards) } else { coordinator }).await?)
     }
 
     /// Makes the reads that were too large for a snapshot lock's reply.

@@ -7,9 +7,9 @@ use crate::store::MISMATCHED_REPLY;
 use crate::transaction::read_in_pages;
 use crate::{ClientError, Transaction, TransactionOutcome};
 use bytes::Bytes;
-use concur_kv::cross_txn::{CrossError, STORES_MAX, check_part};
+use concur_kv::cross_txn::{CrossError, STORES_MAX, check_part_size, is_large_part};
 use concur_kv::keyspace::{KeyspaceMap, RangeMerge, ShardRange};
-use concur_kv::{Compare, DeleteRange, Op, OpReply, RangeAnswer, RangeQuery, Revision, SortOrder, TXN_OPS_MAX, Txn};
+use concur_kv::{Compare, DeleteRange, Op, OpReply, RangeAnswer, RangeQuery, Revision, SortOrder, Txn};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -34,8 +34,9 @@ impl KeyspaceTxnReply {
 }
 
 pub(super) async fn run(router: &Router, txn: &Txn) -> Result<KeyspaceTxnReply, ClientError> {
-    check_part(txn, TXN_OPS_MAX).map_err(|error| match error {
+    check_part_size(txn).map_err(|error| match error {
         CrossError::Store(error) => error.into(),
+        CrossError::PartTooLarge => refused(error),
         _ => refused("a keyspace's transaction has conditions, then reads, then writes; only a single shard's can have a failure branch, nesting, a past revision or prev_kv"),
     })?;
     let ranges: Vec<_> =
@@ -62,7 +63,7 @@ async fn commit(router: &Router, map: Arc<KeyspaceMap>, txn: &Txn) -> Result<Key
     let stores = router.stores(shards.clone()).await?;
     let (reads, pending) = match &stores[..] {
         [] => (Some(Vec::new()), Vec::new()),
-        [store] => {
+        [store] if !is_large_part(&parts[0]) => {
             let reply = match (store.txn(parts[0].clone()).await, &parts[0].compare[..], &parts[0].success[..]) {
                 // The range may be too large for one response.
                 (Err(ClientError::Refused(_)), [], [Op::Range(range)]) => {
@@ -81,7 +82,7 @@ async fn commit(router: &Router, map: Arc<KeyspaceMap>, txn: &Txn) -> Result<Key
             let home = txn.success.iter().find_map(|op| if let Op::Put(put) = op { map.shard_of(&put.key) } else { None });
             let home = &stores[shards.iter().position(|shard| Some(shard.as_str()) == home).unwrap_or(0)];
             let transaction = stores.iter().zip(parts).fold(Transaction::new(), |transaction, (store, part)| transaction.part(store, part));
-            match transaction.home(home).commit_parts().await.map_err(explain_limit)? {
+            match transaction.preferred_home(home).commit_parts().await.map_err(explain_limit)? {
                 TransactionOutcome::Committed { parts, pending } => (parts.into_iter().map(|part| part.reads).collect(), pending),
                 TransactionOutcome::ConditionFailed { .. } => return Ok(KeyspaceTxnReply::default()),
                 outcome => return Err(outcome.into_error()),
@@ -153,7 +154,7 @@ fn explain_limit(failure: CallFailure) -> ClientError {
     match failure.cause {
         Cause::TooManyDeletes => refused(format!("{}, or delete per shard (--per-shard)", failure.error.reason())),
         Cause::LeasedKey => refused(
-            "an atomic request across shards may touch leased keys only in the shard of its first put; below feature level 6, read without --atomic; or delete with --per-shard",
+            "an atomic request across shards may touch leased keys in only one shard; below feature level 6, read without --atomic; or delete with --per-shard",
         ),
         _ => failure.error,
     }

@@ -11,6 +11,10 @@ use tonic::Status;
 
 /// The start of the message for an applied write with an oversized reply.
 pub(crate) const APPLIED_PREFIX: &str = "the write was applied";
+/// The whole reasons of two errors of a transaction function, which arise in the client.
+pub(crate) const OWN_WRITE_CONFLICT: &str = "the function's own plain write has changed a key that it had read, in two attempts in a row, \
+    and both writes stay applied; write through the function's argument instead";
+pub(crate) const LOCK_LOST: &str = "the lock that the function requires is no longer held, so nothing was written";
 
 /// Where a text stands in a server's message.
 #[derive(Debug, Clone, Copy)]

@@ -8,8 +8,8 @@ use crate::error::{ClientError, rejection_reason, root_cause_message};
 use crate::legacy::texts::{Cause, DecodeCause};
 use crate::pipeline::Call;
 use concur_core::{Epoch, GroupId};
-use concur_kv::Account;
-use concur_kv::cross_txn::{CrossCommand, CrossError, CrossReply, StoreId};
+use concur_kv::cross_txn::{CrossCommand, CrossError, CrossReply, Guard, StoreId, is_large_part};
+use concur_kv::{Account, Txn};
 use concur_proto::concur::admin::v1::rejection::Reason;
 use concur_proto::concur::txn::v1::BeginRequest;
 use concur_proto::concur::v1::ExecuteRequest;
@@ -28,7 +28,7 @@ pub(super) fn is_commit(command: &CrossCommand) -> bool {
 }
 
 impl Client {
-    pub(super) fn namespace(&self) -> &str {
+    pub(crate) fn namespace(&self) -> &str {
         if self.inner.options.namespace.is_empty() { "default" } else { &self.inner.options.namespace }
     }
 
@@ -58,6 +58,20 @@ impl Client {
         };
         let ticket = self.inner.run_attempts(RetryPlan::read(deadline), begin).await??;
         Ok(*self.cached_ticket().insert(ticket))
+    }
+
+    /// Checks that the namespace's feature level admits a part.
+    pub(super) async fn check_level(&self, ticket: Ticket, part: &Txn, guard: &Guard, deadline: Instant) -> Result<(), ClientError> {
+        let feature = match guard.ttls.is_empty() {
+            false => "a put with a TTL",
+            true if is_large_part(part) => "a part with more than 128 reads or writes",
+            true => return Ok(()),
+        };
+        // The namespace may have been upgraded since the ticket was cached.
+        if ticket.has_large_parts || self.ticket(Duration::ZERO, true, deadline).await?.has_large_parts {
+            return Ok(());
+        }
+        Err(ClientError::Refused(format!("namespace {}: {feature} needs feature level 7; upgrade every member first", self.namespace())))
     }
 
     /// Returns the reply, and whether all members that must confirm it have done so. A commit fails with

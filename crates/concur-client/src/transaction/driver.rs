@@ -7,6 +7,8 @@ use super::ticket::Ticket;
 use crate::call_failure::CallFailure;
 use crate::client::Client;
 use crate::error::ClientError;
+use crate::function_run::waits_for_function;
+use crate::legacy::texts::Cause;
 use crate::retry::random_nonzero;
 use concur_kv::Txn;
 use concur_kv::cross_txn::{Age, Coordinator, CrossCommand, CrossError, CrossReply, Step, TxnId, TxnOutcome};
@@ -31,9 +33,16 @@ pub(super) struct Driver {
 /// The end of a coordinator.
 pub(super) struct Completion {
     pub(super) result: Result<TransactionOutcome, CallFailure>,
-    pub(super) refused_part: Option<usize>,
+    refused_part: Option<usize>,
     /// Present if a function should run again.
     pub(super) turn: Option<Reservations>,
+}
+
+impl Completion {
+    /// The participant that has refused its part because of a leased key, and so must be the home.
+    pub(super) fn leased_part(&self) -> Option<usize> {
+        self.refused_part.filter(|_| self.result.as_ref().is_err_and(|failure| failure.cause == Cause::LeasedKey))
+    }
 }
 
 impl Driver {
@@ -42,6 +51,12 @@ impl Driver {
     }
 
     pub(super) fn coordinator(&self, parts: Vec<Txn>, home: usize, ticket: Ticket) -> Result<Coordinator, CallFailure> {
+        // A snapshot of one store takes no lock, and so waits for no turn.
+        let takes_locks = !matches!(&parts[..], [only] if only.is_read_only());
+        if takes_locks && self.clients.iter().zip(&parts).any(|(client, part)| waits_for_function(client.namespace(), part)) {
+            return Err(nesting_error().into());
+        }
+
         let (id, timeout) = (TxnId { nonce: random_nonce(), ..ticket.id }, self.deadline.saturating_duration_since(Instant::now()));
         Coordinator::new(parts, home, id, self.age.started_ms, timeout).map_err(|(part, error)| self.clients[part].rejection(error))
     }
@@ -146,6 +161,13 @@ impl Driver {
             }
         }
     }
+}
+
+pub(super) fn nesting_error() -> ClientError {
+    ClientError::Refused(
+        "a transaction inside a transaction function uses that function's keys, and would wait for it; use the function's argument instead"
+            .into(),
+    )
 }
 
 pub(super) fn new_age() -> Age {

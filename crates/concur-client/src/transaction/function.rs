@@ -2,22 +2,28 @@
 
 use super::TransactionOutcome;
 use super::calls::TICKET_REUSE_TIME;
-use super::driver::{Completion, Driver, new_age};
+use super::driver::{Completion, Driver, nesting_error, new_age};
 use super::reservations::Reservations;
 use super::ticket::Ticket;
-use super::view::{RunRecord, Source, TransactionView};
+use super::view::{RequiredLocks, RunRecord, Source, TransactionView};
 use crate::call_failure::CallFailure;
+use crate::function_run::{FunctionRun, invalidates_function};
 use crate::keyspace::router::refused;
+use crate::legacy::texts::{LOCK_LOST, OWN_WRITE_CONFLICT};
 use crate::{Client, ClientError, ErrorCause, Keyspace, Store};
+use bytes::Bytes;
+use concur_kv::Txn;
 use concur_kv::cross_txn::{Age, Guard, StoreId};
-use concur_kv::{TXN_OPS_MAX, Txn};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
+
+/// The number of consecutive attempts in which a function may invalidate its own reads. One such write may be an initialisation.
+const OWN_WRITE_ATTEMPTS_MAX: u32 = 2;
 
 impl Store {
     /// Runs a function as a strictly serializable transaction, on this store and [others of its scope](TransactionView::store).
     ///
-    /// The store of its first write is the home, which decides the transaction.
+    /// The store of its first write is the home, which decides the transaction, unless a lease or a required lock needs another.
     ///
     /// After a conflict, the function waits for its turn and runs again, until the timeout. It should therefore have no other effects. A run
     /// may see data that never coexisted, but its writes, its result and its error are then discarded.
@@ -25,7 +31,8 @@ impl Store {
     /// # Errors
     ///
     /// The function's error, or a [`ClientError`]. Nothing was written, except possibly after [`ClientError::Unknown`], which is never
-    /// retried. [`ClientError::Refused`] if the function makes more than 128 reads or writes in one store.
+    /// retried. [`ClientError::Refused`] if the function exceeds the [size of a part](crate::kv::cross_txn::check_part_size) in one store, or
+    /// runs another transaction on its own keys. See also [`ClientError::is_own_write_conflict`] and [`ClientError::is_lock_lost`].
     ///
     /// # Examples
     ///
@@ -50,6 +57,15 @@ impl Store {
     {
         run(Source::Store(self.client().clone()), self.client().deadline(), function).await?
     }
+
+    /// Writes a key that expires after `ttl`, as a transaction with one [`put_with_ttl`](TransactionView::put_with_ttl).
+    ///
+    /// # Errors
+    ///
+    /// As for that method and [`run`](Self::run).
+    pub async fn put_with_ttl(&self, key: impl Into<Bytes>, value: impl Into<Bytes>, ttl: Duration) -> Result<(), ClientError> {
+        put_with_ttl(Source::Store(self.client().clone()), self.client().deadline(), key.into(), value.into(), ttl).await
+    }
 }
 
 impl Keyspace {
@@ -65,6 +81,23 @@ impl Keyspace {
     {
         run(Source::Keyspace(self.router.clone()), self.router.deadline(), function).await?
     }
+
+    /// Like [`Store::put_with_ttl`], in the key's shard.
+    ///
+    /// # Errors
+    ///
+    /// As for [`shard`](Self::shard) and [`Store::put_with_ttl`].
+    pub async fn put_with_ttl(&self, key: impl Into<Bytes>, value: impl Into<Bytes>, ttl: Duration) -> Result<(), ClientError> {
+        put_with_ttl(Source::Keyspace(self.router.clone()), self.router.deadline(), key.into(), value.into(), ttl).await
+    }
+}
+
+async fn put_with_ttl(source: Source, deadline: Instant, key: Bytes, value: Bytes, ttl: Duration) -> Result<(), ClientError> {
+    let put = |txn: TransactionView| {
+        let (key, value) = (key.clone(), value.clone());
+        async move { txn.put_with_ttl(key, value, ttl).await }
+    };
+    run(source, deadline, put).await?
 }
 
 async fn run<T, E, F>(
@@ -76,16 +109,29 @@ where
     F: Future<Output = Result<T, E>>,
 {
     let mut runner = Runner { age: new_age(), deadline, turn: None, leased_store: None };
+    let mut own_write_count = 0;
     loop {
-        let view = TransactionView { source: source.clone(), deadline, record: Arc::new(Mutex::new(Some(RunRecord::default()))) };
+        let run = FunctionRun::new(runner.turn.as_ref().map(Reservations::keys).unwrap_or_default());
+        let record = Arc::new(Mutex::new(Some(RunRecord::default())));
+        let view = TransactionView { source: source.clone(), deadline, run: run.clone(), record };
         let result = match &runner.turn {
-            Some(turn) => turn.renew_during(function(view.clone()), deadline).await,
-            None => function(view.clone()).await,
+            Some(turn) => turn.renew_during(run.scope(function(view.clone())), deadline).await,
+            None => run.scope(function(view.clone())).await,
         };
-        let record = view.lock().take().unwrap_or_default();
+        let mut record = view.lock().take().unwrap_or_default();
+        let locks = record.required_locks.take();
 
-        if Box::pin(runner.confirm(record, result.is_ok())).await? {
+        if Box::pin(runner.confirm(record, locks.as_ref().map(|locks| locks.store_id), result.is_ok())).await? {
             return Ok(result);
+        }
+        if let Some(RequiredLocks { store, check, .. }) = locks
+            && !Box::pin(store.txn(check)).await?.value.succeeded
+        {
+            return Err(refused(LOCK_LOST));
+        }
+        own_write_count = if run.has_invalidated_itself() { own_write_count + 1 } else { 0 };
+        if own_write_count == OWN_WRITE_ATTEMPTS_MAX {
+            return Err(ClientError::NotDone(OWN_WRITE_CONFLICT.into()));
         }
         if Instant::now() >= deadline {
             return Err(TransactionOutcome::Conflict.into_error());
@@ -111,17 +157,20 @@ struct Part {
 
 impl Runner {
     /// Commits a run, or only validates its reads. Returns false if the function must run again.
-    async fn confirm(&mut self, record: RunRecord, keeps_writes: bool) -> Result<bool, ClientError> {
+    async fn confirm(&mut self, record: RunRecord, lock_store: Option<StoreId>, keeps_writes: bool) -> Result<bool, ClientError> {
         if let Some(error) = record.error {
             return Err(error);
         }
         let mut parts = Vec::new();
         for (client, ticket, tracked) in record.parts.into_values() {
-            let (mut txn, guard) = tracked.finish();
-            txn.success.retain(|_| keeps_writes);
+            let (mut txn, mut guard) = tracked.finish();
+            if !keeps_writes {
+                txn.success.clear();
+                guard.ttls.clear();
+            }
             parts.extend((txn != Txn::default()).then_some(Part { client, ticket, txn, guard }));
         }
-        parts.sort_by_key(|part| [self.leased_store, record.first_written].map(|home| home != Some(part.ticket.id.home)));
+        parts.sort_by_key(|part| [lock_store, self.leased_store, record.first_written].map(|home| home != Some(part.ticket.id.home)));
 
         let has_writes = parts.iter().any(|part| !part.txn.is_read_only());
         if has_writes && !record.wide_ranges.is_empty() {
@@ -129,7 +178,7 @@ impl Runner {
                 "a function that writes cannot read a range beyond one route, because routes may be added; read each route",
             ));
         }
-        if (has_writes || record.read_count > 1) && !self.commit(parts).await? {
+        if (has_writes || record.read_count > 1 || lock_store.is_some()) && !self.commit(parts).await? {
             return Ok(false);
         }
         for (router, map, key, range_end) in &record.wide_ranges {
@@ -142,12 +191,15 @@ impl Runner {
 
     /// The first part is the home's.
     async fn commit(&mut self, parts: Vec<Part>) -> Result<bool, ClientError> {
-        parts.iter().try_for_each(Part::check_size)?;
+        for Part { client, ticket, txn, guard } in &parts {
+            if invalidates_function(client.namespace(), txn) {
+                return Err(nesting_error());
+            }
+            client.check_level(*ticket, txn, guard, self.deadline).await?;
+        }
 
         let mut completion = self.coordinate(&parts, 0).await?;
-        if let (Err(failure), Some(part)) = (&completion.result, completion.refused_part)
-            && failure.cause == ErrorCause::LeasedKey
-        {
+        if let Some(part) = completion.leased_part() {
             self.leased_store = Some(parts[part].ticket.id.home);
             completion = self.coordinate(&parts, part).await?;
         }
@@ -155,6 +207,8 @@ impl Runner {
         self.turn = completion.turn;
         match completion.result {
             Ok(TransactionOutcome::Committed { .. }) => Ok(true),
+            // The time is up, but the caller may have a better explanation.
+            Ok(TransactionOutcome::ConditionFailed { .. }) => Ok(false),
             Ok(_) if self.turn.is_some() => Ok(false),
             Ok(outcome) => Err(outcome.into_error()),
             Err(failure) if failure.cause == ErrorCause::LeasedKey => {
@@ -186,18 +240,5 @@ impl Runner {
             }
         }
         false
-    }
-}
-
-impl Part {
-    fn check_size(&self) -> Result<(), ClientError> {
-        let (name, read_count, write_count) = (self.client.namespace(), self.txn.compare.len(), self.txn.success.len());
-        if read_count.max(write_count) <= TXN_OPS_MAX {
-            return Ok(());
-        }
-        Err(refused(format!(
-            "namespace {name}: the function makes {read_count} reads and {write_count} writes, but the limit is {TXN_OPS_MAX} of each. \
-             A range counts as one read, unless the namespace is ordered per key"
-        )))
     }
 }

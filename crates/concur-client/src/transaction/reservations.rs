@@ -1,8 +1,10 @@
 //! `Reservations` keeps a function's turn while the function runs, and releases it when it is dropped.
 
 use crate::Client;
+use concur_core::Footprint;
 use concur_kv::cross_txn::{Age, CrossCommand, CrossReply};
 use futures_util::future::join_all;
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
@@ -17,6 +19,11 @@ pub(super) struct Reservations {
 }
 
 impl Reservations {
+    /// The reserved keys, by namespace.
+    pub(super) fn keys(&self) -> BTreeMap<String, Footprint> {
+        self.renewals.iter().filter_map(|(client, command)| Some((client.namespace().into(), command.part()?.footprint()))).collect()
+    }
+
     /// Returns once the last renewal has ended too, so that it cannot overtake the release.
     pub(super) async fn renew_during<T>(&self, run: impl Future<Output = T>, deadline: Instant) -> T {
         let (is_running, mut has_ended) = oneshot::channel::<()>();

@@ -2,7 +2,7 @@
 
 use crate::error::ClientError;
 use concur_kv::Ordering;
-use concur_kv::cross_txn::{SNAPSHOT_LEVEL, TxnId};
+use concur_kv::cross_txn::{LARGE_PART_LEVEL, SNAPSHOT_LEVEL, TxnId};
 use concur_proto::concur::txn::v1::BeginResponse;
 use std::time::Instant;
 
@@ -13,6 +13,7 @@ pub(crate) struct Ticket {
     pub(super) requested_at: Instant,
     pub(super) has_scope: bool,
     pub(super) has_snapshots: bool,
+    pub(super) has_large_parts: bool,
     pub(super) ordering: Ordering,
 }
 
@@ -25,6 +26,7 @@ impl Ticket {
             requested_at,
             has_scope: !response.scope.is_empty(),
             has_snapshots: response.feature_level >= SNAPSHOT_LEVEL,
+            has_large_parts: response.feature_level >= LARGE_PART_LEVEL,
             ordering,
         })
     }

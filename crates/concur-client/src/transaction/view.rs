@@ -1,13 +1,14 @@
 //! [`TransactionView`] routes and records the reads and writes of a transaction function.
 
 use super::ticket::Ticket;
+use crate::function_run::FunctionRun;
 use crate::keyspace::router::{Router, refused, split};
 use crate::watch::prefix_range;
-use crate::{Client, ClientError, Level, Store};
+use crate::{Client, ClientError, Level, Lock, Store};
 use bytes::Bytes;
-use concur_kv::cross_txn::{StoreId, TrackedPart};
+use concur_kv::cross_txn::{StoreId, TrackedPart, TrackedValue};
 use concur_kv::keyspace::KeyspaceMap;
-use concur_kv::{LeaseId, Put, RangeQuery};
+use concur_kv::{LEASE_TTL_MAX_S, LeaseId, Put, RangeQuery, Txn};
 use futures_util::future::try_join_all;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -15,11 +16,12 @@ use std::time::{Duration, Instant};
 
 /// The keys of a store or a keyspace, as one run of a [transaction function](Store::run) sees them.
 ///
-/// Reads include the function's own writes, which stay in memory until it returns. After any error of a method, the run commits nothing.
+/// Reads include the function's own writes, which stay in memory until it returns. After a failed read or write, the run commits nothing.
 #[derive(Debug, Clone)]
 pub struct TransactionView {
     pub(super) source: Source,
     pub(super) deadline: Instant,
+    pub(super) run: Arc<FunctionRun>,
     /// `None` after the run.
     pub(super) record: Arc<Mutex<Option<RunRecord>>>,
 }
@@ -30,15 +32,28 @@ pub(super) enum Source {
     Keyspace(Arc<Router>),
 }
 
+/// The keys that a read has found, each with its store.
+pub(super) type Found = BTreeMap<Bytes, (Client, TrackedValue)>;
+
 /// The reads and writes of one run.
 #[derive(Debug, Default)]
 pub(super) struct RunRecord {
     pub(super) parts: BTreeMap<String, (Client, Ticket, TrackedPart)>,
     pub(super) read_count: usize,
     pub(super) first_written: Option<StoreId>,
+    pub(super) required_locks: Option<RequiredLocks>,
     /// The ranges to which a new route would add keys.
     pub(super) wide_ranges: Vec<(Arc<Router>, Arc<KeyspaceMap>, Bytes, Bytes)>,
     pub(super) error: Option<ClientError>,
+}
+
+/// The locks that a run requires. Their store is the home.
+#[derive(Debug)]
+pub(super) struct RequiredLocks {
+    pub(super) store: Store,
+    pub(super) store_id: StoreId,
+    /// A read that succeeds while all are held.
+    pub(super) check: Txn,
 }
 
 impl TransactionView {
@@ -88,16 +103,8 @@ impl TransactionView {
         range_end: impl Into<Bytes>,
         limit: u32,
     ) -> Result<BTreeMap<Bytes, Bytes>, ClientError> {
-        let (key, range_end) = (key.into(), range_end.into());
-        let result = match &self.source {
-            Source::Store(client) => self.read(client.clone(), key, range_end, limit).await,
-            Source::Keyspace(router) => {
-                Box::pin(router.with_confirmed_map(&[(&key, &range_end)], |map| self.read_shards(router, map, &key, &range_end, limit)))
-                    .await
-            }
-        };
-        let entries = self.note_error(result)?;
-        Ok(if limit == 0 { entries } else { entries.into_iter().take(limit as usize).collect() })
+        let range = RangeQuery { key: key.into(), range_end: range_end.into(), limit: limit.into(), ..RangeQuery::default() };
+        Ok(self.find(range).await?.into_iter().map(|(key, (_, tracked))| (key, tracked.value)).collect())
     }
 
     /// Writes a key at the commit.
@@ -109,7 +116,9 @@ impl TransactionView {
         self.put_leased(key, value, LeaseId::NONE).await
     }
 
-    /// Writes a key with a lease of its store. A function that writes may touch leased keys in only one store.
+    /// Writes a key with a lease of its store. A function that writes may touch keys with ordinary leases in only one store.
+    ///
+    /// The key's own [private lease](super::TransactionEntry::lease) keeps its expiry, in any store.
     ///
     /// # Errors
     ///
@@ -117,6 +126,44 @@ impl TransactionView {
     pub async fn put_leased(&self, key: impl Into<Bytes>, value: impl Into<Bytes>, lease: LeaseId) -> Result<(), ClientError> {
         let put = Put { key: key.into(), value: value.into(), lease, ..Put::default() };
         self.write(&put.key.clone(), |part| part.put(put)).await
+    }
+
+    /// Writes a key that expires `ttl` after the commit, rounded up to whole seconds. A later write replaces or ends the expiry.
+    ///
+    /// # Errors
+    ///
+    /// As for [`put`](Self::put). [`ClientError::Refused`] if `ttl` is zero or above 9,000,000,000 s. The commit needs feature level 7.
+    pub async fn put_with_ttl(&self, key: impl Into<Bytes>, value: impl Into<Bytes>, ttl: Duration) -> Result<(), ClientError> {
+        let ttl_s = i64::try_from(ttl.as_nanos().div_ceil(1_000_000_000)).ok().filter(|ttl_s| (1..=LEASE_TTL_MAX_S).contains(ttl_s));
+        let invalid = || refused(format!("the TTL is {ttl:?}, but must be above zero and at most {LEASE_TTL_MAX_S} s"));
+        let ttl_s = self.note_error(ttl_s.ok_or_else(invalid))?;
+
+        let put = Put { key: key.into(), value: value.into(), ..Put::default() };
+        self.write(&put.key.clone(), |part| part.put_with_ttl(put, ttl_s)).await
+    }
+
+    /// Makes the transaction commit only while a lock or a leadership is held. The lock's store becomes the home.
+    ///
+    /// If the lock is lost, `run` writes nothing and fails without a retry; see [`ClientError::is_lock_lost`].
+    ///
+    /// # Errors
+    ///
+    /// As for [`put`](Self::put). [`ClientError::Refused`] if the function already requires a lock of another store.
+    pub async fn require(&self, lock: &Lock) -> Result<(), ClientError> {
+        let (client, ticket) = self.note_error(self.enlist(lock.store().client().clone()).await)?;
+        let guard = lock.sequencer().guard();
+        self.note_error(self.with_part(&client, ticket, |part| part.require(guard.clone())))?;
+
+        let added = self.with_record(|record| {
+            let new_locks = || RequiredLocks { store: lock.store().clone(), store_id: ticket.id.home, check: Txn::default() };
+            let required = record.required_locks.get_or_insert_with(new_locks);
+            if required.store.client().namespace() != client.namespace() {
+                return Err(refused("a function can require locks in only one namespace or shard"));
+            }
+            required.check.compare.extend(guard);
+            Ok(())
+        })?;
+        self.note_error(added)
     }
 
     /// Deletes a key at the commit.
@@ -133,6 +180,18 @@ impl TransactionView {
         self.record.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Reads a range. Of the query's options, only `limit` and `keys_only` apply.
+    pub(super) async fn find(&self, range: RangeQuery) -> Result<Found, ClientError> {
+        let result = match &self.source {
+            Source::Store(client) => self.read(client.clone(), range.clone()).await,
+            Source::Keyspace(router) => {
+                Box::pin(router.with_confirmed_map(&[(&range.key, &range.range_end)], |map| self.read_shards(router, map, &range))).await
+            }
+        };
+        let found = self.note_error(result)?;
+        Ok(if range.limit == 0 { found } else { found.into_iter().take(range.limit as usize).collect() })
+    }
+
     async fn write(&self, key: &Bytes, write: impl FnOnce(&mut TrackedPart)) -> Result<(), ClientError> {
         let enlisted = match &self.source {
             Source::Store(client) => self.enlist(client.clone()).await,
@@ -144,18 +203,13 @@ impl TransactionView {
         self.note_error(self.with_part(&client, ticket, write))
     }
 
-    async fn read_shards(
-        &self,
-        router: &Arc<Router>,
-        map: Arc<KeyspaceMap>,
-        key: &Bytes,
-        range_end: &Bytes,
-        limit: u32,
-    ) -> Result<BTreeMap<Bytes, Bytes>, ClientError> {
+    async fn read_shards(&self, router: &Arc<Router>, map: Arc<KeyspaceMap>, range: &RangeQuery) -> Result<Found, ClientError> {
+        let RangeQuery { key, range_end, .. } = range;
         let shares = split(&map, key, range_end)?;
         let stores = router.stores(shares.iter().map(|share| share.shard.clone()).collect()).await?;
-        let reads =
-            stores.into_iter().zip(shares).map(|(store, share)| self.read(store.client().clone(), share.key, share.range_end, limit));
+        let reads = stores.into_iter().zip(shares).map(|(store, share)| {
+            self.read(store.client().clone(), RangeQuery { key: share.key, range_end: share.range_end, ..range.clone() })
+        });
         let entries = try_join_all(Vec::from_iter(reads)).await?;
 
         if !map.covers(key, range_end) {
@@ -164,18 +218,24 @@ impl TransactionView {
         Ok(entries.into_iter().flatten().collect())
     }
 
-    async fn read(&self, client: Client, key: Bytes, range_end: Bytes, limit: u32) -> Result<BTreeMap<Bytes, Bytes>, ClientError> {
+    async fn read(&self, client: Client, range: RangeQuery) -> Result<Found, ClientError> {
+        let RangeQuery { key, range_end, limit, keys_only, .. } = range;
         let (client, ticket) = self.enlist(client).await?;
         if range_end.is_empty()
-            && let Some(known) = self.with_part(&client, ticket, |part| part.get(&key))?
+            && let Some(known) = self.with_part(&client, ticket, |part| part.get_with_lease(&key))?
         {
-            return Ok(known.map(|value| (key, value)).into_iter().collect());
+            return Ok(known.map(|tracked| (key, (client, tracked))).into_iter().collect());
         }
 
-        let query = self.with_part(&client, ticket, |part| part.query(key, range_end, limit))?;
+        // The part remembers the value of a single key for later reads.
+        let keys_only = keys_only && !range_end.is_empty();
+        let query = RangeQuery { keys_only, ..self.with_part(&client, ticket, |part| part.query(key, range_end, limit as u32))? };
         let answer = Store::of(client.clone()).range(Level::Strong, query.clone()).await.map_err(|error| client.with_name(error))?;
         self.with_record(|record| record.read_count += 1)?;
-        self.with_part(&client, ticket, |part| part.record(&query, answer.value))
+        let (visible, keys) =
+            self.with_part(&client, ticket, |part| (part.record_with_leases(&query, answer.value), part.latest_read()))?;
+        self.run.record_read(client.namespace(), keys);
+        Ok(visible.into_iter().map(|(key, tracked)| (key, (client.clone(), tracked))).collect())
     }
 
     async fn enlist(&self, client: Client) -> Result<(Client, Ticket), ClientError> {
@@ -203,7 +263,7 @@ impl TransactionView {
         self.lock().as_mut().map(access).ok_or_else(|| refused("the transaction's function has returned; use its view only within it"))
     }
 
-    fn note_error<T>(&self, result: Result<T, ClientError>) -> Result<T, ClientError> {
+    pub(super) fn note_error<T>(&self, result: Result<T, ClientError>) -> Result<T, ClientError> {
         result.or_else(|error| self.with_record(|record| Err(record.error.get_or_insert(error).clone()))?)
     }
 }
