@@ -36,7 +36,8 @@ async fn function_runs_again_after_a_key_of_its_range_is_replaced_or_deleted() {
         let runs = &Cell::new(0);
         let count_shifts = |txn: TransactionView| async move {
             let shifts = txn.store(read).get_prefix("shift/").await?;
-            read.delete_prefix("shift/").await?;
+            let other_client = read.clone();
+            tokio::spawn(async move { other_client.delete_prefix("shift/").await }).await.unwrap()?;
             if runs.replace(runs.get() + 1) == 0 {
                 read.put("shift/bob", "").await?;
             }
