@@ -1,0 +1,156 @@
+package concur
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"concur/lockpb"
+)
+
+// lockCheckTime is the longest wait of one Check, whose member may be cut off.
+const lockCheckTime = 10 * time.Second
+
+// ErrLockLost matches the error of a [Run] whose required lock is no longer held. Nothing was
+// applied. It is also the cause of a leader's context in [Lead].
+var ErrLockLost = rejectf(codes.FailedPrecondition, "concur: the lock is lost; acquire it again")
+
+// A Lock is one acquisition of a lock, or one term of a leader. [Lead] provides one. For a mutex
+// of etcd's concurrency package, set Store, and make its IsOwner the Guard.
+type Lock struct {
+	// Store has the lock's keys.
+	Store *clientv3.Client
+	// Guard has conditions that are true only while the acquisition holds the lock.
+	Guard []clientv3.Cmp
+	// Token lets a resource outside the cluster reject former holders.
+	Token FencingToken
+	// Sequencer names the acquisition for `concur lock --check`.
+	Sequencer string
+}
+
+// A FencingToken is higher for each later holder of one lock, also after a restore.
+type FencingToken struct{ Epoch, Revision uint64 }
+
+// Compare returns -1, 0 or 1 if the token is lower than, equal to or higher than the other.
+func (t FencingToken) Compare(other FencingToken) int {
+	return cmp.Or(cmp.Compare(t.Epoch, other.Epoch), cmp.Compare(t.Revision, other.Revision))
+}
+
+// String returns EPOCH.REVISION, as the command line and the other clients do.
+func (t FencingToken) String() string { return fmt.Sprintf("%d.%d", t.Epoch, t.Revision) }
+
+// An Election is a candidate's part in choosing one leader.
+type Election struct {
+	Name string
+	// Value is what observers see while this candidate leads, such as its address.
+	Value string
+	// TTL is how long a successor waits for a leader that has died. The default is 10 s.
+	TTL time.Duration
+}
+
+// Lead campaigns, and calls the function for each term in which this candidate leads. It waits
+// through outages.
+//
+// The function's context ends with the cause [ErrLockLost] once another candidate may lead. When
+// the function then returns nil, or the error of its context or its lock, Lead campaigns again.
+// In any other case, Lead resigns and returns the function's result. When ctx ends, the lock is
+// kept until the function has returned, and a waiting candidate returns ctx's error.
+//
+// A paused process notices its loss too late. Guard each write with [Tx.Require] or [Lock.Guard],
+// and pass [Lock.Token] to other resources.
+func Lead(ctx context.Context, store *clientv3.Client, election Election, function func(context.Context, Lock) error) error {
+	c := candidate{Election: election, store: store, locks: lockpb.NewLocksClient(store.ActiveConnection())}
+	for {
+		if mustRepeat, err := c.serveTerm(ctx, function); !mustRepeat {
+			return err
+		}
+		if !sleep(ctx, retryInterval) {
+			return ctx.Err()
+		}
+	}
+}
+
+type candidate struct {
+	Election
+	store *clientv3.Client
+	locks lockpb.LocksClient
+}
+
+// serveTerm campaigns with a new lease, and calls the function if it wins.
+func (c candidate) serveTerm(ctx context.Context, function func(context.Context, Lock) error) (mustRepeat bool, _ error) {
+	lease, err := grantLease(ctx, c.store, cmp.Or(c.TTL, 10*time.Second))
+	if err != nil {
+		return isTransient(c.store, err), err
+	}
+	defer lease.revoke()
+
+	term, endTerm := context.WithCancelCause(ctx)
+	defer endTerm(nil)
+	defer context.AfterFunc(lease.held, func() { endTerm(ErrLockLost) })()
+
+	lock, err := c.campaign(term, lease.id)
+	if term.Err() != nil || lease.held.Err() != nil {
+		return true, nil
+	} else if err != nil {
+		code := status.Code(withStatus(err))
+		hasLostClaim := code == codes.NotFound || code == codes.Aborted
+		return hasLostClaim && !errors.Is(err, ErrNamespaceReplaced), err
+	}
+	go func() {
+		for term.Err() == nil {
+			if c.isLost(term, lock, lockCheckTime) {
+				endTerm(ErrLockLost)
+			}
+			sleep(term, retryInterval)
+		}
+	}()
+
+	err = function(term, lock)
+	if errors.Is(err, ErrLockLost) && c.isLost(term, lock, 0) {
+		// A guarded write has noticed the loss first.
+		endTerm(ErrLockLost)
+	}
+	isCancellation := errors.Is(err, context.Canceled) || status.Code(err) == codes.Canceled
+	isCausedByLoss := err == nil || isCancellation || errors.Is(err, ErrLockLost)
+	return context.Cause(term) == ErrLockLost && isCausedByLoss, err
+}
+
+// campaign keeps its place in the queue when it repeats its request.
+func (c candidate) campaign(ctx context.Context, lease clientv3.LeaseID) (Lock, error) {
+	request := &lockpb.AcquireRequest{Name: c.Name, Lease: int64(lease), Value: []byte(c.Value)}
+	for {
+		response, err := c.locks.Campaign(ctx, request)
+		if err = rpctypes.Error(err); err != nil {
+			if isInterruption(err) && sleep(ctx, retryInterval) {
+				continue
+			}
+			return Lock{}, err
+		}
+
+		token := FencingToken{response.Token.GetEpoch(), response.Token.GetRevision()}
+		lock := Lock{Store: c.store, Token: token, Sequencer: response.Sequencer}
+		for _, condition := range response.Guard {
+			lock.Guard = append(lock.Guard, clientv3.FromCompare(condition))
+		}
+		// Callers append their own conditions, perhaps concurrently.
+		lock.Guard = slices.Clip(lock.Guard)
+		return lock, nil
+	}
+}
+
+// isLost waits for the store to report the lock's loss. The lease's expiry covers an outage.
+func (c candidate) isLost(ctx context.Context, lock Lock, wait time.Duration) bool {
+	ctx, cancel := context.WithTimeout(ctx, wait+nodeTimeout)
+	defer cancel()
+	request := &lockpb.CheckRequest{Sequencer: lock.Sequencer, WaitMs: uint32(wait.Milliseconds())}
+	response, err := c.locks.Check(ctx, request)
+	return err == nil && !response.Held || errors.Is(err, ErrNamespaceReplaced)
+}
