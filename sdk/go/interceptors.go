@@ -74,6 +74,7 @@ func (r *namespaceRouter) interceptCall(ctx context.Context, method string, requ
 			if !read.histories.record(r.name, header) && !mayWrite(request) && !isTransactionStep(method) {
 				return replacedError(r.name)
 			}
+			noteOwnWrites(r, changedSpans(request, reply))
 			return nil
 		}
 		err = r.handleFailure(ctx, err)

@@ -103,15 +103,21 @@ func (k *Keyspace) DeletePerShard(ctx context.Context, key string, options ...cl
 		return 0, err
 	}
 	var count atomic.Int64
+	deleted := make([][]span, len(names))
 	err = forEach(ctx, len(names), len(names), func(ctx context.Context, index int) error {
 		response, err := clients[index].Do(ctx, splits[0][names[index]].restrict(op))
 		if err != nil {
 			// Wrapping a rejection would claim that nothing was applied.
 			return fmt.Errorf("concur: some shards may have deleted their keys: %v", err)
 		}
-		count.Add(response.Del().Deleted)
+		if count.Add(response.Del().Deleted); response.Del().Deleted > 0 {
+			deleted[index] = []span{splits[0][names[index]]}
+		}
 		return nil
 	})
+	for index, client := range clients {
+		noteOwnWrites(routerOf(client), deleted[index])
+	}
 	return count.Load(), err
 }
 

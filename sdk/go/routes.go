@@ -73,6 +73,8 @@ func (s span) contains(key string) bool {
 	return s.key <= key && (s.end == unbounded || key < s.end)
 }
 
+func (s span) overlaps(other span) bool { return s.contains(other.key) || other.contains(s.key) }
+
 func (s span) clip(prefix string) (clipped span, overlaps bool) {
 	if s.end == "" {
 		return s, strings.HasPrefix(s.key, prefix)

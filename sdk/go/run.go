@@ -1,6 +1,7 @@
 package concur
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -21,6 +22,8 @@ const turnTimeMax = 30 * time.Second
 //
 // After a conflict, the function waits for its turn and runs again, until the context ends. It should therefore have no other effects.
 // A run that will be repeated may see inconsistent values, so its error or panic is dropped.
+// On the function's goroutine, a plain write to a key that it has read ends in [ErrOwnWrite], and
+// another Run that writes such a key in [ErrNestedTransaction].
 //
 // After an error nothing was applied, unless [IsOutcomeUnknown] is true: then all writes are applied, or none.
 // The function's own error is wrapped, so match it with [errors.Is].
@@ -37,18 +40,26 @@ func (k *Keyspace) Run(ctx context.Context, function func(tx *Tx) error) error {
 type functionRunner struct {
 	age      *txnpb.Age
 	reserved []*partState
+	// outer is the run whose function has called Run.
+	outer *trackedRun
 	// leaseHome is the store that has refused to be a participant, because of a leased key.
 	leaseHome *clientv3.Client
 }
 
 func runFunction(ctx context.Context, target Tx, function func(*Tx) error) error {
-	r := &functionRunner{age: newAge()}
+	r := &functionRunner{age: newAge(), outer: enclosingRun()}
 	defer r.releaseExcept(ctx, nil)
 
-	for ctx.Err() == nil {
-		target.run = &trackedRun{ctx: ctx, parts: map[string]*trackedPart{}}
+	for selfConflictCount := 0; ctx.Err() == nil; {
+		target.run = &trackedRun{ctx: ctx, outer: r.outer, reserved: r.reserved, parts: map[string]*trackedPart{}}
 		if mustRepeat, err := r.runOnce(target, function); !mustRepeat {
 			return err
+		}
+
+		if !target.run.hasOwnWrite {
+			selfConflictCount = 0
+		} else if selfConflictCount++; selfConflictCount == selfConflictsMax {
+			return ErrOwnWrite
 		}
 	}
 	return unsentError(ctx, errInterrupted)
@@ -80,7 +91,7 @@ func (r *functionRunner) runOnce(tx Tx, function func(*Tx) error) (mustRepeat bo
 // callWithTurn renews any reservations while the function runs. It stops after a failure, so that an outage does not spread.
 func (r *functionRunner) callWithTurn(tx *Tx, function func(*Tx) error) error {
 	if len(r.reserved) == 0 {
-		return function(tx)
+		return tx.run.call(tx, function)
 	}
 
 	// A renewal must not arrive after the commit.
@@ -96,7 +107,7 @@ func (r *functionRunner) callWithTurn(tx *Tx, function func(*Tx) error) error {
 			}
 		}
 	})
-	return function(tx)
+	return tx.run.call(tx, function)
 }
 
 // finish commits a run, or only validates its reads.
@@ -126,6 +137,9 @@ func (r *functionRunner) finish(tx *Tx, keepsWrites bool) (mustRepeat bool, _ er
 
 func (r *functionRunner) commit(ctx context.Context, parts []*partState) (hasTurn bool, _ error) {
 	if err := checkFunctionSize(parts); err != nil {
+		return false, err
+	}
+	if err := cmp.Or(checkNestedWrites(r.outer, parts), checkNesting(r.outer, parts)); err != nil {
 		return false, err
 	}
 	r.releaseExcept(ctx, parts)

@@ -61,6 +61,13 @@ func openBank(t *testing.T) (ctx context.Context, eu, us, asia, unscoped *client
 	return ctx, open("eu"), open("us"), open("asia"), open("default")
 }
 
+// asRival makes a call on another goroutine, as a rival would, and waits for it.
+func asRival(call func() error) error {
+	result := make(chan error)
+	go func() { result <- call() }()
+	return <-result
+}
+
 func checkReleased(t *testing.T, stores ...*clientv3.Client) {
 	t.Helper()
 	for _, store := range stores {
@@ -127,7 +134,7 @@ func TestFailedRunsWriteAndHoldNothingOnARealCluster(t *testing.T) {
 			if runs = append(runs, tx); len(runs) > 2 {
 				return test.fail(tx)
 			}
-			if check(t, errorOf(eu.Put(ctx, "source", ""))); len(runs) == 1 {
+			if check(t, asRival(func() error { return errorOf(eu.Put(ctx, "source", "")) })); len(runs) == 1 {
 				panic("from outdated reads")
 			}
 			return errors.New("from outdated reads")

@@ -69,6 +69,9 @@ func Transact(ctx context.Context, parts ...Part) (*TransactionResult, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, errors.Join(rejectf(codes.Canceled, "concur: the transaction was not sent"), err)
 	}
+	if err := checkNesting(enclosingRun(), states); err != nil {
+		return nil, err
+	}
 	if err := beginAll(ctx, states...); err != nil {
 		return nil, err
 	}
@@ -91,6 +94,7 @@ func Transact(ctx context.Context, parts ...Part) (*TransactionResult, error) {
 	result := &TransactionResult{Succeeded: true}
 	for _, p := range states {
 		result.Parts = append(result.Parts, p.result)
+		noteOwnWrites(p.router, p.writtenSpans())
 	}
 	return result, nil
 }

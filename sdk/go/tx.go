@@ -165,6 +165,13 @@ type trackedRun struct {
 	mutex sync.Mutex
 	err   error
 
+	// Only the function's goroutine uses the next three fields.
+	// outer is the run whose function has called this one, and reserved has this run's turn.
+	outer    *trackedRun
+	reserved []*partState
+	// hasOwnWrite is set once a plain write of the function has changed one of its reads.
+	hasOwnWrite bool
+
 	parts        map[string]*trackedPart
 	firstWritten *trackedPart
 	requestCount int
