@@ -17,10 +17,10 @@ use transport::{AttemptError, DirectoryReply};
 
 pub use concur_directory::{
     AuditChain, AuditEntry, AuditEvent, AuditFileError, AuditFinding, AuditLogError, Backup, ClusterView, CopyState, DirectoryError,
-    DirectoryRequest, ErasureReceipt, ErasureView, History, HolderCause, HoldingPeriod, KeyspaceChange, KeyspaceView, NamespaceHistory,
-    NamespaceSettings, NamespaceSpec, NamespaceState, NamespaceUpdate, NamespaceView, NewNamespace, NewNode, NewRoute, NodeState, NodeView,
-    Origin, Outage, Placement, PlannedMove, QuorumChoice, RegionChange, RegionRule, RegionView, RouteView, SuccessionView, Survival,
-    VerifiedLog, check_txn_scope_name,
+    DirectoryRequest, ErasureBacklog, ErasureReceipt, ErasureView, History, HolderCause, HoldingPeriod, KeyspaceChange, KeyspaceView,
+    NamespaceHistory, NamespaceSettings, NamespaceSpec, NamespaceState, NamespaceUpdate, NamespaceView, NewNamespace, NewNode, NewRoute,
+    NodeState, NodeView, Origin, Outage, Placement, PlannedMove, QuorumChoice, RegionChange, RegionRule, RegionView, RouteView,
+    SuccessionView, Survival, VerifiedLog, check_txn_scope_name,
 };
 
 #[doc(hidden)]

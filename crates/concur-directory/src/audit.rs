@@ -125,6 +125,26 @@ pub enum AuditEvent {
         #[cfg_attr(feature = "audit-file", serde(with = "file::hex_id"))]
         erasure: u64,
     },
+    /// An erasure with a deadline has deleted this many keys, which stay in the history up to this revision until a purge. Each shard
+    /// of a keyspace records the same id. `repeats` is the receipt that a restore had undone, or 0.
+    ErasureQueued {
+        #[cfg_attr(feature = "audit-file", serde(with = "file::hex_id"))]
+        erasure: u64,
+        key_count: u64,
+        revision: u64,
+        deadline_ms: u64,
+        history_only: bool,
+        #[cfg_attr(feature = "audit-file", serde(with = "file::hex_id"))]
+        repeats: u64,
+        spared_count: u64,
+    },
+    /// The namespace's queued erasures up to this one have left its history. The events of their scrubs have `scrub` as their erasure.
+    ErasuresPurged {
+        #[cfg_attr(feature = "audit-file", serde(with = "file::hex_id"))]
+        erasure: u64,
+        #[cfg_attr(feature = "audit-file", serde(with = "file::hex_id"))]
+        scrub: u64,
+    },
 }
 
 impl AuditEvent {
@@ -140,6 +160,8 @@ impl AuditEvent {
                 | Self::NamespaceReplaced { .. }
                 | Self::FormerCopiesReleased
                 | Self::ErasureUndone { .. }
+                | Self::ErasureQueued { .. }
+                | Self::ErasuresPurged { .. }
         )
     }
 }
@@ -196,6 +218,8 @@ wire_enum!(AuditEvent {
     72 => ErasureUndone { erasure },
     80 => DirectoryRecovered { node },
     90 => BackupStarted { region },
+    100 => ErasureQueued { erasure, key_count, revision, deadline_ms, history_only, repeats, spared_count },
+    101 => ErasuresPurged { erasure, scrub },
 });
 wire_enum!(Origin { 0 => Created, 1 => Adopted, 2 => Restored });
 wire_enum!(HolderCause { 0 => Placed, 1 => Existing, 2 => NewDisk });

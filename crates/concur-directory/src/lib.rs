@@ -140,7 +140,7 @@ pub use succession::{
     CopyPosition, RestoreRequest, Seed, SeedSource, Succession, SuccessionStep, SuccessionView, Successions, restored_revision,
 };
 pub use txn_scope::{StoreFate, check_txn_scope_name};
-pub use view::{ClusterView, ErasureView, KeyspaceView, NamespaceState, NamespaceView, NodeView, RegionView, RouteView};
+pub use view::{ClusterView, ErasureBacklog, ErasureView, KeyspaceView, NamespaceState, NamespaceView, NodeView, RegionView, RouteView};
 
 /// The name of the directory's group. No namespace can have it.
 pub const DIRECTORY_NAME: &str = "@directory";

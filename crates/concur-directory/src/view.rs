@@ -33,6 +33,8 @@ pub struct ClusterView {
     pub moves: Vec<PlannedMove>,
     /// The erasures of keys that have not completed.
     pub erasures: Vec<ErasureView>,
+    /// The unfinished erasures with a deadline, by namespace.
+    pub erasure_backlogs: Vec<ErasureBacklog>,
     /// The recoveries and restores of namespaces that have not switched the name yet.
     pub successions: Vec<SuccessionView>,
     /// The keyspaces. Their shards are among the namespaces.
@@ -74,6 +76,26 @@ pub struct RouteView {
     pub ready_count: u32,
     /// Whether its shards are finishing their transactions, after which they are erased.
     pub is_removing: bool,
+}
+
+/// The unfinished erasures with a deadline of one namespace, which numbers them from 1.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ErasureBacklog {
+    /// The name of the namespace.
+    pub namespace: String,
+    /// Its id.
+    pub namespace_id: GroupId,
+    /// The number of the first.
+    pub first_number: u64,
+    /// The number of the last.
+    pub last_number: u64,
+    /// The earliest of their deadlines, in milliseconds since 1970.
+    pub deadline_ms: u64,
+    /// Whether that deadline passed more than a minute ago.
+    pub is_overdue: bool,
+    /// The nodes that have an order to scrub for them.
+    pub awaited: Vec<String>,
 }
 
 /// An erasure of keys that has not completed.
@@ -508,6 +530,7 @@ impl AdminReply {
             directory_change: waits.directory_change,
             moves: plan.moves.clone(),
             erasures: erasures.collect(),
+            erasure_backlogs: Vec::new(),
             feature_level: *feature_level,
             intent_id: if *feature_level >= APPLY_LEVEL { directory.intent_id() } else { 0 },
             default_settings: default_settings.clone(),

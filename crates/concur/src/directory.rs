@@ -7,9 +7,9 @@ use concur_node::handle::Refused;
 use std::time::Instant;
 
 pub use concur_directory::{
-    ClusterView, DirectoryError, DirectoryRequest, ErasureView, KeyspaceChange, KeyspaceView, NamespaceSettings, NamespaceSpec,
-    NamespaceState, NamespaceUpdate, NamespaceView, NewNamespace, NewNode, NewRoute, NodeState, NodeView, Outage, Placement, PlannedMove,
-    QuorumChoice, RegionRule, RegionView, RouteView, SuccessionView, Survival,
+    ClusterView, DirectoryError, DirectoryRequest, ErasureBacklog, ErasureView, KeyspaceChange, KeyspaceView, NamespaceSettings,
+    NamespaceSpec, NamespaceState, NamespaceUpdate, NamespaceView, NewNamespace, NewNode, NewRoute, NodeState, NodeView, Outage, Placement,
+    PlannedMove, QuorumChoice, RegionRule, RegionView, RouteView, SuccessionView, Survival,
 };
 pub use concur_node::AdminError;
 

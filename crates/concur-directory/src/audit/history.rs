@@ -133,12 +133,24 @@ pub struct ErasureReceipt {
     pub awaited: BTreeSet<String>,
     /// The nodes of which a disk left the cluster, and may still contain the keys.
     pub lost: BTreeSet<String>,
-    /// The number of the namespace's [backups](NamespaceHistory::backups) that precede it, and may contain the keys.
+    /// The number of the namespace's [backups](NamespaceHistory::backups) that precede its purge, and may contain the keys.
     pub earlier_backup_count: usize,
     /// When it stopped waiting for nodes.
     pub completed_ms: Option<u64>,
     /// Whether it never completes, because a recovery or a restore may have brought its keys back.
     pub is_undone: bool,
+    /// The time by which it must be complete; `None` for an erasure that removed the history at once.
+    pub deadline_ms: Option<u64>,
+    /// When the keys left the history. Until then, new backups and lost disks have them.
+    pub purged_ms: Option<u64>,
+    /// Whether it was asked to delete no live key.
+    pub is_history_only: bool,
+    /// The receipt that it repeats after a restore.
+    pub repeats: Option<u64>,
+    /// The number of keys that it spared, because they were written after that restore.
+    pub spared_count: u64,
+    /// The id by which the events of its scrubs refer to it, once it is purged.
+    scrub_id: Option<u64>,
 }
 
 impl History {
@@ -183,7 +195,8 @@ impl History {
                 }
             }
             event => {
-                let lost_disks = matches!(event, AuditEvent::KeysErased { .. }).then(|| self.lost_former_disks(namespace_id));
+                let lost_disks = matches!(event, AuditEvent::KeysErased { .. } | AuditEvent::ErasureQueued { .. })
+                    .then(|| self.lost_former_disks(namespace_id));
                 let is_outside = match (&event, self.namespaces.get(&namespace_id)) {
                     (
                         AuditEvent::HolderAdded { region, .. } | AuditEvent::BackupSaved { region } | AuditEvent::BackupStarted { region },
@@ -194,7 +207,11 @@ impl History {
                 // A log without the namespace's first entry is still shown, as far as it goes.
                 let namespace =
                     self.namespaces.entry(namespace_id).or_insert_with(|| NamespaceHistory::new(name, Origin::Adopted, time_ms));
+                let backup_count = namespace.backups.len();
                 namespace.apply(event, time_ms, operator, is_outside);
+                if namespace.backups.len() > backup_count {
+                    namespace.count_backups();
+                }
                 namespace.erasures.last_mut().zip(lost_disks).into_iter().for_each(|(receipt, disks)| receipt.lost.extend(disks));
             }
         }
@@ -255,7 +272,9 @@ impl NamespaceHistory {
             AuditEvent::CopyLost { node } => {
                 self.advance(&node, CopyState::Member..=CopyState::Deleted, CopyState::Lost, time_ms);
                 for erasure in &mut self.erasures {
-                    erasure.lost.extend(erasure.awaited.take(&node));
+                    if erasure.awaited.remove(&node) || erasure.purged_ms.is_none() {
+                        erasure.lost.insert(node.clone());
+                    }
                 }
             }
             AuditEvent::NamespaceRecovered => self.recoveries_ms.push(time_ms),
@@ -277,26 +296,32 @@ impl NamespaceHistory {
                 }
             }
             AuditEvent::KeysErased { erasure: id, key_count, revision } => {
-                let lost = self.stays.iter().filter(|period| period.state == CopyState::Lost).map(|period| period.node.clone()).collect();
-                let earlier_backup_count = self.backups.len();
-                self.erasures.push(ErasureReceipt {
-                    id,
-                    time_ms,
-                    operator,
+                let receipt = self.new_receipt(id, time_ms, operator);
+                self.erasures.push(ErasureReceipt { key_count, revision, purged_ms: Some(time_ms), scrub_id: Some(id), ..receipt });
+            }
+            AuditEvent::ErasureQueued { erasure: id, key_count, revision, deadline_ms, history_only, repeats, spared_count } => {
+                let receipt = ErasureReceipt {
                     key_count,
                     revision,
-                    lost,
-                    earlier_backup_count,
-                    ..Default::default()
-                });
+                    deadline_ms: Some(deadline_ms),
+                    is_history_only: history_only,
+                    repeats: (repeats != 0).then_some(repeats),
+                    spared_count,
+                    ..self.new_receipt(id, time_ms, operator)
+                };
+                // A store reports its queue again after a forced recovery.
+                if !self.queued_erasures().any(|queued| queued.id == id) {
+                    self.erasures.push(receipt);
+                }
             }
+            AuditEvent::ErasuresPurged { erasure, scrub } => self.record_purge(erasure, scrub, time_ms),
             AuditEvent::ScrubOrdered { erasure, node } => self.update_erasure(erasure, |erasure| {
                 erasure.scrubbed.remove(&node);
-                erasure.awaited.insert(node);
+                erasure.awaited.insert(node.clone());
             }),
             AuditEvent::ScrubConfirmed { erasure, node } => self.update_erasure(erasure, |erasure| {
                 erasure.awaited.remove(&node);
-                erasure.scrubbed.insert(node, time_ms);
+                erasure.scrubbed.insert(node.clone(), time_ms);
             }),
             AuditEvent::ErasureUndone { erasure } => self.update_erasure(erasure, |erasure| erasure.is_undone = true),
             AuditEvent::ErasureCompleted { erasure } => self.update_erasure(erasure, |erasure| erasure.completed_ms = Some(time_ms)),
@@ -309,10 +334,36 @@ impl NamespaceHistory {
         }
     }
 
-    fn update_erasure(&mut self, id: u64, update: impl FnOnce(&mut ErasureReceipt)) {
-        if let Some(erasure) = self.erasures.iter_mut().rev().find(|erasure| erasure.id == id) {
-            update(erasure);
+    fn new_receipt(&self, id: u64, time_ms: u64, operator: String) -> ErasureReceipt {
+        let lost = self.stays.iter().filter(|period| period.state == CopyState::Lost).map(|period| period.node.clone()).collect();
+        ErasureReceipt { id, time_ms, operator, lost, earlier_backup_count: self.backups.len(), ..Default::default() }
+    }
+
+    /// The erasures that wait for their purge, newest first. A purge covers all earlier ones, so the search ends at the first purged one.
+    fn queued_erasures(&mut self) -> impl Iterator<Item = &mut ErasureReceipt> {
+        let with_deadline = self.erasures.iter_mut().rev().filter(|erasure| erasure.deadline_ms.is_some());
+        with_deadline.take_while(|erasure| erasure.purged_ms.is_none())
+    }
+
+    fn record_purge(&mut self, last_id: u64, scrub_id: u64, time_ms: u64) {
+        for erasure in self.queued_erasures().skip_while(|erasure| erasure.id != last_id) {
+            erasure.purged_ms = Some(time_ms);
+            erasure.scrub_id = Some(scrub_id);
         }
+    }
+
+    /// Counts a new backup for the erasures whose keys are still in the history.
+    fn count_backups(&mut self) {
+        let backup_count = self.backups.len();
+        for erasure in self.queued_erasures() {
+            erasure.earlier_backup_count = backup_count;
+        }
+    }
+
+    /// Updates the unfinished erasures that share a scrub.
+    fn update_erasure(&mut self, scrub_id: u64, update: impl FnMut(&mut ErasureReceipt)) {
+        let is_served = |erasure: &&mut ErasureReceipt| erasure.scrub_id == Some(scrub_id) && erasure.completed_ms.is_none();
+        self.erasures.iter_mut().filter(is_served).for_each(update);
     }
 }
 

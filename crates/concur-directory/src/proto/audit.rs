@@ -46,6 +46,19 @@ impl From<AuditEntry> for pb::AuditEntry {
             AuditEvent::KeysErased { erasure, key_count, revision } => {
                 Self { erasure_id: Some(erasure), key_count: Some(key_count), revision: Some(revision), ..base(Event::KeysErased) }
             }
+            AuditEvent::ErasureQueued { erasure, key_count, revision, deadline_ms, history_only, repeats, spared_count } => Self {
+                erasure_id: Some(erasure),
+                key_count: Some(key_count),
+                revision: Some(revision),
+                deadline_ms: Some(deadline_ms),
+                history_only: Some(history_only),
+                repeats: (repeats != 0).then_some(repeats),
+                spared_count: Some(spared_count),
+                ..base(Event::ErasureQueued)
+            },
+            AuditEvent::ErasuresPurged { erasure, scrub } => {
+                Self { erasure_id: Some(erasure), scrub_id: Some(scrub), ..base(Event::ErasuresPurged) }
+            }
             AuditEvent::ScrubOrdered { erasure, node } => Self { erasure_id: Some(erasure), node: Some(node), ..base(Event::ScrubOrdered) },
             AuditEvent::ScrubConfirmed { erasure, node } => {
                 Self { erasure_id: Some(erasure), node: Some(node), ..base(Event::ScrubConfirmed) }
@@ -114,6 +127,16 @@ fn event_from_proto(entry: pb::AuditEntry) -> Option<AuditEvent> {
         Event::BackupStarted => AuditEvent::BackupStarted { region: entry.region? },
         Event::BackupSaved => AuditEvent::BackupSaved { region: entry.region? },
         Event::KeysErased => AuditEvent::KeysErased { erasure: entry.erasure_id?, key_count: entry.key_count?, revision: entry.revision? },
+        Event::ErasureQueued => AuditEvent::ErasureQueued {
+            erasure: entry.erasure_id?,
+            key_count: entry.key_count?,
+            revision: entry.revision?,
+            deadline_ms: entry.deadline_ms?,
+            history_only: entry.history_only?,
+            repeats: entry.repeats.unwrap_or(0),
+            spared_count: entry.spared_count?,
+        },
+        Event::ErasuresPurged => AuditEvent::ErasuresPurged { erasure: entry.erasure_id?, scrub: entry.scrub_id? },
         Event::ScrubOrdered => AuditEvent::ScrubOrdered { erasure: entry.erasure_id?, node: entry.node? },
         Event::ScrubConfirmed => AuditEvent::ScrubConfirmed { erasure: entry.erasure_id?, node: entry.node? },
         Event::ErasureUndone => AuditEvent::ErasureUndone { erasure: entry.erasure_id? },

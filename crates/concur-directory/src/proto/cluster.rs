@@ -6,8 +6,8 @@ use super::{
     survival_from_proto, url_of,
 };
 use crate::{
-    ClusterView, DirectoryError, ErasureView, NamespaceSpec, NamespaceState, NamespaceView, NodeState, NodeView, Outage, Placement,
-    PlannedMove, QuorumChoice, RegionView, SuccessionView,
+    ClusterView, DirectoryError, ErasureBacklog, ErasureView, NamespaceSpec, NamespaceState, NamespaceView, NodeState, NodeView, Outage,
+    Placement, PlannedMove, QuorumChoice, RegionView, SuccessionView,
 };
 use concur_core::{GroupId, Malformed};
 use pb::quorums::Rule;
@@ -35,6 +35,7 @@ impl From<ClusterView> for pb::Cluster {
             successions: view.successions.into_iter().map(Into::into).collect(),
             keyspaces: view.keyspaces.into_iter().map(Into::into).collect(),
             erasures: view.erasures.into_iter().map(erasure).collect(),
+            erasure_backlogs: view.erasure_backlogs.into_iter().map(Into::into).collect(),
             feature_level: view.feature_level,
             intent_id: view.intent_id,
             default_settings: settings_to_proto(view.default_settings),
@@ -69,6 +70,7 @@ impl TryFrom<pb::Cluster> for ClusterView {
             successions: cluster.successions.into_iter().map(Into::into).collect(),
             keyspaces: cluster.keyspaces.into_iter().map(TryInto::try_into).collect::<Result<_, _>>()?,
             erasures: cluster.erasures.into_iter().map(erasure).collect(),
+            erasure_backlogs: cluster.erasure_backlogs.into_iter().map(Into::into).collect(),
             feature_level: cluster.feature_level,
             intent_id: cluster.intent_id,
             is_node_list: cluster.is_node_list,
@@ -278,5 +280,19 @@ fn quorums_from_proto(quorums: pb::Quorums) -> QuorumChoice {
         Rule::Sizes => {
             QuorumChoice::Sizes { prepare: quorums.prepare().into(), accept: quorums.accept().into(), fast: quorums.fast().into() }
         }
+    }
+}
+
+impl From<ErasureBacklog> for pb::ErasureBacklog {
+    fn from(backlog: ErasureBacklog) -> Self {
+        let ErasureBacklog { namespace, namespace_id, first_number, last_number, deadline_ms, is_overdue, awaited } = backlog;
+        Self { namespace, namespace_id: namespace_id.0, first_number, last_number, deadline_ms, is_overdue, awaited }
+    }
+}
+
+impl From<pb::ErasureBacklog> for ErasureBacklog {
+    fn from(backlog: pb::ErasureBacklog) -> Self {
+        let pb::ErasureBacklog { namespace, namespace_id, first_number, last_number, deadline_ms, is_overdue, awaited } = backlog;
+        Self { namespace, namespace_id: GroupId(namespace_id), first_number, last_number, deadline_ms, is_overdue, awaited }
     }
 }

@@ -106,6 +106,7 @@ fn cluster_round_trips() {
         default_settings: settings_to_proto(settings(13)),
         is_node_list: true,
         unrestored: vec!["lost".into()],
+        erasure_backlogs: vec![pb::ErasureBacklog { first_number: 1, last_number: 2, deadline_ms: 3, ..Default::default() }],
     };
     assert_eq!(pb::Cluster::from(ClusterView::try_from(cluster.clone()).unwrap()), cluster);
 }

@@ -163,6 +163,7 @@ pub const GATEWAY_PATHS: &[(&str, &str, &str)] = &[
     ("concur/admin/strategy/switch", ADMIN, "SwitchStrategy"),
     ("concur/admin/quorums/set", ADMIN, "SetQuorums"),
     ("concur/admin/erase", ADMIN, "Erase"),
+    ("concur/admin/erase/within", ADMIN, "EraseWithin"),
     ("concur/admin/scrub", ADMIN, "Scrub"),
     ("concur/admin/audit/list", ADMIN, "ListAuditEntries"),
     ("concur/admin/backup/confirm", ADMIN, "ConfirmBackup"),

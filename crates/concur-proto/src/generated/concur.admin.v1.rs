@@ -446,6 +446,8 @@ pub struct Cluster {
     /// The namespaces and shards that are absent because a restore has not brought them back, until an operator accepts that.
     #[prost(string, repeated, tag = "16")]
     pub unrestored: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, repeated, tag = "20")]
+    pub erasure_backlogs: ::prost::alloc::vec::Vec<ErasureBacklog>,
 }
 /// A recovery or a restore of a namespace that has not switched the name yet.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -494,6 +496,27 @@ pub struct PendingErasure {
     pub namespace: ::prost::alloc::string::String,
     /// The nodes that have not scrubbed their files yet.
     #[prost(string, repeated, tag = "3")]
+    pub awaited: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// The unfinished erasures with a deadline of one namespace, which numbers them from 1.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ErasureBacklog {
+    #[prost(string, tag = "1")]
+    pub namespace: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub namespace_id: u64,
+    #[prost(uint64, tag = "3")]
+    pub first_number: u64,
+    #[prost(uint64, tag = "4")]
+    pub last_number: u64,
+    /// The earliest of their deadlines, in milliseconds since 1970.
+    #[prost(uint64, tag = "5")]
+    pub deadline_ms: u64,
+    /// Whether that deadline passed more than a minute ago.
+    #[prost(bool, tag = "6")]
+    pub is_overdue: bool,
+    /// The nodes that have an order to scrub for them. Empty while they only wait for their purge.
+    #[prost(string, repeated, tag = "7")]
     pub awaited: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1500,6 +1523,62 @@ pub struct EraseResponse {
     #[prost(message, optional, tag = "5")]
     pub cluster: ::core::option::Option<Cluster>,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EraseWithinRequest {
+    #[prost(string, tag = "1")]
+    pub namespace: ::prost::alloc::string::String,
+    #[prost(uint64, optional, tag = "2")]
+    pub namespace_id: ::core::option::Option<u64>,
+    /// The receipt's id, a random number; with 0, the server chooses one. Send the same id to each shard of a keyspace. A namespace that
+    /// has recently seen it erases nothing more, and repeats its response.
+    #[prost(uint64, tag = "3")]
+    pub erasure_id: u64,
+    /// These three are as in EraseRequest.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub key: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "5")]
+    pub range_end: ::prost::bytes::Bytes,
+    #[prost(bool, tag = "6")]
+    pub prefix: bool,
+    /// The time until the deadline, at most 366 days. With 0, the purge and the scrubs begin at once.
+    #[prost(uint64, tag = "7")]
+    pub within_ms: u64,
+    /// Deletes no live key, and only purges the history.
+    #[prost(bool, tag = "8")]
+    pub history_only: bool,
+    /// The receipt that this erasure repeats, because a restore has undone it.
+    #[prost(uint64, optional, tag = "9")]
+    pub repeats: ::core::option::Option<u64>,
+    /// Spares the keys whose mod revision is above this one.
+    #[prost(uint64, optional, tag = "10")]
+    pub spare_after_revision: ::core::option::Option<u64>,
+    /// Only counts the keys.
+    #[prost(bool, tag = "11")]
+    pub dry_run: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EraseWithinResponse {
+    /// The receipt's id.
+    #[prost(uint64, tag = "1")]
+    pub erasure_id: u64,
+    /// The number of deleted keys.
+    #[prost(uint64, tag = "2")]
+    pub key_count: u64,
+    /// The revision up to which the history will be purged. 0 after a dry run, and in a store that is ordered per key.
+    #[prost(uint64, tag = "3")]
+    pub revision: u64,
+    /// Milliseconds since 1970. 0 after a dry run.
+    #[prost(uint64, tag = "4")]
+    pub deadline_ms: u64,
+    /// The number of keys that `spare_after_revision` has spared, and the first 100 of them. A repeated response has only the number.
+    #[prost(uint64, tag = "5")]
+    pub spared_count: u64,
+    #[prost(bytes = "bytes", repeated, tag = "6")]
+    pub spared_keys: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// Absent after a dry run. It is DONE once no node of the cluster has the keys in its files.
+    #[prost(message, optional, tag = "7")]
+    pub operation: ::core::option::Option<Operation>,
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListAuditEntriesRequest {
     /// The number of entries to skip. The log only grows.
@@ -1564,6 +1643,16 @@ pub struct AuditEntry {
     pub operator_role: ::core::option::Option<::prost::alloc::string::String>,
     #[prost(uint64, optional, tag = "70")]
     pub predecessor_id: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "100")]
+    pub deadline_ms: ::core::option::Option<u64>,
+    #[prost(bool, optional, tag = "101")]
+    pub history_only: ::core::option::Option<bool>,
+    #[prost(uint64, optional, tag = "102")]
+    pub repeats: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "103")]
+    pub spared_count: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "104")]
+    pub scrub_id: ::core::option::Option<u64>,
 }
 /// Nested message and enum types in `AuditEntry`.
 pub mod audit_entry {
@@ -1627,6 +1716,12 @@ pub mod audit_entry {
         FormerCopiesReleased = 71,
         /// erasure_id. It replaces ERASURE_COMPLETED if a recovery or a restore may have brought the keys back.
         ErasureUndone = 72,
+        /// erasure_id, key_count, revision, deadline_ms, history_only, spared_count, and possibly repeats: the keys are deleted, but still in
+        /// the history.
+        ErasureQueued = 100,
+        /// erasure_id, scrub_id: the namespace's queued erasures up to this one have left its history. SCRUB_ORDERED, SCRUB_CONFIRMED,
+        /// ERASURE_COMPLETED and ERASURE_UNDONE refer to all of them with `scrub_id` as their `erasure_id`.
+        ErasuresPurged = 101,
     }
     impl Event {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -1660,6 +1755,8 @@ pub mod audit_entry {
                 Self::NamespaceReplaced => "NAMESPACE_REPLACED",
                 Self::FormerCopiesReleased => "FORMER_COPIES_RELEASED",
                 Self::ErasureUndone => "ERASURE_UNDONE",
+                Self::ErasureQueued => "ERASURE_QUEUED",
+                Self::ErasuresPurged => "ERASURES_PURGED",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -1690,6 +1787,8 @@ pub mod audit_entry {
                 "NAMESPACE_REPLACED" => Some(Self::NamespaceReplaced),
                 "FORMER_COPIES_RELEASED" => Some(Self::FormerCopiesReleased),
                 "ERASURE_UNDONE" => Some(Self::ErasureUndone),
+                "ERASURE_QUEUED" => Some(Self::ErasureQueued),
+                "ERASURES_PURGED" => Some(Self::ErasuresPurged),
                 _ => None,
             }
         }
@@ -3408,8 +3507,8 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("concur.admin.v1.Admin", "RemoveKeyspace"));
             self.inner.unary(req, path, codec).await
         }
-        /// Returns a namespace's members, strategy and quorums. Only its members serve this call and those up to Erase; other nodes reject them
-        /// with NOT_MEMBER. The namespace's own `root` may also read these, and change the weights, leader, strategy and quorums.
+        /// Returns a namespace's members, strategy and quorums. Only its members serve this call and those up to EraseWithin; other nodes reject
+        /// them with NOT_MEMBER. The namespace's own `root` may also read these, and change the weights, leader, strategy and quorums.
         pub async fn list_members(
             &mut self,
             request: impl tonic::IntoRequest<super::ListMembersRequest>,
@@ -3670,6 +3769,32 @@ pub mod admin_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("concur.admin.v1.Admin", "Erase"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Deletes a store's keys at once, and removes them from its history and from every holder's files by a deadline. Many erasures share
+        /// one purge of the history and one scrub. The same callers may use it as Erase. It needs feature level 7.
+        pub async fn erase_within(
+            &mut self,
+            request: impl tonic::IntoRequest<super::EraseWithinRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::EraseWithinResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/concur.admin.v1.Admin/EraseWithin",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("concur.admin.v1.Admin", "EraseWithin"));
             self.inner.unary(req, path, codec).await
         }
         /// Only orders the scrubs, for keys that were erased through the native API.
@@ -4452,8 +4577,8 @@ pub mod admin_server {
         > {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
-        /// Returns a namespace's members, strategy and quorums. Only its members serve this call and those up to Erase; other nodes reject them
-        /// with NOT_MEMBER. The namespace's own `root` may also read these, and change the weights, leader, strategy and quorums.
+        /// Returns a namespace's members, strategy and quorums. Only its members serve this call and those up to EraseWithin; other nodes reject
+        /// them with NOT_MEMBER. The namespace's own `root` may also read these, and change the weights, leader, strategy and quorums.
         async fn list_members(
             &self,
             request: tonic::Request<super::ListMembersRequest>,
@@ -4549,6 +4674,17 @@ pub mod admin_server {
             &self,
             request: tonic::Request<super::EraseRequest>,
         ) -> std::result::Result<tonic::Response<super::EraseResponse>, tonic::Status> {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Deletes a store's keys at once, and removes them from its history and from every holder's files by a deadline. Many erasures share
+        /// one purge of the history and one scrub. The same callers may use it as Erase. It needs feature level 7.
+        async fn erase_within(
+            &self,
+            request: tonic::Request<super::EraseWithinRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::EraseWithinResponse>,
+            tonic::Status,
+        > {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
         /// Only orders the scrubs, for keys that were erased through the native API.
@@ -6578,6 +6714,49 @@ pub mod admin_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = EraseSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/concur.admin.v1.Admin/EraseWithin" => {
+                    #[allow(non_camel_case_types)]
+                    struct EraseWithinSvc<T: Admin>(pub Arc<T>);
+                    impl<T: Admin> tonic::server::UnaryService<super::EraseWithinRequest>
+                    for EraseWithinSvc<T> {
+                        type Response = super::EraseWithinResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::EraseWithinRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::erase_within(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = EraseWithinSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
