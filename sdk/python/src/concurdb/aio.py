@@ -3,7 +3,10 @@
 import ssl
 from collections.abc import Sequence
 
+from ._client.cache import Cache
 from ._client.cluster import Cluster
+from ._client.discovery import Discovery, Registration
+from ._client.erasure import Erasure
 from ._client.keyspace import Keyspace
 from ._client.keyspace_watch import KeyspaceWatch
 from ._client.lease import Lease
@@ -16,7 +19,24 @@ from ._client.streams import Stream
 from ._client.transaction import run, transact
 from ._client.txn_function import Transaction
 
-__all__ = ["Cluster", "Keyspace", "KeyspaceWatch", "Lease", "Lock", "Pages", "Store", "Stream", "Transaction", "connect", "run", "transact"]
+__all__ = [
+    "Cache",
+    "Cluster",
+    "Discovery",
+    "Erasure",
+    "Keyspace",
+    "KeyspaceWatch",
+    "Lease",
+    "Lock",
+    "Pages",
+    "Registration",
+    "Store",
+    "Stream",
+    "Transaction",
+    "connect",
+    "run",
+    "transact",
+]
 
 
 def connect(

@@ -55,6 +55,13 @@ def run_function(target, function):
     return OnLoop(aio, first._loop).run([store._inner for store in target], call) if is_list else target.run(call)
 
 
+def lead(store, name, value, function):
+    """Runs a blocking function as the leader, with either client."""
+    if not isinstance(store, OnLoop):
+        return store.lead(name, value, function)
+    return store.lead(name, value, lambda lock: asyncio.to_thread(function, OnLoop(lock, store._loop)))
+
+
 class OnLoop:
     """Gives an object of `concurdb.aio` the synchronous interface. Its event loop runs in another thread."""
 
@@ -62,12 +69,14 @@ class OnLoop:
         self._inner, self._loop = inner, loop
 
     def __getattr__(self, name):
-        if not inspect.iscoroutinefunction(attribute := getattr(self._inner, name)) and name not in ("put", "delete"):
+        if not inspect.iscoroutinefunction(attribute := getattr(self._inner, name)) and name not in ("put", "delete", "delete_range", "move", "require"):
             return attribute
 
         def call(*args, **kwargs):
+            args = [argument._inner if isinstance(argument, OnLoop) else argument for argument in args]
             result = asyncio.run_coroutine_threadsafe(attribute(*args, **kwargs), self._loop).result(TIMEOUT_SECONDS)
-            return OnLoop(result, self._loop) if hasattr(result, "__aenter__") or isinstance(result, (aio.Store, aio.Keyspace, aio.Pages)) else result
+            has_coroutines = hasattr(result, "__aenter__") or isinstance(result, (aio.Store, aio.Keyspace, aio.Pages, aio.Erasure))
+            return OnLoop(result, self._loop) if has_coroutines else result
 
         return call
 

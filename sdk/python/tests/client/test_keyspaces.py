@@ -58,6 +58,24 @@ def test_ranges_are_ordered_and_limited(players):
     assert players.delete_range("eu/7", "us/10", per_shard=True) == 2
 
 
+@pytest.mark.parametrize("kind", ["store", "keyspace"])
+def test_store_and_keyspace_delete_and_page_alike(players, store, kind):
+    target = store if kind == "store" else players
+    target.txn(success=[Put(key, "old") for key in KEYS])
+    pages = target.pages(prefix="", page_keys=4, reverse=True)
+    items = next(pages)
+
+    deleted = target.delete(prefix="eu/", previous=True)
+    assert deleted.count == 15
+    assert keys(deleted.previous) == KEYS[:15]
+    assert target.delete("us/0", "us/10").count == 2
+    assert target.delete_range(prefix="us/") == 13
+
+    while page := next(pages, None):
+        items += page
+    assert keys(items) == KEYS[::-1]
+
+
 @pytest.mark.parametrize("reverse", [False, True])
 def test_pages_keep_their_revisions_through_writes_and_errors(players, writer, node, reverse):
     pages = players.pages(prefix="", page_keys=2, reverse=reverse)

@@ -224,7 +224,7 @@ def test_function_runs_again_after_each_change_of_its_reads(stores, bank, index)
     def function(source, target):
         source.get("absent")
         target.put("k", b" ".join(source.range(prefix="r", limit=2)))
-        bank[index].txn(success=[changes.pop(0)])
+        in_background(bank[index].txn, success=[changes.pop(0)])()
 
     run_function([stores[index], stores[1]], function)
     assert not changes and versions(stores) == [0, 1, 0] and not any(store.call("concur/txn/list") for store in stores)
@@ -288,8 +288,8 @@ def test_blocking_function_follows_python_conventions(direct):
         direct.run(lambda txn: (yield))
     with pytest.raises(RuntimeError, match="has ended"):
         direct.run(lambda txn: txn).put("k", "")
-    with pytest.raises(concurdb.Rejected, match="129 writes"):
-        direct.run(lambda txn: [txn.delete(str(number)) for number in range(129)])
+    with pytest.raises(concurdb.Rejected, match="4097 operations"):
+        direct.run(lambda txn: [txn.delete(str(number)) for number in range(4097)])
 
 
 @pytest.fixture(scope="module")

@@ -4,6 +4,9 @@ From the top: `cluster` and `store` are the interface, with `messages`, `streams
 seen, `location` finds its members, and `router` logs in and retries, as `status` and `legacy` allow. `probes` measures the nodes.
 `http` and `runtime` perform the I/O, with `resolver` and `semaphores`, and `blocking` wraps the coroutines for threads. `profile` reads client profiles.
 
-`transaction` and `txn_function` are the interface of transactions, and `tracked_part` turns a function's reads into conditions.
+`transaction` and `txn_function` are the interface of transactions, and `function_run` is one run of a function.
+`tracked_part` turns its reads into conditions, and `function_scope` notices its plain writes and nested transactions.
 `coordinator` chooses the calls, and `txn_driver` makes them through each store's `participant`.
+
+`cache` and `discovery` each keep a `prefix_copy` current in the background. `erasure` orders erasures, and `operation` waits for them.
 """

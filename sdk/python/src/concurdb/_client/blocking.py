@@ -7,7 +7,11 @@ import ssl
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, cast
 
+from .._error import ConcurError
+from . import cache as _cache
 from . import cluster as _cluster
+from . import discovery as _discovery
+from . import erasure as _erasure
 from . import keyspace as _keyspace
 from . import keyspace_watch as _keyspace_watch
 from . import lease as _lease
@@ -17,7 +21,7 @@ from . import store as _store
 from . import streams as _streams
 from . import transaction as _transaction
 from . import txn_function as _txn_function
-from .messages import KeyValue, Txn
+from .messages import Data, KeyValue, Txn
 from .profile import Profile
 from .runtime import ThreadRuntime, run_blocking
 
@@ -53,7 +57,7 @@ def connect(
 def run(stores: Sequence["Store"], function: Callable[..., T]) -> T:
     if not isinstance(stores, Sequence) or not all(isinstance(store, Store) for store in stores):
         raise TypeError("`stores` must be a list of Store objects; with asyncio, use `concurdb.aio.run`")
-    return _run_function(functools.partial(_transaction.run, [store._inner for store in stores]), function)
+    return _run_function(functools.partial(_transaction.run, [store._inner for store in stores]), function, Transaction)
 
 
 def transact(parts: Mapping["Store", Txn], *, home: "Store | None" = None) -> _transaction.TransactionResult:
@@ -70,10 +74,10 @@ class _StopIterationCarrier(Exception):
     """A coroutine would turn the function's `StopIteration` into a `RuntimeError`."""
 
 
-def _run_function(run: Callable[[Any], Coroutine[Any, Any, Any]], function: Callable[..., T]) -> T:
-    async def call(*transactions: _txn_function.Transaction) -> T:
+def _run_function(run: Callable[[Any], Coroutine[Any, Any, Any]], function: Callable[..., T], wrap: Callable[[Any], object]) -> T:
+    async def call(*arguments: object) -> T:
         try:
-            result = function(*map(Transaction, transactions))
+            result = function(*map(wrap, arguments))
         except StopIteration as error:
             raise _StopIterationCarrier(error) from error
         if inspect.iscoroutine(result) or inspect.isgeneratorfunction(function):
@@ -114,6 +118,11 @@ class Stream(_ContextManager, Generic[T]):
 
     def __init__(self, inner: _streams.Stream[T]) -> None:
         self._inner: _streams.Stream[T] = inner
+
+    @property
+    def is_connected(self) -> bool:
+        """False from the moment at which a read finds an outage, until a read has reconnected."""
+        return self._inner.is_connected
 
     def __iter__(self) -> Self:
         return self
@@ -165,6 +174,42 @@ class Lock(_lock.LockView, _ContextManager):
     release = _blocking(_lock.Lock.release)
 
 
+class Cache(_cache.CacheView, _ContextManager):
+    __doc__ = _cache.Cache.__doc__
+
+    def __init__(self, inner: _cache.Cache) -> None:
+        super().__init__(inner._copy, inner._age_max, inner.prefix, inner._degrade)
+        self._inner = inner
+
+    wait_for = _blocking(_cache.Cache.wait_for)
+    close = _blocking(_cache.Cache.close)
+
+
+class Registration(_ContextManager):
+    __doc__ = _discovery.Registration.__doc__
+
+    def __init__(self, inner: _discovery.Registration) -> None:
+        self._inner: _discovery.Registration = inner
+
+    @property
+    def last_error(self) -> ConcurError | None:
+        """Why the last attempt to stay listed has failed, or None. The attempts continue."""
+        return self._inner.last_error
+
+    deregister = _blocking(_discovery.Registration.deregister)
+
+
+class Discovery(_discovery.DiscoveryView, _ContextManager):
+    __doc__ = _discovery.Discovery.__doc__
+
+    def __init__(self, inner: _discovery.Discovery) -> None:
+        super().__init__(inner._copy, inner._age_max)
+        self._inner = inner
+
+    changed = _blocking(_discovery.Discovery.changed)
+    close = _blocking(_discovery.Discovery.close)
+
+
 class Transaction:
     __doc__ = _txn_function.Transaction.__doc__
 
@@ -174,36 +219,29 @@ class Transaction:
     get = _blocking(_txn_function.Transaction.get)
     get_many = _blocking(_txn_function.Transaction.get_many)
     range = _blocking(_txn_function.Transaction.range)
+    entry = _blocking(_txn_function.Transaction.entry)
+    entries = _blocking(_txn_function.Transaction.entries)
     put = _blocking(_txn_function.Transaction.put)
     delete = _blocking(_txn_function.Transaction.delete)
+    delete_range = _blocking(_txn_function.Transaction.delete_range)
+    move = _blocking(_txn_function.Transaction.move)
+
+    def require(self, lock: Lock) -> None:
+        if not isinstance(lock, Lock):
+            raise TypeError(f"pass the result of this client's `lock` or `campaign`, not {type(lock).__name__}")
+        run_blocking(self._inner.require(lock._inner))
+
+    require.__doc__ = _txn_function.Transaction.require.__doc__
 
 
-class Store:
-    """A key-value namespace, for any number of threads. Text is stored as UTF-8, results are bytes, and times are seconds."""
+class Erasure(_erasure.ErasureView):
+    __doc__ = _erasure.Erasure.__doc__
 
-    def __init__(self, inner: _store.Store) -> None:
-        self._inner, self.name, self.id = inner, inner.name, inner.id
+    def __init__(self, inner: _erasure.Erasure) -> None:
+        super().__init__(inner.receipt, inner.count, inner.deadline)
+        self._inner = inner
 
-    def run(self, function: Callable[[Transaction], T]) -> T:
-        return _run_function(self._inner.run, function)
-
-    run.__doc__ = _store.Store.run.__doc__
-    get = _blocking(_store.Store.get)
-    range = _blocking(_store.Store.range)
-    put = _blocking(_store.Store.put)
-    delete = _blocking(_store.Store.delete)
-    txn = _blocking(_store.Store.txn)
-    compact = _blocking(_store.Store.compact)
-    watch = _wrapping(_store.Store.watch, Stream[_streams.Event])
-    read_token = _blocking(_store.Store.read_token)
-    merge_token = _blocking(_store.Store.merge_token)
-    lease = _wrapping(_store.Store.lease, Lease)
-    lock = _wrapping(_store.Store.lock, Lock)
-    check = _blocking(_store.Store.check)
-    campaign = _wrapping(_store.Store.campaign, Lock)
-    leader = _blocking(_store.Store.leader)
-    observe = _wrapping(_store.Store.observe, Stream[_streams.Leader | None])
-    call = _blocking(_store.Store.call)
+    wait = _blocking(_erasure.Erasure.wait)
 
 
 class Pages:
@@ -211,6 +249,7 @@ class Pages:
 
     def __init__(self, inner: _range_merge.Pages) -> None:
         self._inner, self.count, self.cursor = inner, inner.count, inner.cursor
+        self.revision = inner.revision
 
     def __iter__(self) -> Self:
         return self
@@ -220,6 +259,43 @@ class Pages:
             return run_blocking(self._inner.__anext__())
         except StopAsyncIteration:
             raise StopIteration from None
+
+
+class Store:
+    """A key-value namespace, for any number of threads. Text is stored as UTF-8, results are bytes, and times are seconds."""
+
+    def __init__(self, inner: _store.Store) -> None:
+        self._inner, self.name, self.id = inner, inner.name, inner.id
+
+    def run(self, function: Callable[[Transaction], T]) -> T:
+        return _run_function(self._inner.run, function, Transaction)
+
+    def lead(self, name: Data, value: Data, function: Callable[[Lock], T], *, ttl: int = 15, lock_delay: int = 0) -> T:
+        return _run_function(functools.partial(self._inner.lead, name, value, ttl=ttl, lock_delay=lock_delay), function, Lock)
+
+    run.__doc__, lead.__doc__ = _store.Store.run.__doc__, _store.Store.lead.__doc__
+    get = _blocking(_store.Store.get)
+    range = _blocking(_store.Store.range)
+    pages = _wrapping(_store.Store.pages, Pages)
+    put = _blocking(_store.Store.put)
+    delete = _blocking(_store.Store.delete)
+    delete_range = _blocking(_store.Store.delete_range)
+    erase = _wrapping(_store.Store.erase, Erasure)
+    txn = _blocking(_store.Store.txn)
+    compact = _blocking(_store.Store.compact)
+    watch = _wrapping(_store.Store.watch, Stream[_streams.Event])
+    cache = _wrapping(_store.Store.cache, Cache)
+    register = _wrapping(_store.Store.register, Registration)
+    discover = _wrapping(_store.Store.discover, Discovery)
+    read_token = _blocking(_store.Store.read_token)
+    merge_token = _blocking(_store.Store.merge_token)
+    lease = _wrapping(_store.Store.lease, Lease)
+    lock = _wrapping(_store.Store.lock, Lock)
+    check = _blocking(_store.Store.check)
+    campaign = _wrapping(_store.Store.campaign, Lock)
+    leader = _blocking(_store.Store.leader)
+    observe = _wrapping(_store.Store.observe, Stream[_streams.Leader | None])
+    call = _blocking(_store.Store.call)
 
 
 class KeyspaceWatch(Stream[_keyspace_watch.ShardEvent]):
@@ -239,7 +315,7 @@ class Keyspace:
         self._inner, self.name = inner, inner.name
 
     def run(self, function: Callable[[Transaction], T]) -> T:
-        return _run_function(self._inner.run, function)
+        return _run_function(self._inner.run, function, Transaction)
 
     run.__doc__ = _keyspace.Keyspace.run.__doc__
     shard = _wrapping(_keyspace.Keyspace.shard, Store)
@@ -247,6 +323,7 @@ class Keyspace:
     put = _blocking(_keyspace.Keyspace.put)
     delete = _blocking(_keyspace.Keyspace.delete)
     delete_range = _blocking(_keyspace.Keyspace.delete_range)
+    erase = _wrapping(_keyspace.Keyspace.erase, Erasure)
     range = _blocking(_keyspace.Keyspace.range)
     txn = _blocking(_keyspace.Keyspace.txn)
     pages = _wrapping(_keyspace.Keyspace.pages, Pages)

@@ -1,6 +1,5 @@
 """`Cluster` opens namespaces and administers the cluster."""
 
-import math
 import re
 import secrets
 import ssl
@@ -8,13 +7,15 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Self, TypedDict, Unpack
 
-from .errors import OperationFailed, OperationPending, Rejected, Unavailable
+from .errors import Rejected
 from .http import Address
 from .keyspace import Keyspace
-from .lease import CLEANUP_SECONDS, RETRY_DELAY_SECONDS
+from .lease import CLEANUP_SECONDS
 from .location import ClusterRouter, MemberRouter
-from .messages import Data, encode_data
+from .messages import Data, check_seconds, encode_data
+from .operation import wait_for_operation
 from .profile import Profile
+from .raw_fields import warn_of_text
 from .router import Context, Effect, Request, Router
 from .runtime import Runtime, now
 from .shards import Shards
@@ -103,8 +104,7 @@ class Cluster:
             endpoints = endpoints.endpoints
 
         addresses = parse_endpoints(endpoints, user, password, tls)
-        if not isinstance(timeout, int | float) or not 0 < timeout < math.inf:
-            raise ValueError(f"timeout is {timeout}, but must be a positive number of seconds")
+        check_seconds("timeout", timeout)
         if region and not re.fullmatch(r"[A-Za-z0-9_.:-]{1,64}", region):
             raise ValueError(f"region is {region!r}, but must have at most 64 letters, digits, `-`, `_`, `.` and `:`")
         self._context = Context(runtime, tls, None if user is None else {"name": user, "password": password}, timeout, region)
@@ -190,31 +190,19 @@ class Cluster:
         return [NodeInfo(item["name"], item["region"], item["client_url"], item["state"], item["is_reachable"], item) for item in items]
 
     async def admin(self, path: str, /, **fields: object) -> Json:
-        """Makes any call of the administration API, such as `admin("node/drain", name="n1")`, at a node that serves it. Pass keys as bytes."""
+        """Makes any call of the administration API, such as `admin("node/drain", name="n1")`, at a node that serves it. Pass keys and prefixes as bytes."""
         effect = Effect.NONE if path.endswith(_READ_PATHS) or fields.get("dry_run") is True else Effect.WRITE
         router: Router = self._router
         if any(isinstance(fields.get(name), str) for name in ("key", "range_end")):
             raise TypeError("pass `key` and `range_end` as bytes: the node would read text as base64, and select other keys")
+        warn_of_text(fields)
         if check_path(path).startswith(_MEMBER_PATHS) or (path == "login" and fields.get("namespace")):
             router = await MemberRouter.open(self._router, str(fields.get("namespace") or "default"))
         return (await router.call(Request(f"concur/admin/{path}", fields, effect))).message
 
     async def wait(self, operation: str, timeout: float = _WAIT_SECONDS) -> None:
         """Waits for the operation of this name, also through outages. Raises `OperationFailed` or `OperationPending` unless it is done."""
-        deadline = now() + timeout
-        while True:
-            try:
-                progress = await self.admin("operation", name=operation, wait_ms=int(max(min(deadline - now(), self._context.timeout / 10, 1), 0) * 1000))
-            except Unavailable as error:
-                progress = {"state": "RUNNING", "reason": str(error)}
-                await self._context.sleep(RETRY_DELAY_SECONDS)
-            if progress["state"] == "DONE":
-                return
-            details = "; ".join(filter(None, [progress["reason"], progress.get("withdrawal")]))
-            if progress["state"] == "FAILED":
-                raise OperationFailed(f"{operation} has failed: {details}")
-            if now() >= deadline:
-                raise OperationPending(f"{operation} is still running after {timeout} s: {details}", operation)
+        await wait_for_operation(self._router, operation, timeout)
 
     async def close(self) -> None:
         """Releases this process's locks and renewed leases, ends its streams, and closes its connections."""

@@ -19,6 +19,21 @@ class Conflict(Unavailable):
     """Other transactions held or changed the keys of `run` or `transact` until its timeout."""
 
 
+class OwnWriteConflict(Conflict):
+    """A transaction function keeps changing its own reads with a plain write, such as `store.put` in place of `txn.put`.
+
+    Its buffered writes were discarded, but its plain writes stay applied. Fix it instead of repeating it.
+    """
+
+
+class Stale(Unavailable):
+    """No quorum has confirmed a `Cache` within its `staleness_max`."""
+
+
+class Disconnected(TimeoutError):
+    """A stream had no item in time, and has lost its member. Reading on reconnects, and loses nothing."""
+
+
 class Rejected(ConcurError):
     """The cluster refused the request. `code` is the gRPC status code, and `reason` the administration API's, such as `NOT_READY`."""
 
@@ -74,6 +89,9 @@ class LockBusy(ConcurError):
 
 class LockLost(ConcurError):
     """Another client may hold the lock."""
+
+    # Names the acquisition.
+    sequencer: str = ""
 
 
 class Closed(ConcurError):

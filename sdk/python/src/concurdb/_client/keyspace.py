@@ -1,28 +1,30 @@
 """`Keyspace` is the interface of keys that are spread over many namespaces."""
 
 import contextlib
-from binascii import a2b_base64
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, replace
+from datetime import timedelta
 from typing import TypeVar
 
 from .._error import ConcurError
+from .erasure import Erasure, encode_options, erase, select_erased_span
 from .errors import OutcomeUnknown, Rejected
+from .function_run import Split
+from .function_scope import record_writes
 from .keyspace_watch import KeyspaceWatch
-from .messages import Compare, Data, Delete, DeleteResult, KeyValue, Operation, Put, PutResult, Range, RangeResult, Span, Txn, select_span
+from .messages import Compare, Data, Delete, DeleteResult, KeyValue, Operation, Put, PutResult, Range, RangeResult, Span, Txn, select_span, step_span
 from .parallel import in_parallel
-from .range_merge import KeyspaceRangeResult, Pages, merge_results, read_shards
+from .range_merge import PAGE_KEYS, KeyspaceRangeResult, Pages, check_page_keys, merge_results
 from .routes import parse_cursor
 from .shards import Shards
 from .status import Code
 from .store import Store
-from .transaction import TransactionResult, transact
-from .txn_function import Split, Transaction, run_function
+from .transaction import TransactionResult, transact, transact_parts
+from .txn_driver import PLAIN_OPERATIONS_MAX
+from .txn_function import Transaction, run_function
 
 T = TypeVar("T")
-
-_PAGE_KEYS = 256
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,29 +58,57 @@ class Keyspace:
         """Reads a key. Its revisions are its shard's."""
         return await (await self._open_shard(key)).get(key, level=level)
 
-    async def put(self, key: Data, value: Data, *, lease: int = 0, previous: bool = False) -> PutResult:
+    async def put(self, key: Data, value: Data, *, lease: int = 0, ttl: float | None = None, previous: bool = False) -> PutResult:
         """Writes a key. A lease must be one of its shard."""
-        return await (await self._open_shard(key)).put(key, value, lease=lease, previous=previous)
+        return await (await self._open_shard(key)).put(key, value, lease=lease, ttl=ttl, previous=previous)
 
-    async def delete(self, key: Data, *, previous: bool = False) -> DeleteResult:
-        """Deletes a key."""
-        return await (await self._open_shard(key)).delete(key, previous=previous)
-
-    async def delete_range(self, key: Data | None = None, end: Data | None = None, *, prefix: Data | None = None, per_shard: bool = False) -> int | None:
-        """Counts and deletes keys in one transaction. Returns their number, or None if they are deleted but a reply was lost.
+    async def delete(
+        self,
+        key: Data | None = None,
+        end: Data | None = None,
+        *,
+        prefix: Data | None = None,
+        previous: bool = False,
+        per_shard: bool = False,
+    ) -> DeleteResult:
+        """Deletes a key, or a range in one transaction. Shards share no revision, so a range's is 0.
 
         With `per_shard`, each shard deletes any number of keys at its own instant. Repeat that after an error.
         """
-        if per_shard:
-            [spans] = await self._shards.split([select_span(key, end, prefix)], confirmed=True)
-            stores = await self._shards.open(spans)
-            try:
-                results = await in_parallel(self._shards.context, lambda name: stores[name].delete(*spans[name]), spans)
-            except ConcurError as error:
-                raise OutcomeUnknown(f"some shards may have deleted their keys: {error}") from error
-            return sum(result.count for result in results.values())
-        result = await self.txn(success=[Range(key, end, prefix=prefix, count_only=True), Delete(key, end, prefix=prefix)])
-        return result.reads[0].count if result.reads else None
+        span = select_span(key, end, prefix)
+        if not span.end:
+            return await (await self._open_shard(span.key)).delete(span.key, previous=previous)
+        if (result := await self._delete_span(span, previous, per_shard)) is None:
+            raise OutcomeUnknown("the keys are deleted, but the reply that lists them was lost or too large")
+        return result
+
+    async def delete_range(self, key: Data | None = None, end: Data | None = None, *, prefix: Data | None = None, per_shard: bool = False) -> int | None:
+        """Like `delete`, but returns only the number of keys, or None if they are deleted but a reply was lost."""
+        result = await self._delete_span(select_span(key, end, prefix), False, per_shard)
+        return result.count if result else None
+
+    async def erase(
+        self,
+        key: Data | None = None,
+        end: Data | None = None,
+        *,
+        prefix: Data | None = None,
+        within: float | timedelta = 0,
+        history_only: bool = False,
+        dry_run: bool = False,
+        receipt: str | None = None,
+        all_shards: bool = False,
+    ) -> Erasure:
+        """Erases keys in each shard that may have them, under one receipt. `Store.erase` describes the arguments.
+
+        `all_shards` includes every shard of the keys' routes. Their logs may have a key as the bound of a range.
+        """
+        span, options = select_erased_span(key, end, prefix), encode_options(within, history_only, dry_run, receipt)
+        [spans] = await self._shards.split([span], confirmed=True)
+        if all_shards:
+            spans = self._shards.routes.split_over_all_shards(span)
+        stores = await self._shards.open(spans)
+        return await erase(self._context, {store._participant: spans[name] for name, store in stores.items()}, options)
 
     async def range(
         self,
@@ -102,7 +132,7 @@ class Keyspace:
             [result] = (await self.txn(success=[query])).reads or []
             return result
         # Otherwise every shard would send as many keys as the limit.
-        pages, items = await self._read_first_page(replace(query, limit=min(limit, _PAGE_KEYS)), level), []
+        pages, items = await self._read_first_page(replace(query, limit=min(limit, PAGE_KEYS)), level), []
         async for page in pages:
             items += page
             if 0 < limit <= len(items):
@@ -115,15 +145,14 @@ class Keyspace:
         end: Data | None = None,
         *,
         prefix: Data | None = None,
-        page_keys: int = _PAGE_KEYS,
+        page_keys: int = PAGE_KEYS,
         reverse: bool = False,
         keys_only: bool = False,
         level: str = "strong",
     ) -> Pages:
         """Reads a range of any size in order. Each request asks a shard for `page_keys` keys, so a page can be larger."""
-        if page_keys < 1:
-            raise ValueError(f"page_keys is {page_keys}, but must be at least 1")
-        return await self._read_first_page(Range(key, end, prefix=prefix, limit=page_keys, reverse=reverse, keys_only=keys_only), level)
+        query = Range(key, end, prefix=prefix, limit=check_page_keys(page_keys), reverse=reverse, keys_only=keys_only)
+        return await self._read_first_page(query, level)
 
     async def run(self, function: Callable[[Transaction], Awaitable[T]]) -> T:
         """Runs a function as a serializable transaction, like `Store.run`. If it writes, each range that it reads must lie within one route."""
@@ -132,11 +161,11 @@ class Keyspace:
     async def txn(self, compare: Sequence[Compare] = (), success: Sequence[Range | Put | Delete] = ()) -> KeyspaceTxnResult:
         """Runs the reads and then the writes at one instant, if all comparisons hold.
 
-        Across shards it has the cost and errors of `transact`. The home, which alone may touch leased keys, is the shard of the first `Put`.
+        Across shards it has the cost and errors of `transact`. Leased keys, such as those of a lock's `guard`, may be in only one shard.
         """
         txn = Txn(compare, success)
         steps = _check_operations(txn.success)
-        whole_spans = [_span(step) for step in steps] + [_condition_span(condition) for condition in txn.compare]
+        whole_spans = [step_span(step) for step in steps] + [_condition_span(condition) for condition in txn.compare]
         splits = await self._shards.split(whole_spans, confirmed=True)
         conditions, operations = defaultdict[str, list[Compare]](list), defaultdict[str, list[Operation]](list)
         home = next((min(spans) for step, spans in zip(steps, splits, strict=False) if isinstance(step, Put)), None)
@@ -147,7 +176,11 @@ class Keyspace:
                 operations[name].append(step if isinstance(step, Put) else replace(step, key=span.key, end=span.end or None, prefix=None))
         stores = await self._shards.open({*conditions, *operations})
         parts = {store: Txn(conditions[name], operations[name]) for name, store in stores.items()}
-        result = await transact(parts, home=stores[home] if home else None) if len(parts) > 1 else await _run_in_one_shard(parts)
+        needs_coordinator = len(parts) > 1 or max(len(txn.compare), len(steps)) > PLAIN_OPERATIONS_MAX
+        if needs_coordinator:
+            result = await transact_parts(parts, stores[home] if home else None, follows_leases=True)
+        else:
+            result = await _run_in_one_shard(parts)
         # A route that was added meanwhile may have half of another transaction.
         if result and not txn.is_read_only():
             await self._check_written_routes(whole_spans, splits)
@@ -156,7 +189,7 @@ class Keyspace:
         if not result or len(result.reads) < len(parts):
             return KeyspaceTxnResult(result.succeeded, None, result.pending)
         queries = [(step, spans) for step, spans in zip(steps, splits, strict=False) if isinstance(step, Range)]
-        reads = [merge_results(query, {stores[name]: result.reads[name].pop(0) for name in spans}) for query, spans in queries]
+        reads = [merge_results(query, {stores[name]._participant: result.reads[name].pop(0) for name in spans}) for query, spans in queries]
         return KeyspaceTxnResult(True, reads, result.pending)
 
     async def watch(
@@ -166,6 +199,25 @@ class Keyspace:
         if not (span := select_span(key, end, prefix)).key:
             raise ValueError('pass a key that is not empty, or prefix="" for all keys')
         return await KeyspaceWatch(self._shards, span, previous)._start(None if cursor is None else parse_cursor(cursor.strip()))
+
+    async def _delete_span(self, span: Span, previous: bool, per_shard: bool) -> DeleteResult | None:
+        if not per_shard:
+            key, end = span.key, span.end or None
+            reads = (await self.txn(success=[Range(key, end, count_only=not previous), Delete(key, end)])).reads
+            return DeleteResult(0, reads[0].count, reads[0].items) if reads else None
+
+        [spans] = await self._shards.split([span], confirmed=True)
+        stores = await self._shards.open(spans)
+        try:
+            results = await in_parallel(self._context, lambda name: stores[name].delete(*spans[name], previous=previous), spans)
+        except ConcurError as error:
+            raise OutcomeUnknown(f"some shards may have deleted their keys: {error}") from error
+
+        for name, result in results.items():
+            if result.count:
+                record_writes(stores[name]._participant, [Delete(*spans[name])])
+        deleted = sorted((item for result in results.values() for item in result.previous), key=lambda item: item.key)
+        return DeleteResult(0, sum(result.count for result in results.values()), deleted)
 
     async def _check_written_routes(self, spans: Sequence[Span], splits: list[dict[str, Span]]) -> None:
         with contextlib.suppress(ConcurError):
@@ -183,10 +235,9 @@ class Keyspace:
         return (await self._shards.open([name]))[name]
 
     async def _read_first_page(self, query: Range, level: str) -> Pages:
-        [spans] = await self._shards.split([_span(query)])
-        stores, context = await self._shards.open(spans), self._shards.context
-        queries = {stores[name]: replace(query, key=span.key, end=span.end or None, prefix=None) for name, span in spans.items()}
-        return Pages(context, query, queries, level, await read_shards(context, queries, level))
+        [spans] = await self._shards.split([step_span(query)])
+        stores = await self._shards.open(spans)
+        return await Pages._open(self._context, query, {stores[name]._participant: span for name, span in spans.items()}, level)
 
 
 async def _run_in_one_shard(parts: dict[Store, Txn]) -> TransactionResult:
@@ -219,11 +270,7 @@ def _check_operations(operations: Sequence[Operation]) -> list[Range | Put | Del
     return steps
 
 
-def _span(step: Range | Put | Delete) -> Span:
-    return select_span(step.key, None, None) if isinstance(step, Put) else select_span(step.key, step.end, step.prefix)
-
-
 def _condition_span(condition: Compare) -> Span:
-    if condition.message.get("range_end") or condition.message.get("rangeEnd"):
+    if (span := condition._span()).end:
         raise ValueError("a condition of a keyspace's transaction must name a single key")
-    return Span(a2b_base64(condition.message["key"]), b"")
+    return span

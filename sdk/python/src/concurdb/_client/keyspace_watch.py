@@ -69,6 +69,10 @@ class KeyspaceWatch(Stream[ShardEvent]):
     def _disconnect(self) -> None:
         self._feed.disconnect()
 
+    def _describe_outage(self) -> str:
+        outages = {name: source.watch._describe_outage() for name, source in self._feed._sources.copy().items()}
+        return next((f"shard {name}: {outage}" for name, outage in sorted(outages.items()) if outage), "")
+
 
 class _Feed:
     """The background jobs of a watch. They refer to it only weakly, and end a few seconds after the program has dropped it."""

@@ -3,18 +3,22 @@
 import contextlib
 import math
 import os
+import sys
 import threading
-from typing import Literal, NamedTuple, Self
+from collections.abc import Awaitable, Callable
+from typing import Literal, NamedTuple, Self, TypeVar
 
 from .._error import ConcurError
 from .errors import LockBusy, LockLost, NamespaceReplaced, Rejected, Unavailable
 from .http import Connection
 from .lease import CLEANUP_SECONDS, RETRY_DELAY_SECONDS, Lease
-from .messages import Compare, Data, encode_data
-from .router import Effect, Request, Router
+from .messages import Compare, Data, Txn, encode_data
+from .participant import Participant
+from .router import Context, Effect, Request
 from .runtime import SpawnError, now
 from .status import Code, Json
 
+T = TypeVar("T")
 LockState = Literal["held", "jeopardy", "lost"]
 
 _CHECK_WAIT_MS = 60_000
@@ -72,13 +76,13 @@ class Lock(LockView):
         name: The lock's name.
         token: The `FencingToken`, for a resource that compares tokens.
         sequencer: Text for a resource that calls `Store.check`.
-        guard: The comparisons with which a transaction succeeds only while the lock is held.
+        guard: The comparisons with which a transaction succeeds only while the lock is held. A function uses `txn.require`.
         lease_id: The id of the lock's lease.
     """
 
-    def __init__(self, name: str, lease: Lease, grant: Json) -> None:
+    def __init__(self, name: str, lease: Lease, grant: Json, store: Participant) -> None:
         super().__init__(name, lease, grant)
-        self._is_released = False
+        self._store, self._is_released = store, False
         # The first `with` block takes it for good.
         self._entry = threading.Lock()
 
@@ -107,7 +111,7 @@ class Lock(LockView):
             if is_first_entry:
                 # In jeopardy, a renewal would revive a lock that no block releases.
                 await self._lease._abandon(now() + CLEANUP_SECONDS)
-            raise LockLost(f"the lock {self.name!r} with the token {self.token} is no longer held; call `lock` for each `with` block")
+            raise self._lost_error("is no longer held; call `lock` for each `with` block")
         if not is_first_entry:
             raise RuntimeError(f"the lock {self.name!r} with the token {self.token} is already entered; call `lock` for each `with` block")
         return self
@@ -118,8 +122,17 @@ class Lock(LockView):
         if was_lost and error_type is None:
             raise self._lost_error()
 
-    def _lost_error(self) -> LockLost:
-        return LockLost(f"the lock {self.name!r} with the token {self.token} was lost, so another client may have held it")
+    def _lost_error(self, problem: str = "was lost, so another client may have held it") -> LockLost:
+        error = LockLost(f"the lock {self.name!r} with the token {self.token} {problem}")
+        error.sequencer = self.sequencer
+        return error
+
+    async def _check_guard(self) -> None:
+        """Raises `LockLost` if a quorum says so."""
+        reply = await self._store.tokens.call("kv/txn", Txn(self.guard).encode(), Effect.NONE)
+        if not reply.message.get("succeeded"):
+            self._lease._ended.set()
+            raise self._lost_error()
 
     async def _monitor(self) -> None:
         """Notices that an operator has broken the lock."""
@@ -137,10 +150,10 @@ class Lock(LockView):
                 delay = 1
 
 
-async def acquire(router: Router, call: str, claim: Json, ttl: int, lock_delay: int, wait: float) -> Lock:
+async def acquire(store: Participant, call: str, claim: Json, ttl: int, lock_delay: int, wait: float) -> Lock:
     if not isinstance(wait, int | float) or not wait >= 0:
         raise ValueError(f"wait is {wait}, but must be at least 0 seconds; omit it to wait without a limit")
-    deadline = now() + wait
+    router, deadline = store.router, now() + wait
     while True:
         lease = await Lease._grant(router, ttl, lock_delay, is_waiter=True)
         abandoned: list[Connection] = []
@@ -148,7 +161,7 @@ async def acquire(router: Router, call: str, claim: Json, ttl: int, lock_delay: 
             if grant := await _wait_in_queue(lease, call, claim, deadline, abandoned):
                 router.context.require_open()
                 lease._is_waiter = False
-                lock = Lock(claim["name"], lease, grant)
+                lock = Lock(claim["name"], lease, grant, store)
                 with contextlib.suppress(SpawnError):
                     router.context.runtime.spawn(lock._monitor())
                 return lock
@@ -164,6 +177,28 @@ async def acquire(router: Router, call: str, claim: Json, ttl: int, lock_delay: 
         await lease._abandon(now() + CLEANUP_SECONDS)
         if now() >= deadline:
             raise LockBusy(f"the lock {claim['name']!r} was not granted within {wait} s")
+
+
+async def lead(context: Context, campaign: Callable[[], Awaitable[Lock]], function: Callable[[Lock], Awaitable[T]]) -> T:
+    while True:
+        try:
+            lock = await campaign()
+        except Unavailable:
+            await context.sleep(RETRY_DELAY_SECONDS)
+            continue
+
+        try:
+            if lock.held:
+                result = await function(lock)
+                if lock.held or lock._is_released:
+                    return result
+        except LockLost as error:
+            if error.sequencer != lock.sequencer:
+                raise
+        finally:
+            # A coroutine that is being closed cannot wait.
+            if not isinstance(sys.exception(), GeneratorExit):
+                await lock._lease._abandon(now() + CLEANUP_SECONDS)
 
 
 async def _wait_in_queue(lease: Lease, call: str, claim: Json, deadline: float, abandoned: list[Connection]) -> Json | None:

@@ -1,5 +1,6 @@
 """A store's operations and results, and their JSON form: bytes are base64, 64-bit integers are strings, and zeros are omitted."""
 
+import math
 from binascii import a2b_base64, b2a_base64
 from collections.abc import Iterator, Sequence
 from dataclasses import KW_ONLY, dataclass
@@ -160,6 +161,10 @@ class Compare:
     def lease(cls, key: Data, relation: Relation, lease: int) -> Self:
         return cls._create(key, relation, target="LEASE", lease=lease)
 
+    def _span(self) -> "Span":
+        end = self.message.get("range_end") or self.message.get("rangeEnd", "")
+        return Span(a2b_base64(self.message.get("key", "")), a2b_base64(end))
+
     @classmethod
     def _create(cls, key: Data, relation: Relation, **fields: object) -> Self:
         if relation not in _RELATIONS:
@@ -216,6 +221,15 @@ class Span(NamedTuple):
     key: bytes
     end: bytes
 
+    def contains(self, key: bytes) -> bool:
+        if not self.end:
+            return key == self.key
+        return self.key <= key and (key < self.end or self.end == UNBOUNDED)
+
+    def overlaps(self, other: "Span") -> bool:
+        first_key = max(self.key, other.key)
+        return self.contains(first_key) and other.contains(first_key)
+
 
 def select_span(key: Data | None, end: Data | None, prefix: Data | None) -> Span:
     if prefix is not None and key is None and end is None:
@@ -223,6 +237,10 @@ def select_span(key: Data | None, end: Data | None, prefix: Data | None) -> Span
     elif key is None or prefix is not None:
         raise ValueError("pass a key, a key and an end, or only a prefix")
     return Span(to_bytes(key), b"") if end is None else Span(to_bytes(key) or b"\0", to_bytes(end))
+
+
+def step_span(step: Range | Put | Delete) -> Span:
+    return select_span(step.key, None, None) if isinstance(step, Put) else select_span(step.key, step.end, step.prefix)
 
 
 def prefix_end(prefix: bytes) -> bytes:
@@ -252,6 +270,11 @@ def to_bytes(data: Data) -> bytes:
     if not isinstance(data, (str, bytes, bytearray, memoryview)):
         raise TypeError(f"a key or a value must be str or bytes, not {type(data).__name__}")
     return data.encode() if isinstance(data, str) else bytes(data)
+
+
+def check_seconds(name: str, seconds: float) -> None:
+    if not isinstance(seconds, int | float) or not 0 < seconds < math.inf:
+        raise ValueError(f"{name} is {seconds!r}, but must be a positive number of seconds")
 
 
 def _omit_defaults(**fields: object) -> Json:

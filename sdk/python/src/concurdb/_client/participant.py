@@ -21,10 +21,14 @@ _FIRST_PAGE_KEYS, _PAGE_KEYS_MAX, _PAGE_GROWTH_MAX, _PAGE_BYTES = 16, 10_000, 4,
 @dataclass(frozen=True, slots=True)
 class Ticket:
     text: str
-    has_snapshots: bool
+    feature_level: int
     is_per_key: bool
     is_in_scope: bool
     requested_at: float
+
+    @property
+    def has_snapshots(self) -> bool:
+        return self.feature_level >= _SNAPSHOT_LEVEL
 
 
 class Participant:
@@ -49,10 +53,10 @@ class Participant:
             needs_scope = isinstance(error, Rejected) and error.reason == "NOT_READY"
             raise self.with_name(outdated if is_function and needs_scope else error) from None
 
-        has_snapshots = message.get("feature_level", 0) >= _SNAPSHOT_LEVEL
-        if is_function and not has_snapshots:
+        feature_level = message.get("feature_level", 0)
+        if is_function and feature_level < _SNAPSHOT_LEVEL:
             raise self.with_name(outdated)
-        self.ticket = ticket = Ticket(message["ticket"], has_snapshots, message.get("per_key", False), "scope" in message, sent_at)
+        self.ticket = ticket = Ticket(message["ticket"], feature_level, message.get("per_key", False), "scope" in message, sent_at)
         return ticket
 
     async def call(self, call: Call, request: Json, effect: Effect, deadline: float) -> Answer:
@@ -71,12 +75,20 @@ class Participant:
         return Answer(outcome, call.part, {**reply.message, "unconfirmed": reply.response.metadata(b"unconfirmed")})
 
     async def read(self, query: Range, level: str = "strong") -> RangeResult:
+        return query.decode(await self.read_message(query.encode(), level))
+
+    async def read_message(self, request: Json, level: str = "strong") -> Json:
         """Fails in another history than that of the earlier calls, because revisions repeat there."""
-        reply = await self.tokens.call("kv/range", query.encode(), Effect.NONE, level)
+        reply = await self.tokens.call("kv/range", request, Effect.NONE, level)
         if decode_history(reply) not in (None, self.tokens.history):
             self.router.is_replaced = True
             raise NamespaceReplaced(f"the namespace {self.name!r} was restored; read the keys again", Code.NOT_FOUND, "NAMESPACE_REPLACED")
-        return query.decode(reply.message)
+        return reply.message
+
+    async def read_ttl(self, lease: int) -> int:
+        """A lease that has just ended counts as one second. Its keys are gone, so the reader runs again."""
+        reply = await self.tokens.call("lease/timetolive", {"ID": lease}, Effect.NONE)
+        return max(int(reply.message.get("TTL", 0)), 1)
 
     async def read_at(self, query: Range, revision: int) -> RangeResult:
         """Reads a range of any size from the history. Each page has its own timeout."""
@@ -96,6 +108,13 @@ class Participant:
                 page = await self.read(replace(query, limit=min(_FIRST_PAGE_KEYS, limit - len(items))))
             items += page
         return RangeResult(items, count, page.more, revision)
+
+    def is_same_namespace(self, other: "Participant") -> bool:
+        """A program may open a namespace twice. Two clusters may have the same names and ids."""
+        if (self.name, self.id) != (other.name, other.id):
+            return False
+        addresses = {node.address for node in self.router.nodes}
+        return any(node.address in addresses for node in other.router.nodes)
 
     def with_name(self, error: ConcurError) -> ConcurError:
         error.args = (f"namespace {self.name}: {error}",)

@@ -1,14 +1,16 @@
-"""Merges the ranges of a keyspace's shards in key order: at once, or in `Pages`."""
+"""Merges the ranges of a keyspace's shards in key order: at once, or in `Pages`, which also serve one store."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Self
 
-from .messages import KeyValue, Range, RangeResult
+from .messages import KeyValue, Range, RangeResult, Span
 from .parallel import in_parallel
+from .participant import Participant
 from .router import Context
 from .routes import Cursor, Position
-from .store import Store
+
+PAGE_KEYS = 256
 
 
 @dataclass(frozen=True, slots=True)
@@ -18,19 +20,25 @@ class KeyspaceRangeResult(RangeResult):
     cursor: str
 
 
-def merge_results(query: Range, results: Mapping[Store, RangeResult]) -> KeyspaceRangeResult:
+def merge_results(query: Range, results: Mapping[Participant, RangeResult]) -> KeyspaceRangeResult:
     items = sorted((item for result in results.values() for item in result), key=lambda item: item.key, reverse=query.reverse)[: query.limit or None]
     count = sum(result.count for result in results.values())
     return KeyspaceRangeResult(items, count, len(items) < count and not query.count_only, 0, cursor_after(results))
 
 
-def cursor_after(results: Mapping[Store, RangeResult]) -> str:
+def cursor_after(results: Mapping[Participant, RangeResult]) -> str:
     positions = {store.name: Position(result.revision + 1) for store, result in results.items()}
-    return str(Cursor(positions, {store.name: store._tokens.history for store in results}))
+    return str(Cursor(positions, {store.name: store.tokens.history for store in results}))
 
 
-async def read_shards(context: Context, queries: Mapping[Store, Range], level: str) -> dict[Store, RangeResult]:
-    return await in_parallel(context, lambda store: store._participant.read(queries[store], level), queries)
+def check_page_keys(page_keys: int) -> int:
+    if page_keys < 1:
+        raise ValueError(f"page_keys is {page_keys}, but must be at least 1")
+    return page_keys
+
+
+async def read_shards(context: Context, queries: Mapping[Participant, Range], level: str) -> dict[Participant, RangeResult]:
+    return await in_parallel(context, lambda store: store.read(queries[store], level), queries)
 
 
 class Pages:
@@ -38,18 +46,25 @@ class Pages:
 
     Attributes:
         count: The number of keys in all pages.
-        cursor: The position from which a watch of the same keys continues.
+        cursor: The position from which a keyspace's watch of the same keys continues.
+        revision: The revision of a store's pages. With several shards it is 0.
     """
 
-    def __init__(self, context: Context, query: Range, queries: dict[Store, Range], level: str, first_results: dict[Store, RangeResult]) -> None:
+    def __init__(self, context: Context, query: Range, queries: dict[Participant, Range], level: str, first_results: dict[Participant, RangeResult]) -> None:
         # Another member may serve a later page, and must have the first page's revision.
         self._context, self._query, self._level = context, query, level if level == "strong" else "causal"
         # The next request of each shard that has more keys.
         self._queries = queries
-        self._buffers: dict[Store, list[KeyValue]] = {store: [] for store in queries}
+        self._buffers: dict[Participant, list[KeyValue]] = {store: [] for store in queries}
         self.count = sum(result.count for result in first_results.values())
         self.cursor = cursor_after(first_results)
+        self.revision = next(iter(first_results.values())).revision if len(first_results) == 1 else 0
         self._accept(first_results)
+
+    @classmethod
+    async def _open(cls, context: Context, query: Range, spans: Mapping[Participant, Span], level: str) -> Self:
+        queries = {store: replace(query, key=span.key, end=span.end or None, prefix=None) for store, span in spans.items()}
+        return cls(context, query, queries, level, await read_shards(context, queries, level))
 
     def __aiter__(self) -> Self:
         return self
@@ -62,7 +77,7 @@ class Pages:
             raise StopAsyncIteration
         return page
 
-    def _accept(self, results: dict[Store, RangeResult]) -> None:
+    def _accept(self, results: dict[Participant, RangeResult]) -> None:
         for store, result in results.items():
             query = self._queries.pop(store)
             self._buffers[store] += result.items

@@ -24,6 +24,11 @@ class RouteMap:
                 spans.update(dict.fromkeys(shards if span.end and not hashed else [shards[zlib.crc32(hashed) % len(shards)]], clipped))
         return spans
 
+    def split_over_all_shards(self, span: Span) -> dict[str, Span]:
+        """A shard rejects another's single key, but accepts the range that has only that key."""
+        whole = Span(span.key, span.end or span.key + b"\0")
+        return {shard: clipped for prefix, shards in self._routes.items() if (clipped := _clip(whole, prefix)) for shard in shards}
+
     def covers(self, span: Span) -> bool:
         """Whether the span is within one route, so that no new route can matter."""
         return any(_clip(span, prefix) == span for prefix in self._routes)

@@ -9,7 +9,7 @@ from collections import deque
 from dataclasses import dataclass
 from typing import Generic, Self, TypeVar
 
-from .errors import Closed, Unavailable
+from .errors import Closed, Disconnected, Unavailable
 from .http import Connection
 from .messages import KeyValue, decode_key_value, decode_previous, decode_revision
 from .read_tokens import TokenTracker
@@ -56,6 +56,11 @@ class Stream(abc.ABC, Generic[T]):
         self._is_closed = self._is_reading = False
         self._items: deque[T] = deque()
 
+    @property
+    def is_connected(self) -> bool:
+        """False from the moment at which a read finds an outage, until a read has reconnected."""
+        return not self._is_closed and not self._describe_outage()
+
     async def close(self) -> None:
         """Ends the stream, also for a reader that is waiting."""
         self._is_closed = True
@@ -77,7 +82,10 @@ class Stream(abc.ABC, Generic[T]):
             raise StopAsyncIteration from None
 
     async def next(self, timeout: float = math.inf) -> T:
-        """Returns the next item, or raises `TimeoutError` and loses nothing. A reconnection can delay that. Raises `Closed` at the end."""
+        """Returns the next item, or raises `TimeoutError` and loses nothing. A reconnection can delay that. Raises `Closed` at the end.
+
+        In an outage the error is the subtype `Disconnected`. A plain `TimeoutError` means that the stream is idle.
+        """
         deadline = now() + timeout
         if self._is_reading:
             raise RuntimeError("another thread or task is reading this stream")
@@ -89,6 +97,8 @@ class Stream(abc.ABC, Generic[T]):
                         return self._items.popleft()
                     await self._advance(deadline)
                     if not self._items and now() >= deadline:
+                        if outage := self._describe_outage():
+                            raise Disconnected(f"the stream is disconnected, and had no item within {timeout} s: {outage}")
                         raise TimeoutError(f"the stream had no item within {timeout} s")
             self._disconnect()
             raise Closed("the stream is closed")
@@ -102,12 +112,17 @@ class Stream(abc.ABC, Generic[T]):
     @abc.abstractmethod
     def _disconnect(self) -> None: ...
 
+    @abc.abstractmethod
+    def _describe_outage(self) -> str:
+        """Returns an empty text while the stream is connected."""
+
 
 class _MemberStream(Stream[T]):
     def __init__(self, router: Router) -> None:
         super().__init__()
         self._router, self._is_probed, self._silent_since = router, False, now()
         self._connection: Connection | None = None
+        self._outage, self._awaits_reply = "", False
 
     async def _connect(self) -> Self:
         reply = await self._open()
@@ -130,6 +145,9 @@ class _MemberStream(Stream[T]):
                 raise error.to_error() from None
             if not isinstance(error, (Failure, TransportError, Unavailable)):
                 raise
+            # A member that was not asked for a message may only be idle.
+            if not isinstance(error, TransportTimeout) or self._awaits_reply:
+                self._outage = str(error)
             await self._router.context.sleep(_REOPEN_DELAY_SECONDS)
 
     async def _read(self, connection: Connection, deadline: float) -> None:
@@ -144,11 +162,12 @@ class _MemberStream(Stream[T]):
                 if self._is_probed:
                     raise
                 self._is_probed = True
-                await self._probe(connection)
+                self._awaits_reply = await self._probe(connection)
             self._silent_since = now()
 
     def _accept(self, message: Json) -> None:
         self._silent_since, self._is_probed = now(), False
+        self._outage, self._awaits_reply = "", False
         self._items.extend(self._decode(message))
 
     def _disconnect(self) -> None:
@@ -156,9 +175,12 @@ class _MemberStream(Stream[T]):
         if connection:
             connection.close()
 
-    async def _probe(self, connection: Connection) -> None:
-        """Asks the member for a message, if the call allows that."""
-        return None
+    def _describe_outage(self) -> str:
+        return self._outage
+
+    async def _probe(self, connection: Connection) -> bool:
+        """Asks the member for a message. Returns False if the call does not allow that."""
+        return False
 
     @abc.abstractmethod
     async def _open(self) -> Reply: ...
@@ -184,9 +206,10 @@ class Watch(_MemberStream[Event]):
             raise
         return reply
 
-    async def _probe(self, connection: Connection) -> None:
+    async def _probe(self, connection: Connection) -> bool:
         if connection.is_body_open:
             await connection.send_chunk(PROGRESS_REQUEST, now() + _SILENCE_SECONDS)
+        return connection.is_body_open
 
     def _decode(self, message: Json) -> list[Event]:
         events = [_decode_event(event) for event in message.get("events", ())]

@@ -62,6 +62,11 @@ async def transact(parts: Mapping[Store, Txn], *, home: Store | None = None) -> 
         home: The store that decides; by default, the one with the lowest id. Choose the most distant.
             If the transaction writes, only its part may touch leased keys.
     """
+    return await transact_parts(parts, home, follows_leases=False)
+
+
+async def transact_parts(parts: Mapping[Store, Txn], home: Store | None, follows_leases: bool) -> TransactionResult:
+    """With `follows_leases`, a part that has leased keys becomes the home."""
     if not isinstance(parts, Mapping) or not all(isinstance(store, Store) and isinstance(part, Txn) for store, part in parts.items()):
         raise TypeError("`parts` must map each Store to a Txn; use `concurdb.aio.transact` only with the stores of `concurdb.aio`")
     joined = _join_aliases(parts)
@@ -73,6 +78,10 @@ async def transact(parts: Mapping[Store, Txn], *, home: Store | None = None) -> 
     listed = [Part(store, txn, {}) for store, txn in joined.items()]
     async with Driver([store._context for store in parts]) as driver:
         commit = await driver.commit(listed, home._participant if home else min(joined, key=lambda store: store.id))
+        if follows_leases and (leased_store := commit.find_leased_store()):
+            commit = await driver.commit(listed, leased_store)
+            if commit.find_leased_store():
+                raise commit.to_error("a transaction that writes may touch leased keys in only one shard")
 
     result = commit.coordinator.result
     if result.outcome is Outcome.CONDITION_FAILED:

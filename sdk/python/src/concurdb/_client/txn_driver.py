@@ -9,16 +9,21 @@ from typing import NamedTuple, Self
 
 from .._error import ConcurError
 from .coordinator import Answer, Call, Coordinator, Mode, NewAttempt, Outcome
-from .errors import Closed, Conflict, OutcomeUnknown, Unavailable
+from .errors import Closed, Conflict, OutcomeUnknown, Rejected, Unavailable
+from .function_scope import check_nested_commit, record_writes
 from .messages import Put, Txn
 from .parallel import in_parallel
 from .participant import Participant, Ticket
 from .read_tokens import TRANSACTIONS_MAX
 from .router import LOGINS_MAX, Context, Effect
 from .runtime import Semaphore, Signal, SpawnError, now
-from .status import Json
+from .status import Code, Json
 
 STORES_MAX = 256
+# The conditions, and likewise the operations, of a plain transaction, and of a part below the feature level.
+PLAIN_OPERATIONS_MAX, _LARGE_PART_LEVEL = 128, 7
+# The conditions and operations of a part together. The store also limits their bytes.
+OPERATIONS_MAX = 4096
 # A round may follow the deadline, to release locks. It never takes all the time, because other namespaces hold locks meanwhile.
 _ROUND_SECONDS_MIN, _ROUND_SECONDS_MAX = 1.0, 4.0
 _RENEWAL_SECONDS, _TURN_SECONDS_MAX = 0.5, 30
@@ -62,6 +67,9 @@ class Driver:
         return tickets
 
     async def commit(self, parts: Sequence[Part], home: Participant) -> "Commit":
+        for part in parts:
+            check_nested_commit(part.store, part.txn)
+            await self._check_support(part)
         stores = [part.store for part in parts]
         await self._release(self.reserved.keys() - stores)
         await self._take_slots(stores)
@@ -79,6 +87,9 @@ class Driver:
         if coordinator.result.outcome is Outcome.REFUSED:
             for store in stores:
                 store.ticket = None
+        elif coordinator.result.outcome is Outcome.OK:
+            for part in parts:
+                record_writes(part.store, part.txn.success)
         return commit
 
     @contextlib.asynccontextmanager
@@ -98,6 +109,29 @@ class Driver:
             stopped.set()
             # A late renewal would bring back a released reservation.
             await idle.acquire(_ROUND_SECONDS_MAX)
+
+    async def _check_support(self, part: Part) -> None:
+        """Earlier releases would ignore a put's TTL."""
+        store, condition_count, operation_count = part.store, len(part.txn.compare), len(part.txn.success)
+        counts = f"the transaction has {condition_count} reads or conditions and {operation_count} operations"
+        if condition_count + operation_count > OPERATIONS_MAX:
+            message = f"{counts}, but the limit is {OPERATIONS_MAX} together; use fewer keys"
+            raise store.with_name(Rejected(message, Code.INVALID_ARGUMENT))
+
+        is_large = max(condition_count, operation_count) > PLAIN_OPERATIONS_MAX
+        if not is_large and "ttls" not in part.guard:
+            return
+        if store.ticket and store.ticket.feature_level < _LARGE_PART_LEVEL:
+            # The store may have been upgraded.
+            store.ticket = None
+        if (await self.begin([store]))[store].feature_level >= _LARGE_PART_LEVEL:
+            return
+
+        advice = f"feature level {_LARGE_PART_LEVEL}; upgrade every member first"
+        if is_large:
+            message = f"{counts}, but the limit is {PLAIN_OPERATIONS_MAX} of each; more need {advice}"
+            raise store.with_name(Rejected(message, Code.INVALID_ARGUMENT))
+        raise store.with_name(Rejected(f"a put with a TTL needs {advice}", Code.FAILED_PRECONDITION, "NOT_READY"))
 
     async def _renew_turn(self, parts: dict[Participant, Part], stopped: Signal, idle: Semaphore) -> None:
         """It stops at the first failure, so that an outage does not spread."""
@@ -161,8 +195,17 @@ class Commit:
             await self._driver.context.runtime.shield(self._clean_up())
             raise
 
-    def to_error(self) -> ConcurError:
+    def find_leased_store(self) -> Participant | None:
+        """Returns the store that has refused its part, because only the home may touch leased keys."""
         result = self.coordinator.result
+        is_leased = result.outcome is Outcome.REFUSED and result.error and result.error.cause == "leased_key"
+        return self._parts[result.part].store if is_leased else None
+
+    def to_error(self, explanation: str = "") -> ConcurError:
+        """An `explanation` replaces the text of a store's refusal."""
+        result = self.coordinator.result
+        if explanation and result.error:
+            result.error.args = (explanation,)
         store = self._parts[result.part].store
         if result.outcome is Outcome.UNKNOWN:
             reason = store.with_name(result.error) if result.error else f"namespace {store.name} no longer knows the outcome"

@@ -1,42 +1,30 @@
 """`run_function` repeats a transaction function until it commits. `Transaction` is the function's argument."""
 
 import contextlib
-import os
-import threading
-from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Sequence
-from typing import Any, Protocol, TypeVar
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
+from dataclasses import replace
+from functools import partial
+from typing import Any, TypeVar
 
-from .._error import ConcurError
-from .coordinator import Outcome
-from .errors import Conflict, Rejected
-from .messages import Data, Delete, Put, Range, RangeResult, Span, select_span, to_bytes
-from .parallel import in_parallel
+from .errors import OwnWriteConflict, Rejected
+from .function_run import FunctionRun, Source
+from .function_scope import FunctionScope
+from .lock import Lock
+from .messages import Data, Range, Span, select_span, to_bytes
 from .participant import Participant
-from .router import Context
-from .runtime import now
 from .status import Code
-from .tracked_part import TrackedPart
-from .txn_driver import STORES_MAX, Driver, Part
+from .tracked_part import Entry, check_ttl, is_private_lease
+from .txn_driver import OPERATIONS_MAX, Driver
 
 T = TypeVar("T")
-Split = dict[Participant, Span]
-
-_OPERATIONS_MAX = 128
-_PARALLEL_READS_MAX = 32
-
-
-class Source(Protocol):
-    """A store or a keyspace."""
-
-    _context: Context
-
-    async def _split(self, spans: Sequence[Span], confirmed: bool = False) -> list[Split]: ...
+# Each visible key, with its store.
+_Found = dict[bytes, tuple[Participant, Entry]]
 
 
 class Transaction:
     """A store or a keyspace, during one run of a transaction function. Writes are buffered until it returns, and its reads see them."""
 
-    def __init__(self, run: "_Run", source: Source) -> None:
+    def __init__(self, run: FunctionRun, source: Source) -> None:
         self._run, self._source = run, source
 
     async def get(self, key: Data) -> bytes | None:
@@ -47,180 +35,199 @@ class Transaction:
         """Reads several keys in parallel."""
         if isinstance(keys, Data):
             raise TypeError(f"keys must be a list, such as [{keys!r}]")
-        run = self._run
-        splits = await run.open(self._source, [select_span(key, None, None) for key in keys])
-        located = [(store, span.key) for split in splits for store, span in split.items()]
-
-        unread = [(store, key) for store, key in dict.fromkeys(located) if key not in run.parts[store].values]
-        results = await run.read([(store, Range(key)) for store, key in unread])
-        with run.recording():
-            for (store, key), result in zip(unread, results, strict=True):
-                run.parts[store].record_key(key, result)
-        return [run.parts[store].values[key] for store, key in located]
+        listed = [select_span(key, None, None).key for key in keys]
+        found = await self._read_keys(listed)
+        return [found[key][1].value if key in found else None for key in listed]
 
     async def range(self, key: Data | None = None, end: Data | None = None, *, prefix: Data | None = None, limit: int = 0) -> dict[bytes, bytes]:
         """Returns the keys from `key` up to but excluding `end`, or those with a `prefix`, in order and with their values."""
-        run, whole = self._run, select_span(key, end, prefix)
+        found = await self._read_span(select_span(key, end, prefix), limit)
+        return {key: entry.value for key, (_, entry) in found.items()}
+
+    async def entry(self, key: Data) -> Entry | None:
+        """Like `get`, but also returns the key's lease and its remaining lifetime."""
+        return next(iter((await self.entries(key)).values()), None)
+
+    async def entries(
+        self, key: Data | None = None, end: Data | None = None, *, prefix: Data | None = None, limit: int = 0
+    ) -> dict[bytes, Entry]:
+        """Like `range`, but also returns each key's lease and lifetime. That takes one request for each lease."""
+        return await self._add_ttls(await self._read_span(select_span(key, end, prefix), limit))
+
+    def put(self, key: Data, value: Data, *, lease: int = 0, ttl: float | None = None) -> Coroutine[Any, Any, None]:
+        """Writes a key, which expires `ttl` seconds after the commit, or with the `lease` of this id.
+
+        Keys with a `ttl` may be in any number of stores, but keys with a lease in only one.
+        """
+        entry = Entry(to_bytes(value), lease, check_ttl(ttl, lease))
+        return self._begin_write(partial(self._write, {to_bytes(key): entry}))
+
+    def delete(
+        self, key: Data | None = None, end: Data | None = None, *, prefix: Data | None = None
+    ) -> Coroutine[Any, Any, int | None]:
+        """Deletes a key without reading it, or a range as `delete_range` does."""
+        span = select_span(key, end, prefix)
+        if span.end:
+            return self.delete_range(*span)
+        return self._begin_write(partial(self._write, {span.key: None}))
+
+    def delete_range(
+        self, key: Data | None = None, end: Data | None = None, *, prefix: Data | None = None
+    ) -> Coroutine[Any, Any, int]:
+        """Reads and deletes up to 4,096 keys, which are selected as in `range`. Returns their number."""
+        return self._begin_write(partial(self._delete_span, select_span(key, end, prefix)))
+
+    def move(self, source: Data, target: Data, *, convert_leases: bool = False) -> Coroutine[Any, Any, int]:
+        """Gives the keys with the prefix `source` the prefix `target`, and returns their number.
+
+        Keys with a `ttl` keep their remaining lifetime. The source's history stays, until an `erase` with
+        `history_only` purges it.
+
+        Args:
+            convert_leases: Turns an ordinary lease into a `ttl` of its remaining time, which nobody can renew.
+
+        Raises:
+            Rejected: The target has keys, or the source has more than 4,096, or one with an ordinary lease.
+        """
+        source, target = to_bytes(source), to_bytes(target)
+        if source.startswith(target) or target.startswith(source):
+            raise ValueError("the prefixes of a move overlap; neither may begin with the other")
+        return self._begin_write(partial(self._move, source, target, convert_leases))
+
+    def require(self, lock: Lock) -> Coroutine[Any, Any, None]:
+        """Commits only while this lock or leadership is held. Otherwise `run` raises `LockLost`, and writes nothing.
+
+        The lock must be in the function's store or keyspace, or in a store of the same scope.
+        """
+        if not isinstance(lock, Lock):
+            raise TypeError(f"pass the result of this client's `lock` or `campaign`, not {type(lock).__name__}")
+        # This takes effect at once, so that a missing `await` cannot commit without the guard.
+        self._run.require(lock)
+        return _return_none()
+
+    async def _read_keys(self, keys: list[bytes]) -> _Found:
+        run = self._run
+        located = await self._locate(keys)
+        unread = [(store, key) for key, store in located.items() if key not in run.parts[store].entries]
+        results = await run.read([(store, Range(key)) for store, key in unread])
+
+        with run.recording():
+            for (store, key), result in zip(unread, results, strict=True):
+                run.parts[store].record_key(key, result)
+        return {key: (store, entry) for key, store in located.items() if (entry := run.parts[store].entries[key])}
+
+    async def _read_span(self, whole: Span, limit: int, keys_only: bool = False) -> _Found:
         if limit < 0:
             raise ValueError(f"limit is {limit}, but must be at least 0")
         if not whole.end:
-            return {} if (value := await self.get(whole.key)) is None else {whole.key: value}
+            return await self._read_keys([whole.key])
 
+        run = self._run
         [split] = await run.open(self._source, [whole])
-        results = await run.read([(store, run.parts[store].query(span, limit)) for store, span in split.items()])
-        visible: dict[bytes, bytes] = {}
+        results = await run.read([(store, run.parts[store].query(span, limit, keys_only)) for store, span in split.items()])
+
+        found: _Found = {}
         with run.recording():
             for (store, span), result in zip(split.items(), results, strict=True):
-                visible |= run.parts[store].record_range(span, result)
+                found |= {key: (store, entry) for key, entry in run.parts[store].record_range(span, result).items()}
             if any(span != whole for span in split.values()):
                 run.wide_ranges.append((self._source, whole, split))
-        return dict(sorted(visible.items())[: limit or None])
+        return {key: found[key] for key in sorted(found)[: limit or None]}
 
-    def put(self, key: Data, value: Data, *, lease: int = 0) -> Coroutine[Any, Any, None]:
-        """Writes a key. `lease` is the id of a lease of its store."""
-        key = to_bytes(key)
-        return self._begin_write(key, Put(key, to_bytes(value), lease=lease))
+    async def _add_ttls(self, found: _Found) -> dict[bytes, Entry]:
+        ttls = await self._run.read_ttls({(store, entry.lease) for store, entry in found.values() if entry.lease})
+        return {key: replace(entry, ttl=ttls.get((store, entry.lease), entry.ttl)) for key, (store, entry) in found.items()}
 
-    def delete(self, key: Data) -> Coroutine[Any, Any, None]:
-        """Deletes a key."""
-        key = to_bytes(key)
-        return self._begin_write(key, Delete(key))
+    async def _locate(self, keys: list[bytes]) -> dict[bytes, Participant]:
+        splits = await self._run.open(self._source, [Span(key, b"") for key in keys])
+        return {key: store for key, [store] in zip(keys, splits, strict=True)}
 
-    def _begin_write(self, key: bytes, write: Put | Delete) -> Coroutine[Any, Any, None]:
+    def _begin_write(self, write: Callable[[], Awaitable[T]]) -> Coroutine[Any, Any, T]:
         """Counts the write before it is awaited, so that a missing `await` cannot commit half of a transaction."""
-        with self._run.recording():
-            self._run.unfinished_write_count += 1
-        return self._write(key, write)
+        self._count_unfinished_writes(1)
+        return self._finish_write(write)
 
-    async def _write(self, key: bytes, write: Put | Delete) -> None:
-        [[store]] = await self._run.open(self._source, [Span(key, b"")])
+    async def _finish_write(self, write: Callable[[], Awaitable[T]]) -> T:
+        try:
+            result = await write()
+        except Rejected:
+            # Nothing was buffered, so the function may handle this and go on.
+            self._count_unfinished_writes(-1)
+            raise
+        self._count_unfinished_writes(-1)
+        return result
+
+    def _count_unfinished_writes(self, change: int) -> None:
         with self._run.recording():
-            self._run.parts[store].write(key, write)
-            self._run.unfinished_write_count -= 1
-            self._run.first_written = self._run.first_written or store
+            self._run.unfinished_write_count += change
+
+    async def _write(self, writes: dict[bytes, Entry | None]) -> None:
+        run, located = self._run, await self._locate(list(writes))
+        with run.recording():
+            for key, store in located.items():
+                run.parts[store].write(key, writes[key])
+                run.first_written = run.first_written or store
+
+    async def _delete_span(self, span: Span) -> int:
+        found = await self._read_span(span, OPERATIONS_MAX + 1, keys_only=True)
+        _check_key_count("delete", len(found))
+        await self._write(dict.fromkeys(found))
+        return len(found)
+
+    async def _move(self, source: bytes, target: bytes, convert_leases: bool) -> int:
+        if await self._read_span(select_span(None, None, target), 1, keys_only=True):
+            raise Rejected("the target prefix is not empty; delete its keys, or choose another", Code.FAILED_PRECONDITION)
+
+        found = await self._read_span(select_span(None, None, source), OPERATIONS_MAX + 1)
+        _check_key_count("move", len(found))
+        has_ordinary_lease = any(entry.lease and not is_private_lease(entry.lease) for _, entry in found.values())
+        if has_ordinary_lease and not convert_leases:
+            raise Rejected(
+                "a key of the source has an ordinary lease, which cannot move; delete that key, or pass "
+                "convert_leases=True to give it the lease's remaining time",
+                Code.FAILED_PRECONDITION,
+            )
+
+        writes: dict[bytes, Entry | None] = {}
+        for key, entry in (await self._add_ttls(found)).items():
+            writes[target + key.removeprefix(source)] = Entry(entry.value, ttl=entry.ttl)
+            writes[key] = None
+        await self._write(writes)
+        return len(found)
 
 
 async def run_function(sources: Sequence[Source], function: Callable[..., Awaitable[T]]) -> T:
     async with Driver([source._context for source in sources], is_function=True) as driver:
-        leased_store = None
+        leased_store, had_overwritten_reads = None, False
         while True:
-            run = _Run(driver, leased_store)
+            run = FunctionRun(driver, leased_store)
+            scope = FunctionScope(run.parts, {store: part.txn for store, part in driver.reserved.items()})
             try:
                 async with driver.keeping_turn():
-                    with contextlib.closing(run):
+                    with contextlib.closing(run), scope.entered():
                         result = await function(*(Transaction(run, source) for source in sources))
             except Exception:
                 # Inconsistent reads may have caused the error.
-                for part in run.parts.values():
-                    part.writes.clear()
-                run.unfinished_write_count = 0
+                run.discard_writes()
                 if await run.commit():
                     raise
             else:
                 if await run.commit():
                     return result
-            leased_store = run.leased_store
+
+            if scope.has_overwritten_reads and had_overwritten_reads:
+                raise OwnWriteConflict(
+                    "the function's own plain write has changed a key that it had read, in two attempts in a row, "
+                    "and both writes stay applied; write through the function's argument instead, as in `txn.put`"
+                )
+            leased_store, had_overwritten_reads = run.leased_store, scope.has_overwritten_reads
 
 
-class _Run:
-    def __init__(self, driver: Driver, leased_store: Participant | None) -> None:
-        self._driver, self._mutex, self._pid = driver, threading.RLock(), os.getpid()
-        self._is_open, self._read_count = True, 0
-        self._failure: Exception | None = None
-        self.parts: dict[Participant, TrackedPart] = {}
-        # The ranges to which a new route would add keys.
-        self.wide_ranges: list[tuple[Source, Span, Split]] = []
-        # The store that must be the home, because it has leased keys.
-        self.leased_store = leased_store
-        self.first_written: Participant | None = None
-        self.unfinished_write_count = 0
-
-    def close(self) -> None:
-        with self._mutex:
-            self._is_open = False
-
-    @contextlib.contextmanager
-    def recording(self) -> Iterator[None]:
-        """The function may share its argument between threads."""
-        with self._mutex, self._operation():
-            yield
-
-    async def open(self, source: Source, spans: Sequence[Span]) -> list[Split]:
-        with self._operation():
-            splits = await source._split(spans)
-            tickets = await self._driver.begin({store for split in splits for store in split if store not in self.parts})
-
-        with self.recording():
-            for store, ticket in tickets.items():
-                self.parts.setdefault(store, TrackedPart(ticket))
-        return splits
-
-    async def read(self, reads: list[tuple[Participant, Range]]) -> list[RangeResult]:
-        with self.recording():
-            self._read_count += len(reads)
-        with self._operation():
-            results = await in_parallel(self._driver.context, lambda read: Participant.read(*read), reads, _PARALLEL_READS_MAX)
-        return list(results.values())
-
-    async def commit(self) -> bool:
-        """Returns False if the function must run again."""
-        if self._failure:
-            raise self._failure
-        if self.unfinished_write_count:
-            raise RuntimeError("the transaction function has not awaited a `put` or `delete`; nothing was written")
-
-        parts = [Part(store, txn, part.guard) for store, part in self.parts.items() if (txn := part.to_txn()).compare or txn.success]
-        has_writes = any(part.txn.success for part in parts)
-        _check_limits(parts)
-        if has_writes and self.wide_ranges:
-            raise Rejected("a function that writes cannot read a range beyond one route; read each route's prefix separately", Code.INVALID_ARGUMENT)
-
-        needs_commit = has_writes or (parts and self._read_count > 1)
-        if needs_commit and not await self._commit_parts(parts):
-            return False
-
-        has_current_routes = all([await source._split([span], confirmed=True) == [split] for source, span, split in self.wide_ranges])
-        if not has_current_routes and now() >= self._driver.deadline:
-            raise Conflict("the keyspace's routes changed during the transaction; retry")
-        return has_current_routes
-
-    async def _commit_parts(self, parts: list[Part]) -> bool:
-        if self._pid != os.getpid():
-            raise RuntimeError("a forked child cannot commit its parent's transaction")
-        stores = [part.store for part in parts]
-        home = next((store for store in (self.leased_store, self.first_written) if store and store in stores), stores[0])
-
-        commit = await self._driver.commit(parts, home)
-        refusal = commit.coordinator.result
-        if refusal.outcome is Outcome.REFUSED and refusal.error and refusal.error.cause == "leased_key":
-            self.leased_store = stores[refusal.part]
-            commit = await self._driver.commit(parts, self.leased_store)
-            if (error := commit.coordinator.result.error) and error.cause == "leased_key":
-                error.args = ("a function that writes may touch leased keys in only one namespace or shard",)
-
-        has_committed = commit.coordinator.result.outcome is Outcome.OK
-        if not has_committed and not self._driver.reserved:
-            raise commit.to_error()
-        return has_committed
-
-    @contextlib.contextmanager
-    def _operation(self) -> Iterator[None]:
-        """After a failed operation nothing commits, even if the function catches the exception."""
-        if not self._is_open:
-            raise RuntimeError("this run of the transaction function has ended; use its argument only inside the function")
-        try:
-            yield
-        except Exception as error:
-            # The exception of a signal handler takes precedence.
-            if not self._failure or not isinstance(error, ConcurError):
-                self._failure = error
-            raise
+def _check_key_count(verb: str, key_count: int) -> None:
+    if key_count > OPERATIONS_MAX:
+        message = f"a function can {verb} at most {OPERATIONS_MAX} keys at once, and the range has more; split it"
+        raise Rejected(message, Code.INVALID_ARGUMENT)
 
 
-def _check_limits(parts: list[Part]) -> None:
-    if len(parts) > STORES_MAX:
-        raise Rejected(f"the function uses {len(parts)} namespaces, but the limit is {STORES_MAX}; use fewer keys", Code.INVALID_ARGUMENT)
-    for store, txn, _ in parts:
-        if max(len(txn.compare), len(txn.success)) > _OPERATIONS_MAX:
-            counts = f"the function has {len(txn.compare)} reads and {len(txn.success)} writes, but the limit is {_OPERATIONS_MAX} of each"
-            raise store.with_name(Rejected(f"{counts}; a range counts as one read, unless the namespace is ordered per key", Code.INVALID_ARGUMENT))
+async def _return_none() -> None:
+    """Lets `require` be awaited like the other methods."""

@@ -1,0 +1,111 @@
+"""`erase` deletes keys at once, and orders their history and the nodes' files purged by a deadline."""
+
+import math
+import re
+import secrets
+from collections.abc import Mapping
+from datetime import UTC, datetime, timedelta
+
+from .._error import ConcurError
+from .errors import OutcomeUnknown, Rejected
+from .function_scope import record_writes
+from .messages import Data, Delete, Span, select_span
+from .operation import wait_for_operation
+from .parallel import in_parallel
+from .participant import Participant
+from .router import Context, Effect, Request
+from .runtime import now
+from .status import Code, Json, with_cause
+
+_WITHIN_MAX = timedelta(days=366)
+_PARALLEL_SHARDS_MAX = 16
+
+
+class ErasureView:
+    def __init__(self, receipt: str, count: int, deadline: datetime | None) -> None:
+        self.receipt, self.count, self.deadline = receipt, count, deadline
+
+    def __repr__(self) -> str:
+        return f"Erasure(receipt={self.receipt!r}, count={self.count}, deadline={self.deadline!r})"
+
+
+class Erasure(ErasureView):
+    """An accepted erasure. The cluster completes it without this client.
+
+    Attributes:
+        receipt: Its id in the audit log, for `concur audit receipt`. Keep it with the request that it
+            answers, because the cluster does not record which keys were erased.
+        count: The number of keys that existed.
+        deadline: When no node's file should have the keys any more. It is None after a dry run.
+    """
+
+    def __init__(self, receipt: str, replies: Mapping[Participant, Json]) -> None:
+        deadline_ms = max((int(reply.get("deadline_ms", 0)) for reply in replies.values()), default=0)
+        deadline = datetime.fromtimestamp(deadline_ms / 1000, UTC) if deadline_ms else None
+        super().__init__(receipt, sum(int(reply.get("key_count", 0)) for reply in replies.values()), deadline)
+        self._operations = {store: reply.get("operation") for store, reply in replies.items()}
+
+    async def wait(self, timeout: float = math.inf) -> None:
+        """Waits until no node's file has the keys, or raises `OperationPending`. Backups may still have them."""
+        deadline = now() + timeout
+        for store, operation in self._operations.items():
+            if operation:
+                await wait_for_operation(store.router, operation["name"], round(max(deadline - now(), 0), 1))
+
+
+def select_erased_span(key: Data | None, end: Data | None, prefix: Data | None) -> Span:
+    span = select_span(key, end, prefix)
+    if not (key or end or prefix):
+        raise ValueError("pass a key or a prefix that is not empty; to erase all keys, remove the namespace")
+    return span
+
+
+def encode_options(within: float | timedelta, history_only: bool, dry_run: bool, receipt: str | None) -> Json:
+    seconds = within.total_seconds() if isinstance(within, timedelta) else within
+    if not isinstance(seconds, int | float) or not 0 <= seconds <= _WITHIN_MAX.total_seconds():
+        raise ValueError(f"within is {within!r}, but must be seconds or a timedelta, from 0 to {_WITHIN_MAX.days} days")
+    if receipt is not None and not re.fullmatch("[89a-f][0-9a-f]{15}", receipt):
+        raise ValueError(f"receipt is {receipt!r}, but must be 16 hexadecimal digits, as from `new_receipt`")
+
+    erasure_id = int(receipt or new_receipt(), 16)
+    return {"erasure_id": str(erasure_id), "within_ms": int(seconds * 1000), "history_only": history_only, "dry_run": dry_run}
+
+
+def new_receipt() -> str:
+    """Returns a random id for `erase`, which a program can store before it erases."""
+    # With the highest bit set, every id has 16 digits.
+    return f"{secrets.randbits(63) | 1 << 63:x}"
+
+
+async def erase(context: Context, spans: Mapping[Participant, Span], options: Json) -> Erasure:
+    """All shards get the same id, so one receipt covers them."""
+    receipt = f"{int(options['erasure_id']):x}"
+    effect = Effect.NONE if options["dry_run"] else Effect.IDEMPOTENT
+
+    async def erase_in(store: Participant) -> Json | ConcurError:
+        key, end = spans[store]
+        message = {**options, "namespace": store.name, "namespace_id": str(store.id), "key": key, "range_end": end}
+        try:
+            return (await store.router.call(Request("concur/admin/erase/within", message, effect))).message
+        except ConcurError as error:
+            return error
+
+    results = await in_parallel(context, erase_in, spans, _PARALLEL_SHARDS_MAX)
+    replies = {store: result for store, result in results.items() if not isinstance(result, ConcurError)}
+    if errors := [result for result in results.values() if isinstance(result, ConcurError)]:
+        may_be_applied = bool(replies) or any(isinstance(error, OutcomeUnknown) for error in errors)
+        raise _explain(errors[0], receipt, may_be_applied and effect is not Effect.NONE)
+
+    for store, reply in replies.items():
+        if int(reply.get("key_count", 0)) and not (options["dry_run"] or options["history_only"]):
+            record_writes(store, [Delete(spans[store].key, spans[store].end or None)])
+    return Erasure(receipt, replies)
+
+
+def _explain(error: ConcurError, receipt: str, may_be_applied: bool) -> ConcurError:
+    if error.cause == "unknown_path" and not may_be_applied:
+        return Rejected("`erase` needs feature level 7; upgrade every node first", Code.FAILED_PRECONDITION, "NOT_READY")
+    if may_be_applied:
+        message = f"the erasure may be incomplete; repeat it with receipt={receipt!r}: {error}"
+        return with_cause(OutcomeUnknown(message), error)
+    return error
