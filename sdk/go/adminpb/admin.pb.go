@@ -458,7 +458,7 @@ func (x Operation_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Operation_State.Descriptor instead.
 func (Operation_State) EnumDescriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{21, 0}
+	return file_concur_admin_proto_rawDescGZIP(), []int{22, 0}
 }
 
 type Node_State int32
@@ -511,7 +511,7 @@ func (x Node_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Node_State.Descriptor instead.
 func (Node_State) EnumDescriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{27, 0}
+	return file_concur_admin_proto_rawDescGZIP(), []int{28, 0}
 }
 
 type Namespace_State int32
@@ -572,7 +572,7 @@ func (x Namespace_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Namespace_State.Descriptor instead.
 func (Namespace_State) EnumDescriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{34, 0}
+	return file_concur_admin_proto_rawDescGZIP(), []int{35, 0}
 }
 
 // The failure that a majority of the voters must survive.
@@ -619,7 +619,7 @@ func (x Namespace_Survival) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Namespace_Survival.Descriptor instead.
 func (Namespace_Survival) EnumDescriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{34, 1}
+	return file_concur_admin_proto_rawDescGZIP(), []int{35, 1}
 }
 
 type Member_Role int32
@@ -672,7 +672,7 @@ func (x Member_Role) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Member_Role.Descriptor instead.
 func (Member_Role) EnumDescriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{53, 0}
+	return file_concur_admin_proto_rawDescGZIP(), []int{54, 0}
 }
 
 type Quorums_Rule int32
@@ -727,7 +727,7 @@ func (x Quorums_Rule) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Quorums_Rule.Descriptor instead.
 func (Quorums_Rule) EnumDescriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{54, 0}
+	return file_concur_admin_proto_rawDescGZIP(), []int{55, 0}
 }
 
 // The comments name the fields that an event sets.
@@ -780,36 +780,44 @@ const (
 	AuditEntry_FORMER_COPIES_RELEASED AuditEntry_Event = 71
 	// erasure_id. It replaces ERASURE_COMPLETED if a recovery or a restore may have brought the keys back.
 	AuditEntry_ERASURE_UNDONE AuditEntry_Event = 72
+	// erasure_id, key_count, revision, deadline_ms, history_only, spared_count, and possibly repeats: the keys are deleted, but still in
+	// the history.
+	AuditEntry_ERASURE_QUEUED AuditEntry_Event = 100
+	// erasure_id, scrub_id: the namespace's queued erasures up to this one have left its history. SCRUB_ORDERED, SCRUB_CONFIRMED,
+	// ERASURE_COMPLETED and ERASURE_UNDONE refer to all of them with `scrub_id` as their `erasure_id`.
+	AuditEntry_ERASURES_PURGED AuditEntry_Event = 101
 )
 
 // Enum value maps for AuditEntry_Event.
 var (
 	AuditEntry_Event_name = map[int32]string{
-		0:  "UNSPECIFIED",
-		1:  "REGION_SET",
-		2:  "NAMESPACE_ADDED",
-		3:  "RULE_SET",
-		4:  "HOLDER_ADDED",
-		5:  "HOLDER_LOCATED",
-		6:  "HOLDER_LEFT",
-		7:  "COPY_DELETED",
-		8:  "COPY_SCRUBBED",
-		9:  "COPY_LOST",
-		10: "NAMESPACE_RECOVERED",
-		11: "NAMESPACE_REMOVED",
-		12: "BACKUP_SAVED",
-		13: "KEYS_ERASED",
-		14: "SCRUB_ORDERED",
-		15: "SCRUB_CONFIRMED",
-		16: "ERASURE_COMPLETED",
-		17: "OPERATOR_SET",
-		18: "OPERATOR_REMOVED",
-		80: "DIRECTORY_RECOVERED",
-		19: "DATA_ACCESSED",
-		20: "BACKUP_STARTED",
-		70: "NAMESPACE_REPLACED",
-		71: "FORMER_COPIES_RELEASED",
-		72: "ERASURE_UNDONE",
+		0:   "UNSPECIFIED",
+		1:   "REGION_SET",
+		2:   "NAMESPACE_ADDED",
+		3:   "RULE_SET",
+		4:   "HOLDER_ADDED",
+		5:   "HOLDER_LOCATED",
+		6:   "HOLDER_LEFT",
+		7:   "COPY_DELETED",
+		8:   "COPY_SCRUBBED",
+		9:   "COPY_LOST",
+		10:  "NAMESPACE_RECOVERED",
+		11:  "NAMESPACE_REMOVED",
+		12:  "BACKUP_SAVED",
+		13:  "KEYS_ERASED",
+		14:  "SCRUB_ORDERED",
+		15:  "SCRUB_CONFIRMED",
+		16:  "ERASURE_COMPLETED",
+		17:  "OPERATOR_SET",
+		18:  "OPERATOR_REMOVED",
+		80:  "DIRECTORY_RECOVERED",
+		19:  "DATA_ACCESSED",
+		20:  "BACKUP_STARTED",
+		70:  "NAMESPACE_REPLACED",
+		71:  "FORMER_COPIES_RELEASED",
+		72:  "ERASURE_UNDONE",
+		100: "ERASURE_QUEUED",
+		101: "ERASURES_PURGED",
 	}
 	AuditEntry_Event_value = map[string]int32{
 		"UNSPECIFIED":            0,
@@ -837,6 +845,8 @@ var (
 		"NAMESPACE_REPLACED":     70,
 		"FORMER_COPIES_RELEASED": 71,
 		"ERASURE_UNDONE":         72,
+		"ERASURE_QUEUED":         100,
+		"ERASURES_PURGED":        101,
 	}
 )
 
@@ -864,7 +874,7 @@ func (x AuditEntry_Event) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use AuditEntry_Event.Descriptor instead.
 func (AuditEntry_Event) EnumDescriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{68, 0}
+	return file_concur_admin_proto_rawDescGZIP(), []int{71, 0}
 }
 
 type AuditEntry_Origin int32
@@ -914,7 +924,7 @@ func (x AuditEntry_Origin) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use AuditEntry_Origin.Descriptor instead.
 func (AuditEntry_Origin) EnumDescriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{68, 1}
+	return file_concur_admin_proto_rawDescGZIP(), []int{71, 1}
 }
 
 type AuditEntry_Cause int32
@@ -964,7 +974,7 @@ func (x AuditEntry_Cause) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use AuditEntry_Cause.Descriptor instead.
 func (AuditEntry_Cause) EnumDescriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{68, 2}
+	return file_concur_admin_proto_rawDescGZIP(), []int{71, 2}
 }
 
 type CutBackupRequest_Step int32
@@ -1020,7 +1030,7 @@ func (x CutBackupRequest_Step) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use CutBackupRequest_Step.Descriptor instead.
 func (CutBackupRequest_Step) EnumDescriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{69, 0}
+	return file_concur_admin_proto_rawDescGZIP(), []int{72, 0}
 }
 
 type RequestRecord_Outcome int32
@@ -1070,7 +1080,7 @@ func (x RequestRecord_Outcome) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use RequestRecord_Outcome.Descriptor instead.
 func (RequestRecord_Outcome) EnumDescriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{122, 0}
+	return file_concur_admin_proto_rawDescGZIP(), []int{125, 0}
 }
 
 type Rejection struct {
@@ -2344,9 +2354,10 @@ type Cluster struct {
 	// Whether the responding node was started with a list of nodes.
 	IsNodeList bool `protobuf:"varint,15,opt,name=is_node_list,json=isNodeList,proto3" json:"is_node_list,omitempty"`
 	// The namespaces and shards that are absent because a restore has not brought them back, until an operator accepts that.
-	Unrestored    []string `protobuf:"bytes,16,rep,name=unrestored,proto3" json:"unrestored,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Unrestored      []string          `protobuf:"bytes,16,rep,name=unrestored,proto3" json:"unrestored,omitempty"`
+	ErasureBacklogs []*ErasureBacklog `protobuf:"bytes,20,rep,name=erasure_backlogs,json=erasureBacklogs,proto3" json:"erasure_backlogs,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *Cluster) Reset() {
@@ -2487,6 +2498,13 @@ func (x *Cluster) GetIsNodeList() bool {
 func (x *Cluster) GetUnrestored() []string {
 	if x != nil {
 		return x.Unrestored
+	}
+	return nil
+}
+
+func (x *Cluster) GetErasureBacklogs() []*ErasureBacklog {
+	if x != nil {
+		return x.ErasureBacklogs
 	}
 	return nil
 }
@@ -2735,6 +2753,102 @@ func (x *PendingErasure) GetAwaited() []string {
 	return nil
 }
 
+// The unfinished erasures with a deadline of one namespace, which numbers them from 1.
+type ErasureBacklog struct {
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	Namespace   string                 `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	NamespaceId uint64                 `protobuf:"varint,2,opt,name=namespace_id,json=namespaceId,proto3" json:"namespace_id,omitempty"`
+	FirstNumber uint64                 `protobuf:"varint,3,opt,name=first_number,json=firstNumber,proto3" json:"first_number,omitempty"`
+	LastNumber  uint64                 `protobuf:"varint,4,opt,name=last_number,json=lastNumber,proto3" json:"last_number,omitempty"`
+	// The earliest of their deadlines, in milliseconds since 1970.
+	DeadlineMs uint64 `protobuf:"varint,5,opt,name=deadline_ms,json=deadlineMs,proto3" json:"deadline_ms,omitempty"`
+	// Whether that deadline passed more than a minute ago.
+	IsOverdue bool `protobuf:"varint,6,opt,name=is_overdue,json=isOverdue,proto3" json:"is_overdue,omitempty"`
+	// The nodes that have an order to scrub for them. Empty while they only wait for their purge.
+	Awaited       []string `protobuf:"bytes,7,rep,name=awaited,proto3" json:"awaited,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ErasureBacklog) Reset() {
+	*x = ErasureBacklog{}
+	mi := &file_concur_admin_proto_msgTypes[20]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ErasureBacklog) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ErasureBacklog) ProtoMessage() {}
+
+func (x *ErasureBacklog) ProtoReflect() protoreflect.Message {
+	mi := &file_concur_admin_proto_msgTypes[20]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ErasureBacklog.ProtoReflect.Descriptor instead.
+func (*ErasureBacklog) Descriptor() ([]byte, []int) {
+	return file_concur_admin_proto_rawDescGZIP(), []int{20}
+}
+
+func (x *ErasureBacklog) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
+func (x *ErasureBacklog) GetNamespaceId() uint64 {
+	if x != nil {
+		return x.NamespaceId
+	}
+	return 0
+}
+
+func (x *ErasureBacklog) GetFirstNumber() uint64 {
+	if x != nil {
+		return x.FirstNumber
+	}
+	return 0
+}
+
+func (x *ErasureBacklog) GetLastNumber() uint64 {
+	if x != nil {
+		return x.LastNumber
+	}
+	return 0
+}
+
+func (x *ErasureBacklog) GetDeadlineMs() uint64 {
+	if x != nil {
+		return x.DeadlineMs
+	}
+	return 0
+}
+
+func (x *ErasureBacklog) GetIsOverdue() bool {
+	if x != nil {
+		return x.IsOverdue
+	}
+	return false
+}
+
+func (x *ErasureBacklog) GetAwaited() []string {
+	if x != nil {
+		return x.Awaited
+	}
+	return nil
+}
+
 type GetOperationRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -2746,7 +2860,7 @@ type GetOperationRequest struct {
 
 func (x *GetOperationRequest) Reset() {
 	*x = GetOperationRequest{}
-	mi := &file_concur_admin_proto_msgTypes[20]
+	mi := &file_concur_admin_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2758,7 +2872,7 @@ func (x *GetOperationRequest) String() string {
 func (*GetOperationRequest) ProtoMessage() {}
 
 func (x *GetOperationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[20]
+	mi := &file_concur_admin_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2771,7 +2885,7 @@ func (x *GetOperationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetOperationRequest.ProtoReflect.Descriptor instead.
 func (*GetOperationRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{20}
+	return file_concur_admin_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *GetOperationRequest) GetName() string {
@@ -2805,7 +2919,7 @@ type Operation struct {
 
 func (x *Operation) Reset() {
 	*x = Operation{}
-	mi := &file_concur_admin_proto_msgTypes[21]
+	mi := &file_concur_admin_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2817,7 +2931,7 @@ func (x *Operation) String() string {
 func (*Operation) ProtoMessage() {}
 
 func (x *Operation) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[21]
+	mi := &file_concur_admin_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2830,7 +2944,7 @@ func (x *Operation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Operation.ProtoReflect.Descriptor instead.
 func (*Operation) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{21}
+	return file_concur_admin_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Operation) GetName() string {
@@ -2872,7 +2986,7 @@ type Region struct {
 
 func (x *Region) Reset() {
 	*x = Region{}
-	mi := &file_concur_admin_proto_msgTypes[22]
+	mi := &file_concur_admin_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2884,7 +2998,7 @@ func (x *Region) String() string {
 func (*Region) ProtoMessage() {}
 
 func (x *Region) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[22]
+	mi := &file_concur_admin_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2897,7 +3011,7 @@ func (x *Region) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Region.ProtoReflect.Descriptor instead.
 func (*Region) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{22}
+	return file_concur_admin_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Region) GetName() string {
@@ -2922,7 +3036,7 @@ type ListRegionsRequest struct {
 
 func (x *ListRegionsRequest) Reset() {
 	*x = ListRegionsRequest{}
-	mi := &file_concur_admin_proto_msgTypes[23]
+	mi := &file_concur_admin_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2934,7 +3048,7 @@ func (x *ListRegionsRequest) String() string {
 func (*ListRegionsRequest) ProtoMessage() {}
 
 func (x *ListRegionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[23]
+	mi := &file_concur_admin_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2947,7 +3061,7 @@ func (x *ListRegionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRegionsRequest.ProtoReflect.Descriptor instead.
 func (*ListRegionsRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{23}
+	return file_concur_admin_proto_rawDescGZIP(), []int{24}
 }
 
 type ListRegionsResponse struct {
@@ -2960,7 +3074,7 @@ type ListRegionsResponse struct {
 
 func (x *ListRegionsResponse) Reset() {
 	*x = ListRegionsResponse{}
-	mi := &file_concur_admin_proto_msgTypes[24]
+	mi := &file_concur_admin_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2972,7 +3086,7 @@ func (x *ListRegionsResponse) String() string {
 func (*ListRegionsResponse) ProtoMessage() {}
 
 func (x *ListRegionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[24]
+	mi := &file_concur_admin_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2985,7 +3099,7 @@ func (x *ListRegionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRegionsResponse.ProtoReflect.Descriptor instead.
 func (*ListRegionsResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{24}
+	return file_concur_admin_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *ListRegionsResponse) GetRegions() []*Region {
@@ -3019,7 +3133,7 @@ type AddRegionRequest struct {
 
 func (x *AddRegionRequest) Reset() {
 	*x = AddRegionRequest{}
-	mi := &file_concur_admin_proto_msgTypes[25]
+	mi := &file_concur_admin_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3031,7 +3145,7 @@ func (x *AddRegionRequest) String() string {
 func (*AddRegionRequest) ProtoMessage() {}
 
 func (x *AddRegionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[25]
+	mi := &file_concur_admin_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3044,7 +3158,7 @@ func (x *AddRegionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddRegionRequest.ProtoReflect.Descriptor instead.
 func (*AddRegionRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{25}
+	return file_concur_admin_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *AddRegionRequest) GetName() string {
@@ -3099,7 +3213,7 @@ type RegionResponse struct {
 
 func (x *RegionResponse) Reset() {
 	*x = RegionResponse{}
-	mi := &file_concur_admin_proto_msgTypes[26]
+	mi := &file_concur_admin_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3111,7 +3225,7 @@ func (x *RegionResponse) String() string {
 func (*RegionResponse) ProtoMessage() {}
 
 func (x *RegionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[26]
+	mi := &file_concur_admin_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3124,7 +3238,7 @@ func (x *RegionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegionResponse.ProtoReflect.Descriptor instead.
 func (*RegionResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{26}
+	return file_concur_admin_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *RegionResponse) GetRegion() *Region {
@@ -3172,7 +3286,7 @@ type Node struct {
 
 func (x *Node) Reset() {
 	*x = Node{}
-	mi := &file_concur_admin_proto_msgTypes[27]
+	mi := &file_concur_admin_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3184,7 +3298,7 @@ func (x *Node) String() string {
 func (*Node) ProtoMessage() {}
 
 func (x *Node) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[27]
+	mi := &file_concur_admin_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3197,7 +3311,7 @@ func (x *Node) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Node.ProtoReflect.Descriptor instead.
 func (*Node) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{27}
+	return file_concur_admin_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Node) GetName() string {
@@ -3320,7 +3434,7 @@ type ListNodesRequest struct {
 
 func (x *ListNodesRequest) Reset() {
 	*x = ListNodesRequest{}
-	mi := &file_concur_admin_proto_msgTypes[28]
+	mi := &file_concur_admin_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3332,7 +3446,7 @@ func (x *ListNodesRequest) String() string {
 func (*ListNodesRequest) ProtoMessage() {}
 
 func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[28]
+	mi := &file_concur_admin_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3345,7 +3459,7 @@ func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesRequest.ProtoReflect.Descriptor instead.
 func (*ListNodesRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{28}
+	return file_concur_admin_proto_rawDescGZIP(), []int{29}
 }
 
 type ListNodesResponse struct {
@@ -3358,7 +3472,7 @@ type ListNodesResponse struct {
 
 func (x *ListNodesResponse) Reset() {
 	*x = ListNodesResponse{}
-	mi := &file_concur_admin_proto_msgTypes[29]
+	mi := &file_concur_admin_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3370,7 +3484,7 @@ func (x *ListNodesResponse) String() string {
 func (*ListNodesResponse) ProtoMessage() {}
 
 func (x *ListNodesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[29]
+	mi := &file_concur_admin_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3383,7 +3497,7 @@ func (x *ListNodesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesResponse.ProtoReflect.Descriptor instead.
 func (*ListNodesResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{29}
+	return file_concur_admin_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *ListNodesResponse) GetNodes() []*Node {
@@ -3417,7 +3531,7 @@ type AddNodeRequest struct {
 
 func (x *AddNodeRequest) Reset() {
 	*x = AddNodeRequest{}
-	mi := &file_concur_admin_proto_msgTypes[30]
+	mi := &file_concur_admin_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3429,7 +3543,7 @@ func (x *AddNodeRequest) String() string {
 func (*AddNodeRequest) ProtoMessage() {}
 
 func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[30]
+	mi := &file_concur_admin_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3442,7 +3556,7 @@ func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddNodeRequest.ProtoReflect.Descriptor instead.
 func (*AddNodeRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{30}
+	return file_concur_admin_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *AddNodeRequest) GetName() string {
@@ -3498,7 +3612,7 @@ type NodeRequest struct {
 
 func (x *NodeRequest) Reset() {
 	*x = NodeRequest{}
-	mi := &file_concur_admin_proto_msgTypes[31]
+	mi := &file_concur_admin_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3510,7 +3624,7 @@ func (x *NodeRequest) String() string {
 func (*NodeRequest) ProtoMessage() {}
 
 func (x *NodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[31]
+	mi := &file_concur_admin_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3523,7 +3637,7 @@ func (x *NodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeRequest.ProtoReflect.Descriptor instead.
 func (*NodeRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{31}
+	return file_concur_admin_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *NodeRequest) GetName() string {
@@ -3560,7 +3674,7 @@ type RemoveNodeRequest struct {
 
 func (x *RemoveNodeRequest) Reset() {
 	*x = RemoveNodeRequest{}
-	mi := &file_concur_admin_proto_msgTypes[32]
+	mi := &file_concur_admin_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3572,7 +3686,7 @@ func (x *RemoveNodeRequest) String() string {
 func (*RemoveNodeRequest) ProtoMessage() {}
 
 func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[32]
+	mi := &file_concur_admin_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3585,7 +3699,7 @@ func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveNodeRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{32}
+	return file_concur_admin_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *RemoveNodeRequest) GetName() string {
@@ -3629,7 +3743,7 @@ type NodeResponse struct {
 
 func (x *NodeResponse) Reset() {
 	*x = NodeResponse{}
-	mi := &file_concur_admin_proto_msgTypes[33]
+	mi := &file_concur_admin_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3641,7 +3755,7 @@ func (x *NodeResponse) String() string {
 func (*NodeResponse) ProtoMessage() {}
 
 func (x *NodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[33]
+	mi := &file_concur_admin_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3654,7 +3768,7 @@ func (x *NodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeResponse.ProtoReflect.Descriptor instead.
 func (*NodeResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{33}
+	return file_concur_admin_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *NodeResponse) GetNode() *Node {
@@ -3754,7 +3868,7 @@ type Namespace struct {
 
 func (x *Namespace) Reset() {
 	*x = Namespace{}
-	mi := &file_concur_admin_proto_msgTypes[34]
+	mi := &file_concur_admin_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3766,7 +3880,7 @@ func (x *Namespace) String() string {
 func (*Namespace) ProtoMessage() {}
 
 func (x *Namespace) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[34]
+	mi := &file_concur_admin_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3779,7 +3893,7 @@ func (x *Namespace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Namespace.ProtoReflect.Descriptor instead.
 func (*Namespace) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{34}
+	return file_concur_admin_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Namespace) GetName() string {
@@ -4072,7 +4186,7 @@ type MemberWeight struct {
 
 func (x *MemberWeight) Reset() {
 	*x = MemberWeight{}
-	mi := &file_concur_admin_proto_msgTypes[35]
+	mi := &file_concur_admin_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4084,7 +4198,7 @@ func (x *MemberWeight) String() string {
 func (*MemberWeight) ProtoMessage() {}
 
 func (x *MemberWeight) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[35]
+	mi := &file_concur_admin_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4097,7 +4211,7 @@ func (x *MemberWeight) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberWeight.ProtoReflect.Descriptor instead.
 func (*MemberWeight) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{35}
+	return file_concur_admin_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *MemberWeight) GetName() string {
@@ -4124,7 +4238,7 @@ type NameList struct {
 
 func (x *NameList) Reset() {
 	*x = NameList{}
-	mi := &file_concur_admin_proto_msgTypes[36]
+	mi := &file_concur_admin_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4136,7 +4250,7 @@ func (x *NameList) String() string {
 func (*NameList) ProtoMessage() {}
 
 func (x *NameList) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[36]
+	mi := &file_concur_admin_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4149,7 +4263,7 @@ func (x *NameList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NameList.ProtoReflect.Descriptor instead.
 func (*NameList) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{36}
+	return file_concur_admin_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *NameList) GetNames() []string {
@@ -4180,7 +4294,7 @@ type Settings struct {
 
 func (x *Settings) Reset() {
 	*x = Settings{}
-	mi := &file_concur_admin_proto_msgTypes[37]
+	mi := &file_concur_admin_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4192,7 +4306,7 @@ func (x *Settings) String() string {
 func (*Settings) ProtoMessage() {}
 
 func (x *Settings) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[37]
+	mi := &file_concur_admin_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4205,7 +4319,7 @@ func (x *Settings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Settings.ProtoReflect.Descriptor instead.
 func (*Settings) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{37}
+	return file_concur_admin_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Settings) GetQuotaBytes() uint64 {
@@ -4269,7 +4383,7 @@ type Outage struct {
 
 func (x *Outage) Reset() {
 	*x = Outage{}
-	mi := &file_concur_admin_proto_msgTypes[38]
+	mi := &file_concur_admin_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4281,7 +4395,7 @@ func (x *Outage) String() string {
 func (*Outage) ProtoMessage() {}
 
 func (x *Outage) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[38]
+	mi := &file_concur_admin_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4294,7 +4408,7 @@ func (x *Outage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Outage.ProtoReflect.Descriptor instead.
 func (*Outage) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{38}
+	return file_concur_admin_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Outage) GetIsDataLost() bool {
@@ -4319,7 +4433,7 @@ type ListNamespacesRequest struct {
 
 func (x *ListNamespacesRequest) Reset() {
 	*x = ListNamespacesRequest{}
-	mi := &file_concur_admin_proto_msgTypes[39]
+	mi := &file_concur_admin_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4331,7 +4445,7 @@ func (x *ListNamespacesRequest) String() string {
 func (*ListNamespacesRequest) ProtoMessage() {}
 
 func (x *ListNamespacesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[39]
+	mi := &file_concur_admin_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4344,7 +4458,7 @@ func (x *ListNamespacesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNamespacesRequest.ProtoReflect.Descriptor instead.
 func (*ListNamespacesRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{39}
+	return file_concur_admin_proto_rawDescGZIP(), []int{40}
 }
 
 type ListNamespacesResponse struct {
@@ -4357,7 +4471,7 @@ type ListNamespacesResponse struct {
 
 func (x *ListNamespacesResponse) Reset() {
 	*x = ListNamespacesResponse{}
-	mi := &file_concur_admin_proto_msgTypes[40]
+	mi := &file_concur_admin_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4369,7 +4483,7 @@ func (x *ListNamespacesResponse) String() string {
 func (*ListNamespacesResponse) ProtoMessage() {}
 
 func (x *ListNamespacesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[40]
+	mi := &file_concur_admin_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4382,7 +4496,7 @@ func (x *ListNamespacesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNamespacesResponse.ProtoReflect.Descriptor instead.
 func (*ListNamespacesResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{40}
+	return file_concur_admin_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ListNamespacesResponse) GetNamespaces() []*Namespace {
@@ -4408,7 +4522,7 @@ type GetNamespaceRequest struct {
 
 func (x *GetNamespaceRequest) Reset() {
 	*x = GetNamespaceRequest{}
-	mi := &file_concur_admin_proto_msgTypes[41]
+	mi := &file_concur_admin_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4420,7 +4534,7 @@ func (x *GetNamespaceRequest) String() string {
 func (*GetNamespaceRequest) ProtoMessage() {}
 
 func (x *GetNamespaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[41]
+	mi := &file_concur_admin_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4433,7 +4547,7 @@ func (x *GetNamespaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNamespaceRequest.ProtoReflect.Descriptor instead.
 func (*GetNamespaceRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{41}
+	return file_concur_admin_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *GetNamespaceRequest) GetName() string {
@@ -4453,7 +4567,7 @@ type GetNamespaceResponse struct {
 
 func (x *GetNamespaceResponse) Reset() {
 	*x = GetNamespaceResponse{}
-	mi := &file_concur_admin_proto_msgTypes[42]
+	mi := &file_concur_admin_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4465,7 +4579,7 @@ func (x *GetNamespaceResponse) String() string {
 func (*GetNamespaceResponse) ProtoMessage() {}
 
 func (x *GetNamespaceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[42]
+	mi := &file_concur_admin_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4478,7 +4592,7 @@ func (x *GetNamespaceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNamespaceResponse.ProtoReflect.Descriptor instead.
 func (*GetNamespaceResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{42}
+	return file_concur_admin_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *GetNamespaceResponse) GetNamespace() *Namespace {
@@ -4524,7 +4638,7 @@ type CreateNamespaceRequest struct {
 
 func (x *CreateNamespaceRequest) Reset() {
 	*x = CreateNamespaceRequest{}
-	mi := &file_concur_admin_proto_msgTypes[43]
+	mi := &file_concur_admin_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4536,7 +4650,7 @@ func (x *CreateNamespaceRequest) String() string {
 func (*CreateNamespaceRequest) ProtoMessage() {}
 
 func (x *CreateNamespaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[43]
+	mi := &file_concur_admin_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4549,7 +4663,7 @@ func (x *CreateNamespaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateNamespaceRequest.ProtoReflect.Descriptor instead.
 func (*CreateNamespaceRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{43}
+	return file_concur_admin_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *CreateNamespaceRequest) GetName() string {
@@ -4680,7 +4794,7 @@ type UpdateNamespaceRequest struct {
 
 func (x *UpdateNamespaceRequest) Reset() {
 	*x = UpdateNamespaceRequest{}
-	mi := &file_concur_admin_proto_msgTypes[44]
+	mi := &file_concur_admin_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4692,7 +4806,7 @@ func (x *UpdateNamespaceRequest) String() string {
 func (*UpdateNamespaceRequest) ProtoMessage() {}
 
 func (x *UpdateNamespaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[44]
+	mi := &file_concur_admin_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4705,7 +4819,7 @@ func (x *UpdateNamespaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateNamespaceRequest.ProtoReflect.Descriptor instead.
 func (*UpdateNamespaceRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{44}
+	return file_concur_admin_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *UpdateNamespaceRequest) GetName() string {
@@ -4827,7 +4941,7 @@ type RemoveNamespaceRequest struct {
 
 func (x *RemoveNamespaceRequest) Reset() {
 	*x = RemoveNamespaceRequest{}
-	mi := &file_concur_admin_proto_msgTypes[45]
+	mi := &file_concur_admin_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4839,7 +4953,7 @@ func (x *RemoveNamespaceRequest) String() string {
 func (*RemoveNamespaceRequest) ProtoMessage() {}
 
 func (x *RemoveNamespaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[45]
+	mi := &file_concur_admin_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4852,7 +4966,7 @@ func (x *RemoveNamespaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNamespaceRequest.ProtoReflect.Descriptor instead.
 func (*RemoveNamespaceRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{45}
+	return file_concur_admin_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *RemoveNamespaceRequest) GetName() string {
@@ -4902,7 +5016,7 @@ type CancelNamespaceChangeRequest struct {
 
 func (x *CancelNamespaceChangeRequest) Reset() {
 	*x = CancelNamespaceChangeRequest{}
-	mi := &file_concur_admin_proto_msgTypes[46]
+	mi := &file_concur_admin_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4914,7 +5028,7 @@ func (x *CancelNamespaceChangeRequest) String() string {
 func (*CancelNamespaceChangeRequest) ProtoMessage() {}
 
 func (x *CancelNamespaceChangeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[46]
+	mi := &file_concur_admin_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4927,7 +5041,7 @@ func (x *CancelNamespaceChangeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelNamespaceChangeRequest.ProtoReflect.Descriptor instead.
 func (*CancelNamespaceChangeRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{46}
+	return file_concur_admin_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *CancelNamespaceChangeRequest) GetName() string {
@@ -4977,7 +5091,7 @@ type RecoverNamespaceRequest struct {
 
 func (x *RecoverNamespaceRequest) Reset() {
 	*x = RecoverNamespaceRequest{}
-	mi := &file_concur_admin_proto_msgTypes[47]
+	mi := &file_concur_admin_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4989,7 +5103,7 @@ func (x *RecoverNamespaceRequest) String() string {
 func (*RecoverNamespaceRequest) ProtoMessage() {}
 
 func (x *RecoverNamespaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[47]
+	mi := &file_concur_admin_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5002,7 +5116,7 @@ func (x *RecoverNamespaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverNamespaceRequest.ProtoReflect.Descriptor instead.
 func (*RecoverNamespaceRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{47}
+	return file_concur_admin_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *RecoverNamespaceRequest) GetName() string {
@@ -5067,7 +5181,7 @@ type RecoverNamespaceResponse struct {
 
 func (x *RecoverNamespaceResponse) Reset() {
 	*x = RecoverNamespaceResponse{}
-	mi := &file_concur_admin_proto_msgTypes[48]
+	mi := &file_concur_admin_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5079,7 +5193,7 @@ func (x *RecoverNamespaceResponse) String() string {
 func (*RecoverNamespaceResponse) ProtoMessage() {}
 
 func (x *RecoverNamespaceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[48]
+	mi := &file_concur_admin_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5092,7 +5206,7 @@ func (x *RecoverNamespaceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverNamespaceResponse.ProtoReflect.Descriptor instead.
 func (*RecoverNamespaceResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{48}
+	return file_concur_admin_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *RecoverNamespaceResponse) GetSuccession() *Succession {
@@ -5127,7 +5241,7 @@ type ReleaseFormerCopiesRequest struct {
 
 func (x *ReleaseFormerCopiesRequest) Reset() {
 	*x = ReleaseFormerCopiesRequest{}
-	mi := &file_concur_admin_proto_msgTypes[49]
+	mi := &file_concur_admin_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5139,7 +5253,7 @@ func (x *ReleaseFormerCopiesRequest) String() string {
 func (*ReleaseFormerCopiesRequest) ProtoMessage() {}
 
 func (x *ReleaseFormerCopiesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[49]
+	mi := &file_concur_admin_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5152,7 +5266,7 @@ func (x *ReleaseFormerCopiesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseFormerCopiesRequest.ProtoReflect.Descriptor instead.
 func (*ReleaseFormerCopiesRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{49}
+	return file_concur_admin_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *ReleaseFormerCopiesRequest) GetName() string {
@@ -5191,7 +5305,7 @@ type SetTransactionScopeRequest struct {
 
 func (x *SetTransactionScopeRequest) Reset() {
 	*x = SetTransactionScopeRequest{}
-	mi := &file_concur_admin_proto_msgTypes[50]
+	mi := &file_concur_admin_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5203,7 +5317,7 @@ func (x *SetTransactionScopeRequest) String() string {
 func (*SetTransactionScopeRequest) ProtoMessage() {}
 
 func (x *SetTransactionScopeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[50]
+	mi := &file_concur_admin_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5216,7 +5330,7 @@ func (x *SetTransactionScopeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetTransactionScopeRequest.ProtoReflect.Descriptor instead.
 func (*SetTransactionScopeRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{50}
+	return file_concur_admin_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *SetTransactionScopeRequest) GetName() string {
@@ -5267,7 +5381,7 @@ type NamespaceResponse struct {
 
 func (x *NamespaceResponse) Reset() {
 	*x = NamespaceResponse{}
-	mi := &file_concur_admin_proto_msgTypes[51]
+	mi := &file_concur_admin_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5279,7 +5393,7 @@ func (x *NamespaceResponse) String() string {
 func (*NamespaceResponse) ProtoMessage() {}
 
 func (x *NamespaceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[51]
+	mi := &file_concur_admin_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5292,7 +5406,7 @@ func (x *NamespaceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NamespaceResponse.ProtoReflect.Descriptor instead.
 func (*NamespaceResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{51}
+	return file_concur_admin_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *NamespaceResponse) GetNamespace() *Namespace {
@@ -5331,7 +5445,7 @@ type Configuration struct {
 
 func (x *Configuration) Reset() {
 	*x = Configuration{}
-	mi := &file_concur_admin_proto_msgTypes[52]
+	mi := &file_concur_admin_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5343,7 +5457,7 @@ func (x *Configuration) String() string {
 func (*Configuration) ProtoMessage() {}
 
 func (x *Configuration) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[52]
+	mi := &file_concur_admin_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5356,7 +5470,7 @@ func (x *Configuration) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Configuration.ProtoReflect.Descriptor instead.
 func (*Configuration) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{52}
+	return file_concur_admin_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *Configuration) GetNamespace() string {
@@ -5419,7 +5533,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_concur_admin_proto_msgTypes[53]
+	mi := &file_concur_admin_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5431,7 +5545,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[53]
+	mi := &file_concur_admin_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5444,7 +5558,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{53}
+	return file_concur_admin_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *Member) GetName() string {
@@ -5517,7 +5631,7 @@ type Quorums struct {
 
 func (x *Quorums) Reset() {
 	*x = Quorums{}
-	mi := &file_concur_admin_proto_msgTypes[54]
+	mi := &file_concur_admin_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5529,7 +5643,7 @@ func (x *Quorums) String() string {
 func (*Quorums) ProtoMessage() {}
 
 func (x *Quorums) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[54]
+	mi := &file_concur_admin_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5542,7 +5656,7 @@ func (x *Quorums) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Quorums.ProtoReflect.Descriptor instead.
 func (*Quorums) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{54}
+	return file_concur_admin_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *Quorums) GetRule() Quorums_Rule {
@@ -5583,7 +5697,7 @@ type ListMembersRequest struct {
 
 func (x *ListMembersRequest) Reset() {
 	*x = ListMembersRequest{}
-	mi := &file_concur_admin_proto_msgTypes[55]
+	mi := &file_concur_admin_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5595,7 +5709,7 @@ func (x *ListMembersRequest) String() string {
 func (*ListMembersRequest) ProtoMessage() {}
 
 func (x *ListMembersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[55]
+	mi := &file_concur_admin_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5608,7 +5722,7 @@ func (x *ListMembersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMembersRequest.ProtoReflect.Descriptor instead.
 func (*ListMembersRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{55}
+	return file_concur_admin_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *ListMembersRequest) GetNamespace() string {
@@ -5637,7 +5751,7 @@ type MemberRequest struct {
 
 func (x *MemberRequest) Reset() {
 	*x = MemberRequest{}
-	mi := &file_concur_admin_proto_msgTypes[56]
+	mi := &file_concur_admin_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5649,7 +5763,7 @@ func (x *MemberRequest) String() string {
 func (*MemberRequest) ProtoMessage() {}
 
 func (x *MemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[56]
+	mi := &file_concur_admin_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5662,7 +5776,7 @@ func (x *MemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberRequest.ProtoReflect.Descriptor instead.
 func (*MemberRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{56}
+	return file_concur_admin_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *MemberRequest) GetNamespace() string {
@@ -5712,7 +5826,7 @@ type AddMemberRequest struct {
 
 func (x *AddMemberRequest) Reset() {
 	*x = AddMemberRequest{}
-	mi := &file_concur_admin_proto_msgTypes[57]
+	mi := &file_concur_admin_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5724,7 +5838,7 @@ func (x *AddMemberRequest) String() string {
 func (*AddMemberRequest) ProtoMessage() {}
 
 func (x *AddMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[57]
+	mi := &file_concur_admin_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5737,7 +5851,7 @@ func (x *AddMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddMemberRequest.ProtoReflect.Descriptor instead.
 func (*AddMemberRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{57}
+	return file_concur_admin_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *AddMemberRequest) GetNamespace() string {
@@ -5818,7 +5932,7 @@ type SetMemberAddressesRequest struct {
 
 func (x *SetMemberAddressesRequest) Reset() {
 	*x = SetMemberAddressesRequest{}
-	mi := &file_concur_admin_proto_msgTypes[58]
+	mi := &file_concur_admin_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5830,7 +5944,7 @@ func (x *SetMemberAddressesRequest) String() string {
 func (*SetMemberAddressesRequest) ProtoMessage() {}
 
 func (x *SetMemberAddressesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[58]
+	mi := &file_concur_admin_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5843,7 +5957,7 @@ func (x *SetMemberAddressesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMemberAddressesRequest.ProtoReflect.Descriptor instead.
 func (*SetMemberAddressesRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{58}
+	return file_concur_admin_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *SetMemberAddressesRequest) GetNamespace() string {
@@ -5901,7 +6015,7 @@ type SetMemberWeightRequest struct {
 
 func (x *SetMemberWeightRequest) Reset() {
 	*x = SetMemberWeightRequest{}
-	mi := &file_concur_admin_proto_msgTypes[59]
+	mi := &file_concur_admin_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5913,7 +6027,7 @@ func (x *SetMemberWeightRequest) String() string {
 func (*SetMemberWeightRequest) ProtoMessage() {}
 
 func (x *SetMemberWeightRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[59]
+	mi := &file_concur_admin_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5926,7 +6040,7 @@ func (x *SetMemberWeightRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMemberWeightRequest.ProtoReflect.Descriptor instead.
 func (*SetMemberWeightRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{59}
+	return file_concur_admin_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *SetMemberWeightRequest) GetNamespace() string {
@@ -5976,7 +6090,7 @@ type SwitchStrategyRequest struct {
 
 func (x *SwitchStrategyRequest) Reset() {
 	*x = SwitchStrategyRequest{}
-	mi := &file_concur_admin_proto_msgTypes[60]
+	mi := &file_concur_admin_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5988,7 +6102,7 @@ func (x *SwitchStrategyRequest) String() string {
 func (*SwitchStrategyRequest) ProtoMessage() {}
 
 func (x *SwitchStrategyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[60]
+	mi := &file_concur_admin_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6001,7 +6115,7 @@ func (x *SwitchStrategyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SwitchStrategyRequest.ProtoReflect.Descriptor instead.
 func (*SwitchStrategyRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{60}
+	return file_concur_admin_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *SwitchStrategyRequest) GetNamespace() string {
@@ -6044,7 +6158,7 @@ type SetQuorumsRequest struct {
 
 func (x *SetQuorumsRequest) Reset() {
 	*x = SetQuorumsRequest{}
-	mi := &file_concur_admin_proto_msgTypes[61]
+	mi := &file_concur_admin_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6056,7 +6170,7 @@ func (x *SetQuorumsRequest) String() string {
 func (*SetQuorumsRequest) ProtoMessage() {}
 
 func (x *SetQuorumsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[61]
+	mi := &file_concur_admin_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6069,7 +6183,7 @@ func (x *SetQuorumsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetQuorumsRequest.ProtoReflect.Descriptor instead.
 func (*SetQuorumsRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{61}
+	return file_concur_admin_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *SetQuorumsRequest) GetNamespace() string {
@@ -6113,7 +6227,7 @@ type ConfigurationResponse struct {
 
 func (x *ConfigurationResponse) Reset() {
 	*x = ConfigurationResponse{}
-	mi := &file_concur_admin_proto_msgTypes[62]
+	mi := &file_concur_admin_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6125,7 +6239,7 @@ func (x *ConfigurationResponse) String() string {
 func (*ConfigurationResponse) ProtoMessage() {}
 
 func (x *ConfigurationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[62]
+	mi := &file_concur_admin_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6138,7 +6252,7 @@ func (x *ConfigurationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfigurationResponse.ProtoReflect.Descriptor instead.
 func (*ConfigurationResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{62}
+	return file_concur_admin_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *ConfigurationResponse) GetConfiguration() *Configuration {
@@ -6182,7 +6296,7 @@ type EraseRequest struct {
 
 func (x *EraseRequest) Reset() {
 	*x = EraseRequest{}
-	mi := &file_concur_admin_proto_msgTypes[63]
+	mi := &file_concur_admin_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6194,7 +6308,7 @@ func (x *EraseRequest) String() string {
 func (*EraseRequest) ProtoMessage() {}
 
 func (x *EraseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[63]
+	mi := &file_concur_admin_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6207,7 +6321,7 @@ func (x *EraseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EraseRequest.ProtoReflect.Descriptor instead.
 func (*EraseRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{63}
+	return file_concur_admin_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *EraseRequest) GetNamespace() string {
@@ -6282,7 +6396,7 @@ type ScrubRequest struct {
 
 func (x *ScrubRequest) Reset() {
 	*x = ScrubRequest{}
-	mi := &file_concur_admin_proto_msgTypes[64]
+	mi := &file_concur_admin_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6294,7 +6408,7 @@ func (x *ScrubRequest) String() string {
 func (*ScrubRequest) ProtoMessage() {}
 
 func (x *ScrubRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[64]
+	mi := &file_concur_admin_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6307,7 +6421,7 @@ func (x *ScrubRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScrubRequest.ProtoReflect.Descriptor instead.
 func (*ScrubRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{64}
+	return file_concur_admin_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *ScrubRequest) GetNamespace() string {
@@ -6376,7 +6490,7 @@ type EraseResponse struct {
 
 func (x *EraseResponse) Reset() {
 	*x = EraseResponse{}
-	mi := &file_concur_admin_proto_msgTypes[65]
+	mi := &file_concur_admin_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6388,7 +6502,7 @@ func (x *EraseResponse) String() string {
 func (*EraseResponse) ProtoMessage() {}
 
 func (x *EraseResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[65]
+	mi := &file_concur_admin_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6401,7 +6515,7 @@ func (x *EraseResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EraseResponse.ProtoReflect.Descriptor instead.
 func (*EraseResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{65}
+	return file_concur_admin_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *EraseResponse) GetErasureId() uint64 {
@@ -6439,6 +6553,236 @@ func (x *EraseResponse) GetCluster() *Cluster {
 	return nil
 }
 
+type EraseWithinRequest struct {
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	Namespace   string                 `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	NamespaceId *uint64                `protobuf:"varint,2,opt,name=namespace_id,json=namespaceId,proto3,oneof" json:"namespace_id,omitempty"`
+	// The receipt's id, a random number; with 0, the server chooses one. Send the same id to each shard of a keyspace. A namespace that
+	// has recently seen it erases nothing more, and repeats its response.
+	ErasureId uint64 `protobuf:"varint,3,opt,name=erasure_id,json=erasureId,proto3" json:"erasure_id,omitempty"`
+	// These three are as in EraseRequest.
+	Key      []byte `protobuf:"bytes,4,opt,name=key,proto3" json:"key,omitempty"`
+	RangeEnd []byte `protobuf:"bytes,5,opt,name=range_end,json=rangeEnd,proto3" json:"range_end,omitempty"`
+	Prefix   bool   `protobuf:"varint,6,opt,name=prefix,proto3" json:"prefix,omitempty"`
+	// The time until the deadline, at most 366 days. With 0, the purge and the scrubs begin at once.
+	WithinMs uint64 `protobuf:"varint,7,opt,name=within_ms,json=withinMs,proto3" json:"within_ms,omitempty"`
+	// Deletes no live key, and only purges the history.
+	HistoryOnly bool `protobuf:"varint,8,opt,name=history_only,json=historyOnly,proto3" json:"history_only,omitempty"`
+	// The receipt that this erasure repeats, because a restore has undone it.
+	Repeats *uint64 `protobuf:"varint,9,opt,name=repeats,proto3,oneof" json:"repeats,omitempty"`
+	// Spares the keys whose mod revision is above this one.
+	SpareAfterRevision *uint64 `protobuf:"varint,10,opt,name=spare_after_revision,json=spareAfterRevision,proto3,oneof" json:"spare_after_revision,omitempty"`
+	// Only counts the keys.
+	DryRun        bool `protobuf:"varint,11,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *EraseWithinRequest) Reset() {
+	*x = EraseWithinRequest{}
+	mi := &file_concur_admin_proto_msgTypes[67]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *EraseWithinRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*EraseWithinRequest) ProtoMessage() {}
+
+func (x *EraseWithinRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_concur_admin_proto_msgTypes[67]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use EraseWithinRequest.ProtoReflect.Descriptor instead.
+func (*EraseWithinRequest) Descriptor() ([]byte, []int) {
+	return file_concur_admin_proto_rawDescGZIP(), []int{67}
+}
+
+func (x *EraseWithinRequest) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
+func (x *EraseWithinRequest) GetNamespaceId() uint64 {
+	if x != nil && x.NamespaceId != nil {
+		return *x.NamespaceId
+	}
+	return 0
+}
+
+func (x *EraseWithinRequest) GetErasureId() uint64 {
+	if x != nil {
+		return x.ErasureId
+	}
+	return 0
+}
+
+func (x *EraseWithinRequest) GetKey() []byte {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
+func (x *EraseWithinRequest) GetRangeEnd() []byte {
+	if x != nil {
+		return x.RangeEnd
+	}
+	return nil
+}
+
+func (x *EraseWithinRequest) GetPrefix() bool {
+	if x != nil {
+		return x.Prefix
+	}
+	return false
+}
+
+func (x *EraseWithinRequest) GetWithinMs() uint64 {
+	if x != nil {
+		return x.WithinMs
+	}
+	return 0
+}
+
+func (x *EraseWithinRequest) GetHistoryOnly() bool {
+	if x != nil {
+		return x.HistoryOnly
+	}
+	return false
+}
+
+func (x *EraseWithinRequest) GetRepeats() uint64 {
+	if x != nil && x.Repeats != nil {
+		return *x.Repeats
+	}
+	return 0
+}
+
+func (x *EraseWithinRequest) GetSpareAfterRevision() uint64 {
+	if x != nil && x.SpareAfterRevision != nil {
+		return *x.SpareAfterRevision
+	}
+	return 0
+}
+
+func (x *EraseWithinRequest) GetDryRun() bool {
+	if x != nil {
+		return x.DryRun
+	}
+	return false
+}
+
+type EraseWithinResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The receipt's id.
+	ErasureId uint64 `protobuf:"varint,1,opt,name=erasure_id,json=erasureId,proto3" json:"erasure_id,omitempty"`
+	// The number of deleted keys.
+	KeyCount uint64 `protobuf:"varint,2,opt,name=key_count,json=keyCount,proto3" json:"key_count,omitempty"`
+	// The revision up to which the history will be purged. 0 after a dry run, and in a store that is ordered per key.
+	Revision uint64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
+	// Milliseconds since 1970. 0 after a dry run.
+	DeadlineMs uint64 `protobuf:"varint,4,opt,name=deadline_ms,json=deadlineMs,proto3" json:"deadline_ms,omitempty"`
+	// The number of keys that `spare_after_revision` has spared, and the first 100 of them. A repeated response has only the number.
+	SparedCount uint64   `protobuf:"varint,5,opt,name=spared_count,json=sparedCount,proto3" json:"spared_count,omitempty"`
+	SparedKeys  [][]byte `protobuf:"bytes,6,rep,name=spared_keys,json=sparedKeys,proto3" json:"spared_keys,omitempty"`
+	// Absent after a dry run. It is DONE once no node of the cluster has the keys in its files.
+	Operation     *Operation `protobuf:"bytes,7,opt,name=operation,proto3" json:"operation,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *EraseWithinResponse) Reset() {
+	*x = EraseWithinResponse{}
+	mi := &file_concur_admin_proto_msgTypes[68]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *EraseWithinResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*EraseWithinResponse) ProtoMessage() {}
+
+func (x *EraseWithinResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_concur_admin_proto_msgTypes[68]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use EraseWithinResponse.ProtoReflect.Descriptor instead.
+func (*EraseWithinResponse) Descriptor() ([]byte, []int) {
+	return file_concur_admin_proto_rawDescGZIP(), []int{68}
+}
+
+func (x *EraseWithinResponse) GetErasureId() uint64 {
+	if x != nil {
+		return x.ErasureId
+	}
+	return 0
+}
+
+func (x *EraseWithinResponse) GetKeyCount() uint64 {
+	if x != nil {
+		return x.KeyCount
+	}
+	return 0
+}
+
+func (x *EraseWithinResponse) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+func (x *EraseWithinResponse) GetDeadlineMs() uint64 {
+	if x != nil {
+		return x.DeadlineMs
+	}
+	return 0
+}
+
+func (x *EraseWithinResponse) GetSparedCount() uint64 {
+	if x != nil {
+		return x.SparedCount
+	}
+	return 0
+}
+
+func (x *EraseWithinResponse) GetSparedKeys() [][]byte {
+	if x != nil {
+		return x.SparedKeys
+	}
+	return nil
+}
+
+func (x *EraseWithinResponse) GetOperation() *Operation {
+	if x != nil {
+		return x.Operation
+	}
+	return nil
+}
+
 type ListAuditEntriesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The number of entries to skip. The log only grows.
@@ -6452,7 +6796,7 @@ type ListAuditEntriesRequest struct {
 
 func (x *ListAuditEntriesRequest) Reset() {
 	*x = ListAuditEntriesRequest{}
-	mi := &file_concur_admin_proto_msgTypes[66]
+	mi := &file_concur_admin_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6464,7 +6808,7 @@ func (x *ListAuditEntriesRequest) String() string {
 func (*ListAuditEntriesRequest) ProtoMessage() {}
 
 func (x *ListAuditEntriesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[66]
+	mi := &file_concur_admin_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6477,7 +6821,7 @@ func (x *ListAuditEntriesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditEntriesRequest.ProtoReflect.Descriptor instead.
 func (*ListAuditEntriesRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{66}
+	return file_concur_admin_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *ListAuditEntriesRequest) GetOffset() uint64 {
@@ -6514,7 +6858,7 @@ type ListAuditEntriesResponse struct {
 
 func (x *ListAuditEntriesResponse) Reset() {
 	*x = ListAuditEntriesResponse{}
-	mi := &file_concur_admin_proto_msgTypes[67]
+	mi := &file_concur_admin_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6526,7 +6870,7 @@ func (x *ListAuditEntriesResponse) String() string {
 func (*ListAuditEntriesResponse) ProtoMessage() {}
 
 func (x *ListAuditEntriesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[67]
+	mi := &file_concur_admin_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6539,7 +6883,7 @@ func (x *ListAuditEntriesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditEntriesResponse.ProtoReflect.Descriptor instead.
 func (*ListAuditEntriesResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{67}
+	return file_concur_admin_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *ListAuditEntriesResponse) GetEntries() []*AuditEntry {
@@ -6593,13 +6937,18 @@ type AuditEntry struct {
 	// `viewer`, `backup` or `admin`.
 	OperatorRole  *string `protobuf:"bytes,17,opt,name=operator_role,json=operatorRole,proto3,oneof" json:"operator_role,omitempty"`
 	PredecessorId *uint64 `protobuf:"varint,70,opt,name=predecessor_id,json=predecessorId,proto3,oneof" json:"predecessor_id,omitempty"`
+	DeadlineMs    *uint64 `protobuf:"varint,100,opt,name=deadline_ms,json=deadlineMs,proto3,oneof" json:"deadline_ms,omitempty"`
+	HistoryOnly   *bool   `protobuf:"varint,101,opt,name=history_only,json=historyOnly,proto3,oneof" json:"history_only,omitempty"`
+	Repeats       *uint64 `protobuf:"varint,102,opt,name=repeats,proto3,oneof" json:"repeats,omitempty"`
+	SparedCount   *uint64 `protobuf:"varint,103,opt,name=spared_count,json=sparedCount,proto3,oneof" json:"spared_count,omitempty"`
+	ScrubId       *uint64 `protobuf:"varint,104,opt,name=scrub_id,json=scrubId,proto3,oneof" json:"scrub_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *AuditEntry) Reset() {
 	*x = AuditEntry{}
-	mi := &file_concur_admin_proto_msgTypes[68]
+	mi := &file_concur_admin_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6611,7 +6960,7 @@ func (x *AuditEntry) String() string {
 func (*AuditEntry) ProtoMessage() {}
 
 func (x *AuditEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[68]
+	mi := &file_concur_admin_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6624,7 +6973,7 @@ func (x *AuditEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditEntry.ProtoReflect.Descriptor instead.
 func (*AuditEntry) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{68}
+	return file_concur_admin_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *AuditEntry) GetTimeMs() uint64 {
@@ -6753,6 +7102,41 @@ func (x *AuditEntry) GetPredecessorId() uint64 {
 	return 0
 }
 
+func (x *AuditEntry) GetDeadlineMs() uint64 {
+	if x != nil && x.DeadlineMs != nil {
+		return *x.DeadlineMs
+	}
+	return 0
+}
+
+func (x *AuditEntry) GetHistoryOnly() bool {
+	if x != nil && x.HistoryOnly != nil {
+		return *x.HistoryOnly
+	}
+	return false
+}
+
+func (x *AuditEntry) GetRepeats() uint64 {
+	if x != nil && x.Repeats != nil {
+		return *x.Repeats
+	}
+	return 0
+}
+
+func (x *AuditEntry) GetSparedCount() uint64 {
+	if x != nil && x.SparedCount != nil {
+		return *x.SparedCount
+	}
+	return 0
+}
+
+func (x *AuditEntry) GetScrubId() uint64 {
+	if x != nil && x.ScrubId != nil {
+		return *x.ScrubId
+	}
+	return 0
+}
+
 // A client repeats RESERVE until no store has a part, and then sends PIN. The cut is valid if no store's response has changed.
 type CutBackupRequest struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
@@ -6771,7 +7155,7 @@ type CutBackupRequest struct {
 
 func (x *CutBackupRequest) Reset() {
 	*x = CutBackupRequest{}
-	mi := &file_concur_admin_proto_msgTypes[69]
+	mi := &file_concur_admin_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6783,7 +7167,7 @@ func (x *CutBackupRequest) String() string {
 func (*CutBackupRequest) ProtoMessage() {}
 
 func (x *CutBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[69]
+	mi := &file_concur_admin_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6796,7 +7180,7 @@ func (x *CutBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CutBackupRequest.ProtoReflect.Descriptor instead.
 func (*CutBackupRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{69}
+	return file_concur_admin_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *CutBackupRequest) GetNamespace() string {
@@ -6854,7 +7238,7 @@ type CutBackupResponse struct {
 
 func (x *CutBackupResponse) Reset() {
 	*x = CutBackupResponse{}
-	mi := &file_concur_admin_proto_msgTypes[70]
+	mi := &file_concur_admin_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6866,7 +7250,7 @@ func (x *CutBackupResponse) String() string {
 func (*CutBackupResponse) ProtoMessage() {}
 
 func (x *CutBackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[70]
+	mi := &file_concur_admin_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6879,7 +7263,7 @@ func (x *CutBackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CutBackupResponse.ProtoReflect.Descriptor instead.
 func (*CutBackupResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{70}
+	return file_concur_admin_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *CutBackupResponse) GetVersion() uint64 {
@@ -6917,7 +7301,7 @@ type ConfirmBackupRequest struct {
 
 func (x *ConfirmBackupRequest) Reset() {
 	*x = ConfirmBackupRequest{}
-	mi := &file_concur_admin_proto_msgTypes[71]
+	mi := &file_concur_admin_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6929,7 +7313,7 @@ func (x *ConfirmBackupRequest) String() string {
 func (*ConfirmBackupRequest) ProtoMessage() {}
 
 func (x *ConfirmBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[71]
+	mi := &file_concur_admin_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6942,7 +7326,7 @@ func (x *ConfirmBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmBackupRequest.ProtoReflect.Descriptor instead.
 func (*ConfirmBackupRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{71}
+	return file_concur_admin_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *ConfirmBackupRequest) GetNamespace() string {
@@ -6983,7 +7367,7 @@ type ConfirmBackupResponse struct {
 
 func (x *ConfirmBackupResponse) Reset() {
 	*x = ConfirmBackupResponse{}
-	mi := &file_concur_admin_proto_msgTypes[72]
+	mi := &file_concur_admin_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6995,7 +7379,7 @@ func (x *ConfirmBackupResponse) String() string {
 func (*ConfirmBackupResponse) ProtoMessage() {}
 
 func (x *ConfirmBackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[72]
+	mi := &file_concur_admin_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7008,7 +7392,7 @@ func (x *ConfirmBackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmBackupResponse.ProtoReflect.Descriptor instead.
 func (*ConfirmBackupResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{72}
+	return file_concur_admin_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *ConfirmBackupResponse) GetIsRecorded() bool {
@@ -7030,7 +7414,7 @@ type LoginRequest struct {
 
 func (x *LoginRequest) Reset() {
 	*x = LoginRequest{}
-	mi := &file_concur_admin_proto_msgTypes[73]
+	mi := &file_concur_admin_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7042,7 +7426,7 @@ func (x *LoginRequest) String() string {
 func (*LoginRequest) ProtoMessage() {}
 
 func (x *LoginRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[73]
+	mi := &file_concur_admin_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7055,7 +7439,7 @@ func (x *LoginRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoginRequest.ProtoReflect.Descriptor instead.
 func (*LoginRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{73}
+	return file_concur_admin_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *LoginRequest) GetName() string {
@@ -7091,7 +7475,7 @@ type LoginResponse struct {
 
 func (x *LoginResponse) Reset() {
 	*x = LoginResponse{}
-	mi := &file_concur_admin_proto_msgTypes[74]
+	mi := &file_concur_admin_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7103,7 +7487,7 @@ func (x *LoginResponse) String() string {
 func (*LoginResponse) ProtoMessage() {}
 
 func (x *LoginResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[74]
+	mi := &file_concur_admin_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7116,7 +7500,7 @@ func (x *LoginResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoginResponse.ProtoReflect.Descriptor instead.
 func (*LoginResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{74}
+	return file_concur_admin_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *LoginResponse) GetToken() string {
@@ -7147,7 +7531,7 @@ type Operator struct {
 
 func (x *Operator) Reset() {
 	*x = Operator{}
-	mi := &file_concur_admin_proto_msgTypes[75]
+	mi := &file_concur_admin_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7159,7 +7543,7 @@ func (x *Operator) String() string {
 func (*Operator) ProtoMessage() {}
 
 func (x *Operator) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[75]
+	mi := &file_concur_admin_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7172,7 +7556,7 @@ func (x *Operator) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Operator.ProtoReflect.Descriptor instead.
 func (*Operator) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{75}
+	return file_concur_admin_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *Operator) GetName() string {
@@ -7212,7 +7596,7 @@ type RecoverDirectoryRequest struct {
 
 func (x *RecoverDirectoryRequest) Reset() {
 	*x = RecoverDirectoryRequest{}
-	mi := &file_concur_admin_proto_msgTypes[76]
+	mi := &file_concur_admin_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7224,7 +7608,7 @@ func (x *RecoverDirectoryRequest) String() string {
 func (*RecoverDirectoryRequest) ProtoMessage() {}
 
 func (x *RecoverDirectoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[76]
+	mi := &file_concur_admin_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7237,7 +7621,7 @@ func (x *RecoverDirectoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverDirectoryRequest.ProtoReflect.Descriptor instead.
 func (*RecoverDirectoryRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{76}
+	return file_concur_admin_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *RecoverDirectoryRequest) GetDryRun() bool {
@@ -7267,7 +7651,7 @@ type RecoverDirectoryResponse struct {
 
 func (x *RecoverDirectoryResponse) Reset() {
 	*x = RecoverDirectoryResponse{}
-	mi := &file_concur_admin_proto_msgTypes[77]
+	mi := &file_concur_admin_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7279,7 +7663,7 @@ func (x *RecoverDirectoryResponse) String() string {
 func (*RecoverDirectoryResponse) ProtoMessage() {}
 
 func (x *RecoverDirectoryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[77]
+	mi := &file_concur_admin_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7292,7 +7676,7 @@ func (x *RecoverDirectoryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverDirectoryResponse.ProtoReflect.Descriptor instead.
 func (*RecoverDirectoryResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{77}
+	return file_concur_admin_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *RecoverDirectoryResponse) GetSource() string {
@@ -7345,7 +7729,7 @@ type ResumeDirectoryRequest struct {
 
 func (x *ResumeDirectoryRequest) Reset() {
 	*x = ResumeDirectoryRequest{}
-	mi := &file_concur_admin_proto_msgTypes[78]
+	mi := &file_concur_admin_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7357,7 +7741,7 @@ func (x *ResumeDirectoryRequest) String() string {
 func (*ResumeDirectoryRequest) ProtoMessage() {}
 
 func (x *ResumeDirectoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[78]
+	mi := &file_concur_admin_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7370,7 +7754,7 @@ func (x *ResumeDirectoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeDirectoryRequest.ProtoReflect.Descriptor instead.
 func (*ResumeDirectoryRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{78}
+	return file_concur_admin_proto_rawDescGZIP(), []int{81}
 }
 
 type ResumeDirectoryResponse struct {
@@ -7381,7 +7765,7 @@ type ResumeDirectoryResponse struct {
 
 func (x *ResumeDirectoryResponse) Reset() {
 	*x = ResumeDirectoryResponse{}
-	mi := &file_concur_admin_proto_msgTypes[79]
+	mi := &file_concur_admin_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7393,7 +7777,7 @@ func (x *ResumeDirectoryResponse) String() string {
 func (*ResumeDirectoryResponse) ProtoMessage() {}
 
 func (x *ResumeDirectoryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[79]
+	mi := &file_concur_admin_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7406,7 +7790,7 @@ func (x *ResumeDirectoryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeDirectoryResponse.ProtoReflect.Descriptor instead.
 func (*ResumeDirectoryResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{79}
+	return file_concur_admin_proto_rawDescGZIP(), []int{82}
 }
 
 type RestoreTarget struct {
@@ -7426,7 +7810,7 @@ type RestoreTarget struct {
 
 func (x *RestoreTarget) Reset() {
 	*x = RestoreTarget{}
-	mi := &file_concur_admin_proto_msgTypes[80]
+	mi := &file_concur_admin_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7438,7 +7822,7 @@ func (x *RestoreTarget) String() string {
 func (*RestoreTarget) ProtoMessage() {}
 
 func (x *RestoreTarget) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[80]
+	mi := &file_concur_admin_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7451,7 +7835,7 @@ func (x *RestoreTarget) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreTarget.ProtoReflect.Descriptor instead.
 func (*RestoreTarget) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{80}
+	return file_concur_admin_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *RestoreTarget) GetCreation() *CreateNamespaceRequest {
@@ -7495,7 +7879,7 @@ type PlanRestoreResponse struct {
 
 func (x *PlanRestoreResponse) Reset() {
 	*x = PlanRestoreResponse{}
-	mi := &file_concur_admin_proto_msgTypes[81]
+	mi := &file_concur_admin_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7507,7 +7891,7 @@ func (x *PlanRestoreResponse) String() string {
 func (*PlanRestoreResponse) ProtoMessage() {}
 
 func (x *PlanRestoreResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[81]
+	mi := &file_concur_admin_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7520,7 +7904,7 @@ func (x *PlanRestoreResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanRestoreResponse.ProtoReflect.Descriptor instead.
 func (*PlanRestoreResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{81}
+	return file_concur_admin_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *PlanRestoreResponse) GetId() uint64 {
@@ -7556,7 +7940,7 @@ type RestoreNamespaceRequest struct {
 
 func (x *RestoreNamespaceRequest) Reset() {
 	*x = RestoreNamespaceRequest{}
-	mi := &file_concur_admin_proto_msgTypes[82]
+	mi := &file_concur_admin_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7568,7 +7952,7 @@ func (x *RestoreNamespaceRequest) String() string {
 func (*RestoreNamespaceRequest) ProtoMessage() {}
 
 func (x *RestoreNamespaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[82]
+	mi := &file_concur_admin_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7581,7 +7965,7 @@ func (x *RestoreNamespaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreNamespaceRequest.ProtoReflect.Descriptor instead.
 func (*RestoreNamespaceRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{82}
+	return file_concur_admin_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *RestoreNamespaceRequest) GetTarget() *RestoreTarget {
@@ -7607,7 +7991,7 @@ type GetRestoreRequest struct {
 
 func (x *GetRestoreRequest) Reset() {
 	*x = GetRestoreRequest{}
-	mi := &file_concur_admin_proto_msgTypes[83]
+	mi := &file_concur_admin_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7619,7 +8003,7 @@ func (x *GetRestoreRequest) String() string {
 func (*GetRestoreRequest) ProtoMessage() {}
 
 func (x *GetRestoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[83]
+	mi := &file_concur_admin_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7632,7 +8016,7 @@ func (x *GetRestoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRestoreRequest.ProtoReflect.Descriptor instead.
 func (*GetRestoreRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{83}
+	return file_concur_admin_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *GetRestoreRequest) GetId() uint64 {
@@ -7654,7 +8038,7 @@ type RestoreProgress struct {
 
 func (x *RestoreProgress) Reset() {
 	*x = RestoreProgress{}
-	mi := &file_concur_admin_proto_msgTypes[84]
+	mi := &file_concur_admin_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7666,7 +8050,7 @@ func (x *RestoreProgress) String() string {
 func (*RestoreProgress) ProtoMessage() {}
 
 func (x *RestoreProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[84]
+	mi := &file_concur_admin_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7679,7 +8063,7 @@ func (x *RestoreProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreProgress.ProtoReflect.Descriptor instead.
 func (*RestoreProgress) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{84}
+	return file_concur_admin_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *RestoreProgress) GetDone() bool {
@@ -7708,7 +8092,7 @@ type SavedOperator struct {
 
 func (x *SavedOperator) Reset() {
 	*x = SavedOperator{}
-	mi := &file_concur_admin_proto_msgTypes[85]
+	mi := &file_concur_admin_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7720,7 +8104,7 @@ func (x *SavedOperator) String() string {
 func (*SavedOperator) ProtoMessage() {}
 
 func (x *SavedOperator) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[85]
+	mi := &file_concur_admin_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7733,7 +8117,7 @@ func (x *SavedOperator) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SavedOperator.ProtoReflect.Descriptor instead.
 func (*SavedOperator) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{85}
+	return file_concur_admin_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *SavedOperator) GetName() string {
@@ -7766,7 +8150,7 @@ type SavedOperators struct {
 
 func (x *SavedOperators) Reset() {
 	*x = SavedOperators{}
-	mi := &file_concur_admin_proto_msgTypes[86]
+	mi := &file_concur_admin_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7778,7 +8162,7 @@ func (x *SavedOperators) String() string {
 func (*SavedOperators) ProtoMessage() {}
 
 func (x *SavedOperators) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[86]
+	mi := &file_concur_admin_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7791,7 +8175,7 @@ func (x *SavedOperators) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SavedOperators.ProtoReflect.Descriptor instead.
 func (*SavedOperators) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{86}
+	return file_concur_admin_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *SavedOperators) GetOperators() []*SavedOperator {
@@ -7809,7 +8193,7 @@ type ListOperatorsRequest struct {
 
 func (x *ListOperatorsRequest) Reset() {
 	*x = ListOperatorsRequest{}
-	mi := &file_concur_admin_proto_msgTypes[87]
+	mi := &file_concur_admin_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7821,7 +8205,7 @@ func (x *ListOperatorsRequest) String() string {
 func (*ListOperatorsRequest) ProtoMessage() {}
 
 func (x *ListOperatorsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[87]
+	mi := &file_concur_admin_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7834,7 +8218,7 @@ func (x *ListOperatorsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListOperatorsRequest.ProtoReflect.Descriptor instead.
 func (*ListOperatorsRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{87}
+	return file_concur_admin_proto_rawDescGZIP(), []int{90}
 }
 
 type ListOperatorsResponse struct {
@@ -7852,7 +8236,7 @@ type ListOperatorsResponse struct {
 
 func (x *ListOperatorsResponse) Reset() {
 	*x = ListOperatorsResponse{}
-	mi := &file_concur_admin_proto_msgTypes[88]
+	mi := &file_concur_admin_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7864,7 +8248,7 @@ func (x *ListOperatorsResponse) String() string {
 func (*ListOperatorsResponse) ProtoMessage() {}
 
 func (x *ListOperatorsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[88]
+	mi := &file_concur_admin_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7877,7 +8261,7 @@ func (x *ListOperatorsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListOperatorsResponse.ProtoReflect.Descriptor instead.
 func (*ListOperatorsResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{88}
+	return file_concur_admin_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *ListOperatorsResponse) GetOperators() []*Operator {
@@ -7921,7 +8305,7 @@ type AddOperatorRequest struct {
 
 func (x *AddOperatorRequest) Reset() {
 	*x = AddOperatorRequest{}
-	mi := &file_concur_admin_proto_msgTypes[89]
+	mi := &file_concur_admin_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7933,7 +8317,7 @@ func (x *AddOperatorRequest) String() string {
 func (*AddOperatorRequest) ProtoMessage() {}
 
 func (x *AddOperatorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[89]
+	mi := &file_concur_admin_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7946,7 +8330,7 @@ func (x *AddOperatorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddOperatorRequest.ProtoReflect.Descriptor instead.
 func (*AddOperatorRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{89}
+	return file_concur_admin_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *AddOperatorRequest) GetName() string {
@@ -7985,7 +8369,7 @@ type AddOperatorResponse struct {
 
 func (x *AddOperatorResponse) Reset() {
 	*x = AddOperatorResponse{}
-	mi := &file_concur_admin_proto_msgTypes[90]
+	mi := &file_concur_admin_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7997,7 +8381,7 @@ func (x *AddOperatorResponse) String() string {
 func (*AddOperatorResponse) ProtoMessage() {}
 
 func (x *AddOperatorResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[90]
+	mi := &file_concur_admin_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8010,7 +8394,7 @@ func (x *AddOperatorResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddOperatorResponse.ProtoReflect.Descriptor instead.
 func (*AddOperatorResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{90}
+	return file_concur_admin_proto_rawDescGZIP(), []int{93}
 }
 
 // A field that is not set keeps its value.
@@ -8026,7 +8410,7 @@ type UpdateOperatorRequest struct {
 
 func (x *UpdateOperatorRequest) Reset() {
 	*x = UpdateOperatorRequest{}
-	mi := &file_concur_admin_proto_msgTypes[91]
+	mi := &file_concur_admin_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8038,7 +8422,7 @@ func (x *UpdateOperatorRequest) String() string {
 func (*UpdateOperatorRequest) ProtoMessage() {}
 
 func (x *UpdateOperatorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[91]
+	mi := &file_concur_admin_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8051,7 +8435,7 @@ func (x *UpdateOperatorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateOperatorRequest.ProtoReflect.Descriptor instead.
 func (*UpdateOperatorRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{91}
+	return file_concur_admin_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *UpdateOperatorRequest) GetName() string {
@@ -8090,7 +8474,7 @@ type UpdateOperatorResponse struct {
 
 func (x *UpdateOperatorResponse) Reset() {
 	*x = UpdateOperatorResponse{}
-	mi := &file_concur_admin_proto_msgTypes[92]
+	mi := &file_concur_admin_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8102,7 +8486,7 @@ func (x *UpdateOperatorResponse) String() string {
 func (*UpdateOperatorResponse) ProtoMessage() {}
 
 func (x *UpdateOperatorResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[92]
+	mi := &file_concur_admin_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8115,7 +8499,7 @@ func (x *UpdateOperatorResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateOperatorResponse.ProtoReflect.Descriptor instead.
 func (*UpdateOperatorResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{92}
+	return file_concur_admin_proto_rawDescGZIP(), []int{95}
 }
 
 type RemoveOperatorRequest struct {
@@ -8127,7 +8511,7 @@ type RemoveOperatorRequest struct {
 
 func (x *RemoveOperatorRequest) Reset() {
 	*x = RemoveOperatorRequest{}
-	mi := &file_concur_admin_proto_msgTypes[93]
+	mi := &file_concur_admin_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8139,7 +8523,7 @@ func (x *RemoveOperatorRequest) String() string {
 func (*RemoveOperatorRequest) ProtoMessage() {}
 
 func (x *RemoveOperatorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[93]
+	mi := &file_concur_admin_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8152,7 +8536,7 @@ func (x *RemoveOperatorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveOperatorRequest.ProtoReflect.Descriptor instead.
 func (*RemoveOperatorRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{93}
+	return file_concur_admin_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *RemoveOperatorRequest) GetName() string {
@@ -8170,7 +8554,7 @@ type RemoveOperatorResponse struct {
 
 func (x *RemoveOperatorResponse) Reset() {
 	*x = RemoveOperatorResponse{}
-	mi := &file_concur_admin_proto_msgTypes[94]
+	mi := &file_concur_admin_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8182,7 +8566,7 @@ func (x *RemoveOperatorResponse) String() string {
 func (*RemoveOperatorResponse) ProtoMessage() {}
 
 func (x *RemoveOperatorResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[94]
+	mi := &file_concur_admin_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8195,7 +8579,7 @@ func (x *RemoveOperatorResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveOperatorResponse.ProtoReflect.Descriptor instead.
 func (*RemoveOperatorResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{94}
+	return file_concur_admin_proto_rawDescGZIP(), []int{97}
 }
 
 type SetStrictAccessRequest struct {
@@ -8208,7 +8592,7 @@ type SetStrictAccessRequest struct {
 
 func (x *SetStrictAccessRequest) Reset() {
 	*x = SetStrictAccessRequest{}
-	mi := &file_concur_admin_proto_msgTypes[95]
+	mi := &file_concur_admin_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8220,7 +8604,7 @@ func (x *SetStrictAccessRequest) String() string {
 func (*SetStrictAccessRequest) ProtoMessage() {}
 
 func (x *SetStrictAccessRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[95]
+	mi := &file_concur_admin_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8233,7 +8617,7 @@ func (x *SetStrictAccessRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetStrictAccessRequest.ProtoReflect.Descriptor instead.
 func (*SetStrictAccessRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{95}
+	return file_concur_admin_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *SetStrictAccessRequest) GetGraceSeconds() uint32 {
@@ -8251,7 +8635,7 @@ type SetStrictAccessResponse struct {
 
 func (x *SetStrictAccessResponse) Reset() {
 	*x = SetStrictAccessResponse{}
-	mi := &file_concur_admin_proto_msgTypes[96]
+	mi := &file_concur_admin_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8263,7 +8647,7 @@ func (x *SetStrictAccessResponse) String() string {
 func (*SetStrictAccessResponse) ProtoMessage() {}
 
 func (x *SetStrictAccessResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[96]
+	mi := &file_concur_admin_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8276,7 +8660,7 @@ func (x *SetStrictAccessResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetStrictAccessResponse.ProtoReflect.Descriptor instead.
 func (*SetStrictAccessResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{96}
+	return file_concur_admin_proto_rawDescGZIP(), []int{99}
 }
 
 type ExportUsersRequest struct {
@@ -8288,7 +8672,7 @@ type ExportUsersRequest struct {
 
 func (x *ExportUsersRequest) Reset() {
 	*x = ExportUsersRequest{}
-	mi := &file_concur_admin_proto_msgTypes[97]
+	mi := &file_concur_admin_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8300,7 +8684,7 @@ func (x *ExportUsersRequest) String() string {
 func (*ExportUsersRequest) ProtoMessage() {}
 
 func (x *ExportUsersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[97]
+	mi := &file_concur_admin_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8313,7 +8697,7 @@ func (x *ExportUsersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportUsersRequest.ProtoReflect.Descriptor instead.
 func (*ExportUsersRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{97}
+	return file_concur_admin_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *ExportUsersRequest) GetNamespace() string {
@@ -8334,7 +8718,7 @@ type ExportUsersResponse struct {
 
 func (x *ExportUsersResponse) Reset() {
 	*x = ExportUsersResponse{}
-	mi := &file_concur_admin_proto_msgTypes[98]
+	mi := &file_concur_admin_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8346,7 +8730,7 @@ func (x *ExportUsersResponse) String() string {
 func (*ExportUsersResponse) ProtoMessage() {}
 
 func (x *ExportUsersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[98]
+	mi := &file_concur_admin_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8359,7 +8743,7 @@ func (x *ExportUsersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportUsersResponse.ProtoReflect.Descriptor instead.
 func (*ExportUsersResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{98}
+	return file_concur_admin_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *ExportUsersResponse) GetAuthEnabled() bool {
@@ -8395,7 +8779,7 @@ type StoreUser struct {
 
 func (x *StoreUser) Reset() {
 	*x = StoreUser{}
-	mi := &file_concur_admin_proto_msgTypes[99]
+	mi := &file_concur_admin_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8407,7 +8791,7 @@ func (x *StoreUser) String() string {
 func (*StoreUser) ProtoMessage() {}
 
 func (x *StoreUser) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[99]
+	mi := &file_concur_admin_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8420,7 +8804,7 @@ func (x *StoreUser) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreUser.ProtoReflect.Descriptor instead.
 func (*StoreUser) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{99}
+	return file_concur_admin_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *StoreUser) GetName() string {
@@ -8461,7 +8845,7 @@ type StoreRole struct {
 
 func (x *StoreRole) Reset() {
 	*x = StoreRole{}
-	mi := &file_concur_admin_proto_msgTypes[100]
+	mi := &file_concur_admin_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8473,7 +8857,7 @@ func (x *StoreRole) String() string {
 func (*StoreRole) ProtoMessage() {}
 
 func (x *StoreRole) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[100]
+	mi := &file_concur_admin_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8486,7 +8870,7 @@ func (x *StoreRole) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreRole.ProtoReflect.Descriptor instead.
 func (*StoreRole) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{100}
+	return file_concur_admin_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *StoreRole) GetName() string {
@@ -8515,7 +8899,7 @@ type KeyPermission struct {
 
 func (x *KeyPermission) Reset() {
 	*x = KeyPermission{}
-	mi := &file_concur_admin_proto_msgTypes[101]
+	mi := &file_concur_admin_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8527,7 +8911,7 @@ func (x *KeyPermission) String() string {
 func (*KeyPermission) ProtoMessage() {}
 
 func (x *KeyPermission) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[101]
+	mi := &file_concur_admin_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8540,7 +8924,7 @@ func (x *KeyPermission) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyPermission.ProtoReflect.Descriptor instead.
 func (*KeyPermission) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{101}
+	return file_concur_admin_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *KeyPermission) GetKey() []byte {
@@ -8581,7 +8965,7 @@ type HashPasswordRequest struct {
 
 func (x *HashPasswordRequest) Reset() {
 	*x = HashPasswordRequest{}
-	mi := &file_concur_admin_proto_msgTypes[102]
+	mi := &file_concur_admin_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8593,7 +8977,7 @@ func (x *HashPasswordRequest) String() string {
 func (*HashPasswordRequest) ProtoMessage() {}
 
 func (x *HashPasswordRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[102]
+	mi := &file_concur_admin_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8606,7 +8990,7 @@ func (x *HashPasswordRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HashPasswordRequest.ProtoReflect.Descriptor instead.
 func (*HashPasswordRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{102}
+	return file_concur_admin_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *HashPasswordRequest) GetNamespace() string {
@@ -8632,7 +9016,7 @@ type HashPasswordResponse struct {
 
 func (x *HashPasswordResponse) Reset() {
 	*x = HashPasswordResponse{}
-	mi := &file_concur_admin_proto_msgTypes[103]
+	mi := &file_concur_admin_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8644,7 +9028,7 @@ func (x *HashPasswordResponse) String() string {
 func (*HashPasswordResponse) ProtoMessage() {}
 
 func (x *HashPasswordResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[103]
+	mi := &file_concur_admin_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8657,7 +9041,7 @@ func (x *HashPasswordResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HashPasswordResponse.ProtoReflect.Descriptor instead.
 func (*HashPasswordResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{103}
+	return file_concur_admin_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *HashPasswordResponse) GetPasswordHash() []byte {
@@ -8676,7 +9060,7 @@ type ConvertRootPasswordRequest struct {
 
 func (x *ConvertRootPasswordRequest) Reset() {
 	*x = ConvertRootPasswordRequest{}
-	mi := &file_concur_admin_proto_msgTypes[104]
+	mi := &file_concur_admin_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8688,7 +9072,7 @@ func (x *ConvertRootPasswordRequest) String() string {
 func (*ConvertRootPasswordRequest) ProtoMessage() {}
 
 func (x *ConvertRootPasswordRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[104]
+	mi := &file_concur_admin_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8701,7 +9085,7 @@ func (x *ConvertRootPasswordRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConvertRootPasswordRequest.ProtoReflect.Descriptor instead.
 func (*ConvertRootPasswordRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{104}
+	return file_concur_admin_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *ConvertRootPasswordRequest) GetNamespace() string {
@@ -8721,7 +9105,7 @@ type ConvertRootPasswordResponse struct {
 
 func (x *ConvertRootPasswordResponse) Reset() {
 	*x = ConvertRootPasswordResponse{}
-	mi := &file_concur_admin_proto_msgTypes[105]
+	mi := &file_concur_admin_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8733,7 +9117,7 @@ func (x *ConvertRootPasswordResponse) String() string {
 func (*ConvertRootPasswordResponse) ProtoMessage() {}
 
 func (x *ConvertRootPasswordResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[105]
+	mi := &file_concur_admin_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8746,7 +9130,7 @@ func (x *ConvertRootPasswordResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConvertRootPasswordResponse.ProtoReflect.Descriptor instead.
 func (*ConvertRootPasswordResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{105}
+	return file_concur_admin_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *ConvertRootPasswordResponse) GetConverted() bool {
@@ -8765,7 +9149,7 @@ type LocateKeyspaceRequest struct {
 
 func (x *LocateKeyspaceRequest) Reset() {
 	*x = LocateKeyspaceRequest{}
-	mi := &file_concur_admin_proto_msgTypes[106]
+	mi := &file_concur_admin_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8777,7 +9161,7 @@ func (x *LocateKeyspaceRequest) String() string {
 func (*LocateKeyspaceRequest) ProtoMessage() {}
 
 func (x *LocateKeyspaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[106]
+	mi := &file_concur_admin_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8790,7 +9174,7 @@ func (x *LocateKeyspaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LocateKeyspaceRequest.ProtoReflect.Descriptor instead.
 func (*LocateKeyspaceRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{106}
+	return file_concur_admin_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *LocateKeyspaceRequest) GetKeyspace() string {
@@ -8816,7 +9200,7 @@ type LocateKeyspaceResponse struct {
 
 func (x *LocateKeyspaceResponse) Reset() {
 	*x = LocateKeyspaceResponse{}
-	mi := &file_concur_admin_proto_msgTypes[107]
+	mi := &file_concur_admin_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8828,7 +9212,7 @@ func (x *LocateKeyspaceResponse) String() string {
 func (*LocateKeyspaceResponse) ProtoMessage() {}
 
 func (x *LocateKeyspaceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[107]
+	mi := &file_concur_admin_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8841,7 +9225,7 @@ func (x *LocateKeyspaceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LocateKeyspaceResponse.ProtoReflect.Descriptor instead.
 func (*LocateKeyspaceResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{107}
+	return file_concur_admin_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *LocateKeyspaceResponse) GetKeyspace() string {
@@ -8892,7 +9276,7 @@ type RouteLocation struct {
 
 func (x *RouteLocation) Reset() {
 	*x = RouteLocation{}
-	mi := &file_concur_admin_proto_msgTypes[108]
+	mi := &file_concur_admin_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8904,7 +9288,7 @@ func (x *RouteLocation) String() string {
 func (*RouteLocation) ProtoMessage() {}
 
 func (x *RouteLocation) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[108]
+	mi := &file_concur_admin_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8917,7 +9301,7 @@ func (x *RouteLocation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteLocation.ProtoReflect.Descriptor instead.
 func (*RouteLocation) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{108}
+	return file_concur_admin_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *RouteLocation) GetPrefix() []byte {
@@ -8944,7 +9328,7 @@ type Keyspace struct {
 
 func (x *Keyspace) Reset() {
 	*x = Keyspace{}
-	mi := &file_concur_admin_proto_msgTypes[109]
+	mi := &file_concur_admin_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8956,7 +9340,7 @@ func (x *Keyspace) String() string {
 func (*Keyspace) ProtoMessage() {}
 
 func (x *Keyspace) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[109]
+	mi := &file_concur_admin_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8969,7 +9353,7 @@ func (x *Keyspace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Keyspace.ProtoReflect.Descriptor instead.
 func (*Keyspace) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{109}
+	return file_concur_admin_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *Keyspace) GetName() string {
@@ -9002,7 +9386,7 @@ type Route struct {
 
 func (x *Route) Reset() {
 	*x = Route{}
-	mi := &file_concur_admin_proto_msgTypes[110]
+	mi := &file_concur_admin_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9014,7 +9398,7 @@ func (x *Route) String() string {
 func (*Route) ProtoMessage() {}
 
 func (x *Route) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[110]
+	mi := &file_concur_admin_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9027,7 +9411,7 @@ func (x *Route) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Route.ProtoReflect.Descriptor instead.
 func (*Route) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{110}
+	return file_concur_admin_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *Route) GetPrefix() []byte {
@@ -9085,7 +9469,7 @@ type KeyspaceResponse struct {
 
 func (x *KeyspaceResponse) Reset() {
 	*x = KeyspaceResponse{}
-	mi := &file_concur_admin_proto_msgTypes[111]
+	mi := &file_concur_admin_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9097,7 +9481,7 @@ func (x *KeyspaceResponse) String() string {
 func (*KeyspaceResponse) ProtoMessage() {}
 
 func (x *KeyspaceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[111]
+	mi := &file_concur_admin_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9110,7 +9494,7 @@ func (x *KeyspaceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyspaceResponse.ProtoReflect.Descriptor instead.
 func (*KeyspaceResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{111}
+	return file_concur_admin_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *KeyspaceResponse) GetKeyspace() *Keyspace {
@@ -9146,7 +9530,7 @@ type CreateKeyspaceRequest struct {
 
 func (x *CreateKeyspaceRequest) Reset() {
 	*x = CreateKeyspaceRequest{}
-	mi := &file_concur_admin_proto_msgTypes[112]
+	mi := &file_concur_admin_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9158,7 +9542,7 @@ func (x *CreateKeyspaceRequest) String() string {
 func (*CreateKeyspaceRequest) ProtoMessage() {}
 
 func (x *CreateKeyspaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[112]
+	mi := &file_concur_admin_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9171,7 +9555,7 @@ func (x *CreateKeyspaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateKeyspaceRequest.ProtoReflect.Descriptor instead.
 func (*CreateKeyspaceRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{112}
+	return file_concur_admin_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *CreateKeyspaceRequest) GetName() string {
@@ -9218,7 +9602,7 @@ type AddRouteRequest struct {
 
 func (x *AddRouteRequest) Reset() {
 	*x = AddRouteRequest{}
-	mi := &file_concur_admin_proto_msgTypes[113]
+	mi := &file_concur_admin_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9230,7 +9614,7 @@ func (x *AddRouteRequest) String() string {
 func (*AddRouteRequest) ProtoMessage() {}
 
 func (x *AddRouteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[113]
+	mi := &file_concur_admin_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9243,7 +9627,7 @@ func (x *AddRouteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddRouteRequest.ProtoReflect.Descriptor instead.
 func (*AddRouteRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{113}
+	return file_concur_admin_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *AddRouteRequest) GetName() string {
@@ -9347,7 +9731,7 @@ type UpdateKeyspaceRequest struct {
 
 func (x *UpdateKeyspaceRequest) Reset() {
 	*x = UpdateKeyspaceRequest{}
-	mi := &file_concur_admin_proto_msgTypes[114]
+	mi := &file_concur_admin_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9359,7 +9743,7 @@ func (x *UpdateKeyspaceRequest) String() string {
 func (*UpdateKeyspaceRequest) ProtoMessage() {}
 
 func (x *UpdateKeyspaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[114]
+	mi := &file_concur_admin_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9372,7 +9756,7 @@ func (x *UpdateKeyspaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateKeyspaceRequest.ProtoReflect.Descriptor instead.
 func (*UpdateKeyspaceRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{114}
+	return file_concur_admin_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *UpdateKeyspaceRequest) GetName() string {
@@ -9432,7 +9816,7 @@ type RemoveRouteRequest struct {
 
 func (x *RemoveRouteRequest) Reset() {
 	*x = RemoveRouteRequest{}
-	mi := &file_concur_admin_proto_msgTypes[115]
+	mi := &file_concur_admin_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9444,7 +9828,7 @@ func (x *RemoveRouteRequest) String() string {
 func (*RemoveRouteRequest) ProtoMessage() {}
 
 func (x *RemoveRouteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[115]
+	mi := &file_concur_admin_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9457,7 +9841,7 @@ func (x *RemoveRouteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveRouteRequest.ProtoReflect.Descriptor instead.
 func (*RemoveRouteRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{115}
+	return file_concur_admin_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *RemoveRouteRequest) GetName() string {
@@ -9508,7 +9892,7 @@ type RemoveKeyspaceRequest struct {
 
 func (x *RemoveKeyspaceRequest) Reset() {
 	*x = RemoveKeyspaceRequest{}
-	mi := &file_concur_admin_proto_msgTypes[116]
+	mi := &file_concur_admin_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9520,7 +9904,7 @@ func (x *RemoveKeyspaceRequest) String() string {
 func (*RemoveKeyspaceRequest) ProtoMessage() {}
 
 func (x *RemoveKeyspaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[116]
+	mi := &file_concur_admin_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9533,7 +9917,7 @@ func (x *RemoveKeyspaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveKeyspaceRequest.ProtoReflect.Descriptor instead.
 func (*RemoveKeyspaceRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{116}
+	return file_concur_admin_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *RemoveKeyspaceRequest) GetName() string {
@@ -9581,7 +9965,7 @@ type UsageRequest struct {
 
 func (x *UsageRequest) Reset() {
 	*x = UsageRequest{}
-	mi := &file_concur_admin_proto_msgTypes[117]
+	mi := &file_concur_admin_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9593,7 +9977,7 @@ func (x *UsageRequest) String() string {
 func (*UsageRequest) ProtoMessage() {}
 
 func (x *UsageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[117]
+	mi := &file_concur_admin_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9606,7 +9990,7 @@ func (x *UsageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageRequest.ProtoReflect.Descriptor instead.
 func (*UsageRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{117}
+	return file_concur_admin_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *UsageRequest) GetNamespace() string {
@@ -9660,7 +10044,7 @@ type UsageResponse struct {
 
 func (x *UsageResponse) Reset() {
 	*x = UsageResponse{}
-	mi := &file_concur_admin_proto_msgTypes[118]
+	mi := &file_concur_admin_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9672,7 +10056,7 @@ func (x *UsageResponse) String() string {
 func (*UsageResponse) ProtoMessage() {}
 
 func (x *UsageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[118]
+	mi := &file_concur_admin_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9685,7 +10069,7 @@ func (x *UsageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageResponse.ProtoReflect.Descriptor instead.
 func (*UsageResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{118}
+	return file_concur_admin_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *UsageResponse) GetGroups() []*UsageGroup {
@@ -9731,7 +10115,7 @@ type UsageGroup struct {
 
 func (x *UsageGroup) Reset() {
 	*x = UsageGroup{}
-	mi := &file_concur_admin_proto_msgTypes[119]
+	mi := &file_concur_admin_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9743,7 +10127,7 @@ func (x *UsageGroup) String() string {
 func (*UsageGroup) ProtoMessage() {}
 
 func (x *UsageGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[119]
+	mi := &file_concur_admin_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9756,7 +10140,7 @@ func (x *UsageGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageGroup.ProtoReflect.Descriptor instead.
 func (*UsageGroup) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{119}
+	return file_concur_admin_proto_rawDescGZIP(), []int{122}
 }
 
 func (x *UsageGroup) GetPrefix() []byte {
@@ -9804,7 +10188,7 @@ type RequestsRequest struct {
 
 func (x *RequestsRequest) Reset() {
 	*x = RequestsRequest{}
-	mi := &file_concur_admin_proto_msgTypes[120]
+	mi := &file_concur_admin_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9816,7 +10200,7 @@ func (x *RequestsRequest) String() string {
 func (*RequestsRequest) ProtoMessage() {}
 
 func (x *RequestsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[120]
+	mi := &file_concur_admin_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9829,7 +10213,7 @@ func (x *RequestsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RequestsRequest.ProtoReflect.Descriptor instead.
 func (*RequestsRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{120}
+	return file_concur_admin_proto_rawDescGZIP(), []int{123}
 }
 
 func (x *RequestsRequest) GetNamespace() string {
@@ -9889,7 +10273,7 @@ type RequestsResponse struct {
 
 func (x *RequestsResponse) Reset() {
 	*x = RequestsResponse{}
-	mi := &file_concur_admin_proto_msgTypes[121]
+	mi := &file_concur_admin_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9901,7 +10285,7 @@ func (x *RequestsResponse) String() string {
 func (*RequestsResponse) ProtoMessage() {}
 
 func (x *RequestsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[121]
+	mi := &file_concur_admin_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9914,7 +10298,7 @@ func (x *RequestsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RequestsResponse.ProtoReflect.Descriptor instead.
 func (*RequestsResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{121}
+	return file_concur_admin_proto_rawDescGZIP(), []int{124}
 }
 
 func (x *RequestsResponse) GetRecords() []*RequestRecord {
@@ -9992,7 +10376,7 @@ type RequestRecord struct {
 
 func (x *RequestRecord) Reset() {
 	*x = RequestRecord{}
-	mi := &file_concur_admin_proto_msgTypes[122]
+	mi := &file_concur_admin_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10004,7 +10388,7 @@ func (x *RequestRecord) String() string {
 func (*RequestRecord) ProtoMessage() {}
 
 func (x *RequestRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[122]
+	mi := &file_concur_admin_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10017,7 +10401,7 @@ func (x *RequestRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RequestRecord.ProtoReflect.Descriptor instead.
 func (*RequestRecord) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{122}
+	return file_concur_admin_proto_rawDescGZIP(), []int{125}
 }
 
 func (x *RequestRecord) GetNumber() uint64 {
@@ -10188,7 +10572,7 @@ type KeyOperation struct {
 
 func (x *KeyOperation) Reset() {
 	*x = KeyOperation{}
-	mi := &file_concur_admin_proto_msgTypes[123]
+	mi := &file_concur_admin_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10200,7 +10584,7 @@ func (x *KeyOperation) String() string {
 func (*KeyOperation) ProtoMessage() {}
 
 func (x *KeyOperation) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[123]
+	mi := &file_concur_admin_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10213,7 +10597,7 @@ func (x *KeyOperation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyOperation.ProtoReflect.Descriptor instead.
 func (*KeyOperation) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{123}
+	return file_concur_admin_proto_rawDescGZIP(), []int{126}
 }
 
 func (x *KeyOperation) GetAction() string {
@@ -10379,7 +10763,7 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\x10COPIED_ROOT_HASH\x10\f\"\x13\n" +
 	"\x11GetClusterRequest\"+\n" +
 	"\x10BootstrapRequest\x12\x17\n" +
-	"\adry_run\x18\x01 \x01(\bR\x06dryRun\"\x92\x06\n" +
+	"\adry_run\x18\x01 \x01(\bR\x06dryRun\"\xde\x06\n" +
 	"\aCluster\x12#\n" +
 	"\rhas_directory\x18\x01 \x01(\bR\fhasDirectory\x12\x19\n" +
 	"\bis_stale\x18\x02 \x01(\bR\aisStale\x121\n" +
@@ -10402,7 +10786,8 @@ const file_concur_admin_proto_rawDesc = "" +
 	"isNodeList\x12\x1e\n" +
 	"\n" +
 	"unrestored\x18\x10 \x03(\tR\n" +
-	"unrestoredB\x10\n" +
+	"unrestored\x12J\n" +
+	"\x10erasure_backlogs\x18\x14 \x03(\v2\x1f.concur.admin.v1.ErasureBacklogR\x0ferasureBacklogsB\x10\n" +
 	"\x0e_planner_pauseB\x13\n" +
 	"\x11_directory_change\"\xc5\x01\n" +
 	"\n" +
@@ -10429,7 +10814,18 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\x0ePendingErasure\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x1c\n" +
 	"\tnamespace\x18\x02 \x01(\tR\tnamespace\x12\x18\n" +
-	"\aawaited\x18\x03 \x03(\tR\aawaited\"B\n" +
+	"\aawaited\x18\x03 \x03(\tR\aawaited\"\xef\x01\n" +
+	"\x0eErasureBacklog\x12\x1c\n" +
+	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12!\n" +
+	"\fnamespace_id\x18\x02 \x01(\x04R\vnamespaceId\x12!\n" +
+	"\ffirst_number\x18\x03 \x01(\x04R\vfirstNumber\x12\x1f\n" +
+	"\vlast_number\x18\x04 \x01(\x04R\n" +
+	"lastNumber\x12\x1f\n" +
+	"\vdeadline_ms\x18\x05 \x01(\x04R\n" +
+	"deadlineMs\x12\x1d\n" +
+	"\n" +
+	"is_overdue\x18\x06 \x01(\bR\tisOverdue\x12\x18\n" +
+	"\aawaited\x18\a \x03(\tR\aawaited\"B\n" +
 	"\x13GetOperationRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x17\n" +
 	"\await_ms\x18\x02 \x01(\rR\x06waitMs\"\xcc\x01\n" +
@@ -10852,7 +11248,36 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\tkey_count\x18\x02 \x01(\x04R\bkeyCount\x12\x1a\n" +
 	"\brevision\x18\x03 \x01(\x04R\brevision\x128\n" +
 	"\toperation\x18\x04 \x01(\v2\x1a.concur.admin.v1.OperationR\toperation\x122\n" +
-	"\acluster\x18\x05 \x01(\v2\x18.concur.admin.v1.ClusterR\acluster\"p\n" +
+	"\acluster\x18\x05 \x01(\v2\x18.concur.admin.v1.ClusterR\acluster\"\xa5\x03\n" +
+	"\x12EraseWithinRequest\x12\x1c\n" +
+	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12&\n" +
+	"\fnamespace_id\x18\x02 \x01(\x04H\x00R\vnamespaceId\x88\x01\x01\x12\x1d\n" +
+	"\n" +
+	"erasure_id\x18\x03 \x01(\x04R\terasureId\x12\x10\n" +
+	"\x03key\x18\x04 \x01(\fR\x03key\x12\x1b\n" +
+	"\trange_end\x18\x05 \x01(\fR\brangeEnd\x12\x16\n" +
+	"\x06prefix\x18\x06 \x01(\bR\x06prefix\x12\x1b\n" +
+	"\twithin_ms\x18\a \x01(\x04R\bwithinMs\x12!\n" +
+	"\fhistory_only\x18\b \x01(\bR\vhistoryOnly\x12\x1d\n" +
+	"\arepeats\x18\t \x01(\x04H\x01R\arepeats\x88\x01\x01\x125\n" +
+	"\x14spare_after_revision\x18\n" +
+	" \x01(\x04H\x02R\x12spareAfterRevision\x88\x01\x01\x12\x17\n" +
+	"\adry_run\x18\v \x01(\bR\x06dryRunB\x0f\n" +
+	"\r_namespace_idB\n" +
+	"\n" +
+	"\b_repeatsB\x17\n" +
+	"\x15_spare_after_revision\"\x8c\x02\n" +
+	"\x13EraseWithinResponse\x12\x1d\n" +
+	"\n" +
+	"erasure_id\x18\x01 \x01(\x04R\terasureId\x12\x1b\n" +
+	"\tkey_count\x18\x02 \x01(\x04R\bkeyCount\x12\x1a\n" +
+	"\brevision\x18\x03 \x01(\x04R\brevision\x12\x1f\n" +
+	"\vdeadline_ms\x18\x04 \x01(\x04R\n" +
+	"deadlineMs\x12!\n" +
+	"\fspared_count\x18\x05 \x01(\x04R\vsparedCount\x12\x1f\n" +
+	"\vspared_keys\x18\x06 \x03(\fR\n" +
+	"sparedKeys\x128\n" +
+	"\toperation\x18\a \x01(\v2\x1a.concur.admin.v1.OperationR\toperation\"p\n" +
 	"\x17ListAuditEntriesRequest\x12\x16\n" +
 	"\x06offset\x18\x01 \x01(\x04R\x06offset\x12\x14\n" +
 	"\x05limit\x18\x02 \x01(\rR\x05limit\x12'\n" +
@@ -10862,7 +11287,7 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\vtotal_count\x18\x02 \x01(\x04R\n" +
 	"totalCount\x12\x19\n" +
 	"\bis_stale\x18\x03 \x01(\bR\aisStale\x122\n" +
-	"\acluster\x18\x04 \x01(\v2\x18.concur.admin.v1.ClusterR\acluster\"\xef\v\n" +
+	"\acluster\x18\x04 \x01(\v2\x18.concur.admin.v1.ClusterR\acluster\"\x98\x0e\n" +
 	"\n" +
 	"AuditEntry\x12\x17\n" +
 	"\atime_ms\x18\x01 \x01(\x04R\x06timeMs\x12\x1a\n" +
@@ -10885,7 +11310,13 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\roperator_name\x18\x10 \x01(\tH\bR\foperatorName\x88\x01\x01\x12(\n" +
 	"\roperator_role\x18\x11 \x01(\tH\tR\foperatorRole\x88\x01\x01\x12*\n" +
 	"\x0epredecessor_id\x18F \x01(\x04H\n" +
-	"R\rpredecessorId\x88\x01\x01\"\xf8\x03\n" +
+	"R\rpredecessorId\x88\x01\x01\x12$\n" +
+	"\vdeadline_ms\x18d \x01(\x04H\vR\n" +
+	"deadlineMs\x88\x01\x01\x12&\n" +
+	"\fhistory_only\x18e \x01(\bH\fR\vhistoryOnly\x88\x01\x01\x12\x1d\n" +
+	"\arepeats\x18f \x01(\x04H\rR\arepeats\x88\x01\x01\x12&\n" +
+	"\fspared_count\x18g \x01(\x04H\x0eR\vsparedCount\x88\x01\x01\x12\x1e\n" +
+	"\bscrub_id\x18h \x01(\x04H\x0fR\ascrubId\x88\x01\x01\"\xa1\x04\n" +
 	"\x05Event\x12\x0f\n" +
 	"\vUNSPECIFIED\x10\x00\x12\x0e\n" +
 	"\n" +
@@ -10913,7 +11344,9 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\x0eBACKUP_STARTED\x10\x14\x12\x16\n" +
 	"\x12NAMESPACE_REPLACED\x10F\x12\x1a\n" +
 	"\x16FORMER_COPIES_RELEASED\x10G\x12\x12\n" +
-	"\x0eERASURE_UNDONE\x10H\"0\n" +
+	"\x0eERASURE_UNDONE\x10H\x12\x12\n" +
+	"\x0eERASURE_QUEUED\x10d\x12\x13\n" +
+	"\x0fERASURES_PURGED\x10e\"0\n" +
 	"\x06Origin\x12\v\n" +
 	"\aCREATED\x10\x00\x12\v\n" +
 	"\aADOPTED\x10\x01\x12\f\n" +
@@ -10934,7 +11367,13 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\t_revisionB\x10\n" +
 	"\x0e_operator_nameB\x10\n" +
 	"\x0e_operator_roleB\x11\n" +
-	"\x0f_predecessor_id\"\x9a\x02\n" +
+	"\x0f_predecessor_idB\x0e\n" +
+	"\f_deadline_msB\x0f\n" +
+	"\r_history_onlyB\n" +
+	"\n" +
+	"\b_repeatsB\x0f\n" +
+	"\r_spared_countB\v\n" +
+	"\t_scrub_id\"\x9a\x02\n" +
 	"\x10CutBackupRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12&\n" +
 	"\fnamespace_id\x18\x02 \x01(\x04H\x00R\vnamespaceId\x88\x01\x01\x12:\n" +
@@ -11234,7 +11673,7 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\x06VIEWER\x10\x01\x12\n" +
 	"\n" +
 	"\x06BACKUP\x10\x02\x12\t\n" +
-	"\x05ADMIN\x10\x032\xf5*\n" +
+	"\x05ADMIN\x10\x032\xcf+\n" +
 	"\x05Admin\x12F\n" +
 	"\x05Login\x12\x1d.concur.admin.v1.LoginRequest\x1a\x1e.concur.admin.v1.LoginResponse\x12I\n" +
 	"\x06Locate\x12\x1e.concur.admin.v1.LocateRequest\x1a\x1f.concur.admin.v1.LocateResponse\x12a\n" +
@@ -11278,7 +11717,8 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\x0eSwitchStrategy\x12&.concur.admin.v1.SwitchStrategyRequest\x1a&.concur.admin.v1.ConfigurationResponse\x12X\n" +
 	"\n" +
 	"SetQuorums\x12\".concur.admin.v1.SetQuorumsRequest\x1a&.concur.admin.v1.ConfigurationResponse\x12F\n" +
-	"\x05Erase\x12\x1d.concur.admin.v1.EraseRequest\x1a\x1e.concur.admin.v1.EraseResponse\x12F\n" +
+	"\x05Erase\x12\x1d.concur.admin.v1.EraseRequest\x1a\x1e.concur.admin.v1.EraseResponse\x12X\n" +
+	"\vEraseWithin\x12#.concur.admin.v1.EraseWithinRequest\x1a$.concur.admin.v1.EraseWithinResponse\x12F\n" +
 	"\x05Scrub\x12\x1d.concur.admin.v1.ScrubRequest\x1a\x1e.concur.admin.v1.EraseResponse\x12g\n" +
 	"\x10ListAuditEntries\x12(.concur.admin.v1.ListAuditEntriesRequest\x1a).concur.admin.v1.ListAuditEntriesResponse\x12^\n" +
 	"\rConfirmBackup\x12%.concur.admin.v1.ConfirmBackupRequest\x1a&.concur.admin.v1.ConfirmBackupResponse\x12R\n" +
@@ -11315,7 +11755,7 @@ func file_concur_admin_proto_rawDescGZIP() []byte {
 }
 
 var file_concur_admin_proto_enumTypes = make([]protoimpl.EnumInfo, 17)
-var file_concur_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 125)
+var file_concur_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 128)
 var file_concur_admin_proto_goTypes = []any{
 	(Severity)(0),                        // 0: concur.admin.v1.Severity
 	(NodeHealth)(0),                      // 1: concur.admin.v1.NodeHealth
@@ -11354,111 +11794,114 @@ var file_concur_admin_proto_goTypes = []any{
 	(*Succession)(nil),                   // 34: concur.admin.v1.Succession
 	(*Move)(nil),                         // 35: concur.admin.v1.Move
 	(*PendingErasure)(nil),               // 36: concur.admin.v1.PendingErasure
-	(*GetOperationRequest)(nil),          // 37: concur.admin.v1.GetOperationRequest
-	(*Operation)(nil),                    // 38: concur.admin.v1.Operation
-	(*Region)(nil),                       // 39: concur.admin.v1.Region
-	(*ListRegionsRequest)(nil),           // 40: concur.admin.v1.ListRegionsRequest
-	(*ListRegionsResponse)(nil),          // 41: concur.admin.v1.ListRegionsResponse
-	(*AddRegionRequest)(nil),             // 42: concur.admin.v1.AddRegionRequest
-	(*RegionResponse)(nil),               // 43: concur.admin.v1.RegionResponse
-	(*Node)(nil),                         // 44: concur.admin.v1.Node
-	(*ListNodesRequest)(nil),             // 45: concur.admin.v1.ListNodesRequest
-	(*ListNodesResponse)(nil),            // 46: concur.admin.v1.ListNodesResponse
-	(*AddNodeRequest)(nil),               // 47: concur.admin.v1.AddNodeRequest
-	(*NodeRequest)(nil),                  // 48: concur.admin.v1.NodeRequest
-	(*RemoveNodeRequest)(nil),            // 49: concur.admin.v1.RemoveNodeRequest
-	(*NodeResponse)(nil),                 // 50: concur.admin.v1.NodeResponse
-	(*Namespace)(nil),                    // 51: concur.admin.v1.Namespace
-	(*MemberWeight)(nil),                 // 52: concur.admin.v1.MemberWeight
-	(*NameList)(nil),                     // 53: concur.admin.v1.NameList
-	(*Settings)(nil),                     // 54: concur.admin.v1.Settings
-	(*Outage)(nil),                       // 55: concur.admin.v1.Outage
-	(*ListNamespacesRequest)(nil),        // 56: concur.admin.v1.ListNamespacesRequest
-	(*ListNamespacesResponse)(nil),       // 57: concur.admin.v1.ListNamespacesResponse
-	(*GetNamespaceRequest)(nil),          // 58: concur.admin.v1.GetNamespaceRequest
-	(*GetNamespaceResponse)(nil),         // 59: concur.admin.v1.GetNamespaceResponse
-	(*CreateNamespaceRequest)(nil),       // 60: concur.admin.v1.CreateNamespaceRequest
-	(*UpdateNamespaceRequest)(nil),       // 61: concur.admin.v1.UpdateNamespaceRequest
-	(*RemoveNamespaceRequest)(nil),       // 62: concur.admin.v1.RemoveNamespaceRequest
-	(*CancelNamespaceChangeRequest)(nil), // 63: concur.admin.v1.CancelNamespaceChangeRequest
-	(*RecoverNamespaceRequest)(nil),      // 64: concur.admin.v1.RecoverNamespaceRequest
-	(*RecoverNamespaceResponse)(nil),     // 65: concur.admin.v1.RecoverNamespaceResponse
-	(*ReleaseFormerCopiesRequest)(nil),   // 66: concur.admin.v1.ReleaseFormerCopiesRequest
-	(*SetTransactionScopeRequest)(nil),   // 67: concur.admin.v1.SetTransactionScopeRequest
-	(*NamespaceResponse)(nil),            // 68: concur.admin.v1.NamespaceResponse
-	(*Configuration)(nil),                // 69: concur.admin.v1.Configuration
-	(*Member)(nil),                       // 70: concur.admin.v1.Member
-	(*Quorums)(nil),                      // 71: concur.admin.v1.Quorums
-	(*ListMembersRequest)(nil),           // 72: concur.admin.v1.ListMembersRequest
-	(*MemberRequest)(nil),                // 73: concur.admin.v1.MemberRequest
-	(*AddMemberRequest)(nil),             // 74: concur.admin.v1.AddMemberRequest
-	(*SetMemberAddressesRequest)(nil),    // 75: concur.admin.v1.SetMemberAddressesRequest
-	(*SetMemberWeightRequest)(nil),       // 76: concur.admin.v1.SetMemberWeightRequest
-	(*SwitchStrategyRequest)(nil),        // 77: concur.admin.v1.SwitchStrategyRequest
-	(*SetQuorumsRequest)(nil),            // 78: concur.admin.v1.SetQuorumsRequest
-	(*ConfigurationResponse)(nil),        // 79: concur.admin.v1.ConfigurationResponse
-	(*EraseRequest)(nil),                 // 80: concur.admin.v1.EraseRequest
-	(*ScrubRequest)(nil),                 // 81: concur.admin.v1.ScrubRequest
-	(*EraseResponse)(nil),                // 82: concur.admin.v1.EraseResponse
-	(*ListAuditEntriesRequest)(nil),      // 83: concur.admin.v1.ListAuditEntriesRequest
-	(*ListAuditEntriesResponse)(nil),     // 84: concur.admin.v1.ListAuditEntriesResponse
-	(*AuditEntry)(nil),                   // 85: concur.admin.v1.AuditEntry
-	(*CutBackupRequest)(nil),             // 86: concur.admin.v1.CutBackupRequest
-	(*CutBackupResponse)(nil),            // 87: concur.admin.v1.CutBackupResponse
-	(*ConfirmBackupRequest)(nil),         // 88: concur.admin.v1.ConfirmBackupRequest
-	(*ConfirmBackupResponse)(nil),        // 89: concur.admin.v1.ConfirmBackupResponse
-	(*LoginRequest)(nil),                 // 90: concur.admin.v1.LoginRequest
-	(*LoginResponse)(nil),                // 91: concur.admin.v1.LoginResponse
-	(*Operator)(nil),                     // 92: concur.admin.v1.Operator
-	(*RecoverDirectoryRequest)(nil),      // 93: concur.admin.v1.RecoverDirectoryRequest
-	(*RecoverDirectoryResponse)(nil),     // 94: concur.admin.v1.RecoverDirectoryResponse
-	(*ResumeDirectoryRequest)(nil),       // 95: concur.admin.v1.ResumeDirectoryRequest
-	(*ResumeDirectoryResponse)(nil),      // 96: concur.admin.v1.ResumeDirectoryResponse
-	(*RestoreTarget)(nil),                // 97: concur.admin.v1.RestoreTarget
-	(*PlanRestoreResponse)(nil),          // 98: concur.admin.v1.PlanRestoreResponse
-	(*RestoreNamespaceRequest)(nil),      // 99: concur.admin.v1.RestoreNamespaceRequest
-	(*GetRestoreRequest)(nil),            // 100: concur.admin.v1.GetRestoreRequest
-	(*RestoreProgress)(nil),              // 101: concur.admin.v1.RestoreProgress
-	(*SavedOperator)(nil),                // 102: concur.admin.v1.SavedOperator
-	(*SavedOperators)(nil),               // 103: concur.admin.v1.SavedOperators
-	(*ListOperatorsRequest)(nil),         // 104: concur.admin.v1.ListOperatorsRequest
-	(*ListOperatorsResponse)(nil),        // 105: concur.admin.v1.ListOperatorsResponse
-	(*AddOperatorRequest)(nil),           // 106: concur.admin.v1.AddOperatorRequest
-	(*AddOperatorResponse)(nil),          // 107: concur.admin.v1.AddOperatorResponse
-	(*UpdateOperatorRequest)(nil),        // 108: concur.admin.v1.UpdateOperatorRequest
-	(*UpdateOperatorResponse)(nil),       // 109: concur.admin.v1.UpdateOperatorResponse
-	(*RemoveOperatorRequest)(nil),        // 110: concur.admin.v1.RemoveOperatorRequest
-	(*RemoveOperatorResponse)(nil),       // 111: concur.admin.v1.RemoveOperatorResponse
-	(*SetStrictAccessRequest)(nil),       // 112: concur.admin.v1.SetStrictAccessRequest
-	(*SetStrictAccessResponse)(nil),      // 113: concur.admin.v1.SetStrictAccessResponse
-	(*ExportUsersRequest)(nil),           // 114: concur.admin.v1.ExportUsersRequest
-	(*ExportUsersResponse)(nil),          // 115: concur.admin.v1.ExportUsersResponse
-	(*StoreUser)(nil),                    // 116: concur.admin.v1.StoreUser
-	(*StoreRole)(nil),                    // 117: concur.admin.v1.StoreRole
-	(*KeyPermission)(nil),                // 118: concur.admin.v1.KeyPermission
-	(*HashPasswordRequest)(nil),          // 119: concur.admin.v1.HashPasswordRequest
-	(*HashPasswordResponse)(nil),         // 120: concur.admin.v1.HashPasswordResponse
-	(*ConvertRootPasswordRequest)(nil),   // 121: concur.admin.v1.ConvertRootPasswordRequest
-	(*ConvertRootPasswordResponse)(nil),  // 122: concur.admin.v1.ConvertRootPasswordResponse
-	(*LocateKeyspaceRequest)(nil),        // 123: concur.admin.v1.LocateKeyspaceRequest
-	(*LocateKeyspaceResponse)(nil),       // 124: concur.admin.v1.LocateKeyspaceResponse
-	(*RouteLocation)(nil),                // 125: concur.admin.v1.RouteLocation
-	(*Keyspace)(nil),                     // 126: concur.admin.v1.Keyspace
-	(*Route)(nil),                        // 127: concur.admin.v1.Route
-	(*KeyspaceResponse)(nil),             // 128: concur.admin.v1.KeyspaceResponse
-	(*CreateKeyspaceRequest)(nil),        // 129: concur.admin.v1.CreateKeyspaceRequest
-	(*AddRouteRequest)(nil),              // 130: concur.admin.v1.AddRouteRequest
-	(*UpdateKeyspaceRequest)(nil),        // 131: concur.admin.v1.UpdateKeyspaceRequest
-	(*RemoveRouteRequest)(nil),           // 132: concur.admin.v1.RemoveRouteRequest
-	(*RemoveKeyspaceRequest)(nil),        // 133: concur.admin.v1.RemoveKeyspaceRequest
-	(*UsageRequest)(nil),                 // 134: concur.admin.v1.UsageRequest
-	(*UsageResponse)(nil),                // 135: concur.admin.v1.UsageResponse
-	(*UsageGroup)(nil),                   // 136: concur.admin.v1.UsageGroup
-	(*RequestsRequest)(nil),              // 137: concur.admin.v1.RequestsRequest
-	(*RequestsResponse)(nil),             // 138: concur.admin.v1.RequestsResponse
-	(*RequestRecord)(nil),                // 139: concur.admin.v1.RequestRecord
-	(*KeyOperation)(nil),                 // 140: concur.admin.v1.KeyOperation
-	nil,                                  // 141: concur.admin.v1.NodeStatus.SettingsEntry
+	(*ErasureBacklog)(nil),               // 37: concur.admin.v1.ErasureBacklog
+	(*GetOperationRequest)(nil),          // 38: concur.admin.v1.GetOperationRequest
+	(*Operation)(nil),                    // 39: concur.admin.v1.Operation
+	(*Region)(nil),                       // 40: concur.admin.v1.Region
+	(*ListRegionsRequest)(nil),           // 41: concur.admin.v1.ListRegionsRequest
+	(*ListRegionsResponse)(nil),          // 42: concur.admin.v1.ListRegionsResponse
+	(*AddRegionRequest)(nil),             // 43: concur.admin.v1.AddRegionRequest
+	(*RegionResponse)(nil),               // 44: concur.admin.v1.RegionResponse
+	(*Node)(nil),                         // 45: concur.admin.v1.Node
+	(*ListNodesRequest)(nil),             // 46: concur.admin.v1.ListNodesRequest
+	(*ListNodesResponse)(nil),            // 47: concur.admin.v1.ListNodesResponse
+	(*AddNodeRequest)(nil),               // 48: concur.admin.v1.AddNodeRequest
+	(*NodeRequest)(nil),                  // 49: concur.admin.v1.NodeRequest
+	(*RemoveNodeRequest)(nil),            // 50: concur.admin.v1.RemoveNodeRequest
+	(*NodeResponse)(nil),                 // 51: concur.admin.v1.NodeResponse
+	(*Namespace)(nil),                    // 52: concur.admin.v1.Namespace
+	(*MemberWeight)(nil),                 // 53: concur.admin.v1.MemberWeight
+	(*NameList)(nil),                     // 54: concur.admin.v1.NameList
+	(*Settings)(nil),                     // 55: concur.admin.v1.Settings
+	(*Outage)(nil),                       // 56: concur.admin.v1.Outage
+	(*ListNamespacesRequest)(nil),        // 57: concur.admin.v1.ListNamespacesRequest
+	(*ListNamespacesResponse)(nil),       // 58: concur.admin.v1.ListNamespacesResponse
+	(*GetNamespaceRequest)(nil),          // 59: concur.admin.v1.GetNamespaceRequest
+	(*GetNamespaceResponse)(nil),         // 60: concur.admin.v1.GetNamespaceResponse
+	(*CreateNamespaceRequest)(nil),       // 61: concur.admin.v1.CreateNamespaceRequest
+	(*UpdateNamespaceRequest)(nil),       // 62: concur.admin.v1.UpdateNamespaceRequest
+	(*RemoveNamespaceRequest)(nil),       // 63: concur.admin.v1.RemoveNamespaceRequest
+	(*CancelNamespaceChangeRequest)(nil), // 64: concur.admin.v1.CancelNamespaceChangeRequest
+	(*RecoverNamespaceRequest)(nil),      // 65: concur.admin.v1.RecoverNamespaceRequest
+	(*RecoverNamespaceResponse)(nil),     // 66: concur.admin.v1.RecoverNamespaceResponse
+	(*ReleaseFormerCopiesRequest)(nil),   // 67: concur.admin.v1.ReleaseFormerCopiesRequest
+	(*SetTransactionScopeRequest)(nil),   // 68: concur.admin.v1.SetTransactionScopeRequest
+	(*NamespaceResponse)(nil),            // 69: concur.admin.v1.NamespaceResponse
+	(*Configuration)(nil),                // 70: concur.admin.v1.Configuration
+	(*Member)(nil),                       // 71: concur.admin.v1.Member
+	(*Quorums)(nil),                      // 72: concur.admin.v1.Quorums
+	(*ListMembersRequest)(nil),           // 73: concur.admin.v1.ListMembersRequest
+	(*MemberRequest)(nil),                // 74: concur.admin.v1.MemberRequest
+	(*AddMemberRequest)(nil),             // 75: concur.admin.v1.AddMemberRequest
+	(*SetMemberAddressesRequest)(nil),    // 76: concur.admin.v1.SetMemberAddressesRequest
+	(*SetMemberWeightRequest)(nil),       // 77: concur.admin.v1.SetMemberWeightRequest
+	(*SwitchStrategyRequest)(nil),        // 78: concur.admin.v1.SwitchStrategyRequest
+	(*SetQuorumsRequest)(nil),            // 79: concur.admin.v1.SetQuorumsRequest
+	(*ConfigurationResponse)(nil),        // 80: concur.admin.v1.ConfigurationResponse
+	(*EraseRequest)(nil),                 // 81: concur.admin.v1.EraseRequest
+	(*ScrubRequest)(nil),                 // 82: concur.admin.v1.ScrubRequest
+	(*EraseResponse)(nil),                // 83: concur.admin.v1.EraseResponse
+	(*EraseWithinRequest)(nil),           // 84: concur.admin.v1.EraseWithinRequest
+	(*EraseWithinResponse)(nil),          // 85: concur.admin.v1.EraseWithinResponse
+	(*ListAuditEntriesRequest)(nil),      // 86: concur.admin.v1.ListAuditEntriesRequest
+	(*ListAuditEntriesResponse)(nil),     // 87: concur.admin.v1.ListAuditEntriesResponse
+	(*AuditEntry)(nil),                   // 88: concur.admin.v1.AuditEntry
+	(*CutBackupRequest)(nil),             // 89: concur.admin.v1.CutBackupRequest
+	(*CutBackupResponse)(nil),            // 90: concur.admin.v1.CutBackupResponse
+	(*ConfirmBackupRequest)(nil),         // 91: concur.admin.v1.ConfirmBackupRequest
+	(*ConfirmBackupResponse)(nil),        // 92: concur.admin.v1.ConfirmBackupResponse
+	(*LoginRequest)(nil),                 // 93: concur.admin.v1.LoginRequest
+	(*LoginResponse)(nil),                // 94: concur.admin.v1.LoginResponse
+	(*Operator)(nil),                     // 95: concur.admin.v1.Operator
+	(*RecoverDirectoryRequest)(nil),      // 96: concur.admin.v1.RecoverDirectoryRequest
+	(*RecoverDirectoryResponse)(nil),     // 97: concur.admin.v1.RecoverDirectoryResponse
+	(*ResumeDirectoryRequest)(nil),       // 98: concur.admin.v1.ResumeDirectoryRequest
+	(*ResumeDirectoryResponse)(nil),      // 99: concur.admin.v1.ResumeDirectoryResponse
+	(*RestoreTarget)(nil),                // 100: concur.admin.v1.RestoreTarget
+	(*PlanRestoreResponse)(nil),          // 101: concur.admin.v1.PlanRestoreResponse
+	(*RestoreNamespaceRequest)(nil),      // 102: concur.admin.v1.RestoreNamespaceRequest
+	(*GetRestoreRequest)(nil),            // 103: concur.admin.v1.GetRestoreRequest
+	(*RestoreProgress)(nil),              // 104: concur.admin.v1.RestoreProgress
+	(*SavedOperator)(nil),                // 105: concur.admin.v1.SavedOperator
+	(*SavedOperators)(nil),               // 106: concur.admin.v1.SavedOperators
+	(*ListOperatorsRequest)(nil),         // 107: concur.admin.v1.ListOperatorsRequest
+	(*ListOperatorsResponse)(nil),        // 108: concur.admin.v1.ListOperatorsResponse
+	(*AddOperatorRequest)(nil),           // 109: concur.admin.v1.AddOperatorRequest
+	(*AddOperatorResponse)(nil),          // 110: concur.admin.v1.AddOperatorResponse
+	(*UpdateOperatorRequest)(nil),        // 111: concur.admin.v1.UpdateOperatorRequest
+	(*UpdateOperatorResponse)(nil),       // 112: concur.admin.v1.UpdateOperatorResponse
+	(*RemoveOperatorRequest)(nil),        // 113: concur.admin.v1.RemoveOperatorRequest
+	(*RemoveOperatorResponse)(nil),       // 114: concur.admin.v1.RemoveOperatorResponse
+	(*SetStrictAccessRequest)(nil),       // 115: concur.admin.v1.SetStrictAccessRequest
+	(*SetStrictAccessResponse)(nil),      // 116: concur.admin.v1.SetStrictAccessResponse
+	(*ExportUsersRequest)(nil),           // 117: concur.admin.v1.ExportUsersRequest
+	(*ExportUsersResponse)(nil),          // 118: concur.admin.v1.ExportUsersResponse
+	(*StoreUser)(nil),                    // 119: concur.admin.v1.StoreUser
+	(*StoreRole)(nil),                    // 120: concur.admin.v1.StoreRole
+	(*KeyPermission)(nil),                // 121: concur.admin.v1.KeyPermission
+	(*HashPasswordRequest)(nil),          // 122: concur.admin.v1.HashPasswordRequest
+	(*HashPasswordResponse)(nil),         // 123: concur.admin.v1.HashPasswordResponse
+	(*ConvertRootPasswordRequest)(nil),   // 124: concur.admin.v1.ConvertRootPasswordRequest
+	(*ConvertRootPasswordResponse)(nil),  // 125: concur.admin.v1.ConvertRootPasswordResponse
+	(*LocateKeyspaceRequest)(nil),        // 126: concur.admin.v1.LocateKeyspaceRequest
+	(*LocateKeyspaceResponse)(nil),       // 127: concur.admin.v1.LocateKeyspaceResponse
+	(*RouteLocation)(nil),                // 128: concur.admin.v1.RouteLocation
+	(*Keyspace)(nil),                     // 129: concur.admin.v1.Keyspace
+	(*Route)(nil),                        // 130: concur.admin.v1.Route
+	(*KeyspaceResponse)(nil),             // 131: concur.admin.v1.KeyspaceResponse
+	(*CreateKeyspaceRequest)(nil),        // 132: concur.admin.v1.CreateKeyspaceRequest
+	(*AddRouteRequest)(nil),              // 133: concur.admin.v1.AddRouteRequest
+	(*UpdateKeyspaceRequest)(nil),        // 134: concur.admin.v1.UpdateKeyspaceRequest
+	(*RemoveRouteRequest)(nil),           // 135: concur.admin.v1.RemoveRouteRequest
+	(*RemoveKeyspaceRequest)(nil),        // 136: concur.admin.v1.RemoveKeyspaceRequest
+	(*UsageRequest)(nil),                 // 137: concur.admin.v1.UsageRequest
+	(*UsageResponse)(nil),                // 138: concur.admin.v1.UsageResponse
+	(*UsageGroup)(nil),                   // 139: concur.admin.v1.UsageGroup
+	(*RequestsRequest)(nil),              // 140: concur.admin.v1.RequestsRequest
+	(*RequestsResponse)(nil),             // 141: concur.admin.v1.RequestsResponse
+	(*RequestRecord)(nil),                // 142: concur.admin.v1.RequestRecord
+	(*KeyOperation)(nil),                 // 143: concur.admin.v1.KeyOperation
+	nil,                                  // 144: concur.admin.v1.NodeStatus.SettingsEntry
 }
 var file_concur_admin_proto_depIdxs = []int32{
 	20,  // 0: concur.admin.v1.LocateResponse.members:type_name -> concur.admin.v1.MemberLocation
@@ -11471,7 +11914,7 @@ var file_concur_admin_proto_depIdxs = []int32{
 	28,  // 7: concur.admin.v1.NodeStatus.replicas:type_name -> concur.admin.v1.ReplicaStatus
 	23,  // 8: concur.admin.v1.NodeStatus.findings:type_name -> concur.admin.v1.Finding
 	28,  // 9: concur.admin.v1.NodeStatus.removed_replicas:type_name -> concur.admin.v1.ReplicaStatus
-	141, // 10: concur.admin.v1.NodeStatus.settings:type_name -> concur.admin.v1.NodeStatus.SettingsEntry
+	144, // 10: concur.admin.v1.NodeStatus.settings:type_name -> concur.admin.v1.NodeStatus.SettingsEntry
 	26,  // 11: concur.admin.v1.NodeStatus.certificates:type_name -> concur.admin.v1.LoadedCertificates
 	27,  // 12: concur.admin.v1.LoadedCertificates.presented:type_name -> concur.admin.v1.Certificate
 	27,  // 13: concur.admin.v1.LoadedCertificates.trusted:type_name -> concur.admin.v1.Certificate
@@ -11479,218 +11922,222 @@ var file_concur_admin_proto_depIdxs = []int32{
 	2,   // 15: concur.admin.v1.NamespaceStatus.health:type_name -> concur.admin.v1.NamespaceHealth
 	30,  // 16: concur.admin.v1.NamespaceStatus.problems:type_name -> concur.admin.v1.Problem
 	5,   // 17: concur.admin.v1.Problem.kind:type_name -> concur.admin.v1.Problem.Kind
-	39,  // 18: concur.admin.v1.Cluster.regions:type_name -> concur.admin.v1.Region
-	44,  // 19: concur.admin.v1.Cluster.nodes:type_name -> concur.admin.v1.Node
-	51,  // 20: concur.admin.v1.Cluster.namespaces:type_name -> concur.admin.v1.Namespace
+	40,  // 18: concur.admin.v1.Cluster.regions:type_name -> concur.admin.v1.Region
+	45,  // 19: concur.admin.v1.Cluster.nodes:type_name -> concur.admin.v1.Node
+	52,  // 20: concur.admin.v1.Cluster.namespaces:type_name -> concur.admin.v1.Namespace
 	35,  // 21: concur.admin.v1.Cluster.moves:type_name -> concur.admin.v1.Move
 	36,  // 22: concur.admin.v1.Cluster.erasures:type_name -> concur.admin.v1.PendingErasure
 	34,  // 23: concur.admin.v1.Cluster.successions:type_name -> concur.admin.v1.Succession
-	126, // 24: concur.admin.v1.Cluster.keyspaces:type_name -> concur.admin.v1.Keyspace
-	54,  // 25: concur.admin.v1.Cluster.default_settings:type_name -> concur.admin.v1.Settings
-	6,   // 26: concur.admin.v1.Operation.state:type_name -> concur.admin.v1.Operation.State
-	39,  // 27: concur.admin.v1.ListRegionsResponse.regions:type_name -> concur.admin.v1.Region
-	39,  // 28: concur.admin.v1.RegionResponse.region:type_name -> concur.admin.v1.Region
-	33,  // 29: concur.admin.v1.RegionResponse.cluster:type_name -> concur.admin.v1.Cluster
-	7,   // 30: concur.admin.v1.Node.state:type_name -> concur.admin.v1.Node.State
-	44,  // 31: concur.admin.v1.ListNodesResponse.nodes:type_name -> concur.admin.v1.Node
-	44,  // 32: concur.admin.v1.NodeResponse.node:type_name -> concur.admin.v1.Node
-	38,  // 33: concur.admin.v1.NodeResponse.operation:type_name -> concur.admin.v1.Operation
-	33,  // 34: concur.admin.v1.NodeResponse.cluster:type_name -> concur.admin.v1.Cluster
-	8,   // 35: concur.admin.v1.Namespace.state:type_name -> concur.admin.v1.Namespace.State
-	9,   // 36: concur.admin.v1.Namespace.survive:type_name -> concur.admin.v1.Namespace.Survival
-	53,  // 37: concur.admin.v1.Namespace.observers:type_name -> concur.admin.v1.NameList
-	54,  // 38: concur.admin.v1.Namespace.settings:type_name -> concur.admin.v1.Settings
-	54,  // 39: concur.admin.v1.Namespace.configured_settings:type_name -> concur.admin.v1.Settings
-	55,  // 40: concur.admin.v1.Namespace.outage:type_name -> concur.admin.v1.Outage
-	53,  // 41: concur.admin.v1.Namespace.dropped_voters:type_name -> concur.admin.v1.NameList
-	71,  // 42: concur.admin.v1.Namespace.quorums:type_name -> concur.admin.v1.Quorums
-	52,  // 43: concur.admin.v1.Namespace.weights:type_name -> concur.admin.v1.MemberWeight
-	53,  // 44: concur.admin.v1.Settings.lead:type_name -> concur.admin.v1.NameList
-	51,  // 45: concur.admin.v1.ListNamespacesResponse.namespaces:type_name -> concur.admin.v1.Namespace
-	51,  // 46: concur.admin.v1.GetNamespaceResponse.namespace:type_name -> concur.admin.v1.Namespace
-	9,   // 47: concur.admin.v1.CreateNamespaceRequest.survive:type_name -> concur.admin.v1.Namespace.Survival
-	53,  // 48: concur.admin.v1.CreateNamespaceRequest.observers:type_name -> concur.admin.v1.NameList
-	54,  // 49: concur.admin.v1.CreateNamespaceRequest.settings:type_name -> concur.admin.v1.Settings
-	9,   // 50: concur.admin.v1.UpdateNamespaceRequest.survive:type_name -> concur.admin.v1.Namespace.Survival
-	53,  // 51: concur.admin.v1.UpdateNamespaceRequest.observers:type_name -> concur.admin.v1.NameList
-	54,  // 52: concur.admin.v1.UpdateNamespaceRequest.settings:type_name -> concur.admin.v1.Settings
-	53,  // 53: concur.admin.v1.UpdateNamespaceRequest.preferred_voters:type_name -> concur.admin.v1.NameList
-	34,  // 54: concur.admin.v1.RecoverNamespaceResponse.succession:type_name -> concur.admin.v1.Succession
-	38,  // 55: concur.admin.v1.RecoverNamespaceResponse.operation:type_name -> concur.admin.v1.Operation
-	33,  // 56: concur.admin.v1.RecoverNamespaceResponse.cluster:type_name -> concur.admin.v1.Cluster
-	51,  // 57: concur.admin.v1.NamespaceResponse.namespace:type_name -> concur.admin.v1.Namespace
-	38,  // 58: concur.admin.v1.NamespaceResponse.operation:type_name -> concur.admin.v1.Operation
-	33,  // 59: concur.admin.v1.NamespaceResponse.cluster:type_name -> concur.admin.v1.Cluster
-	70,  // 60: concur.admin.v1.Configuration.members:type_name -> concur.admin.v1.Member
-	71,  // 61: concur.admin.v1.Configuration.quorums:type_name -> concur.admin.v1.Quorums
-	10,  // 62: concur.admin.v1.Member.role:type_name -> concur.admin.v1.Member.Role
-	11,  // 63: concur.admin.v1.Quorums.rule:type_name -> concur.admin.v1.Quorums.Rule
-	71,  // 64: concur.admin.v1.SetQuorumsRequest.quorums:type_name -> concur.admin.v1.Quorums
-	69,  // 65: concur.admin.v1.ConfigurationResponse.configuration:type_name -> concur.admin.v1.Configuration
-	38,  // 66: concur.admin.v1.ConfigurationResponse.operation:type_name -> concur.admin.v1.Operation
-	38,  // 67: concur.admin.v1.EraseResponse.operation:type_name -> concur.admin.v1.Operation
-	33,  // 68: concur.admin.v1.EraseResponse.cluster:type_name -> concur.admin.v1.Cluster
-	85,  // 69: concur.admin.v1.ListAuditEntriesResponse.entries:type_name -> concur.admin.v1.AuditEntry
-	33,  // 70: concur.admin.v1.ListAuditEntriesResponse.cluster:type_name -> concur.admin.v1.Cluster
-	12,  // 71: concur.admin.v1.AuditEntry.event:type_name -> concur.admin.v1.AuditEntry.Event
-	53,  // 72: concur.admin.v1.AuditEntry.jurisdictions:type_name -> concur.admin.v1.NameList
-	53,  // 73: concur.admin.v1.AuditEntry.regions:type_name -> concur.admin.v1.NameList
-	13,  // 74: concur.admin.v1.AuditEntry.origin:type_name -> concur.admin.v1.AuditEntry.Origin
-	14,  // 75: concur.admin.v1.AuditEntry.cause:type_name -> concur.admin.v1.AuditEntry.Cause
-	15,  // 76: concur.admin.v1.CutBackupRequest.step:type_name -> concur.admin.v1.CutBackupRequest.Step
-	3,   // 77: concur.admin.v1.LoginResponse.role:type_name -> concur.admin.v1.OperatorRole
-	3,   // 78: concur.admin.v1.Operator.role:type_name -> concur.admin.v1.OperatorRole
-	60,  // 79: concur.admin.v1.RestoreTarget.creation:type_name -> concur.admin.v1.CreateNamespaceRequest
-	97,  // 80: concur.admin.v1.RestoreNamespaceRequest.target:type_name -> concur.admin.v1.RestoreTarget
-	3,   // 81: concur.admin.v1.SavedOperator.role:type_name -> concur.admin.v1.OperatorRole
-	102, // 82: concur.admin.v1.SavedOperators.operators:type_name -> concur.admin.v1.SavedOperator
-	92,  // 83: concur.admin.v1.ListOperatorsResponse.operators:type_name -> concur.admin.v1.Operator
-	3,   // 84: concur.admin.v1.AddOperatorRequest.role:type_name -> concur.admin.v1.OperatorRole
-	3,   // 85: concur.admin.v1.UpdateOperatorRequest.role:type_name -> concur.admin.v1.OperatorRole
-	116, // 86: concur.admin.v1.ExportUsersResponse.users:type_name -> concur.admin.v1.StoreUser
-	117, // 87: concur.admin.v1.ExportUsersResponse.roles:type_name -> concur.admin.v1.StoreRole
-	118, // 88: concur.admin.v1.StoreRole.permissions:type_name -> concur.admin.v1.KeyPermission
-	125, // 89: concur.admin.v1.LocateKeyspaceResponse.routes:type_name -> concur.admin.v1.RouteLocation
-	19,  // 90: concur.admin.v1.RouteLocation.shards:type_name -> concur.admin.v1.LocateResponse
-	127, // 91: concur.admin.v1.Keyspace.routes:type_name -> concur.admin.v1.Route
-	126, // 92: concur.admin.v1.KeyspaceResponse.keyspace:type_name -> concur.admin.v1.Keyspace
-	38,  // 93: concur.admin.v1.KeyspaceResponse.operation:type_name -> concur.admin.v1.Operation
-	33,  // 94: concur.admin.v1.KeyspaceResponse.cluster:type_name -> concur.admin.v1.Cluster
-	9,   // 95: concur.admin.v1.AddRouteRequest.survive:type_name -> concur.admin.v1.Namespace.Survival
-	54,  // 96: concur.admin.v1.AddRouteRequest.settings:type_name -> concur.admin.v1.Settings
-	61,  // 97: concur.admin.v1.UpdateKeyspaceRequest.update:type_name -> concur.admin.v1.UpdateNamespaceRequest
-	136, // 98: concur.admin.v1.UsageResponse.groups:type_name -> concur.admin.v1.UsageGroup
-	136, // 99: concur.admin.v1.UsageResponse.remainder:type_name -> concur.admin.v1.UsageGroup
-	139, // 100: concur.admin.v1.RequestsResponse.records:type_name -> concur.admin.v1.RequestRecord
-	140, // 101: concur.admin.v1.RequestRecord.operations:type_name -> concur.admin.v1.KeyOperation
-	16,  // 102: concur.admin.v1.RequestRecord.outcome:type_name -> concur.admin.v1.RequestRecord.Outcome
-	90,  // 103: concur.admin.v1.Admin.Login:input_type -> concur.admin.v1.LoginRequest
-	18,  // 104: concur.admin.v1.Admin.Locate:input_type -> concur.admin.v1.LocateRequest
-	123, // 105: concur.admin.v1.Admin.LocateKeyspace:input_type -> concur.admin.v1.LocateKeyspaceRequest
-	21,  // 106: concur.admin.v1.Admin.Status:input_type -> concur.admin.v1.StatusRequest
-	31,  // 107: concur.admin.v1.Admin.GetCluster:input_type -> concur.admin.v1.GetClusterRequest
-	32,  // 108: concur.admin.v1.Admin.Bootstrap:input_type -> concur.admin.v1.BootstrapRequest
-	37,  // 109: concur.admin.v1.Admin.GetOperation:input_type -> concur.admin.v1.GetOperationRequest
-	40,  // 110: concur.admin.v1.Admin.ListRegions:input_type -> concur.admin.v1.ListRegionsRequest
-	42,  // 111: concur.admin.v1.Admin.AddRegion:input_type -> concur.admin.v1.AddRegionRequest
-	45,  // 112: concur.admin.v1.Admin.ListNodes:input_type -> concur.admin.v1.ListNodesRequest
-	47,  // 113: concur.admin.v1.Admin.AddNode:input_type -> concur.admin.v1.AddNodeRequest
-	48,  // 114: concur.admin.v1.Admin.DrainNode:input_type -> concur.admin.v1.NodeRequest
-	48,  // 115: concur.admin.v1.Admin.RebuildNode:input_type -> concur.admin.v1.NodeRequest
-	49,  // 116: concur.admin.v1.Admin.RemoveNode:input_type -> concur.admin.v1.RemoveNodeRequest
-	48,  // 117: concur.admin.v1.Admin.CancelNodeChange:input_type -> concur.admin.v1.NodeRequest
-	56,  // 118: concur.admin.v1.Admin.ListNamespaces:input_type -> concur.admin.v1.ListNamespacesRequest
-	58,  // 119: concur.admin.v1.Admin.GetNamespace:input_type -> concur.admin.v1.GetNamespaceRequest
-	60,  // 120: concur.admin.v1.Admin.CreateNamespace:input_type -> concur.admin.v1.CreateNamespaceRequest
-	61,  // 121: concur.admin.v1.Admin.UpdateNamespace:input_type -> concur.admin.v1.UpdateNamespaceRequest
-	62,  // 122: concur.admin.v1.Admin.RemoveNamespace:input_type -> concur.admin.v1.RemoveNamespaceRequest
-	63,  // 123: concur.admin.v1.Admin.CancelNamespaceChange:input_type -> concur.admin.v1.CancelNamespaceChangeRequest
-	64,  // 124: concur.admin.v1.Admin.RecoverNamespace:input_type -> concur.admin.v1.RecoverNamespaceRequest
-	66,  // 125: concur.admin.v1.Admin.ReleaseFormerCopies:input_type -> concur.admin.v1.ReleaseFormerCopiesRequest
-	67,  // 126: concur.admin.v1.Admin.SetTransactionScope:input_type -> concur.admin.v1.SetTransactionScopeRequest
-	129, // 127: concur.admin.v1.Admin.CreateKeyspace:input_type -> concur.admin.v1.CreateKeyspaceRequest
-	130, // 128: concur.admin.v1.Admin.AddRoute:input_type -> concur.admin.v1.AddRouteRequest
-	131, // 129: concur.admin.v1.Admin.UpdateKeyspace:input_type -> concur.admin.v1.UpdateKeyspaceRequest
-	132, // 130: concur.admin.v1.Admin.RemoveRoute:input_type -> concur.admin.v1.RemoveRouteRequest
-	133, // 131: concur.admin.v1.Admin.RemoveKeyspace:input_type -> concur.admin.v1.RemoveKeyspaceRequest
-	72,  // 132: concur.admin.v1.Admin.ListMembers:input_type -> concur.admin.v1.ListMembersRequest
-	74,  // 133: concur.admin.v1.Admin.AddMember:input_type -> concur.admin.v1.AddMemberRequest
-	73,  // 134: concur.admin.v1.Admin.RemoveMember:input_type -> concur.admin.v1.MemberRequest
-	73,  // 135: concur.admin.v1.Admin.PromoteMember:input_type -> concur.admin.v1.MemberRequest
-	73,  // 136: concur.admin.v1.Admin.RebuildMember:input_type -> concur.admin.v1.MemberRequest
-	75,  // 137: concur.admin.v1.Admin.SetMemberAddresses:input_type -> concur.admin.v1.SetMemberAddressesRequest
-	76,  // 138: concur.admin.v1.Admin.SetMemberWeight:input_type -> concur.admin.v1.SetMemberWeightRequest
-	73,  // 139: concur.admin.v1.Admin.TransferLeadership:input_type -> concur.admin.v1.MemberRequest
-	77,  // 140: concur.admin.v1.Admin.SwitchStrategy:input_type -> concur.admin.v1.SwitchStrategyRequest
-	78,  // 141: concur.admin.v1.Admin.SetQuorums:input_type -> concur.admin.v1.SetQuorumsRequest
-	80,  // 142: concur.admin.v1.Admin.Erase:input_type -> concur.admin.v1.EraseRequest
-	81,  // 143: concur.admin.v1.Admin.Scrub:input_type -> concur.admin.v1.ScrubRequest
-	83,  // 144: concur.admin.v1.Admin.ListAuditEntries:input_type -> concur.admin.v1.ListAuditEntriesRequest
-	88,  // 145: concur.admin.v1.Admin.ConfirmBackup:input_type -> concur.admin.v1.ConfirmBackupRequest
-	86,  // 146: concur.admin.v1.Admin.CutBackup:input_type -> concur.admin.v1.CutBackupRequest
-	97,  // 147: concur.admin.v1.Admin.PlanRestore:input_type -> concur.admin.v1.RestoreTarget
-	99,  // 148: concur.admin.v1.Admin.RestoreNamespace:input_type -> concur.admin.v1.RestoreNamespaceRequest
-	100, // 149: concur.admin.v1.Admin.GetRestore:input_type -> concur.admin.v1.GetRestoreRequest
-	104, // 150: concur.admin.v1.Admin.ExportOperators:input_type -> concur.admin.v1.ListOperatorsRequest
-	103, // 151: concur.admin.v1.Admin.ImportOperators:input_type -> concur.admin.v1.SavedOperators
-	93,  // 152: concur.admin.v1.Admin.RecoverDirectory:input_type -> concur.admin.v1.RecoverDirectoryRequest
-	95,  // 153: concur.admin.v1.Admin.ResumeDirectory:input_type -> concur.admin.v1.ResumeDirectoryRequest
-	104, // 154: concur.admin.v1.Admin.ListOperators:input_type -> concur.admin.v1.ListOperatorsRequest
-	106, // 155: concur.admin.v1.Admin.AddOperator:input_type -> concur.admin.v1.AddOperatorRequest
-	108, // 156: concur.admin.v1.Admin.UpdateOperator:input_type -> concur.admin.v1.UpdateOperatorRequest
-	110, // 157: concur.admin.v1.Admin.RemoveOperator:input_type -> concur.admin.v1.RemoveOperatorRequest
-	112, // 158: concur.admin.v1.Admin.SetStrictAccess:input_type -> concur.admin.v1.SetStrictAccessRequest
-	121, // 159: concur.admin.v1.Admin.ConvertRootPassword:input_type -> concur.admin.v1.ConvertRootPasswordRequest
-	114, // 160: concur.admin.v1.Admin.ExportUsers:input_type -> concur.admin.v1.ExportUsersRequest
-	119, // 161: concur.admin.v1.Admin.HashPassword:input_type -> concur.admin.v1.HashPasswordRequest
-	134, // 162: concur.admin.v1.Admin.Usage:input_type -> concur.admin.v1.UsageRequest
-	137, // 163: concur.admin.v1.Admin.Requests:input_type -> concur.admin.v1.RequestsRequest
-	91,  // 164: concur.admin.v1.Admin.Login:output_type -> concur.admin.v1.LoginResponse
-	19,  // 165: concur.admin.v1.Admin.Locate:output_type -> concur.admin.v1.LocateResponse
-	124, // 166: concur.admin.v1.Admin.LocateKeyspace:output_type -> concur.admin.v1.LocateKeyspaceResponse
-	22,  // 167: concur.admin.v1.Admin.Status:output_type -> concur.admin.v1.StatusResponse
-	33,  // 168: concur.admin.v1.Admin.GetCluster:output_type -> concur.admin.v1.Cluster
-	33,  // 169: concur.admin.v1.Admin.Bootstrap:output_type -> concur.admin.v1.Cluster
-	38,  // 170: concur.admin.v1.Admin.GetOperation:output_type -> concur.admin.v1.Operation
-	41,  // 171: concur.admin.v1.Admin.ListRegions:output_type -> concur.admin.v1.ListRegionsResponse
-	43,  // 172: concur.admin.v1.Admin.AddRegion:output_type -> concur.admin.v1.RegionResponse
-	46,  // 173: concur.admin.v1.Admin.ListNodes:output_type -> concur.admin.v1.ListNodesResponse
-	50,  // 174: concur.admin.v1.Admin.AddNode:output_type -> concur.admin.v1.NodeResponse
-	50,  // 175: concur.admin.v1.Admin.DrainNode:output_type -> concur.admin.v1.NodeResponse
-	50,  // 176: concur.admin.v1.Admin.RebuildNode:output_type -> concur.admin.v1.NodeResponse
-	50,  // 177: concur.admin.v1.Admin.RemoveNode:output_type -> concur.admin.v1.NodeResponse
-	50,  // 178: concur.admin.v1.Admin.CancelNodeChange:output_type -> concur.admin.v1.NodeResponse
-	57,  // 179: concur.admin.v1.Admin.ListNamespaces:output_type -> concur.admin.v1.ListNamespacesResponse
-	59,  // 180: concur.admin.v1.Admin.GetNamespace:output_type -> concur.admin.v1.GetNamespaceResponse
-	68,  // 181: concur.admin.v1.Admin.CreateNamespace:output_type -> concur.admin.v1.NamespaceResponse
-	68,  // 182: concur.admin.v1.Admin.UpdateNamespace:output_type -> concur.admin.v1.NamespaceResponse
-	68,  // 183: concur.admin.v1.Admin.RemoveNamespace:output_type -> concur.admin.v1.NamespaceResponse
-	68,  // 184: concur.admin.v1.Admin.CancelNamespaceChange:output_type -> concur.admin.v1.NamespaceResponse
-	65,  // 185: concur.admin.v1.Admin.RecoverNamespace:output_type -> concur.admin.v1.RecoverNamespaceResponse
-	68,  // 186: concur.admin.v1.Admin.ReleaseFormerCopies:output_type -> concur.admin.v1.NamespaceResponse
-	68,  // 187: concur.admin.v1.Admin.SetTransactionScope:output_type -> concur.admin.v1.NamespaceResponse
-	128, // 188: concur.admin.v1.Admin.CreateKeyspace:output_type -> concur.admin.v1.KeyspaceResponse
-	128, // 189: concur.admin.v1.Admin.AddRoute:output_type -> concur.admin.v1.KeyspaceResponse
-	128, // 190: concur.admin.v1.Admin.UpdateKeyspace:output_type -> concur.admin.v1.KeyspaceResponse
-	128, // 191: concur.admin.v1.Admin.RemoveRoute:output_type -> concur.admin.v1.KeyspaceResponse
-	128, // 192: concur.admin.v1.Admin.RemoveKeyspace:output_type -> concur.admin.v1.KeyspaceResponse
-	69,  // 193: concur.admin.v1.Admin.ListMembers:output_type -> concur.admin.v1.Configuration
-	79,  // 194: concur.admin.v1.Admin.AddMember:output_type -> concur.admin.v1.ConfigurationResponse
-	79,  // 195: concur.admin.v1.Admin.RemoveMember:output_type -> concur.admin.v1.ConfigurationResponse
-	79,  // 196: concur.admin.v1.Admin.PromoteMember:output_type -> concur.admin.v1.ConfigurationResponse
-	79,  // 197: concur.admin.v1.Admin.RebuildMember:output_type -> concur.admin.v1.ConfigurationResponse
-	79,  // 198: concur.admin.v1.Admin.SetMemberAddresses:output_type -> concur.admin.v1.ConfigurationResponse
-	79,  // 199: concur.admin.v1.Admin.SetMemberWeight:output_type -> concur.admin.v1.ConfigurationResponse
-	79,  // 200: concur.admin.v1.Admin.TransferLeadership:output_type -> concur.admin.v1.ConfigurationResponse
-	79,  // 201: concur.admin.v1.Admin.SwitchStrategy:output_type -> concur.admin.v1.ConfigurationResponse
-	79,  // 202: concur.admin.v1.Admin.SetQuorums:output_type -> concur.admin.v1.ConfigurationResponse
-	82,  // 203: concur.admin.v1.Admin.Erase:output_type -> concur.admin.v1.EraseResponse
-	82,  // 204: concur.admin.v1.Admin.Scrub:output_type -> concur.admin.v1.EraseResponse
-	84,  // 205: concur.admin.v1.Admin.ListAuditEntries:output_type -> concur.admin.v1.ListAuditEntriesResponse
-	89,  // 206: concur.admin.v1.Admin.ConfirmBackup:output_type -> concur.admin.v1.ConfirmBackupResponse
-	87,  // 207: concur.admin.v1.Admin.CutBackup:output_type -> concur.admin.v1.CutBackupResponse
-	98,  // 208: concur.admin.v1.Admin.PlanRestore:output_type -> concur.admin.v1.PlanRestoreResponse
-	101, // 209: concur.admin.v1.Admin.RestoreNamespace:output_type -> concur.admin.v1.RestoreProgress
-	101, // 210: concur.admin.v1.Admin.GetRestore:output_type -> concur.admin.v1.RestoreProgress
-	103, // 211: concur.admin.v1.Admin.ExportOperators:output_type -> concur.admin.v1.SavedOperators
-	103, // 212: concur.admin.v1.Admin.ImportOperators:output_type -> concur.admin.v1.SavedOperators
-	94,  // 213: concur.admin.v1.Admin.RecoverDirectory:output_type -> concur.admin.v1.RecoverDirectoryResponse
-	96,  // 214: concur.admin.v1.Admin.ResumeDirectory:output_type -> concur.admin.v1.ResumeDirectoryResponse
-	105, // 215: concur.admin.v1.Admin.ListOperators:output_type -> concur.admin.v1.ListOperatorsResponse
-	107, // 216: concur.admin.v1.Admin.AddOperator:output_type -> concur.admin.v1.AddOperatorResponse
-	109, // 217: concur.admin.v1.Admin.UpdateOperator:output_type -> concur.admin.v1.UpdateOperatorResponse
-	111, // 218: concur.admin.v1.Admin.RemoveOperator:output_type -> concur.admin.v1.RemoveOperatorResponse
-	113, // 219: concur.admin.v1.Admin.SetStrictAccess:output_type -> concur.admin.v1.SetStrictAccessResponse
-	122, // 220: concur.admin.v1.Admin.ConvertRootPassword:output_type -> concur.admin.v1.ConvertRootPasswordResponse
-	115, // 221: concur.admin.v1.Admin.ExportUsers:output_type -> concur.admin.v1.ExportUsersResponse
-	120, // 222: concur.admin.v1.Admin.HashPassword:output_type -> concur.admin.v1.HashPasswordResponse
-	135, // 223: concur.admin.v1.Admin.Usage:output_type -> concur.admin.v1.UsageResponse
-	138, // 224: concur.admin.v1.Admin.Requests:output_type -> concur.admin.v1.RequestsResponse
-	164, // [164:225] is the sub-list for method output_type
-	103, // [103:164] is the sub-list for method input_type
-	103, // [103:103] is the sub-list for extension type_name
-	103, // [103:103] is the sub-list for extension extendee
-	0,   // [0:103] is the sub-list for field type_name
+	129, // 24: concur.admin.v1.Cluster.keyspaces:type_name -> concur.admin.v1.Keyspace
+	55,  // 25: concur.admin.v1.Cluster.default_settings:type_name -> concur.admin.v1.Settings
+	37,  // 26: concur.admin.v1.Cluster.erasure_backlogs:type_name -> concur.admin.v1.ErasureBacklog
+	6,   // 27: concur.admin.v1.Operation.state:type_name -> concur.admin.v1.Operation.State
+	40,  // 28: concur.admin.v1.ListRegionsResponse.regions:type_name -> concur.admin.v1.Region
+	40,  // 29: concur.admin.v1.RegionResponse.region:type_name -> concur.admin.v1.Region
+	33,  // 30: concur.admin.v1.RegionResponse.cluster:type_name -> concur.admin.v1.Cluster
+	7,   // 31: concur.admin.v1.Node.state:type_name -> concur.admin.v1.Node.State
+	45,  // 32: concur.admin.v1.ListNodesResponse.nodes:type_name -> concur.admin.v1.Node
+	45,  // 33: concur.admin.v1.NodeResponse.node:type_name -> concur.admin.v1.Node
+	39,  // 34: concur.admin.v1.NodeResponse.operation:type_name -> concur.admin.v1.Operation
+	33,  // 35: concur.admin.v1.NodeResponse.cluster:type_name -> concur.admin.v1.Cluster
+	8,   // 36: concur.admin.v1.Namespace.state:type_name -> concur.admin.v1.Namespace.State
+	9,   // 37: concur.admin.v1.Namespace.survive:type_name -> concur.admin.v1.Namespace.Survival
+	54,  // 38: concur.admin.v1.Namespace.observers:type_name -> concur.admin.v1.NameList
+	55,  // 39: concur.admin.v1.Namespace.settings:type_name -> concur.admin.v1.Settings
+	55,  // 40: concur.admin.v1.Namespace.configured_settings:type_name -> concur.admin.v1.Settings
+	56,  // 41: concur.admin.v1.Namespace.outage:type_name -> concur.admin.v1.Outage
+	54,  // 42: concur.admin.v1.Namespace.dropped_voters:type_name -> concur.admin.v1.NameList
+	72,  // 43: concur.admin.v1.Namespace.quorums:type_name -> concur.admin.v1.Quorums
+	53,  // 44: concur.admin.v1.Namespace.weights:type_name -> concur.admin.v1.MemberWeight
+	54,  // 45: concur.admin.v1.Settings.lead:type_name -> concur.admin.v1.NameList
+	52,  // 46: concur.admin.v1.ListNamespacesResponse.namespaces:type_name -> concur.admin.v1.Namespace
+	52,  // 47: concur.admin.v1.GetNamespaceResponse.namespace:type_name -> concur.admin.v1.Namespace
+	9,   // 48: concur.admin.v1.CreateNamespaceRequest.survive:type_name -> concur.admin.v1.Namespace.Survival
+	54,  // 49: concur.admin.v1.CreateNamespaceRequest.observers:type_name -> concur.admin.v1.NameList
+	55,  // 50: concur.admin.v1.CreateNamespaceRequest.settings:type_name -> concur.admin.v1.Settings
+	9,   // 51: concur.admin.v1.UpdateNamespaceRequest.survive:type_name -> concur.admin.v1.Namespace.Survival
+	54,  // 52: concur.admin.v1.UpdateNamespaceRequest.observers:type_name -> concur.admin.v1.NameList
+	55,  // 53: concur.admin.v1.UpdateNamespaceRequest.settings:type_name -> concur.admin.v1.Settings
+	54,  // 54: concur.admin.v1.UpdateNamespaceRequest.preferred_voters:type_name -> concur.admin.v1.NameList
+	34,  // 55: concur.admin.v1.RecoverNamespaceResponse.succession:type_name -> concur.admin.v1.Succession
+	39,  // 56: concur.admin.v1.RecoverNamespaceResponse.operation:type_name -> concur.admin.v1.Operation
+	33,  // 57: concur.admin.v1.RecoverNamespaceResponse.cluster:type_name -> concur.admin.v1.Cluster
+	52,  // 58: concur.admin.v1.NamespaceResponse.namespace:type_name -> concur.admin.v1.Namespace
+	39,  // 59: concur.admin.v1.NamespaceResponse.operation:type_name -> concur.admin.v1.Operation
+	33,  // 60: concur.admin.v1.NamespaceResponse.cluster:type_name -> concur.admin.v1.Cluster
+	71,  // 61: concur.admin.v1.Configuration.members:type_name -> concur.admin.v1.Member
+	72,  // 62: concur.admin.v1.Configuration.quorums:type_name -> concur.admin.v1.Quorums
+	10,  // 63: concur.admin.v1.Member.role:type_name -> concur.admin.v1.Member.Role
+	11,  // 64: concur.admin.v1.Quorums.rule:type_name -> concur.admin.v1.Quorums.Rule
+	72,  // 65: concur.admin.v1.SetQuorumsRequest.quorums:type_name -> concur.admin.v1.Quorums
+	70,  // 66: concur.admin.v1.ConfigurationResponse.configuration:type_name -> concur.admin.v1.Configuration
+	39,  // 67: concur.admin.v1.ConfigurationResponse.operation:type_name -> concur.admin.v1.Operation
+	39,  // 68: concur.admin.v1.EraseResponse.operation:type_name -> concur.admin.v1.Operation
+	33,  // 69: concur.admin.v1.EraseResponse.cluster:type_name -> concur.admin.v1.Cluster
+	39,  // 70: concur.admin.v1.EraseWithinResponse.operation:type_name -> concur.admin.v1.Operation
+	88,  // 71: concur.admin.v1.ListAuditEntriesResponse.entries:type_name -> concur.admin.v1.AuditEntry
+	33,  // 72: concur.admin.v1.ListAuditEntriesResponse.cluster:type_name -> concur.admin.v1.Cluster
+	12,  // 73: concur.admin.v1.AuditEntry.event:type_name -> concur.admin.v1.AuditEntry.Event
+	54,  // 74: concur.admin.v1.AuditEntry.jurisdictions:type_name -> concur.admin.v1.NameList
+	54,  // 75: concur.admin.v1.AuditEntry.regions:type_name -> concur.admin.v1.NameList
+	13,  // 76: concur.admin.v1.AuditEntry.origin:type_name -> concur.admin.v1.AuditEntry.Origin
+	14,  // 77: concur.admin.v1.AuditEntry.cause:type_name -> concur.admin.v1.AuditEntry.Cause
+	15,  // 78: concur.admin.v1.CutBackupRequest.step:type_name -> concur.admin.v1.CutBackupRequest.Step
+	3,   // 79: concur.admin.v1.LoginResponse.role:type_name -> concur.admin.v1.OperatorRole
+	3,   // 80: concur.admin.v1.Operator.role:type_name -> concur.admin.v1.OperatorRole
+	61,  // 81: concur.admin.v1.RestoreTarget.creation:type_name -> concur.admin.v1.CreateNamespaceRequest
+	100, // 82: concur.admin.v1.RestoreNamespaceRequest.target:type_name -> concur.admin.v1.RestoreTarget
+	3,   // 83: concur.admin.v1.SavedOperator.role:type_name -> concur.admin.v1.OperatorRole
+	105, // 84: concur.admin.v1.SavedOperators.operators:type_name -> concur.admin.v1.SavedOperator
+	95,  // 85: concur.admin.v1.ListOperatorsResponse.operators:type_name -> concur.admin.v1.Operator
+	3,   // 86: concur.admin.v1.AddOperatorRequest.role:type_name -> concur.admin.v1.OperatorRole
+	3,   // 87: concur.admin.v1.UpdateOperatorRequest.role:type_name -> concur.admin.v1.OperatorRole
+	119, // 88: concur.admin.v1.ExportUsersResponse.users:type_name -> concur.admin.v1.StoreUser
+	120, // 89: concur.admin.v1.ExportUsersResponse.roles:type_name -> concur.admin.v1.StoreRole
+	121, // 90: concur.admin.v1.StoreRole.permissions:type_name -> concur.admin.v1.KeyPermission
+	128, // 91: concur.admin.v1.LocateKeyspaceResponse.routes:type_name -> concur.admin.v1.RouteLocation
+	19,  // 92: concur.admin.v1.RouteLocation.shards:type_name -> concur.admin.v1.LocateResponse
+	130, // 93: concur.admin.v1.Keyspace.routes:type_name -> concur.admin.v1.Route
+	129, // 94: concur.admin.v1.KeyspaceResponse.keyspace:type_name -> concur.admin.v1.Keyspace
+	39,  // 95: concur.admin.v1.KeyspaceResponse.operation:type_name -> concur.admin.v1.Operation
+	33,  // 96: concur.admin.v1.KeyspaceResponse.cluster:type_name -> concur.admin.v1.Cluster
+	9,   // 97: concur.admin.v1.AddRouteRequest.survive:type_name -> concur.admin.v1.Namespace.Survival
+	55,  // 98: concur.admin.v1.AddRouteRequest.settings:type_name -> concur.admin.v1.Settings
+	62,  // 99: concur.admin.v1.UpdateKeyspaceRequest.update:type_name -> concur.admin.v1.UpdateNamespaceRequest
+	139, // 100: concur.admin.v1.UsageResponse.groups:type_name -> concur.admin.v1.UsageGroup
+	139, // 101: concur.admin.v1.UsageResponse.remainder:type_name -> concur.admin.v1.UsageGroup
+	142, // 102: concur.admin.v1.RequestsResponse.records:type_name -> concur.admin.v1.RequestRecord
+	143, // 103: concur.admin.v1.RequestRecord.operations:type_name -> concur.admin.v1.KeyOperation
+	16,  // 104: concur.admin.v1.RequestRecord.outcome:type_name -> concur.admin.v1.RequestRecord.Outcome
+	93,  // 105: concur.admin.v1.Admin.Login:input_type -> concur.admin.v1.LoginRequest
+	18,  // 106: concur.admin.v1.Admin.Locate:input_type -> concur.admin.v1.LocateRequest
+	126, // 107: concur.admin.v1.Admin.LocateKeyspace:input_type -> concur.admin.v1.LocateKeyspaceRequest
+	21,  // 108: concur.admin.v1.Admin.Status:input_type -> concur.admin.v1.StatusRequest
+	31,  // 109: concur.admin.v1.Admin.GetCluster:input_type -> concur.admin.v1.GetClusterRequest
+	32,  // 110: concur.admin.v1.Admin.Bootstrap:input_type -> concur.admin.v1.BootstrapRequest
+	38,  // 111: concur.admin.v1.Admin.GetOperation:input_type -> concur.admin.v1.GetOperationRequest
+	41,  // 112: concur.admin.v1.Admin.ListRegions:input_type -> concur.admin.v1.ListRegionsRequest
+	43,  // 113: concur.admin.v1.Admin.AddRegion:input_type -> concur.admin.v1.AddRegionRequest
+	46,  // 114: concur.admin.v1.Admin.ListNodes:input_type -> concur.admin.v1.ListNodesRequest
+	48,  // 115: concur.admin.v1.Admin.AddNode:input_type -> concur.admin.v1.AddNodeRequest
+	49,  // 116: concur.admin.v1.Admin.DrainNode:input_type -> concur.admin.v1.NodeRequest
+	49,  // 117: concur.admin.v1.Admin.RebuildNode:input_type -> concur.admin.v1.NodeRequest
+	50,  // 118: concur.admin.v1.Admin.RemoveNode:input_type -> concur.admin.v1.RemoveNodeRequest
+	49,  // 119: concur.admin.v1.Admin.CancelNodeChange:input_type -> concur.admin.v1.NodeRequest
+	57,  // 120: concur.admin.v1.Admin.ListNamespaces:input_type -> concur.admin.v1.ListNamespacesRequest
+	59,  // 121: concur.admin.v1.Admin.GetNamespace:input_type -> concur.admin.v1.GetNamespaceRequest
+	61,  // 122: concur.admin.v1.Admin.CreateNamespace:input_type -> concur.admin.v1.CreateNamespaceRequest
+	62,  // 123: concur.admin.v1.Admin.UpdateNamespace:input_type -> concur.admin.v1.UpdateNamespaceRequest
+	63,  // 124: concur.admin.v1.Admin.RemoveNamespace:input_type -> concur.admin.v1.RemoveNamespaceRequest
+	64,  // 125: concur.admin.v1.Admin.CancelNamespaceChange:input_type -> concur.admin.v1.CancelNamespaceChangeRequest
+	65,  // 126: concur.admin.v1.Admin.RecoverNamespace:input_type -> concur.admin.v1.RecoverNamespaceRequest
+	67,  // 127: concur.admin.v1.Admin.ReleaseFormerCopies:input_type -> concur.admin.v1.ReleaseFormerCopiesRequest
+	68,  // 128: concur.admin.v1.Admin.SetTransactionScope:input_type -> concur.admin.v1.SetTransactionScopeRequest
+	132, // 129: concur.admin.v1.Admin.CreateKeyspace:input_type -> concur.admin.v1.CreateKeyspaceRequest
+	133, // 130: concur.admin.v1.Admin.AddRoute:input_type -> concur.admin.v1.AddRouteRequest
+	134, // 131: concur.admin.v1.Admin.UpdateKeyspace:input_type -> concur.admin.v1.UpdateKeyspaceRequest
+	135, // 132: concur.admin.v1.Admin.RemoveRoute:input_type -> concur.admin.v1.RemoveRouteRequest
+	136, // 133: concur.admin.v1.Admin.RemoveKeyspace:input_type -> concur.admin.v1.RemoveKeyspaceRequest
+	73,  // 134: concur.admin.v1.Admin.ListMembers:input_type -> concur.admin.v1.ListMembersRequest
+	75,  // 135: concur.admin.v1.Admin.AddMember:input_type -> concur.admin.v1.AddMemberRequest
+	74,  // 136: concur.admin.v1.Admin.RemoveMember:input_type -> concur.admin.v1.MemberRequest
+	74,  // 137: concur.admin.v1.Admin.PromoteMember:input_type -> concur.admin.v1.MemberRequest
+	74,  // 138: concur.admin.v1.Admin.RebuildMember:input_type -> concur.admin.v1.MemberRequest
+	76,  // 139: concur.admin.v1.Admin.SetMemberAddresses:input_type -> concur.admin.v1.SetMemberAddressesRequest
+	77,  // 140: concur.admin.v1.Admin.SetMemberWeight:input_type -> concur.admin.v1.SetMemberWeightRequest
+	74,  // 141: concur.admin.v1.Admin.TransferLeadership:input_type -> concur.admin.v1.MemberRequest
+	78,  // 142: concur.admin.v1.Admin.SwitchStrategy:input_type -> concur.admin.v1.SwitchStrategyRequest
+	79,  // 143: concur.admin.v1.Admin.SetQuorums:input_type -> concur.admin.v1.SetQuorumsRequest
+	81,  // 144: concur.admin.v1.Admin.Erase:input_type -> concur.admin.v1.EraseRequest
+	84,  // 145: concur.admin.v1.Admin.EraseWithin:input_type -> concur.admin.v1.EraseWithinRequest
+	82,  // 146: concur.admin.v1.Admin.Scrub:input_type -> concur.admin.v1.ScrubRequest
+	86,  // 147: concur.admin.v1.Admin.ListAuditEntries:input_type -> concur.admin.v1.ListAuditEntriesRequest
+	91,  // 148: concur.admin.v1.Admin.ConfirmBackup:input_type -> concur.admin.v1.ConfirmBackupRequest
+	89,  // 149: concur.admin.v1.Admin.CutBackup:input_type -> concur.admin.v1.CutBackupRequest
+	100, // 150: concur.admin.v1.Admin.PlanRestore:input_type -> concur.admin.v1.RestoreTarget
+	102, // 151: concur.admin.v1.Admin.RestoreNamespace:input_type -> concur.admin.v1.RestoreNamespaceRequest
+	103, // 152: concur.admin.v1.Admin.GetRestore:input_type -> concur.admin.v1.GetRestoreRequest
+	107, // 153: concur.admin.v1.Admin.ExportOperators:input_type -> concur.admin.v1.ListOperatorsRequest
+	106, // 154: concur.admin.v1.Admin.ImportOperators:input_type -> concur.admin.v1.SavedOperators
+	96,  // 155: concur.admin.v1.Admin.RecoverDirectory:input_type -> concur.admin.v1.RecoverDirectoryRequest
+	98,  // 156: concur.admin.v1.Admin.ResumeDirectory:input_type -> concur.admin.v1.ResumeDirectoryRequest
+	107, // 157: concur.admin.v1.Admin.ListOperators:input_type -> concur.admin.v1.ListOperatorsRequest
+	109, // 158: concur.admin.v1.Admin.AddOperator:input_type -> concur.admin.v1.AddOperatorRequest
+	111, // 159: concur.admin.v1.Admin.UpdateOperator:input_type -> concur.admin.v1.UpdateOperatorRequest
+	113, // 160: concur.admin.v1.Admin.RemoveOperator:input_type -> concur.admin.v1.RemoveOperatorRequest
+	115, // 161: concur.admin.v1.Admin.SetStrictAccess:input_type -> concur.admin.v1.SetStrictAccessRequest
+	124, // 162: concur.admin.v1.Admin.ConvertRootPassword:input_type -> concur.admin.v1.ConvertRootPasswordRequest
+	117, // 163: concur.admin.v1.Admin.ExportUsers:input_type -> concur.admin.v1.ExportUsersRequest
+	122, // 164: concur.admin.v1.Admin.HashPassword:input_type -> concur.admin.v1.HashPasswordRequest
+	137, // 165: concur.admin.v1.Admin.Usage:input_type -> concur.admin.v1.UsageRequest
+	140, // 166: concur.admin.v1.Admin.Requests:input_type -> concur.admin.v1.RequestsRequest
+	94,  // 167: concur.admin.v1.Admin.Login:output_type -> concur.admin.v1.LoginResponse
+	19,  // 168: concur.admin.v1.Admin.Locate:output_type -> concur.admin.v1.LocateResponse
+	127, // 169: concur.admin.v1.Admin.LocateKeyspace:output_type -> concur.admin.v1.LocateKeyspaceResponse
+	22,  // 170: concur.admin.v1.Admin.Status:output_type -> concur.admin.v1.StatusResponse
+	33,  // 171: concur.admin.v1.Admin.GetCluster:output_type -> concur.admin.v1.Cluster
+	33,  // 172: concur.admin.v1.Admin.Bootstrap:output_type -> concur.admin.v1.Cluster
+	39,  // 173: concur.admin.v1.Admin.GetOperation:output_type -> concur.admin.v1.Operation
+	42,  // 174: concur.admin.v1.Admin.ListRegions:output_type -> concur.admin.v1.ListRegionsResponse
+	44,  // 175: concur.admin.v1.Admin.AddRegion:output_type -> concur.admin.v1.RegionResponse
+	47,  // 176: concur.admin.v1.Admin.ListNodes:output_type -> concur.admin.v1.ListNodesResponse
+	51,  // 177: concur.admin.v1.Admin.AddNode:output_type -> concur.admin.v1.NodeResponse
+	51,  // 178: concur.admin.v1.Admin.DrainNode:output_type -> concur.admin.v1.NodeResponse
+	51,  // 179: concur.admin.v1.Admin.RebuildNode:output_type -> concur.admin.v1.NodeResponse
+	51,  // 180: concur.admin.v1.Admin.RemoveNode:output_type -> concur.admin.v1.NodeResponse
+	51,  // 181: concur.admin.v1.Admin.CancelNodeChange:output_type -> concur.admin.v1.NodeResponse
+	58,  // 182: concur.admin.v1.Admin.ListNamespaces:output_type -> concur.admin.v1.ListNamespacesResponse
+	60,  // 183: concur.admin.v1.Admin.GetNamespace:output_type -> concur.admin.v1.GetNamespaceResponse
+	69,  // 184: concur.admin.v1.Admin.CreateNamespace:output_type -> concur.admin.v1.NamespaceResponse
+	69,  // 185: concur.admin.v1.Admin.UpdateNamespace:output_type -> concur.admin.v1.NamespaceResponse
+	69,  // 186: concur.admin.v1.Admin.RemoveNamespace:output_type -> concur.admin.v1.NamespaceResponse
+	69,  // 187: concur.admin.v1.Admin.CancelNamespaceChange:output_type -> concur.admin.v1.NamespaceResponse
+	66,  // 188: concur.admin.v1.Admin.RecoverNamespace:output_type -> concur.admin.v1.RecoverNamespaceResponse
+	69,  // 189: concur.admin.v1.Admin.ReleaseFormerCopies:output_type -> concur.admin.v1.NamespaceResponse
+	69,  // 190: concur.admin.v1.Admin.SetTransactionScope:output_type -> concur.admin.v1.NamespaceResponse
+	131, // 191: concur.admin.v1.Admin.CreateKeyspace:output_type -> concur.admin.v1.KeyspaceResponse
+	131, // 192: concur.admin.v1.Admin.AddRoute:output_type -> concur.admin.v1.KeyspaceResponse
+	131, // 193: concur.admin.v1.Admin.UpdateKeyspace:output_type -> concur.admin.v1.KeyspaceResponse
+	131, // 194: concur.admin.v1.Admin.RemoveRoute:output_type -> concur.admin.v1.KeyspaceResponse
+	131, // 195: concur.admin.v1.Admin.RemoveKeyspace:output_type -> concur.admin.v1.KeyspaceResponse
+	70,  // 196: concur.admin.v1.Admin.ListMembers:output_type -> concur.admin.v1.Configuration
+	80,  // 197: concur.admin.v1.Admin.AddMember:output_type -> concur.admin.v1.ConfigurationResponse
+	80,  // 198: concur.admin.v1.Admin.RemoveMember:output_type -> concur.admin.v1.ConfigurationResponse
+	80,  // 199: concur.admin.v1.Admin.PromoteMember:output_type -> concur.admin.v1.ConfigurationResponse
+	80,  // 200: concur.admin.v1.Admin.RebuildMember:output_type -> concur.admin.v1.ConfigurationResponse
+	80,  // 201: concur.admin.v1.Admin.SetMemberAddresses:output_type -> concur.admin.v1.ConfigurationResponse
+	80,  // 202: concur.admin.v1.Admin.SetMemberWeight:output_type -> concur.admin.v1.ConfigurationResponse
+	80,  // 203: concur.admin.v1.Admin.TransferLeadership:output_type -> concur.admin.v1.ConfigurationResponse
+	80,  // 204: concur.admin.v1.Admin.SwitchStrategy:output_type -> concur.admin.v1.ConfigurationResponse
+	80,  // 205: concur.admin.v1.Admin.SetQuorums:output_type -> concur.admin.v1.ConfigurationResponse
+	83,  // 206: concur.admin.v1.Admin.Erase:output_type -> concur.admin.v1.EraseResponse
+	85,  // 207: concur.admin.v1.Admin.EraseWithin:output_type -> concur.admin.v1.EraseWithinResponse
+	83,  // 208: concur.admin.v1.Admin.Scrub:output_type -> concur.admin.v1.EraseResponse
+	87,  // 209: concur.admin.v1.Admin.ListAuditEntries:output_type -> concur.admin.v1.ListAuditEntriesResponse
+	92,  // 210: concur.admin.v1.Admin.ConfirmBackup:output_type -> concur.admin.v1.ConfirmBackupResponse
+	90,  // 211: concur.admin.v1.Admin.CutBackup:output_type -> concur.admin.v1.CutBackupResponse
+	101, // 212: concur.admin.v1.Admin.PlanRestore:output_type -> concur.admin.v1.PlanRestoreResponse
+	104, // 213: concur.admin.v1.Admin.RestoreNamespace:output_type -> concur.admin.v1.RestoreProgress
+	104, // 214: concur.admin.v1.Admin.GetRestore:output_type -> concur.admin.v1.RestoreProgress
+	106, // 215: concur.admin.v1.Admin.ExportOperators:output_type -> concur.admin.v1.SavedOperators
+	106, // 216: concur.admin.v1.Admin.ImportOperators:output_type -> concur.admin.v1.SavedOperators
+	97,  // 217: concur.admin.v1.Admin.RecoverDirectory:output_type -> concur.admin.v1.RecoverDirectoryResponse
+	99,  // 218: concur.admin.v1.Admin.ResumeDirectory:output_type -> concur.admin.v1.ResumeDirectoryResponse
+	108, // 219: concur.admin.v1.Admin.ListOperators:output_type -> concur.admin.v1.ListOperatorsResponse
+	110, // 220: concur.admin.v1.Admin.AddOperator:output_type -> concur.admin.v1.AddOperatorResponse
+	112, // 221: concur.admin.v1.Admin.UpdateOperator:output_type -> concur.admin.v1.UpdateOperatorResponse
+	114, // 222: concur.admin.v1.Admin.RemoveOperator:output_type -> concur.admin.v1.RemoveOperatorResponse
+	116, // 223: concur.admin.v1.Admin.SetStrictAccess:output_type -> concur.admin.v1.SetStrictAccessResponse
+	125, // 224: concur.admin.v1.Admin.ConvertRootPassword:output_type -> concur.admin.v1.ConvertRootPasswordResponse
+	118, // 225: concur.admin.v1.Admin.ExportUsers:output_type -> concur.admin.v1.ExportUsersResponse
+	123, // 226: concur.admin.v1.Admin.HashPassword:output_type -> concur.admin.v1.HashPasswordResponse
+	138, // 227: concur.admin.v1.Admin.Usage:output_type -> concur.admin.v1.UsageResponse
+	141, // 228: concur.admin.v1.Admin.Requests:output_type -> concur.admin.v1.RequestsResponse
+	167, // [167:229] is the sub-list for method output_type
+	105, // [105:167] is the sub-list for method input_type
+	105, // [105:105] is the sub-list for extension type_name
+	105, // [105:105] is the sub-list for extension extendee
+	0,   // [0:105] is the sub-list for field type_name
 }
 
 func init() { file_concur_admin_proto_init() }
@@ -11702,17 +12149,16 @@ func file_concur_admin_proto_init() {
 	file_concur_admin_proto_msgTypes[11].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[16].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[18].OneofWrappers = []any{}
-	file_concur_admin_proto_msgTypes[25].OneofWrappers = []any{}
-	file_concur_admin_proto_msgTypes[27].OneofWrappers = []any{}
-	file_concur_admin_proto_msgTypes[34].OneofWrappers = []any{}
-	file_concur_admin_proto_msgTypes[37].OneofWrappers = []any{}
-	file_concur_admin_proto_msgTypes[43].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[26].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[28].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[35].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[38].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[44].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[45].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[46].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[47].OneofWrappers = []any{}
-	file_concur_admin_proto_msgTypes[50].OneofWrappers = []any{}
-	file_concur_admin_proto_msgTypes[54].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[48].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[51].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[55].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[56].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[57].OneofWrappers = []any{}
@@ -11722,22 +12168,24 @@ func file_concur_admin_proto_init() {
 	file_concur_admin_proto_msgTypes[61].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[62].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[63].OneofWrappers = []any{}
-	file_concur_admin_proto_msgTypes[68].OneofWrappers = []any{}
-	file_concur_admin_proto_msgTypes[69].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[64].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[67].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[71].OneofWrappers = []any{}
-	file_concur_admin_proto_msgTypes[80].OneofWrappers = []any{}
-	file_concur_admin_proto_msgTypes[95].OneofWrappers = []any{}
-	file_concur_admin_proto_msgTypes[110].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[72].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[74].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[83].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[98].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[113].OneofWrappers = []any{}
-	file_concur_admin_proto_msgTypes[114].OneofWrappers = []any{}
-	file_concur_admin_proto_msgTypes[115].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[116].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[117].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[118].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_concur_admin_proto_rawDesc), len(file_concur_admin_proto_rawDesc)),
 			NumEnums:      17,
-			NumMessages:   125,
+			NumMessages:   128,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

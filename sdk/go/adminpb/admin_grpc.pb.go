@@ -58,6 +58,7 @@ const (
 	Admin_SwitchStrategy_FullMethodName        = "/concur.admin.v1.Admin/SwitchStrategy"
 	Admin_SetQuorums_FullMethodName            = "/concur.admin.v1.Admin/SetQuorums"
 	Admin_Erase_FullMethodName                 = "/concur.admin.v1.Admin/Erase"
+	Admin_EraseWithin_FullMethodName           = "/concur.admin.v1.Admin/EraseWithin"
 	Admin_Scrub_FullMethodName                 = "/concur.admin.v1.Admin/Scrub"
 	Admin_ListAuditEntries_FullMethodName      = "/concur.admin.v1.Admin/ListAuditEntries"
 	Admin_ConfirmBackup_FullMethodName         = "/concur.admin.v1.Admin/ConfirmBackup"
@@ -150,8 +151,8 @@ type AdminClient interface {
 	RemoveRoute(ctx context.Context, in *RemoveRouteRequest, opts ...grpc.CallOption) (*KeyspaceResponse, error)
 	// Removes a keyspace, and erases its shards.
 	RemoveKeyspace(ctx context.Context, in *RemoveKeyspaceRequest, opts ...grpc.CallOption) (*KeyspaceResponse, error)
-	// Returns a namespace's members, strategy and quorums. Only its members serve this call and those up to Erase; other nodes reject them
-	// with NOT_MEMBER. The namespace's own `root` may also read these, and change the weights, leader, strategy and quorums.
+	// Returns a namespace's members, strategy and quorums. Only its members serve this call and those up to EraseWithin; other nodes reject
+	// them with NOT_MEMBER. The namespace's own `root` may also read these, and change the weights, leader, strategy and quorums.
 	ListMembers(ctx context.Context, in *ListMembersRequest, opts ...grpc.CallOption) (*Configuration, error)
 	// Adds a member to a pinned namespace. Repeating the call is harmless.
 	AddMember(ctx context.Context, in *AddMemberRequest, opts ...grpc.CallOption) (*ConfigurationResponse, error)
@@ -167,6 +168,9 @@ type AdminClient interface {
 	SetQuorums(ctx context.Context, in *SetQuorumsRequest, opts ...grpc.CallOption) (*ConfigurationResponse, error)
 	// Deletes keys, compacts the store's whole history, and orders every holder to scrub its files. The namespace's own `root` may call it.
 	Erase(ctx context.Context, in *EraseRequest, opts ...grpc.CallOption) (*EraseResponse, error)
+	// Deletes a store's keys at once, and removes them from its history and from every holder's files by a deadline. Many erasures share
+	// one purge of the history and one scrub. The same callers may use it as Erase. It needs feature level 7.
+	EraseWithin(ctx context.Context, in *EraseWithinRequest, opts ...grpc.CallOption) (*EraseWithinResponse, error)
 	// Only orders the scrubs, for keys that were erased through the native API.
 	Scrub(ctx context.Context, in *ScrubRequest, opts ...grpc.CallOption) (*EraseResponse, error)
 	// Returns a page of the audit log.
@@ -620,6 +624,16 @@ func (c *adminClient) Erase(ctx context.Context, in *EraseRequest, opts ...grpc.
 	return out, nil
 }
 
+func (c *adminClient) EraseWithin(ctx context.Context, in *EraseWithinRequest, opts ...grpc.CallOption) (*EraseWithinResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(EraseWithinResponse)
+	err := c.cc.Invoke(ctx, Admin_EraseWithin_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *adminClient) Scrub(ctx context.Context, in *ScrubRequest, opts ...grpc.CallOption) (*EraseResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(EraseResponse)
@@ -911,8 +925,8 @@ type AdminServer interface {
 	RemoveRoute(context.Context, *RemoveRouteRequest) (*KeyspaceResponse, error)
 	// Removes a keyspace, and erases its shards.
 	RemoveKeyspace(context.Context, *RemoveKeyspaceRequest) (*KeyspaceResponse, error)
-	// Returns a namespace's members, strategy and quorums. Only its members serve this call and those up to Erase; other nodes reject them
-	// with NOT_MEMBER. The namespace's own `root` may also read these, and change the weights, leader, strategy and quorums.
+	// Returns a namespace's members, strategy and quorums. Only its members serve this call and those up to EraseWithin; other nodes reject
+	// them with NOT_MEMBER. The namespace's own `root` may also read these, and change the weights, leader, strategy and quorums.
 	ListMembers(context.Context, *ListMembersRequest) (*Configuration, error)
 	// Adds a member to a pinned namespace. Repeating the call is harmless.
 	AddMember(context.Context, *AddMemberRequest) (*ConfigurationResponse, error)
@@ -928,6 +942,9 @@ type AdminServer interface {
 	SetQuorums(context.Context, *SetQuorumsRequest) (*ConfigurationResponse, error)
 	// Deletes keys, compacts the store's whole history, and orders every holder to scrub its files. The namespace's own `root` may call it.
 	Erase(context.Context, *EraseRequest) (*EraseResponse, error)
+	// Deletes a store's keys at once, and removes them from its history and from every holder's files by a deadline. Many erasures share
+	// one purge of the history and one scrub. The same callers may use it as Erase. It needs feature level 7.
+	EraseWithin(context.Context, *EraseWithinRequest) (*EraseWithinResponse, error)
 	// Only orders the scrubs, for keys that were erased through the native API.
 	Scrub(context.Context, *ScrubRequest) (*EraseResponse, error)
 	// Returns a page of the audit log.
@@ -1100,6 +1117,9 @@ func (UnimplementedAdminServer) SetQuorums(context.Context, *SetQuorumsRequest) 
 }
 func (UnimplementedAdminServer) Erase(context.Context, *EraseRequest) (*EraseResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Erase not implemented")
+}
+func (UnimplementedAdminServer) EraseWithin(context.Context, *EraseWithinRequest) (*EraseWithinResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method EraseWithin not implemented")
 }
 func (UnimplementedAdminServer) Scrub(context.Context, *ScrubRequest) (*EraseResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Scrub not implemented")
@@ -1905,6 +1925,24 @@ func _Admin_Erase_Handler(srv interface{}, ctx context.Context, dec func(interfa
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Admin_EraseWithin_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(EraseWithinRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).EraseWithin(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_EraseWithin_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).EraseWithin(ctx, req.(*EraseWithinRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Admin_Scrub_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(ScrubRequest)
 	if err := dec(in); err != nil {
@@ -2431,6 +2469,10 @@ var Admin_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Erase",
 			Handler:    _Admin_Erase_Handler,
+		},
+		{
+			MethodName: "EraseWithin",
+			Handler:    _Admin_EraseWithin_Handler,
 		},
 		{
 			MethodName: "Scrub",

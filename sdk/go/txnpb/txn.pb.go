@@ -130,7 +130,7 @@ func (x Part_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Part_State.Descriptor instead.
 func (Part_State) EnumDescriptor() ([]byte, []int) {
-	return file_concur_txn_proto_rawDescGZIP(), []int{24, 0}
+	return file_concur_txn_proto_rawDescGZIP(), []int{25, 0}
 }
 
 // The rank of a transaction, which it keeps across retries. The oldest has priority.
@@ -192,8 +192,10 @@ func (x *Age) GetNonce() uint64 {
 type Guard struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// A ticket of this namespace from before the part's keys were read, or empty. The part is refused after a restore or a recovery.
-	Ticket        string      `protobuf:"bytes,1,opt,name=ticket,proto3" json:"ticket,omitempty"`
-	Counts        []*KeyCount `protobuf:"bytes,2,rep,name=counts,proto3" json:"counts,omitempty"`
+	Ticket string      `protobuf:"bytes,1,opt,name=ticket,proto3" json:"ticket,omitempty"`
+	Counts []*KeyCount `protobuf:"bytes,2,rep,name=counts,proto3" json:"counts,omitempty"`
+	// Send them only if Begin reports feature level 7.
+	Ttls          []*PutTtl `protobuf:"bytes,3,rep,name=ttls,proto3" json:"ttls,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -242,6 +244,69 @@ func (x *Guard) GetCounts() []*KeyCount {
 	return nil
 }
 
+func (x *Guard) GetTtls() []*PutTtl {
+	if x != nil {
+		return x.Ttls
+	}
+	return nil
+}
+
+// The key of a put expires. It gets a private lease when the put is applied, which no client can renew, revoke or attach to another key.
+// Unlike other leased keys, it may be in a participant's part. The lease's id, shifted right by 40 bits, is -4194304.
+type PutTtl struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// An index into the part's `success`. The put must not have a lease or `ignore_lease`.
+	Operation uint32 `protobuf:"varint,1,opt,name=operation,proto3" json:"operation,omitempty"`
+	// From 1 to 9,000,000,000.
+	TtlS          int64 `protobuf:"varint,2,opt,name=ttl_s,json=ttlS,proto3" json:"ttl_s,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PutTtl) Reset() {
+	*x = PutTtl{}
+	mi := &file_concur_txn_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PutTtl) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PutTtl) ProtoMessage() {}
+
+func (x *PutTtl) ProtoReflect() protoreflect.Message {
+	mi := &file_concur_txn_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PutTtl.ProtoReflect.Descriptor instead.
+func (*PutTtl) Descriptor() ([]byte, []int) {
+	return file_concur_txn_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *PutTtl) GetOperation() uint32 {
+	if x != nil {
+		return x.Operation
+	}
+	return 0
+}
+
+func (x *PutTtl) GetTtlS() int64 {
+	if x != nil {
+		return x.TtlS
+	}
+	return 0
+}
+
 // The range of a condition must have this many keys.
 type KeyCount struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -254,7 +319,7 @@ type KeyCount struct {
 
 func (x *KeyCount) Reset() {
 	*x = KeyCount{}
-	mi := &file_concur_txn_proto_msgTypes[2]
+	mi := &file_concur_txn_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -266,7 +331,7 @@ func (x *KeyCount) String() string {
 func (*KeyCount) ProtoMessage() {}
 
 func (x *KeyCount) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_txn_proto_msgTypes[2]
+	mi := &file_concur_txn_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -279,7 +344,7 @@ func (x *KeyCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyCount.ProtoReflect.Descriptor instead.
 func (*KeyCount) Descriptor() ([]byte, []int) {
-	return file_concur_txn_proto_rawDescGZIP(), []int{2}
+	return file_concur_txn_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *KeyCount) GetCondition() uint32 {
@@ -306,7 +371,7 @@ type BeginRequest struct {
 
 func (x *BeginRequest) Reset() {
 	*x = BeginRequest{}
-	mi := &file_concur_txn_proto_msgTypes[3]
+	mi := &file_concur_txn_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -318,7 +383,7 @@ func (x *BeginRequest) String() string {
 func (*BeginRequest) ProtoMessage() {}
 
 func (x *BeginRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_txn_proto_msgTypes[3]
+	mi := &file_concur_txn_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -331,7 +396,7 @@ func (x *BeginRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginRequest.ProtoReflect.Descriptor instead.
 func (*BeginRequest) Descriptor() ([]byte, []int) {
-	return file_concur_txn_proto_rawDescGZIP(), []int{3}
+	return file_concur_txn_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *BeginRequest) GetAnyNamespace() bool {
@@ -359,7 +424,7 @@ type BeginResponse struct {
 
 func (x *BeginResponse) Reset() {
 	*x = BeginResponse{}
-	mi := &file_concur_txn_proto_msgTypes[4]
+	mi := &file_concur_txn_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -371,7 +436,7 @@ func (x *BeginResponse) String() string {
 func (*BeginResponse) ProtoMessage() {}
 
 func (x *BeginResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_txn_proto_msgTypes[4]
+	mi := &file_concur_txn_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -384,7 +449,7 @@ func (x *BeginResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginResponse.ProtoReflect.Descriptor instead.
 func (*BeginResponse) Descriptor() ([]byte, []int) {
-	return file_concur_txn_proto_rawDescGZIP(), []int{4}
+	return file_concur_txn_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *BeginResponse) GetTicket() string {
@@ -435,7 +500,7 @@ type PrepareRequest struct {
 
 func (x *PrepareRequest) Reset() {
 	*x = PrepareRequest{}
-	mi := &file_concur_txn_proto_msgTypes[5]
+	mi := &file_concur_txn_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -447,7 +512,7 @@ func (x *PrepareRequest) String() string {
 func (*PrepareRequest) ProtoMessage() {}
 
 func (x *PrepareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_txn_proto_msgTypes[5]
+	mi := &file_concur_txn_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -460,7 +525,7 @@ func (x *PrepareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PrepareRequest.ProtoReflect.Descriptor instead.
 func (*PrepareRequest) Descriptor() ([]byte, []int) {
-	return file_concur_txn_proto_rawDescGZIP(), []int{5}
+	return file_concur_txn_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *PrepareRequest) GetId() string {
@@ -504,7 +569,7 @@ type PrepareResponse struct {
 
 func (x *PrepareResponse) Reset() {
 	*x = PrepareResponse{}
-	mi := &file_concur_txn_proto_msgTypes[6]
+	mi := &file_concur_txn_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -516,7 +581,7 @@ func (x *PrepareResponse) String() string {
 func (*PrepareResponse) ProtoMessage() {}
 
 func (x *PrepareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_txn_proto_msgTypes[6]
+	mi := &file_concur_txn_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -529,7 +594,7 @@ func (x *PrepareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PrepareResponse.ProtoReflect.Descriptor instead.
 func (*PrepareResponse) Descriptor() ([]byte, []int) {
-	return file_concur_txn_proto_rawDescGZIP(), []int{6}
+	return file_concur_txn_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *PrepareResponse) GetOutcome() Outcome {
@@ -569,7 +634,7 @@ type CommitRequest struct {
 
 func (x *CommitRequest) Reset() {
 	*x = CommitRequest{}
-	mi := &file_concur_txn_proto_msgTypes[7]
+	mi := &file_concur_txn_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -581,7 +646,7 @@ func (x *CommitRequest) String() string {
 func (*CommitRequest) ProtoMessage() {}
 
 func (x *CommitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_txn_proto_msgTypes[7]
+	mi := &file_concur_txn_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -594,7 +659,7 @@ func (x *CommitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommitRequest.ProtoReflect.Descriptor instead.
 func (*CommitRequest) Descriptor() ([]byte, []int) {
-	return file_concur_txn_proto_rawDescGZIP(), []int{7}
+	return file_concur_txn_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *CommitRequest) GetId() string {
@@ -641,7 +706,7 @@ type AbortRequest struct {
 
 func (x *AbortRequest) Reset() {
 	*x = AbortRequest{}
-	mi := &file_concur_txn_proto_msgTypes[8]
+	mi := &file_concur_txn_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -653,7 +718,7 @@ func (x *AbortRequest) String() string {
 func (*AbortRequest) ProtoMessage() {}
 
 func (x *AbortRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_txn_proto_msgTypes[8]
+	mi := &file_concur_txn_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -666,7 +731,7 @@ func (x *AbortRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AbortRequest.ProtoReflect.Descriptor instead.
 func (*AbortRequest) Descriptor() ([]byte, []int) {
-	return file_concur_txn_proto_rawDescGZIP(), []int{8}
+	return file_concur_txn_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *AbortRequest) GetId() string {
@@ -693,7 +758,7 @@ type Decision struct {
 
 func (x *Decision) Reset() {
 	*x = Decision{}
-	mi := &file_concur_txn_proto_msgTypes[9]
+	mi := &file_concur_txn_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -705,7 +770,7 @@ func (x *Decision) String() string {
 func (*Decision) ProtoMessage() {}
 
 func (x *Decision) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_txn_proto_msgTypes[9]
+	mi := &file_concur_txn_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -718,7 +783,7 @@ func (x *Decision) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Decision.ProtoReflect.Descriptor instead.
 func (*Decision) Descriptor() ([]byte, []int) {
-	return file_concur_txn_proto_rawDescGZIP(), []int{9}
+	return file_concur_txn_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Decision) GetOutcome() Outcome {
@@ -766,7 +831,7 @@ type ResolveRequest struct {
 
 func (x *ResolveRequest) Reset() {
 	*x = ResolveRequest{}
-	mi := &file_concur_txn_proto_msgTypes[10]
+	mi := &file_concur_txn_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -778,7 +843,7 @@ func (x *ResolveRequest) String() string {
 func (*ResolveRequest) ProtoMessage() {}
 
 func (x *ResolveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_txn_proto_msgTypes[10]
+	mi := &file_concur_txn_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -791,7 +856,7 @@ func (x *ResolveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResolveRequest.ProtoReflect.Descriptor instead.
 func (*ResolveRequest) Descriptor() ([]byte, []int) {
-	return file_concur_txn_proto_rawDescGZIP(), []int{10}
+	return file_concur_txn_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ResolveRequest) GetId() string {
@@ -818,7 +883,7 @@ type ResolveResponse struct {
 
 func (x *ResolveResponse) Reset() {
 	*x = ResolveResponse{}
-	mi := &file_concur_txn_proto_msgTypes[11]
+	mi := &file_concur_txn_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -830,7 +895,7 @@ func (x *ResolveResponse) String() string {
 func (*ResolveResponse) ProtoMessage() {}
 
 func (x *ResolveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_txn_proto_msgTypes[11]
+	mi := &file_concur_txn_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -843,7 +908,7 @@ func (x *ResolveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResolveResponse.ProtoReflect.Descriptor instead.
 func (*ResolveResponse) Descriptor() ([]byte, []int) {
-	return file_concur_txn_proto_rawDescGZIP(), []int{11}
+	return file_concur_txn_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ResolveResponse) GetRevision() int64 {
@@ -864,7 +929,7 @@ type ReserveRequest struct {
 
 func (x *ReserveRequest) Reset() {
 	*x = ReserveRequest{}
-	mi := &file_concur_txn_proto_msgTypes[12]
+	mi := &file_concur_txn_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -876,7 +941,7 @@ func (x *ReserveRequest) String() string {
 func (*ReserveRequest) ProtoMessage() {}
 
 func (x *ReserveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_txn_proto_msgTypes[12]
+	mi := &file_concur_txn_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -889,7 +954,7 @@ func (x *ReserveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReserveRequest.ProtoReflect.Descriptor instead.
 func (*ReserveRequest) Descriptor() ([]byte, []int) {
-	return file_concur_txn_proto_rawDescGZIP(), []int{12}
+	return file_concur_txn_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ReserveRequest) GetAge() *Age {
@@ -916,7 +981,7 @@ type ReserveResponse struct {
 
 func (x *ReserveResponse) Reset() {
 	*x = ReserveResponse{}
-	mi := &file_concur_txn_proto_msgTypes[13]
+	mi := &file_concur_txn_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -928,7 +993,7 @@ func (x *ReserveResponse) String() string {
 func (*ReserveResponse) ProtoMessage() {}
 
 func (x *ReserveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_txn_proto_msgTypes[13]
+	mi := &file_concur_txn_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -941,7 +1006,7 @@ func (x *ReserveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReserveResponse.ProtoReflect.Descriptor instead.
 func (*ReserveResponse) Descriptor() ([]byte, []int) {
-	return file_concur_txn_proto_rawDescGZIP(), []int{13}
+	return file_concur_txn_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ReserveResponse) GetReserved() bool {
@@ -966,7 +1031,7 @@ type AwaitTurnRequest struct {
 
 func (x *AwaitTurnRequest) Reset() {
 	*x = AwaitTurnRequest{}
-	mi := &file_concur_txn_proto_msgTypes[14]
+	mi := &file_concur_txn_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -978,7 +1043,7 @@ func (x *AwaitTurnRequest) String() string {
 func (*AwaitTurnRequest) ProtoMessage() {}
 
 func (x *AwaitTurnRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_txn_proto_msgTypes[14]
+	mi := &file_concur_txn_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -991,7 +1056,7 @@ func (x *AwaitTurnRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AwaitTurnRequest.ProtoReflect.Descriptor instead.
 func (*AwaitTurnRequest) Descriptor() ([]byte, []int) {
-	return file_concur_txn_proto_rawDescGZIP(), []int{14}
+	return file_concur_txn_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *AwaitTurnRequest) GetAge() *Age {
@@ -1032,7 +1097,7 @@ type AwaitTurnResponse struct {
 
 func (x *AwaitTurnResponse) Reset() {
 	*x = AwaitTurnResponse{}
-	mi := &file_concur_txn_proto_msgTypes[15]
+	mi := &file_concur_txn_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1044,7 +1109,7 @@ func (x *AwaitTurnResponse) String() string {
 func (*AwaitTurnResponse) ProtoMessage() {}
 
 func (x *AwaitTurnResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_txn_proto_msgTypes[15]
+	mi := &file_concur_txn_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1057,7 +1122,7 @@ func (x *AwaitTurnResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AwaitTurnResponse.ProtoReflect.Descriptor instead.
 func (*AwaitTurnResponse) Descriptor() ([]byte, []int) {
-	return file_concur_txn_proto_rawDescGZIP(), []int{15}
+	return file_concur_txn_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *AwaitTurnResponse) GetOutcome() Outcome {
@@ -1082,7 +1147,7 @@ type LockRequest struct {
 
 func (x *LockRequest) Reset() {
 	*x = LockRequest{}
-	mi := &file_concur_txn_proto_msgTypes[16]
+	mi := &file_concur_txn_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1094,7 +1159,7 @@ func (x *LockRequest) String() string {
 func (*LockRequest) ProtoMessage() {}
 
 func (x *LockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_txn_proto_msgTypes[16]
+	mi := &file_concur_txn_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1107,7 +1172,7 @@ func (x *LockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockRequest.ProtoReflect.Descriptor instead.
 func (*LockRequest) Descriptor() ([]byte, []int) {
-	return file_concur_txn_proto_rawDescGZIP(), []int{16}
+	return file_concur_txn_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *LockRequest) GetId() string {
@@ -1160,7 +1225,7 @@ type LockResponse struct {
 
 func (x *LockResponse) Reset() {
 	*x = LockResponse{}
-	mi := &file_concur_txn_proto_msgTypes[17]
+	mi := &file_concur_txn_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1172,7 +1237,7 @@ func (x *LockResponse) String() string {
 func (*LockResponse) ProtoMessage() {}
 
 func (x *LockResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_txn_proto_msgTypes[17]
+	mi := &file_concur_txn_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1185,7 +1250,7 @@ func (x *LockResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockResponse.ProtoReflect.Descriptor instead.
 func (*LockResponse) Descriptor() ([]byte, []int) {
-	return file_concur_txn_proto_rawDescGZIP(), []int{17}
+	return file_concur_txn_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *LockResponse) GetOutcome() Outcome {
@@ -1227,7 +1292,7 @@ type UnlockRequest struct {
 
 func (x *UnlockRequest) Reset() {
 	*x = UnlockRequest{}
-	mi := &file_concur_txn_proto_msgTypes[18]
+	mi := &file_concur_txn_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1239,7 +1304,7 @@ func (x *UnlockRequest) String() string {
 func (*UnlockRequest) ProtoMessage() {}
 
 func (x *UnlockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_txn_proto_msgTypes[18]
+	mi := &file_concur_txn_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1252,7 +1317,7 @@ func (x *UnlockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnlockRequest.ProtoReflect.Descriptor instead.
 func (*UnlockRequest) Descriptor() ([]byte, []int) {
-	return file_concur_txn_proto_rawDescGZIP(), []int{18}
+	return file_concur_txn_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *UnlockRequest) GetId() string {
@@ -1279,7 +1344,7 @@ type UnlockResponse struct {
 
 func (x *UnlockResponse) Reset() {
 	*x = UnlockResponse{}
-	mi := &file_concur_txn_proto_msgTypes[19]
+	mi := &file_concur_txn_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1291,7 +1356,7 @@ func (x *UnlockResponse) String() string {
 func (*UnlockResponse) ProtoMessage() {}
 
 func (x *UnlockResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_txn_proto_msgTypes[19]
+	mi := &file_concur_txn_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1304,7 +1369,7 @@ func (x *UnlockResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnlockResponse.ProtoReflect.Descriptor instead.
 func (*UnlockResponse) Descriptor() ([]byte, []int) {
-	return file_concur_txn_proto_rawDescGZIP(), []int{19}
+	return file_concur_txn_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *UnlockResponse) GetHeld() bool {
@@ -1323,7 +1388,7 @@ type ReleaseRequest struct {
 
 func (x *ReleaseRequest) Reset() {
 	*x = ReleaseRequest{}
-	mi := &file_concur_txn_proto_msgTypes[20]
+	mi := &file_concur_txn_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1335,7 +1400,7 @@ func (x *ReleaseRequest) String() string {
 func (*ReleaseRequest) ProtoMessage() {}
 
 func (x *ReleaseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_txn_proto_msgTypes[20]
+	mi := &file_concur_txn_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1348,7 +1413,7 @@ func (x *ReleaseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseRequest.ProtoReflect.Descriptor instead.
 func (*ReleaseRequest) Descriptor() ([]byte, []int) {
-	return file_concur_txn_proto_rawDescGZIP(), []int{20}
+	return file_concur_txn_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ReleaseRequest) GetAge() *Age {
@@ -1366,7 +1431,7 @@ type ReleaseResponse struct {
 
 func (x *ReleaseResponse) Reset() {
 	*x = ReleaseResponse{}
-	mi := &file_concur_txn_proto_msgTypes[21]
+	mi := &file_concur_txn_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1378,7 +1443,7 @@ func (x *ReleaseResponse) String() string {
 func (*ReleaseResponse) ProtoMessage() {}
 
 func (x *ReleaseResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_txn_proto_msgTypes[21]
+	mi := &file_concur_txn_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1391,7 +1456,7 @@ func (x *ReleaseResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseResponse.ProtoReflect.Descriptor instead.
 func (*ReleaseResponse) Descriptor() ([]byte, []int) {
-	return file_concur_txn_proto_rawDescGZIP(), []int{21}
+	return file_concur_txn_proto_rawDescGZIP(), []int{22}
 }
 
 type ListPartsRequest struct {
@@ -1402,7 +1467,7 @@ type ListPartsRequest struct {
 
 func (x *ListPartsRequest) Reset() {
 	*x = ListPartsRequest{}
-	mi := &file_concur_txn_proto_msgTypes[22]
+	mi := &file_concur_txn_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1414,7 +1479,7 @@ func (x *ListPartsRequest) String() string {
 func (*ListPartsRequest) ProtoMessage() {}
 
 func (x *ListPartsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_txn_proto_msgTypes[22]
+	mi := &file_concur_txn_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1427,7 +1492,7 @@ func (x *ListPartsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPartsRequest.ProtoReflect.Descriptor instead.
 func (*ListPartsRequest) Descriptor() ([]byte, []int) {
-	return file_concur_txn_proto_rawDescGZIP(), []int{22}
+	return file_concur_txn_proto_rawDescGZIP(), []int{23}
 }
 
 type ListPartsResponse struct {
@@ -1442,7 +1507,7 @@ type ListPartsResponse struct {
 
 func (x *ListPartsResponse) Reset() {
 	*x = ListPartsResponse{}
-	mi := &file_concur_txn_proto_msgTypes[23]
+	mi := &file_concur_txn_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1454,7 +1519,7 @@ func (x *ListPartsResponse) String() string {
 func (*ListPartsResponse) ProtoMessage() {}
 
 func (x *ListPartsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_txn_proto_msgTypes[23]
+	mi := &file_concur_txn_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1467,7 +1532,7 @@ func (x *ListPartsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPartsResponse.ProtoReflect.Descriptor instead.
 func (*ListPartsResponse) Descriptor() ([]byte, []int) {
-	return file_concur_txn_proto_rawDescGZIP(), []int{23}
+	return file_concur_txn_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *ListPartsResponse) GetParts() []*Part {
@@ -1509,7 +1574,7 @@ type Part struct {
 
 func (x *Part) Reset() {
 	*x = Part{}
-	mi := &file_concur_txn_proto_msgTypes[24]
+	mi := &file_concur_txn_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1521,7 +1586,7 @@ func (x *Part) String() string {
 func (*Part) ProtoMessage() {}
 
 func (x *Part) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_txn_proto_msgTypes[24]
+	mi := &file_concur_txn_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1534,7 +1599,7 @@ func (x *Part) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Part.ProtoReflect.Descriptor instead.
 func (*Part) Descriptor() ([]byte, []int) {
-	return file_concur_txn_proto_rawDescGZIP(), []int{24}
+	return file_concur_txn_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Part) GetId() string {
@@ -1590,7 +1655,7 @@ type RecoverPartRequest struct {
 
 func (x *RecoverPartRequest) Reset() {
 	*x = RecoverPartRequest{}
-	mi := &file_concur_txn_proto_msgTypes[25]
+	mi := &file_concur_txn_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1602,7 +1667,7 @@ func (x *RecoverPartRequest) String() string {
 func (*RecoverPartRequest) ProtoMessage() {}
 
 func (x *RecoverPartRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_txn_proto_msgTypes[25]
+	mi := &file_concur_txn_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1615,7 +1680,7 @@ func (x *RecoverPartRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverPartRequest.ProtoReflect.Descriptor instead.
 func (*RecoverPartRequest) Descriptor() ([]byte, []int) {
-	return file_concur_txn_proto_rawDescGZIP(), []int{25}
+	return file_concur_txn_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *RecoverPartRequest) GetId() string {
@@ -1643,7 +1708,7 @@ type RecoverPartResponse struct {
 
 func (x *RecoverPartResponse) Reset() {
 	*x = RecoverPartResponse{}
-	mi := &file_concur_txn_proto_msgTypes[26]
+	mi := &file_concur_txn_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1655,7 +1720,7 @@ func (x *RecoverPartResponse) String() string {
 func (*RecoverPartResponse) ProtoMessage() {}
 
 func (x *RecoverPartResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_txn_proto_msgTypes[26]
+	mi := &file_concur_txn_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1668,7 +1733,7 @@ func (x *RecoverPartResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverPartResponse.ProtoReflect.Descriptor instead.
 func (*RecoverPartResponse) Descriptor() ([]byte, []int) {
-	return file_concur_txn_proto_rawDescGZIP(), []int{26}
+	return file_concur_txn_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *RecoverPartResponse) GetCommitted() bool {
@@ -1693,10 +1758,14 @@ const file_concur_txn_proto_rawDesc = "" +
 	"\x03Age\x12\x1d\n" +
 	"\n" +
 	"started_ms\x18\x01 \x01(\x04R\tstartedMs\x12\x14\n" +
-	"\x05nonce\x18\x02 \x01(\x04R\x05nonce\"P\n" +
+	"\x05nonce\x18\x02 \x01(\x04R\x05nonce\"{\n" +
 	"\x05Guard\x12\x16\n" +
 	"\x06ticket\x18\x01 \x01(\tR\x06ticket\x12/\n" +
-	"\x06counts\x18\x02 \x03(\v2\x17.concur.txn.v1.KeyCountR\x06counts\">\n" +
+	"\x06counts\x18\x02 \x03(\v2\x17.concur.txn.v1.KeyCountR\x06counts\x12)\n" +
+	"\x04ttls\x18\x03 \x03(\v2\x15.concur.txn.v1.PutTtlR\x04ttls\";\n" +
+	"\x06PutTtl\x12\x1c\n" +
+	"\toperation\x18\x01 \x01(\rR\toperation\x12\x13\n" +
+	"\x05ttl_s\x18\x02 \x01(\x03R\x04ttlS\">\n" +
 	"\bKeyCount\x12\x1c\n" +
 	"\tcondition\x18\x01 \x01(\rR\tcondition\x12\x14\n" +
 	"\x05count\x18\x02 \x01(\x04R\x05count\"3\n" +
@@ -1825,96 +1894,98 @@ func file_concur_txn_proto_rawDescGZIP() []byte {
 }
 
 var file_concur_txn_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_concur_txn_proto_msgTypes = make([]protoimpl.MessageInfo, 27)
+var file_concur_txn_proto_msgTypes = make([]protoimpl.MessageInfo, 28)
 var file_concur_txn_proto_goTypes = []any{
 	(Outcome)(0),                       // 0: concur.txn.v1.Outcome
 	(Part_State)(0),                    // 1: concur.txn.v1.Part.State
 	(*Age)(nil),                        // 2: concur.txn.v1.Age
 	(*Guard)(nil),                      // 3: concur.txn.v1.Guard
-	(*KeyCount)(nil),                   // 4: concur.txn.v1.KeyCount
-	(*BeginRequest)(nil),               // 5: concur.txn.v1.BeginRequest
-	(*BeginResponse)(nil),              // 6: concur.txn.v1.BeginResponse
-	(*PrepareRequest)(nil),             // 7: concur.txn.v1.PrepareRequest
-	(*PrepareResponse)(nil),            // 8: concur.txn.v1.PrepareResponse
-	(*CommitRequest)(nil),              // 9: concur.txn.v1.CommitRequest
-	(*AbortRequest)(nil),               // 10: concur.txn.v1.AbortRequest
-	(*Decision)(nil),                   // 11: concur.txn.v1.Decision
-	(*ResolveRequest)(nil),             // 12: concur.txn.v1.ResolveRequest
-	(*ResolveResponse)(nil),            // 13: concur.txn.v1.ResolveResponse
-	(*ReserveRequest)(nil),             // 14: concur.txn.v1.ReserveRequest
-	(*ReserveResponse)(nil),            // 15: concur.txn.v1.ReserveResponse
-	(*AwaitTurnRequest)(nil),           // 16: concur.txn.v1.AwaitTurnRequest
-	(*AwaitTurnResponse)(nil),          // 17: concur.txn.v1.AwaitTurnResponse
-	(*LockRequest)(nil),                // 18: concur.txn.v1.LockRequest
-	(*LockResponse)(nil),               // 19: concur.txn.v1.LockResponse
-	(*UnlockRequest)(nil),              // 20: concur.txn.v1.UnlockRequest
-	(*UnlockResponse)(nil),             // 21: concur.txn.v1.UnlockResponse
-	(*ReleaseRequest)(nil),             // 22: concur.txn.v1.ReleaseRequest
-	(*ReleaseResponse)(nil),            // 23: concur.txn.v1.ReleaseResponse
-	(*ListPartsRequest)(nil),           // 24: concur.txn.v1.ListPartsRequest
-	(*ListPartsResponse)(nil),          // 25: concur.txn.v1.ListPartsResponse
-	(*Part)(nil),                       // 26: concur.txn.v1.Part
-	(*RecoverPartRequest)(nil),         // 27: concur.txn.v1.RecoverPartRequest
-	(*RecoverPartResponse)(nil),        // 28: concur.txn.v1.RecoverPartResponse
-	(*etcdserverpb.TxnRequest)(nil),    // 29: etcdserverpb.TxnRequest
-	(*etcdserverpb.RangeResponse)(nil), // 30: etcdserverpb.RangeResponse
+	(*PutTtl)(nil),                     // 4: concur.txn.v1.PutTtl
+	(*KeyCount)(nil),                   // 5: concur.txn.v1.KeyCount
+	(*BeginRequest)(nil),               // 6: concur.txn.v1.BeginRequest
+	(*BeginResponse)(nil),              // 7: concur.txn.v1.BeginResponse
+	(*PrepareRequest)(nil),             // 8: concur.txn.v1.PrepareRequest
+	(*PrepareResponse)(nil),            // 9: concur.txn.v1.PrepareResponse
+	(*CommitRequest)(nil),              // 10: concur.txn.v1.CommitRequest
+	(*AbortRequest)(nil),               // 11: concur.txn.v1.AbortRequest
+	(*Decision)(nil),                   // 12: concur.txn.v1.Decision
+	(*ResolveRequest)(nil),             // 13: concur.txn.v1.ResolveRequest
+	(*ResolveResponse)(nil),            // 14: concur.txn.v1.ResolveResponse
+	(*ReserveRequest)(nil),             // 15: concur.txn.v1.ReserveRequest
+	(*ReserveResponse)(nil),            // 16: concur.txn.v1.ReserveResponse
+	(*AwaitTurnRequest)(nil),           // 17: concur.txn.v1.AwaitTurnRequest
+	(*AwaitTurnResponse)(nil),          // 18: concur.txn.v1.AwaitTurnResponse
+	(*LockRequest)(nil),                // 19: concur.txn.v1.LockRequest
+	(*LockResponse)(nil),               // 20: concur.txn.v1.LockResponse
+	(*UnlockRequest)(nil),              // 21: concur.txn.v1.UnlockRequest
+	(*UnlockResponse)(nil),             // 22: concur.txn.v1.UnlockResponse
+	(*ReleaseRequest)(nil),             // 23: concur.txn.v1.ReleaseRequest
+	(*ReleaseResponse)(nil),            // 24: concur.txn.v1.ReleaseResponse
+	(*ListPartsRequest)(nil),           // 25: concur.txn.v1.ListPartsRequest
+	(*ListPartsResponse)(nil),          // 26: concur.txn.v1.ListPartsResponse
+	(*Part)(nil),                       // 27: concur.txn.v1.Part
+	(*RecoverPartRequest)(nil),         // 28: concur.txn.v1.RecoverPartRequest
+	(*RecoverPartResponse)(nil),        // 29: concur.txn.v1.RecoverPartResponse
+	(*etcdserverpb.TxnRequest)(nil),    // 30: etcdserverpb.TxnRequest
+	(*etcdserverpb.RangeResponse)(nil), // 31: etcdserverpb.RangeResponse
 }
 var file_concur_txn_proto_depIdxs = []int32{
-	4,  // 0: concur.txn.v1.Guard.counts:type_name -> concur.txn.v1.KeyCount
-	2,  // 1: concur.txn.v1.PrepareRequest.age:type_name -> concur.txn.v1.Age
-	29, // 2: concur.txn.v1.PrepareRequest.part:type_name -> etcdserverpb.TxnRequest
-	3,  // 3: concur.txn.v1.PrepareRequest.guard:type_name -> concur.txn.v1.Guard
-	0,  // 4: concur.txn.v1.PrepareResponse.outcome:type_name -> concur.txn.v1.Outcome
-	30, // 5: concur.txn.v1.PrepareResponse.reads:type_name -> etcdserverpb.RangeResponse
-	29, // 6: concur.txn.v1.CommitRequest.part:type_name -> etcdserverpb.TxnRequest
-	2,  // 7: concur.txn.v1.CommitRequest.age:type_name -> concur.txn.v1.Age
-	3,  // 8: concur.txn.v1.CommitRequest.guard:type_name -> concur.txn.v1.Guard
-	0,  // 9: concur.txn.v1.Decision.outcome:type_name -> concur.txn.v1.Outcome
-	30, // 10: concur.txn.v1.Decision.reads:type_name -> etcdserverpb.RangeResponse
-	2,  // 11: concur.txn.v1.ReserveRequest.age:type_name -> concur.txn.v1.Age
-	29, // 12: concur.txn.v1.ReserveRequest.part:type_name -> etcdserverpb.TxnRequest
-	2,  // 13: concur.txn.v1.AwaitTurnRequest.age:type_name -> concur.txn.v1.Age
-	29, // 14: concur.txn.v1.AwaitTurnRequest.part:type_name -> etcdserverpb.TxnRequest
-	0,  // 15: concur.txn.v1.AwaitTurnResponse.outcome:type_name -> concur.txn.v1.Outcome
-	2,  // 16: concur.txn.v1.LockRequest.age:type_name -> concur.txn.v1.Age
-	29, // 17: concur.txn.v1.LockRequest.part:type_name -> etcdserverpb.TxnRequest
-	3,  // 18: concur.txn.v1.LockRequest.guard:type_name -> concur.txn.v1.Guard
-	0,  // 19: concur.txn.v1.LockResponse.outcome:type_name -> concur.txn.v1.Outcome
-	30, // 20: concur.txn.v1.LockResponse.reads:type_name -> etcdserverpb.RangeResponse
-	2,  // 21: concur.txn.v1.ReleaseRequest.age:type_name -> concur.txn.v1.Age
-	26, // 22: concur.txn.v1.ListPartsResponse.parts:type_name -> concur.txn.v1.Part
-	26, // 23: concur.txn.v1.ListPartsResponse.reservations:type_name -> concur.txn.v1.Part
-	26, // 24: concur.txn.v1.ListPartsResponse.snapshot_locks:type_name -> concur.txn.v1.Part
-	1,  // 25: concur.txn.v1.Part.state:type_name -> concur.txn.v1.Part.State
-	5,  // 26: concur.txn.v1.Transactions.Begin:input_type -> concur.txn.v1.BeginRequest
-	7,  // 27: concur.txn.v1.Transactions.Prepare:input_type -> concur.txn.v1.PrepareRequest
-	9,  // 28: concur.txn.v1.Transactions.Commit:input_type -> concur.txn.v1.CommitRequest
-	10, // 29: concur.txn.v1.Transactions.Abort:input_type -> concur.txn.v1.AbortRequest
-	12, // 30: concur.txn.v1.Transactions.Resolve:input_type -> concur.txn.v1.ResolveRequest
-	14, // 31: concur.txn.v1.Transactions.Reserve:input_type -> concur.txn.v1.ReserveRequest
-	16, // 32: concur.txn.v1.Transactions.AwaitTurn:input_type -> concur.txn.v1.AwaitTurnRequest
-	18, // 33: concur.txn.v1.Transactions.Lock:input_type -> concur.txn.v1.LockRequest
-	20, // 34: concur.txn.v1.Transactions.Unlock:input_type -> concur.txn.v1.UnlockRequest
-	22, // 35: concur.txn.v1.Transactions.Release:input_type -> concur.txn.v1.ReleaseRequest
-	24, // 36: concur.txn.v1.Transactions.ListParts:input_type -> concur.txn.v1.ListPartsRequest
-	27, // 37: concur.txn.v1.Transactions.RecoverPart:input_type -> concur.txn.v1.RecoverPartRequest
-	6,  // 38: concur.txn.v1.Transactions.Begin:output_type -> concur.txn.v1.BeginResponse
-	8,  // 39: concur.txn.v1.Transactions.Prepare:output_type -> concur.txn.v1.PrepareResponse
-	11, // 40: concur.txn.v1.Transactions.Commit:output_type -> concur.txn.v1.Decision
-	11, // 41: concur.txn.v1.Transactions.Abort:output_type -> concur.txn.v1.Decision
-	13, // 42: concur.txn.v1.Transactions.Resolve:output_type -> concur.txn.v1.ResolveResponse
-	15, // 43: concur.txn.v1.Transactions.Reserve:output_type -> concur.txn.v1.ReserveResponse
-	17, // 44: concur.txn.v1.Transactions.AwaitTurn:output_type -> concur.txn.v1.AwaitTurnResponse
-	19, // 45: concur.txn.v1.Transactions.Lock:output_type -> concur.txn.v1.LockResponse
-	21, // 46: concur.txn.v1.Transactions.Unlock:output_type -> concur.txn.v1.UnlockResponse
-	23, // 47: concur.txn.v1.Transactions.Release:output_type -> concur.txn.v1.ReleaseResponse
-	25, // 48: concur.txn.v1.Transactions.ListParts:output_type -> concur.txn.v1.ListPartsResponse
-	28, // 49: concur.txn.v1.Transactions.RecoverPart:output_type -> concur.txn.v1.RecoverPartResponse
-	38, // [38:50] is the sub-list for method output_type
-	26, // [26:38] is the sub-list for method input_type
-	26, // [26:26] is the sub-list for extension type_name
-	26, // [26:26] is the sub-list for extension extendee
-	0,  // [0:26] is the sub-list for field type_name
+	5,  // 0: concur.txn.v1.Guard.counts:type_name -> concur.txn.v1.KeyCount
+	4,  // 1: concur.txn.v1.Guard.ttls:type_name -> concur.txn.v1.PutTtl
+	2,  // 2: concur.txn.v1.PrepareRequest.age:type_name -> concur.txn.v1.Age
+	30, // 3: concur.txn.v1.PrepareRequest.part:type_name -> etcdserverpb.TxnRequest
+	3,  // 4: concur.txn.v1.PrepareRequest.guard:type_name -> concur.txn.v1.Guard
+	0,  // 5: concur.txn.v1.PrepareResponse.outcome:type_name -> concur.txn.v1.Outcome
+	31, // 6: concur.txn.v1.PrepareResponse.reads:type_name -> etcdserverpb.RangeResponse
+	30, // 7: concur.txn.v1.CommitRequest.part:type_name -> etcdserverpb.TxnRequest
+	2,  // 8: concur.txn.v1.CommitRequest.age:type_name -> concur.txn.v1.Age
+	3,  // 9: concur.txn.v1.CommitRequest.guard:type_name -> concur.txn.v1.Guard
+	0,  // 10: concur.txn.v1.Decision.outcome:type_name -> concur.txn.v1.Outcome
+	31, // 11: concur.txn.v1.Decision.reads:type_name -> etcdserverpb.RangeResponse
+	2,  // 12: concur.txn.v1.ReserveRequest.age:type_name -> concur.txn.v1.Age
+	30, // 13: concur.txn.v1.ReserveRequest.part:type_name -> etcdserverpb.TxnRequest
+	2,  // 14: concur.txn.v1.AwaitTurnRequest.age:type_name -> concur.txn.v1.Age
+	30, // 15: concur.txn.v1.AwaitTurnRequest.part:type_name -> etcdserverpb.TxnRequest
+	0,  // 16: concur.txn.v1.AwaitTurnResponse.outcome:type_name -> concur.txn.v1.Outcome
+	2,  // 17: concur.txn.v1.LockRequest.age:type_name -> concur.txn.v1.Age
+	30, // 18: concur.txn.v1.LockRequest.part:type_name -> etcdserverpb.TxnRequest
+	3,  // 19: concur.txn.v1.LockRequest.guard:type_name -> concur.txn.v1.Guard
+	0,  // 20: concur.txn.v1.LockResponse.outcome:type_name -> concur.txn.v1.Outcome
+	31, // 21: concur.txn.v1.LockResponse.reads:type_name -> etcdserverpb.RangeResponse
+	2,  // 22: concur.txn.v1.ReleaseRequest.age:type_name -> concur.txn.v1.Age
+	27, // 23: concur.txn.v1.ListPartsResponse.parts:type_name -> concur.txn.v1.Part
+	27, // 24: concur.txn.v1.ListPartsResponse.reservations:type_name -> concur.txn.v1.Part
+	27, // 25: concur.txn.v1.ListPartsResponse.snapshot_locks:type_name -> concur.txn.v1.Part
+	1,  // 26: concur.txn.v1.Part.state:type_name -> concur.txn.v1.Part.State
+	6,  // 27: concur.txn.v1.Transactions.Begin:input_type -> concur.txn.v1.BeginRequest
+	8,  // 28: concur.txn.v1.Transactions.Prepare:input_type -> concur.txn.v1.PrepareRequest
+	10, // 29: concur.txn.v1.Transactions.Commit:input_type -> concur.txn.v1.CommitRequest
+	11, // 30: concur.txn.v1.Transactions.Abort:input_type -> concur.txn.v1.AbortRequest
+	13, // 31: concur.txn.v1.Transactions.Resolve:input_type -> concur.txn.v1.ResolveRequest
+	15, // 32: concur.txn.v1.Transactions.Reserve:input_type -> concur.txn.v1.ReserveRequest
+	17, // 33: concur.txn.v1.Transactions.AwaitTurn:input_type -> concur.txn.v1.AwaitTurnRequest
+	19, // 34: concur.txn.v1.Transactions.Lock:input_type -> concur.txn.v1.LockRequest
+	21, // 35: concur.txn.v1.Transactions.Unlock:input_type -> concur.txn.v1.UnlockRequest
+	23, // 36: concur.txn.v1.Transactions.Release:input_type -> concur.txn.v1.ReleaseRequest
+	25, // 37: concur.txn.v1.Transactions.ListParts:input_type -> concur.txn.v1.ListPartsRequest
+	28, // 38: concur.txn.v1.Transactions.RecoverPart:input_type -> concur.txn.v1.RecoverPartRequest
+	7,  // 39: concur.txn.v1.Transactions.Begin:output_type -> concur.txn.v1.BeginResponse
+	9,  // 40: concur.txn.v1.Transactions.Prepare:output_type -> concur.txn.v1.PrepareResponse
+	12, // 41: concur.txn.v1.Transactions.Commit:output_type -> concur.txn.v1.Decision
+	12, // 42: concur.txn.v1.Transactions.Abort:output_type -> concur.txn.v1.Decision
+	14, // 43: concur.txn.v1.Transactions.Resolve:output_type -> concur.txn.v1.ResolveResponse
+	16, // 44: concur.txn.v1.Transactions.Reserve:output_type -> concur.txn.v1.ReserveResponse
+	18, // 45: concur.txn.v1.Transactions.AwaitTurn:output_type -> concur.txn.v1.AwaitTurnResponse
+	20, // 46: concur.txn.v1.Transactions.Lock:output_type -> concur.txn.v1.LockResponse
+	22, // 47: concur.txn.v1.Transactions.Unlock:output_type -> concur.txn.v1.UnlockResponse
+	24, // 48: concur.txn.v1.Transactions.Release:output_type -> concur.txn.v1.ReleaseResponse
+	26, // 49: concur.txn.v1.Transactions.ListParts:output_type -> concur.txn.v1.ListPartsResponse
+	29, // 50: concur.txn.v1.Transactions.RecoverPart:output_type -> concur.txn.v1.RecoverPartResponse
+	39, // [39:51] is the sub-list for method output_type
+	27, // [27:39] is the sub-list for method input_type
+	27, // [27:27] is the sub-list for extension type_name
+	27, // [27:27] is the sub-list for extension extendee
+	0,  // [0:27] is the sub-list for field type_name
 }
 
 func init() { file_concur_txn_proto_init() }
@@ -1922,14 +1993,14 @@ func file_concur_txn_proto_init() {
 	if File_concur_txn_proto != nil {
 		return
 	}
-	file_concur_txn_proto_msgTypes[25].OneofWrappers = []any{}
+	file_concur_txn_proto_msgTypes[26].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_concur_txn_proto_rawDesc), len(file_concur_txn_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   27,
+			NumMessages:   28,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

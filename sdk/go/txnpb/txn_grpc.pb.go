@@ -44,6 +44,9 @@ const (
 //
 // From feature level 6, a transaction without writes needs no decision: Lock and then Unlock all its namespaces. A transaction with one part
 // then needs no scope.
+//
+// A part has up to 128 conditions and 128 operations. From feature level 7 it may have more, up to 1.5 MiB of keys and values, where each
+// condition and operation counts at least 384 bytes, and at most 256 of them name a range.
 type TransactionsClient interface {
 	// Returns a ticket for transactions with this home. It is a local read, and may be reused for ten seconds.
 	Begin(ctx context.Context, in *BeginRequest, opts ...grpc.CallOption) (*BeginResponse, error)
@@ -211,6 +214,9 @@ func (c *transactionsClient) RecoverPart(ctx context.Context, in *RecoverPartReq
 //
 // From feature level 6, a transaction without writes needs no decision: Lock and then Unlock all its namespaces. A transaction with one part
 // then needs no scope.
+//
+// A part has up to 128 conditions and 128 operations. From feature level 7 it may have more, up to 1.5 MiB of keys and values, where each
+// condition and operation counts at least 384 bytes, and at most 256 of them name a range.
 type TransactionsServer interface {
 	// Returns a ticket for transactions with this home. It is a local read, and may be reused for ten seconds.
 	Begin(context.Context, *BeginRequest) (*BeginResponse, error)
