@@ -57,7 +57,7 @@ type Election struct {
 }
 
 // Lead campaigns, and calls the function for each term in which this candidate leads. It waits
-// through outages.
+// through outages. A store that is ordered per key has no elections.
 //
 // The function's context ends with the cause [ErrLockLost] once another candidate may lead. When
 // the function then returns nil, or the error of its context or its lock, Lead campaigns again.

@@ -6,6 +6,7 @@ import (
 	"maps"
 	"slices"
 
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc/codes"
 )
@@ -21,7 +22,7 @@ type KeyspaceTxnResult struct {
 }
 
 // Txn runs the operations at one instant, if all conditions hold. Across shards it has the cost and the errors of [Transact].
-// If it writes, only its home may touch leased keys. That is the shard of the first put.
+// If it writes, it may touch keys under granted leases, such as a [Lock.Guard], in only one shard.
 //
 // A condition names one key, or a range within one tag. The operations are reads as in [Keyspace.Get], and then writes without WithPrevKV.
 // That also applies within one shard, so that a program does not depend on its keys' hashes.
@@ -108,7 +109,7 @@ func checkTxn(conditions []clientv3.Cmp, ops []clientv3.Op) (queries []rangeQuer
 // runParts uses a plain transaction for a single part.
 func runParts(ctx context.Context, parts []Part) (*TransactionResult, error) {
 	if len(parts) > 1 {
-		return Transact(ctx, parts...)
+		return transact(ctx, parts, true)
 	} else if len(parts) == 0 {
 		return &TransactionResult{Succeeded: true}, nil
 	}
@@ -116,6 +117,10 @@ func runParts(ctx context.Context, parts []Part) (*TransactionResult, error) {
 	retry := retryState{cluster: routerOf(parts[0].Store).cluster, isIdempotent: true}
 	for hasWrites := slices.ContainsFunc(parts[0].Then, func(op clientv3.Op) bool { return !op.IsGet() }); ; {
 		response, err := parts[0].Store.Txn(ctx).If(parts[0].If...).Then(parts[0].Then...).Commit()
+		if errors.Is(err, rpctypes.ErrTooManyOps) {
+			// A part may be larger than a plain transaction, whether or not its keys share a shard.
+			return Transact(ctx, parts...)
+		}
 		if err != nil && !hasWrites && IsOutcomeUnknown(err) && retry.awaitRetry(ctx, withStatus(err)) {
 			continue
 		}

@@ -100,16 +100,16 @@ func checkNesting(outer *trackedRun, parts []*partState) error {
 	return nil
 }
 
-// checkNestedWrites rejects a function whose writes would invalidate an enclosing run.
-func checkNestedWrites(outer *trackedRun, parts []*partState) error {
+// changesOuterReads reports whether the parts' writes would invalidate an enclosing run.
+func changesOuterReads(outer *trackedRun, parts []*partState) bool {
 	for ; outer != nil; outer = outer.outer {
 		for _, p := range parts {
 			if outer.hasRead(p.router, p.writtenSpans()) {
-				return ErrNestedTransaction
+				return true
 			}
 		}
 	}
-	return nil
+	return false
 }
 
 // hasRead reports whether the run's reads so far include any of these keys.

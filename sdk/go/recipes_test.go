@@ -12,6 +12,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"concur"
+	"concur/adminpb"
 	"concur/concurtest"
 )
 
@@ -240,4 +241,28 @@ func TestRecipesReportAnOutageAndReturnAfterIt(t *testing.T) {
 		t.Error("Lead has ended without an error")
 	}
 	await(t, "the cache's end", func() bool { return errorOf(instances.Entries()) == concur.ErrCacheClosed })
+}
+
+func TestRecipesReportPermanentFailures(t *testing.T) {
+	ctx, cluster := startCluster(t)
+	neverCalled := func(context.Context, concur.Lock) error { return errors.New("called") }
+	creation := &adminpb.CreateNamespaceRequest{Name: "keys", Strategy: "epaxos", PerKey: true, Replicas: new(uint32(1))}
+	created, err := cluster.Admin.CreateNamespace(ctx, creation)
+	check(t, err)
+	check(t, cluster.Wait(ctx, created.Operation))
+	perKey, err := cluster.Namespace(ctx, "keys")
+	check(t, err)
+	expectMessage(t, errorOf(concur.NewCache(ctx, perKey, "", concur.CacheOptions{})), "per key")
+	expectMessage(t, concur.Lead(ctx, perKey, concur.Election{Name: "billing"}, neverCalled), "per key")
+
+	store, err := cluster.Namespace(ctx, "default")
+	check(t, err)
+	cache, err := concur.NewCache(ctx, store, "", concur.CacheOptions{StalenessMax: time.Second})
+	check(t, err)
+	check(t, errorOf(store.UserAdd(ctx, "root", "secret")))
+	check(t, errorOf(store.UserGrantRole(ctx, "root", "root")))
+	check(t, errorOf(store.AuthEnable(ctx)))
+	<-cache.Changed()
+	expectMessage(t, errorOf(cache.Entries()), "user name is empty")
+	expectMessage(t, concur.Lead(ctx, store, concur.Election{Name: "billing"}, neverCalled), "user name is empty")
 }

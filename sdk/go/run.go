@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"sync"
 	"time"
@@ -36,23 +37,51 @@ func (k *Keyspace) Run(ctx context.Context, function func(tx *Tx) error) error {
 	return runFunction(ctx, Tx{keyspace: k}, function)
 }
 
+// PutWithTTL writes a key that expires, like a [Run] with only that [Tx.PutWithTTL].
+func PutWithTTL(ctx context.Context, store *clientv3.Client, key, value string, ttl time.Duration) error {
+	r := &functionRunner{age: newAge(), outer: enclosingRun(), isPlainWrite: true}
+	err := r.run(ctx, Tx{store: store}, func(tx *Tx) error { return tx.PutWithTTL(key, value, ttl) })
+	if err == nil {
+		noteOwnWrites(routerOf(store), []span{{key: key}})
+	}
+	return err
+}
+
+// PutWithTTL is like the function [PutWithTTL], in the key's shard.
+func (k *Keyspace) PutWithTTL(ctx context.Context, key, value string, ttl time.Duration) error {
+	shard, err := k.Shard(ctx, key)
+	if err != nil {
+		return err
+	}
+	return PutWithTTL(ctx, shard, key, value, ttl)
+}
+
 // A functionRunner has the state that outlasts one run of a function.
 type functionRunner struct {
 	age      *txnpb.Age
 	reserved []*partState
 	// outer is the run whose function has called Run.
 	outer *trackedRun
+	// isPlainWrite is true if the function stands for a plain call, which may change the outer run's reads.
+	isPlainWrite bool
 	// leaseHome is the store that has refused to be a participant, because of a leased key.
 	leaseHome *clientv3.Client
 }
 
 func runFunction(ctx context.Context, target Tx, function func(*Tx) error) error {
 	r := &functionRunner{age: newAge(), outer: enclosingRun()}
+	return r.run(ctx, target, function)
+}
+
+func (r *functionRunner) run(ctx context.Context, target Tx, function func(*Tx) error) error {
 	defer r.releaseExcept(ctx, nil)
 
 	for selfConflictCount := 0; ctx.Err() == nil; {
 		target.run = &trackedRun{ctx: ctx, outer: r.outer, reserved: r.reserved, parts: map[string]*trackedPart{}}
-		if mustRepeat, err := r.runOnce(target, function); !mustRepeat {
+		mustRepeat, err := r.runOnce(target, function)
+		if (mustRepeat || target.run.hasConflicted) && target.run.hasLostLock() {
+			return ErrLockLost
+		} else if !mustRepeat {
 			return err
 		}
 
@@ -77,6 +106,9 @@ func (r *functionRunner) runOnce(tx Tx, function func(*Tx) error) (mustRepeat bo
 	}()
 	functionError := r.callWithTurn(&tx, function)
 	hasReturned = true
+	if refusal := tx.run.refusal.Load(); refusal != nil && functionError == nil {
+		functionError = *refusal
+	}
 
 	mustRepeat, err = r.finish(&tx, functionError == nil)
 	switch {
@@ -123,8 +155,9 @@ func (r *functionRunner) finish(tx *Tx, keepsWrites bool) (mustRepeat bool, _ er
 	}
 
 	// A single read is consistent by itself.
-	if hasWrites || run.requestCount > 1 {
-		if hasTurn, err := r.commit(ctx, parts); hasTurn || err != nil {
+	if hasWrites || run.requestCount > 1 || run.lockStore != nil {
+		if hasTurn, err := r.commit(ctx, parts, run.lockStore); hasTurn || err != nil {
+			run.hasConflicted = errors.Is(err, ErrConflict)
 			return hasTurn, err
 		}
 	}
@@ -135,17 +168,20 @@ func (r *functionRunner) finish(tx *Tx, keepsWrites bool) (mustRepeat bool, _ er
 	return !isCurrent && err == nil, err
 }
 
-func (r *functionRunner) commit(ctx context.Context, parts []*partState) (hasTurn bool, _ error) {
-	if err := checkFunctionSize(parts); err != nil {
+// commit makes lockStore the home, unless it is nil.
+func (r *functionRunner) commit(ctx context.Context, parts []*partState, lockStore *clientv3.Client) (hasTurn bool, _ error) {
+	if err := checkFunctionParts(ctx, parts); err != nil {
 		return false, err
 	}
-	if err := cmp.Or(checkNestedWrites(r.outer, parts), checkNesting(r.outer, parts)); err != nil {
+	if err := checkNesting(r.outer, parts); err != nil {
 		return false, err
+	} else if !r.isPlainWrite && changesOuterReads(r.outer, parts) {
+		return false, ErrNestedTransaction
 	}
 	r.releaseExcept(ctx, parts)
 
-	for mayChangeHome := true; ctx.Err() == nil; mayChangeHome = false {
-		c := newCoordinator(ctx, parts, r.chooseHome(parts), r.age)
+	for mayChangeHome := lockStore == nil; ctx.Err() == nil; mayChangeHome = false {
+		c := newCoordinator(ctx, parts, chooseHome(parts, cmp.Or(lockStore, r.leaseHome)), r.age)
 		c.isFunction = true
 		if len(r.reserved) > 0 {
 			c.reserved = slices.Clone(parts)
@@ -169,9 +205,9 @@ func (r *functionRunner) commit(ctx context.Context, parts []*partState) (hasTur
 	return false, unsentError(ctx, errInterrupted)
 }
 
-// chooseHome prefers the store with a leased key, and then that of the first write.
-func (r *functionRunner) chooseHome(parts []*partState) *partState {
-	index := slices.IndexFunc(parts, func(p *partState) bool { return p.Store == r.leaseHome })
+// chooseHome prefers the store with a lock or a leased key, and then that of the first write.
+func chooseHome(parts []*partState, preferred *clientv3.Client) *partState {
+	index := slices.IndexFunc(parts, func(p *partState) bool { return p.Store == preferred })
 	if index < 0 {
 		index = max(slices.IndexFunc(parts, func(p *partState) bool { return p.IsHome }), 0)
 	}
@@ -192,12 +228,31 @@ func (r *functionRunner) releaseExcept(ctx context.Context, parts []*partState) 
 	sendAll(ctx, releaseCalls(released, r.age))
 }
 
-func checkFunctionSize(parts []*partState) error {
-	const message = "concur: the function needs %d conditions and %d writes in namespace %q, but the limit of each is %d; use fewer keys. " +
+// checkFunctionParts leaves the limit of bytes to the server.
+func checkFunctionParts(ctx context.Context, parts []*partState) error {
+	const sizeMessage = "concur: the function needs %d conditions and %d writes in namespace %q, but %s. " +
 		"Each read is a condition, as is each key of a range in a per-key store"
 	for _, p := range parts {
-		if conditionCount, writeCount := len(p.request.Compare), len(p.request.Success); max(conditionCount, writeCount) > partOpsMax {
-			return rejectf(codes.InvalidArgument, message, conditionCount, writeCount, p.router.name, partOpsMax)
+		conditionCount, writeCount := len(p.request.Compare), len(p.request.Success)
+		if conditionCount+writeCount > partEntriesMax {
+			limit := fmt.Sprintf("the limit of both together is %d; use fewer keys", partEntriesMax)
+			return rejectf(codes.InvalidArgument, sizeMessage, conditionCount, writeCount, p.router.name, limit)
+		}
+		isLarge := max(conditionCount, writeCount) > partOpsMax
+		if !isLarge && len(p.guard.Ttls) == 0 {
+			continue
+		}
+
+		// An earlier release would ignore the TTLs.
+		switch hasLevel, err := p.hasFeatureLevel(ctx, largePartLevel); {
+		case err != nil:
+			return err
+		case !hasLevel && isLarge:
+			limit := fmt.Sprintf("the limit of each is %d; more need feature level %d", partOpsMax, largePartLevel)
+			return rejectf(codes.InvalidArgument, sizeMessage, conditionCount, writeCount, p.router.name, limit)
+		case !hasLevel:
+			const message = "concur: namespace %q: a put with a TTL needs feature level %d; upgrade every member first"
+			return rejectf(codes.FailedPrecondition, message, p.router.name, largePartLevel)
 		}
 	}
 	return checkPartCount(len(parts))

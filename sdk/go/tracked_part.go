@@ -3,6 +3,7 @@ package concur
 import (
 	"maps"
 	"slices"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -17,12 +18,21 @@ type trackedPart struct {
 	counts []*txnpb.KeyCount
 	// singleKeys has the result of each read of one key.
 	singleKeys map[string][]*mvccpb.KeyValue
-	writes     map[string]clientv3.Op
+	writes     map[string]bufferedWrite
+}
+
+// A bufferedWrite is a put or a deletion of one key.
+type bufferedWrite struct {
+	op clientv3.Op
+	// lease repeats the put's, which clientv3 does not export.
+	lease clientv3.LeaseID
+	// ttlSeconds is 0 unless the put creates a private lease.
+	ttlSeconds int64
 }
 
 func newTrackedPart(p *partState) *trackedPart {
 	p.mayLackScope = true
-	return &trackedPart{partState: p, singleKeys: map[string][]*mvccpb.KeyValue{}, writes: map[string]clientv3.Op{}}
+	return &trackedPart{partState: p, singleKeys: map[string][]*mvccpb.KeyValue{}, writes: map[string]bufferedWrite{}}
 }
 
 // knows reports whether a span needs no request.
@@ -33,17 +43,18 @@ func (p *trackedPart) knows(s span) bool {
 }
 
 // query returns the request that finds a span's first keys despite the buffered deletions.
-func (p *trackedPart) query(s span, limit int64) *pb.RangeRequest {
+func (p *trackedPart) query(s span, options readOptions) *pb.RangeRequest {
+	limit := options.limit
 	for key, write := range p.writes {
-		if limit > 0 && write.IsDelete() && s.contains(key) {
+		if limit > 0 && write.op.IsDelete() && s.contains(key) {
 			limit++
 		}
 	}
-	return &pb.RangeRequest{Key: []byte(s.key), RangeEnd: []byte(s.end), Limit: limit}
+	return &pb.RangeRequest{Key: []byte(s.key), RangeEnd: []byte(s.end), Limit: limit, KeysOnly: options.isKeysOnly}
 }
 
-// record takes the response to a query, or nil for a known key. It adds the keys that the function sees to visible.
-func (p *trackedPart) record(s span, response *pb.RangeResponse, visible map[string]string) {
+// record takes the response to a query, or nil for a known key. It returns the keys that the function sees.
+func (p *trackedPart) record(s span, response *pb.RangeResponse) (visible []LeasedEntry) {
 	kvs := response.GetKvs()
 	switch {
 	case response == nil:
@@ -65,14 +76,17 @@ func (p *trackedPart) record(s span, response *pb.RangeResponse, visible map[str
 
 	for _, kv := range kvs {
 		if _, isWritten := p.writes[string(kv.Key)]; !isWritten {
-			visible[string(kv.Key)] = string(kv.Value)
+			lease := clientv3.LeaseID(kv.Lease)
+			visible = append(visible, LeasedEntry{Key: string(kv.Key), Value: string(kv.Value), Lease: lease, store: p.Store})
 		}
 	}
 	for key, write := range p.writes {
-		if write.IsPut() && s.contains(key) {
-			visible[key] = string(write.ValueBytes())
+		if write.op.IsPut() && s.contains(key) {
+			value, ttl := string(write.op.ValueBytes()), time.Duration(write.ttlSeconds)*time.Second
+			visible = append(visible, LeasedEntry{Key: key, Value: value, Lease: write.lease, TTL: ttl, store: p.Store})
 		}
 	}
+	return visible
 }
 
 func (p *trackedPart) requireKey(key string, revision int64) {
@@ -95,12 +109,16 @@ func (p *trackedPart) requireRange(s span, response *pb.RangeResponse) {
 }
 
 func (p *trackedPart) finish(keepsWrites bool) *partState {
+	p.guard = &txnpb.Guard{Ticket: p.firstTicket.text, Counts: p.counts}
 	if keepsWrites {
-		for _, key := range slices.Sorted(maps.Keys(p.writes)) {
-			p.Then = append(p.Then, p.writes[key])
+		for index, key := range slices.Sorted(maps.Keys(p.writes)) {
+			write := p.writes[key]
+			p.Then = append(p.Then, write.op)
+			if write.ttlSeconds > 0 {
+				p.guard.Ttls = append(p.guard.Ttls, &txnpb.PutTtl{Operation: uint32(index), TtlS: write.ttlSeconds})
+			}
 		}
 	}
 	p.request, _ = recordRequest(p.Part)
-	p.guard = &txnpb.Guard{Ticket: p.firstTicket.text, Counts: p.counts}
 	return p.partState
 }

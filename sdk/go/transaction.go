@@ -23,6 +23,9 @@ import (
 
 const partsMax, partOpsMax = 256, 128
 
+// partEntriesMax limits a part's conditions and operations together, from feature level 7.
+const partEntriesMax = 4096
+
 // ErrConflict matches the error of a transaction whose keys other transactions have held. Nothing was applied.
 var ErrConflict = rejectf(codes.Aborted, "other transactions hold the keys; retry, or see `concur txn list`")
 
@@ -34,7 +37,7 @@ type Part struct {
 	// Then has the reads and then the writes, without nested transactions, WithRev or WithPrevKV.
 	Then []clientv3.Op
 	// IsHome makes this namespace decide, instead of the one with the lowest id. Choose the most distant.
-	// If the transaction writes, only the home's part may touch leased keys.
+	// If the transaction writes, only the home's part may touch keys under granted leases.
 	IsHome bool
 }
 
@@ -62,6 +65,11 @@ type PartResult struct {
 // It retries conflicts and outages until the context ends, and may then take a few seconds to release its locks.
 // After an error nothing was applied, unless [IsOutcomeUnknown] is true: then all parts are applied, or none.
 func Transact(ctx context.Context, parts ...Part) (*TransactionResult, error) {
+	return transact(ctx, parts, false)
+}
+
+// With mayChangeHome, a participant that has a leased key becomes the home of a second attempt.
+func transact(ctx context.Context, parts []Part, mayChangeHome bool) (*TransactionResult, error) {
 	states, home, err := checkParts(parts)
 	if err != nil {
 		return nil, err
@@ -80,7 +88,14 @@ func Transact(ctx context.Context, parts ...Part) (*TransactionResult, error) {
 	}
 
 	c := newCoordinator(ctx, states, home, newAge())
-	if failure := c.run(); failure != nil && failure.err == errConditionFailed {
+	failure := c.run()
+	if mayChangeHome && failure != nil && CauseOf(failure.err) == causeLeasedKey {
+		c = newCoordinator(ctx, states, failure.part, c.age)
+		if failure = c.run(); failure != nil && CauseOf(failure.err) == causeLeasedKey {
+			failure.err = rejectf(codes.InvalidArgument, "a transaction that writes may touch leased keys in only one shard")
+		}
+	}
+	if failure != nil && failure.err == errConditionFailed {
 		return &TransactionResult{FailedNamespace: failure.part.router.name}, nil
 	} else if failure != nil {
 		return nil, reportFailure(ctx, states, failure)

@@ -20,7 +20,9 @@ import (
 
 const (
 	// snapshotLevel is the first feature level with snapshots, turns and guards.
-	snapshotLevel   = 6
+	snapshotLevel = 6
+	// largePartLevel is the first feature level with TTLs, and with parts beyond partOpsMax.
+	largePartLevel  = 7
 	ticketReuseTime = 10 * time.Second
 	// A call outlasts its context by callGraceTime, to release locks. It has a limit, because other namespaces hold locks meanwhile.
 	callGraceTime, callTimeMax = time.Second, 4 * time.Second
@@ -193,6 +195,7 @@ func trackDelivery(ctx context.Context, method string, send func() error) error 
 type ticket struct {
 	text, scope        string
 	isLegacy, isPerKey bool
+	featureLevel       uint32
 	requestedAt        time.Time
 }
 
@@ -210,11 +213,12 @@ func (p *partState) begin(ctx context.Context, mustBeRecent bool) (*ticket, erro
 	}
 	response := begin.response.(*txnpb.BeginResponse)
 	issued := &ticket{
-		text:        response.Ticket,
-		scope:       response.Scope,
-		isLegacy:    response.FeatureLevel < snapshotLevel,
-		isPerKey:    response.PerKey,
-		requestedAt: requestedAt,
+		text:         response.Ticket,
+		scope:        response.Scope,
+		isLegacy:     response.FeatureLevel < snapshotLevel,
+		isPerKey:     response.PerKey,
+		featureLevel: response.FeatureLevel,
+		requestedAt:  requestedAt,
 	}
 	p.router.ticket.Store(issued)
 	return issued, nil
@@ -231,6 +235,19 @@ func beginAll(ctx context.Context, parts ...*partState) error {
 			}
 		}
 	})
+}
+
+// hasFeatureLevel asks the store again if the part's first ticket, which may be old, says no.
+func (p *partState) hasFeatureLevel(ctx context.Context, level uint32) (bool, error) {
+	if p.firstTicket.featureLevel >= level {
+		return true, nil
+	}
+	p.router.ticket.Store(nil)
+	probe := *p
+	if err := beginAll(ctx, &probe); err != nil {
+		return false, err
+	}
+	return probe.firstTicket.featureLevel >= level, nil
 }
 
 // A networkDriver connects a coordinator to the stores, the clock and its caller's context.

@@ -3,10 +3,11 @@ package concur
 import (
 	"cmp"
 	"context"
-	"maps"
 	"math"
 	"slices"
 	"sync"
+	"sync/atomic"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -43,21 +44,20 @@ func (tx *Tx) GetMany(keys ...string) (map[string]string, error) {
 	for _, key := range slices.Compact(slices.Sorted(slices.Values(keys))) {
 		spans = append(spans, span{key: key})
 	}
-	return tx.read(spans, 0)
+	entries, err := tx.read(spans, readOptions{})
+
+	values := map[string]string{}
+	for _, entry := range entries {
+		values[entry.Key] = entry.Value
+	}
+	return values, err
 }
 
 // Range reads the keys from start up to, but without, end, in order. An empty end and a limit of 0 are unbounded.
 func (tx *Tx) Range(start, end string, limit uint) (entries []Entry, _ error) {
-	var spans []span
-	if whole := (span{cmp.Or(start, unbounded), cmp.Or(end, unbounded)}); whole.contains(whole.key) {
-		spans = append(spans, whole)
-	}
-	values, err := tx.read(spans, int64(min(limit, math.MaxInt32)))
-
-	for _, key := range slices.Sorted(maps.Keys(values)) {
-		if limit == 0 || uint(len(entries)) < limit {
-			entries = append(entries, Entry{key, values[key]})
-		}
+	found, err := tx.readRange(start, end, limit, false)
+	for _, entry := range found {
+		entries = append(entries, Entry{entry.Key, entry.Value})
 	}
 	return entries, err
 }
@@ -70,31 +70,63 @@ func (tx *Tx) Prefix(prefix string, limit uint) ([]Entry, error) {
 // Put writes a key.
 func (tx *Tx) Put(key, value string) error { return tx.PutWithLease(key, value, clientv3.NoLease) }
 
-// PutWithLease attaches the key to a lease of its store. A function that writes may touch leased keys in only one store.
+// PutWithLease attaches the key to a lease of its store. A function that writes may touch keys
+// under granted leases in only one store.
 func (tx *Tx) PutWithLease(key, value string, lease clientv3.LeaseID) error {
-	return tx.write(key, clientv3.OpPut(key, value, clientv3.WithLease(lease)))
+	return tx.write(bufferedWrite{op: clientv3.OpPut(key, value, clientv3.WithLease(lease)), lease: lease})
+}
+
+// PutWithTTL writes a key that expires, in any store. The TTL is rounded up to whole seconds, and
+// counts from the commit. A later write of the key replaces the expiry. It needs feature level 7.
+func (tx *Tx) PutWithTTL(key, value string, ttl time.Duration) error {
+	ttlSeconds, err := wholeSeconds(ttl)
+	if err != nil {
+		return tx.refuse(err)
+	}
+	return tx.write(bufferedWrite{op: clientv3.OpPut(key, value), ttlSeconds: ttlSeconds})
 }
 
 // Delete deletes a key, if it exists.
-func (tx *Tx) Delete(key string) error { return tx.write(key, clientv3.OpDelete(key)) }
+func (tx *Tx) Delete(key string) error { return tx.write(bufferedWrite{op: clientv3.OpDelete(key)}) }
 
-func (tx *Tx) write(key string, op clientv3.Op) error {
+func (tx *Tx) write(write bufferedWrite) error {
+	key := string(write.op.KeyBytes())
 	return tx.access([]span{{key: key}}, func(targets []partSpan) error {
-		targets[0].part.writes[key] = op
+		targets[0].part.writes[key] = write
 		tx.run.firstWritten = cmp.Or(tx.run.firstWritten, targets[0].part)
 		tx.run.firstWritten.IsHome = true
 		return nil
 	})
 }
 
-// read returns at least the first limit keys that the function sees in the spans.
-func (tx *Tx) read(spans []span, limit int64) (map[string]string, error) {
-	visible := map[string]string{}
-	return visible, tx.access(spans, func(targets []partSpan) error {
+// refuse fails the run with an error that may stem from outdated reads, like the function's own.
+func (tx *Tx) refuse(err error) error {
+	tx.run.refusal.CompareAndSwap(nil, &err)
+	return err
+}
+
+type readOptions struct {
+	// A limit of 0 is unbounded.
+	limit      int64
+	isKeysOnly bool
+}
+
+func (tx *Tx) readRange(start, end string, limit uint, isKeysOnly bool) ([]LeasedEntry, error) {
+	var spans []span
+	if whole := (span{cmp.Or(start, unbounded), cmp.Or(end, unbounded)}); whole.contains(whole.key) {
+		spans = append(spans, whole)
+	}
+	return tx.read(spans, readOptions{limit: int64(min(limit, math.MaxInt32)), isKeysOnly: isKeysOnly})
+}
+
+// read returns the first keys that the function sees in the spans, without their leases' TTLs.
+func (tx *Tx) read(spans []span, options readOptions) ([]LeasedEntry, error) {
+	var visible []LeasedEntry
+	err := tx.access(spans, func(targets []partSpan) error {
 		responses := make([]*pb.RangeResponse, len(targets))
 		err := forEach(tx.run.ctx, len(targets), parallelReadsMax, func(ctx context.Context, index int) (err error) {
 			if target := targets[index]; !target.part.knows(target.span) {
-				responses[index], err = target.part.read(ctx, target.part.query(target.span, limit))
+				responses[index], err = target.part.read(ctx, target.part.query(target.span, options))
 			}
 			return err
 		})
@@ -106,10 +138,16 @@ func (tx *Tx) read(spans []span, limit int64) (map[string]string, error) {
 			if responses[index] != nil {
 				tx.run.requestCount++
 			}
-			target.part.record(target.span, responses[index], visible)
+			visible = append(visible, target.part.record(target.span, responses[index])...)
 		}
 		return nil
 	})
+
+	slices.SortFunc(visible, func(a, b LeasedEntry) int { return cmp.Compare(a.Key, b.Key) })
+	if options.limit > 0 {
+		visible = visible[:min(int64(len(visible)), options.limit)]
+	}
+	return visible, err
 }
 
 // access performs one operation at a time, and keeps the first error.
@@ -164,17 +202,24 @@ type trackedRun struct {
 	ctx   context.Context
 	mutex sync.Mutex
 	err   error
+	// refusal is the function's error, if that returns none.
+	refusal atomic.Pointer[error]
 
-	// Only the function's goroutine uses the next three fields.
+	// Only the function's goroutine uses the next four fields.
 	// outer is the run whose function has called this one, and reserved has this run's turn.
 	outer    *trackedRun
 	reserved []*partState
 	// hasOwnWrite is set once a plain write of the function has changed one of its reads.
 	hasOwnWrite bool
+	// hasConflicted is set if the commit has given up after conflicts.
+	hasConflicted bool
 
 	parts        map[string]*trackedPart
 	firstWritten *trackedPart
 	requestCount int
+	// lockStore has the required locks, and lockGuard their conditions.
+	lockStore *clientv3.Client
+	lockGuard []clientv3.Cmp
 	// wideSpans were read from the shards in wideSplits, but extend beyond one route. No condition notices a new route in them.
 	wideSpans  []span
 	wideSplits []map[string]span

@@ -1,0 +1,47 @@
+package concur
+
+import (
+	"context"
+	"slices"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc/codes"
+)
+
+// Require makes the transaction commit only while the lock is held. Otherwise [Run] writes nothing
+// and returns [ErrLockLost].
+//
+// The lock may be in any shard of the keyspace, or any store of the scope. All locks of one
+// function must be in one store, and only there may it touch keys under granted leases.
+func (tx *Tx) Require(lock Lock) error {
+	if len(lock.Guard) == 0 {
+		return tx.refuse(rejectf(codes.InvalidArgument, "concur: the lock has no Guard"))
+	}
+	keys := []span{{key: string(lock.Guard[0].KeyBytes())}}
+	return tx.In(lock.Store).access(keys, func(targets []partSpan) error {
+		run, part := tx.run, targets[0].part
+		if run.lockStore != nil && run.lockStore != lock.Store {
+			return rejectf(codes.InvalidArgument, "concur: a function can require locks in only one namespace or shard")
+		}
+		run.lockStore, run.lockGuard = lock.Store, slices.Concat(run.lockGuard, lock.Guard)
+		part.If = append(part.If, lock.Guard...)
+		return nil
+	})
+}
+
+// hasLostLock tells a lost lock from other conflicts, after the run has ended without a commit.
+// If the store does not answer, the next run's guard decides.
+func (r *trackedRun) hasLostLock() bool {
+	if r.lockStore == nil {
+		return false
+	}
+	timeout := callTimeMax
+	if r.ctx.Err() != nil {
+		timeout = callGraceTime
+	}
+	ctx, cancel := context.WithTimeout(WithLevel(context.WithoutCancel(r.ctx), Strong), timeout)
+	defer cancel()
+
+	response, err := clientv3.NewKV(r.lockStore).Txn(ctx).If(r.lockGuard...).Commit()
+	return err == nil && !response.Succeeded
+}
