@@ -45,7 +45,7 @@ func (c *Cluster) Wait(ctx context.Context, operation *adminpb.Operation) error 
 var memberCalls = []string{
 	"ListMembers", "AddMember", "RemoveMember", "PromoteMember", "RebuildMember", "SetMemberAddresses", "SetMemberWeight",
 	"TransferLeadership", "SwitchStrategy", "SetQuorums", "Erase", "Scrub", "ConvertRootPassword", "CutBackup", "ExportUsers", "HashPassword",
-	"Usage",
+	"Usage", "EraseWithin",
 }
 
 // idempotentPrefixes begin the names of the calls that may be repeated after an unknown outcome.
@@ -69,6 +69,9 @@ func (r *adminRouter) Invoke(ctx context.Context, method string, request, reply 
 	}
 	name := path.Base(method)
 	isIdempotent := slices.ContainsFunc(idempotentPrefixes, func(prefix string) bool { return strings.HasPrefix(name, prefix) })
+	if erasure, ok := request.(*adminpb.EraseWithinRequest); ok {
+		isIdempotent = erasure.GetErasureId() != 0
+	}
 	retry := retryState{cluster: r.cluster, isIdempotent: isIdempotent}
 	mayAbandon := isIdempotent && r.endpoint == ""
 	namespace := servingNamespace(name, request)

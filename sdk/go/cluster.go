@@ -3,6 +3,9 @@
 // [Connect] returns a [Cluster], which administers the cluster and opens its namespaces. A namespace is an ordinary
 // [clientv3.Client] that follows the namespace from node to node. [WithLevel] selects a read level, and
 // [IsOutcomeUnknown] tells whether a failed write may have been applied. [Run] and [Transact] span namespaces, and a [Keyspace] spreads keys over them.
+//
+// [Lead], [NewCache] and [NewService] are recipes that outlast outages. [Tx.Move] and [Erase] move and erase a person's keys.
+// The package concurtest starts a cluster for a unit test.
 package concur
 
 import (

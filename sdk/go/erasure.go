@@ -1,0 +1,172 @@
+package concur
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"strconv"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"concur/adminpb"
+)
+
+// An Erasure names the keys to erase, and the deadline.
+type Erasure struct {
+	// Key is one key, or a prefix if IsPrefix is true. It must not be empty.
+	Key      string
+	IsPrefix bool
+	// Within is the time until the keys have left the history and every node's files. A longer
+	// time lets more erasures share the work, and spares other readers. 0 starts that work at once.
+	Within time.Duration
+	// HistoryOnly deletes no live key. Use it for the source of a [Tx.Move].
+	HistoryOnly bool
+	// DryRun only counts the keys.
+	DryRun bool
+	// ID repeats an erasure after an error, without deleting twice. With 0, a new one is chosen.
+	ID ReceiptID
+}
+
+// A ReceiptID names an erasure in the audit log, which does not record the keys.
+// Keep it with the request that the erasure answers.
+type ReceiptID uint64
+
+// String returns the ID as `concur audit receipt` takes it.
+func (id ReceiptID) String() string { return fmt.Sprintf("%016x", uint64(id)) }
+
+// A Receipt confirms that keys are deleted, and that their erasure is queued.
+type Receipt struct {
+	ID ReceiptID
+	// KeyCount is the number of deleted keys.
+	KeyCount uint64
+	// Deadline is zero after a dry run.
+	Deadline time.Time
+
+	cluster    *Cluster
+	operations []*adminpb.Operation
+}
+
+// Wait waits until no node has the keys in its files, which may take until the deadline.
+// Backups may still have them.
+func (r Receipt) Wait(ctx context.Context) error {
+	if r.cluster == nil {
+		return rejectf(codes.FailedPrecondition, "concur: the erasure has failed or was a dry run, so it will not finish")
+	}
+	for _, operation := range r.operations {
+		if err := r.cluster.Wait(ctx, operation); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// Erase deletes keys of a store from [Cluster.Namespace] at once, and removes them from its history
+// and from every node's files by a deadline. Until then, a past revision may still show them.
+// It needs feature level 7, and the namespace's root or an operator with the role admin.
+//
+// The receipt has its ID even after an error. Repeat the call with that ID.
+func Erase(ctx context.Context, store *clientv3.Client, erasure Erasure) (Receipt, error) {
+	keys, err := erasure.prepare()
+	if err != nil {
+		return Receipt{}, err
+	} else if routerOf(store) == nil {
+		return Receipt{}, rejectf(codes.InvalidArgument, "concur: the store must come from Cluster.Namespace")
+	}
+	return erasure.send(ctx, []*clientv3.Client{store}, []span{keys})
+}
+
+// Erase is like the function [Erase], with one receipt for all shards that may have the keys.
+// Each shard deletes its keys at its own instant.
+func (k *Keyspace) Erase(ctx context.Context, erasure Erasure) (Receipt, error) {
+	keys, err := erasure.prepare()
+	if err != nil {
+		return Receipt{}, err
+	}
+	splits, err := k.splitConfirmed(ctx, keys)
+	if err != nil {
+		return Receipt{ID: erasure.ID}, err
+	}
+	names := slices.Sorted(maps.Keys(splits[0]))
+	shards, err := k.openAll(ctx, names)
+	if err != nil {
+		return Receipt{ID: erasure.ID}, err
+	}
+
+	var spans []span
+	for _, name := range names {
+		spans = append(spans, splits[0][name])
+	}
+	return erasure.send(ctx, shards, spans)
+}
+
+// prepare checks the erasure, gives it an ID, and returns its keys.
+func (e *Erasure) prepare() (span, error) {
+	if e.Key == "" {
+		return span{}, rejectf(codes.InvalidArgument, "concur: an erasure needs a Key that is not empty")
+	}
+	// A bare number, such as 24, is a Duration of nanoseconds.
+	if e.Within != 0 && e.Within < time.Millisecond {
+		const message = "concur: Within is %v, but must be 0 or at least 1ms, such as 24*time.Hour"
+		return span{}, rejectf(codes.InvalidArgument, message, e.Within)
+	}
+
+	// As in the other clients, the top bit is set.
+	e.ID = cmp.Or(e.ID, ReceiptID(rand.Uint64()|1<<63))
+	if e.IsPrefix {
+		return span{e.Key, clientv3.GetPrefixRangeEnd(e.Key)}, nil
+	}
+	return span{key: e.Key}, nil
+}
+
+// send erases each span in the store with the same index.
+func (e *Erasure) send(ctx context.Context, stores []*clientv3.Client, spans []span) (Receipt, error) {
+	responses := make([]*adminpb.EraseWithinResponse, len(stores))
+	err := forEach(ctx, len(stores), loginsMax, func(ctx context.Context, index int) (err error) {
+		responses[index], err = e.sendToStore(ctx, routerOf(stores[index]), spans[index])
+		return err
+	})
+	if err != nil && len(stores) > 1 && !e.DryRun {
+		// Wrapping a rejection would claim that nothing was applied.
+		const message = "concur: some shards may have deleted their keys; repeat the erasure with its ID, %v: %v"
+		return Receipt{ID: e.ID}, withContextError(ctx, status.Errorf(status.Code(err), message, e.ID, err))
+	} else if err != nil {
+		return Receipt{ID: e.ID}, err
+	}
+
+	receipt := Receipt{ID: e.ID}
+	for _, response := range responses {
+		receipt.KeyCount += response.KeyCount
+		if deadline := time.UnixMilli(int64(response.DeadlineMs)); !e.DryRun && deadline.After(receipt.Deadline) {
+			receipt.Deadline = deadline
+		}
+		receipt.operations = append(receipt.operations, response.Operation)
+	}
+	if !e.DryRun {
+		receipt.cluster = routerOf(stores[0]).cluster
+	}
+	return receipt, nil
+}
+
+func (e *Erasure) sendToStore(ctx context.Context, router *namespaceRouter, keys span) (*adminpb.EraseWithinResponse, error) {
+	namespaceID, _ := strconv.ParseUint(router.id, 10, 64)
+	response, err := router.cluster.Admin.EraseWithin(ctx, &adminpb.EraseWithinRequest{
+		Namespace:   router.name,
+		NamespaceId: &namespaceID,
+		ErasureId:   uint64(e.ID),
+		Key:         []byte(keys.key),
+		RangeEnd:    []byte(keys.end),
+		WithinMs:    uint64(e.Within.Milliseconds()),
+		HistoryOnly: e.HistoryOnly,
+		DryRun:      e.DryRun,
+	})
+	if lacksMethod(err) {
+		return nil, rejectf(codes.FailedPrecondition, "concur: Erase needs feature level 7; upgrade every node first")
+	}
+	return response, err
+}
