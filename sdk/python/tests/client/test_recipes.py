@@ -1,5 +1,6 @@
 """Caches, service discovery, a leader's loop, and how streams report an outage."""
 
+import asyncio
 import contextlib
 import gc
 import os
@@ -198,7 +199,27 @@ def test_candidate_waits_through_an_outage(store, node):
     assert result()
 
 
-@pytest.mark.parametrize("kind", ["watch", "observe", "keyspace"])
+def test_cancellation_resigns_and_deregisters(node, direct):
+    async def cancel_once_listed(call, is_listed):
+        task = asyncio.create_task(call)
+        await asyncio.to_thread(wait_for, "the key", is_listed)
+        task.cancel()
+        with pytest.raises(asyncio.CancelledError):
+            await task
+        assert not is_listed()
+
+    async def main():
+        async with concurdb.aio.connect(node.address, timeout=60) as cluster:
+            store = await cluster.namespace()
+            await cancel_once_listed(store.lead("election", "", lambda lock: lock.wait_lost(), ttl=600), lambda: direct.leader("election"))
+            # The reply to the put never arrives.
+            node.muting_key = "search#service/host-7"
+            await cancel_once_listed(store.register("search", "host-7", "", ttl=600), lambda: direct.range(prefix="search#"))
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("kind", ["watch", "observe", pytest.param("keyspace", marks=pytest.mark.slow)])
 def test_stream_tells_idleness_from_an_outage(store, node, connect, kind):
     if kind == "keyspace":
         cluster = connect(node.address)
@@ -220,6 +241,7 @@ def test_stream_tells_idleness_from_an_outage(store, node, connect, kind):
     wait_for("idleness", lambda: read() is TimeoutError and stream.is_connected)
 
 
+@pytest.mark.slow
 def test_temporary_cluster_is_cleared_between_tests():
     with concurdb.testing.TemporaryCluster() as servers, servers.connect(timeout=60) as cluster:
         store, players = cluster.namespace(), cluster.create_keyspace("players")

@@ -15,7 +15,8 @@ from .function_scope import record_writes
 from .keyspace_watch import KeyspaceWatch
 from .messages import Compare, Data, Delete, DeleteResult, KeyValue, Operation, Put, PutResult, Range, RangeResult, Span, Txn, select_span, step_span
 from .parallel import in_parallel
-from .range_merge import PAGE_KEYS, KeyspaceRangeResult, Pages, check_page_keys, merge_results
+from .range_merge import PAGE_KEYS as _PAGE_KEYS
+from .range_merge import KeyspaceRangeResult, Pages, check_page_keys, merge_results
 from .routes import parse_cursor
 from .shards import Shards
 from .status import Code
@@ -132,7 +133,7 @@ class Keyspace:
             [result] = (await self.txn(success=[query])).reads or []
             return result
         # Otherwise every shard would send as many keys as the limit.
-        pages, items = await self._read_first_page(replace(query, limit=min(limit, PAGE_KEYS)), level), []
+        pages, items = await self._read_first_page(replace(query, limit=min(limit, _PAGE_KEYS)), level), []
         async for page in pages:
             items += page
             if 0 < limit <= len(items):
@@ -145,7 +146,7 @@ class Keyspace:
         end: Data | None = None,
         *,
         prefix: Data | None = None,
-        page_keys: int = PAGE_KEYS,
+        page_keys: int = _PAGE_KEYS,
         reverse: bool = False,
         keys_only: bool = False,
         level: str = "strong",

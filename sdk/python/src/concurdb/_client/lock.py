@@ -80,9 +80,12 @@ class Lock(LockView):
         lease_id: The id of the lock's lease.
     """
 
-    def __init__(self, name: str, lease: Lease, grant: Json, store: Participant) -> None:
+    # Set by `acquire`.
+    _store: Participant
+
+    def __init__(self, name: str, lease: Lease, grant: Json) -> None:
         super().__init__(name, lease, grant)
-        self._store, self._is_released = store, False
+        self._is_released = False
         # The first `with` block takes it for good.
         self._entry = threading.Lock()
 
@@ -161,7 +164,8 @@ async def acquire(store: Participant, call: str, claim: Json, ttl: int, lock_del
             if grant := await _wait_in_queue(lease, call, claim, deadline, abandoned):
                 router.context.require_open()
                 lease._is_waiter = False
-                lock = Lock(claim["name"], lease, grant, store)
+                lock = Lock(claim["name"], lease, grant)
+                lock._store = store
                 with contextlib.suppress(SpawnError):
                     router.context.runtime.spawn(lock._monitor())
                 return lock

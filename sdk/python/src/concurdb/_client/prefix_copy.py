@@ -71,6 +71,8 @@ class PrefixCopy:
                 await update()
         except Exception as error:
             self._fatal_error = error
+            if isinstance(error, ConcurError):
+                self.last_error = error
         finally:
             self.stop()
 
