@@ -13,8 +13,10 @@ import (
 const (
 	renewalsPerTTL = 3
 	// A renewal without a reply is sent again this often per TTL, in case its member hangs.
-	hedgesPerTTL  = 9
-	revokeTimeMax = 5 * time.Second
+	hedgesPerTTL = 9
+	// Timers stop while the machine is suspended, so even a long lease checks its age this often.
+	leaseCheckIntervalMax = 5 * time.Second
+	revokeTimeMax         = 5 * time.Second
 	// retryInterval is the pause of a background task after a failure.
 	retryInterval = 200 * time.Millisecond
 )
@@ -55,7 +57,7 @@ func grantLease(ctx context.Context, store *clientv3.Client, ttl time.Duration) 
 }
 
 func (l *renewedLease) keepAlive(renewedAt time.Time, expire context.CancelFunc) {
-	hedges := time.NewTicker(min(l.ttl/hedgesPerTTL, revokeTimeMax))
+	hedges := time.NewTicker(min(l.ttl/hedgesPerTTL, leaseCheckIntervalMax))
 	defer hedges.Stop()
 	expiry := time.AfterFunc(l.ttl-age(renewedAt), expire)
 	defer expiry.Stop()

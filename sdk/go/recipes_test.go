@@ -9,7 +9,9 @@ import (
 	"testing"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
 
 	"concur"
 	"concur/adminpb"
@@ -132,6 +134,58 @@ func TestCacheFollowsItsPrefixUntilItEnds(t *testing.T) {
 	closed.Close()
 	<-closed.Changed()
 	expectError(t, errorOf(closed.Entries()), concur.ErrCacheClosed)
+}
+
+// A silentWatch drops all events, like a member that is cut off.
+type silentWatch struct{ grpc.ClientStream }
+
+func (w silentWatch) RecvMsg(message any) error {
+	for {
+		err := w.ClientStream.RecvMsg(message)
+		if response, _ := message.(*pb.WatchResponse); err != nil || len(response.GetEvents()) == 0 {
+			return err
+		}
+	}
+}
+
+func TestCacheKeepsItsBoundDespiteASilentWatch(t *testing.T) {
+	ctx, cluster := startCluster(t)
+	silence := func(ctx context.Context, desc *grpc.StreamDesc, connection *grpc.ClientConn, method string,
+		open grpc.Streamer, options ...grpc.CallOption) (grpc.ClientStream, error) {
+		stream, err := open(ctx, desc, connection, method, options...)
+		return silentWatch{stream}, err
+	}
+	options := []grpc.DialOption{grpc.WithChainStreamInterceptor(silence)}
+	connection, err := concur.Connect(ctx, clientv3.Config{Endpoints: cluster.Endpoints, DialOptions: options})
+	check(t, err)
+	defer connection.Close()
+	store, err := connection.Namespace(ctx, "default")
+	check(t, err)
+
+	// Only the newest revision reveals the first change, and only the count the second.
+	const bound = 500 * time.Millisecond
+	var caches []*concur.Cache
+	for _, key := range []string{"changed", "deleted"} {
+		check(t, errorOf(store.Put(ctx, key, "old")))
+		cache, err := concur.NewCache(ctx, store, key, concur.CacheOptions{StalenessMax: bound})
+		check(t, err)
+		caches = append(caches, cache)
+	}
+	check(t, errorOf(store.Txn(ctx).Then(clientv3.OpPut("changed", "new"), clientv3.OpDelete("deleted")).Commit()))
+	writtenAt := time.Now()
+
+	await(t, "both reloads", func() bool {
+		isOverdue, areCurrent := time.Since(writtenAt) > bound, true
+		for _, cache := range caches {
+			entries, err := cache.Entries()
+			isOld := entries["changed"] == "old" || entries["deleted"] == "old"
+			if isOld && isOverdue && !errors.Is(err, concur.ErrStale) {
+				t.Fatal("a stale cache has returned", entries, err)
+			}
+			areCurrent = areCurrent && !isOld && err == nil
+		}
+		return areCurrent
+	})
 }
 
 func TestRegistrationReturnsUntilItIsClosed(t *testing.T) {
