@@ -1,5 +1,7 @@
 //! How transactions across stores meet the store's other features. The simulator checks the commit protocol itself.
 
+mod large_parts;
+mod private_leases;
 mod readers;
 
 use crate::support::{TestStore, compare, delete, put, range, txn_of};
