@@ -15,6 +15,9 @@ fn transactions_match_the_reference_store_under_faults() {
         "snapshot lock lost",
         "function ran again",
         "reader paused",
+        "key with a TTL expired",
+        "large part prepared",
+        "required lock lost",
     ];
     assert_valid_and_covers(transactions::run, &options("raft"), 0, &situations);
 }

@@ -4,7 +4,7 @@ use super::clients::{Action, range_read};
 use super::function::FunctionPart;
 use super::ledger::require;
 use super::network::{cross_request, user};
-use super::reference::Reads;
+use super::reference::{EXPIRING, Reads, TTL_S};
 use super::world::{Operation, Stage, Style, Transaction, World, store_id, store_of};
 use crate::checkers::ledger::Violation;
 use crate::cluster::local_group::group_index;
@@ -13,7 +13,7 @@ use concur_core::Wire;
 use concur_kv::cross_txn::{
     Age, Coordinator, CrossCommand, CrossReply, Decision, Guard, PartResult, SNAPSHOT_LEVEL, Step, TrackedPart, TxnId, TxnOutcome,
 };
-use concur_kv::{Answer, KvError, Op, ROOT, RangeAnswer, RangeQuery, Reply, Revision, Target, Txn};
+use concur_kv::{Answer, KvError, LeaseId, Op, ROOT, RangeAnswer, RangeQuery, Reply, Revision, Target, Txn};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ impl World<'_> {
         let ticket = store_of(self.nodes[node].replica(groups[0])?).cross_status().ticket;
         let mut txn = Transaction {
             style,
-            stage: self.start_function(&groups),
+            stage: self.start_function(&groups, &parts),
             groups,
             parts,
             ticket,
@@ -37,8 +37,7 @@ impl World<'_> {
         };
 
         if style != Style::Function {
-            let parts =
-                txn.groups.iter().zip(&txn.parts).map(|(&group, part)| (self.with_revisions(group, part), Guard::default())).collect();
+            let parts = txn.groups.iter().zip(&txn.parts).map(|(&group, part)| with_ttls(self.with_revisions(group, part))).collect();
             txn.stage = self.start_commit(&txn, parts, &[]);
         }
         Some(Operation::Transaction(Box::new(txn)))
@@ -85,9 +84,13 @@ impl World<'_> {
         }
     }
 
-    fn start_function(&self, groups: &[usize]) -> Stage {
-        let tracked_parts = groups.iter().map(|&group| TrackedPart::new(store_id(group), self.run.groups[group].ordering));
-        Stage::Running(tracked_parts.map(|tracked| FunctionPart { tracked, seen: Vec::new(), completed_count: 0 }).collect())
+    fn start_function(&self, groups: &[usize], parts: &[Txn]) -> Stage {
+        let start = |(&group, part): (&usize, &Txn)| {
+            let mut tracked = TrackedPart::new(store_id(group), self.run.groups[group].ordering);
+            tracked.require(part.compare.clone());
+            FunctionPart { tracked, seen: Vec::new(), completed_count: 0 }
+        };
+        Stage::Running(groups.iter().zip(parts).map(start).collect())
     }
 
     /// Replaces some conditions on values by conditions on their revisions, which are equivalent because no value is written twice.
@@ -138,9 +141,12 @@ impl World<'_> {
             _ => self.run.ledger.check_outcome(id, &outcome)?,
         }
 
-        if txn.has_turn {
+        // The turn is left to expire.
+        if txn.has_turn && !self.run.ledger.latest(txn.groups[0]).satisfies(&txn.parts[0]) {
+            self.coverage.insert("required lock lost");
+        } else if txn.has_turn {
             self.coverage.insert("function ran again");
-            txn.stage = self.start_function(&txn.groups);
+            txn.stage = self.start_function(&txn.groups, &txn.parts);
             return Ok(Action::Sleep(Duration::ZERO));
         }
         Ok(Action::Finish { has_succeeded: matches!(outcome, TxnOutcome::Committed { .. }) })
@@ -198,6 +204,20 @@ impl Transaction {
             format!("{id} ended with {outcome:?}, locks in the stores {locked:?} and reservations in {reserved:?}")
         })
     }
+}
+
+/// Moves the TTLs of the workload's puts to a guard.
+fn with_ttls(mut part: Txn) -> (Txn, Guard) {
+    let mut guard = Guard::default();
+    for (index, op) in (0..).zip(&mut part.success) {
+        if let Op::Put(put) = op
+            && put.lease == EXPIRING
+        {
+            put.lease = LeaseId::NONE;
+            guard.ttls.insert(index, TTL_S);
+        }
+    }
+    (part, guard)
 }
 
 /// `None` if an erasure has compacted the revision.

@@ -179,6 +179,7 @@ impl World<'_> {
             }
             let (mut resolver, kv) = (resolver.unwrap_or_else(|| Resolver::new(self.run.resolver_options)), store_of(replica));
             let leases = kv.expired(self.wall_ms(node), usize::MAX);
+            self.run.ledger.record_due_leases(group, kv, &leases);
             for action in resolver.poll(kv, store_id(group), self.now) {
                 match action {
                     ResolverAction::Propose(command) => self.send_as_node(group, &command, Sender::Nobody),

@@ -1,8 +1,8 @@
 //! `FunctionPart` runs a transaction function's operations in one store, in order, through the real [`TrackedPart`].
 
-use super::reference::{Reads, limit_of};
+use super::reference::{EXPIRING, Reads, TTL_S, limit_of};
 use concur_kv::cross_txn::TrackedPart;
-use concur_kv::{Op, RangeAnswer, RangeQuery};
+use concur_kv::{LeaseId, Op, Put, RangeAnswer, RangeQuery};
 
 pub(super) struct FunctionPart {
     pub(super) tracked: TrackedPart,
@@ -16,6 +16,7 @@ impl FunctionPart {
     pub(super) fn advance(&mut self, ops: &[Op], answer: &mut Option<RangeAnswer>) -> Option<RangeQuery> {
         for op in &ops[self.completed_count..] {
             match op {
+                Op::Put(put) if put.lease == EXPIRING => self.tracked.put_with_ttl(Put { lease: LeaseId::NONE, ..put.clone() }, TTL_S),
                 Op::Put(put) => self.tracked.put(put.clone()),
                 Op::DeleteRange(delete) => self.tracked.delete(delete.key.clone()),
                 Op::Range(range) => match self.tracked.get(&range.key).filter(|_| range.range_end.is_empty()) {

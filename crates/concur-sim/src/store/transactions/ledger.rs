@@ -1,12 +1,12 @@
 //! `Ledger` applies each command to the reference store when the first replica applies it, and compares every result with that store.
 
-use super::reference::{MARKER, Reads, Reference, reads_of};
+use super::reference::{EXPIRING, MARKER, Reads, Reference, reads_of};
 use crate::checkers::chains::{ApplyRecord, ChainHistory};
 use crate::checkers::ledger::Violation;
 use bytes::Bytes;
 use concur_core::{Footprint, StateMachine, Wire};
-use concur_kv::cross_txn::{CrossCommand, CrossError, CrossReply, Decision, PartResult, PartState, TxnId, TxnOutcome};
-use concur_kv::{Account, Command, DeleteRange, Kv, KvError, LeaseId, Op, OpReply, Reply, Txn, TxnReply};
+use concur_kv::cross_txn::{CrossCommand, CrossError, CrossReply, Decision, PartResult, PartState, TxnId, TxnOutcome, is_large_part};
+use concur_kv::{Account, Command, DeleteRange, DueLease, Kv, KvError, LeaseId, Op, OpReply, Reply, Txn, TxnReply};
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Default)]
@@ -20,6 +20,8 @@ pub(super) struct Ledger {
     commits: BTreeMap<TxnId, Commit>,
     /// Each value is written only once.
     written_values: BTreeSet<Bytes>,
+    /// The key and the value of each private lease that a leader has found due.
+    due_entries: BTreeMap<(usize, LeaseId), (Bytes, Bytes)>,
     pub(super) coverage: BTreeSet<&'static str>,
 }
 
@@ -90,6 +92,16 @@ impl Ledger {
         self.transactions[index_of(id)].instant = Some((0..self.states.len()).map(|group| self.position(group)).collect());
     }
 
+    /// Learns which writes the private leases belong to, because the store chooses their ids.
+    pub(super) fn record_due_leases(&mut self, group: usize, kv: &Kv, leases: &[DueLease]) {
+        for due in leases.iter().filter(|due| due.id.is_private()) {
+            let entry = kv.lease_keys(due.id).find_map(|key| kv.get(key)).expect("a private lease has a key");
+            let is_locked = kv.prepared_parts().any(|(_, part)| part.txn.footprint().interferes(&Footprint::write(entry.key.clone())));
+            self.coverage.extend(is_locked.then_some("expiry met a lock"));
+            self.due_entries.insert((group, due.id), (entry.key, entry.value));
+        }
+    }
+
     /// Returns whether no replica has applied the command before.
     pub(super) fn record_applied(&mut self, group: usize, record: &ApplyRecord) -> Result<bool, Violation> {
         let divergence = |(chain, count)| Violation::new("agreement", format!("command {count} of chain {chain} differs between replicas"));
@@ -137,6 +149,7 @@ impl Ledger {
                 }
             }
             (CrossCommand::Prepare { id, .. }, CrossReply::Prepared { .. }) if self.commits.contains_key(&id) => "prepare after the commit",
+            (CrossCommand::Prepare { part, .. }, CrossReply::Prepared { .. }) if is_large_part(&part) => "large part prepared",
             (CrossCommand::Commit { .. }, CrossReply::Forgotten) => "commit below the floor",
             (CrossCommand::Commit { .. }, CrossReply::Decided { decision: Decision::Aborted, .. }) => "commit after an abort",
             (CrossCommand::Commit { .. }, CrossReply::Decided { decision: Decision::Conflict, .. }) => "commit met a lock",
@@ -188,7 +201,7 @@ impl Ledger {
             (Command::LeaseRevoke { id }, _) => self.lease_deletes(group, &[id]),
             (_, Reply::LeasesExpired { ids, .. }) => {
                 self.coverage.insert("lease expired");
-                self.lease_deletes(group, &ids)
+                [self.lease_deletes(group, &ids), self.ttl_deletes(group, &ids)?].concat()
             }
             _ => Vec::new(),
         };
@@ -198,6 +211,18 @@ impl Ledger {
     fn lease_deletes(&self, group: usize, ids: &[LeaseId]) -> Vec<Op> {
         let leased = self.latest(group).0.iter().filter(|(_, (_, lease))| ids.contains(lease));
         leased.map(|(key, _)| Op::DeleteRange(DeleteRange { key: key.clone(), ..DeleteRange::default() })).collect()
+    }
+
+    /// An expiry that deletes a value which a committed transaction has replaced has passed that transaction's lock.
+    fn ttl_deletes(&mut self, group: usize, ids: &[LeaseId]) -> Result<Vec<Op>, Violation> {
+        let mut deletes = Vec::new();
+        for (key, value) in ids.iter().filter_map(|&id| self.due_entries.get(&(group, id))) {
+            let is_current = self.latest(group).0.get(key) == Some(&(value.clone(), EXPIRING));
+            require(is_current, "lease", || format!("{key:?} expired with the value {value:?}, which it no longer has"))?;
+            deletes.push(Op::DeleteRange(DeleteRange { key: key.clone(), ..DeleteRange::default() }));
+        }
+        self.coverage.extend((!deletes.is_empty()).then_some("key with a TTL expired"));
+        Ok(deletes)
     }
 
     fn write(&mut self, group: usize, txn: &Txn) -> Result<(), Violation> {
@@ -222,11 +247,17 @@ impl Ledger {
         self.keys[group].iter().cloned().try_for_each(|key| {
             let (actual, expected) = (kv.get(&key).map(|kv| kv.value), self.latest(group).value(&key));
             let is_locked = |keys: Footprint| kv.locks().is_some_and(|locks| locks.is_locked(&keys));
-            let is_leased = self.latest(group).0.get(&key).is_some_and(|(_, lease)| *lease != LeaseId::NONE);
+            let lease = self.latest(group).lease(&key);
+            let is_leased = lease != LeaseId::NONE && lease != EXPIRING;
             let is_prepared = || kv.prepared_parts().any(|(_, part)| part.txn.footprint().interferes(&Footprint::write(key.clone())));
             require(!(is_leased && is_prepared()), "lease", || format!("{key:?} may expire under a lock"))?;
             require(actual == expected || is_locked(Footprint::read(key.clone())), "atomicity", || {
                 format!("{key:?} is {actual:?} instead of {expected:?}")
+            })?;
+
+            let expires = kv.get(&key).is_some_and(|entry| entry.lease.is_private());
+            require(expires == (lease == EXPIRING) || is_locked(Footprint::read(key.clone())), "lease", || {
+                format!("{key:?} {}", if expires { "has a TTL that no put gave it" } else { "has lost its TTL" })
             })
         })
     }

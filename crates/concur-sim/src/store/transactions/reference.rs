@@ -7,6 +7,9 @@ use std::collections::BTreeMap;
 pub(super) const KEY_COUNT: u64 = 4;
 /// Every key and value begins with this text and the index of its store, or of its shard's route.
 pub(super) const MARKER: &str = "store-";
+/// In the workload's parts and in the reference, this lease stands for a TTL of [`TTL_S`].
+pub(super) const EXPIRING: LeaseId = LeaseId(-1);
+pub(super) const TTL_S: i64 = 1;
 
 /// The keys and values that each read of a request returns.
 pub(super) type Reads = Vec<Vec<(Bytes, Bytes)>>;
@@ -17,6 +20,10 @@ pub(super) struct Reference(pub(super) BTreeMap<Bytes, (Bytes, LeaseId)>);
 impl Reference {
     pub(super) fn value(&self, key: &Bytes) -> Option<Bytes> {
         self.0.get(key).map(|(value, _)| value.clone())
+    }
+
+    pub(super) fn lease(&self, key: &Bytes) -> LeaseId {
+        self.0.get(key).map_or(LeaseId::NONE, |(_, lease)| *lease)
     }
 
     /// The workload's conditions require a value, or that the key is absent.

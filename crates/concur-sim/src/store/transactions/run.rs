@@ -1,7 +1,7 @@
 //! One seeded run: operations and faults for a while, then healing and the checks of liveness.
 
 use super::clients::SESSION;
-use super::reference::{KEY_COUNT, marked};
+use super::reference::{EXPIRING, KEY_COUNT, marked};
 use super::workload::WIDE_OPERATION_COUNT;
 use super::world::{CLIENT_COUNT, Event, Group, MACHINE_COUNT, Phase, Sender, TransactionRun, World, store_id, store_of};
 use crate::checkers::ledger::Violation;
@@ -61,6 +61,10 @@ pub(crate) const SUITE: Suite = Suite {
         "part refused for a lease",
         "part refused by the quota",
         "lease expired",
+        "key with a TTL expired",
+        "expiry met a lock",
+        "large part prepared",
+        "required lock lost",
         "read waits for a lock",
         "command waits for a lock",
         "reservation proposed",
@@ -156,6 +160,7 @@ fn run_script(script: &Script, is_keyspace: bool, is_recorded: bool) -> ScriptOu
         turn_waiters: Default::default(),
         has_fixed_home,
         has_leases,
+        has_ttls: rng.chance(400_000),
         has_lost_disk: false,
         ledger,
         completed_count: 0,
@@ -242,7 +247,7 @@ impl World<'_> {
         }
     }
 
-    /// Waits until every operation has ended, and every member has caught up and holds nothing for a transaction.
+    /// Waits until every operation has ended, every TTL has passed, and every member has caught up and holds nothing for a transaction.
     fn await_quiescence(&mut self) -> Result<(), Violation> {
         self.run.phase = Phase::Quiet;
         self.run_until(RECOVERY_TIMEOUT, |world| {
@@ -255,6 +260,9 @@ impl World<'_> {
     }
 
     fn check_members(&self, group: usize) -> Result<(), Pending> {
+        if let Some((key, _)) = self.run.ledger.latest(group).0.iter().find(|(_, (_, lease))| *lease == EXPIRING) {
+            return Err(format!("{key:?} has not expired"));
+        }
         let (configuration, mut digest) = (&self.run.groups[group].configuration, None);
         for member in &configuration.members {
             let locate = |pending: String| format!("{} of store {group} {pending}", member.name);

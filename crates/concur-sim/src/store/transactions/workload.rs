@@ -1,13 +1,13 @@
 //! Generates the clients' operations.
 
 use super::network::{cross_request, user};
-use super::reference::{KEY_COUNT, marked};
+use super::reference::{EXPIRING, KEY_COUNT, marked};
 use super::world::{Operation, Phase, Sender, Style, World, store_id};
 use bytes::Bytes;
 use concur_kv::cross_txn::{Age, CrossCommand, Cut, Guard, SNAPSHOT_LEVEL, TxnId};
 use concur_kv::{
-    Access, Alarm, AlarmKind, AuthCommand, Command, Compare, DeleteRange, LeaseId, Op, Permission, Put, ROOT, RangeQuery, Relation, Target,
-    Txn,
+    Access, Alarm, AlarmKind, AuthCommand, Command, Compare, DeleteRange, LeaseId, Op, Permission, Put, ROOT, RangeQuery, Relation,
+    TXN_OPS_MAX, Target, Txn,
 };
 use std::time::Duration;
 
@@ -93,7 +93,14 @@ impl World<'_> {
                     let writes = !is_read_only && self.rng.chance(800_000);
                     if style == Style::Function { self.random_function_part(group, writes) } else { self.random_part(group, writes) }
                 };
-                let parts = groups.iter().map(&mut part).collect();
+                let mut parts: Vec<Txn> = groups.iter().map(&mut part).collect();
+                if style != Style::Legacy {
+                    parts.iter_mut().for_each(|part| self.add_ttls_and_padding(part));
+                }
+                // Like a lock's guard, the condition is no read of the function, and the key may have a lease.
+                if style == Style::Function && self.rng.chance(300_000) {
+                    parts[0].compare.push(self.true_condition(home));
+                }
                 return self.transaction(style, groups, parts);
             }
             20..27 => {
@@ -122,9 +129,7 @@ impl World<'_> {
     fn random_part(&mut self, group: usize, writes: bool) -> Txn {
         let mut part = Txn::default();
         if self.rng.chance(300_000) {
-            let key = marked(group, self.rng.below(KEY_COUNT));
-            let target = self.run.ledger.latest(group).value(&key).map_or(Target::Version(0), Target::Value);
-            part.compare.push(Compare { key, range_end: Bytes::new(), relation: Relation::Equal, target });
+            part.compare.push(self.true_condition(group));
         }
         if !writes || self.rng.chance(400_000) {
             let (key, range_end) = self.random_range(group);
@@ -138,6 +143,27 @@ impl World<'_> {
             part.success.push(Op::Put(self.put(group, number)));
         }
         part
+    }
+
+    fn true_condition(&mut self, group: usize) -> Compare {
+        let key = marked(group, self.rng.below(KEY_COUNT));
+        let target = self.run.ledger.latest(group).value(&key).map_or(Target::Version(0), Target::Value);
+        Compare { key, range_end: Bytes::new(), relation: Relation::Equal, target }
+    }
+
+    /// Gives some puts a TTL, and sometimes repeats the condition until the part is large.
+    fn add_ttls_and_padding(&mut self, part: &mut Txn) {
+        for op in &mut part.success {
+            if let Op::Put(put) = op
+                && self.run.has_ttls
+                && self.rng.chance(700_000)
+            {
+                put.lease = EXPIRING;
+            }
+        }
+        if let Some(condition) = part.compare.first().cloned().filter(|_| self.rng.chance(100_000)) {
+            part.compare.resize(TXN_OPS_MAX + 1, condition);
+        }
     }
 
     /// A read, and up to two writes before or after it.

@@ -39,6 +39,7 @@ pub(super) struct TransactionRun {
     /// Whether the first store is the home of every transaction.
     pub(super) has_fixed_home: bool,
     pub(super) has_leases: bool,
+    pub(super) has_ttls: bool,
     pub(super) has_lost_disk: bool,
     pub(super) ledger: Ledger,
     pub(super) completed_count: u64,
