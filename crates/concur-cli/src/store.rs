@@ -221,7 +221,8 @@ pub(crate) fn format_lease_id(id: i64) -> String {
 /// Parses a hexadecimal lease ID.
 pub(crate) fn parse_lease_id(text: &str) -> Result<i64, String> {
     let digits = text.strip_prefix("0x").unwrap_or(text);
-    i64::from_str_radix(digits, 16).ok().filter(|id| *id > 0).ok_or_else(|| "expected a hexadecimal lease ID".into())
+    let id = u64::from_str_radix(digits, 16).ok().map(u64::cast_signed);
+    id.filter(|&id| id > 0 || concur_client::kv::LeaseId(id).is_private()).ok_or_else(|| "expected a hexadecimal lease ID".into())
 }
 
 #[cfg(test)]
@@ -232,6 +233,7 @@ mod tests {
     fn lease_ids_are_hexadecimal() {
         assert_eq!(parse_lease_id("0x10"), Ok(16));
         assert_eq!(parse_lease_id(&format_lease_id(0x1234_5678)), Ok(0x1234_5678));
+        assert_eq!(parse_lease_id(&format_lease_id(-(1 << 62))), Ok(-(1 << 62)), "a key with a TTL has such a lease");
         for text in ["", "0", "-1", "g", "ffffffffffffffff"] {
             assert!(parse_lease_id(text).is_err(), "{text}");
         }
