@@ -1,6 +1,7 @@
 //! Moves, TTLs, required locks and the mistakes that a transaction function reports, on a keyspace with two routes.
 
 use super::Fleet;
+use crate::cluster;
 use concur_client::kv::{Compare, LeaseId, Op, Put, Txn};
 use concur_client::{ClientError, Keyspace, Level, Options, TransactionView};
 use concur_testkit::TIMEOUT;
@@ -13,7 +14,7 @@ const HOUR: Duration = Duration::from_secs(3600);
 
 /// Each of the routes `eu/` and `us/` has one shard.
 fn start_shop(name: &str) -> (Fleet, Keyspace) {
-    let fleet = Fleet::start(name, 3, [0, 1, 2]);
+    let fleet = Fleet::of(cluster(name, 1).start_all());
     fleet.retry("keyspace create shop");
     for route in ["eu/", "us/"] {
         fleet.run(&format!("keyspace add-route shop {route} --shards 1 --replicas 1"));
