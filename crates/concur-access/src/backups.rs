@@ -12,7 +12,7 @@ use crate::denial::{BackupRefusal, Denial};
 use concur_core::{GroupId, Wire};
 use concur_directory::RegionRule;
 use concur_node::log_loss::ACCESS_RECORD;
-use concur_node::{AdminError, DirectoryHandle, GroupEntry};
+use concur_node::{AdminError, DirectoryHandle, GroupEntry, SnapshotLabel};
 use std::time::Duration;
 
 /// How long a backup that does not depend on the audit log waits for it.
@@ -23,6 +23,10 @@ const OPTIONAL_RECORD_TIMEOUT: Duration = Duration::from_millis(1500);
 pub struct BackupDestination {
     /// The region, or empty if it is undeclared.
     pub region: String,
+    /// The id of the backup to which the snapshot belongs.
+    pub backup_id: Option<u64>,
+    /// Whether the snapshot comes from a member without a quorum.
+    pub is_stale: bool,
     /// Whether the client wants an undeclared backup of a restricted namespace to be refused.
     pub is_unrestricted_only: bool,
     /// Whether the client promises to confirm that it has saved the snapshot.
@@ -98,7 +102,10 @@ impl AccessControl {
         }
         // Operators need backups most in an outage. A node without its data directory never reaches the audit log again.
         let needs_record = is_restricted && !matches!(caller, Caller::Operator(_)) && !directory.is_disk_lost();
-        let record = directory.record_backup_start(group.id, region, caller.audit_name());
+        // A long log omits repeated backups only if they have no id, and a tenant must not make it grow without a limit.
+        let is_limited = matches!(caller, Caller::NamespaceRoot) && directory.local_copy().is_some_and(|copy| copy.audit.is_long());
+        let label = destination.backup_id.filter(|_| !is_limited).map(|id| SnapshotLabel { backup_id: id, is_stale: destination.is_stale });
+        let record = directory.record_backup_start(group.id, region, label, caller.audit_name());
         let result = match needs_record {
             true => record.await,
             false => {

@@ -23,6 +23,11 @@ pub use concur_directory::{
     SuccessionView, Survival, VerifiedLog, check_txn_scope_name,
 };
 
+pub use concur_directory::{
+    BackupRemoval, CopyKind, ErasureTrace, KnownCopy, Revival, UndoneErasure, UndoneErasures, UnknownErasures, format_backup_id,
+    format_utc, parse_backup_id,
+};
+
 #[doc(hidden)]
 pub type Stay = HoldingPeriod;
 

@@ -122,6 +122,8 @@ pub enum AdminRequest {
     ReleaseFormerCopies(String),
     /// Changes the record of what restores have not brought back.
     ChangeRestoreGaps(crate::RestoreGapChange),
+    /// Records in the audit log what a client has done with backups.
+    RecordAboutBackups(crate::BackupRecord),
     /// Makes a store join or leave a transaction scope.
     SetTxnScope {
         /// Its name.
@@ -310,10 +312,12 @@ impl Directory {
             AdminRequest::CancelNodeChange(name) => self.prepare_node_withdrawal(name, environment),
             AdminRequest::CancelNamespaceChange(name) => self.prepare_namespace_withdrawal(&name, environment),
             AdminRequest::RecoverNamespace { id, name, source, ignores_quorum, accepts_open, wall_ms } => {
-                self.prepare_recovery((id, &name), source, ignores_quorum, accepts_open, wall_ms, environment)
+                let order = self.prepare_recovery((id, &name), source, ignores_quorum, accepts_open, wall_ms, environment)?;
+                Ok(order.map(|command| self.with_undone_erasures(command, environment)))
             }
             AdminRequest::RestoreNamespace(request) => self.prepare_restore(&request, environment),
             AdminRequest::ChangeRestoreGaps(change) => self.prepare_gap_change(change, environment),
+            AdminRequest::RecordAboutBackups(record) => self.prepare_backup_record(record, environment),
             AdminRequest::ReleaseFormerCopies(name) => self.prepare_release(name, environment),
             AdminRequest::SetTxnScope { name, scope } => self.prepare_txn_scope(&name, scope, environment),
             AdminRequest::ChangeKeyspace { name, change, seed } => {
@@ -828,6 +832,7 @@ wire_enum!(AdminRequest {
     71 => RestoreNamespace(request),
     72 => ReleaseFormerCopies(name),
     75 => ChangeRestoreGaps(change),
+    90 => RecordAboutBackups(record),
     110 => SetTxnScope { name, scope },
     120 => ChangeKeyspace { name, change, seed },
     130 => SetVoters { name, voters },

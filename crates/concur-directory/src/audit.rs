@@ -3,19 +3,23 @@
 //!
 //! The directory appends to it while it applies a command (`recorder`), so the log is replicated with the directory and cannot miss a
 //! change. [`History`] replays it. `file` writes it as a hash chain of JSON lines, and verifies such a file. The log holds no key or value,
-//! and is never truncated.
+//! and is never truncated. `trace` follows one receipt through it, and `undone` finds the receipts that a restore undoes.
 
 #[cfg(feature = "audit-file")]
 mod file;
 mod history;
 mod log;
 mod recorder;
+mod trace;
+mod undone;
 mod verdict;
 
 #[cfg(feature = "audit-file")]
 pub use file::{AuditChain, AuditFileError, AuditLogError, VerifiedLog};
-pub use history::{Backup, CopyState, ErasureReceipt, History, HoldingPeriod, NamespaceHistory, RegionChange};
+pub use history::{Backup, BackupRemoval, CopyState, ErasureReceipt, History, HoldingPeriod, NamespaceHistory, RegionChange, Revival};
 pub use log::{AuditLog, AuditPage};
+pub use trace::{CopyKind, ErasureTrace, KnownCopy};
+pub use undone::SavedState;
 pub use verdict::AuditFinding;
 
 use crate::RegionRule;
@@ -113,6 +117,39 @@ pub enum AuditEvent {
     DataAccessed { node: String },
     /// A node began to send a snapshot to a client in this region, which is empty if the client declared none.
     BackupStarted { region: String },
+    /// The snapshot that the previous entry began belongs to this backup. With `is_stale`, its member had no quorum.
+    BackupIdentified {
+        #[cfg_attr(feature = "audit-file", serde(with = "file::hex_id"))]
+        backup: u64,
+        is_stale: bool,
+    },
+    /// The backup with this id, or the snapshot of the entry with this number, was deleted. With `is_statement`, an operator says so.
+    BackupRemoved {
+        #[cfg_attr(feature = "audit-file", serde(with = "file::hex_id"))]
+        backup: u64,
+        is_statement: bool,
+    },
+    /// The namespace was restored from a backup of another namespace, which has this id. That one has another name, or was removed.
+    NamespaceCopied {
+        #[cfg_attr(feature = "audit-file", serde(with = "file::hex_id"))]
+        source: u64,
+    },
+    /// A restore or a recovery may bring an erasure's keys back. See [`UndoneErasure`](crate::UndoneErasure) for the other fields.
+    ErasureRevived {
+        #[cfg_attr(feature = "audit-file", serde(with = "file::hex_id"))]
+        erasure: u64,
+        revision: u64,
+        is_history_only: bool,
+    },
+    /// A restore or a recovery may bring back keys, up to this revision, whose erasure after this time is in no audit log.
+    ErasuresUnknown { since_ms: u64, revision: u64 },
+    /// The namespace has a revived erasure's deletion again.
+    ErasureRepeated {
+        #[cfg_attr(feature = "audit-file", serde(with = "file::hex_id"))]
+        erasure: u64,
+    },
+    /// An operator has accepted the namespace's revived and unknown erasures, or else has removed the namespace.
+    ErasureGapClosed { is_accepted: bool },
     /// The namespace was recovered or restored in the running cluster, and took its name from the group with this id.
     NamespaceReplaced {
         #[cfg_attr(feature = "audit-file", serde(with = "file::hex_id"))]
@@ -148,21 +185,31 @@ pub enum AuditEvent {
 }
 
 impl AuditEvent {
-    /// Whether clients from before feature level 5 can decode it.
-    fn is_level_4(&self) -> bool {
-        !matches!(
-            self,
+    /// The highest [feature level](Self::feature_level) of an event.
+    pub const FEATURE_LEVEL_MAX: u32 = 7;
+
+    /// The lowest feature level whose clients can decode it. A client of an earlier release reads the log without the other events.
+    pub fn feature_level(&self) -> u32 {
+        match self {
+            Self::BackupIdentified { .. }
+            | Self::BackupRemoved { .. }
+            | Self::NamespaceCopied { .. }
+            | Self::ErasureRevived { .. }
+            | Self::ErasuresUnknown { .. }
+            | Self::ErasureRepeated { .. }
+            | Self::ErasureGapClosed { .. }
+            | Self::ErasureQueued { .. }
+            | Self::ErasuresPurged { .. } => 7,
             Self::DirectoryRecovered { .. }
-                | Self::OperatorSet { .. }
-                | Self::OperatorRemoved { .. }
-                | Self::DataAccessed { .. }
-                | Self::BackupStarted { .. }
-                | Self::NamespaceReplaced { .. }
-                | Self::FormerCopiesReleased
-                | Self::ErasureUndone { .. }
-                | Self::ErasureQueued { .. }
-                | Self::ErasuresPurged { .. }
-        )
+            | Self::OperatorSet { .. }
+            | Self::OperatorRemoved { .. }
+            | Self::DataAccessed { .. }
+            | Self::BackupStarted { .. }
+            | Self::NamespaceReplaced { .. }
+            | Self::FormerCopiesReleased
+            | Self::ErasureUndone { .. } => 5,
+            _ => 4,
+        }
     }
 }
 
@@ -218,6 +265,13 @@ wire_enum!(AuditEvent {
     72 => ErasureUndone { erasure },
     80 => DirectoryRecovered { node },
     90 => BackupStarted { region },
+    91 => BackupIdentified { backup, is_stale },
+    92 => BackupRemoved { backup, is_statement },
+    93 => NamespaceCopied { source },
+    94 => ErasureRevived { erasure, revision, is_history_only },
+    95 => ErasuresUnknown { since_ms, revision },
+    96 => ErasureRepeated { erasure },
+    97 => ErasureGapClosed { is_accepted },
     100 => ErasureQueued { erasure, key_count, revision, deadline_ms, history_only, repeats, spared_count },
     101 => ErasuresPurged { erasure, scrub },
 });

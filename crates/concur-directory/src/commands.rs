@@ -72,6 +72,10 @@ pub enum Command {
     RecordBackupStart { id: GroupId, region: String },
     /// The client has saved it. Below feature level 5, this is proposed in place of the start.
     RecordBackup { id: GroupId, region: String },
+    /// Like `RecordBackupStart`, for a snapshot of the backup with this id. From feature level 7, like the next.
+    RecordIdentifiedBackup { id: GroupId, region: String, backup: u64, is_stale: bool },
+    /// Records what a client has done with backups.
+    RecordAboutBackups(crate::BackupRecord),
     /// Lets a recovered directory move and erase namespaces.
     ResumeAfterRecovery,
     /// Orders a store to join or leave a transaction scope. From feature level 5, like the next two.
@@ -141,6 +145,7 @@ impl Command {
             | Self::RecordAccess { id, .. }
             | Self::ReportOrphan { id, .. }
             | Self::RecordBackupStart { id, .. }
+            | Self::RecordIdentifiedBackup { id, .. }
             | Self::RecordBackup { id, .. } => Some(*id),
             _ => None,
         }
@@ -249,7 +254,7 @@ impl Directory {
                 self.remove(id, frees_name);
             }
             Command::Succession(id, step) => self.advance_succession(id, step, author)?,
-            Command::ChangeRestoreGaps(change) => self.change_restore_gaps(change),
+            Command::ChangeRestoreGaps(change) => self.change_restore_gaps(change, author),
             Command::ReleaseFormerCopies { name } => self.release_former_copies(&name, author)?,
             Command::Keyspace(name, step) => self.change_keyspace(&name, step, author)?,
             Command::Report(report) => self.record_report(report, author),
@@ -281,6 +286,12 @@ impl Directory {
                 let name = self.namespaces.get(&id).ok_or(DirectoryError::Conflict)?.name.clone();
                 self.record(author, id, &name, AuditEvent::BackupStarted { region });
             }
+            Command::RecordIdentifiedBackup { id, region, backup, is_stale } => {
+                let name = self.namespaces.get(&id).ok_or(DirectoryError::Conflict)?.name.clone();
+                self.record(author, id, &name, AuditEvent::BackupStarted { region });
+                self.record(author, id, &name, AuditEvent::BackupIdentified { backup, is_stale });
+            }
+            Command::RecordAboutBackups(record) => self.apply_backup_record(record, author)?,
             Command::RecordBackup { id, region } => {
                 let name = self.namespaces.get(&id).ok_or(DirectoryError::Conflict)?.name.clone();
                 self.record(author, id, &name, AuditEvent::BackupSaved { region });
@@ -653,6 +664,8 @@ wire_enum!(Command {
     75 => ChangeRestoreGaps(change),
     80 => ResumeAfterRecovery,
     90 => RecordBackupStart { id, region },
+    91 => RecordIdentifiedBackup { id, region, backup, is_stale },
+    92 => RecordAboutBackups(record),
     100 => SetListed { name, is_listed },
     101 => RemoveRetired { name },
     102 => SpreadPrimary { id, nodes },

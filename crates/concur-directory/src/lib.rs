@@ -41,11 +41,13 @@ mod agent;
 pub mod alarms;
 pub mod apply;
 mod audit;
+mod backup_records;
 mod bootstrap;
 mod cluster_identity;
 mod commands;
 mod conditional;
 mod directory_recovery;
+mod erasure_gaps;
 mod error;
 mod extensions;
 pub mod finding;
@@ -84,6 +86,7 @@ mod start;
 mod state;
 mod succession;
 mod txn_scope;
+mod undone_erasures;
 mod view;
 mod voter_step;
 mod votes;
@@ -98,6 +101,8 @@ pub use audit::{
     AuditEntry, AuditEvent, AuditFinding, AuditLog, AuditPage, Author, Backup, CopyState, ErasureReceipt, History, HolderCause,
     HoldingPeriod, NamespaceHistory, Origin, RegionChange,
 };
+pub use audit::{BackupRemoval, CopyKind, ErasureTrace, KnownCopy, Revival, SavedState};
+pub use backup_records::{BACKUP_ID_MIN, BackupRecord, REMOVED_BACKUPS_MAX, format_backup_id, parse_backup_id};
 pub use bootstrap::{Applicant, BootstrapRecord, EmptyNode, PollReplies, Presence, StartStep};
 pub use cluster_identity::ClusterIdentity;
 pub use commands::{Command, GroupReport, KeyspaceStep};
@@ -140,6 +145,7 @@ pub use succession::{
     CopyPosition, RestoreRequest, Seed, SeedSource, Succession, SuccessionStep, SuccessionView, Successions, restored_revision,
 };
 pub use txn_scope::{StoreFate, check_txn_scope_name};
+pub use undone_erasures::{RECEIPT_LEVEL, UndoneErasure, UndoneErasures, UnknownErasures, format_utc};
 pub use view::{ClusterView, ErasureBacklog, ErasureView, KeyspaceView, NamespaceState, NamespaceView, NodeView, RegionView, RouteView};
 
 /// The name of the directory's group. No namespace can have it.

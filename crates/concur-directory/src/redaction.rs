@@ -1,6 +1,6 @@
 //! Removes from an [`AdminReply`] what its recipient may not see.
 
-use crate::{AdminReply, AuditEvent, Lifecycle};
+use crate::{AdminReply, AuditEvent, BACKUP_ID_MIN, Lifecycle};
 use concur_core::GroupId;
 
 impl AdminReply {
@@ -32,8 +32,11 @@ impl AdminReply {
         let mut log = crate::AuditLog::default();
         let entries = audit_index.into_iter().flat_map(|_| directory.audit.entries_from(0));
         entries
-            .filter(|entry| {
-                entry.namespace_id == id.0 || matches!(entry.event, AuditEvent::RegionSet { .. } | AuditEvent::DirectoryRecovered { .. })
+            .filter(|entry| match entry.event {
+                AuditEvent::RegionSet { .. } | AuditEvent::DirectoryRecovered { .. } => true,
+                // An entry's number would mean another entry in this part of the log.
+                AuditEvent::BackupRemoved { backup, .. } => backup >= BACKUP_ID_MIN,
+                _ => entry.namespace_id == id.0,
             })
             .for_each(|entry| log.push(entry));
         (*audit, directory.audit) = (log.page(audit_index.unwrap_or(0)), log);

@@ -198,6 +198,12 @@ impl DirectoryRequest {
         Self::new(AdminRequest::ChangeRestoreGaps(crate::RestoreGapChange::Record(restored, gaps)))
     }
 
+    /// Records in the audit log what this client has done with backups.
+    #[doc(hidden)]
+    pub fn record_about_backups(record: crate::BackupRecord) -> Self {
+        Self::new(AdminRequest::RecordAboutBackups(record))
+    }
+
     /// Bootstraps the directory, if the cluster has none. This starts the audit log.
     pub fn bootstrap() -> Self {
         Self::new(AdminRequest::Bootstrap)

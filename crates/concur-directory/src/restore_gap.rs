@@ -1,6 +1,7 @@
 //! A [`RestoreGap`] is something that a restore or an offline recovery has not brought back.
 
 use crate::spec::Placement;
+use crate::undone_erasures::UndoneErasures;
 use concur_core::{GroupId, wire_enum, wire_struct};
 
 pub(crate) const GAP_TEXT_CHARS_MAX: usize = 512;
@@ -13,7 +14,7 @@ pub struct RestoreGap {
     pub namespace: String,
     /// What the namespace lacks.
     pub kind: RestoreGapKind,
-    /// The description for the operator.
+    /// The description for the operator. It is empty for [erasures](RestoreGapKind::Erasures); see [`description`](Self::description).
     pub message: String,
 }
 
@@ -27,8 +28,10 @@ pub enum RestoreGapKind {
     Pending(GroupId),
     /// This placement.
     Placement(Placement),
-    /// Something whose repair only the operator can confirm, such as partial transactions or an undone erasure.
+    /// Something whose repair only the operator can confirm, such as partial transactions.
     Manual,
+    /// These erasures. It needs feature level 7.
+    Erasures(UndoneErasures),
 }
 
 /// A change of the recorded gaps. It needs feature level 6.
@@ -56,9 +59,35 @@ impl RestoreGap {
         let message = message.replace(char::is_control, " ").chars().take(GAP_TEXT_CHARS_MAX).collect();
         Self { namespace: namespace.into(), kind, message }
     }
+
+    /// The gap of a namespace that may lack these erasures.
+    pub fn of_erasures(namespace: &str, erasures: UndoneErasures) -> Self {
+        Self::new(namespace, RestoreGapKind::Erasures(erasures), "")
+    }
+
+    /// Its erasures, if it is of that kind.
+    pub fn erasures(&self) -> Option<&UndoneErasures> {
+        if let RestoreGapKind::Erasures(erasures) = &self.kind { Some(erasures) } else { None }
+    }
+
+    /// One line for the operator.
+    pub fn description(&self) -> String {
+        self.erasures().map_or_else(|| self.message.clone(), |erasures| erasures.summary(&self.namespace))
+    }
+
+    /// The lines that a restore or a recovery prints, which name every receipt.
+    pub fn warnings(&self) -> Vec<String> {
+        self.erasures().map_or_else(|| vec![self.message.clone()], |erasures| erasures.warnings(&self.namespace))
+    }
+
+    /// The gap as a directory below feature level 7 can record it.
+    #[must_use]
+    pub fn without_receipts(self) -> Self {
+        if self.erasures().is_some() { Self::new(&self.namespace, RestoreGapKind::Manual, &self.description()) } else { self }
+    }
 }
 
 wire_struct!(RestoreGap { namespace, kind, message });
 wire_struct!(RestoreGaps { has_adopted, open });
-wire_enum!(RestoreGapKind { 0 => Missing(id), 1 => Pending(id), 2 => Placement(placement), 3 => Manual });
+wire_enum!(RestoreGapKind { 0 => Missing(id), 1 => Pending(id), 2 => Placement(placement), 3 => Manual, 4 => Erasures(erasures) });
 wire_enum!(RestoreGapChange { 0 => Adopt(gaps), 1 => Record(restored, gaps), 2 => Accept(name) });

@@ -2,12 +2,15 @@
 
 use crate::DirectoryError::{self, Invalid, NotReady};
 use crate::restore_gap::{GAP_TEXT_CHARS_MAX, RestoreGap, RestoreGapChange, RestoreGapKind};
-use crate::{Command, Directory, Environment, NAMESPACES_MAX, Placement, Survival, keyspace_of_shard};
+use crate::undone_erasures::RECEIPT_LEVEL;
+use crate::{Author, Command, Directory, Environment, NAMESPACES_MAX, Placement, Survival, keyspace_of_shard};
 use concur_core::GroupId;
 use concur_peers::RESTORE_LEVEL;
 use std::collections::BTreeMap;
 
 const GAPS_MAX: usize = 2 * NAMESPACES_MAX;
+/// The maximum number of open receipts, which is about eight months of a thousand erasures a day.
+const OPEN_RECEIPTS_MAX: usize = 1 << 18;
 
 impl Directory {
     /// What restores have not brought back, and no operator has accepted.
@@ -30,6 +33,8 @@ impl Directory {
         }
 
         let is_oversized = |gap: &RestoreGap| gap.namespace.len().max(gap.message.chars().count()) > GAP_TEXT_CHARS_MAX;
+        let count_receipts =
+            |gaps: &[RestoreGap]| gaps.iter().filter_map(RestoreGap::erasures).map(|erasures| erasures.receipts.len()).sum::<usize>();
         match &change {
             RestoreGapChange::Adopt(_) => Err(Invalid("only a restored node reports the gaps of an offline restore".into())),
             RestoreGapChange::Record(restored, gaps)
@@ -39,28 +44,51 @@ impl Directory {
                     "the directory records at most {GAPS_MAX} gaps of {GAP_TEXT_CHARS_MAX} characters; accept those that `concur status` shows"
                 )))
             }
+            RestoreGapChange::Record(_, gaps)
+                if environment.feature_level < RECEIPT_LEVEL && gaps.iter().any(|gap| gap.erasures().is_some()) =>
+            {
+                Err(NotReady(format!("recording undone erasures needs feature level {RECEIPT_LEVEL}; upgrade and start every node")))
+            }
+            RestoreGapChange::Record(_, gaps) if count_receipts(gaps) + count_receipts(self.restore_gaps()) > OPEN_RECEIPTS_MAX => {
+                Err(Invalid(format!("the directory records at most {OPEN_RECEIPTS_MAX} undone erasures; repeat or accept the open ones")))
+            }
             _ => Ok(Some(Command::ChangeRestoreGaps(change))),
         }
     }
 
-    pub(crate) fn change_restore_gaps(&mut self, change: RestoreGapChange) {
+    pub(crate) fn change_restore_gaps(&mut self, change: RestoreGapChange, author: &Author) {
         let state = &mut self.restore_gaps;
         match change {
             RestoreGapChange::Adopt(_) if state.has_adopted => {}
             RestoreGapChange::Adopt(gaps) => {
                 state.has_adopted = true;
-                state.open.extend(gaps);
+                self.add_gaps(gaps, author);
             }
             RestoreGapChange::Record(restored, gaps) => {
                 // A replaced namespace keeps its placement.
                 let is_outdated = |gap: &RestoreGap| gap.kind == RestoreGapKind::Manual && restored.contains(&gap.namespace);
-                state.open.retain(|gap| !is_outdated(gap) && !gaps.contains(gap));
-                state.open.extend(gaps);
+                state.open.retain(|gap| !is_outdated(gap) && (gap.erasures().is_some() || !gaps.contains(gap)));
+                self.add_gaps(gaps, author);
             }
-            RestoreGapChange::Accept(Some(name)) => {
-                state.open.retain(|gap| gap.namespace != name && keyspace_of_shard(&gap.namespace) != Some(name.as_str()));
+            RestoreGapChange::Accept(name) => {
+                let is_accepted = |gap: &RestoreGap| {
+                    name.as_deref().is_none_or(|name| gap.namespace == name || keyspace_of_shard(&gap.namespace) == Some(name))
+                };
+                let erasure_gaps = state.open.iter().filter(|gap| is_accepted(gap) && gap.erasures().is_some());
+                for namespace in Vec::from_iter(erasure_gaps.map(|gap| gap.namespace.clone())) {
+                    self.close_erasure_gap(&namespace, true, author);
+                }
+                self.restore_gaps.open.retain(|gap| !is_accepted(gap));
             }
-            RestoreGapChange::Accept(None) => state.open.clear(),
+        }
+    }
+
+    fn add_gaps(&mut self, gaps: Vec<RestoreGap>, author: &Author) {
+        for gap in gaps {
+            match gap.kind {
+                RestoreGapKind::Erasures(erasures) => self.add_undone_erasures(&gap.namespace, erasures, author),
+                _ => self.restore_gaps.open.push(gap),
+            }
         }
     }
 
@@ -82,6 +110,8 @@ impl Directory {
             let Some(&(id, namespace)) = by_name.get(&gap.namespace) else { return true };
             match &gap.kind {
                 RestoreGapKind::Missing(None) => !namespace.is_live(),
+                // The gap precedes its restore, which may take the name of a removed namespace.
+                RestoreGapKind::Erasures(_) => true,
                 _ if !namespace.is_live() => false,
                 RestoreGapKind::Missing(Some(former)) | RestoreGapKind::Pending(former) => id == *former,
                 RestoreGapKind::Placement(saved) if *saved == namespace.spec.placement => false,

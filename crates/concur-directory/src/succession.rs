@@ -117,6 +117,14 @@ impl Directory {
                     self.dropped_voters.insert(id, dropped_voters);
                 }
             }
+            (SuccessionStep::BeginWithUndoneErasures { succession, dropped_voters, erasures }, _) => {
+                if !self.is_id_used(id) {
+                    let name = succession.name.clone();
+                    self.begin_succession(id, *succession, author)?;
+                    self.dropped_voters.extend(dropped_voters.map(|voters| (id, voters)));
+                    self.add_undone_erasures(&name, erasures, author);
+                }
+            }
             // A node repeats its steps until its own copy of the directory shows them.
             (SuccessionStep::ConfirmSeal { .. }, None) => {}
             (_, None) => return Err(Conflict),

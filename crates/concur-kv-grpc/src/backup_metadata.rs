@@ -1,8 +1,10 @@
 //! The metadata of a snapshot call, which says where the client stores the snapshot and what the node has checked.
 
 use concur_access::{BackupDestination, BackupRecorder};
+use concur_directory::{BACKUP_ID_MIN, parse_backup_id};
+use concur_proto::metadata::BACKUP_ID;
 use tonic::Status;
-use tonic::metadata::{MetadataMap, MetadataValue};
+use tonic::metadata::{AsciiMetadataValue, MetadataMap, MetadataValue};
 
 /// The request's header with the region. A successful response repeats it, so that a client can tell that the node has checked it.
 const REGION_HEADER: &str = "concur-backup-region-bin";
@@ -19,7 +21,7 @@ const REFUSAL_HEADER: &str = "concur-residency-refusal";
 ///
 /// # Errors
 ///
-/// Fails if the region is not text, or the request names several.
+/// Fails if the region is not text, the request names several, or the backup's id is malformed.
 #[allow(clippy::result_large_err)]
 pub fn backup_destination(metadata: &MetadataMap) -> Result<BackupDestination, Status> {
     if metadata.get_all_bin(REGION_HEADER).iter().any(|region| Some(region) != metadata.get_bin(REGION_HEADER)) {
@@ -30,8 +32,15 @@ pub fn backup_destination(metadata: &MetadataMap) -> Result<BackupDestination, S
         None => Some(String::new()),
     };
     let region = region.ok_or_else(|| Status::invalid_argument(format!("{REGION_HEADER} must be a region's name in UTF-8")))?;
+
+    let parse_id = |value: &AsciiMetadataValue| {
+        let id = value.to_str().ok().and_then(parse_backup_id).filter(|id| *id >= BACKUP_ID_MIN);
+        id.ok_or_else(|| Status::invalid_argument(format!("{BACKUP_ID} must be 16 hexadecimal digits, of which the first is at least 8")))
+    };
     Ok(BackupDestination {
         region,
+        backup_id: metadata.get(BACKUP_ID).map(parse_id).transpose()?,
+        is_stale: false,
         is_unrestricted_only: metadata.contains_key(UNRESTRICTED_ONLY_HEADER),
         is_confirmed_by_client: metadata.contains_key(CONFIRMS_HEADER),
     })

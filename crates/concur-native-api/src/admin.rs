@@ -281,8 +281,8 @@ concur_kv_grpc::grpc_service!(
         }
 
         async fn list_audit_entries(&self, request: Request<pb::ListAuditEntriesRequest>) -> CallResult<pb::ListAuditEntriesResponse> {
-            let pb::ListAuditEntriesRequest { offset, limit, include_cluster } = *request.get_ref();
-            self.directory_call(&request).with_options(false, include_cluster).list_audit_entries(offset, limit).await
+            let pb::ListAuditEntriesRequest { offset, limit, include_cluster, feature_level } = *request.get_ref();
+            self.directory_call(&request).with_options(false, include_cluster).list_audit_entries(offset, limit, feature_level).await
         }
 
         async fn confirm_backup(&self, request: Request<pb::ConfirmBackupRequest>) -> CallResult<pb::ConfirmBackupResponse> {

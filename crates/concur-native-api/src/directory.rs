@@ -7,7 +7,7 @@ use crate::access::{credentials_of, store_of};
 use bytes::Bytes;
 use concur_access::{AdminScope, Caller};
 use concur_core::Wire;
-use concur_directory::{AdminReply, AdminRequest, DirectoryError, Lifecycle, Namespace, NodeState, PRIMARY_ALIAS};
+use concur_directory::{AdminReply, AdminRequest, BackupRecord, DirectoryError, Lifecycle, Namespace, NodeState, PRIMARY_ALIAS};
 use concur_kv_grpc::denial_status;
 use concur_kv_service::auth::Credentials;
 use concur_kv_service::reference_commands;
@@ -98,6 +98,7 @@ impl NativeFrontend {
         let scope = match () {
             () if request.is_read_only() => AdminScope::View,
             () if self.shared.directory.local_copy().is_some_and(|copy| copy.replaces_primary(&request)) => AdminScope::PrimaryRecovery,
+            () if is_about_deleted_backups(&request) => AdminScope::Backup,
             () if dry_run => AdminScope::DryRun,
             () => AdminScope::Cluster,
         };
@@ -221,12 +222,20 @@ pub(crate) fn split_rejection<T>(result: Result<T, AdminError>) -> Result<Result
     }
 }
 
+/// A backup job records the backups that it prunes.
+fn is_about_deleted_backups(request: &AdminRequest) -> bool {
+    matches!(request, AdminRequest::RecordAboutBackups(BackupRecord::Removal { .. }))
+}
+
 fn audit_index_of(request: &AdminRequest) -> Option<u64> {
     if let AdminRequest::ReadAudit(index) = request { Some(*index) } else { None }
 }
 
 /// Runs a filter on another thread, because it may decode the whole audit log. One runs at a time.
-async fn filter_reply(mut reply: AdminReply, filter: impl FnOnce(&mut AdminReply) + Send + 'static) -> Result<AdminReply, Status> {
+pub(crate) async fn filter_reply(
+    mut reply: AdminReply,
+    filter: impl FnOnce(&mut AdminReply) + Send + 'static,
+) -> Result<AdminReply, Status> {
     static WORKER: tokio::sync::Semaphore = tokio::sync::Semaphore::const_new(1);
     let permit = WORKER.acquire().await;
     let task = tokio::task::spawn_blocking(move || {

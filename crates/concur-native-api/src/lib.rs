@@ -169,7 +169,7 @@ concur_kv_grpc::grpc_service!(
 
         async fn snapshot(&self, request: Request<pb::SnapshotRequest>) -> Result<Response<ReceiverStream<Result<pb::SnapshotPart, Status>>>, Status> {
             let credentials = access::credentials_of(&request);
-            let destination = concur_kv_grpc::backup_destination(request.metadata())?;
+            let mut destination = concur_kv_grpc::backup_destination(request.metadata())?;
             let (metadata, _, request) = request.into_parts();
             let group = self.find_group(&request.namespace)?;
             check_namespace_id(metadata.as_ref(), None, &group)?;
@@ -194,6 +194,7 @@ concur_kv_grpc::grpc_service!(
             if !was_protected && is_auth_enabled(&group) {
                 caller = authorize().await.map_err(denial_status)?;
             }
+            destination.is_stale = matches!(&source, snapshot::Source::Current(source) if !source.caught_up);
             let recorder = self.shared.access.admit_backup(&group, &destination, &caller).await.map_err(denial_status)?;
             let origin = snapshot::SnapshotOrigin {
                 cluster: self.identity().cluster,

@@ -44,6 +44,7 @@ pub use admin::DirectoryHandle;
 pub use adoption::PendingPlacements;
 pub(crate) use agent::Agent;
 pub(crate) use backup_times::BackupTimes;
+pub use backups::SnapshotLabel;
 pub use hosted_groups::{HostedGroups, HostedRecord};
 #[cfg(feature = "serve")]
 pub(crate) use kind::load_stored_copy;

@@ -57,8 +57,8 @@ pub use data_dir::set_aside;
 pub use data_dir::{etcd_guard, metadata_files};
 pub use declared_cluster::{DeclaredCluster, DeclaredNamespace};
 pub use directory::{
-    AccessMode, AdminError, DirectoryHandle, HostedGroups, HostedRecord, LeaseStart, PendingPlacements, RestoredOperators, Upload,
-    add_pending_gaps, directory_id, load_strict_access, store_strict_access,
+    AccessMode, AdminError, DirectoryHandle, HostedGroups, HostedRecord, LeaseStart, PendingPlacements, RestoredOperators, SnapshotLabel,
+    Upload, add_pending_gaps, directory_id, load_strict_access, store_strict_access,
 };
 #[cfg(feature = "serve")]
 pub use directory::{ProtectionSurvey, ReportedProtection};

@@ -34,6 +34,8 @@ pub mod metadata {
     pub const MEMBERS: &str = "concur-members";
     /// In a request for a snapshot: the cut whose pinned state it saves.
     pub const CUT: &str = "concur-cut";
+    /// In a request for a snapshot: the id of its backup, in 16 hexadecimal digits.
+    pub const BACKUP_ID: &str = "concur-backup-id";
 }
 
 /// etcd's v3 API: key-value, watch, lease, cluster, maintenance and auth services.

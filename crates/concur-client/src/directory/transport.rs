@@ -1,6 +1,6 @@
 //! One attempt of a request to the directory: through the `Admin` service, or through `Administer` at a release without that service.
 
-use super::{AdminError, AuditEntry, ClusterView};
+use super::{AdminError, AuditEntry, AuditEvent, ClusterView};
 use crate::ClientError;
 use crate::error::rejection_reason;
 use crate::legacy::{self, lacks_admin_service};
@@ -143,7 +143,8 @@ async fn send_typed(
             admin.scrub(message).await?.into_inner().cluster
         }
         AdminRequest::ReadAudit(offset) => {
-            let page = admin.list_audit_entries(pb::ListAuditEntriesRequest { offset, limit: 0, include_cluster }).await?.into_inner();
+            let message = pb::ListAuditEntriesRequest { offset, limit: 0, include_cluster, feature_level: AuditEvent::FEATURE_LEVEL_MAX };
+            let page = admin.list_audit_entries(message).await?.into_inner();
             (entries, total_count) = (page.entries.into_iter().map(AuditEntry::try_from).collect::<Result<_, _>>()?, page.total_count);
             page.cluster
         }

@@ -10,6 +10,8 @@ use sha2::{Digest, Sha256};
 const HASH_PREFIX: &str = ",\"hash\":\"";
 const HASH_SUFFIX: &str = "\"}";
 const HASH_DIGITS: usize = 64;
+/// The feature levels of the releases whose exports lack some kinds of entries.
+const EARLIER_LEVELS: [u32; 2] = [6, 4];
 
 /// Writes or verifies the lines of an audit file, from the first on.
 #[derive(Debug, Clone)]
@@ -90,7 +92,7 @@ impl VerifiedLog {
             anchor = anchor.or((kept_hash == Some(chain.last_hash())).then_some(chain.count()));
         }
         let (first, last) = entries.first().zip(entries.last()).ok_or(AuditLogError::Empty)?;
-        let anchor = anchor.or_else(|| find_level_4_anchor(&entries, kept_hash?));
+        let anchor = anchor.or_else(|| EARLIER_LEVELS.into_iter().find_map(|level| find_earlier_anchor(&entries, kept_hash?, level)));
         if kept_hash.is_some() && anchor.is_none() {
             return Err(AuditLogError::HashNotFound(chain.count()));
         }
@@ -99,9 +101,9 @@ impl VerifiedLog {
 }
 
 /// Finds a hash from an export by an earlier release, whose chain omits the entries that it cannot decode.
-fn find_level_4_anchor(entries: &[AuditEntry], hash: &str) -> Option<u64> {
+fn find_earlier_anchor(entries: &[AuditEntry], hash: &str, level: u32) -> Option<u64> {
     let mut chain = AuditChain::default();
-    (1..).zip(entries).filter(|(_, entry)| entry.event.is_level_4()).find_map(|(number, entry)| {
+    (1..).zip(entries).filter(|(_, entry)| entry.event.feature_level() <= level).find_map(|(number, entry)| {
         chain.write(entry.clone());
         (chain.last_hash() == hash).then_some(number)
     })

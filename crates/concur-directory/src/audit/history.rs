@@ -4,6 +4,7 @@
 
 use super::{AuditEntry, AuditEvent, HolderCause, Origin};
 use crate::RegionRule;
+use crate::undone_erasures::{UndoneErasure, UnknownErasures};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The number of a namespace's latest backups among which the start of a saved one is found.
@@ -21,6 +22,41 @@ pub struct History {
     pub gaps_ms: Vec<u64>,
     /// The namespaces by id, including the removed ones.
     pub namespaces: BTreeMap<u64, NamespaceHistory>,
+    /// The backups that no longer exist, by [id](Backup::id).
+    pub removed_backups: BTreeMap<u64, BackupRemoval>,
+    /// The erasures that restores and recoveries may have undone, by the namespace's name and the receipt's id.
+    pub revivals: BTreeMap<String, BTreeMap<u64, Revival>>,
+    /// The namespaces that may lack erasures which no log has, until an operator accepts that.
+    pub unknown_erasures: BTreeMap<String, UnknownErasures>,
+    /// The time of the last entry.
+    pub last_entry_ms: u64,
+    /// The time of the last entry before each of `gaps_ms`.
+    pub(super) gap_starts_ms: Vec<u64>,
+    entry_count: u64,
+}
+
+/// The end of a backup.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct BackupRemoval {
+    /// When it was recorded.
+    pub time_ms: u64,
+    /// Whether an operator has stated that the backup is gone. Otherwise Concur has deleted it.
+    pub is_statement: bool,
+}
+
+/// An erasure whose keys a restore or a recovery may have brought back into a namespace.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Revival {
+    /// When that first happened.
+    pub time_ms: u64,
+    /// How to repeat the erasure.
+    pub undone: UndoneErasure,
+    /// When it was repeated or accepted, or the namespace was removed.
+    pub closed_ms: Option<u64>,
+    /// Whether an operator has accepted it.
+    pub is_accepted: bool,
 }
 
 /// A change of a region's declared jurisdictions.
@@ -61,6 +97,8 @@ pub struct NamespaceHistory {
     pub recoveries_ms: Vec<u64>,
     /// The ids of the groups that had its name before it was recovered or restored, oldest first. Their backups count as its own.
     pub predecessors: Vec<u64>,
+    /// The id of the namespace from whose backup it was restored under another name.
+    pub copied_from: Option<u64>,
 }
 
 /// The time for which one disk of one node had a copy of a namespace.
@@ -101,6 +139,8 @@ pub enum CopyState {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Backup {
+    /// The id of its backup, or else the number of its entry. [`format_backup_id`](crate::format_backup_id) shows it.
+    pub id: u64,
     /// When it began.
     pub time_ms: u64,
     /// The region that the client declared, or empty.
@@ -111,6 +151,10 @@ pub struct Backup {
     pub breaks_rule: bool,
     /// Whether it is known to be saved. Otherwise it has failed or is still running, and the client may have any part of the data.
     pub is_saved: bool,
+    /// The number of the entry which says that it is saved.
+    pub saved_entry: Option<u64>,
+    /// Whether its member is known to have had no quorum, so that its state may be older than its time.
+    pub is_stale: bool,
 }
 
 /// How far an erasure of keys has come.
@@ -177,6 +221,9 @@ impl History {
     }
 
     fn apply(&mut self, AuditEntry { time_ms, operator, namespace: name, namespace_id, event }: AuditEntry) {
+        self.entry_count += 1;
+        let previous_entry_ms = std::mem::replace(&mut self.last_entry_ms, time_ms);
+
         match event {
             AuditEvent::RegionSet { region, jurisdictions } => {
                 let previous = self.regions.insert(region.clone(), jurisdictions.clone()).filter(|previous| !previous.is_empty());
@@ -186,10 +233,22 @@ impl History {
                 self.namespaces.entry(namespace_id).or_insert_with(|| NamespaceHistory::new(name, origin, time_ms));
             }
             AuditEvent::OperatorSet { .. } | AuditEvent::OperatorRemoved { .. } => {}
-            AuditEvent::DirectoryRecovered { .. } => self.gaps_ms.push(time_ms),
+            AuditEvent::DirectoryRecovered { .. } => {
+                self.gap_starts_ms.push(previous_entry_ms);
+                self.gaps_ms.push(time_ms);
+            }
+            AuditEvent::BackupRemoved { backup, is_statement } => {
+                self.removed_backups.entry(backup).or_insert(BackupRemoval { time_ms, is_statement });
+            }
+            AuditEvent::ErasureRevived { .. }
+            | AuditEvent::ErasuresUnknown { .. }
+            | AuditEvent::ErasureRepeated { .. }
+            | AuditEvent::ErasureGapClosed { .. } => self.apply_gap_change(name, &event, time_ms),
             AuditEvent::NamespaceReplaced { predecessor } => {
                 let former = self.namespaces.get(&predecessor).map(|former| (former.predecessors.clone(), former.backups.clone()));
+                let copied_from = self.namespaces.get(&predecessor).and_then(|former| former.copied_from);
                 if let Some(namespace) = self.namespaces.get_mut(&namespace_id) {
+                    namespace.copied_from = copied_from;
                     (namespace.predecessors, namespace.backups) = former.unwrap_or_default();
                     namespace.predecessors.push(predecessor);
                 }
@@ -208,12 +267,40 @@ impl History {
                 let namespace =
                     self.namespaces.entry(namespace_id).or_insert_with(|| NamespaceHistory::new(name, Origin::Adopted, time_ms));
                 let backup_count = namespace.backups.len();
-                namespace.apply(event, time_ms, operator, is_outside);
+                namespace.apply(event, self.entry_count, time_ms, operator, is_outside);
                 if namespace.backups.len() > backup_count {
                     namespace.count_backups();
                 }
                 namespace.erasures.last_mut().zip(lost_disks).into_iter().for_each(|(receipt, disks)| receipt.lost.extend(disks));
             }
+        }
+    }
+
+    fn apply_gap_change(&mut self, name: String, event: &AuditEvent, time_ms: u64) {
+        match *event {
+            AuditEvent::ErasureRevived { erasure, revision, is_history_only } => {
+                let revivals = self.revivals.entry(name).or_default();
+                let time_ms = revivals.get(&erasure).map_or(time_ms, |earlier| earlier.time_ms);
+                let undone = UndoneErasure { revision, is_history_only };
+                revivals.insert(erasure, Revival { time_ms, undone, closed_ms: None, is_accepted: false });
+            }
+            AuditEvent::ErasuresUnknown { since_ms, revision } => {
+                self.unknown_erasures.insert(name, UnknownErasures { since_ms, revision });
+            }
+            AuditEvent::ErasureRepeated { erasure } => {
+                if let Some(revival) = self.revivals.get_mut(&name).and_then(|revivals| revivals.get_mut(&erasure)) {
+                    revival.closed_ms = Some(time_ms);
+                }
+            }
+            AuditEvent::ErasureGapClosed { is_accepted } => {
+                self.unknown_erasures.remove(&name);
+                let revivals = self.revivals.get_mut(&name).into_iter().flat_map(BTreeMap::values_mut);
+                for revival in revivals.filter(|revival| revival.closed_ms.is_none()) {
+                    revival.closed_ms = Some(time_ms);
+                    revival.is_accepted = is_accepted;
+                }
+            }
+            _ => {}
         }
     }
 
@@ -233,10 +320,22 @@ impl NamespaceHistory {
 
     fn new(name: String, origin: Origin, added_ms: u64) -> Self {
         let (rules, (stays, backups, erasures, recoveries_ms)) = (vec![(added_ms, RegionRule::Anywhere)], Default::default());
-        Self { name, origin, added_ms, removed_ms: None, rules, stays, backups, erasures, recoveries_ms, predecessors: Vec::new() }
+        Self {
+            name,
+            origin,
+            added_ms,
+            removed_ms: None,
+            rules,
+            stays,
+            backups,
+            erasures,
+            recoveries_ms,
+            predecessors: Vec::new(),
+            copied_from: None,
+        }
     }
 
-    fn apply(&mut self, event: AuditEvent, time_ms: u64, operator: String, is_outside: bool) {
+    fn apply(&mut self, event: AuditEvent, number: u64, time_ms: u64, operator: String, is_outside: bool) {
         match event {
             AuditEvent::RegionSet { .. } | AuditEvent::NamespaceAdded { .. } => {}
             AuditEvent::OperatorSet { .. }
@@ -244,6 +343,18 @@ impl NamespaceHistory {
             | AuditEvent::DirectoryRecovered { .. }
             | AuditEvent::DataAccessed { .. } => {}
             AuditEvent::NamespaceReplaced { .. } | AuditEvent::FormerCopiesReleased => {}
+            AuditEvent::BackupRemoved { .. }
+            | AuditEvent::ErasureRevived { .. }
+            | AuditEvent::ErasuresUnknown { .. }
+            | AuditEvent::ErasureRepeated { .. }
+            | AuditEvent::ErasureGapClosed { .. } => {}
+            AuditEvent::NamespaceCopied { source } => self.copied_from = Some(source),
+            AuditEvent::BackupIdentified { backup, is_stale } => {
+                if let Some(started) = self.backups.last_mut() {
+                    started.id = backup;
+                    started.is_stale = is_stale;
+                }
+            }
             AuditEvent::RuleSet { rule } => {
                 // The first rule directly follows the namespace's first entry.
                 if self.stays.is_empty() {
@@ -280,18 +391,34 @@ impl NamespaceHistory {
             AuditEvent::NamespaceRecovered => self.recoveries_ms.push(time_ms),
             AuditEvent::NamespaceRemoved => self.removed_ms = Some(time_ms),
             AuditEvent::BackupStarted { region } => {
-                self.backups.push(Backup { time_ms, breaks_rule: is_outside && !region.is_empty(), region, operator, is_saved: false });
+                let breaks_rule = is_outside && !region.is_empty();
+                self.backups.push(Backup {
+                    id: number,
+                    time_ms,
+                    region,
+                    operator,
+                    breaks_rule,
+                    is_saved: false,
+                    saved_entry: None,
+                    is_stale: false,
+                });
             }
             AuditEvent::BackupSaved { region } => {
                 let mut recent = self.backups.iter_mut().rev().take(OVERLAPPING_BACKUPS_MAX);
                 match recent.find(|backup| !backup.is_saved && backup.region == region && backup.operator == operator) {
-                    Some(started) => started.is_saved = true,
+                    Some(started) => {
+                        started.is_saved = true;
+                        started.saved_entry = Some(number);
+                    }
                     None => self.backups.push(Backup {
+                        id: number,
                         time_ms,
                         breaks_rule: is_outside && !region.is_empty(),
                         region,
                         operator,
                         is_saved: true,
+                        saved_entry: Some(number),
+                        is_stale: false,
                     }),
                 }
             }

@@ -58,10 +58,15 @@ impl AuditLog {
         AuditPage { entries: entries.collect(), total_count: self.len() as u64 }
     }
 
-    /// Like [`page`](Self::page), as if the log had only the entries that clients from before feature level 5 can decode.
+    /// The [page](Self::page_for_level) for clients from before feature level 5.
     pub fn level_4_page(&self, index: u64) -> AuditPage {
+        self.page_for_level(4, index)
+    }
+
+    /// Like [`page`](Self::page), as if the log had only the entries that clients of this feature level can decode.
+    pub fn page_for_level(&self, level: u32, index: u64) -> AuditPage {
         let mut page = AuditPage::default();
-        for entry in self.entries_from(0).filter(|entry| entry.event.is_level_4()) {
+        for entry in self.entries_from(0).filter(|entry| entry.event.feature_level() <= level) {
             if page.total_count >= index && page.entries.len() < PAGE_BLOCKS_MAX * BLOCK_ENTRIES {
                 page.entries.push(entry);
             }

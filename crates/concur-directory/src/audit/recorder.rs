@@ -57,6 +57,9 @@ impl Directory {
             let (name, reported_epoch) = (namespace.name.clone(), audited.as_ref().map_or(Epoch(0), |audited| audited.epoch));
             for event in self.namespace_events(namespace, audited) {
                 self.record(author, id, &name, event.clone());
+                if event == AuditEvent::NamespaceRemoved && !self.live_namespaces().any(|(_, other)| other.name == name) {
+                    self.close_erasure_gap(&name, false, author);
+                }
                 if let AuditEvent::HolderAdded { node, .. } = event {
                     self.extend_erasures(id, &node, reported_epoch, author);
                 }

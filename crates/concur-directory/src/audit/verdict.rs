@@ -53,7 +53,8 @@ impl History {
         findings.extend(outside.map(|copy| if copy.state == CopyState::Lost { LostDisk(copy) } else { CopyOutside(copy) }));
         if is_restricted {
             let mut counts = BTreeMap::<&str, usize>::new();
-            backups.iter().for_each(|backup| *counts.entry(&backup.region).or_default() += 1);
+            let existing = backups.iter().filter(|backup| !self.removed_backups.contains_key(&backup.id));
+            existing.for_each(|backup| *counts.entry(&backup.region).or_default() += 1);
             findings.extend(counts.remove("").map(UndeclaredBackups));
             counts.retain(|region, _| !self.allows(namespace.rule(), region));
             findings.extend(counts.into_iter().map(|(region, count)| BackupsOutside(count, region)));

@@ -11,9 +11,10 @@ pub fn restore_findings(reply: &AdminReply) -> Vec<Finding> {
     let mut findings = Vec::new();
     for gap in reply.directory.restore_gaps() {
         let keyspace = keyspace_of_shard(&gap.namespace);
-        if keyspace.is_none() || patterns.insert((keyspace, gap.message.replace(&gap.namespace, ""))) {
+        let message = gap.description();
+        if keyspace.is_none() || patterns.insert((keyspace, message.replace(&gap.namespace, ""))) {
             let remedy = placement_remedy(gap, reply).unwrap_or_else(|| acceptance(gap));
-            findings.push(Finding::new(Cause::RestoreIncomplete, &gap.message).in_namespace(&gap.namespace).with_remedy(remedy));
+            findings.push(Finding::new(Cause::RestoreIncomplete, &message).in_namespace(&gap.namespace).with_remedy(remedy));
         }
     }
     findings
@@ -45,6 +46,12 @@ fn acceptance(gap: &RestoreGap) -> Remedy {
         }
         RestoreGapKind::Placement(saved) => {
             accept.only_if("its present placement is enough").as_alternative_to(&format!("give it {saved} once there are enough nodes"))
+        }
+        RestoreGapKind::Erasures(erasures) if erasures.receipts.is_empty() => accept
+            .only_if("there were none, or you have repeated them")
+            .as_alternative_to("repeat them from your own records with `concur erase --from FILE --unlisted`"),
+        RestoreGapKind::Erasures(_) => {
+            accept.only_if("you have checked that their keys are absent").as_alternative_to("repeat them with `concur erase --from FILE`")
         }
         RestoreGapKind::Manual => accept.only_if("you have repaired that, or accept it"),
     }

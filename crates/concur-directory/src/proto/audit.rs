@@ -42,6 +42,24 @@ impl From<AuditEntry> for pb::AuditEntry {
             AuditEvent::NamespaceRecovered => base(Event::NamespaceRecovered),
             AuditEvent::NamespaceRemoved => base(Event::NamespaceRemoved),
             AuditEvent::BackupStarted { region } => Self { region: Some(region), ..base(Event::BackupStarted) },
+            AuditEvent::BackupIdentified { backup, is_stale } => {
+                Self { backup_id: Some(backup), is_stale: Some(is_stale), ..base(Event::BackupIdentified) }
+            }
+            AuditEvent::BackupRemoved { backup, is_statement } => {
+                Self { backup_id: Some(backup), is_statement: Some(is_statement), ..base(Event::BackupRemoved) }
+            }
+            AuditEvent::NamespaceCopied { source } => Self { source_id: Some(source), ..base(Event::NamespaceCopied) },
+            AuditEvent::ErasureRevived { erasure, revision, is_history_only } => Self {
+                erasure_id: Some(erasure),
+                revision: Some(revision),
+                history_only: Some(is_history_only),
+                ..base(Event::ErasureRevived)
+            },
+            AuditEvent::ErasuresUnknown { since_ms, revision } => {
+                Self { since_ms: Some(since_ms), revision: Some(revision), ..base(Event::ErasuresUnknown) }
+            }
+            AuditEvent::ErasureRepeated { erasure } => Self { erasure_id: Some(erasure), ..base(Event::ErasureRepeated) },
+            AuditEvent::ErasureGapClosed { is_accepted } => Self { is_accepted: Some(is_accepted), ..base(Event::ErasureGapClosed) },
             AuditEvent::BackupSaved { region } => Self { region: Some(region), ..base(Event::BackupSaved) },
             AuditEvent::KeysErased { erasure, key_count, revision } => {
                 Self { erasure_id: Some(erasure), key_count: Some(key_count), revision: Some(revision), ..base(Event::KeysErased) }
@@ -125,6 +143,15 @@ fn event_from_proto(entry: pb::AuditEntry) -> Option<AuditEvent> {
         Event::NamespaceRecovered => AuditEvent::NamespaceRecovered,
         Event::NamespaceRemoved => AuditEvent::NamespaceRemoved,
         Event::BackupStarted => AuditEvent::BackupStarted { region: entry.region? },
+        Event::BackupIdentified => AuditEvent::BackupIdentified { backup: entry.backup_id?, is_stale: entry.is_stale? },
+        Event::BackupRemoved => AuditEvent::BackupRemoved { backup: entry.backup_id?, is_statement: entry.is_statement? },
+        Event::NamespaceCopied => AuditEvent::NamespaceCopied { source: entry.source_id? },
+        Event::ErasureRevived => {
+            AuditEvent::ErasureRevived { erasure: entry.erasure_id?, revision: entry.revision?, is_history_only: entry.history_only? }
+        }
+        Event::ErasuresUnknown => AuditEvent::ErasuresUnknown { since_ms: entry.since_ms?, revision: entry.revision? },
+        Event::ErasureRepeated => AuditEvent::ErasureRepeated { erasure: entry.erasure_id? },
+        Event::ErasureGapClosed => AuditEvent::ErasureGapClosed { is_accepted: entry.is_accepted? },
         Event::BackupSaved => AuditEvent::BackupSaved { region: entry.region? },
         Event::KeysErased => AuditEvent::KeysErased { erasure: entry.erasure_id?, key_count: entry.key_count?, revision: entry.revision? },
         Event::ErasureQueued => AuditEvent::ErasureQueued {

@@ -113,7 +113,7 @@ fn cluster_round_trips() {
 
 #[test]
 fn every_audit_event_round_trips() {
-    let events = (1..100).filter(|&event| pb::audit_entry::Event::try_from(event).is_ok());
+    let events = (1..200).filter(|&event| pb::audit_entry::Event::try_from(event).is_ok());
     for (event, variant) in events.flat_map(|event| (0..3).map(move |variant| (event, variant))) {
         let entry = AuditEntry::try_from(pb::AuditEntry {
             predecessor_id: Some(9),
@@ -134,6 +134,17 @@ fn every_audit_event_round_trips() {
             revision: Some(4),
             operator_name: Some("f".into()),
             operator_role: Some("viewer".into()),
+            backup_id: Some(5),
+            is_stale: Some(variant == 1),
+            is_statement: Some(variant == 2),
+            source_id: Some(6),
+            since_ms: Some(7),
+            is_accepted: Some(variant == 1),
+            deadline_ms: Some(8),
+            history_only: Some(variant == 2),
+            repeats: Some(10),
+            spared_count: Some(11),
+            scrub_id: Some(12),
         });
         let message = pb::AuditEntry::from(entry.clone().unwrap());
         assert_eq!((message.event, AuditEntry::try_from(message)), (event, entry));

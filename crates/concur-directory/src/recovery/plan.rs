@@ -22,6 +22,8 @@ pub struct RecoveryPlan {
     pub namespaces: Vec<NamespaceRecovery>,
     /// The transaction scopes in which a namespace may lose its part of a transaction that the others keep.
     pub torn_scopes: BTreeSet<String>,
+    /// The erasures that each recovered namespace may lose.
+    pub undone_erasures: BTreeMap<String, crate::UndoneErasures>,
     /// The steps, in order.
     pub steps: Vec<RecoveryStep>,
     /// Why nothing may be recovered now. The plan then has no steps.

@@ -88,7 +88,9 @@ impl Directory {
             warnings
                 .push(format!("if the unreachable voters ({nodes}) still run behind a partition, the writes that they accept are lost"));
         }
-        if self.erasures.values().any(|erasure| erasure.namespace == *name) {
+        if let Some(undone) = self.undone_erasures(name) {
+            warnings.extend(undone.warnings(name));
+        } else if self.erasures.values().any(|erasure| erasure.namespace == *name) {
             warnings.push("an erasure has not completed, so its keys may return; erase them again".into());
         }
         if base.counts.is_some() || base.quorums_by_region || voters().any(|voter| voter.weight != 1) {

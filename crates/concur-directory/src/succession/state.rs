@@ -1,6 +1,7 @@
 //! The replicated state of successions, and the steps and orders that change it.
 
 use crate::NamespaceSpec;
+use crate::undone_erasures::UndoneErasures;
 use bytes::Bytes;
 use concur_core::{Epoch, GroupId, ReplicaId, wire_enum, wire_struct};
 use concur_peers::Configuration;
@@ -126,6 +127,8 @@ pub enum SuccessionStep {
     Withdraw,
     /// Like `Begin`, and records the pinned voters whose places stay vacant. It needs feature level 6.
     BeginWithDroppedVoters { succession: Box<Succession>, dropped_voters: BTreeSet<String> },
+    /// Like one of those two, and records the erasures that the recovery may undo. It needs feature level 7.
+    BeginWithUndoneErasures { succession: Box<Succession>, dropped_voters: Option<BTreeSet<String>>, erasures: UndoneErasures },
 }
 
 /// An order to restore a namespace from a snapshot file that a node has received.
@@ -182,5 +185,6 @@ wire_enum!(SuccessionStep {
     4 => ReportError(reason),
     5 => Withdraw,
     6 => BeginWithDroppedVoters { succession, dropped_voters },
+    7 => BeginWithUndoneErasures { succession, dropped_voters, erasures },
 });
 wire_struct!(RestoreRequest { id, name, replaces, node, configuration, is_per_key, spec, members, revision_min, wall_ms });

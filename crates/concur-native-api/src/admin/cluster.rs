@@ -3,7 +3,7 @@
 use super::operation::{NamespaceGoal, NodeGoal, OperationHandle};
 use super::{CallResult, Reason, id_or_random, pb, unknown_namespace};
 use crate::NativeFrontend;
-use crate::directory::Sender;
+use crate::directory::{Sender, filter_reply};
 use concur_core::GroupId;
 use concur_directory::{
     AdminReply, AdminRequest, AuditEntry, AuditEvent, ClusterView, DirectoryError, NamespaceChange, NamespaceUpdate, NamespaceView,
@@ -18,6 +18,9 @@ use tonic::{Request, Response, Status};
 const WAIT_MAX: Duration = Duration::from_secs(60);
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(25);
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(500);
+
+/// The feature level of the last release whose clients do not name theirs.
+const UNDECLARED_CLIENT_LEVEL: u32 = 6;
 
 /// One client's call, which may take several requests to the directory. Each of them is authorised.
 pub(super) struct DirectoryCall<'a> {
@@ -252,8 +255,14 @@ impl DirectoryCall<'_> {
         Ok(self.describe_namespace(name, id, NamespaceGoal::TxnScope, view))
     }
 
-    pub(super) async fn list_audit_entries(&self, offset: u64, limit: u32) -> CallResult<pb::ListAuditEntriesResponse> {
+    pub(super) async fn list_audit_entries(&self, offset: u64, limit: u32, feature_level: u32) -> CallResult<pb::ListAuditEntriesResponse> {
         let mut reply = self.request(AdminRequest::ReadAudit(offset), false).await?;
+        // A released client names no level, and fails on an event that it does not know.
+        let level = feature_level.max(UNDECLARED_CLIENT_LEVEL);
+        if level < AuditEvent::FEATURE_LEVEL_MAX {
+            reply = filter_reply(reply, move |reply| reply.audit = reply.directory.audit.page_for_level(level, offset)).await?;
+        }
+
         let (page, limit) = (std::mem::take(&mut reply.audit), if limit == 0 { usize::MAX } else { limit as usize });
         Ok(Response::new(pb::ListAuditEntriesResponse {
             entries: page.entries.into_iter().take(limit).map(Into::into).collect(),

@@ -3,9 +3,18 @@
 use super::{AdminError, DirectoryHandle};
 use crate::ids::member_id;
 use concur_core::GroupId;
-use concur_directory::{ClusterIdentity, DirectoryError};
+use concur_directory::{ClusterIdentity, Command, DirectoryError, RECEIPT_LEVEL};
 use std::collections::BTreeSet;
 use std::time::Instant;
+
+/// What the audit log records of a snapshot beside its start, from feature level 7.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SnapshotLabel {
+    /// The id of its backup.
+    pub backup_id: u64,
+    /// Whether its member has no quorum.
+    pub is_stale: bool,
+}
 
 impl DirectoryHandle {
     /// Checks that a client in `region` may save a snapshot of a group, and records its start in the audit log. An empty region is
@@ -14,9 +23,16 @@ impl DirectoryHandle {
     /// # Errors
     ///
     /// [`AdminError::Rejected`] if the region is unknown or outside the rule, and [`AdminError::Unavailable`] without a quorum.
-    pub async fn record_backup_start(&self, group: GroupId, region: &str, operator: &str) -> Result<(), AdminError> {
+    pub async fn record_backup_start(
+        &self,
+        group: GroupId,
+        region: &str,
+        label: Option<SnapshotLabel>,
+        operator: &str,
+    ) -> Result<(), AdminError> {
+        let supports_labels = self.replica_status().await.is_some_and(|status| status.configuration.level >= RECEIPT_LEVEL);
         // Below feature level 5, the entry that says "saved" is the only one that shows that data has left.
-        self.record_backup(group, region, operator, !self.supports_operators().await).await
+        self.record_backup(group, region, label.filter(|_| supports_labels), operator, !self.supports_operators().await).await
     }
 
     /// Records in the audit log that the snapshot was saved.
@@ -25,7 +41,7 @@ impl DirectoryHandle {
     ///
     /// As for [`record_backup_start`](Self::record_backup_start).
     pub async fn record_backup_end(&self, group: GroupId, region: &str, operator: &str) -> Result<(), AdminError> {
-        if self.supports_operators().await { self.record_backup(group, region, operator, true).await } else { Ok(()) }
+        if self.supports_operators().await { self.record_backup(group, region, None, operator, true).await } else { Ok(()) }
     }
 
     /// When a current snapshot of the group from this node was last saved, in seconds since 1970; 0 if never.
@@ -64,11 +80,24 @@ impl DirectoryHandle {
         disks
     }
 
-    async fn record_backup(&self, id: GroupId, region: &str, operator: &str, is_saved: bool) -> Result<(), AdminError> {
+    async fn record_backup(
+        &self,
+        id: GroupId,
+        region: &str,
+        label: Option<SnapshotLabel>,
+        operator: &str,
+        is_saved: bool,
+    ) -> Result<(), AdminError> {
         let deadline = Instant::now() + self.0.timeout();
         while let Some(copy) = self.local_copy() {
             let directory = self.refresh(&copy).await?;
-            let Some(command) = directory.prepare_backup(id, region, is_saved)? else { break };
+            let command = match (directory.prepare_backup(id, region, is_saved)?, label) {
+                (_, Some(SnapshotLabel { backup_id, is_stale })) if directory.namespaces.contains_key(&id) => {
+                    Command::RecordIdentifiedBackup { id, region: region.into(), backup: backup_id, is_stale }
+                }
+                (Some(command), _) => command,
+                (None, _) => break,
+            };
             match self.0.execute_for(operator, command, Some(directory.fingerprint())).await {
                 Err(AdminError::Rejected(DirectoryError::Conflict)) if Instant::now() < deadline => {}
                 result => return result,

@@ -3,7 +3,7 @@
 use super::DirectoryHandle;
 use crate::error::NodeError;
 use crate::records::files::GAPS;
-use concur_directory::{Command, RestoreGap, RestoreGapChange};
+use concur_directory::{Command, RECEIPT_LEVEL, RestoreGap, RestoreGapChange};
 use concur_peers::RESTORE_LEVEL;
 use std::path::Path;
 use std::time::Duration;
@@ -38,7 +38,8 @@ impl DirectoryHandle {
     /// Passes the waiting gaps to the directory, and deletes their file. Returns `false` if that must be tried again.
     pub(super) async fn try_adopt_gaps(&self) -> bool {
         let Some(command) = self.gap_adoption() else { return true };
-        let is_adopted = self.report(command, RESTORE_LEVEL).await;
+        let has_receipts = matches!(&command, Command::ChangeRestoreGaps(RestoreGapChange::Adopt(gaps)) if gaps.iter().any(|gap| gap.erasures().is_some()));
+        let is_adopted = self.report(command, if has_receipts { RECEIPT_LEVEL } else { RESTORE_LEVEL }).await;
         if is_adopted {
             // The directory ignores a second adoption.
             let _ = GAPS.remove(&self.0.node.config.data_dir);

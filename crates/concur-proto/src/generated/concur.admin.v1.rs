@@ -1589,6 +1589,9 @@ pub struct ListAuditEntriesRequest {
     pub limit: u32,
     #[prost(bool, tag = "3")]
     pub include_cluster: bool,
+    /// The highest feature level whose events the client knows; at least 6. The log is listed and counted without later events.
+    #[prost(uint32, tag = "4")]
+    pub feature_level: u32,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListAuditEntriesResponse {
@@ -1641,6 +1644,20 @@ pub struct AuditEntry {
     /// `viewer`, `backup` or `admin`.
     #[prost(string, optional, tag = "17")]
     pub operator_role: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(uint64, optional, tag = "90")]
+    pub backup_id: ::core::option::Option<u64>,
+    /// Whether the member had no quorum.
+    #[prost(bool, optional, tag = "91")]
+    pub is_stale: ::core::option::Option<bool>,
+    /// Whether an operator has stated the removal. Otherwise Concur has deleted the backup.
+    #[prost(bool, optional, tag = "92")]
+    pub is_statement: ::core::option::Option<bool>,
+    #[prost(uint64, optional, tag = "93")]
+    pub source_id: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "94")]
+    pub since_ms: ::core::option::Option<u64>,
+    #[prost(bool, optional, tag = "95")]
+    pub is_accepted: ::core::option::Option<bool>,
     #[prost(uint64, optional, tag = "70")]
     pub predecessor_id: ::core::option::Option<u64>,
     #[prost(uint64, optional, tag = "100")]
@@ -1711,6 +1728,20 @@ pub mod audit_entry {
         DataAccessed = 19,
         /// region: a node began to send a snapshot. BACKUP_SAVED follows if it succeeds.
         BackupStarted = 20,
+        /// backup_id, is_stale: the snapshot of the previous entry belongs to this backup.
+        BackupIdentified = 91,
+        /// backup_id, is_statement. An id below 2^63 is the number of a BACKUP_STARTED entry, counted from 1.
+        BackupRemoved = 92,
+        /// source_id: it was restored from a backup of that namespace, which has another name or was removed.
+        NamespaceCopied = 93,
+        /// erasure_id, revision, history_only: a restore or a recovery may bring its keys back. A repetition spares keys above the revision.
+        ErasureRevived = 94,
+        /// since_ms, revision: the same for the erasures after that time, which are in no audit log.
+        ErasuresUnknown = 95,
+        /// erasure_id: a revived erasure is in effect again.
+        ErasureRepeated = 96,
+        /// is_accepted: an operator has accepted the revived and unknown erasures, or else has removed the namespace.
+        ErasureGapClosed = 97,
         /// predecessor_id: the id that the namespace had before it was recovered or restored.
         NamespaceReplaced = 70,
         FormerCopiesReleased = 71,
@@ -1752,6 +1783,13 @@ pub mod audit_entry {
                 Self::DirectoryRecovered => "DIRECTORY_RECOVERED",
                 Self::DataAccessed => "DATA_ACCESSED",
                 Self::BackupStarted => "BACKUP_STARTED",
+                Self::BackupIdentified => "BACKUP_IDENTIFIED",
+                Self::BackupRemoved => "BACKUP_REMOVED",
+                Self::NamespaceCopied => "NAMESPACE_COPIED",
+                Self::ErasureRevived => "ERASURE_REVIVED",
+                Self::ErasuresUnknown => "ERASURES_UNKNOWN",
+                Self::ErasureRepeated => "ERASURE_REPEATED",
+                Self::ErasureGapClosed => "ERASURE_GAP_CLOSED",
                 Self::NamespaceReplaced => "NAMESPACE_REPLACED",
                 Self::FormerCopiesReleased => "FORMER_COPIES_RELEASED",
                 Self::ErasureUndone => "ERASURE_UNDONE",
@@ -1784,6 +1822,13 @@ pub mod audit_entry {
                 "DIRECTORY_RECOVERED" => Some(Self::DirectoryRecovered),
                 "DATA_ACCESSED" => Some(Self::DataAccessed),
                 "BACKUP_STARTED" => Some(Self::BackupStarted),
+                "BACKUP_IDENTIFIED" => Some(Self::BackupIdentified),
+                "BACKUP_REMOVED" => Some(Self::BackupRemoved),
+                "NAMESPACE_COPIED" => Some(Self::NamespaceCopied),
+                "ERASURE_REVIVED" => Some(Self::ErasureRevived),
+                "ERASURES_UNKNOWN" => Some(Self::ErasuresUnknown),
+                "ERASURE_REPEATED" => Some(Self::ErasureRepeated),
+                "ERASURE_GAP_CLOSED" => Some(Self::ErasureGapClosed),
                 "NAMESPACE_REPLACED" => Some(Self::NamespaceReplaced),
                 "FORMER_COPIES_RELEASED" => Some(Self::FormerCopiesReleased),
                 "ERASURE_UNDONE" => Some(Self::ErasureUndone),

@@ -414,7 +414,9 @@ impl World<'_> {
                 }
                 Command::Succession(
                     id,
-                    SuccessionStep::Begin(order) | SuccessionStep::BeginWithDroppedVoters { succession: order, .. },
+                    SuccessionStep::Begin(order)
+                    | SuccessionStep::BeginWithDroppedVoters { succession: order, .. }
+                    | SuccessionStep::BeginWithUndoneErasures { succession: order, .. },
                 ) => {
                     format!(
                         "orders {}#{} from {:?} on {:?}, once {:?} have sealed",

@@ -212,7 +212,12 @@ impl Ledger {
             }
             Command::Remove { id, .. } => released_name = self.groups.get(&id).map(|history| history.name.clone()),
             Command::ReleaseFormerCopies { name } => released_name = Some(name),
-            Command::Succession(id, SuccessionStep::Begin(order) | SuccessionStep::BeginWithDroppedVoters { succession: order, .. }) => {
+            Command::Succession(
+                id,
+                SuccessionStep::Begin(order)
+                | SuccessionStep::BeginWithDroppedVoters { succession: order, .. }
+                | SuccessionStep::BeginWithUndoneErasures { succession: order, .. },
+            ) => {
                 let history = self.groups.entry(id).or_default();
                 (history.name, history.sealing_nodes) = (order.name, order.awaited);
             }

@@ -1,0 +1,251 @@
+//! [`ErasureTrace`] follows one receipt to its end: it lists every copy of the erased keys that the audit log knows.
+//!
+//! The log cannot know of a bucket's earlier versions, or of copies that somebody has made of a backup or a disk.
+
+use super::{Backup, CopyState, ErasureReceipt, History, NamespaceHistory, Origin, Revival};
+use crate::backup_records::format_backup_id;
+use concur_core::GroupId;
+use std::collections::BTreeSet;
+
+/// Where the keys of one erasure may still be. All times are in milliseconds since 1970.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ErasureTrace {
+    /// The namespaces in which it was ordered. There are none if that was before the cluster was restored.
+    pub namespaces: BTreeSet<String>,
+    /// When it was ordered, or 0 if that is in another log.
+    pub time_ms: u64,
+    /// The known copies that may still have the keys.
+    pub remaining: BTreeSet<KnownCopy>,
+    /// When the last of the other known copies was removed.
+    pub last_removal_ms: u64,
+    /// The backups whose removal rests on an operator's statement.
+    pub stated_removals: BTreeSet<u64>,
+    /// The restored namespaces in which an operator has accepted the receipt without a repetition.
+    pub accepted_in: BTreeSet<String>,
+    /// The start of the log for a namespace that is older than it, and so may have further copies.
+    pub unknown_before_ms: Option<u64>,
+}
+
+/// A place that may have erased keys.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub struct KnownCopy {
+    /// What it is.
+    pub kind: CopyKind,
+    /// The name of the node or the namespace, or the [id](format_backup_id) of the backup.
+    pub name: String,
+    /// The namespace whose data it has.
+    pub namespace: String,
+}
+
+/// The kinds of places that may have erased keys.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum CopyKind {
+    /// The namespace's history, until the purge.
+    History,
+    /// A node that has not scrubbed its files.
+    Node,
+    /// A node's copy from before a recovery or a restore, until it is released.
+    FormerCopy,
+    /// A disk that left the cluster without a scrub.
+    LostDisk,
+    /// A namespace that was restored or recovered from a state with the keys.
+    RestoredCopy,
+    /// A backup that was begun before the purge.
+    Backup,
+}
+
+impl History {
+    /// Follows the receipt with this id; `None` if the log does not have it.
+    pub fn trace_erasure(&self, id: u64) -> Option<ErasureTrace> {
+        let mut trace = ErasureTrace::default();
+        let mut is_known = false;
+
+        for (&group, namespace) in &self.namespaces {
+            for receipt in namespace.erasures.iter().filter(|receipt| receipt.id == id) {
+                is_known = true;
+                trace.namespaces.insert(namespace.name.clone());
+                trace.time_ms = if trace.time_ms == 0 { receipt.time_ms } else { trace.time_ms.min(receipt.time_ms) };
+                trace.add_receipt(self, GroupId(group), receipt, 0);
+                trace.add_log_start(self, namespace);
+            }
+        }
+
+        for (name, revivals) in &self.revivals {
+            if let Some(revival) = revivals.get(&id) {
+                is_known = true;
+                trace.add_revival(self, id, name, revival);
+            }
+        }
+        is_known.then_some(trace)
+    }
+}
+
+impl ErasureTrace {
+    /// Adds the copies that an erasure has not reached, and that were made from `since_ms` on.
+    fn add_receipt(&mut self, history: &History, group: GroupId, receipt: &ErasureReceipt, since_ms: u64) {
+        let namespace = &history.namespaces[&group.0];
+        let name = &namespace.name;
+
+        // A group that has ended is never purged, so it has the keys for as long as it has copies.
+        match (receipt.purged_ms, namespace.removed_ms) {
+            (None, None) => self.add(CopyKind::History, name, name),
+            (None, Some(_)) => self.add_holders(namespace),
+            (Some(_), _) => {}
+        }
+        for node in &receipt.awaited {
+            let kind = if history.has_former_copy(group, node) { CopyKind::FormerCopy } else { CopyKind::Node };
+            self.add(kind, node, name);
+        }
+        for node in &receipt.lost {
+            self.add(CopyKind::LostDisk, node, name);
+        }
+        if receipt.is_undone && !history.revivals.get(name).is_some_and(|revivals| revivals.contains_key(&receipt.id)) {
+            self.add_undone(history, group, receipt);
+        }
+        self.last_removal_ms = self.last_removal_ms.max(receipt.completed_ms.unwrap_or(0));
+
+        for (index, backup) in namespace.backups.iter().enumerate().filter(|(_, backup)| backup.time_ms >= since_ms) {
+            let precedes_purge = index < receipt.earlier_backup_count;
+            let may_lack_purge = backup.is_stale && receipt.completed_ms.is_none_or(|completed_ms| backup.time_ms <= completed_ms);
+            if precedes_purge || may_lack_purge {
+                self.add_backup(history, backup, name);
+            }
+        }
+
+        // A restored namespace has its keys from a backup of its source.
+        let source = namespace.copied_from.and_then(|id| history.namespaces.get(&id));
+        let restored_ms = history.first_group(namespace).added_ms;
+        for backup in source.into_iter().flat_map(|source| &source.backups).filter(|it| (since_ms..=restored_ms).contains(&it.time_ms)) {
+            self.add_backup(history, backup, source.map_or(name, |source| &source.name));
+        }
+
+        // A later copy has the keys only if its restore has undone the erasure, which is a revival.
+        let mut sources = vec![group];
+        let mut visited = BTreeSet::new();
+        while let Some(source) = sources.pop() {
+            for (&id, copy) in &history.namespaces {
+                let is_copy = copy.copied_from.is_some_and(|from| source.is_related_to(GroupId(from)));
+                let is_earlier = source != group || (since_ms..=receipt.time_ms).contains(&history.first_group(copy).added_ms);
+                if is_copy && is_earlier && visited.insert(id) {
+                    self.add_whole_copy(history, copy);
+                    sources.push(GroupId(id));
+                }
+            }
+        }
+    }
+
+    /// Adds the successors of a group whose pending erasure ended with its replacement, unless they have the receipt themselves.
+    fn add_undone(&mut self, history: &History, group: GroupId, receipt: &ErasureReceipt) {
+        let successors = Vec::from_iter(history.namespaces.values().filter(|other| other.predecessors.contains(&group.0)));
+        if !successors.iter().any(|successor| successor.erasures.iter().any(|other| other.id == receipt.id)) {
+            for successor in successors {
+                self.add_whole_copy(history, successor);
+            }
+        }
+    }
+
+    /// Adds the copies that a namespace has made of the keys since it may have got them back.
+    fn add_revival(&mut self, history: &History, id: u64, name: &String, revival: &Revival) {
+        match revival.closed_ms {
+            None => self.add(CopyKind::RestoredCopy, name, name),
+            Some(closed_ms) => self.last_removal_ms = self.last_removal_ms.max(closed_ms),
+        }
+        if revival.is_accepted {
+            self.accepted_in.insert(name.clone());
+        }
+
+        let period = revival.time_ms..=revival.closed_ms.unwrap_or(u64::MAX);
+        for (&group, namespace) in history.namespaces.iter().filter(|(_, namespace)| namespace.name == *name) {
+            for backup in namespace.backups.iter().filter(|backup| period.contains(&backup.time_ms)) {
+                self.add_backup(history, backup, name);
+            }
+            for repetition in namespace.erasures.iter().filter(|receipt| receipt.repeats == Some(id)) {
+                self.add_receipt(history, GroupId(group), repetition, revival.time_ms);
+            }
+
+            // A group that was replaced or removed in that period keeps the keys until its nodes have scrubbed.
+            let has_ended = namespace.removed_ms.is_some_and(|removed_ms| period.contains(&removed_ms));
+            if has_ended && namespace.origin == Origin::Restored && namespace.added_ms >= revival.time_ms {
+                self.add_holders(namespace);
+            }
+            if self.namespaces.is_empty() {
+                self.add_log_start(history, namespace);
+            }
+        }
+    }
+
+    /// Adds a namespace that no erasure has reached, with its backups.
+    fn add_whole_copy(&mut self, history: &History, copy: &NamespaceHistory) {
+        if copy.removed_ms.is_none() {
+            self.add(CopyKind::RestoredCopy, &copy.name, &copy.name);
+        } else {
+            self.add_holders(copy);
+        }
+        for backup in &copy.backups {
+            self.add_backup(history, backup, &copy.name);
+        }
+    }
+
+    fn add_holders(&mut self, removed: &NamespaceHistory) {
+        for period in &removed.stays {
+            match period.state {
+                CopyState::Scrubbed => self.last_removal_ms = self.last_removal_ms.max(period.changed_ms),
+                CopyState::Lost => self.add(CopyKind::LostDisk, &period.node, &removed.name),
+                _ => self.add(CopyKind::FormerCopy, &period.node, &removed.name),
+            }
+        }
+    }
+
+    fn add_backup(&mut self, history: &History, backup: &Backup, namespace: &str) {
+        let Some(removal) = history.removed_backups.get(&backup.id) else {
+            return self.add(CopyKind::Backup, &format_backup_id(backup.id), namespace);
+        };
+
+        self.last_removal_ms = self.last_removal_ms.max(removal.time_ms);
+        if removal.is_statement {
+            self.stated_removals.insert(backup.id);
+        }
+    }
+
+    fn add_log_start(&mut self, history: &History, namespace: &NamespaceHistory) {
+        let first = history.first_group(namespace);
+        if first.origin != Origin::Created {
+            self.unknown_before_ms = self.unknown_before_ms.max(Some(first.added_ms));
+        }
+    }
+
+    fn add(&mut self, kind: CopyKind, name: &str, namespace: &str) {
+        self.remaining.insert(KnownCopy { kind, name: name.into(), namespace: namespace.into() });
+    }
+}
+
+impl History {
+    /// The group with which a namespace began, before any recovery or restore replaced it.
+    fn first_group<'a>(&'a self, namespace: &'a NamespaceHistory) -> &'a NamespaceHistory {
+        namespace.predecessors.first().and_then(|id| self.namespaces.get(id)).unwrap_or(namespace)
+    }
+
+    /// Whether a node keeps a copy of a replaced group of this namespace.
+    fn has_former_copy(&self, group: GroupId, node: &str) -> bool {
+        let related = self.namespaces.iter().filter(|(id, _)| group.is_related_to(GroupId(**id)));
+        let replaced = related.flat_map(|(_, namespace)| &namespace.predecessors).filter_map(|id| self.namespaces.get(id));
+        replaced.flat_map(|former| &former.stays).any(|period| period.node == node && period.state <= CopyState::Left)
+    }
+}
+
+impl CopyKind {
+    /// The name in listings.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::History => "history",
+            Self::Node => "node",
+            Self::FormerCopy => "former_copy",
+            Self::LostDisk => "lost_disk",
+            Self::RestoredCopy => "restored_copy",
+            Self::Backup => "backup",
+        }
+    }
+}

@@ -1,0 +1,94 @@
+//! The audit log's records of what clients do with backups: their ids, their removals, and the copies that are restored from them.
+
+use crate::DirectoryError::{self, Conflict, Invalid, NotFound, NotReady};
+use crate::undone_erasures::RECEIPT_LEVEL;
+use crate::{AuditEvent, Author, Command, Directory, Environment};
+use concur_core::{GroupId, wire_enum};
+use std::collections::BTreeSet;
+
+/// The lowest id of a backup. The audit log identifies a snapshot without an id by the number of its entry, which is lower.
+pub const BACKUP_ID_MIN: u64 = 1 << 63;
+/// The maximum number of backups in one [`BackupRecord::Removal`].
+pub const REMOVED_BACKUPS_MAX: usize = 4096;
+
+/// A fact about backups that only a client knows. It needs feature level 7.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+#[allow(missing_docs, reason = "the fields are described with their variants")]
+pub enum BackupRecord {
+    /// These backups no longer exist. With `is_statement`, an operator says so; otherwise the client has deleted them.
+    Removal { ids: BTreeSet<u64>, is_statement: bool },
+    /// The group `id` was restored from a backup of the unrelated group `source`.
+    Copy { id: GroupId, source: GroupId },
+}
+
+/// A backup's id as commands show it: 16 hexadecimal digits, or the decimal number of its audit entry.
+pub fn format_backup_id(id: u64) -> String {
+    if id >= BACKUP_ID_MIN { format!("{id:x}") } else { id.to_string() }
+}
+
+/// The reverse of [`format_backup_id`].
+pub fn parse_backup_id(text: &str) -> Option<u64> {
+    let text = text.trim();
+    if text.len() == 16 {
+        u64::from_str_radix(text, 16).ok().filter(|id| *id >= BACKUP_ID_MIN)
+    } else {
+        text.parse().ok().filter(|number| (1..BACKUP_ID_MIN).contains(number))
+    }
+}
+
+impl Directory {
+    pub(crate) fn prepare_backup_record(&self, record: BackupRecord, environment: &Environment) -> Result<Option<Command>, DirectoryError> {
+        if environment.feature_level < RECEIPT_LEVEL {
+            return Err(NotReady(format!("recording that needs feature level {RECEIPT_LEVEL}; upgrade and start every node")));
+        }
+
+        let record = match record {
+            BackupRecord::Removal { ids, is_statement } => BackupRecord::Removal { ids: self.existing_backups(ids)?, is_statement },
+            BackupRecord::Copy { id, .. } if !self.namespaces.contains_key(&id) => {
+                return Err(NotFound("the restored namespace is no longer listed".into()));
+            }
+            copy => copy,
+        };
+        let is_repetition = matches!(&record, BackupRecord::Removal { ids, .. } if ids.is_empty());
+        Ok((!is_repetition).then_some(Command::RecordAboutBackups(record)))
+    }
+
+    pub(crate) fn apply_backup_record(&mut self, record: BackupRecord, author: &Author) -> Result<(), DirectoryError> {
+        match record {
+            BackupRecord::Removal { ids, is_statement } => {
+                for backup in ids {
+                    self.record(author, GroupId(0), "", AuditEvent::BackupRemoved { backup, is_statement });
+                }
+            }
+            BackupRecord::Copy { id, source } => {
+                let name = self.namespaces.get(&id).ok_or(Conflict)?.name.clone();
+                self.record(author, id, &name, AuditEvent::NamespaceCopied { source: source.0 });
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that the audit log has each of these backups, and leaves out those that it already shows as removed.
+    fn existing_backups(&self, mut ids: BTreeSet<u64>) -> Result<BTreeSet<u64>, DirectoryError> {
+        if !(1..=REMOVED_BACKUPS_MAX).contains(&ids.len()) {
+            return Err(Invalid(format!("name 1 to {REMOVED_BACKUPS_MAX} backups")));
+        }
+
+        let mut unknown = ids.clone();
+        for (number, entry) in (1..).zip(self.audit.entries_from(0)) {
+            match entry.event {
+                AuditEvent::BackupStarted { .. } | AuditEvent::BackupSaved { .. } => _ = unknown.remove(&number),
+                AuditEvent::BackupIdentified { backup, .. } => _ = unknown.remove(&backup),
+                AuditEvent::BackupRemoved { backup, .. } => _ = ids.remove(&backup),
+                _ => {}
+            }
+        }
+        match unknown.first() {
+            Some(&id) => Err(NotFound(format!("the audit log has no backup {}; see `concur backup list`", format_backup_id(id)))),
+            None => Ok(ids),
+        }
+    }
+}
+
+wire_enum!(BackupRecord { 0 => Removal { ids, is_statement }, 1 => Copy { id, source } });
