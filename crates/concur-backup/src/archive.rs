@@ -1,18 +1,20 @@
 //! The files of a backup: one snapshot per namespace, the audit log and a manifest. Nothing here needs a cluster.
 //!
 //! `saved` opens and verifies one backup, and `archive` is its form as a stream. `merge` combines several for a restore, and `retention`
-//! removes old ones. A `series` keeps compressed and encrypted backups in a `storage`:
+//! chooses old ones for `removal`. A `series` keeps compressed and encrypted backups in a `storage`:
 //! `upload` writes one, `listing` finds it, and `stored` reads it.
 
 #[expect(clippy::module_inception)]
 mod archive;
 mod consistency;
 mod encryption;
+mod erasures;
 mod index;
 mod listing;
 mod location;
 mod manifest;
 mod merge;
+mod removal;
 mod residency;
 mod retention;
 mod saved;
@@ -26,7 +28,8 @@ pub use listing::SeriesListing;
 pub use location::BackupLocation;
 pub use manifest::{Manifest, ManifestEntry};
 pub use merge::MergedBackup;
-pub use retention::{PrunedBackups, prune_backups, prune_backups_into, prune_backups_sparing};
+pub use removal::RemovableBackup;
+pub use retention::{PrunedBackups, Retention, prune_backups, prune_backups_into, prune_backups_sparing};
 pub use saved::SavedBackup;
 pub use series::BackupSeries;
 pub use shared_cuts::SharedCuts;

@@ -6,6 +6,7 @@
 mod args;
 mod audit;
 mod audit_list;
+mod audit_receipt;
 pub(crate) mod audit_report;
 mod erase;
 pub(crate) mod evidence;

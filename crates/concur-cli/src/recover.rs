@@ -2,6 +2,7 @@
 
 use crate::confirmation::{is_interactive, read_answer};
 use crate::connection::{ConnectArgs, block_on, parse_timeout};
+use crate::directory::evidence::undone_erasures_json;
 use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::flag_sources::FlagSources;
 use crate::output::{OutputArgs, Table, or_dash};
@@ -185,6 +186,7 @@ impl Report {
             "steps": Vec::from_iter(shown.steps.iter().map(|step| json!({ "description": step.to_string() }))),
             "removed_nodes": Vec::from_iter(shown.removed_nodes()),
             "torn_scopes": shown.torn_scopes,
+            "undone_erasures": undone_erasures_json(&shown.undone_erasures),
             "awaited_nodes": self.plan.awaited_nodes,
             "in_doubt": Vec::from_iter(self.in_doubt.iter().map(|(namespace, part)| json!({ "namespace": namespace, "id": part.id }))),
             "refusal": self.plan.refusal,
@@ -197,7 +199,7 @@ impl Report {
         let mut text = match &self.applied {
             _ if has_shown_plan => String::new(),
             // Each step was printed when it began.
-            Some(applied) => namespaces_text(applied) + &torn_scopes_text(applied),
+            Some(applied) => namespaces_text(applied) + &warnings_text(applied),
             None => plan_text(&self.plan),
         };
         if self.applied.is_some() && !self.plan.steps.is_empty() {
@@ -228,7 +230,7 @@ fn plan_text(plan: &RecoveryPlan) -> String {
     for (number, step) in (1..).zip(&plan.steps) {
         text += &format!("{number}. {step}\n");
     }
-    text + &torn_scopes_text(plan)
+    text + &warnings_text(plan)
 }
 
 fn namespaces_text(plan: &RecoveryPlan) -> String {
@@ -247,7 +249,8 @@ fn namespaces_text(plan: &RecoveryPlan) -> String {
     table.render() + "\n"
 }
 
-fn torn_scopes_text(plan: &RecoveryPlan) -> String {
+fn warnings_text(plan: &RecoveryPlan) -> String {
     let warning = |scope| format!("warning: in the scope {scope}, a transaction that one namespace loses stays applied in the others\n");
-    plan.torn_scopes.iter().map(warning).collect()
+    let erasure_warnings = plan.undone_erasures.iter().flat_map(|(name, erasures)| erasures.warnings(name));
+    plan.torn_scopes.iter().map(warning).chain(erasure_warnings.map(|warning| format!("warning: {warning}\n"))).collect()
 }

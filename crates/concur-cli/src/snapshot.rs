@@ -224,6 +224,7 @@ impl RestoreArgs {
                 .filter_map(RestoredNamespace::kept_password_warning)
                 .for_each(|text| print_message(MessageKind::Warning, &text));
         }
+        print_message(MessageKind::Note, "a snapshot has no audit log, so any later erasures are unknown, and their keys return");
         self.output.print(&member.to_json(), |_| member.to_text() + RESTORE_NEXT_STEPS)
     }
 }

@@ -6,7 +6,7 @@
 //! | members, leaders, strategies and quorums | [`reconfigure`](Admin::reconfigure), [`members`](Admin::members) |
 //! | nodes, regions and namespaces | [`send`](Admin::send), [`add_node`](Admin::add_node), [`wait_for`](Admin::wait_for) |
 //! | keyspaces | [`send`](Admin::send), [`keyspace_admin`](Admin::keyspace_admin), [`keyspace_status`](Admin::keyspace_status) |
-//! | backups | [`run_backup`](Admin::run_backup), [`save_snapshot`](Admin::save_snapshot), [`restore`](Admin::restore) |
+//! | backups | [`run_backup`](Admin::run_backup), [`remove_backup`](Admin::remove_backup), [`save_snapshot`](Admin::save_snapshot), [`restore`](Admin::restore) |
 //! | transactions across namespaces | [`prepared_parts`](Admin::prepared_parts), [`recover_part`](Admin::recover_part), [`cut_backup`](Admin::cut_backup) |
 //! | disasters | [`plan_recovery`](Admin::plan_recovery), [`apply_recovery`](Admin::apply_recovery) |
 //! | erasure and audits | [`erase`](Admin::erase), [`audit_entries`](Admin::audit_entries) |
@@ -25,6 +25,7 @@ mod apply;
 mod backup;
 mod backup_coverage;
 mod backup_job;
+mod backup_removal;
 mod call_failover;
 mod certificates;
 mod connect_errors;
@@ -70,6 +71,7 @@ pub use alarms::Alarms;
 pub use apply::ApplyOptions;
 pub use backup::{BackupOptions, IncompleteBackup};
 pub use backup_job::{BackupDestination, BackupJob, BackupProblem, BackupVerdict};
+pub use backup_removal::BackupToRemove;
 pub use certificates::NodeCertificates;
 pub use concur::apply::{Consent, Observed, Plan};
 pub use concur::membership::{ChangeError, Configuration, Newcomer};

@@ -16,6 +16,8 @@ pub(super) const INDEX_VERSION: u64 = 1;
 pub(super) struct Marker {
     pub(super) time_ms: u64,
     pub(super) identity: Option<ClusterIdentity>,
+    /// See [`Manifest::id`].
+    pub(super) id: Option<String>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]

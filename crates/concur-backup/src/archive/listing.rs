@@ -4,16 +4,19 @@ use super::index::{INDEX_NAME, INDEX_VERSION, Index, MARKER_NAME, Marker};
 use super::invalid;
 use super::location::BackupLocation;
 use super::manifest::{Manifest, ManifestEntry};
-use super::retention::{Prunable, PrunedBackups, apply_retention};
+use super::removal::RemovableBackup;
+use super::retention::{Prunable, PrunedBackups, RENAMED_REASON, Retention};
 use super::series::BackupSeries;
 use super::stored::StoredBackup;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Error, ErrorKind, Result};
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
+use std::time::Duration;
 
-/// The age at which an unfinished backup is taken to have no writer.
-const UNFINISHED_AGE_MAX_MS: u64 = 7 * 24 * 3600 * 1000;
+/// The age at which an unfinished backup is taken to have no writer, and the lowest to which an age limit reduces that.
+const UNFINISHED_AGE_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
+const UNFINISHED_AGE_MIN: Duration = Duration::from_secs(24 * 3600);
 /// The number of backups that a listing reads at once.
 const READERS_MAX: usize = 8;
 
@@ -107,6 +110,21 @@ impl BackupSeries {
 
     /// Like [`prune`](Self::prune), but `result` shows what was removed even if it fails.
     pub fn prune_into(&self, newest: &str, keep: NonZeroUsize, spared_cuts: &BTreeSet<String>, result: &mut PrunedBackups) -> Result<()> {
+        Retention::keeping(keep, spared_cuts).prune_without_record(|retention, emptied| self.prune_by(retention, newest, result, emptied))
+    }
+
+    /// Like [`Retention::prune_directories`], for a series. It also removes its cluster's abandoned uploads.
+    ///
+    /// # Errors
+    ///
+    /// As for [`prune`](Self::prune).
+    pub fn prune_by(
+        &self,
+        retention: &Retention,
+        newest: &str,
+        result: &mut PrunedBackups,
+        emptied: &mut Vec<RemovableBackup>,
+    ) -> Result<()> {
         let SeriesListing { mut backups, unfinished, unreadable, .. } = self.list()?;
         if let Some(reason) = unreadable.get(newest) {
             return Err(Error::other(reason.clone()));
@@ -114,17 +132,25 @@ impl BackupSeries {
         let position = backups.iter().position(|backup| backup.name == newest);
         let newest = backups.remove(position.ok_or_else(|| Error::new(ErrorKind::NotFound, "it is no longer listed"))?);
         let has_original_name = |name: &String| name.len() == newest.name.len();
-        backups.retain(|backup| has_original_name(&backup.name));
-
-        result.spared.extend(unreadable.keys().map(|name| (self.location_of(name).into(), "it has no readable index".into())));
-        let denial = apply_retention(&newest, backups, keep, spared_cuts, result)?;
-
         let summary = newest.summary();
+        let (backups, renamed): (Vec<_>, Vec<_>) = backups.into_iter().partition(|backup| has_original_name(&backup.name));
+
+        for backup in &renamed {
+            retention.pass_over(backup, summary, RENAMED_REASON, result);
+        }
+        for name in unreadable.keys() {
+            retention.spare_unreadable(self.location_of(name).into(), "it has no readable index", result);
+        }
+        let denial = retention.apply(&newest, backups, result, emptied)?;
+
+        let abandoned_age = retention.age_max.unwrap_or(UNFINISHED_AGE_MAX).clamp(UNFINISHED_AGE_MIN, UNFINISHED_AGE_MAX);
         for name in unfinished.iter().filter(|name| has_original_name(name) && summary.is_good()) {
-            let Ok(Marker { time_ms, identity: Some(owner) }) = self.read_json(name, MARKER_NAME) else { continue };
-            let is_own = summary.identity.as_ref().is_some_and(|own| own.is_same_cluster(&owner));
-            if is_own && summary.time_ms.saturating_sub(time_ms) > UNFINISHED_AGE_MAX_MS {
-                self.remove(name, self.list_objects(name)?.keys())?;
+            let Ok(marker) = self.read_json::<Marker>(name, MARKER_NAME) else { continue };
+            let is_own = summary.identity.as_ref().zip(marker.identity.as_ref()).is_some_and(|(own, owner)| own.is_same_cluster(owner));
+            if is_own && Duration::from_millis(summary.time_ms.saturating_sub(marker.time_ms)) > abandoned_age {
+                let abandoned = RemovableBackup::unfinished(self, name, &marker);
+                abandoned.delete_data()?;
+                emptied.push(abandoned);
                 result.removed.push(self.location_of(name).into());
             }
         }
@@ -248,17 +274,6 @@ impl BackupSeries {
         })
     }
 
-    /// Deletes the index first and the marker last, so that an interruption leaves an unfinished backup.
-    fn remove<'a>(&self, name: &str, objects: impl Iterator<Item = &'a String>) -> Result<()> {
-        let contents = objects.map(String::as_str).filter(|object| ![INDEX_NAME, MARKER_NAME].contains(object));
-        for key in [INDEX_NAME].into_iter().chain(contents).chain([MARKER_NAME]).map(|object| format!("{name}/{object}")) {
-            if let Some(error) = self.storage.delete(&key).err().filter(|error| error.kind() != ErrorKind::NotFound) {
-                return Err(self.failure("remove", &key)(error));
-            }
-        }
-        Ok(())
-    }
-
     fn open(&self, name: &str) -> Result<StoredBackup> {
         let index: Index = self.read_json(name, INDEX_NAME)?;
         if index.version != INDEX_VERSION {
@@ -304,8 +319,8 @@ impl Prunable for StoredBackup {
         self.etags.keys().any(|name| name != INDEX_NAME && name != MARKER_NAME && !self.index.objects.contains_key(name))
     }
 
-    fn remove(&self) -> Result<bool> {
-        self.series.remove(&self.name, self.etags.keys()).map(|()| true)
+    fn to_removable(&self) -> Option<RemovableBackup> {
+        Some(RemovableBackup::in_series(&self.series, &self.name, self.summary().clone()))
     }
 }
 
@@ -396,6 +411,70 @@ mod tests {
         }
         let storage = Arc::new(storage);
         (BackupSeries::new("series", storage.clone()), storage)
+    }
+
+    /// The manifest's list of these namespaces, each with its id.
+    fn namespaces(names: &[(&str, &str)]) -> Value {
+        let entry = |(name, id): &(&str, &str)| json!({ "name": name, "file": "default.snapshot", "id": id, "stale": false, "disks": [1] });
+        names.iter().map(entry).collect()
+    }
+
+    /// Prunes after the backup of day 100, with a limit of 30 days.
+    fn expire(series: &BackupSeries, spared_cuts: &[&str]) -> PrunedBackups {
+        let spared_cuts = spared_cuts.iter().map(ToString::to_string).collect();
+        let retention = Retention { keep: NonZeroUsize::new(7), age_max: Some(Duration::from_millis(30)), spared_cuts };
+        let mut result = PrunedBackups::default();
+        series.prune_by(&retention, &name(100), &mut result, &mut Vec::new()).unwrap();
+        result
+    }
+
+    fn paths(days: &[u64]) -> Vec<PathBuf> {
+        days.iter().map(|day| format!("series/{}", name(*day)).into()).collect()
+    }
+
+    #[test]
+    fn removed_and_replaced_tenants_expire_but_a_live_one_keeps_its_last_copy() {
+        let (series, storage) = series_until(0, MemoryStorage::default());
+        let default = ("default", "1");
+        storage.add(1, json!({ "namespaces": namespaces(&[default, ("failing", "2")]) }));
+        storage.add(2, json!({ "namespaces": namespaces(&[default, ("failing", "2")]) }));
+        storage.add(3, json!({ "namespaces": namespaces(&[default, ("removed", "3")]) }));
+        storage.add(4, json!({ "namespaces": namespaces(&[default, ("replaced", "4")]) }));
+        storage.add(70, json!({}));
+        storage.add(100, json!({ "namespaces": namespaces(&[default, ("replaced", "5")]), "failed": { "failing": "" } }));
+
+        let result = expire(&series, &[]);
+        assert_eq!(result.removed, paths(&[4, 3, 1]));
+        assert_eq!(Vec::from_iter(result.overdue), paths(&[2]));
+        assert_eq!(result.spared[&paths(&[2])[0]], "it has the last good copy of failing");
+    }
+
+    #[test]
+    fn namespace_does_not_expire_after_a_partial_listing_or_for_a_stale_successor() {
+        let mut stale_successor = namespaces(&[("default", "1"), ("orders", "3")]);
+        stale_successor[1]["stale"] = json!(true);
+
+        for newest in [json!({ "stale_listing": true }), json!({ "namespaces": stale_successor })] {
+            let (series, storage) = series_until(0, MemoryStorage::default());
+            storage.add(1, json!({ "namespaces": namespaces(&[("default", "1"), ("orders", "2")]) }));
+            storage.add(100, newest);
+            assert_eq!(Vec::from_iter(expire(&series, &[]).overdue), paths(&[1]));
+        }
+    }
+
+    #[test]
+    fn age_limit_names_the_shared_cut_and_the_foreign_and_unreadable_backups_that_it_spares() {
+        let (series, storage) = series_until(5, MemoryStorage::default());
+        storage.add(1, json!({ "namespaces": [{ "name": "default", "id": "1", "stale": false, "disks": [2] }] }));
+        storage.add(2, json!({ "region": "virginia" }));
+        storage.add(3, json!({ "namespaces": [{ "name": "default", "id": "1", "stale": false, "disks": [1], "cut": "shared" }] }));
+        storage.fail_reads(4, ErrorKind::Unsupported);
+        storage.add(99, json!({ "region": "virginia" }));
+        storage.add(100, json!({}));
+
+        let result = expire(&series, &["shared"]);
+        assert_eq!(result.removed, paths(&[5]));
+        assert_eq!(Vec::from_iter(result.overdue), paths(&[1, 2, 3, 4]));
     }
 
     #[test]

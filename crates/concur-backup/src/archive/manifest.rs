@@ -20,6 +20,9 @@ const FILE_BYTES_MAX: u64 = 16 << 20;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
     version: u64,
+    /// The id under which the audit log lists it, in 16 hexadecimal digits; `None` if an earlier release saved it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub id: Option<String>,
     /// When the backup began, in milliseconds since 1970 by the client's clock; 0 if an earlier release saved it.
     #[serde(default)]
     pub time_ms: u64,
@@ -140,6 +143,12 @@ impl Manifest {
     /// The audit log's file, if the cluster has a directory.
     pub const AUDIT_FILE_NAME: &str = "audit.jsonl";
 
+    /// A random [id](Self::id) for a new backup.
+    #[doc(hidden)]
+    pub fn random_id() -> u64 {
+        concur_node::random::random_id() | concur_directory::BACKUP_ID_MIN
+    }
+
     /// A manifest of a cluster, without namespaces.
     pub fn new(cluster: &ClusterView, region: Option<String>) -> Self {
         let regions = Some(cluster.regions.iter().map(|region| (region.name.clone(), region.jurisdictions.clone())).collect());
@@ -147,6 +156,7 @@ impl Manifest {
         let (stale_listing, (namespaces, skipped, failed, operators, audit_entries)) = (cluster.is_stale, Default::default());
         Self {
             version: VERSION,
+            id: None,
             time_ms,
             region,
             keyspace: None,
@@ -186,8 +196,12 @@ impl Manifest {
 
     /// Whether it shows that a namespace of an earlier backup has been removed.
     pub(super) fn shows_removal(&self, name: &str, earlier: &Self) -> bool {
-        let is_whole_listing = !self.stale_listing && self.unreachable_nodes.is_empty();
-        is_whole_listing && self.time_ms > earlier.time_ms && self.omits(name) && self.is_same_cluster(earlier)
+        self.is_whole_listing() && self.time_ms > earlier.time_ms && self.omits(name) && self.is_same_cluster(earlier)
+    }
+
+    /// Whether the cluster could list all its namespaces.
+    pub(super) fn is_whole_listing(&self) -> bool {
+        !self.stale_listing && self.unreachable_nodes.is_empty()
     }
 
     /// Whether both have a snapshot of one namespace from one disk, or were listed by one directory. An offline recovery loses namespaces,
@@ -237,7 +251,11 @@ impl Manifest {
     ///
     /// [`ErrorKind::InvalidData`] if the manifest is missing, damaged or of another version, or the error of reading it.
     pub fn read(directory: &Path) -> Result<(Self, Backup), Error> {
-        let path = directory.join(Self::FILE_NAME);
+        Self::read_file(directory, Self::FILE_NAME)
+    }
+
+    pub(super) fn read_file(directory: &Path, file_name: &str) -> Result<(Self, Backup), Error> {
+        let path = directory.join(file_name);
         let invalid = |reason: &str| Error::new(ErrorKind::InvalidData, format!("{}: {reason}", path.display()));
         let damaged = |error| invalid(&format!("the file is damaged: {error}"));
         let mut contents = Vec::new();
@@ -362,9 +380,14 @@ impl ManifestEntry {
         self.placement.is_some() && !self.allows(None) || self.allowed_regions.is_some()
     }
 
+    /// The id of its namespace; `None` if an early release saved it.
+    pub fn group_id(&self) -> Option<GroupId> {
+        u64::from_str_radix(&self.id, 16).ok().map(GroupId)
+    }
+
     /// Whether its namespace has or had this id. One that is restored or recovered online gets a related id.
     pub fn is_related_to(&self, id: GroupId) -> bool {
-        u64::from_str_radix(&self.id, 16).is_ok_and(|own| id.is_related_to(GroupId(own)))
+        self.group_id().is_some_and(|own| id.is_related_to(own))
     }
 
     pub(super) fn shares_disk(&self, other: &Self) -> bool {

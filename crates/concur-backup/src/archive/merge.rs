@@ -3,12 +3,13 @@
 //! Members are restored separately and must agree. So the choice depends only on the manifests: neither on their order, nor on the files
 //! that one member has.
 
+use super::erasures::{AuditLogs, ReplayedLog};
+use super::invalid;
 use super::manifest::ManifestEntry;
-use super::saved::{SavedBackup, read_audit_file};
-use super::{invalid, with_context};
+use super::saved::SavedBackup;
 use crate::restore::Backup;
 use concur_directory::shard_names::fold_shard_messages;
-use concur_directory::{AuditEntry, AuditEvent, RestoreGap, RestoreGapKind};
+use concur_directory::{AuditEntry, RestoreGap, RestoreGapKind, format_utc};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Result;
 use std::path::Path;
@@ -22,7 +23,9 @@ pub struct MergedBackup<'a> {
     /// The namespaces that are left out, because a later backup shows that they were removed.
     removed: BTreeSet<&'a str>,
     missing: BTreeMap<&'a str, &'a str>,
-    audit_entries: Vec<AuditEntry>,
+    running_logs: Vec<ReplayedLog>,
+    /// The name under which the only chosen namespace returns, in place of its own.
+    new_name: Option<String>,
 }
 
 /// One backup's snapshot of a namespace.
@@ -84,7 +87,7 @@ impl<'a> MergedBackup<'a> {
                 }
             }
         }
-        Ok(Self { backups, chosen, removed, missing, audit_entries: Vec::new() })
+        Ok(Self { backups, chosen, removed, missing, running_logs: Vec::new(), new_name: None })
     }
 
     /// The input of `System::restore_backup`. It refers to the backups' files, so keep them open.
@@ -125,7 +128,13 @@ impl<'a> MergedBackup<'a> {
 
     /// Adds entries in which [`warnings`](Self::warnings) looks for erasures, such as those of a running cluster.
     pub fn add_audit_entries(&mut self, entries: Vec<AuditEntry>) {
-        self.audit_entries.extend(entries.into_iter().filter(|entry| matches!(entry.event, AuditEvent::KeysErased { .. })));
+        self.running_logs.push(ReplayedLog::of_running_cluster(entries));
+    }
+
+    /// Reports the undone erasures under the name of a copy.
+    #[doc(hidden)]
+    pub fn set_new_name(&mut self, name: Option<String>) {
+        self.new_name = name;
     }
 
     /// The chosen snapshots, each with its backup.
@@ -146,7 +155,7 @@ impl<'a> MergedBackup<'a> {
     /// Fails if `audit_file` cannot be read or is damaged.
     pub fn warnings(&self, audit_file: Option<&Path>) -> Result<Vec<String>> {
         let gaps = self.gaps(audit_file)?;
-        let mut warnings = fold_shard_messages(gaps.iter().map(|gap| (gap.namespace.as_str(), gap.message.clone())));
+        let mut warnings = fold_shard_messages(gaps.iter().flat_map(known_warnings));
         let Some(SavedBackup { name: newest_name, manifest: newest, .. }) = self.backups.last() else { return Ok(warnings) };
         let removed = self.removed.iter().map(|name| (*name, format!("{name} is not restored: a later backup shows that it was removed")));
         warnings.extend(fold_shard_messages(removed));
@@ -205,40 +214,49 @@ impl<'a> MergedBackup<'a> {
         Ok(gaps)
     }
 
+    /// A note on the time after which no audit log has the erasures of the saved cluster, unless that cluster is the running one.
+    ///
+    /// # Errors
+    ///
+    /// As for [`warnings`](Self::warnings).
+    pub fn unknown_erasures_note(&self, audit_file: Option<&Path>) -> Result<Option<String>> {
+        let logs = AuditLogs::read(&self.backups, audit_file, &self.running_logs)?;
+        let since_ms = self.snapshots().filter_map(|(backup, _)| logs.unknown_since_ms(backup)).min();
+        Ok(since_ms.map(|since_ms| format!("any erasures after {} are unknown, and their keys return", format_utc(since_ms))))
+    }
+
     fn undone_erasures(&self, audit_file: Option<&Path>) -> Result<Vec<RestoreGap>> {
-        let (mut gaps, mut erasures) = (Vec::new(), BTreeMap::new());
-        let mut visit = |AuditEntry { time_ms, namespace, namespace_id, event, .. }| {
-            let has_id = |chosen: &Candidate<'_>| u64::from_str_radix(&chosen.entry.id, 16) == Ok(namespace_id);
-            if event == AuditEvent::NamespaceRemoved && self.chosen.get(namespace.as_str()).is_some_and(has_id) {
-                erasures.insert(
-                    namespace_id,
-                    (namespace.clone(), format!("{namespace} returns although it was removed later: remove it again")),
-                );
+        let mut logs = AuditLogs::read(&self.backups, audit_file, &self.running_logs)?;
+        let mut gaps = std::mem::take(&mut logs.damage);
+        for (backup, entry) in self.snapshots() {
+            let name = &entry.name;
+            if logs.shows_removal(entry) {
+                gaps.push(RestoreGap::new(
+                    name,
+                    RestoreGapKind::Manual,
+                    &format!("{name} returns although it was removed later: remove it again"),
+                ));
             }
-            if let AuditEvent::NamespaceReplaced { predecessor } = event {
-                erasures.remove(&predecessor);
+
+            let erasures = logs.undone_erasures(backup, entry);
+            if !erasures.is_empty() {
+                gaps.push(RestoreGap::of_erasures(self.new_name.as_ref().unwrap_or(name), erasures));
             }
-            if let AuditEvent::KeysErased { erasure, revision, .. } = event
-                && self.chosen.get(namespace.as_str()).is_some_and(|chosen| chosen.may_precede(namespace_id, revision, time_ms))
-            {
-                let warning = format!("{namespace} may again have the keys of the later erasure {erasure:x}: erase them again");
-                erasures.insert(erasure, (namespace, warning));
-            }
-        };
-        for backup in &self.backups {
-            // A member may have only the manifest of another region's backup.
-            let error = backup.read_audit_log(&mut visit).err().filter(|error| error.kind() != std::io::ErrorKind::NotFound);
-            gaps.extend(
-                error.map(|error| RestoreGap::new("", RestoreGapKind::Manual, &format!("cannot look for later erasures in {error}"))),
-            );
         }
-        self.audit_entries.iter().cloned().for_each(&mut visit);
-        if let Some(path) = audit_file {
-            read_audit_file(path, visit).map_err(with_context(path.display()))?;
-        }
-        gaps.extend(erasures.values().map(|(name, warning)| RestoreGap::new(name, RestoreGapKind::Manual, warning)));
         Ok(gaps)
     }
+}
+
+/// The warnings of a gap. `backup verify` prints them too, for which the unknown erasures would only say that time has passed.
+fn known_warnings(gap: &RestoreGap) -> Vec<(&str, String)> {
+    let warnings = match gap.erasures().cloned() {
+        Some(mut erasures) => {
+            erasures.unknown = None;
+            erasures.warnings(&gap.namespace)
+        }
+        None => gap.warnings(),
+    };
+    warnings.into_iter().map(|warning| (gap.namespace.as_str(), warning)).collect()
 }
 
 fn candidates<'a>(backups: &[&'a SavedBackup]) -> impl Iterator<Item = Candidate<'a>> {
@@ -263,17 +281,6 @@ impl Candidate<'_> {
         }
         let rank = |entry: &ManifestEntry| (entry.history, entry.revision, entry.stale != Some(true));
         Ok(!is_same_group || rank(new) >= rank(old))
-    }
-
-    /// Whether it may have been taken before an erasure. The time decides only where revisions cannot.
-    fn may_precede(self, namespace_id: u64, revision: u64, time_ms: u64) -> bool {
-        let (entry, saved_revision) = (self.entry, self.entry.revision.cast_unsigned());
-        let is_earlier = if entry.order == "total" && (saved_revision != revision || self.backup.manifest.time_ms == 0) {
-            saved_revision < revision
-        } else {
-            entry.stale == Some(true) || self.backup.manifest.time_ms <= time_ms
-        };
-        is_earlier && (entry.id.is_empty() || entry.is_related_to(concur_core::GroupId(namespace_id)))
     }
 }
 

@@ -1,14 +1,19 @@
 //! The removal of old backups. In doubt, a backup stays.
 
 use super::manifest::{Manifest, ManifestEntry};
+use super::removal::{MARK_NAME, RemovableBackup};
 use super::saved::SavedBackup;
 use super::with_context;
-use crate::files::StagingArea;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsStr;
 use std::fs;
 use std::io::{Error, ErrorKind, Result};
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// An operator keeps a backup by renaming it.
+pub(super) const RENAMED_REASON: &str = "its name is not of this series";
 
 /// The result of [`prune_backups`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -18,6 +23,8 @@ pub struct PrunedBackups {
     pub removed: Vec<PathBuf>,
     /// The directories that stay beyond the limit, each with the reason.
     pub spared: BTreeMap<PathBuf, String>,
+    /// Those of them that exceed the age limit, or whose age is unknown.
+    pub overdue: BTreeSet<PathBuf>,
     /// The directories that do not count towards the limit, each with its damage.
     pub damaged: BTreeMap<PathBuf, String>,
 }
@@ -49,10 +56,19 @@ pub fn prune_backups_into(
     cuts: &BTreeSet<String>,
     result: &mut PrunedBackups,
 ) -> Result<()> {
-    let newest = SavedBackup::open(newest)?;
-    let others = list_directories(&newest, prefix, &mut result.spared)?;
-    let denial = apply_retention(&newest, others, keep, cuts, result)?;
-    denial.map_or(Ok(()), Err)
+    Retention::keeping(keep, cuts).prune_without_record(|retention, emptied| retention.prune_directories(newest, prefix, result, emptied))
+}
+
+/// The limits on the backups of a series.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Retention {
+    /// The number of good backups to keep; `None` for all.
+    pub keep: Option<NonZeroUsize>,
+    /// The age, at the time of the newest backup, from which a backup is removed although `keep` or the last copy of a removed or
+    /// replaced namespace would protect it.
+    pub age_max: Option<Duration>,
+    /// The cuts whose backups stay.
+    pub spared_cuts: BTreeSet<String>,
 }
 
 /// A backup in any kind of location.
@@ -62,68 +78,186 @@ pub(super) trait Prunable {
     fn check_files(&self) -> Result<()>;
     fn has_intact_snapshot(&self, entry: &ManifestEntry) -> bool;
     fn has_other_files(&self) -> bool;
-    /// Returns false if an overlapping run has removed it.
-    fn remove(&self) -> Result<bool>;
+    /// Returns `None` if an overlapping run has removed it.
+    fn to_removable(&self) -> Option<RemovableBackup>;
 }
 
-/// The rules of [`prune_backups`]. A removal that is denied does not stop the others, and the first such error is returned at the end.
-pub(super) fn apply_retention<B: Prunable>(
-    newest: &B,
-    mut others: Vec<B>,
-    keep: NonZeroUsize,
-    spared_cuts: &BTreeSet<String>,
-    result: &mut PrunedBackups,
-) -> Result<Option<Error>> {
-    let manifest = newest.manifest();
-    others.retain(|other| other.manifest().has_same_coverage(manifest) && other.manifest().time_ms < manifest.time_ms);
-    others.sort_by_key(|other| std::cmp::Reverse(other.manifest().time_ms));
-    let (older, foreign): (Vec<_>, Vec<_>) = others.into_iter().partition(|other| other.manifest().is_same_cluster(manifest));
-    result.spared.extend(foreign.iter().map(|backup| (backup.path(), "nothing shows that it is this cluster's".into())));
+impl Retention {
+    /// Applies the rules of [`prune_backups`] and the age limit. The backups whose data it deletes are added to `emptied`, also if it
+    /// fails. The caller records their removal, and then [deletes their marks](RemovableBackup::delete_mark).
+    ///
+    /// # Errors
+    ///
+    /// As for [`prune_backups`].
+    pub fn prune_directories(
+        &self,
+        newest: &Path,
+        prefix: &str,
+        result: &mut PrunedBackups,
+        emptied: &mut Vec<RemovableBackup>,
+    ) -> Result<()> {
+        let newest = SavedBackup::open(newest)?;
+        let mut others = Vec::new();
+        for path in list_directories(&newest.directory, prefix)? {
+            let has_original_name = path.file_name().map(OsStr::len) == newest.directory.file_name().map(OsStr::len);
+            match SavedBackup::open(&path) {
+                Ok(backup) if has_original_name => others.push(backup),
+                Ok(backup) => self.pass_over(&backup, &newest.manifest, RENAMED_REASON, result),
+                Err(_) => match find_interrupted_removal(&path, &newest.manifest) {
+                    Some(backup) => {
+                        backup.delete_data()?;
+                        emptied.push(backup);
+                    }
+                    None if has_original_name || self.age_max.is_some() => {
+                        self.spare_unreadable(path, "it has no readable manifest", result)
+                    }
+                    None => {}
+                },
+            }
+        }
+        self.apply(&newest, others, result, emptied)?.map_or(Ok(()), Err)
+    }
 
-    let (mut retained, mut good_copies) = (vec![newest], Vec::<&ManifestEntry>::new());
-    let mut is_good = |backup: &B| {
-        let checked = backup.check_files().map_err(|error| result.damaged.insert(backup.path(), error.to_string()));
-        checked.is_ok() && backup.manifest().is_good()
-    };
-    let mut good_count = usize::from(is_good(newest));
-    let mut flawed_count = 1 - good_count;
-    let mut first_denial = None;
-    for backup in &older {
-        if good_count < keep.get() {
-            let count = if is_good(backup) { &mut good_count } else { &mut flawed_count };
-            *count += 1;
-            if *count <= keep.get() {
+    pub(super) fn keeping(keep: NonZeroUsize, spared_cuts: &BTreeSet<String>) -> Self {
+        Self { keep: Some(keep), age_max: None, spared_cuts: spared_cuts.clone() }
+    }
+
+    /// Runs `prune` for a caller that has no cluster in which to record the removals.
+    pub(super) fn prune_without_record(&self, prune: impl FnOnce(&Self, &mut Vec<RemovableBackup>) -> Result<()>) -> Result<()> {
+        let mut emptied = Vec::new();
+        let outcome = prune(self, &mut emptied);
+        outcome.and(emptied.iter().try_for_each(RemovableBackup::delete_mark))
+    }
+
+    /// A removal that is denied does not stop the others, and the first such error is returned at the end.
+    pub(super) fn apply<B: Prunable>(
+        &self,
+        newest: &B,
+        others: Vec<B>,
+        result: &mut PrunedBackups,
+        emptied: &mut Vec<RemovableBackup>,
+    ) -> Result<Option<Error>> {
+        let manifest = newest.manifest();
+        let older = self.select_older(manifest, others, result);
+
+        let (mut retained, mut good_copies) = (vec![newest], Vec::<&ManifestEntry>::new());
+        let mut quota = Quota::new(self.keep);
+        quota.admit(newest, result);
+        let mut first_denial = None;
+        for backup in &older {
+            let is_expired = self.is_expired(backup.manifest(), manifest);
+            if !is_expired && quota.admit(backup, result) {
                 retained.push(backup);
                 continue;
             }
+
+            let mut protected = backup.manifest().namespaces.iter().filter(|entry| !is_expired || is_live(entry, manifest, &retained));
+            let last_copy = protected.find(|entry| {
+                !good_copies.iter().any(|copy| replaces(copy, entry))
+                    && find_good_copy(&retained, entry).inspect(|copy| good_copies.push(copy)).is_none()
+            });
+            if let Some(reason) = self.reason_to_spare(backup, last_copy, manifest) {
+                result.spare(backup.path(), reason, is_expired);
+                retained.push(backup);
+                continue;
+            }
+
+            let Some(removable) = backup.to_removable() else { continue };
+            match removable.delete_data() {
+                Ok(()) => {
+                    result.removed.push(backup.path());
+                    emptied.push(removable);
+                }
+                // A retention policy locks the recent backups, which must not keep the older ones.
+                Err(error) if error.kind() == ErrorKind::PermissionDenied => first_denial = first_denial.or(Some(error)),
+                Err(error) => return Err(error),
+            }
         }
-        let last_copy = backup.manifest().namespaces.iter().find(|entry| {
-            !good_copies.iter().any(|copy| replaces(copy, entry))
-                && find_good_copy(&retained, entry).inspect(|copy| good_copies.push(copy)).is_none()
-        });
-        let reason = match last_copy {
-            Some(entry) if manifest.namespaces.iter().any(|later| later.name == entry.name && later.id != entry.id) => {
+        Ok(first_denial)
+    }
+
+    /// Leaves a backup alone that is not of this series, and names it only if it is too old.
+    pub(super) fn pass_over(&self, backup: &impl Prunable, newest: &Manifest, reason: &str, result: &mut PrunedBackups) {
+        if self.is_expired(backup.manifest(), newest) {
+            result.spare(backup.path(), reason.into(), true);
+        }
+    }
+
+    /// The age of such a backup is unknown, so it counts as too old.
+    pub(super) fn spare_unreadable(&self, path: PathBuf, reason: &str, result: &mut PrunedBackups) {
+        result.spare(path, reason.into(), self.age_max.is_some());
+    }
+
+    /// The earlier backups of the same cluster, region and keyspace, newest first.
+    fn select_older<B: Prunable>(&self, newest: &Manifest, mut others: Vec<B>, result: &mut PrunedBackups) -> Vec<B> {
+        others.retain(|other| other.manifest().time_ms < newest.time_ms);
+        others.sort_by_key(|other| std::cmp::Reverse(other.manifest().time_ms));
+
+        let mut older = Vec::new();
+        for other in others {
+            if !other.manifest().has_same_coverage(newest) {
+                self.pass_over(&other, newest, "it is of another region or keyspace", result);
+            } else if !other.manifest().is_same_cluster(newest) {
+                result.spare(other.path(), "nothing shows that it is this cluster's".into(), self.is_expired(other.manifest(), newest));
+            } else {
+                older.push(other);
+            }
+        }
+        older
+    }
+
+    fn reason_to_spare(&self, backup: &impl Prunable, last_copy: Option<&ManifestEntry>, newest: &Manifest) -> Option<String> {
+        let mut cuts = backup.manifest().namespaces.iter().flat_map(|entry| &entry.cut);
+        Some(match last_copy {
+            Some(entry) if newest.namespaces.iter().any(|later| later.name == entry.name && later.id != entry.id) => {
                 format!("it has the last good copy of {} from before its restore, recovery or removal", entry.name)
             }
             Some(entry) => format!("it has the last good copy of {}", entry.name),
-            None if backup.manifest().namespaces.iter().flat_map(|entry| &entry.cut).any(|cut| spared_cuts.contains(cut)) => {
+            None if cuts.any(|cut| self.spared_cuts.contains(cut)) => {
                 "it has the last cut that all jurisdictions have saved, or one that another is saving".into()
             }
             None if backup.has_other_files() => "it also has other files".into(),
-            None => {
-                match backup.remove() {
-                    Ok(is_removed) => result.removed.extend(is_removed.then(|| backup.path())),
-                    // A retention policy locks the recent backups, which must not keep the older ones.
-                    Err(error) if error.kind() == ErrorKind::PermissionDenied => first_denial = first_denial.or(Some(error)),
-                    Err(error) => return Err(error),
-                }
-                continue;
-            }
-        };
-        result.spared.insert(backup.path(), reason);
-        retained.push(backup);
+            None => return None,
+        })
     }
-    Ok(first_denial)
+
+    fn is_expired(&self, backup: &Manifest, newest: &Manifest) -> bool {
+        self.age_max.is_some_and(|age_max| Duration::from_millis(newest.time_ms.saturating_sub(backup.time_ms)) > age_max)
+    }
+}
+
+impl PrunedBackups {
+    fn spare(&mut self, path: PathBuf, reason: String, is_overdue: bool) {
+        if is_overdue {
+            self.overdue.insert(path.clone());
+        }
+        self.spared.insert(path, reason);
+    }
+}
+
+/// Counts the backups that [`Retention::keep`] protects, from the newest on.
+struct Quota {
+    keep: Option<NonZeroUsize>,
+    good_count: usize,
+    flawed_count: usize,
+}
+
+impl Quota {
+    fn new(keep: Option<NonZeroUsize>) -> Self {
+        Self { keep, good_count: 0, flawed_count: 0 }
+    }
+
+    fn admit(&mut self, backup: &impl Prunable, result: &mut PrunedBackups) -> bool {
+        let Some(keep) = self.keep else { return true };
+        if self.good_count >= keep.get() {
+            return false;
+        }
+
+        let checked = backup.check_files().map_err(|error| result.damaged.insert(backup.path(), error.to_string()));
+        let count = if checked.is_ok() && backup.manifest().is_good() { &mut self.good_count } else { &mut self.flawed_count };
+        *count += 1;
+        *count <= keep.get()
+    }
 }
 
 impl Prunable for SavedBackup {
@@ -146,42 +280,46 @@ impl Prunable for SavedBackup {
     fn has_other_files(&self) -> bool {
         let file_names = BTreeSet::from_iter(self.file_names());
         let is_own_file = |file: Result<fs::DirEntry>| file.is_ok_and(|file| file_names.contains(&*file.file_name().to_string_lossy()));
-        !fs::read_dir(&self.directory).is_ok_and(|mut files| files.all(is_own_file)) && self.directory.exists()
+        !fs::read_dir(&self.directory).is_ok_and(|mut files| files.all(is_own_file)) && self.directory.join(Manifest::FILE_NAME).exists()
     }
 
-    fn remove(&self) -> Result<bool> {
-        match remove_backup(&self.directory) {
-            Err(_) if !self.directory.exists() => Ok(false),
-            result => result.map(|()| true).map_err(with_context(format!("cannot remove {}", self.directory.display()))),
-        }
+    fn to_removable(&self) -> Option<RemovableBackup> {
+        self.directory.exists().then(|| RemovableBackup::in_directory(&self.directory, self.manifest.clone()))
     }
 }
 
-/// Moves a backup aside first, if the file system can, so that a later run finishes an interrupted removal.
-fn remove_backup(directory: &Path) -> Result<()> {
-    let staging = StagingArea::new_in(&directory.with_file_name("."))?;
-    let remains = if fs::rename(directory, staging.path()).is_ok() { staging.path() } else { directory.to_owned() };
-    fs::remove_file(remains.join(Manifest::FILE_NAME))?;
-    fs::remove_dir_all(remains)
-}
-
-fn list_directories(newest: &SavedBackup, prefix: &str, spared: &mut BTreeMap<PathBuf, String>) -> Result<Vec<SavedBackup>> {
-    let parent = newest.directory.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let mut backups = Vec::new();
+/// The directories beside `newest` whose names begin with `prefix`.
+fn list_directories(newest: &Path, prefix: &str) -> Result<Vec<PathBuf>> {
+    let parent = newest.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let mut paths = Vec::new();
     for child in fs::read_dir(parent).map_err(with_context(format!("cannot read {}", parent.display())))? {
         let child = child?;
-        if !child.file_type()?.is_dir()
-            || !child.file_name().to_string_lossy().starts_with(prefix)
-            || child.file_name().len() != newest.directory.file_name().unwrap_or_default().len()
-        {
-            continue;
-        }
-        match SavedBackup::open(&child.path()) {
-            Ok(backup) => backups.push(backup),
-            Err(_) => drop(spared.insert(child.path(), "it has no readable manifest".into())),
+        if child.file_type()?.is_dir() && child.file_name().to_string_lossy().starts_with(prefix) {
+            paths.push(child.path());
         }
     }
-    Ok(backups)
+    Ok(paths)
+}
+
+/// A backup of the same cluster whose mark is left.
+fn find_interrupted_removal(directory: &Path, newest: &Manifest) -> Option<RemovableBackup> {
+    let (manifest, _) = Manifest::read_file(directory, MARK_NAME).ok()?;
+    manifest.is_same_cluster(newest).then(|| RemovableBackup::in_directory(directory, manifest))
+}
+
+/// Whether a snapshot's namespace may still depend on it. It does not once the newest backup shows its removal, or a retained one has a
+/// good copy of the namespace that has replaced it. A namespace that has failed to be saved is still there.
+fn is_live(entry: &ManifestEntry, newest: &Manifest, retained: &[&impl Prunable]) -> bool {
+    let is_removed = newest.is_whole_listing() && newest.omits(&entry.name);
+    let is_good_successor = |later: &&ManifestEntry| {
+        later.name == entry.name && !later.is_same_namespace(entry) && later.stale == Some(false) && !later.lacks_cut() && !later.disputed
+    };
+    let is_replaced = || {
+        retained
+            .iter()
+            .any(|backup| backup.manifest().namespaces.iter().find(is_good_successor).is_some_and(|it| backup.has_intact_snapshot(it)))
+    };
+    !is_removed && !is_replaced()
 }
 
 fn find_good_copy<'a>(backups: &[&'a impl Prunable], entry: &ManifestEntry) -> Option<&'a ManifestEntry> {

@@ -6,7 +6,7 @@ use super::manifest::Manifest;
 use super::residency::check_bucket_region;
 use super::saved::SavedBackup;
 use super::series::BackupSeries;
-use concur_directory::ClusterIdentity;
+use concur_directory::{ClusterIdentity, format_backup_id};
 use flate2::Compression;
 use flate2::read::GzEncoder;
 use std::fs::File;
@@ -20,6 +20,7 @@ use std::time::UNIX_EPOCH;
 pub struct BackupUpload {
     series: BackupSeries,
     name: String,
+    id: u64,
     recipients: Vec<PathBuf>,
     /// The keys of the files without a residency rule.
     all_recipients: Vec<PathBuf>,
@@ -40,7 +41,7 @@ impl BackupUpload {
         Cipher::Encrypt(&all_recipients).apply(io::empty(), |output| io::copy(output, &mut io::sink()))?;
 
         let name = format!("{}{timestamp}-{:08x}", BackupSeries::NAME_PREFIX, RandomState::new().hash_one(timestamp) as u32);
-        Ok(Self { series: series.clone(), name, recipients: recipients.into(), all_recipients })
+        Ok(Self { series: series.clone(), name, id: Manifest::random_id(), recipients: recipients.into(), all_recipients })
     }
 
     /// The series to which the backup is added.
@@ -53,14 +54,16 @@ impl BackupUpload {
         &self.name
     }
 
+    /// The backup's id in the audit log.
+    pub fn id(&self) -> u64 {
+        self.id
+    }
+
     /// Writes the marker, so that wrong credentials fail before the cluster does any work.
     #[doc(hidden)]
     pub fn begin(&self, identity: Option<ClusterIdentity>) -> Result<()> {
-        self.series.put_json(
-            &self.name,
-            MARKER_NAME,
-            &Marker { time_ms: UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64, identity },
-        )
+        let time_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
+        self.series.put_json(&self.name, MARKER_NAME, &Marker { time_ms, identity, id: Some(format_backup_id(self.id)) })
     }
 
     /// Stores the files, and then the index.

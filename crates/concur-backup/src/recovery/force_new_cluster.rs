@@ -17,6 +17,7 @@ use crate::restore::root_password::{RootPassword, check_no_references};
 use crate::restore::{CACHE_BYTES, OfflineError, begin_history, group_id, namespace_name, state_summary};
 use bytes::Bytes;
 use concur_core::{BootCount, Config, Corrupt, Epoch, GroupId, Ordering, ReplicaId, StateMachine, Strategy};
+use concur_directory::{History, UnknownErasures};
 use concur_kv::{Kv, Revision};
 use concur_kv_service::{RootState, replace_root_reference};
 use concur_node::join::{JoinRecord, added_namespaces, find_running_quorums};
@@ -234,6 +235,7 @@ fn recover_groups(
     let (mut kept_groups, mut dropped_groups, mut last_replayed) = (BTreeMap::new(), Vec::new(), None);
     // The replay gives this node all voting weight, so only these configurations have the real quorums.
     let mut stored_configurations = BTreeMap::new();
+    let mut revisions = BTreeMap::new();
     let (mut has_operator, mut referring_namespaces, mut warnings) = (false, Vec::new(), Vec::new());
     for group in node.namespace_groups()? {
         // Hold only one state in memory.
@@ -245,6 +247,7 @@ fn recover_groups(
                 }
                 kept_groups.insert(group, replayed.configuration.clone());
                 stored_configurations.insert(group, replayed.result.before.clone());
+                revisions.insert(group, replayed.result.revision.cast_unsigned());
                 let mut root = RootState::default();
                 for (key, value) in &replayed.entries {
                     if let Some(key) = machine_key(key) {
@@ -270,7 +273,8 @@ fn recover_groups(
     if skip_if_sole_voter && is_only_node && !is_interrupted {
         return Ok(RecoveryReport::default());
     }
-    let gaps = node.find_gaps(&stored_configurations);
+    let mut gaps = node.find_gaps(&stored_configurations);
+    gaps.extend(node.find_undone_erasures(&revisions)?);
     if mode == Mode::RequireQuorumLoss {
         check_quorum_loss(&dir, stored_configurations, find_strategy)?;
     }
@@ -295,8 +299,11 @@ fn recover_groups(
     if let Some((&primary_group, _)) = kept_groups.iter().find(|(_, configuration)| !configuration.directory_founders.is_empty()) {
         PendingPlacements::request_directory(data_dir, primary_group)?;
         add_pending_gaps(data_dir, &gaps)?;
-        warnings.extend(gaps.into_iter().map(|gap| gap.message));
+    } else {
+        // No directory will record the gaps, so this is the only notice of the erasures.
+        gaps.retain(|gap| gap.erasures().is_some());
     }
+    warnings.extend(gaps.iter().flat_map(RestoreGap::warnings));
     let mut recovered_groups = Vec::new();
     // The last group comes first, because its state is still in memory.
     for (&group, configuration) in kept_groups.iter().rev() {
@@ -465,6 +472,26 @@ impl<'a> StoppedNode<'a> {
             }
         }
         gaps
+    }
+
+    /// The erasures that the groups, which continue at these revisions, may lack. The lost nodes may have recorded further ones.
+    fn find_undone_erasures(&self, revisions: &BTreeMap<GroupId, u64>) -> Result<Vec<RestoreGap>, OfflineError> {
+        let history = History::replay(self.stored_directory().unwrap_or_default().audit.entries_from(0));
+        let mut gaps = Vec::new();
+        for (&id, &revision) in revisions {
+            let name = namespace_name(self.dir.root(), id);
+            let revision = (self.recorded_ordering(id)? == concur_kv::Ordering::Total).then_some(revision);
+
+            let mut erasures = history.undone_by_recovery(id, std::slice::from_ref(&self.dir.identity().name), revision);
+            if history.has_erased_in(&name) {
+                let since_ms = erasures.unknown.map_or(history.last_entry_ms, |unknown| unknown.since_ms);
+                erasures.unknown = Some(UnknownErasures::new(since_ms, revision.unwrap_or(0)));
+            }
+            if !erasures.is_empty() {
+                gaps.push(RestoreGap::of_erasures(&name, erasures));
+            }
+        }
+        Ok(gaps)
     }
 
     /// The directory as the engine holds it, which may lack the latest changes.

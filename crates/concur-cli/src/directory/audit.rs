@@ -1,5 +1,6 @@
-//! `concur audit`: exports the audit log, verifies an exported file, and writes the report.
+//! `concur audit`: exports the audit log, verifies an exported file, follows a receipt, and writes the report.
 
+use super::audit_receipt::{parse_receipt_id, print_receipt};
 use super::audit_report;
 use super::evidence::{date, findings, sorted_namespaces};
 use super::holders::select_namespaces;
@@ -8,7 +9,7 @@ use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::output::{OutputArgs, own_variable, write_stdout};
 use clap::{Args, Subcommand};
 use concur_backup::files::{Access, PendingFile, write_report};
-use concur_client::directory::{AuditChain, VerifiedLog};
+use concur_client::directory::{AuditChain, History, VerifiedLog};
 use concur_core::internal::pluralise;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
@@ -25,6 +26,11 @@ pub(crate) enum AuditCommand {
     Export(ExportArgs),
     /// Verify an exported file offline, and check it against its rules
     Verify(VerifyArgs),
+    /// Show which known copies may still have the keys of an erasure
+    ///
+    /// Lists nodes that have not scrubbed, lost disks, former and restored copies, and the backups from before the purge. Exits with 5 while
+    /// there is any.
+    Receipt(ReceiptArgs),
     /// Write an HTML page that shows where each namespace has been
     Report(ReportArgs),
 }
@@ -75,6 +81,25 @@ pub(crate) struct ReportArgs {
 }
 
 #[derive(Debug, Args)]
+pub(crate) struct ReceiptArgs {
+    /// Id of the receipt that `concur erase` printed
+    #[arg(value_parser = parse_receipt_id)]
+    id: u64,
+    /// Verify and read this exported file instead of the cluster
+    #[arg(long, env = "CONCUR_AUDIT_FILE", value_name = "FILE")]
+    from: Option<PathBuf>,
+    /// Namespace whose `root` you log in as; an operator needs none
+    #[arg(long, short = 'n', env = "CONCUR_NAMESPACE", value_name = "NAME")]
+    namespace: Option<String>,
+    #[command(flatten)]
+    anchor: AnchorArgs,
+    #[command(flatten)]
+    output: OutputArgs,
+    #[command(flatten)]
+    connect_args: ConnectArgs,
+}
+
+#[derive(Debug, Args)]
 struct AnchorArgs {
     /// Hash that you kept from an export or a receipt; the log must contain its entry
     #[arg(long, visible_alias = "last-hash", env = "CONCUR_SINCE", value_parser = parse_hash, value_name = "HASH")]
@@ -87,6 +112,7 @@ impl AuditCommand {
             Self::List(args) => block_on(args.list_all()),
             Self::Export(args) => block_on(args.run()),
             Self::Verify(args) => args.run(),
+            Self::Receipt(args) => block_on(args.run()),
             Self::Report(args) => block_on(args.run()),
         }
     }
@@ -158,6 +184,19 @@ impl ReportArgs {
         }
         write_report(page, html).map_err(|error| Failure::new(ExitStatus::Failure, format!("cannot write {}: {error}", page.display())))?;
         self.output.print(&json!({ "file": page.display().to_string() }), |_| format!("wrote {}\n", page.display()))
+    }
+}
+
+impl ReceiptArgs {
+    async fn run(self) -> CliResult {
+        let history = match &self.from {
+            Some(file) => self.anchor.verify_file(file)?.history,
+            None if self.anchor.since.is_some() => {
+                self.anchor.verify(&fetch_text(&self.connect_args, &mut AuditChain::default()).await?)?.history
+            }
+            None => History::replay(self.connect_args.admin_for(self.namespace.as_deref()).await?.audit_entries().await?.0),
+        };
+        print_receipt(&history, self.id, &self.output)
     }
 }
 

@@ -5,8 +5,9 @@ use super::evidence::timestamp;
 use crate::exit::{CliResult, MessageKind, print_message};
 use crate::output::{cell_text, records_table};
 use clap::Args;
-use concur_client::directory::{AuditEntry, AuditEvent};
+use concur_client::directory::{AuditEntry, AuditEvent, History, format_backup_id};
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
 
 #[derive(Debug, Args)]
 pub(crate) struct AuditListArgs {
@@ -22,7 +23,7 @@ pub(crate) struct AuditListArgs {
 
 impl AuditListArgs {
     pub(super) async fn list_all(self) -> CliResult {
-        let entries = self.fetch(|_| true).await?;
+        let entries = self.select(self.read_log().await?, |_| true)?;
         let with_details = |entry: &(u64, AuditEntry)| {
             let (mut row, event) = (entry_json(entry), json!(entry.1.event));
             let fields = event.as_object().into_iter().flatten().filter(|(name, _)| *name != "event");
@@ -38,19 +39,38 @@ impl AuditListArgs {
     }
 
     pub(crate) async fn list_backups(self) -> CliResult {
-        let rows = Vec::from_iter(self.fetch(|event| matches!(event, AuditEvent::BackupSaved { .. })).await?.iter().map(entry_json));
-        self.list.output.print(&json!(rows), |_| records_table(&rows, &["time", "namespace", "region", "operator"]))
+        let log = self.read_log().await?;
+        let history = History::replay(log.iter().cloned());
+        let mut ids = BTreeMap::new();
+        for (&namespace_id, namespace) in &history.namespaces {
+            ids.extend(namespace.backups.iter().filter_map(|backup| Some(((namespace_id, backup.saved_entry?), backup.id))));
+        }
+
+        let mut rows = Vec::new();
+        for entry in self.select(log, |event| matches!(event, AuditEvent::BackupSaved { .. }))? {
+            let id = ids.get(&(entry.1.namespace_id, entry.0)).copied().unwrap_or(entry.0);
+            let mut row = entry_json(&entry);
+            row["id"] = json!(format_backup_id(id));
+            row["removed"] = json!(history.removed_backups.get(&id).and_then(|removal| timestamp(removal.time_ms)));
+            rows.push(row);
+        }
+        self.list.output.print(&json!(rows), |_| records_table(&rows, &["time", "namespace", "region", "operator", "id", "removed"]))
     }
 
-    /// The selected entries, numbered as in an export.
-    async fn fetch(&self, is_selected: impl Fn(&AuditEvent) -> bool) -> CliResult<Vec<(u64, AuditEntry)>> {
+    /// It is empty if the cluster has no directory.
+    async fn read_log(&self) -> CliResult<Vec<AuditEntry>> {
         let (entries, view) = self.list.connect_args.admin_for(self.namespace.as_deref()).await?.audit_entries().await?;
         if !view.has_directory {
             print_message(MessageKind::Warning, super::audit::NO_AUDIT_LOG);
             return Ok(Vec::new());
         }
-        let mut entries = Vec::from_iter((1..).zip(entries));
-        if let Some(name) = &self.namespace {
+        Ok(entries)
+    }
+
+    /// The selected entries, numbered as in an export.
+    fn select(&self, log: Vec<AuditEntry>, is_selected: impl Fn(&AuditEvent) -> bool) -> CliResult<Vec<(u64, AuditEntry)>> {
+        let mut entries = Vec::from_iter((1..).zip(log));
+        if let Some(name) = self.namespace.as_ref().filter(|_| !entries.is_empty()) {
             entries.retain(|(_, entry)| entry.namespace == *name);
             if entries.is_empty() {
                 return Err(super::holders::unknown_namespace(name));

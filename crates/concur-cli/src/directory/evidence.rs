@@ -1,7 +1,9 @@
 //! The sentences and the JSON in which `concur where`, `concur erase` and `concur audit` describe a namespace's history.
 
 use crate::output::escape_bytes;
-use concur_client::directory::{AuditFinding, Backup, CopyState, ErasureReceipt, History, HoldingPeriod, NamespaceHistory, RegionRule};
+use concur_client::directory::{
+    AuditFinding, Backup, CopyState, ErasureReceipt, History, HoldingPeriod, NamespaceHistory, RegionRule, UndoneErasures, format_backup_id,
+};
 use concur_core::internal::pluralise;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -59,8 +61,12 @@ pub(crate) fn backups_by_region(backups: &[Backup]) -> BTreeMap<&str, Vec<&Backu
     by_region
 }
 
-pub(crate) fn backup_state(backup: &Backup) -> &'static str {
-    if backup.is_saved { "saved" } else { "unconfirmed" }
+pub(crate) fn backup_state(history: &History, backup: &Backup) -> &'static str {
+    match backup.is_saved {
+        _ if history.removed_backups.contains_key(&backup.id) => "removed",
+        true => "saved",
+        false => "unconfirmed",
+    }
 }
 
 /// The backups in each region, such as "2 in paris (the last on 2026-01-31 12:00 UTC)".
@@ -105,7 +111,8 @@ pub(crate) fn namespace_json(history: &History, id: u64, namespace: &NamespaceHi
         let region = &backup.region;
         json!({
             "time": timestamp(backup.time_ms), "region": region, "jurisdictions": jurisdictions(region), "operator": backup.operator,
-            "state": backup_state(backup),
+            "state": backup_state(history, backup), "id": format_backup_id(backup.id),
+            "removed": history.removed_backups.get(&backup.id).and_then(|removal| timestamp(removal.time_ms)),
         })
     };
     let finding = |finding: Finding| json!({ "violation": finding.is_violation, "text": finding.text });
@@ -137,9 +144,18 @@ pub(crate) fn erasure_json(erasure: &ErasureReceipt) -> Value {
     })
 }
 
+/// The receipts of each namespace, and since when its erasures are unknown.
+pub(crate) fn undone_erasures_json<'a>(namespaces: impl IntoIterator<Item = (&'a String, &'a UndoneErasures)>) -> Value {
+    let describe = |erasures: &UndoneErasures| {
+        let receipts = Vec::from_iter(erasures.receipts.keys().map(|id| format!("{id:x}")));
+        json!({ "receipts": receipts, "unknown_since": erasures.unknown.and_then(|unknown| timestamp(unknown.since_ms)) })
+    };
+    Value::Object(namespaces.into_iter().map(|(name, erasures)| (name.clone(), describe(erasures))).collect())
+}
+
 /// A time for people, such as "2026-01-31 12:00 UTC". A cluster without a directory has recorded no times.
 pub(crate) fn date(time_ms: u64) -> String {
-    to_date_time(time_ms).map_or("an unknown date".into(), |time| format!("{} {:02}:{:02} UTC", time.date(), time.hour(), time.minute()))
+    concur_client::directory::format_utc(time_ms)
 }
 
 /// A time in the form of RFC 3339.

@@ -85,10 +85,12 @@ fn holders_text(history: &History, namespaces: &[(u64, &NamespaceHistory)], view
             add_row(&period.node, &period.region, state, period.added_ms, if has_ended { period.changed_ms } else { 0 });
         }
         for (region, backups) in backups_by_region(&namespace.backups) {
-            let (saved, unconfirmed): (Vec<_>, Vec<_>) = backups.into_iter().partition(|backup| backup.is_saved);
-            for backups in [saved, unconfirmed] {
+            for state in ["saved", "unconfirmed", "removed"] {
+                let backups = Vec::from_iter(backups.iter().filter(|backup| backup_state(history, backup) == state));
                 let Some(first) = backups.first() else { continue };
-                add_row(&pluralise(backups.len(), "backup"), region, backup_state(first).into(), first.time_ms, 0);
+                let removals = backups.iter().filter_map(|backup| history.removed_backups.get(&backup.id));
+                let removed_ms = removals.map(|removal| removal.time_ms).max().unwrap_or(0);
+                add_row(&pluralise(backups.len(), "backup"), region, state.into(), first.time_ms, removed_ms);
             }
         }
         notes.extend(findings(history, namespace).iter().map(|finding| format!("{name}: {}\n", finding.text)));

@@ -99,13 +99,18 @@ impl NamespaceRestoreArgs {
             audit_log: self.audit_log,
             wait_time: Some(self.wait_time),
         };
-        let RestoreReport { restored, failed, operators, warnings, .. } = self.connect_args.admin()?.restore(&backups, &options).await?;
+        let RestoreReport { restored, failed, operators, warnings, undone_erasures, .. } =
+            self.connect_args.admin()?.restore(&backups, &options).await?;
         let namespaces: Value = restored
             .iter()
             .map(|namespace| json!({ "name": namespace.name, "voters": namespace.voters, "epoch": namespace.epoch }))
             .collect();
         let errors: Value = failed.iter().map(|(name, error)| (name.clone(), error.to_string())).collect();
-        self.output.print(&json!({ "restored": namespaces, "failed": errors, "operators": operators, "warnings": warnings }), |_| {
+        let value = json!({
+            "restored": namespaces, "failed": errors, "operators": operators, "warnings": warnings,
+            "undone_erasures": super::evidence::undone_erasures_json(&undone_erasures),
+        });
+        self.output.print(&value, |_| {
             let lines = restored.iter().map(|namespace| format!("restored {} on {}\n", namespace.name, namespace.voters.join(", ")));
             lines.chain(operators.iter().map(|name| format!("restored the operator {name}\n"))).collect()
         })?;

@@ -3,6 +3,7 @@
 mod cut;
 mod fetch;
 mod list;
+mod remove;
 mod save;
 mod summary;
 
@@ -10,7 +11,7 @@ use super::{BumpRevisionArgs, NewMemberArgs, RESTORE_NEXT_STEPS, RuleOverrideArg
 use crate::backup_files::{BackupReaderArgs, input_failure, remove_temporary_files_on_signal};
 use crate::backup_storage::LocationParser;
 use crate::connection::block_on;
-use crate::directory::evidence::{date, timestamp};
+use crate::directory::evidence::{date, timestamp, undone_erasures_json};
 use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::output::{OutputArgs, Table};
 use clap::{Args, Subcommand};
@@ -31,6 +32,10 @@ pub(crate) enum BackupCommand {
     Cut(cut::BackupCutArgs),
     /// List the backups at a URL, or the snapshots that were saved according to the audit log
     List(list::BackupListArgs),
+    /// Delete a backup, and record that in the audit log
+    ///
+    /// The receipts of erasures then no longer list it. If the command is interrupted, repeat it.
+    Remove(remove::BackupRemoveArgs),
     /// Download and decrypt a backup into a directory, for `concur serve --restore`
     Fetch(fetch::BackupFetchArgs),
     /// Check backups without a cluster, and show what a restore would bring back
@@ -93,6 +98,7 @@ impl BackupCommand {
             Self::Save(save) => block_on(save.run()),
             Self::Cut(cut) => block_on(cut.run()),
             Self::List(list) => list.run(),
+            Self::Remove(remove) => remove.run(),
             Self::Fetch(fetch) => fetch.run(),
             Self::Verify(verify) => verify.run(),
             Self::Restore(restore) => restore.run(),
@@ -194,6 +200,9 @@ impl BackupRestoreArgs {
         }
         let (mut backup, file_options) = (merged.to_backup(), self.bump_args.file_options());
         backup.gaps = merged.gaps(self.input.audit_log.as_deref()).map_err(input_failure)?;
+        if let Some(note) = merged.unknown_erasures_note(self.input.audit_log.as_deref()).map_err(input_failure)? {
+            print_message(MessageKind::Note, &note);
+        }
         backup.rule_overrides = self.rule_args.to_overrides()?;
         let mut warn = |warning: String| {
             print_message(MessageKind::Warning, &warning);
@@ -214,6 +223,7 @@ impl BackupRestoreArgs {
         }
         let mut value = member.to_json();
         (value["missing"], value["warnings"]) = (json!(merged.missing()), json!(warnings));
+        value["undone_erasures"] = undone_erasures_json(backup.gaps.iter().filter_map(|gap| Some((&gap.namespace, gap.erasures()?))));
         self.output.print(&value, |_| member.to_text() + RESTORE_NEXT_STEPS)
     }
 }

@@ -16,7 +16,7 @@ use crate::directory::{AuditChain, ClusterView, NamespaceView, NodeView, RegionR
 use concur::offline::{BackupSeries, BackupUpload, SharedCuts};
 use concur_backup::files::{Access, PendingDirectory, StagingArea};
 use concur_backup::{Manifest, ManifestEntry, SavedBackup, SnapshotInfo};
-use concur_directory::{ClusterIdentity, keyspace_of_shard};
+use concur_directory::{ClusterIdentity, RECEIPT_LEVEL, format_backup_id, keyspace_of_shard};
 use concur_proto::concur::admin::v1::ListOperatorsRequest;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
@@ -72,7 +72,8 @@ impl Admin {
     pub async fn save_backup(&self, directory: impl AsRef<Path>, options: &BackupOptions) -> Result<Manifest> {
         super::check_local_path(directory.as_ref())?;
         let (connector, identity) = self.connector.pinned().await?;
-        BackupWriter { connector: &connector, identity, directory: directory.as_ref(), options, bytes_max: u64::MAX }
+        let id = Manifest::random_id();
+        BackupWriter { connector: &connector, id, identity, directory: directory.as_ref(), options, bytes_max: u64::MAX }
             .run()
             .await?
             .confirm()
@@ -87,7 +88,8 @@ impl Admin {
     /// As for [`save_backup`](Self::save_backup), and if the stream cannot be written. An [`IncompleteBackup`] is written in full.
     pub async fn save_backup_archive(&self, stream: impl Write + Send + 'static, options: &BackupOptions) -> Result<Manifest> {
         let context = "no backup was made, because the stream cannot be written";
-        save_through_spool(self.connector.pinned().await?, options, context, |backup| backup.write_archive(stream)).await
+        save_through_spool(self.connector.pinned().await?, Manifest::random_id(), options, context, |backup| backup.write_archive(stream))
+            .await
     }
 
     /// Like [`save_backup_archive`](Self::save_backup_archive), but adds the backup to a [series](concur::offline::BackupSeries).
@@ -100,7 +102,7 @@ impl Admin {
         let (connector, identity) = self.connector.pinned().await?;
         let (owner, context) = (identity.clone(), "no backup was made");
         let upload = run_blocking(context, move || upload.begin(owner).map(|()| upload)).await?;
-        save_through_spool((connector, identity), options, context, move |backup| upload.finish(backup)).await
+        save_through_spool((connector, identity), upload.id(), options, context, move |backup| upload.finish(backup)).await
     }
 
     /// Makes a *cut* of a transaction scope: a state of each of its namespaces, in which every transaction is whole or absent. For `ttl`,
@@ -175,6 +177,7 @@ impl Admin {
 /// Saves into a temporary directory first, so that a slow destination keeps no snapshot open.
 async fn save_through_spool(
     (connector, identity): (Connector, Option<ClusterIdentity>),
+    id: u64,
     options: &BackupOptions,
     error_context: &str,
     store: impl FnOnce(&SavedBackup) -> io::Result<()> + Send + 'static,
@@ -182,13 +185,16 @@ async fn save_through_spool(
     let temporary = StagingArea::new_in(&std::env::temp_dir()).map_err(|error| io_failure("write to", &std::env::temp_dir(), &error))?;
     let directory = temporary.path();
     let bytes_max = options.spool_bytes_max.unwrap_or_else(SavedBackup::default_spool_bytes_max);
-    let backup = BackupWriter { connector: &connector, identity, directory: &directory, options, bytes_max }.run().await?;
+    let backup = BackupWriter { connector: &connector, id, identity, directory: &directory, options, bytes_max }.run().await?;
 
     run_blocking(error_context, move || store(&SavedBackup::open(&temporary.path())?)).await?;
     backup.confirm().await
 }
 
-async fn run_blocking<T: Send + 'static>(error_context: &str, work: impl FnOnce() -> io::Result<T> + Send + 'static) -> Result<T> {
+pub(super) async fn run_blocking<T: Send + 'static>(
+    error_context: &str,
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> Result<T> {
     let result = tokio::task::spawn_blocking(work).await.unwrap_or_else(|error| Err(error.into()));
     result.map_err(|error| Error::failed(format!("{error_context}: {error}")))
 }
@@ -215,6 +221,7 @@ impl UnconfirmedBackup {
 
 struct BackupWriter<'a> {
     connector: &'a Connector,
+    id: u64,
     directory: &'a Path,
     options: &'a BackupOptions,
     identity: Option<ClusterIdentity>,
@@ -289,6 +296,12 @@ impl BackupWriter<'_> {
             return Ok(ControlFlow::Continue(lost_cuts));
         }
 
+        if result.is_err() {
+            drop(pending);
+            self.record_deleted_files(cluster).await;
+            return result.map(ControlFlow::Break);
+        }
+
         let backup = result?;
         let Manifest { skipped, failed, .. } = &backup.manifest;
         let saved = sources.keys().enumerate().filter(|(_, name)| !skipped.contains_key(*name) && !failed.contains_key(*name));
@@ -297,6 +310,13 @@ impl BackupWriter<'_> {
         let names: Vec<&str> = snapshots.iter().map(String::as_str).chain(audit_log).chain([Manifest::FILE_NAME]).collect();
         pending.commit(&names).map_err(|error| self.directory_failure(&error))?;
         Ok(ControlFlow::Break(backup))
+    }
+
+    /// Keeps receipts from counting a run that has failed. If the log has no snapshot of it, or no quorum, nothing is recorded.
+    async fn record_deleted_files(&self, cluster: &ClusterView) {
+        if cluster.has_directory && !cluster.is_stale && cluster.feature_level >= RECEIPT_LEVEL {
+            let _ = Admin::new(self.connector.clone()).record_removal(&BTreeSet::from([self.id]), false).await;
+        }
     }
 
     fn directory_failure(&self, error: &std::io::Error) -> Error {
@@ -454,6 +474,7 @@ impl BackupWriter<'_> {
     async fn save_all(&self, listing: &Listing, cuts: &BTreeMap<String, CutId>) -> Result<UnconfirmedBackup> {
         let Listing { cluster, session, sources, missing, unreachable_nodes } = listing;
         let mut manifest = Manifest::new(cluster, self.options.region.clone());
+        manifest.id = Some(format_backup_id(self.id));
         manifest.identity.clone_from(&self.identity);
         manifest.keyspace.clone_from(&self.options.keyspace);
         manifest.unreachable_nodes = if cluster.has_directory { Vec::new() } else { unreachable_nodes.clone() };
@@ -549,8 +570,17 @@ impl BackupWriter<'_> {
         }
         let destination = self.options.region.as_deref().map_or(Destination::UnrestrictedOnly, Destination::Region);
         let file = &self.directory.join(file_name);
-        let transfer =
-            Transfer { connector, namespace: name, format: SnapshotFormat::Concur, destination, file, root_password: None, bytes_max, cut };
+        let transfer = Transfer {
+            connector,
+            namespace: name,
+            format: SnapshotFormat::Concur,
+            destination,
+            file,
+            root_password: None,
+            bytes_max,
+            cut,
+            backup_id: Some(self.id),
+        };
         let saved = save_from_any_member(&transfer, self.options.allow_stale).await?;
         match &saved.info {
             SnapshotInfo::Concur(summary) if summary.group == namespace.id => {

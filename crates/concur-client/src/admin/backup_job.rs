@@ -6,7 +6,8 @@ use super::error::{Error, ErrorKind, Result};
 use super::handle::Admin;
 use super::shard_messages::join_namespaces;
 use concur::offline::{BackupSeries, BackupUpload, SharedCuts};
-use concur_backup::{Manifest, PrunedBackups, prune_backups_into};
+use concur_backup::{Manifest, PrunedBackups, RemovableBackup, Retention};
+use concur_core::internal::pluralise;
 use std::collections::BTreeSet;
 use std::io::{self, Write};
 use std::num::NonZeroUsize;
@@ -20,7 +21,7 @@ const DEFAULT_CUT_TTL: Duration = Duration::from_secs(600);
 pub enum BackupDestination {
     /// An empty or absent directory.
     ///
-    /// With [`BackupJob::keep`], its name must begin with [`BackupSeries::NAME_PREFIX`], and its series consists of the directories beside
+    /// With [`BackupJob::keep`] or [`BackupJob::age_max`], its name must begin with [`BackupSeries::NAME_PREFIX`], and its series consists of the directories beside
     /// it whose names have that prefix and the same length.
     Directory(PathBuf),
     /// A `tar` stream.
@@ -37,6 +38,9 @@ pub struct BackupJob {
     pub options: BackupOptions,
     /// The number of good backups to keep in the destination's series; `None` removes none.
     pub keep: Option<NonZeroUsize>,
+    /// The age from which the series' backups are removed, even if `keep` or the last copy of a removed or replaced namespace would
+    /// protect them. One that must stay is a [problem](BackupProblem::Overdue).
+    pub age_max: Option<Duration>,
     /// The place where this job [agrees on cuts](Admin::share_cuts) with the jobs of other jurisdictions. Those cuts replace
     /// [`BackupOptions::cuts`].
     pub share_cuts: Option<BackupSeries>,
@@ -69,6 +73,9 @@ pub enum BackupProblem {
     /// Pruning, or recording the shared cuts before it, has failed for this reason.
     #[error("the backup is saved, but older ones remain: {0}")]
     NotPruned(String),
+    /// This many backups exceed [`BackupJob::age_max`], and had to stay. [`PrunedBackups::overdue`] names them.
+    #[error("the backup is saved, but --max-age is not met: {} had to stay. Remove each with `concur backup remove` once you can do without it", pluralise(*.0, "older backup"))]
+    Overdue(usize),
     /// Another run has already removed this backup. The text is the error that showed it.
     #[error("an overlapping run has pruned this backup: {0}")]
     PrunedByOtherRun(String),
@@ -106,7 +113,7 @@ impl Admin {
     /// # Errors
     ///
     /// Fails if no backup was stored, as [`save_backup`](Self::save_backup) and [`upload_backup`](Self::upload_backup) do, or if the job
-    /// has [`keep`](BackupJob::keep) and the destination is in no series. Any later failure is a problem in the verdict.
+    /// has [`keep`](BackupJob::keep) or [`age_max`](BackupJob::age_max) and the destination is in no series. Any later failure is a problem in the verdict.
     ///
     /// # Examples
     ///
@@ -122,9 +129,16 @@ impl Admin {
     /// ```
     pub async fn run_backup(&self, destination: BackupDestination, job: &BackupJob) -> Result<BackupVerdict> {
         let series_member = SeriesMember::of(&destination);
-        if job.keep.is_some() && series_member.is_none() {
+        let mut retention = (job.keep.is_some() || job.age_max.is_some()).then(|| Retention {
+            keep: job.keep,
+            age_max: job.age_max,
+            spared_cuts: BTreeSet::new(),
+        });
+        if retention.is_some() && series_member.is_none() {
             let prefix = BackupSeries::NAME_PREFIX;
-            return Err(Error::invalid(format!("`keep` needs a series: an upload, or a directory whose name begins with `{prefix}`")));
+            return Err(Error::invalid(format!(
+                "`keep` and `age_max` need a series: an upload, or a directory whose name begins with `{prefix}`"
+            )));
         }
 
         let mut options = job.options.clone();
@@ -144,17 +158,24 @@ impl Admin {
             sharing_failure = describe_lost_cut(&verdict.manifest, &options.cuts);
         }
 
-        let mut keep = job.keep;
-        if keep.is_some() && job.fail_on_skip && !verdict.manifest.skipped.is_empty() {
+        if retention.is_some() && job.fail_on_skip && !verdict.manifest.skipped.is_empty() {
             self.connector.warn("no older backup is removed, because this one is incomplete or possibly stale");
-            keep = None;
+            retention = None;
         }
         match sharing_failure {
             Some(reason) => verdict.problems.push(BackupProblem::CutsNotShared(reason)),
-            None => verdict.prune(series_member, keep, job.share_cuts.clone()).await,
+            None => {
+                let emptied = verdict.prune(series_member, retention, job.share_cuts.clone()).await;
+                if let Err(error) = self.finish_removals(emptied).await {
+                    self.connector.warn(&format!("receipts still count the removed backups, until a later run records them: {error}"));
+                }
+            }
         }
 
         verdict.problems.extend(find_manifest_problems(&verdict.manifest, job));
+        if !verdict.pruned.overdue.is_empty() {
+            verdict.problems.push(BackupProblem::Overdue(verdict.pruned.overdue.len()));
+        }
         Ok(verdict)
     }
 
@@ -191,26 +212,33 @@ impl BackupVerdict {
     }
 
     /// Records the saved cuts for the other jurisdictions, and then removes the older backups whose cuts none of them needs.
-    async fn prune(&mut self, newest: Option<SeriesMember>, keep: Option<NonZeroUsize>, cuts_place: Option<BackupSeries>) {
+    /// Returns the backups of which only the marks are left.
+    async fn prune(
+        &mut self,
+        newest: Option<SeriesMember>,
+        retention: Option<Retention>,
+        cuts_place: Option<BackupSeries>,
+    ) -> Vec<RemovableBackup> {
         let manifest = self.manifest.clone();
-        let retention = newest.clone().zip(keep);
-        let prune = move |pruned: &mut PrunedBackups| {
+        let retention = newest.clone().zip(retention);
+        let prune = move |pruned: &mut PrunedBackups, emptied: &mut Vec<RemovableBackup>| {
             let spared_cuts = match cuts_place {
                 Some(place) => SharedCuts::record_saved(&place, &manifest)?,
                 None => BTreeSet::new(),
             };
             match retention {
-                Some((newest, keep)) => newest.prune_older(keep, &spared_cuts, pruned),
+                Some((newest, retention)) => newest.prune_older(&Retention { spared_cuts, ..retention }, pruned, emptied),
                 None => Ok(()),
             }
         };
         let task = tokio::task::spawn_blocking(move || {
             let mut pruned = PrunedBackups::default();
-            let result = prune(&mut pruned);
-            (pruned, result)
+            let mut emptied = Vec::new();
+            let result = prune(&mut pruned, &mut emptied);
+            (pruned, emptied, result)
         });
 
-        let (pruned, result) = task.await.unwrap_or_else(|error| (PrunedBackups::default(), Err(error.into())));
+        let (pruned, emptied, result) = task.await.unwrap_or_else(|error| (PrunedBackups::default(), Vec::new(), Err(error.into())));
         self.pruned = pruned;
         match result {
             Ok(()) => {}
@@ -219,12 +247,20 @@ impl BackupVerdict {
             }
             Err(error) => self.problems.push(BackupProblem::NotPruned(error.to_string())),
         }
+        emptied
     }
 }
 
 impl Default for BackupJob {
     fn default() -> Self {
-        Self { options: BackupOptions::default(), keep: None, share_cuts: None, cut_ttl: DEFAULT_CUT_TTL, fail_on_skip: false }
+        Self {
+            options: BackupOptions::default(),
+            keep: None,
+            age_max: None,
+            share_cuts: None,
+            cut_ttl: DEFAULT_CUT_TTL,
+            fail_on_skip: false,
+        }
     }
 }
 
@@ -257,17 +293,17 @@ impl SeriesMember {
         }
     }
 
-    fn prune_older(&self, keep: NonZeroUsize, spared_cuts: &BTreeSet<String>, pruned: &mut PrunedBackups) -> io::Result<()> {
+    fn prune_older(&self, retention: &Retention, pruned: &mut PrunedBackups, emptied: &mut Vec<RemovableBackup>) -> io::Result<()> {
         match self {
-            Self::Directory(directory) => prune_backups_into(directory, BackupSeries::NAME_PREFIX, keep, spared_cuts, pruned),
-            Self::Upload { series, name } => series.prune_into(name, keep, spared_cuts, pruned),
+            Self::Directory(directory) => retention.prune_directories(directory, BackupSeries::NAME_PREFIX, pruned, emptied),
+            Self::Upload { series, name } => concur_backup::BackupSeries::from(series.clone()).prune_by(retention, name, pruned, emptied),
         }
     }
 
     /// Whether pruning has failed because this backup is gone.
     fn is_removed(&self, pruning_error: &io::Error) -> bool {
         match self {
-            Self::Directory(directory) => !directory.exists(),
+            Self::Directory(directory) => !directory.join(Manifest::FILE_NAME).exists(),
             Self::Upload { .. } => pruning_error.kind() == io::ErrorKind::NotFound,
         }
     }

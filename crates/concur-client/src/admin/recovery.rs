@@ -1,12 +1,14 @@
 //! Plans the recovery of a running cluster, and carries out a confirmed plan with the ordinary operations.
 
-use super::error::{ErrorKind, Result};
+use super::error::{Error, ErrorKind, Result};
 use super::handle::Admin;
 use super::reconfiguration::{Reconfiguration, ReconfigureOptions};
 use super::recovery_survey::Observation;
 use super::transactions::{PartState, PreparedPart};
 use concur_directory::recovery::{NamespaceAction, RecoveryPlan, RecoveryStep, RecoverySurvey, plan_recovery};
-use concur_directory::{ClusterView, DIRECTORY_NAME, DirectoryError, DirectoryRequest, Goal, Placement, RestoreGap, RestoreGapKind};
+use concur_directory::{
+    ClusterView, DIRECTORY_NAME, DirectoryError, DirectoryRequest, Goal, History, Placement, RestoreGap, RestoreGapKind, UnknownErasures,
+};
 use std::time::{Duration, Instant};
 
 /// How long an election, a joining node or an abandoned transaction may take to catch up with a step.
@@ -32,7 +34,8 @@ impl Admin {
     /// # Ok(()) }
     /// ```
     pub async fn plan_recovery(&self) -> Result<RecoveryPlan> {
-        let (plan, Observation { survey, .. }) = self.plan_when_settled(self.connector.timeout()).await?;
+        let (mut plan, Observation { survey, endpoint, .. }) = self.plan_when_settled(self.connector.timeout()).await?;
+        Box::pin(self.add_undone_erasures(&mut plan, &survey.view, endpoint)).await;
 
         let recovers = |name: &str| plan.namespaces.iter().any(|it| it.name == name && it.action == NamespaceAction::Recover);
         let stays_open = match survey.view.namespaces.iter().find(|namespace| namespace.is_primary) {
@@ -123,6 +126,35 @@ impl Admin {
             unresolved.extend(parts.into_iter().map(|part| (namespace.name.clone(), part)));
         }
         Ok(unresolved)
+    }
+
+    /// Lists the erasures that the plan may undo. The directory records them itself, with the order of each recovery.
+    async fn add_undone_erasures(&self, plan: &mut RecoveryPlan, view: &ClusterView, endpoint: String) {
+        let to_recover = plan.namespaces.iter().filter(|it| it.action == NamespaceAction::Recover);
+        let recovered = Vec::from_iter(to_recover.filter_map(|it| view.namespace(&it.name)));
+        if recovered.is_empty() {
+            return;
+        }
+
+        // The survey has already reported a directory without a quorum.
+        let at_surveyor = Self::new(self.connector.with_endpoints(vec![endpoint]));
+        let entries = async { Ok::<_, Error>(at_surveyor.directory().await?.directory.audit_entries().await?.0) };
+        let history = match entries.await {
+            Ok(entries) => History::replay(entries),
+            Err(error) => return self.connector.warn(&format!("cannot list the erasures that the recovery may undo: {error}")),
+        };
+
+        for namespace in recovered {
+            let members = namespace.voters.iter().chain(&namespace.learners);
+            let survivors = Vec::from_iter(members.filter(|node| plan.responding_nodes.contains(node)).cloned());
+            let mut erasures = history.undone_by_recovery(namespace.id, &survivors, None);
+            if view.is_stale && history.has_erased_in(&namespace.name) {
+                erasures.unknown.get_or_insert(UnknownErasures::new(history.last_entry_ms, 0));
+            }
+            if !erasures.is_empty() {
+                plan.undone_erasures.insert(namespace.name.clone(), erasures);
+            }
+        }
     }
 
     /// Plans again while the cause of a refusal may be an election or a node's start.

@@ -76,7 +76,19 @@ impl Admin {
             let rule = latest_rule(&history, &entry.name, is_origin, options).unwrap_or(rule);
             let is_rollback = is_own_backup && replaced.is_some_and(|namespace| entry.is_related_to(namespace.id));
             let keeps_open = source.manifest.protected;
-            RestorePlan { name, entry, saved, rule, replaced, is_rollback, keeps_open, cluster: &view, verified_file: Default::default() }
+            let copied_from = entry.group_id().filter(|_| is_own_backup && !is_rollback);
+            RestorePlan {
+                name,
+                entry,
+                saved,
+                rule,
+                replaced,
+                is_rollback,
+                copied_from,
+                keeps_open,
+                cluster: &view,
+                verified_file: Default::default(),
+            }
         }));
 
         Box::pin(admin.sort_ends_of_copies(&mut plans)).await;
@@ -149,11 +161,16 @@ impl Admin {
         merged.retain(|saved| !options.skip_existing || existing(saved).is_none());
         let history = History::replay(entries.iter().cloned());
         merged.add_audit_entries(entries);
+        merged.set_new_name(options.new_name.clone());
         merged.warnings(options.audit_log.as_deref()).map_err(input_error)?.into_iter().for_each(|warning| report.warn(self, &warning));
-        // Only a restore of everything covers the operators. A copy under a new name is meant to have the old state.
+        if let Some(note) = merged.unknown_erasures_note(options.audit_log.as_deref()).map_err(input_error)? {
+            self.connector.note(&note);
+        }
+        // Only a restore of everything covers the operators. A copy under a new name is meant to have the old state, but not its erased keys.
         let is_whole = options.namespace.is_none() && options.keyspace.is_none();
         report.gaps = merged.gaps(options.audit_log.as_deref()).map_err(input_error)?;
-        report.gaps.retain(|gap| options.new_name.is_none() && (is_whole || !gap.namespace.is_empty()));
+        report.undone_erasures = report.gaps.iter().filter_map(|gap| Some((gap.namespace.clone(), gap.erasures()?.clone()))).collect();
+        report.gaps.retain(|gap| gap.erasures().is_none() && options.new_name.is_none() && (is_whole || !gap.namespace.is_empty()));
         let scopes = BTreeSet::from_iter(merged.snapshots().filter_map(|(_, entry)| entry.txn_scope.as_ref()));
         let mut warnings = Vec::new();
         for NamespaceView { name, txn_scope, .. } in view.serving_namespaces().filter(|_| options.new_name.is_none()) {
@@ -238,8 +255,10 @@ impl Admin {
             }
         }
 
+        Box::pin(self.record_undone_erasures(plan, report)).await;
         let id = self.upload(plan, target, &receivers).await?;
         let namespace = self.await_restore(name, id, options.wait_time).await?;
+        Box::pin(self.record_copy(plan, namespace.id, report)).await;
         // A member's probe returns once it serves. The restore has succeeded even if this client reaches none.
         let _ = self.connector.within(Scope::of(name), Purpose::Data).anonymous().connect().await;
         if options.namespace.is_none() && plan.replaced.is_some() && !plan.is_rollback && plan.settings() != NamespaceSettings::default() {

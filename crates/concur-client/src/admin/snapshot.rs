@@ -66,6 +66,7 @@ impl Admin {
             root_password,
             bytes_max: u64::MAX,
             cut: None,
+            backup_id: None,
         };
         let saved = source::save_from_any_member(&transfer, *allow_stale).await?;
         Confirmation::new(&transfer, &saved).send().await;

@@ -80,6 +80,9 @@ impl<'a> InitialBackup<'a> {
                 merged.check_cuts()?;
             }
             merged.warnings(None)?.iter().for_each(|warning| tracing::warn!("{}", warning.replace(char::is_control, " ")));
+            if let Some(note) = merged.unknown_erasures_note(None)? {
+                tracing::info!("{note}");
+            }
             self.backup = merged.to_backup();
         }
         Ok(())

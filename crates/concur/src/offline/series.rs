@@ -80,6 +80,12 @@ impl From<concur_backup::BackupSeries> for BackupSeries {
     }
 }
 
+impl From<BackupSeries> for concur_backup::BackupSeries {
+    fn from(series: BackupSeries) -> Self {
+        series.0
+    }
+}
+
 impl fmt::Debug for BackupSeries {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt(f)
@@ -219,6 +225,11 @@ impl BackupUpload {
     /// The series to which the backup is added.
     pub fn series(&self) -> BackupSeries {
         BackupSeries(self.0.series().clone())
+    }
+
+    /// The backup's id in the audit log.
+    pub fn id(&self) -> u64 {
+        self.0.id()
     }
 
     /// The backup's name in its series.

@@ -71,7 +71,7 @@ pub(super) fn stored_json(backup: &StoredBackup) -> Value {
     };
 
     json!({
-        "name": backup.location(), "time": timestamp(summary.time_ms), "region": summary.region, "bytes": backup.size_bytes(),
+        "name": backup.location(), "id": summary.id, "time": timestamp(summary.time_ms), "region": summary.region, "bytes": backup.size_bytes(),
         "encrypted": backup.is_encrypted(), "state": state, "complete": is_complete, "stale": summary.is_stale(),
         "cuts": BTreeSet::from_iter(summary.namespaces.iter().flat_map(|entry| &entry.cut)),
     })

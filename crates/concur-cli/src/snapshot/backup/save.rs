@@ -28,7 +28,7 @@ const PIPE_NOTE: &str = "the cluster now counts this backup as saved, even if th
 
 #[derive(Debug, Args)]
 pub(crate) struct BackupSaveArgs {
-    /// Output directory, which must be empty or absent without --keep or --recipients; an s3://, gs:// or az:// URL; or `-` for a tar stream
+    /// Output directory, which must be empty or absent without --keep, --max-age or --recipients; an s3://, gs:// or az:// URL; or `-` for a tar stream
     #[arg(value_name = "DIR", required_unless_present = "out", value_parser = LocationParser)]
     directory: Option<BackupLocation>,
     /// The same as DIR
@@ -37,6 +37,12 @@ pub(crate) struct BackupSaveArgs {
     /// Save into a new dated directory inside DIR, and then remove all but this many of the cluster's backups there
     #[arg(long, env = "CONCUR_BACKUP_KEEP", value_name = "COUNT")]
     keep: Option<NonZeroUsize>,
+    /// Save into a new dated directory inside DIR, and then remove the cluster's backups there that are older than this, such as 30d
+    ///
+    /// It overrides --keep, and also removes the last copies of removed and replaced namespaces. If a backup must stay, such as the last good
+    /// copy of an existing namespace, the command names it and exits with 1.
+    #[arg(long, env = "CONCUR_BACKUP_MAX_AGE", value_parser = parse_age, value_name = "DURATION")]
+    max_age: Option<Duration>,
     /// Region in which the backup is stored; namespaces that may not be there are skipped [default: skip all with a residency rule]
     #[arg(long, env = "CONCUR_BACKUP_REGION", value_parser = NonEmptyStringValueParser::new(), value_name = "NAME")]
     region: Option<String>,
@@ -99,6 +105,7 @@ impl BackupSaveArgs {
         job.options.keyspace.clone_from(&self.keyspace);
         job.options.cuts.clone_from(&self.cut);
         job.keep = self.keep;
+        job.age_max = self.max_age;
         job.share_cuts = self.share_cuts.as_ref().map(|place| self.storage.open_series(place)).transpose()?.map(BackupSeries::from);
         job.cut_ttl = self.cut_ttl;
         job.fail_on_skip = self.fail_on_skip;
@@ -113,15 +120,17 @@ impl BackupSaveArgs {
 
         let Some(location) = self.directory.as_ref().or(self.out.as_ref()) else { return refusal("name a directory or a URL") };
         let is_one_backup = matches!(location, BackupLocation::Path(path) if path.join(Manifest::FILE_NAME).exists());
-        if self.keep.is_some() && (is_one_backup || *location == BackupLocation::Stream) {
-            return refusal("--keep needs a directory for a series of backups, not a stream or one backup");
+        let is_series = self.keep.is_some() || self.max_age.is_some();
+        if is_series && (is_one_backup || *location == BackupLocation::Stream) {
+            let flag = if self.keep.is_some() { "--keep" } else { "--max-age" };
+            return refusal(&format!("{flag} needs a directory for a series of backups, not a stream or one backup"));
         }
         match location {
             BackupLocation::Stream if self.recipients.is_empty() => {
                 return Ok(("-".into(), BackupDestination::Stream(Box::new(SyncedStdout::open()?))));
             }
             BackupLocation::Path(path) if self.recipients.is_empty() => {
-                let path = if self.keep.is_some() { path.join(format!("{}{time}", BackupSeries::NAME_PREFIX)) } else { path.clone() };
+                let path = if is_series { path.join(format!("{}{time}", BackupSeries::NAME_PREFIX)) } else { path.clone() };
                 return Ok((path.clone(), BackupDestination::Directory(path)));
             }
             _ => {}
@@ -151,7 +160,8 @@ impl BackupSaveArgs {
         let value = json!({
             "directory": directory, "region": self.region, "namespaces": namespaces, "skipped": skipped, "failed": failed,
             "complete": manifest.is_complete(), "stale": manifest.is_stale(), "removed": removed, "damaged": damaged,
-            "note": pipe_note,
+            "note": pipe_note, "id": manifest.id,
+            "overdue": Vec::from_iter(pruned.overdue.iter().map(|old| old.display().to_string())),
         });
         let text = self.output.render(&value, |_| {
             let mut table = Table::new(&ENTRY_HEADERS);
@@ -173,6 +183,22 @@ impl BackupSaveArgs {
         let _ = io::stderr().write_all(text.as_bytes());
         Ok(())
     }
+}
+
+/// A duration with a unit, which may begin with days. A bare number is refused, because seconds in place of days would empty the series.
+fn parse_age(text: &str) -> Result<Duration, String> {
+    let age = match text.to_lowercase().split_once('d') {
+        Some((days, rest)) if days.trim().parse::<f64>().is_ok() => {
+            let rest = rest.strip_prefix("ays").or(rest.strip_prefix("ay")).unwrap_or(rest).trim();
+            let rest = if rest.is_empty() { Some(Duration::ZERO) } else { concur::parse_duration(rest) };
+            let days = concur::parse_duration(&format!("{days}h")).and_then(|hours| hours.checked_mul(24));
+            days.zip(rest).and_then(|(days, rest)| days.checked_add(rest))
+        }
+        // An age of months is more likely than one of minutes.
+        _ if text.trim().ends_with(['m', 'M']) => None,
+        _ => concur::parse_duration(text),
+    };
+    age.filter(|age| !age.is_zero()).ok_or_else(|| "expected a duration above zero with the unit d, h, min or s, such as 30d".into())
 }
 
 /// Names the newest few backups for each reason, because a series may hold years of archived ones.
@@ -219,6 +245,16 @@ impl Write for SyncedStdout {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn age_needs_an_unambiguous_unit() {
+        for (text, hours) in [("30d", 720), ("1 day", 24), ("2 Days", 48), ("1.5d", 36), ("1d12h", 36), ("48h", 48), ("7200 seconds", 2)] {
+            assert_eq!(parse_age(text), Ok(Duration::from_secs(hours * 3600)), "{text}");
+        }
+        for text in ["30", "0d", "-1d", "6m", "6M", "d", "1dx", "1e30d", ""] {
+            assert!(parse_age(text).is_err(), "{text}");
+        }
+    }
 
     #[test]
     fn many_archived_backups_do_not_hide_another_reason() {

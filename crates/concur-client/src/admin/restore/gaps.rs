@@ -4,7 +4,11 @@ use super::plan::RestorePlan;
 use super::report::RestoreReport;
 use crate::admin::handle::Admin;
 use crate::directory::DirectoryRequest;
-use concur_directory::{RestoreGap, RestoreGapKind};
+use concur_core::GroupId;
+use concur_directory::{BackupRecord, RECEIPT_LEVEL, RestoreGap, RestoreGapKind, UndoneErasures};
+
+/// The maximum number of receipts in one request, each of which takes up to 21 bytes.
+const REQUEST_RECEIPTS_MAX: usize = 16_384;
 
 impl Admin {
     /// Lists the namespaces that are about to return. The cluster then refuses transactions between replaced stores and the remaining
@@ -23,6 +27,31 @@ impl Admin {
         }
     }
 
+    /// Records the erasures that a namespace is about to lose. This precedes its upload, because the cluster finishes a restore even if
+    /// this client is interrupted.
+    pub(super) async fn record_undone_erasures(&self, plan: &RestorePlan<'_>, report: &mut RestoreReport) {
+        let Some(erasures) = report.undone_erasures.get(plan.name) else { return };
+        if plan.cluster.feature_level < RECEIPT_LEVEL {
+            return report.gaps.push(RestoreGap::of_erasures(plan.name, erasures.clone()).without_receipts());
+        }
+
+        for part in split_erasures(erasures) {
+            let gap = RestoreGap::of_erasures(plan.name, part);
+            // The directory may accept changes only once its primary namespace is restored.
+            if self.send(DirectoryRequest::record_restore_gaps(Vec::new(), vec![gap.clone()])).await.is_err() {
+                report.gaps.push(gap);
+            }
+        }
+    }
+
+    /// Lets the receipts of a backup's namespace list the copy that was restored from it.
+    pub(super) async fn record_copy(&self, plan: &RestorePlan<'_>, id: GroupId, report: &mut RestoreReport) {
+        let Some(source) = plan.copied_from.filter(|_| plan.cluster.feature_level >= RECEIPT_LEVEL) else { return };
+        if let Err(error) = self.send(DirectoryRequest::record_about_backups(BackupRecord::Copy { id, source })).await {
+            report.warn(self, &format!("receipts will not list {} as a copy of {}: {error}", plan.name, plan.entry.name));
+        }
+    }
+
     /// Records the report's gaps, if the restore has changed anything.
     pub(super) async fn record_gaps(&self, report: &mut RestoreReport) {
         let restored = Vec::from_iter(report.restored.iter().map(|namespace| namespace.name.clone()));
@@ -33,4 +62,13 @@ impl Admin {
             report.warn(self, &format!("`concur status` will not repeat these warnings: {error}"));
         }
     }
+}
+
+fn split_erasures(erasures: &UndoneErasures) -> Vec<UndoneErasures> {
+    let mut parts = vec![UndoneErasures::default(); erasures.receipts.len().div_ceil(REQUEST_RECEIPTS_MAX).max(1)];
+    parts[0].unknown = erasures.unknown;
+    for (index, (&id, &erasure)) in erasures.receipts.iter().enumerate() {
+        parts[index / REQUEST_RECEIPTS_MAX].add(id, erasure);
+    }
+    parts
 }

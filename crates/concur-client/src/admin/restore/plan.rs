@@ -22,6 +22,8 @@ pub(super) struct RestorePlan<'a> {
     pub(super) replaced: Option<&'a NamespaceView>,
     /// Whether it replaces the namespace that it was saved from, whose present rule supersedes the saved one.
     pub(super) is_rollback: bool,
+    /// The namespace of this cluster from whose backup it comes, unless it is a rollback.
+    pub(super) copied_from: Option<GroupId>,
     /// Whether it comes from a protected cluster, so that it is open only by choice.
     pub(super) keeps_open: bool,
     pub(super) cluster: &'a ClusterView,

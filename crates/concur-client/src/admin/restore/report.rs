@@ -2,7 +2,7 @@
 
 use crate::admin::error::Error;
 use crate::admin::handle::Admin;
-use crate::directory::NamespaceView;
+use crate::directory::{NamespaceView, UndoneErasures};
 use concur_directory::RestoreGap;
 use std::collections::BTreeMap;
 
@@ -18,6 +18,8 @@ pub struct RestoreReport {
     pub operators: Vec<String>,
     /// The warnings that the listener has received, such as those about later erasures.
     pub warnings: Vec<String>,
+    /// The erasures that each namespace may lack afterwards, by the name under which it returns.
+    pub undone_erasures: BTreeMap<String, UndoneErasures>,
     pub(super) gaps: Vec<RestoreGap>,
 }
 

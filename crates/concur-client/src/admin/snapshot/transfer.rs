@@ -64,6 +64,8 @@ pub(crate) struct Transfer<'a> {
     pub(crate) bytes_max: u64,
     /// The cut whose state is saved, in place of the present one.
     pub(crate) cut: Option<&'a CutId>,
+    /// The backup to which it belongs.
+    pub(crate) backup_id: Option<u64>,
 }
 
 /// Whether a snapshot may come from a member without a quorum.
@@ -108,6 +110,9 @@ impl Transfer<'_> {
         let mut request = self.destination.request(SnapshotRequest { namespace: self.namespace.into() });
         if let Some(cut) = self.cut.and_then(|cut| cut.metadata().parse().ok()) {
             request.metadata_mut().insert(concur_proto::metadata::CUT, cut);
+        }
+        if let Some(id) = self.backup_id.and_then(|id| concur_directory::format_backup_id(id).parse().ok()) {
+            request.metadata_mut().insert(concur_proto::metadata::BACKUP_ID, id);
         }
         self.destination.open(connection, client.snapshot(request)).await
     }
