@@ -54,7 +54,8 @@ impl Command {
 impl Kv {
     /// The size that counts towards the quota.
     pub fn used_bytes(&self) -> u64 {
-        self.store.used_bytes + self.leases.len() as u64 * LEASE_BYTES + self.cross.size_bytes()
+        let lease_count = self.leases.len() as u64 + self.cross.reserved_lease_count;
+        self.store.used_bytes + lease_count * LEASE_BYTES + self.cross.size_bytes()
     }
 
     /// Whether the quota is exceeded.

@@ -41,9 +41,9 @@ impl SizeScan {
     }
 }
 
-/// The size of the leases.
+/// The size of the leases, including those that prepared parts have reserved.
 pub fn lease_bytes(kv: &Kv) -> u64 {
-    kv.leases.len() as u64 * LEASE_BYTES
+    (kv.leases.len() as u64 + kv.cross.reserved_lease_count) * LEASE_BYTES
 }
 
 /// The size of the parts and outcomes of transactions across namespaces.

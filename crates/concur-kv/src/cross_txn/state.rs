@@ -12,7 +12,6 @@ use super::table::Table;
 use crate::footprint::key_span;
 use crate::hash::hash;
 use crate::keyspace::ShardAssignment;
-use crate::lease::LEASE_BYTES;
 use crate::{Account, Command, Ordering, footprint};
 use bytes::Bytes;
 use concur_core::{Change, Corrupt, Epoch, Footprint, GroupId, KeyLocks, Malformed, Reader, Span, Wire, wire_struct};
@@ -66,7 +65,7 @@ pub(crate) struct CrossState {
     /// The locks of the parts that are overdue or in doubt. Reserving keys behind them would only spread the outage.
     overdue_locks: LockIndex,
     /// The number of private leases that the prepared parts will need.
-    reserved_lease_count: u64,
+    pub(crate) reserved_lease_count: u64,
 }
 
 #[derive(Debug, Clone)]
@@ -371,7 +370,7 @@ impl CrossState {
 impl CrossState {
     /// The size that counts towards the quota.
     pub(crate) fn size_bytes(&self) -> u64 {
-        self.parts.size_bytes + self.outcomes.size_bytes + self.reserved_lease_count * LEASE_BYTES
+        self.parts.size_bytes + self.outcomes.size_bytes
     }
 
     /// The sum of the entries' hashes, which is 0 without any.
