@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use concur_core::{Confirmation, Epoch, Footprint, ReadToken, Span, Wire};
 use concur_kv::cross_txn::CrossCommand;
+use concur_kv::purge::ErasureCommand;
 use concur_kv::{Command, Kv};
 use concur_peers::Change;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
@@ -259,7 +260,7 @@ pub(crate) fn needs_space(command: &Bytes) -> bool {
     if let Some((_, _, command)) = CrossCommand::decode(command) {
         return command.may_grow_store();
     }
-    Command::from_bytes(command).map_or(true, |command| command.may_grow_store())
+    Command::from_bytes(command).map_or_else(|_| ErasureCommand::decode(command).is_none(), |command| command.may_grow_store())
 }
 
 /// The footprint of a read that follows every write, but returns no key's value, and so waits for no transaction's locks.

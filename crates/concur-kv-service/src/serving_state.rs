@@ -1,5 +1,6 @@
 //! `ServingState` holds what every request needs without a round trip to the driver: the leader, and whether requests are being served.
 
+use concur_kv::purge::QueueStatus;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -41,6 +42,7 @@ pub struct ServingState {
     auth: AuthCache,
     user_lease: Mutex<UserLease>,
     transaction_duties: Mutex<TransactionDuties>,
+    erasure_status: Mutex<QueueStatus>,
     turn_waiters: Mutex<TurnWaiters>,
 }
 
@@ -65,6 +67,15 @@ impl ServingState {
     /// The leader's work for transactions across namespaces.
     pub fn transaction_duties(&self) -> MutexGuard<'_, TransactionDuties> {
         self.transaction_duties.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The summary of the store's erasures with a deadline.
+    pub fn erasure_status(&self) -> QueueStatus {
+        *self.erasure_status.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn set_erasure_status(&self, status: QueueStatus) {
+        *self.erasure_status.lock().unwrap_or_else(PoisonError::into_inner) = status;
     }
 
     /// Sets whether the disk is full.

@@ -208,6 +208,7 @@ impl GroupTasks<Kv> for StoreTasks {
         serving_state.set_history(local.replica().settings().configuration.history.0);
         serving_state.set_feature_level(local.replica().settings().configuration.level);
         serving_state.turn_waiters().wake(local.replica().machine());
+        serving_state.set_erasure_status(local.replica().machine().erasure_queue().status());
         serving_state.set_removed(local.is_removed());
         serving_state.auth().update_from(local.replica().machine().auth());
         // After the auth cache: frontends trust a member to know whether auth is enabled.

@@ -12,9 +12,8 @@ use crate::count_cursors::CountCursors;
 use crate::footprint::key_span;
 use crate::incremental_apply::SLICE_KEYS_MAX;
 use crate::job::{Job, Step};
-use crate::last_erasure::ErasedRange;
+use crate::last_erasure::ErasedRanges;
 use crate::reply::Reply;
-use crate::store::RevisionRecords;
 use crate::stored_index::IndexWriter;
 use crate::{Kv, Ordering, Record, Revision};
 use bytes::Bytes;
@@ -55,21 +54,32 @@ impl Kv {
     /// Follows the deletes of an erasure. Returns the step that removes the history.
     pub(crate) fn begin_erasure(&mut self, command: &Command) -> Step {
         self.store.commit_revision();
-        self.is_summary_dirty = true;
-        self.store.count_cursors = CountCursors::default();
-        self.index_writer.iter_mut().for_each(IndexWriter::discard_parts);
+        // No history remains, so the erasures with a deadline are purged too.
+        let mut ranges = self.erasure_queue.mark_purged(u64::MAX);
         if let Command::Erase { key, range_end } = command {
-            self.cross.drop_reservations(&Footprint::Spans { reads: Vec::new(), writes: vec![key_span(key, range_end)] });
-            self.last_erasure.range = Some(ErasedRange { key: key.clone(), range_end: range_end.clone() });
+            ranges.push((key.clone(), range_end.clone()));
         }
+        self.forget_ranges(ranges);
         if self.store.ordering == Ordering::PerKey {
             return Step::PurgeTombstones(Vec::new());
         }
         let tombstones = &self.store.written_records;
         self.last_erasure.tombstones = if tombstones.len() <= SLICE_KEYS_MAX { tombstones.clone() } else { Vec::new() };
-        self.store.revision = self.store.revision.next();
-        self.store.log.push_back(RevisionRecords::new(&[]));
+        self.store.commit_empty_revision();
         self.store.compact(self.store.revision);
         Step::FinishCompaction
+    }
+
+    /// Drops what may name the keys of these ranges outside the history: the stored index, cursors, reservations and session replies.
+    pub(crate) fn forget_ranges(&mut self, ranges: Vec<(Bytes, Bytes)>) {
+        self.is_summary_dirty = true;
+        self.store.count_cursors = CountCursors::default();
+        self.index_writer.iter_mut().for_each(IndexWriter::discard_parts);
+
+        let writes = ranges.iter().map(|(key, range_end)| key_span(key, range_end)).collect();
+        let mut keys = Footprint::Spans { reads: Vec::new(), writes };
+        keys.normalise();
+        self.cross.drop_reservations(&keys);
+        self.last_erasure.ranges = Some(ErasedRanges::new(ranges));
     }
 }

@@ -121,6 +121,7 @@ impl Kv {
             Step::BeginErasure => return Some(self.begin_erasure(&job.command)),
             Step::FinishCompaction => {
                 self.continue_compaction(SLICE_KEYS_MAX);
+                self.store.drop_compacted_empty_revisions();
                 return self.is_compacting().then_some(Step::FinishCompaction);
             }
             Step::PurgeTombstones(from) => return self.purge_tombstones_from(&from, SLICE_KEYS_MAX).map(Step::PurgeTombstones),

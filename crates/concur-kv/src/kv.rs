@@ -8,6 +8,7 @@ use crate::cross_txn::state::CrossState;
 use crate::job::Job;
 use crate::last_erasure::LastErasure;
 use crate::lease::Leases;
+use crate::purge::{ErasureJob, ErasureQueue};
 use crate::record::{RECORD_OVERHEAD_BYTES, Record, Revision};
 use crate::reply::{Answer, DeleteReply, PutReply, Reply, Status};
 use crate::store::Store;
@@ -41,6 +42,9 @@ pub struct Kv {
     /// Encoded changes to the stored state. They precede those in `store.pending_changes`.
     pub(crate) encoded_changes: Vec<Change>,
     pub(crate) last_erasure: LastErasure,
+    pub(crate) erasure_queue: ErasureQueue,
+    /// Like `job`, for the commands of that queue.
+    pub(crate) erasure_job: Option<Box<ErasureJob>>,
     pub(crate) non_renewal_count: u64,
     /// The [cost](crate::cost) of the requests since the replica last asked. It is atomic only because queries borrow the store.
     pub(crate) work_ns: AtomicU64,
@@ -63,6 +67,8 @@ impl Kv {
             job: None,
             encoded_changes: Vec::new(),
             last_erasure: LastErasure::default(),
+            erasure_queue: ErasureQueue::default(),
+            erasure_job: None,
             non_renewal_count: 0,
             work_ns: AtomicU64::new(0),
         }

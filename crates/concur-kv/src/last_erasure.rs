@@ -9,37 +9,55 @@ use concur_core::{ReplyRedactor, Wire};
 /// The traces of the last erasure, which exist only in memory.
 #[derive(Debug, Default)]
 pub(crate) struct LastErasure {
-    /// The erased range, until the session replies are redacted.
-    pub(crate) range: Option<ErasedRange>,
+    /// The erased ranges, until the session replies are redacted.
+    pub(crate) ranges: Option<ErasedRanges>,
     /// The deletes, unless there were too many to keep.
     pub(crate) tombstones: Vec<Record>,
 }
 
+/// Disjoint ranges in key order, each with its start and its exclusive end, if it has one.
 #[derive(Debug)]
-pub(crate) struct ErasedRange {
-    pub(crate) key: Bytes,
-    pub(crate) range_end: Bytes,
-}
+pub(crate) struct ErasedRanges(Vec<(Bytes, Option<Bytes>)>);
 
 impl LastErasure {
     /// Returns the function that replaces a reply that has an erased key with the short reply.
     pub(crate) fn take_redactor(&mut self, revision: Revision) -> Option<ReplyRedactor> {
-        let range = self.range.take()?;
+        let ranges = self.ranges.take()?;
         Some(Box::new(move |encoded_reply| {
-            let reply = Reply::from_bytes(encoded_reply).ok().filter(|reply| range.is_in_reply(reply))?;
+            let reply = Reply::from_bytes(encoded_reply).ok().filter(|reply| ranges.is_in_reply(reply))?;
             let succeeded = if let Reply::Txn(txn) = &reply { Some(txn.succeeded) } else { None };
             Some(Oversized { is_applied: !matches!(reply, Reply::Read(_)), succeeded, revision }.to_bytes())
         }))
     }
 }
 
-impl ErasedRange {
-    fn contains(&self, key: &[u8]) -> bool {
-        match &self.range_end[..] {
-            [] => key == self.key,
-            [0] => key >= &self.key[..],
-            range_end => (&self.key[..]..range_end).contains(&key),
+impl ErasedRanges {
+    /// Merges pairs of a key and a [range's end](crate::DeleteRange::range_end).
+    pub(crate) fn new(mut ranges: Vec<(Bytes, Bytes)>) -> Self {
+        ranges.sort_unstable();
+        let mut merged: Vec<(Bytes, Option<Bytes>)> = Vec::new();
+        for (start, range_end) in ranges {
+            let end = match &range_end[..] {
+                [] => Some([&start[..], &[0]].concat().into()),
+                [0] => None,
+                _ => Some(range_end),
+            };
+            match merged.last_mut() {
+                Some((_, None)) => break,
+                Some((_, last_end)) if last_end.as_ref() >= Some(&start) => {
+                    if end.is_none() || end > *last_end {
+                        *last_end = end;
+                    }
+                }
+                _ => merged.push((start, end)),
+            }
         }
+        Self(merged)
+    }
+
+    fn contains(&self, key: &[u8]) -> bool {
+        let earlier = &self.0[..self.0.partition_point(|(start, _)| start[..] <= *key)];
+        earlier.last().is_some_and(|(_, end)| end.as_ref().is_none_or(|end| *key < end[..]))
     }
 
     fn contains_any(&self, key_values: &[KeyValue]) -> bool {

@@ -58,6 +58,7 @@ pub mod lock;
 mod outline;
 mod portable;
 mod private_lease;
+pub mod purge;
 mod quota;
 mod range;
 mod record;

@@ -6,6 +6,7 @@ use crate::cross_txn::{CrossError, CrossReply};
 use crate::footprint::footprint;
 use crate::incremental_apply::SLICE_NS;
 use crate::kv::Obstacle;
+use crate::purge::ErasureCommand;
 use crate::reply::{Answer, Reply};
 use crate::snapshot_loader::SnapshotLoader;
 use crate::stored_index::IndexWriter;
@@ -90,6 +91,9 @@ impl StateMachine for Kv {
         // A member that runs an older release proposes commands that it cannot decode, and rejects them when it applies them.
         let is_supported = |command: &Command| reply_needs.can_redact || !matches!(command.split_account().1, Command::Erase { .. });
         let Some(command) = Command::from_bytes(command).ok().filter(is_supported) else {
+            if let Some(command) = ErasureCommand::decode(command) {
+                return self.begin_erasure_command(command, context.time_ms);
+            }
             self.store.begin_command();
             self.non_renewal_count += 1;
             if let Some(step) = self.apply_cross(command, context.time_ms, reply_needs) {
@@ -111,6 +115,9 @@ impl StateMachine for Kv {
     }
 
     fn continue_apply(&mut self) -> ApplyStep {
+        if let Some(job) = self.erasure_job.take() {
+            return self.advance_erasure_job(*job);
+        }
         let Some(mut pending_job) = self.job.take() else { return ApplyStep::done(Bytes::new()) };
         let (job, budget, reply_needs) = &mut *pending_job;
         let Some(reply) = self.advance_job(job, budget) else {

@@ -18,7 +18,7 @@ use crate::values::{Values, verify_hash};
 use crate::{LeaseId, Ordering, Record, Revision};
 use concur_core::internal::shrink_if_sparse;
 use concur_core::{Corrupt, StateLost};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::OnceLock;
 
 /// The approximate size of one read of the log from the stored state.
@@ -46,6 +46,8 @@ pub(crate) struct Store {
     /// The changes of each revision, from `log_start` on.
     pub(crate) log: VecDeque<RevisionRecords>,
     pub(crate) log_start: Revision,
+    /// The revisions that erasures have added without a change, until they are compacted. Any other gap in the stored history is damage.
+    pub(crate) empty_revisions: BTreeSet<Revision>,
     /// A read-ahead buffer of the log from the compaction cursor on, while that is before `log_start`.
     pub(crate) log_read_ahead: VecDeque<RevisionRecords>,
     /// *Outlines*: the changes of some revisions before `log_start`, without their values. Each command compacts a fixed number of changes,
@@ -130,6 +132,7 @@ impl Store {
             values: Values::new(ordering),
             log: VecDeque::new(),
             log_start: Revision::EMPTY.next(),
+            empty_revisions: BTreeSet::new(),
             log_read_ahead: VecDeque::new(),
             outlines: BTreeMap::new(),
             history_blocks: OnceLock::new(),
@@ -167,6 +170,17 @@ impl Store {
             self.open_revision_start = self.written_records.len();
         }
         self.revision
+    }
+
+    /// Adds a revision without changes.
+    pub(crate) fn commit_empty_revision(&mut self) {
+        self.revision = self.revision.next();
+        self.log.push_back(RevisionRecords::new(&[]));
+        self.empty_revisions.insert(self.revision);
+    }
+
+    pub(crate) fn drop_compacted_empty_revisions(&mut self) {
+        self.empty_revisions = self.empty_revisions.split_off(&self.first_revision());
     }
 
     /// The revision that the open transaction sees.
@@ -350,7 +364,7 @@ impl Store {
         // Only the oldest revision may have lost changes to a compaction. The stored state lags and may still have them.
         let is_oldest = revision == self.first_revision();
         let mismatch_error = || Corrupt::new(format!("the stored changes of revision {revision} do not match the index"));
-        if records.is_empty() && !is_oldest && revision != self.compacted_revision {
+        if records.is_empty() && !is_oldest && revision != self.compacted_revision && !self.empty_revisions.contains(&revision) {
             return Err(mismatch_error());
         }
         records.iter().try_for_each(|record| match self.find_version(record) {

@@ -8,6 +8,7 @@ use crate::cross_txn::state::CROSS_PREFIX;
 use crate::index::Version;
 use crate::lease::LeaseTerms;
 use crate::outline::OutlineBuilder;
+use crate::purge::QUEUE_PREFIX;
 use crate::record::RecordView;
 use crate::state_key::{PER_KEY_RECORD_PREFIX, RECORD_PREFIX, parse_version_id};
 use crate::store::RevisionRecords;
@@ -65,6 +66,7 @@ impl StoreBuilder {
             Some((&LEASE_PREFIX, id)) => self.kv.leases.insert(decode_lease_id(id)?, LeaseTerms::from_bytes(&to_bytes(value))?),
             Some((&AUTH_PREFIX, _)) => self.kv.auth.load_entry(&to_bytes(key), &to_bytes(value))?,
             Some((&CROSS_PREFIX, key)) => self.kv.cross.load_entry(key, value)?,
+            Some((&QUEUE_PREFIX, _)) => self.kv.erasure_queue.load_entry(key, &to_bytes(value))?,
             Some((&SUMMARY_KEY, [])) => self.load_summary(StoreSummary::from_bytes(&to_bytes(value))?)?,
             _ => return Err(Corrupt::new("stored state: unknown key prefix")),
         }
@@ -72,7 +74,7 @@ impl StoreBuilder {
     }
 
     fn load_summary(&mut self, summary: StoreSummary) -> Result<(), Corrupt> {
-        let Kv { config, store, leases, alarms, .. } = &mut self.kv;
+        let Kv { config, store, leases, alarms, erasure_queue, .. } = &mut self.kv;
         if summary.format != SUMMARY_FORMAT || summary.ordering != config.ordering {
             return Err(Corrupt::new("stored state: its format or ordering does not match this store"));
         }
@@ -91,6 +93,7 @@ impl StoreBuilder {
         (store.revision, store.compacted_revision, store.compaction_cursor, store.revision_floor) =
             (summary.revision, summary.compacted_revision, summary.compaction_cursor, summary.revision_floor);
         store.log_start = store.first_revision();
+        store.empty_revisions = erasure_queue.unpurged().map(|erasure| erasure.revision).collect();
         self.summary = Some(summary);
         Ok(())
     }
@@ -144,7 +147,7 @@ impl StoreBuilder {
             // store: some sources do not keep a tombstone there, and a bumped revision has no changes.
             let is_partly_compacted =
                 store.compaction_cursor.is_some_and(|(cursor_revision, sub_revision)| cursor_revision == revision && sub_revision > 0);
-            if !is_partly_compacted && revision != store.compacted_revision {
+            if !is_partly_compacted && revision != store.compacted_revision && !store.empty_revisions.contains(&revision) {
                 return Err(Corrupt::new(format!("stored state: no record at revision {revision}")));
             }
         }

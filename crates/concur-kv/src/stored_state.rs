@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | `a`, … | users and roles, see [`crate::Auth`] |
 //! | `c`, … | transactions across stores, see [`crate::cross_txn`] |
+//! | `e`, … | the erasures with a deadline, see [`crate::purge`] |
 //! | `k`, key | the key's newest version (per-key ordering) |
 //! | `l`, lease id | the lease's TTL, deadline and renewal count |
 //! | `m` | the summary: ordering, revision, compacted revision, limits, alarms |
@@ -181,6 +182,7 @@ impl Kv {
         let mut changes = std::mem::take(&mut self.encoded_changes);
         changes.extend(self.auth.take_changes());
         self.cross.take_changes(&mut changes);
+        self.erasure_queue.take_changes(&mut changes);
         for id in std::mem::take(&mut self.leases.dirty_ids) {
             let value = self.leases.by_id.get(&id).map(|lease| lease.terms.to_bytes());
             changes.push(Change { key: lease_key(id), value });
@@ -203,6 +205,7 @@ impl Kv {
         let per_key_entries = per_key_versions.into_iter().flatten().map(to_entry);
         let auth = self.auth.state_entries();
         auth.chain(self.cross.state_entries())
+            .chain(self.erasure_queue.state_entries())
             .chain(per_key_entries)
             .chain(leases)
             .chain([summary])
@@ -242,6 +245,7 @@ impl Kv {
     pub fn digest(&self) -> u64 {
         let leases = self.leases.by_id.iter().map(|(id, lease)| hash(&(*id, lease.terms).to_bytes()));
         let summary = hash(&self.summary().to_bytes()).wrapping_add(self.cross.digest());
+        let summary = summary.wrapping_add(self.erasure_queue.digest());
         let auth = self.auth.state_entries().map(|entry| hash(&entry.to_bytes()));
         leases.chain(auth).fold(self.store.digest.wrapping_add(summary), u64::wrapping_add)
     }
@@ -252,6 +256,7 @@ impl Kv {
     /// leases by its own clock, and releases have removed compacted versions at different speeds.
     pub(crate) fn comparable_digest(&self) -> u64 {
         let summary = hash(&(self.store.live_digest, self.store.revision, self.leases.digest).to_bytes()).wrapping_add(self.cross.digest());
+        let summary = summary.wrapping_add(self.erasure_queue.digest());
         self.auth.state_entries().map(|entry| hash(&entry.to_bytes())).fold(summary, u64::wrapping_add)
     }
 

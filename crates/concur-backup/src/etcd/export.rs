@@ -85,11 +85,16 @@ impl Exporter {
 
 fn write_buckets<W: Write>(mut writer: Writer<W>, view: &StateView, metadata: &ExportMetadata) -> Result<(Layout, W), ExportError> {
     let (mut leases, mut summary, mut auth) = (Vec::new(), None, Vec::new());
+    let mut purged_revision = concur_kv::Revision(0);
     let mut keys = writer.bucket(KEY);
     for entry in view.entries()? {
         let (key, value) = entry?;
         let Some(key) = machine_key(&key) else { continue };
         if concur_kv::cross_txn::is_omitted_from_export(&key).map_err(|_| ExportError::PreparedPart)? {
+            continue;
+        }
+        if let Some(revision) = concur_kv::purge::queued_revision(&key, &value)? {
+            purged_revision = purged_revision.max(revision);
             continue;
         }
         match PortableEntry::read(&key, &value)? {
@@ -103,7 +108,12 @@ fn write_buckets<W: Write>(mut writer: Writer<W>, view: &StateView, metadata: &E
         }
     }
     keys.finish()?;
-    let summary = summary.ok_or_else(|| Corrupt::new("the state has no summary"))?;
+    let mut summary = summary.ok_or_else(|| Corrupt::new("the state has no summary"))?;
+    // The file has no queue of erasures and no empty revisions, so its reader must compact past them.
+    if purged_revision > summary.compacted.max(concur_kv::Revision(0)) {
+        summary.compacted = purged_revision;
+        summary.compacting = true;
+    }
     put_leases(&mut writer, &mut leases, &summary, metadata)?;
     put_meta(&mut writer, &summary, metadata)?;
     put_alarms(&mut writer, &summary)?;

@@ -21,7 +21,7 @@ fn apply(kv: &mut Kv, command: &Command, reply_needs: ReplyNeeds) -> (Reply, usi
     }
 }
 
-fn has_secret(engine: &TestEngine) -> bool {
+pub(crate) fn has_secret(engine: &TestEngine) -> bool {
     engine
         .entries
         .lock()

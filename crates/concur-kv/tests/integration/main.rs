@@ -11,6 +11,7 @@ mod locks;
 mod model;
 mod paged_lists;
 mod per_key;
+mod purge;
 mod retention;
 mod stored_index;
 mod stored_state;

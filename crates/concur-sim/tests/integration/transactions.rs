@@ -18,6 +18,7 @@ fn transactions_match_the_reference_store_under_faults() {
         "key with a TTL expired",
         "large part prepared",
         "required lock lost",
+        "erasure purged",
     ];
     assert_valid_and_covers(transactions::run, &options("raft"), 0, &situations);
 }

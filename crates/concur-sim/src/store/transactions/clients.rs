@@ -148,7 +148,7 @@ impl World<'_> {
                 (_, None) => Action::Finish { has_succeeded: true },
                 (None, Some((number, command))) => {
                     let session = Some(SessionPosition { session: SESSION, number: *number, received_below: 0 });
-                    Action::Send(vec![(*group, Request::Command { session, body: command.to_bytes(), timeout: REQUEST_TIMEOUT })])
+                    Action::Send(vec![(*group, Request::Command { session, body: command.clone(), timeout: REQUEST_TIMEOUT })])
                 }
                 (Some(reply), _) => {
                     commands.drain(..usize::from(reply.is_some()));

@@ -14,6 +14,7 @@ use crate::fault::Fault;
 use crate::store::new_store;
 use concur_core::{Epoch, Ordering as ApplyOrder, ReplicaId, Strategy, Wire};
 use concur_kv::cross_txn::{CrossCommand, CrossReply, Resolver, ResolverAction};
+use concur_kv::purge::{ErasureCommand, ErasureReply};
 use concur_kv::{Command, Ordering, Reply};
 use concur_peers::{Change, Configuration, Member, Newcomer};
 use concur_replica::{MemberState, Output, Request, Settings};
@@ -227,6 +228,9 @@ impl World<'_> {
 }
 
 fn describe_command(record: &ApplyRecord) -> String {
+    if let Some(command) = ErasureCommand::decode(&record.body) {
+        return format!("{command:?} → {:?}", ErasureReply::from_bytes(&record.reply));
+    }
     match CrossCommand::decode(&record.body) {
         Some((.., command)) => format!("{command:?} → {:?}", CrossReply::decode(&record.reply)),
         None => format!("{:?} → {:?}", Command::from_bytes(&record.body), Reply::from_bytes(&record.reply)),

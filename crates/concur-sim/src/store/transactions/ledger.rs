@@ -6,6 +6,7 @@ use crate::checkers::ledger::Violation;
 use bytes::Bytes;
 use concur_core::{Footprint, StateMachine, Wire};
 use concur_kv::cross_txn::{CrossCommand, CrossError, CrossReply, Decision, PartResult, PartState, TxnId, TxnOutcome, is_large_part};
+use concur_kv::purge::{ErasureCommand, ErasureReply};
 use concur_kv::{Account, Command, DeleteRange, DueLease, Kv, KvError, LeaseId, Op, OpReply, Reply, Txn, TxnReply};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -189,6 +190,9 @@ impl Ledger {
     }
 
     fn apply_plain(&mut self, group: usize, record: &ApplyRecord) -> Result<(), Violation> {
+        if let Some(command) = ErasureCommand::decode(&record.body) {
+            return self.apply_erasure(group, command, record);
+        }
         let command = Command::from_bytes(&record.body).expect("the workload's commands are valid");
         let success = match (command, Reply::from_bytes(&record.reply).expect("the replies are small")) {
             (_, Reply::Refused(_)) => Vec::new(),
@@ -206,6 +210,22 @@ impl Ledger {
             _ => Vec::new(),
         };
         self.write(group, &Txn { success, ..Txn::default() })
+    }
+
+    fn apply_erasure(&mut self, group: usize, command: ErasureCommand, record: &ApplyRecord) -> Result<(), Violation> {
+        match (command, ErasureReply::from_bytes(&record.reply)) {
+            (ErasureCommand::Queue(_, request), Ok(ErasureReply::Queued(erasure, _))) => {
+                let key_count = u64::from(self.latest(group).value(&request.key).is_some());
+                require(erasure.key_count == key_count, "serializability", || format!("{erasure:?} should delete {key_count} keys"))?;
+                let delete = Op::DeleteRange(DeleteRange { key: request.key, ..DeleteRange::default() });
+                self.write(group, &Txn { success: vec![delete], ..Txn::default() })
+            }
+            (ErasureCommand::Purge(_) | ErasureCommand::Release(_), Ok(ErasureReply::Done)) => {
+                self.coverage.insert("erasure purged");
+                Ok(())
+            }
+            (command, reply) => Err(Violation::new("refusal", format!("{command:?} got {reply:?}"))),
+        }
     }
 
     fn lease_deletes(&self, group: usize, ids: &[LeaseId]) -> Vec<Op> {

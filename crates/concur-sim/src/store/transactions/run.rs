@@ -65,6 +65,7 @@ pub(crate) const SUITE: Suite = Suite {
         "expiry met a lock",
         "large part prepared",
         "required lock lost",
+        "erasure purged",
         "read waits for a lock",
         "command waits for a lock",
         "reservation proposed",

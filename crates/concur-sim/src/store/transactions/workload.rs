@@ -4,7 +4,10 @@ use super::network::{cross_request, user};
 use super::reference::{EXPIRING, KEY_COUNT, marked};
 use super::world::{Operation, Phase, Sender, Style, World, store_id};
 use bytes::Bytes;
+use concur_core::Wire;
+use concur_kv::Account;
 use concur_kv::cross_txn::{Age, CrossCommand, Cut, Guard, SNAPSHOT_LEVEL, TxnId};
+use concur_kv::purge::{ErasureCommand, ErasureRequest};
 use concur_kv::{
     Access, Alarm, AlarmKind, AuthCommand, Command, Compare, DeleteRange, LeaseId, Op, Permission, Put, ROOT, RangeQuery, Relation,
     TXN_OPS_MAX, Target, Txn,
@@ -112,6 +115,7 @@ impl World<'_> {
                 let alarm = Alarm { member: 0, kind: AlarmKind::NoSpace };
                 vec![Command::AlarmArm { alarm }, Command::AlarmDisarm { alarm }]
             }
+            31 if number % 2 == 1 => return Some(self.erasure_with_deadline(group, number)),
             31 => vec![Command::Erase { key: marked(group, number), range_end: Bytes::new() }],
             32..36 if self.run.has_leases => {
                 let id = LeaseId(self.next_id() as i64);
@@ -201,7 +205,21 @@ impl World<'_> {
     }
 
     pub(super) fn writes(&mut self, group: usize, commands: Vec<Command>) -> Operation {
+        self.encoded_writes(group, commands.iter().map(Wire::to_bytes).collect())
+    }
+
+    fn encoded_writes(&mut self, group: usize, commands: Vec<Bytes>) -> Operation {
         Operation::Writes { group, commands: commands.into_iter().map(|command| (self.next_id(), command)).collect() }
+    }
+
+    /// Queues an erasure. Its purge is sometimes left to a later one, so that restarts and snapshots meet a queue and empty revisions.
+    fn erasure_with_deadline(&mut self, group: usize, number: u64) -> Operation {
+        let request = ErasureRequest { id: self.next_id(), key: marked(group, number), ..ErasureRequest::default() };
+        let mut commands = vec![ErasureCommand::Queue(Account::Node, request)];
+        if self.rng.chance(500_000) {
+            commands.extend([ErasureCommand::Purge(u64::MAX), ErasureCommand::Release(u64::MAX)]);
+        }
+        self.encoded_writes(group, commands.iter().map(ErasureCommand::encode).collect())
     }
 }
 

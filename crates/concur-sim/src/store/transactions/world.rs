@@ -12,7 +12,7 @@ use bytes::Bytes;
 use concur_core::{Epoch, ReplicaId, Strategy, Time};
 use concur_kv::cross_txn::{Age, Coordinator, Cut, Inquiry, PartResult, Resolver, ResolverOptions, StoreId, TxnId};
 use concur_kv::keyspace::{KeyspaceMap, RangeMerge, ShardAssignment};
-use concur_kv::{Command, KeyValue, Kv, Ordering, RangeQuery, Txn};
+use concur_kv::{KeyValue, Kv, Ordering, RangeQuery, Txn};
 use concur_peers::Configuration;
 use concur_replica::{Replica, Request, RequestId};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -121,7 +121,7 @@ pub(super) enum Operation {
     /// Plain commands with their numbers in the session. Each is retried until it is answered.
     Writes {
         group: usize,
-        commands: VecDeque<(u64, Command)>,
+        commands: VecDeque<(u64, Bytes)>,
     },
 }
 
