@@ -271,6 +271,8 @@ pub struct AdminReply {
     pub default_settings: NamespaceSettings,
     /// Whether the responding node was started with a list of nodes.
     pub is_node_list: bool,
+    /// The responding node's wall clock, in milliseconds since 1970.
+    pub wall_ms: u64,
 }
 
 /// What a request is validated against, besides the directory.
@@ -355,7 +357,7 @@ impl Directory {
             }
             AdminRequest::ChangeNamespace { name, change, .. } => self.prepare(change.into_request(name, None), environment),
             AdminRequest::Erase { id, .. } if self.erasures.contains_key(&id) => Ok(None),
-            AdminRequest::Erase { .. } if self.erasures.len() >= ERASURES_MAX => Err(NotReady(format!(
+            AdminRequest::Erase { .. } if self.plain_erasures().count() >= ERASURES_MAX => Err(NotReady(format!(
                 "{ERASURES_MAX} erasures are waiting for nodes, which is the limit; `concur where` names the nodes. Start or remove them"
             ))),
             AdminRequest::Erase { id, name, epoch, key_count, revision } => {
@@ -872,6 +874,7 @@ impl Wire for AdminReply {
             feature_level: 0,
             default_settings: NamespaceSettings::default(),
             is_node_list: false,
+            wall_ms: 0,
         })
     }
 }

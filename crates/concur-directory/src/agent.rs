@@ -55,6 +55,8 @@ pub struct LocalNode {
     pub regions: BTreeMap<String, BTreeSet<String>>,
     /// The jobs that have not finished.
     pub running_jobs: BTreeSet<JobId>,
+    /// Its wall clock, in milliseconds since 1970.
+    pub wall_ms: u64,
 }
 
 /// The result of a pass.

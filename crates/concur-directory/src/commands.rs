@@ -64,6 +64,8 @@ pub enum Command {
     ReportProtection { id: GroupId, is_protected: bool },
     /// This many keys left a namespace's state in this epoch and at this revision. Orders every node that may have them to scrub.
     Erase { erasure: u64, id: GroupId, epoch: Epoch, key_count: u64, revision: u64 },
+    /// A store has queued or purged erasures with a deadline. From feature level 7.
+    ReportErasures { id: GroupId, report: crate::ErasureReport },
     /// A node has finished a scrub that it began at this version of the directory, and that covers these erasures.
     ConfirmScrub { node: String, version: u64, erasures: Vec<u64> },
     /// A node cannot scrub, for this reason.
@@ -142,6 +144,7 @@ impl Command {
             | Self::ReportTxnScope { id, .. }
             | Self::ReportProtection { id, .. }
             | Self::Erase { id, .. }
+            | Self::ReportErasures { id, .. }
             | Self::RecordAccess { id, .. }
             | Self::ReportOrphan { id, .. }
             | Self::RecordBackupStart { id, .. }
@@ -207,7 +210,9 @@ impl Directory {
             .then(|| self.audited_state(command.scope().filter(|id| self.recovery.history.0 == 0 || self.is_id_used(*id))));
         self.change(command, author)?;
         before.into_iter().for_each(|before| self.record_changes(before, author));
+        self.close_abandoned_queues(author);
         self.complete_erasures(author);
+        self.drop_completed_orders();
         self.complete_placements();
         self.prune_dropped_voters();
         self.close_repaired_gaps();
@@ -268,6 +273,7 @@ impl Directory {
             Command::Erase { erasure, id, epoch, key_count, revision } => {
                 self.begin_erasure(erasure, id, epoch, AuditEvent::KeysErased { erasure, key_count, revision }, author)?
             }
+            Command::ReportErasures { id, report } => self.record_erasures(id, report, author)?,
             Command::ConfirmScrub { node, version, erasures } => self.confirm_scrub(&node, version, &erasures, author),
             Command::ReportScrubError { node, reason } => {
                 self.nodes.get_mut(&node).ok_or(DirectoryError::Conflict)?.scrub_error = Some(reason)
@@ -675,6 +681,7 @@ wire_enum!(Command {
     111 => AdoptTxnScope { id, scope },
     112 => ReportTxnScope { id, version, is_applied },
     120 => Keyspace(name, step),
+    140 => ReportErasures { id, report },
 });
 wire_enum!(KeyspaceStep {
     0 => Create,

@@ -93,6 +93,7 @@ causes! {
     DiskRejected = "disk_rejected", Error;
     DiskLost = "disk_lost", Error;
     ScrubFailed = "scrub_failed", Error;
+    ErasureOverdue = "erasure_overdue", Error;
     ThreadStalled = "thread_stalled", Error;
     WritesStalled = "writes_stalled", Error;
     CertificateExpired = "certificate_expired", Error;

@@ -51,6 +51,13 @@ pub enum Goal<'a> {
     },
     /// Every node that can scrub has done so for the erasure with this id. The others keep their orders.
     KeysScrubbed(u64),
+    /// A store's erasures with a deadline are purged and scrubbed, up to one of them.
+    ErasuresFinished {
+        /// The store's id.
+        id: GroupId,
+        /// The [number](crate::ErasureBacklog) of that erasure.
+        number: u64,
+    },
     /// The keyspace is listed, every shard has confirmed the state of its route, and the removed routes are gone.
     KeyspaceReady(&'a str),
     /// The keyspace is ready, and its shards have the specified members.
@@ -114,6 +121,7 @@ impl Goal<'_> {
                 awaited.map_or(Progress::Done, |node| Progress::Waiting(format!("{node} is deleting its former copy")))
             }
             Self::KeysScrubbed(id) => scrub_progress(view, id),
+            Self::ErasuresFinished { id, number } => backlog_progress(view, id, number),
             Self::KeyspaceReady(name) => keyspace_progress(view, name),
             Self::KeyspaceSettled(name) => match keyspace_progress(view, name) {
                 Progress::Done => shards_progress(
@@ -150,6 +158,7 @@ impl Goal<'_> {
             Self::NamespaceReplaced { name, id } => {
                 return (view.succession(name)?.id == id).then(|| format!("To withdraw it, run `concur namespace cancel {name}`"));
             }
+            Self::ErasuresFinished { .. } => return Some("It cannot be withdrawn, because the keys are deleted".into()),
             Self::NamespaceErased { .. } | Self::CopiesReleased(_) | Self::KeysScrubbed(_) | Self::KeyspaceRemoved(_) => {
                 return Some("It cannot be withdrawn, because the holders delete the data at once".into());
             }
@@ -238,6 +247,11 @@ fn removal_progress(view: &ClusterView, name: &str, id: GroupId, force: bool) ->
         _ if awaited.is_empty() => Progress::Done,
         _ => Progress::Waiting(format!("erasing {name} on {}", awaited.join(", "))),
     }
+}
+
+fn backlog_progress(view: &ClusterView, id: GroupId, number: u64) -> Progress {
+    let backlog = view.erasure_backlogs.iter().find(|backlog| backlog.namespace_id == id && backlog.first_number <= number);
+    backlog.map_or(Progress::Done, |backlog| Progress::Waiting(backlog.wait_reason(view)))
 }
 
 fn scrub_progress(view: &ClusterView, id: u64) -> Progress {

@@ -3,6 +3,7 @@
 //! A node runs it on its peers' reports for `Admin.Status`, and on its own report for its metrics. A client repeats it if it reaches nodes
 //! that the first one did not. A silent node proves nothing, so no rule assumes that it is destroyed.
 
+mod erasures;
 mod keyspaces;
 mod legacy;
 mod namespaces;
@@ -36,6 +37,7 @@ pub fn assess_health(status: &mut StatusResponse, directory: Option<&ClusterView
     let assessed = namespaces::assess(&status.nodes, known_namespaces, directory, status.strict_access());
     (status.namespaces, status.findings) = (assessed.namespaces, assessed.findings);
     status.findings.extend(directory.into_iter().flat_map(keyspaces::assess).map(Into::into));
+    status.findings.extend(directory.into_iter().flat_map(erasures::assess).map(Into::into));
     status.findings.extend(restores);
     nodes::assess(status, &assessed.cut_off_replicas, directory);
 

@@ -69,6 +69,7 @@ mod planner;
 mod preferred_voters;
 #[cfg(feature = "proto")]
 pub mod proto;
+mod purge;
 mod reconcile;
 pub mod recovery;
 mod redaction;
@@ -125,6 +126,7 @@ pub use operators::{
 };
 pub use outage::Outage;
 pub use planner::{Availability, Plan, PlannedMove, plan, plan_step};
+pub use purge::{ErasureRecord, ErasureReport, PurgeRecord};
 pub use reconcile::{next_change, next_directory_change};
 pub use request::{DirectoryRequest, NewNamespace, NewNode};
 pub use restore_gap::{RestoreGap, RestoreGapChange, RestoreGapKind};

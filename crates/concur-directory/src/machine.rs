@@ -17,6 +17,8 @@ const FENCES_KEY: Bytes = Bytes::from_static(b"node-fences/1");
 const LISTINGS_KEY: Bytes = Bytes::from_static(b"node-list/1");
 /// The key of the operators. It is absent until there are any, because earlier releases reject it.
 const OPERATORS_KEY: Bytes = Bytes::from_static(b"operators/1");
+/// The key of the progress of erasures with a deadline. It exists only while there is any.
+const PURGES_KEY: Bytes = Bytes::from_static(b"purges/1");
 /// The key of the previous placements. It exists only while there are any.
 const PLACEMENTS_KEY: Bytes = Bytes::from_static(b"placements/1");
 /// The key of the preferred voters. It exists only while there are any.
@@ -89,6 +91,7 @@ impl StateMachine for Directory {
         let placements = (self.version > 0).then(|| Change { key: PLACEMENTS_KEY, value: self.placements_entry().map(|(_, value)| value) });
         let preferred_voters =
             (self.version > 0).then(|| Change { key: PREFERRED_VOTERS_KEY, value: self.preferred_voters_entry().map(|(_, value)| value) });
+        let purges = (self.version > 0).then(|| Change { key: PURGES_KEY, value: self.purges_entry().map(|(_, value)| value) });
         let gaps = (self.version > 0).then(|| Change { key: GAPS_KEY, value: self.gaps_entry().map(|(_, value)| value) });
         let successions =
             (self.version > 0).then(|| Change { key: SUCCESSIONS_KEY, value: self.successions_entry().map(|(_, value)| value) });
@@ -101,6 +104,7 @@ impl StateMachine for Directory {
             .chain(listings)
             .chain(placements)
             .chain(preferred_voters)
+            .chain(purges)
             .chain(gaps)
             .chain(successions)
             .chain(self.scopes_entry().map(|(key, value)| Change { key, value: Some(value) }))
@@ -115,6 +119,7 @@ impl StateMachine for Directory {
                 .chain(self.state_entries())
                 .chain(self.placements_entry())
                 .chain(self.preferred_voters_entry())
+                .chain(self.purges_entry())
                 .chain(self.gaps_entry())
                 .chain(self.successions_entry())
                 .chain(self.scopes_entry()),
@@ -146,6 +151,8 @@ impl StateMachine for Directory {
                 directory.previous_placements = Wire::from_bytes(&value)?;
             } else if key == PREFERRED_VOTERS_KEY {
                 directory.preferred_voters = Wire::from_bytes(&value)?;
+            } else if key == PURGES_KEY {
+                directory.erasure_progress = Wire::from_bytes(&value)?;
             } else if key == GAPS_KEY {
                 directory.restore_gaps = Wire::from_bytes(&value)?;
             } else if key == SUCCESSIONS_KEY {
@@ -168,6 +175,10 @@ impl Directory {
 
     fn preferred_voters_entry(&self) -> Option<(Bytes, Bytes)> {
         (!self.preferred_voters.is_empty()).then(|| (PREFERRED_VOTERS_KEY, self.preferred_voters.to_bytes()))
+    }
+
+    fn purges_entry(&self) -> Option<(Bytes, Bytes)> {
+        (!self.erasure_progress.is_empty()).then(|| (PURGES_KEY, self.erasure_progress.to_bytes()))
     }
 
     fn gaps_entry(&self) -> Option<(Bytes, Bytes)> {

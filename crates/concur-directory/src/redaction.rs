@@ -28,6 +28,7 @@ impl AdminReply {
             feature_level: _,
             default_settings,
             is_node_list: _,
+            wall_ms: _,
         } = self;
         let mut log = crate::AuditLog::default();
         let entries = audit_index.into_iter().flat_map(|_| directory.audit.entries_from(0));
@@ -45,6 +46,7 @@ impl AdminReply {
         directory.successions.pending.retain(|_, succession| succession.predecessor == Some(id));
         directory.namespaces.retain(|other, _| *other == id || directory.successions.replaced_ids.contains(other));
         directory.erasures.retain(|_, erasure| erasure.group == id);
+        directory.erasure_progress.retain(|other, _| *other == id);
         directory.keyspaces.retain(|keyspace, _| crate::keyspace_of_shard(&name) == Some(keyspace));
         directory.dropped_voters.clear();
         directory.removed_ids.clear();

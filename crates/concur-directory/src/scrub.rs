@@ -3,6 +3,7 @@
 //! A scrub copies a node's whole state, so it runs only when it is due. A deleted copy is *unscrubbed* until its node has scrubbed. That is
 //! due if the namespace has a rule or was removed, or if the node is leaving. An [`Erasure`] of keys makes every holder and every node with
 //! such a copy scrub. One scrub serves all orders that a node has, and an order stays until it is confirmed, so a crash only repeats it.
+//! The order of a [purge](crate::purge) makes a node scrub only at its time.
 //!
 //! Each order carries the directory's version at which it was given, and a confirmation the version at which its scrub began. An order
 //! that is renewed during a scrub therefore stays.
@@ -37,8 +38,9 @@ impl Directory {
             .erasures
             .iter()
             .filter(|(_, erasure)| erasure.awaited.contains_key(name) && is_ready(erasure) && !has_former_copy(erasure));
+        let is_due = ready.clone().any(|(&id, erasure)| self.scrub_at_ms(erasure.group, id, name) <= local.wall_ms);
         let erasures: Vec<u64> = ready.map(|(&id, _)| id).collect();
-        (!erasures.is_empty() || self.has_copy_to_scrub(node)).then(|| {
+        (is_due || self.has_copy_to_scrub(node)).then(|| {
             vec![Operation::Scrub, Operation::execute(Command::ConfirmScrub { node: name.clone(), version: self.version, erasures })]
         })
     }

@@ -34,6 +34,8 @@ pub struct Directory {
     pub(crate) preferred_voters: Vec<String>,
     /// The erasures of keys that wait for nodes, by id.
     pub erasures: BTreeMap<u64, Erasure>,
+    /// How far each store's erasures with a deadline have come. The directory's encoding omits it, because earlier releases decode that.
+    pub(crate) erasure_progress: BTreeMap<GroupId, crate::purge::ErasureProgress>,
     /// The recoveries and restores of namespaces. The directory's encoding omits them, because earlier releases decode it.
     pub successions: Successions,
     /// The lost voters that each pinned successor lacks. The directory's encoding omits them, because earlier releases decode it.
@@ -401,6 +403,7 @@ impl Wire for Directory {
             scope_orders: _,
             restore_gaps: _,
             keyspaces: _,
+            erasure_progress: _,
         } = self;
         version.put(out);
         regions.put(out);

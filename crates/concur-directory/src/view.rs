@@ -405,6 +405,7 @@ impl AdminReply {
             feature_level,
             default_settings,
             is_node_list,
+            wall_ms,
         } = &self;
         let (waits, learner_nodes) = (Waits::new(&self), directory.learner_nodes());
         let (primary_id, blocked) = (directory.primary_namespace().map(|(id, _)| id), BTreeMap::from_iter(plan.blocked.clone()));
@@ -530,7 +531,7 @@ impl AdminReply {
             directory_change: waits.directory_change,
             moves: plan.moves.clone(),
             erasures: erasures.collect(),
-            erasure_backlogs: Vec::new(),
+            erasure_backlogs: directory.erasure_backlogs(*wall_ms),
             feature_level: *feature_level,
             intent_id: if *feature_level >= APPLY_LEVEL { directory.intent_id() } else { 0 },
             default_settings: default_settings.clone(),

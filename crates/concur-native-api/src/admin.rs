@@ -10,6 +10,7 @@
 mod cluster;
 mod cut;
 mod erasure;
+mod erasure_within;
 mod keyspaces;
 mod members;
 mod operation;
@@ -269,6 +270,10 @@ concur_kv_grpc::grpc_service!(
 
         async fn erase(&self, request: Request<pb::EraseRequest>) -> CallResult<pb::EraseResponse> {
             self.handle_erase(request).await
+        }
+
+        async fn erase_within(&self, request: Request<pb::EraseWithinRequest>) -> CallResult<pb::EraseWithinResponse> {
+            self.handle_erase_within(request).await
         }
 
         async fn scrub(&self, request: Request<pb::ScrubRequest>) -> CallResult<pb::EraseResponse> {

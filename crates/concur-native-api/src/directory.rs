@@ -179,7 +179,7 @@ impl NativeFrontend {
             return Err(DirectoryError::Invalid(format!("the namespace `{}` has not reached epoch {epoch}", tenant.name)).into());
         }
         let directory = self.shared.directory.local_copy().unwrap_or_default();
-        if directory.erasures.iter().filter(|(other, erasure)| erasure.group == tenant.id && *other != id).count() >= TENANT_ERASURES_MAX {
+        if directory.plain_erasures().filter(|(other, erasure)| erasure.group == tenant.id && other != id).count() >= TENANT_ERASURES_MAX {
             let reason =
                 format!("{TENANT_ERASURES_MAX} erasures of `{}` are waiting for nodes, which is the limit; retry later", tenant.name);
             return Err(DirectoryError::NotReady(reason).into());

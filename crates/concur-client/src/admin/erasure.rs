@@ -3,9 +3,9 @@
 //! A member erases the keys from the namespace's state, and the directory then orders the scrubs without learning the keys. If the operation
 //! is interrupted between the two, there is no receipt, and repeating it does both again.
 
-use super::connection::{RequestKind, client};
-use super::connector::Purpose;
-use super::error::Result;
+use super::connection::{Connection, RequestKind, client};
+use super::connector::{Connector, Purpose};
+use super::error::{Error, Result};
 use super::handle::Admin;
 use super::tenant::list_at;
 use crate::ClientError;
@@ -68,12 +68,10 @@ impl Admin {
     /// # Ok(()) }
     /// ```
     pub async fn erase(&self, key: impl Into<Bytes>, range_end: impl Into<Bytes>, options: &EraseOptions) -> Result<Erasure> {
-        // With the highest bit set, every id has 16 digits.
-        let id = random_nonzero() | 1 << 63;
-        let primary_name = |view: ClusterView| view.namespaces.into_iter().find(|ns| ns.is_primary).map_or("default".into(), |ns| ns.name);
+        let id = new_receipt_id();
         let namespace = match &options.namespace {
             Some(name) => name.clone(),
-            None => primary_name(options.operator.as_ref().unwrap_or(self).send(DirectoryRequest::list()).await?),
+            None => options.operator.as_ref().unwrap_or(self).primary_name().await?,
         };
         let (key, range_end, dry_run) = (key.into(), range_end.into(), options.dry_run);
         let request = EraseRequest { namespace, erasure_id: id, key, range_end, dry_run, include_cluster: true, ..Default::default() };
@@ -83,15 +81,32 @@ impl Admin {
         }
     }
 
+    pub(super) async fn primary_name(&self) -> Result<String> {
+        let view = self.send(DirectoryRequest::list()).await?;
+        Ok(view.namespaces.into_iter().find(|namespace| namespace.is_primary).map_or("default".into(), |namespace| namespace.name))
+    }
+
+    /// Logs in at a member of a namespace, as its `root` or an operator.
+    pub(super) async fn connect_to_erase(&self, connector: &Connector, namespace: &str) -> Result<Connection> {
+        let error = match connector.connect().await {
+            Ok(connection) => return Ok(connection),
+            Err(error) => error,
+        };
+        match &connector.options.login {
+            // The directory rejects a caller without credentials before it looks at the name.
+            None if error.is_not_found() && connector.options.token.is_empty() => self.send(DirectoryRequest::list()).await.and(Err(error)),
+            // A namespace without auth verifies only its `root`, so the password has only been compared with the operators'.
+            Some(login) if error.error_cause() == Cause::WrongPassword && is_open(connector).await => Err(Error::failed(format!(
+                "permission denied: erasing needs an `admin` or the `root` of {namespace}, and the login of {} is neither",
+                login.user
+            ))),
+            _ => Err(error),
+        }
+    }
+
     async fn erase_at_member(&self, request: EraseRequest) -> Result<Erasure> {
         let connector = self.connector.within(Scope::of(&request.namespace), Purpose::Root);
-        let connection = match connector.connect().await {
-            // The directory rejects a caller without credentials before it looks at the name.
-            Err(error) if error.is_not_found() && connector.options.login.is_none() && connector.options.token.is_empty() => {
-                return self.send(DirectoryRequest::list()).await.and(Err(error));
-            }
-            result => result?,
-        };
+        let connection = self.connect_to_erase(&connector, &request.namespace).await?;
         let connector = connector.following(&connection);
         let status =
             match connection.attempt(client!(AdminClient, connection).erase(request.clone())).await.map(tonic::Response::into_inner) {
@@ -116,4 +131,15 @@ impl Admin {
         let lacks_directory = failure.is_transient() && list_at(&connection).await.is_ok_and(|view| view.is_stale);
         Err(if lacks_directory { failure.with_context("the directory has no quorum, which an erasure needs") } else { failure })
     }
+}
+
+/// Whether the connector's namespace serves its data without a login.
+async fn is_open(connector: &Connector) -> bool {
+    let connection = connector.within(connector.scope.clone(), Purpose::Data).connect().await;
+    connection.is_ok_and(|connection| !connection.has_token())
+}
+
+/// With the highest bit set, every id has 16 digits.
+pub(super) fn new_receipt_id() -> u64 {
+    random_nonzero() | 1 << 63
 }

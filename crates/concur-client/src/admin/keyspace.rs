@@ -84,25 +84,11 @@ impl KeyspaceAdmin {
     ///
     /// Fails if no route has those keys.
     pub async fn erase(&self, key: &[u8], range_end: &[u8], options: &EraseOptions) -> Result<ShardResults<Erasure>> {
-        let mut ranges = self.map.split(key, range_end);
-        for route in self.map.routes().iter().filter(|_| options.all_shards) {
-            // A shard rejects another's single key, but accepts the range that has only that key.
-            let end = if range_end.is_empty() { [key, &[0]].concat() } else { range_end.to_vec() };
-            let Some((key, range_end)) = route.clip(key, &end) else { continue };
-            ranges.retain(|range| !route.shards.contains(&range.shard));
-            ranges.extend(route.shards.iter().map(|shard| ShardRange {
-                shard: shard.clone(),
-                key: key.clone(),
-                range_end: range_end.clone(),
-            }));
-        }
+        let ranges = self.erased_ranges(key, range_end, options.all_shards)?;
         let calls = Vec::from_iter(ranges.into_iter().map(|range| {
             let options = EraseOptions { namespace: Some(range.shard.clone()), ..options.clone() };
             (range.shard, async move { Box::pin(self.admin.erase(range.key, range.range_end, &options)).await })
         }));
-        if calls.is_empty() {
-            return Err(self.no_route_error());
-        }
         let results = run_all(calls).await;
         let unreached = results.succeeded.values().next().and_then(|erasure| unrouted_shards(&erasure.view, Some(&self.name)));
         unreached.iter().for_each(|warning| self.admin.connector.warn(warning));
@@ -116,6 +102,23 @@ impl KeyspaceAdmin {
     /// Names the members that have not applied them.
     pub async fn wait_for_settings(&self) -> Result {
         self.for_each_shard(|shard| async move { self.admin.wait_for_settings(&shard).await }).await.check()
+    }
+
+    /// The part of an erasure that each shard gets.
+    pub(super) fn erased_ranges(&self, key: &[u8], range_end: &[u8], all_shards: bool) -> Result<Vec<ShardRange>> {
+        let mut ranges = self.map.split(key, range_end);
+        for route in self.map.routes().iter().filter(|_| all_shards) {
+            // A shard rejects another's single key, but accepts the range that has only that key.
+            let end = if range_end.is_empty() { [key, &[0]].concat() } else { range_end.to_vec() };
+            let Some((key, range_end)) = route.clip(key, &end) else { continue };
+            ranges.retain(|range| !route.shards.contains(&range.shard));
+            ranges.extend(route.shards.iter().map(|shard| ShardRange {
+                shard: shard.clone(),
+                key: key.clone(),
+                range_end: range_end.clone(),
+            }));
+        }
+        if ranges.is_empty() { Err(self.no_route_error()) } else { Ok(ranges) }
     }
 
     pub(super) fn no_route_error(&self) -> Error {

@@ -82,8 +82,17 @@ impl AuditLog {
 
     /// The number of a namespace's erasures since `time_ms`, among the recent entries.
     pub fn recent_erasure_count(&self, namespace_id: u64, time_ms: u64) -> usize {
-        let recent = self.entries_from(self.len().saturating_sub(REPETITION_WINDOW)).filter(|entry| entry.time_ms >= time_ms);
-        recent.filter(|entry| entry.namespace_id == namespace_id && matches!(entry.event, AuditEvent::KeysErased { .. })).count()
+        self.recent_events(namespace_id, time_ms).filter(|event| matches!(event, AuditEvent::KeysErased { .. })).count()
+    }
+
+    /// The same for its erasures with a deadline.
+    pub fn recent_queued_count(&self, namespace_id: u64, time_ms: u64) -> usize {
+        self.recent_events(namespace_id, time_ms).filter(|event| matches!(event, AuditEvent::ErasureQueued { .. })).count()
+    }
+
+    fn recent_events(&self, namespace_id: u64, time_ms: u64) -> impl Iterator<Item = AuditEvent> {
+        let recent = self.entries_from(self.len().saturating_sub(REPETITION_WINDOW));
+        recent.filter(move |entry| entry.time_ms >= time_ms && entry.namespace_id == namespace_id).map(|entry| entry.event)
     }
 
     /// Whether the log is long, and has recorded this event of a backup with only other backups since.

@@ -61,7 +61,7 @@ impl History {
             let has_been_in = |change: &&RegionChange| copies.iter().any(|copy| copy.region == change.region);
             findings.extend(self.region_changes.iter().filter(has_been_in).map(RegionChanged));
         }
-        findings.extend(erasures.iter().filter(|erasure| !erasure.awaited.is_empty()).map(PendingErasure));
+        findings.extend(erasures.iter().filter(|erasure| !erasure.awaited.is_empty() || erasure.purged_ms.is_none()).map(PendingErasure));
         findings.extend((*origin == Origin::Adopted && is_restricted).then_some(Adopted));
         findings
             .extend((*origin == Origin::Restored && (namespace.predecessors.is_empty() || recoveries_ms.is_empty())).then_some(Restored));

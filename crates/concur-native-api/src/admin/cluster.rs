@@ -41,22 +41,27 @@ impl NativeFrontend {
 
     /// The audit log's entry of an erasure.
     pub(super) async fn find_erasure(&self, id: u64) -> Result<Option<AuditEntry>, Status> {
-        self.find_audit_entry(move |entry| matches!(entry.event, AuditEvent::KeysErased { erasure, .. } if erasure == id)).await
+        self.find_audit_entry(usize::MAX, move |entry| matches!(entry.event, AuditEvent::KeysErased { erasure, .. } if erasure == id)).await
     }
 
     async fn was_removed(&self, name: &str, id: GroupId) -> Result<bool, Status> {
-        let removal = self.find_audit_entry(move |entry| entry.namespace_id == id.0 && entry.event == AuditEvent::NamespaceRemoved);
+        let removal =
+            self.find_audit_entry(usize::MAX, move |entry| entry.namespace_id == id.0 && entry.event == AuditEvent::NamespaceRemoved);
         Ok(removal.await?.is_some_and(|entry| entry.namespace == name))
     }
 
-    /// One search runs at a time, because it may decode the whole log.
-    async fn find_audit_entry(&self, is_match: impl Fn(&AuditEntry) -> bool + Send + 'static) -> Result<Option<AuditEntry>, Status> {
+    /// Searches the newest `entries_max` entries. One search runs at a time, because it may decode the whole log.
+    pub(super) async fn find_audit_entry(
+        &self,
+        entries_max: usize,
+        is_match: impl Fn(&AuditEntry) -> bool + Send + 'static,
+    ) -> Result<Option<AuditEntry>, Status> {
         static WORKER: tokio::sync::Semaphore = tokio::sync::Semaphore::const_new(1);
         let Some(directory) = self.shared.directory.newest_copy().await else { return Ok(None) };
         let permit = WORKER.acquire().await;
         let search = tokio::task::spawn_blocking(move || {
             let _permit = permit;
-            directory.audit.entries_from(0).find(is_match)
+            directory.audit.entries_from(directory.audit.len().saturating_sub(entries_max)).find(is_match)
         });
         search.await.map_err(|_| Status::unavailable("the node is stopping"))
     }
@@ -275,6 +280,7 @@ impl DirectoryCall<'_> {
     pub(super) async fn await_operation(mut self, handle: &OperationHandle, wait_ms: u32) -> Result<pb::Operation, Status> {
         self = match handle {
             OperationHandle::Erasure { namespace, .. } => self.for_tenant(namespace),
+            OperationHandle::Namespace { name, goal: NamespaceGoal::Purge(_), .. } => self.for_tenant(name),
             // These are done once their subject is absent, which a tenant's part of the directory cannot show.
             OperationHandle::Node { goal: NodeGoal::Evacuation, .. } | OperationHandle::Namespace { goal: NamespaceGoal::Removal, .. } => {
                 self.for_tenant("")

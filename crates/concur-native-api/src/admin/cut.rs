@@ -84,7 +84,8 @@ pub(super) fn erasure_detector(directory: DirectoryHandle, group: GroupId) -> im
         let current = directory.local_copy().unwrap_or_default();
         let previous = std::mem::replace(&mut previous, current.clone());
         let mut entries = current.audit.entries_from(previous.audit.len()).filter(|entry| entry.namespace_id == group.0);
+        let has_erasure = entries.any(|entry| matches!(entry.event, AuditEvent::KeysErased { .. } | AuditEvent::ErasuresPurged { .. }));
         // A recovered directory may have a shorter log.
-        current.position().0 != previous.position().0 || entries.any(|entry| matches!(entry.event, AuditEvent::KeysErased { .. }))
+        current.position().0 != previous.position().0 || has_erasure
     }
 }

@@ -32,7 +32,7 @@ impl NativeFrontend {
         // Nothing is deleted unless the directory would accept the order.
         let order = AdminRequest::Erase { id, name: name.clone(), epoch: 0, key_count: 0, revision: 0 };
         let preview = call.request(order, true).await?.into_view();
-        let range_end = checked_range_end(&group, &message)?;
+        let range_end = checked_range_end(&group, key, &message.range_end, message.prefix)?;
         let tree_erasure = tree_of(&group).map(|tree| TreeErasure::new(tree, &message, self.shared.request_timeout)).transpose()?;
         // The dry run above needs less, and unlike a store, a tree does not check its command's author.
         let credentials = credentials_of(&request);
@@ -173,18 +173,18 @@ impl DirectoryCall<'_> {
 }
 
 /// The end of the range to erase. An empty prefix is rejected, so that a forgotten `key` cannot erase the whole store.
-fn checked_range_end(group: &GroupEntry, message: &pb::EraseRequest) -> Result<Bytes, Status> {
+pub(super) fn checked_range_end(group: &GroupEntry, key: &Bytes, range_end: &Bytes, is_prefix: bool) -> Result<Bytes, Status> {
     if store_of(group).is_none() && tree_of(group).is_none() {
         return Err(rejection(
             Reason::Invalid,
             format!("the namespace `{}` is not a key-value store or a tree, so it has no keys to erase", group.name),
         ));
     }
-    match (message.key.is_empty(), message.prefix, message.range_end.is_empty()) {
+    match (key.is_empty(), is_prefix, range_end.is_empty()) {
         (true, ..) => Err(rejection(Reason::Invalid, KvError::EmptyKey.text())),
         (_, true, false) => Err(rejection(Reason::Invalid, "set either `prefix` or `range_end`")),
-        (_, true, true) => Ok(concur_core::internal::prefix_end(&message.key).into()),
-        (_, false, _) => Ok(message.range_end.clone()),
+        (_, true, true) => Ok(concur_core::internal::prefix_end(key).into()),
+        (_, false, _) => Ok(range_end.clone()),
     }
 }
 
@@ -193,7 +193,7 @@ fn with_message<T>(request: &Request<pb::EraseRequest>, message: T) -> Request<T
     Request::from_parts(request.metadata().clone(), request.extensions().clone(), message)
 }
 
-fn reused_id() -> Status {
+pub(super) fn reused_id() -> Status {
     let reason = "an earlier erasure has this `erasure_id`, and nothing more was erased. If this call repeats it, the keys in its range were \
                   written later; for other keys, choose a new random id";
     rejection(Reason::AlreadyExists, reason)

@@ -41,6 +41,8 @@ pub(super) enum NamespaceGoal {
     Release,
     /// It has joined or left its transaction scope.
     TxnScope,
+    /// Its erasures with a deadline are purged and scrubbed, up to the one with this number.
+    Purge(u64),
     /// A member that is joining in this epoch votes.
     Promotion {
         epoch: u64,
@@ -62,6 +64,7 @@ impl OperationHandle {
             ("replace", &[name, id]) => namespace(name, id, NamespaceGoal::Replacement),
             ("release", &[name, id]) => namespace(name, id, NamespaceGoal::Release),
             ("scope", &[name, id]) => namespace(name, id, NamespaceGoal::TxnScope),
+            ("purge", &[name, id, number]) => namespace(name, id, NamespaceGoal::Purge(number.parse().ok()?)),
             ("remove", &[name, id]) => namespace(name, id, NamespaceGoal::Removal),
             ("promote", &[name, id, epoch, member]) => {
                 namespace(name, id, NamespaceGoal::Promotion { epoch: epoch.parse().ok()?, member: member.into() })
@@ -102,6 +105,7 @@ impl OperationHandle {
                 NamespaceGoal::Replacement => Goal::NamespaceReplaced { name, id: *id },
                 NamespaceGoal::Release => Goal::CopiesReleased(name),
                 NamespaceGoal::TxnScope => Goal::TxnScopeApplied(name),
+                NamespaceGoal::Purge(number) => Goal::ErasuresFinished { id: *id, number: *number },
                 NamespaceGoal::Promotion { .. } => Goal::NamespaceListed(name),
             },
             Self::Keyspace { name, goal: KeyspaceGoal::Readiness } => Goal::KeyspaceReady(name),
@@ -169,6 +173,7 @@ impl fmt::Display for OperationHandle {
                 NamespaceGoal::Replacement => write!(f, "replace/{name}/{id}"),
                 NamespaceGoal::Release => write!(f, "release/{name}/{id}"),
                 NamespaceGoal::TxnScope => write!(f, "scope/{name}/{id}"),
+                NamespaceGoal::Purge(number) => write!(f, "purge/{name}/{id}/{number}"),
                 NamespaceGoal::Removal => write!(f, "remove/{name}/{id}"),
                 NamespaceGoal::Promotion { epoch, member } => write!(f, "promote/{name}/{id}/{epoch}/{member}"),
             },

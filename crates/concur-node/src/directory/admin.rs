@@ -191,6 +191,7 @@ impl DirectoryHandle {
         reply.default_settings.lead = Some(self.0.node.config.preferred_leaders.clone());
         reply.default_settings.quota_bytes = self.0.default_quota_bytes;
         reply.is_node_list = self.0.node.config.listing.is_some();
+        reply.wall_ms = self.0.node.clock.wall_clock_ms();
 
         // A listing right after a restore must show what is missing, or an apply would create it empty.
         if *request == AdminRequest::List

@@ -155,6 +155,7 @@ impl Agent {
             out_of_space: snapshot.directory().map(LocalGroup::names_out_of_space).unwrap_or_default(),
             regions,
             running_jobs: self.running_jobs.clone(),
+            wall_ms: self.context.node.clock.wall_clock_ms(),
         }
     }
 

@@ -4,6 +4,7 @@ mod auth;
 mod auth_matrix;
 mod changes;
 mod common;
+mod erasure_schedule;
 mod errors;
 mod etcd;
 mod gateway;

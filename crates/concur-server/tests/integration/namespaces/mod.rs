@@ -4,6 +4,7 @@ mod access;
 mod access_table;
 mod admin_api;
 mod admin_fields;
+mod erasure;
 mod operators;
 mod per_key;
 mod revocation;

@@ -61,7 +61,7 @@ impl TestCluster {
         Ok(response.into_inner().try_into().unwrap())
     }
 
-    async fn stop_node(&self, i: usize) {
+    pub(super) async fn stop_node(&self, i: usize) {
         self.cluster.members()[i].request_stop();
         for address in [&self.system.members[i].client, &self.system.members[i].peer] {
             retry(async || tokio::net::TcpStream::connect(address).await.err().ok_or("still running")).await;

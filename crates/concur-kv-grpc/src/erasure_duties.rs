@@ -1,0 +1,189 @@
+//! The node's task for the [erasures with a deadline](concur_kv::purge) of the stores that it leads: it purges them when they are due, and
+//! reports them to the directory until that has ordered their scrubs.
+//!
+//! Each step follows from the replicated queue and the directory alone, so a new leader continues wherever the old one stopped.
+
+use crate::rejection_status;
+use concur_access::AccessControl;
+use concur_core::{Epoch, GroupId, Wire};
+use concur_directory::{AdminRequest, Command, Directory, ErasureRecord, ErasureReport, PurgeRecord};
+use concur_kv::Kv;
+use concur_kv::purge::{ErasureCommand, ErasureQueue, ErasureReply, PURGE_LEVEL, QueuedErasure, Selection};
+use concur_kv_service::StoreHandle;
+use concur_node::handle::{ClientId, Level};
+use concur_node::{DirectoryHandle, GroupEntry};
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant, SystemTime};
+use tokio::task::{AbortHandle, JoinSet};
+use tonic::Status;
+
+/// The longest interval between passes. A change of the directory also starts one.
+const PASS_INTERVAL: Duration = Duration::from_millis(500);
+/// The most erasures in one report.
+const REPORTED_ERASURES_MAX: usize = 2048;
+
+/// Runs until the node stops.
+pub async fn maintain_erasures(access: &AccessControl) {
+    let directory = &access.namespaces.directory;
+    let mut changes = directory.subscribe();
+    let mut tasks = JoinSet::new();
+    let mut running = BTreeMap::<GroupId, AbortHandle>::new();
+    loop {
+        while tasks.try_join_next().is_some() {}
+        running.retain(|_, task| !task.is_finished());
+
+        let copy = directory.local_copy();
+        for group in access.namespaces.groups.all() {
+            let is_due = group.service().is_some_and(|store| has_duties(group.id, store, copy.as_deref()));
+            if is_due && let Some(store) = ErasureStore::of(&group, directory, access.timeout) {
+                running.entry(group.id).or_insert_with(|| tasks.spawn(store.perform_duties()));
+            }
+        }
+        if let Ok(Err(_)) = tokio::time::timeout(PASS_INTERVAL, changes.changed()).await {
+            return;
+        }
+    }
+}
+
+/// Decides from local state, so that a store without duties stays asleep.
+fn has_duties(id: GroupId, store: &StoreHandle, directory: Option<&Directory>) -> bool {
+    let state = store.serving_state();
+    let is_leader = state.identity().is_some_and(|identity| identity.member == state.leader());
+    if !is_leader || state.feature_level() < PURGE_LEVEL {
+        return false;
+    }
+
+    let (status, history) = (state.erasure_status(), Epoch(state.history()));
+    let (queued_number, purged_number) = directory.map_or((0, 0), |directory| directory.reported_erasures(id, history));
+    let has_unreported = status.purge_at_ms.is_some() && status.last_number > queued_number;
+    // A recovered directory may have lost a purge that it had confirmed.
+    let has_lost_purge = purged_number < queued_number && queued_number <= status.purged_number;
+    status.has_purged
+        || status.purge_at_ms.is_some_and(|time_ms| time_ms <= wall_ms())
+        || has_unreported
+        || has_lost_purge
+        || directory.is_some_and(|directory| directory.has_outdated_erasures(id, history))
+}
+
+/// A store on this node, with the directory to which it reports its erasures.
+#[derive(Debug, Clone)]
+pub struct ErasureStore {
+    id: GroupId,
+    handle: StoreHandle,
+    directory: DirectoryHandle,
+    timeout: Duration,
+}
+
+impl ErasureStore {
+    /// Returns `None` unless the group is a store.
+    pub fn of(group: &GroupEntry, directory: &DirectoryHandle, timeout: Duration) -> Option<Self> {
+        Some(Self { id: group.id, handle: group.service::<StoreHandle>()?.clone(), directory: directory.clone(), timeout })
+    }
+
+    /// The store's id.
+    pub fn id(&self) -> GroupId {
+        self.id
+    }
+
+    /// The store's feature level.
+    pub fn feature_level(&self) -> u32 {
+        self.handle.serving_state().feature_level()
+    }
+
+    /// Commits a command. The store must be at [`PURGE_LEVEL`].
+    pub async fn execute(&self, command: &ErasureCommand) -> Result<ErasureReply, Status> {
+        let result = self.handle.execute(ClientId::default(), command.encode(), Instant::now() + self.timeout).await;
+        ErasureReply::from_bytes(&result.map_err(rejection_status)?.0).map_err(|_| Status::internal("cannot decode the erasure's reply"))
+    }
+
+    /// Reads the store, and returns the epoch of the read too. A strong read follows every erasure, but not every write of a key.
+    pub async fn read<T: Send + 'static>(&self, level: Level, read: impl FnOnce(&Kv) -> T + Send + 'static) -> Result<(T, Epoch), Status> {
+        let (footprint, deadline) = (self.handle.metadata_footprint(), Instant::now() + self.timeout);
+        self.handle.read_with_epoch(level, footprint, deadline, read).await.map_err(rejection_status)
+    }
+
+    /// Tells the directory what it lacks. Returns the numbers of the last erasure and the last purge that it then has, or `None` if the
+    /// store or the directory is unavailable.
+    pub async fn report(&self) -> Option<(u64, u64)> {
+        let history = Epoch(self.handle.serving_state().history());
+        let copy = self.directory.current_copy().await?;
+        let reported = copy.reported_erasures(self.id, history);
+        let (mut report, epoch) = self.read(Level::Strong, move |kv| erasure_report(kv.erasure_queue(), history, reported)).await.ok()?;
+        if report.queued.is_empty() && report.purge.is_none() && !copy.has_outdated_erasures(self.id, history) {
+            return Some(reported);
+        }
+
+        if let Some(purge) = &mut report.purge {
+            purge.epoch = epoch;
+        }
+        if !self.directory.report(Command::ReportErasures { id: self.id, report }, PURGE_LEVEL).await {
+            return None;
+        }
+        Some(self.directory.current_copy().await?.reported_erasures(self.id, history))
+    }
+
+    /// A later pass repeats what fails.
+    async fn perform_duties(self) -> Option<()> {
+        let (due_number, _) = self.read(Level::Strong, |kv| kv.erasure_queue().due_purge(wall_ms())).await.ok()?;
+        if let Some(number) = due_number {
+            self.execute(&ErasureCommand::Purge(number)).await.ok()?;
+        }
+
+        // A snapshot with queued erasures may have been restored into a cluster without a directory.
+        if !self.directory.exists().await {
+            self.directory.request(AdminRequest::Bootstrap, false, Vec::new(), "").await.ok()?;
+        }
+        let (_, purged_number) = self.report().await?;
+
+        let has_confirmed = move |kv: &Kv| kv.erasure_queue().after(0).next().is_some_and(|first| first.number <= purged_number);
+        if self.read(Level::Eventual, has_confirmed).await.ok()?.0 {
+            self.execute(&ErasureCommand::Release(purged_number)).await.ok()?;
+        }
+        Some(())
+    }
+}
+
+/// The report for a directory that has the erasures and the purges up to these numbers. It lacks the purge's epoch.
+pub fn erasure_report(queue: &ErasureQueue, history: Epoch, (queued_number, purged_number): (u64, u64)) -> ErasureReport {
+    let status = queue.status();
+    let queued = queue.after(queued_number).take(REPORTED_ERASURES_MAX).map(erasure_record).collect();
+    let mut report = ErasureReport { history, queued, purge: None };
+    if queue.after(queued_number).nth(REPORTED_ERASURES_MAX).is_some() {
+        return report;
+    }
+
+    let purged = queue.after(purged_number).filter(|erasure| erasure.number <= status.purged_number);
+    let (number, erasure) = match purged.clone().next_back() {
+        Some(last) => (last.number, last.request.id),
+        None if purged_number < queued_number && queued_number <= status.purged_number => (queued_number, 0),
+        None => return report,
+    };
+    report.purge = Some(PurgeRecord {
+        number,
+        erasure,
+        epoch: Epoch::default(),
+        scrub_at_ms: purged.clone().map(QueuedErasure::scrub_at_ms).min().unwrap_or(0),
+        deadline_ms: purged.map(QueuedErasure::deadline_ms).min().unwrap_or_else(wall_ms),
+        last_queued: status.last_number,
+        next_deadline_ms: queue.unpurged().map(QueuedErasure::deadline_ms).min(),
+    });
+    report
+}
+
+fn erasure_record(erasure: &QueuedErasure) -> ErasureRecord {
+    ErasureRecord {
+        number: erasure.number,
+        operator: erasure.request.operator.clone(),
+        erasure: erasure.request.id,
+        key_count: erasure.key_count,
+        revision: erasure.revision.0.unsigned_abs(),
+        deadline_ms: erasure.deadline_ms(),
+        history_only: erasure.request.selection == Selection::HistoryOnly,
+        repeats: erasure.request.repeats,
+        spared_count: erasure.spared_count,
+    }
+}
+
+fn wall_ms() -> u64 {
+    u64::try_from(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis()).unwrap_or(u64::MAX)
+}

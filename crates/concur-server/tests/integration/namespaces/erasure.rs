@@ -1,0 +1,106 @@
+//! Erasures with a deadline on real nodes.
+
+use super::*;
+use concur_client::admin::{Admin, EraseOptions, EraseWithinOptions};
+use concur_client::directory::History;
+use concur_client::{Login, Options};
+use concur_kv::{AuthCommand, Command};
+use std::path::Path;
+
+fn has_secret(path: &Path) -> bool {
+    match std::fs::read_dir(path) {
+        Ok(entries) => entries.flatten().any(|entry| has_secret(&entry.path())),
+        Err(_) => String::from_utf8_lossy(&std::fs::read(path).unwrap_or_default()).contains("SECRET"),
+    }
+}
+
+fn within(namespace: &str, within: Duration) -> EraseWithinOptions {
+    let mut options = EraseWithinOptions::new(within);
+    options.namespace = Some(namespace.into());
+    options
+}
+
+impl TestCluster {
+    /// A client of all nodes, with the password `pw` or that of `root`.
+    fn admin_as(&self, user: Option<&str>) -> Admin {
+        let endpoints = self.system.members.iter().map(|member| member.client.clone()).collect();
+        let login = user.map(|user| Login::new(user, if user == "root" { "secret" } else { "pw" }));
+        Admin::open(Options { endpoints, login, ..Options::default() }).unwrap()
+    }
+}
+
+#[tokio::test]
+async fn next_leader_purges_and_the_running_nodes_scrub() {
+    let cluster = TestCluster::start(3, Vec::new(), "").await;
+    cluster.create("shop", &["n1", "n2", "n3"]).await;
+    retry(async || cluster.put(0, anonymous("shop"), "SECRET/1", "SECRET").await).await;
+    cluster.put(0, anonymous("shop"), "other", "kept").await.unwrap();
+    let status = cluster.status(0, anonymous("")).await.unwrap();
+    let shop = status.groups.iter().find(|group| group.namespace == "shop").unwrap();
+    let mut leader = 0;
+    while cluster.status(leader, anonymous("")).await.unwrap().node != shop.leader {
+        leader += 1;
+    }
+
+    let admin = cluster.admin_as(None);
+    let erasure = admin.erase_within("SECRET/", "SECRET0", &within("shop", Duration::from_secs(2))).await.unwrap();
+    assert_eq!(erasure.key_count, 1);
+    cluster.stop_node(leader).await;
+
+    let admin = cluster.admin_as(None);
+    let receipt = retry(async || {
+        let history = History::replay(admin.audit_entries().await.map_err(|error| error.to_string())?.0);
+        let receipt = history.namespaces.into_values().flat_map(|namespace| namespace.erasures).next().unwrap();
+        if receipt.scrubbed.len() == 2 { Ok(receipt) } else { Err(format!("{receipt:?}")) }
+    })
+    .await;
+    assert_eq!(receipt.id, erasure.id);
+    assert_eq!(Vec::from_iter(receipt.awaited), [format!("n{}", leader + 1)]);
+    assert!(erasure.wait_reason().await.unwrap().is_some());
+    for (index, member) in cluster.system.members.iter().enumerate() {
+        assert_eq!(has_secret(&Path::new(&cluster.system.data_dir).join(&member.name)), index == leader, "{}", member.name);
+    }
+    assert_eq!(cluster.get((leader + 1) % 3, anonymous("shop"), "other").await.unwrap().unwrap(), "kept");
+    cluster.cluster.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn only_an_admin_or_the_namespaces_root_may_erase() {
+    let cluster = TestCluster::start(1, Vec::new(), "").await;
+    cluster.create("open", &["n1"]).await;
+    cluster.protect_with_directory().await;
+    cluster.create("shop", &["n1"]).await;
+    for namespace in ["open", "shop"] {
+        let store = retry(async || cluster.cluster.members()[0].store(namespace).ok_or("not started")).await;
+        let add =
+            |name: &str| AuthCommand::UserAdd { name: name.into(), password: bcrypt::hash("pw", 4).unwrap().into(), no_password: false };
+        for command in [add("ann"), add("boss"), AuthCommand::UserGrantRole { name: "boss".into(), role: "root".into() }] {
+            store.execute(&Command::Auth(command).by_node()).await.unwrap();
+        }
+        let put = concur_kv::Put { key: "SECRET".into(), ..Default::default() };
+        store.execute(&Command::Put(put).by_node()).await.unwrap();
+
+        let (ann, options) = (cluster.admin_as(Some("ann")), within(namespace, Duration::ZERO));
+        let plain_options = EraseOptions { namespace: Some(namespace.into()), ..EraseOptions::default() };
+        for error in
+            [ann.erase_within("SECRET", "", &options).await.unwrap_err(), ann.erase("SECRET", "", &plain_options).await.unwrap_err()]
+        {
+            assert!(error.to_string().contains("permission denied"), "{namespace}: {error}");
+        }
+        assert!(cluster.admin_as(None).erase_within("SECRET", "", &options).await.is_err());
+    }
+
+    for (user, namespace) in [("boss", "shop"), ("root", "open")] {
+        let (admin, mut options) = (cluster.admin_as(Some(user)), within(namespace, Duration::ZERO));
+        let erasure = admin.erase_within("SECRET", "", &options).await.unwrap();
+        assert_eq!(erasure.key_count, 1, "{namespace}");
+        tokio::time::timeout(TIMEOUT, erasure.wait()).await.unwrap().unwrap();
+
+        // The store has released it, so only the audit log knows the id.
+        options.id = Some(erasure.id);
+        assert_eq!(admin.erase_within("SECRET", "", &options).await.unwrap().key_count, 1);
+        assert!(admin.erase_within("other", "", &options).await.unwrap_err().to_string().contains("an earlier erasure"));
+    }
+    assert!(!has_secret(Path::new(&cluster.system.data_dir)));
+    cluster.cluster.stop().await.unwrap();
+}
