@@ -38,7 +38,7 @@ pub(super) struct ProgressArgs {
     wait: bool,
     /// Maximum time to wait, in seconds or with a unit
     #[arg(long, env = "CONCUR_WAIT_TIME", value_parser = parse_timeout, default_value = "10min", value_name = "DURATION")]
-    wait_time: Duration,
+    pub(super) wait_time: Duration,
     #[command(flatten)]
     pub(super) request: RequestArgs,
 }

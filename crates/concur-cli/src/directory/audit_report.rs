@@ -141,6 +141,9 @@ fn erasure_events(erasure: &ErasureReceipt) -> impl Iterator<Item = (u64, String
     );
     let gaps = [("Not yet scrubbed on", join(awaited)), ("Not reached: disks of", join(lost))];
     order.extend(gaps.iter().filter(|(_, nodes)| !nodes.is_empty()).map(|(label, nodes)| format!(" {label} {nodes}.")));
+    if let Some(deadline_ms) = erasure.deadline_ms.filter(|_| erasure.completed_ms.is_none()) {
+        order += &format!(" Not finished yet; its deadline is {}.", date(deadline_ms));
+    }
     if erasure.is_undone {
         order += " Undone: a recovery or a restore may have brought the records back.";
     }

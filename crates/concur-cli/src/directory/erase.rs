@@ -1,6 +1,7 @@
 //! `concur erase`: removes keys and their history from the files of every holder, and prints a receipt.
 
 use super::args::ProgressArgs;
+use super::erase_within::{erase_within, parse_within};
 use super::evidence::{backups_text, erasure_json, join, timestamp};
 use crate::confirmation::confirm_at_terminal;
 use crate::connection::block_on;
@@ -9,15 +10,18 @@ use crate::output::{Table, or_dash};
 use crate::store::{KeyRangeArgs, NamespaceArgs};
 use clap::Args;
 use concur::shard_names::fold_shard_messages;
-use concur_client::admin::{Admin, EraseOptions, Erasure, Goal, ShardResults};
+use concur_client::admin::{Admin, EraseOptions, EraseWithinOptions, Erasure, Goal, ShardResults};
 use concur_client::directory::{AuditChain, ClusterView, ErasureReceipt, History, NamespaceHistory};
 use concur_core::internal::pluralise;
 use serde_json::json;
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 /// Delete keys, and remove them and the namespace's whole history from every holder's files
 ///
 /// In a tree, KEY is a node's path, and --prefix includes its descendants.
+///
+/// For regular erasures in a store, use --within: they then share the work, and readers keep their recent history.
 #[derive(Debug, Args)]
 pub(crate) struct EraseArgs {
     #[command(flatten)]
@@ -30,6 +34,12 @@ pub(crate) struct EraseArgs {
     /// Include the other shards of the keys' routes, whose logs may have a key as the bound of a range
     #[arg(long, env = "CONCUR_ALL_SHARDS", requires = "keyspace")]
     all_shards: bool,
+    /// Delete the keys now, and remove them from the history and the files within this time, such as 24h. Only 0 waits for that
+    #[arg(long, env = "CONCUR_WITHIN", value_parser = parse_within, conflicts_with = "cluster_user", value_name = "DURATION")]
+    within: Option<Duration>,
+    /// Delete no live key, and only remove the history, as after a move
+    #[arg(long, env = "CONCUR_HISTORY_ONLY", requires = "within")]
+    history_only: bool,
     /// Operator who orders the scrubs, if the cluster does not accept --user for that [default: --user]
     #[arg(long, env = "CONCUR_CLUSTER_USER", hide_env_values = true, value_name = "NAME:PASSWORD")]
     cluster_user: Option<String>,
@@ -44,7 +54,18 @@ impl EraseArgs {
     pub(crate) fn run(self) -> CliResult {
         if !self.yes && !self.progress.request.dry_run {
             let subject = self.keyspace.as_deref().or(self.namespace_args.namespace.as_deref()).unwrap_or("the primary namespace");
-            confirm_at_terminal(&format!("This erases the selected keys of {subject}, and the history of the keys beside them"))?;
+            let keys = if self.history_only { "the history of the selected keys" } else { "the selected keys" };
+            let history = if self.within.is_some() { "older history" } else { "history" };
+            confirm_at_terminal(&format!("This erases {keys} of {subject}, and the {history} of the keys beside them"))?;
+        }
+        if let Some(within) = self.within {
+            let mut options = EraseWithinOptions::new(within);
+            options.namespace.clone_from(&self.namespace_args.namespace);
+            options.history_only = self.history_only;
+            options.all_shards = self.all_shards;
+            options.dry_run = self.progress.request.dry_run;
+            let (key, range_end) = self.keys.to_etcd_range();
+            return block_on(erase_within(&key, &range_end, self.keyspace.as_deref(), &options, &self.progress));
         }
         block_on(async {
             let request = &self.progress.request;

@@ -46,6 +46,9 @@ fn sentence(finding: AuditFinding) -> String {
             let [from, to] = [&change.from, &change.to].map(join);
             format!("the jurisdictions of {} were changed from {from} to {to} on {}", change.region, date(change.time_ms))
         }
+        PendingErasure(erasure) if erasure.purged_ms.is_none() => {
+            format!("the erasure {:x} waits for its purge, and is due by {}", erasure.id, date(erasure.deadline_ms.unwrap_or(0)))
+        }
         PendingErasure(erasure) => format!("the erasure {:x} waits for {}", erasure.id, join(&erasure.awaited)),
         Adopted => "it existed before the audit log, which does not know its earlier holders".into(),
         Restored => "it was restored or recovered, and its data's earlier history may be in another audit log".into(),
@@ -141,6 +144,9 @@ pub(crate) fn erasure_json(erasure: &ErasureReceipt) -> Value {
         "awaited": erasure.awaited,
         "lost_disks": erasure.lost,
         "earlier_backups": erasure.earlier_backup_count,
+        "deadline": erasure.deadline_ms.and_then(timestamp),
+        "purged": erasure.purged_ms.and_then(timestamp),
+        "history_only": erasure.is_history_only,
     })
 }
 
