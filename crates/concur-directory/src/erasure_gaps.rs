@@ -69,7 +69,7 @@ impl Directory {
     ///
     /// A repetition that spares a key, or finds none, leaves the receipt open: the person may have had other keys in the restored state.
     /// In a keyspace, every shard must repeat it, and one must find a key.
-    pub fn settle_undone_erasure(
+    pub(crate) fn settle_undone_erasure(
         &mut self,
         namespace: &str,
         erasure: u64,

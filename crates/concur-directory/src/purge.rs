@@ -147,6 +147,7 @@ impl Directory {
         let author = Author { time_ms: reporter.time_ms, operator };
         let event = AuditEvent::ErasureQueued { erasure, key_count, revision, deadline_ms, history_only, repeats, spared_count };
         self.record(&author, id, name, event);
+        self.settle_undone_erasure(name, erasure, repeats, key_count, spared_count, &author);
     }
 
     /// Orders the scrubs for a purge, and returns the id of the order.
