@@ -11,7 +11,7 @@ use std::sync::LazyLock;
 pub struct CloudRegion {
     /// The provider's name for it, such as `eu-central-1`.
     pub id: &'static str,
-    /// `aws`, `gcp` or `azure`.
+    /// `aws`, `gcp`, `azure`, `hetzner` or `ovh`.
     pub provider: &'static str,
     /// The latitude, in degrees north.
     pub latitude: f64,
@@ -271,11 +271,14 @@ mod tests {
             ("westeurope", &["West Europe", "(Europe) West Europe", "azure/westeurope"]),
             ("ca-central-1", &["Canada (Central)", "Montréal"]),
             ("canadacentral", &["Canada Central"]),
+            ("hetzner-fsn1", &["fsn1", "Falkenstein", "hetzner:fsn1", "Hetzner Falkenstein", "fsn1 (Falkenstein)"]),
+            ("hetzner-ash", &["hetzner:ash", "Hetzner Ashburn"]),
+            ("ovh-gra", &["GRA", "GRA11", "Gravelines", "ovh:gra"]),
         ];
         for (id, names) in spellings {
             names.iter().for_each(|name| assert_eq!(canonical_name(name), id, "{name}"));
         }
-        for name in ["basement", "", "()", "aws", "frankfurt (rack 2)", "virginia-a"] {
+        for name in ["basement", "", "()", "aws", "frankfurt (rack 2)", "virginia-a", "lim", "sin"] {
             assert_eq!(find(name), None, "{name}");
         }
     }
