@@ -1,6 +1,8 @@
 //! `concur lab` searches for the best system for a scenario, and writes a report and a configuration file. `concur viz` draws one figure
 //! of the report.
 
+mod screen;
+
 use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::output::{OutputArgs, Table, own_variable, write_stdout};
 use crate::text_file;
@@ -170,7 +172,14 @@ impl LabArgs {
         let mut value = json!(result);
         // The JSON key `flips` is an alias of `crossovers`, kept for compatibility.
         value["flips"] = json!(result.crossovers);
-        self.output.print(&value, |is_wide| self.result_text(&result, is_wide) + &self.next_steps(&result, comparison.apply_file_name()))
+        let apply_file_name = comparison.apply_file_name();
+        self.output.print(&value, |is_wide| {
+            let text = match is_wide {
+                true => full_text(&result) + &self.all_next_steps(&result, apply_file_name),
+                false => screen::render(&result, &self.next_command(&scenario.scenario, &result, apply_file_name)),
+            };
+            if self.commands { format!("{text}\n{}", result.commands) } else { text }
+        })
     }
 
     /// Backs up an existing configuration file that differs from the new one, because its header invites the user to edit it.
@@ -188,48 +197,26 @@ impl LabArgs {
         Ok(())
     }
 
-    fn result_text(&self, result: &SearchResult, is_wide: bool) -> String {
-        let shows_cost = result.objective == Objective::Cost.name();
-        let mut headers = vec!["", "STRATEGY", "REPLICAS", "LEADER", "MEDIAN", "P99", "MEAN", "MEAN AFTER FAILURE"];
-        headers.extend(shows_cost.then_some("NAMESPACE COST"));
-        let mut table =
-            Table::new(&[&headers[..], if is_wide { &["REGIONS", "PREDICTED", "BYTES", "SEEDS"][..] } else { &[][..] }].concat());
-        for row in result.rows.iter().chain(result.baseline.iter().filter(|baseline| !baseline.is_kept).map(|baseline| &baseline.row)) {
-            let ResultRow { rank, param_strategy, param_replicas, param_leader, param_regions, seeds, .. } = row;
-            let leader = param_leader.clone().unwrap_or_else(|| "-".into());
-            let replicas = match row.quorum_rule() {
-                Quorums::Majority => param_replicas.to_string(),
-                Quorums::Counts { accept, .. } => format!("{param_replicas}, {accept} to write"),
-                Quorums::ByRegion => format!("{param_replicas}, by region"),
-            };
-            // The two are equal if no failure was simulated.
-            let mean_after_failure_ms = if row.after_ms == row.mean_ms { f64::NAN } else { row.after_ms };
-            let mut cells = vec![if *rank == 0 { "today".into() } else { rank.to_string() }, (*param_strategy).into(), replicas, leader];
-            cells.extend([row.p50_ms, row.p99_ms, row.mean_ms, mean_after_failure_ms].map(format_millis));
-            if shows_cost {
-                let baseline_cost = result.baseline.as_ref().map(|baseline| &baseline.system.monthly_cost);
-                let cost = rank.checked_sub(1).map_or(baseline_cost, |index| result.monthly_costs.get(index));
-                cells.push(cost.map_or("-".into(), |dollars| format!("${dollars:.0}")));
-            }
-            if is_wide {
-                cells.extend([
-                    param_regions.join(" "),
-                    format_millis(row.predicted_mean_ms),
-                    format!("{:.0}", row.far_bytes),
-                    seeds.to_string(),
-                ]);
-            }
-            table.add_row(cells);
+    /// The end of the screen: where the details are, and the command that suits the scenario. As in
+    /// [`all_next_steps`](Self::all_next_steps), no line begins with `concur`.
+    fn next_command(&self, scenario: &Scenario, result: &SearchResult, apply_file_name: &str) -> String {
+        let path = |name: &str| quote(self.dir.join(name).as_os_str());
+        let details = format!("Details: {}. Pass -o wide for all candidates and the steps to deploy it.\n", path("report.html"));
+        let has_machines = scenario.system.members.iter().any(|member| !concur_tls::is_loopback(&member.peer));
+        if result.commands.is_empty() {
+            details + "The running cluster needs no change.\n"
+        } else if has_machines || scenario.system.node_list {
+            let file = path(apply_file_name);
+            let notes = if apply_file_name == "cluster.toml" { result.cluster_notes.len() } else { 0 };
+            let caveat = if notes > 0 { ", after the notes of -o wide" } else { "" };
+            format!("{details}Review it: concur diff {file}\nApply it{caveat}: concur apply {file}\n")
+        } else {
+            format!("{details}Run it: concur serve --config {}\n", path("system.toml"))
         }
-        let is_mixed = result.recommendations[0].writes.and(result.recommendations[0].reads).is_some();
-        let note = if is_mixed { "The table counts reads and writes together.\n" } else { "" };
-        let answers: String = result.answers.iter().map(|answer| format!("{}\n  {}\n", answer.question, answer.answer)).collect();
-
-        format!("{}\n\n{}{}{note}\n{answers}\n", result.verdict.join("\n"), namespaces_text(result), table.render())
     }
 
     /// How to use the written files. Only the lines of `--commands` begin with `concur`, so that a script can select them.
-    fn next_steps(&self, result: &SearchResult, apply_file_name: &str) -> String {
+    fn all_next_steps(&self, result: &SearchResult, apply_file_name: &str) -> String {
         let dir = self.dir.display();
         let mut text = format!("Wrote {dir}/report.html, {dir}/results.csv, {dir}/system.toml and {dir}/cluster.toml.\n");
         text += &format!("Run it: concur serve --config {dir}/system.toml\n");
@@ -250,10 +237,10 @@ impl LabArgs {
             }
         }
 
-        if self.commands || result.commands.is_empty() {
-            text + &format!("\n{}", result.commands)
-        } else {
-            text + "To make the same changes step by step, use the commands in the report, or pass --commands.\n"
+        match (self.commands, result.commands.is_empty()) {
+            (true, _) => text,
+            (false, true) => text + &format!("\n{}", result.commands),
+            (false, false) => text + "To make the same changes step by step, use the commands in the report, or pass --commands.\n",
         }
     }
 }
@@ -315,6 +302,10 @@ impl SearchArgs {
             let (place, weight) = client.split_once('=').unwrap_or((client, "1"));
             if places.contains(&place.trim()) {
                 return Err(Failure::new(ExitStatus::InvalidInput, format!("--clients lists {place:?} twice; give it one weight")));
+            }
+            // A table of round trips may have a site of that name.
+            if let Some(finding) = concur_lab::area_finding(place.trim()).filter(|_| self.topology.is_none()) {
+                return Err(search_failure(ValidationError { findings: vec![finding] }.into()));
             }
             places.push(place.trim());
             lines.push(format!("{} = {}", json!(place.trim()), json!(weight)));
@@ -380,6 +371,40 @@ impl ProgressLine {
         let remaining_secs = self.started_at.elapsed().as_secs_f64() / done.max(1) as f64 * (of - done.min(of)) as f64;
         drop(write!(std::io::stderr().lock(), "\r\x1b[K{done} of about {of} runs · {remaining_secs:.0} s left"));
     }
+}
+
+/// The whole verdict, with every simulated candidate.
+fn full_text(result: &SearchResult) -> String {
+    let shows_cost = result.objective == Objective::Cost.name();
+    let mut headers = vec!["", "STRATEGY", "REPLICAS", "LEADER", "MEDIAN", "P99", "MEAN", "MEAN AFTER FAILURE"];
+    headers.extend(shows_cost.then_some("NAMESPACE COST"));
+    headers.extend(["REGIONS", "PREDICTED", "BYTES", "SEEDS"]);
+    let mut table = Table::new(&headers);
+    for row in result.rows.iter().chain(result.baseline.iter().filter(|baseline| !baseline.is_kept).map(|baseline| &baseline.row)) {
+        let ResultRow { rank, param_strategy, param_replicas, param_leader, param_regions, seeds, .. } = row;
+        let leader = param_leader.clone().unwrap_or_else(|| "-".into());
+        let replicas = match row.quorum_rule() {
+            Quorums::Majority => param_replicas.to_string(),
+            Quorums::Counts { accept, .. } => format!("{param_replicas}, {accept} to write"),
+            Quorums::ByRegion => format!("{param_replicas}, by region"),
+        };
+        // The two are equal if no failure was simulated.
+        let mean_after_failure_ms = if row.after_ms == row.mean_ms { f64::NAN } else { row.after_ms };
+        let mut cells = vec![if *rank == 0 { "today".into() } else { rank.to_string() }, (*param_strategy).into(), replicas, leader];
+        cells.extend([row.p50_ms, row.p99_ms, row.mean_ms, mean_after_failure_ms].map(format_millis));
+        if shows_cost {
+            let baseline_cost = result.baseline.as_ref().map(|baseline| &baseline.system.monthly_cost);
+            let cost = rank.checked_sub(1).map_or(baseline_cost, |index| result.monthly_costs.get(index));
+            cells.push(cost.map_or("-".into(), |dollars| format!("${dollars:.0}")));
+        }
+        cells.extend([param_regions.join(" "), format_millis(row.predicted_mean_ms), format!("{:.0}", row.far_bytes), seeds.to_string()]);
+        table.add_row(cells);
+    }
+    let is_mixed = result.recommendations[0].writes.and(result.recommendations[0].reads).is_some();
+    let note = if is_mixed { "The table counts reads and writes together.\n" } else { "" };
+    let answers: String = result.answers.iter().map(|answer| format!("{}\n  {}\n", answer.question, answer.answer)).collect();
+
+    format!("{}\n\n{}{}{note}\n{answers}\n", result.verdict.join("\n"), namespaces_text(result), table.render())
 }
 
 /// Formats the table of namespaces, if there are several.

@@ -12,7 +12,7 @@ use concur::{Design, Order};
 pub(crate) struct Baseline<'s> {
     pub(crate) space: SearchSpace<'s>,
     pub(crate) result: CandidateResult,
-    /// Whether it is recommended, because no candidate gains more than the model's error.
+    /// Whether it is recommended, because the chosen candidate gains nothing noticeable over it.
     pub(crate) is_kept: bool,
 }
 
@@ -29,7 +29,7 @@ impl<'s> Baseline<'s> {
         runner.run_round(&space, std::slice::from_mut(&mut result), 0..results[0].now.len() as u64)?;
         runner.run_remaining_losses(&space, &mut result)?;
 
-        let is_close = results.iter().all(|other| other.misses_p99(&space) || result.is_within_model_error_of(other));
+        let is_close = !results[0].beats(&result, space.objective());
         let baseline = Self { space, result, is_kept: false };
         Ok(Self { is_kept: baseline.unmet_constraint().is_none() && is_close, ..baseline })
     }

@@ -1,10 +1,12 @@
 //! A simulated candidate and the statistics of its runs.
 
+use crate::choice::{choose, is_noticeable};
 use crate::distribution::{Distribution, Sample, mean, standard_error};
 use crate::fault::Fault;
 use crate::placements::RankedCandidate;
 use crate::search_space::{SearchSpace, score};
 use crate::trial::Trial;
+use concur::Objective;
 
 /// A score that is worse by less than this share, or by less than [`TIE_MS`], is a tie.
 const TIE_SHARE: f64 = 0.01;
@@ -100,9 +102,16 @@ impl CandidateResult {
         Distribution::new(self.now.iter().flat_map(|trial| &trial.samples).filter(|sample| is_included(sample)))
     }
 
-    /// Whether `other` gains at most the model's error over it.
-    pub(crate) fn is_within_model_error_of(&self, other: &Self) -> bool {
-        self.score() * (1.0 - MODEL_ERROR) <= other.score() || self.is_as_good_as(other)
+    /// The scored time under its worst fault, or the healthy one if no fault was simulated.
+    pub(crate) fn worst_scored_ms(&self) -> f64 {
+        let under_fault_ms = self.scored_fault().map(|(_, trials)| mean_of(trials, Trial::scored_ms));
+        let worst_ms = under_fault_ms.into_iter().chain(self.now[0].zone_loss_ms).reduce(f64::max);
+        worst_ms.unwrap_or_else(|| mean_of(&self.now, Trial::scored_ms))
+    }
+
+    /// Whether it gains [noticeably](is_noticeable) over `other`, and by more than the variation between seeds.
+    pub(crate) fn beats(&self, other: &Self, objective: Objective) -> bool {
+        is_noticeable(objective, self.score(), other.score()) && !other.is_as_good_as(self)
     }
 
     /// Whether it is worse than `other` by no more than a standard error or a tie, over the seeds that both ran with.
@@ -110,6 +119,12 @@ impl CandidateResult {
         let differences: Vec<f64> = self.scores().iter().zip(other.scores()).map(|(own_score, other)| own_score - other).collect();
         mean(&differences) <= standard_error(&differences).max(tie_margin_ms(other.score()))
     }
+}
+
+/// The index of the result that the lab [chooses](choose). The results are sorted by their scores.
+pub(crate) fn choose_result(space: &SearchSpace<'_>, results: &[&CandidateResult]) -> usize {
+    let candidates = Vec::from_iter(results.iter().map(|result| &result.ranked.candidate));
+    choose(space, &candidates, |a, b| results[a].beats(results[b], space.objective()))
 }
 
 /// The largest difference from a latency that counts as a tie.

@@ -31,7 +31,7 @@ pub(crate) fn is_client_only(scenario: &Scenario, name: &str) -> bool {
 pub(crate) fn provider(scenario: &Scenario) -> &'static str {
     let named_regions = || scenario.region_names().filter_map(|name| cloud_region(name));
     let region_count = |provider: &&str| named_regions().filter(|region| region.provider == *provider).count();
-    ["azure", "gcp", "aws"].into_iter().max_by_key(region_count).unwrap_or("aws")
+    ["ovh", "hetzner", "azure", "gcp", "aws"].into_iter().max_by_key(region_count).unwrap_or("aws")
 }
 
 /// The regions that a scenario implies by naming places or regulations: three in each jurisdiction, the nearest to each place, and at

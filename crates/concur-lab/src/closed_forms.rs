@@ -104,7 +104,7 @@ impl SearchSpace<'_> {
     /// The [scored losses](Self::scored_losses) that a candidate survives, the worst for the objective first.
     pub(crate) fn losses_by_severity(&self, candidate: &Candidate) -> Vec<Vec<usize>> {
         let observers = self.observers(candidate);
-        let objective = if self.objective() == Objective::Cost { Objective::Mean } else { self.objective() };
+        let objective = self.speed_objective();
         let mut losses = self.scored_losses(candidate, &observers);
         losses.retain(|lost| candidate.survives(lost));
         losses.sort_by_cached_key(|lost| std::cmp::Reverse((self.predicted_ms(objective, candidate, &observers, lost) * 1e3) as u64));

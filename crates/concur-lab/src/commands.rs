@@ -230,7 +230,6 @@ impl TargetCluster<'_> {
 
         if !observers.is_empty() && self.knows_node_names() {
             limits.push(format!("the nodes of {namespace} have their names from system.toml; substitute yours in the same regions"));
-            limits.push(format!("observers forward writes to the voter with the lowest id, which the latencies assume in {}", regions[0]));
             return limits;
         }
 

@@ -36,6 +36,8 @@ pub struct Comparison<'s> {
     pub(crate) within_named_regions: Option<(SearchSpace<'s>, CandidateResult)>,
     /// A better default namespace in other regions, if the scenario keeps its own.
     pub(crate) with_other_regions: Option<(SearchSpace<'s>, CandidateResult)>,
+    /// The simplest candidate without its observers, if it has some and needs none.
+    pub(crate) without_observers: Option<(SearchSpace<'s>, CandidateResult)>,
 }
 
 impl SearchSpace<'_> {
@@ -94,8 +96,16 @@ impl<'s> Comparison<'s> {
         node_regions(&self.space, &self.best().ranked.candidate, &self.assignments)
     }
 
-    /// The space in which one of the `standings` was simulated.
+    /// Whether today's system is the recommendation.
+    pub(crate) fn keeps_baseline(&self) -> bool {
+        self.baseline.as_ref().is_some_and(|baseline| baseline.is_kept)
+    }
+
+    /// The space in which one of its results was simulated.
     pub(crate) fn space_of(&self, result: &CandidateResult) -> &SearchSpace<'s> {
+        if let Some((space, _)) = self.without_observers.as_ref().filter(|(_, bare)| std::ptr::eq(bare, result)) {
+            return space;
+        }
         let given = self.standings.iter().zip(&self.given_systems).find(|(other, _)| std::ptr::eq(*other, result));
         given.map_or(&self.space, |(_, (_, space))| space)
     }

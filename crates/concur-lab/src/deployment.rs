@@ -8,7 +8,10 @@ use crate::search_space::{DEFAULT_NAMESPACE, SearchSpace};
 use concur::directory::Survival;
 use concur::regions::canonical_name;
 use concur::{Api, Design, Link, Member, Namespace, Network, Quorums, RoundTripSource, Scenario, System, Timeouts};
+use concur_core::internal::fnv1a;
+use std::path::PathBuf;
 
+const TRIAL_DATA_DIR_PREFIX: &str = "concur-data-";
 const ZOOKEEPER_PORT: u16 = 2181;
 /// The comment at the top of `system.toml`.
 const FILE_HEADER: &str = "\
@@ -57,9 +60,6 @@ pub(crate) fn build_system(space: &SearchSpace<'_>, default_candidate: &Candidat
     let election = cluster_space.election_timeout(default_candidate);
     let heartbeat = groups.iter().map(|(space, candidate)| space.heartbeat_interval(candidate, election)).max().unwrap_or_default();
     system.timeouts = Timeouts { heartbeat, election, request: cluster_space.request_timeout(default_candidate), ..system.timeouts };
-    if system.data_dir.as_os_str().is_empty() {
-        system.data_dir = "concur-data".into();
-    }
     for &region in &nodes {
         system.regions.entry(names[region].clone()).or_default();
     }
@@ -97,7 +97,23 @@ pub(crate) fn build_system(space: &SearchSpace<'_>, default_candidate: &Candidat
             namespace.quorums = namespace.quorums.or((quorums != Quorums::Majority).then_some(quorums));
         }
     }
+    if system.data_dir.as_os_str().is_empty() || is_trial(&space.scenario.system) {
+        system.data_dir = trial_data_dir(&system).into();
+    }
     system
+}
+
+/// A data directory that only this system uses. Members refuse data that another system wrote, such as the previous recommendation.
+fn trial_data_dir(system: &System) -> String {
+    let description = System { data_dir: PathBuf::new(), ..system.clone() }.to_toml();
+    format!("{TRIAL_DATA_DIR_PREFIX}{:08x}", fnv1a(description.as_bytes()) as u32)
+}
+
+/// Whether a system is an earlier recommendation that still runs on this machine, in the directory that the lab chose.
+fn is_trial(system: &System) -> bool {
+    let suffix = system.data_dir.to_str().and_then(|dir| dir.strip_prefix(TRIAL_DATA_DIR_PREFIX));
+    let is_generated = suffix.is_some_and(|suffix| suffix.len() == 8 && suffix.bytes().all(|byte| byte.is_ascii_hexdigit()));
+    is_generated && system.members.iter().all(|member| member.peer.contains("127.0.0.1:"))
 }
 
 /// Makes a system one with fixed members. [`Comparison::cluster_system`](crate::Comparison::cluster_system) keeps these keys.

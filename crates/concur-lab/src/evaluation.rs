@@ -132,6 +132,7 @@ impl<'s> Evaluation<'s> {
             assignments: Vec::new(),
             within_named_regions: None,
             with_other_regions: None,
+            without_observers: None,
         };
         comparison.add_curves(&comparison.contenders(), |axis| axes.contains(axis))?;
         Ok(comparison)

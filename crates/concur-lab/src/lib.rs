@@ -21,8 +21,9 @@
 //!    placed in the same way.
 //! 3. **Curves** ([`Curve`]) vary one parameter. A [`Crossover`] is reported only if runs at half and at twice its value confirm it.
 //!
-//! Candidates are ranked by the [`score()`] of the scenario's [objective](concur::Objective). Within the model's error, the lab prefers
-//! today's system, then a strategy with a leader, fewer replicas and default quorums. The same seed gives the same results.
+//! Candidates are ranked by the [`score()`] of the scenario's [objective](concur::Objective). Each [`Departure`] from Raft with three voters
+//! and majorities must gain noticeably over the best system without it, and any change over today's system. The simplest, the fastest and
+//! the cheapest system are reported too, as [`Pick`]s. The same seed gives the same results.
 //!
 //! A namespace keeps the execution, the volume and the quorums that the scenario states, and its candidates are ranked with them.
 //!
@@ -32,10 +33,12 @@
 
 pub mod advice;
 mod aliases;
+mod areas;
 mod baseline;
 mod candidate;
 mod candidate_result;
 mod captioned;
+mod choice;
 mod client_places;
 mod closed_forms;
 mod cluster_kind;
@@ -44,6 +47,7 @@ mod comparison;
 mod cost;
 mod curve;
 mod demonstration;
+mod departures;
 mod deployment;
 mod design;
 mod distribution;
@@ -57,6 +61,7 @@ mod node_list;
 mod objective;
 mod observers;
 mod parallel;
+mod picks;
 mod placements;
 mod probes;
 mod quorum_choices;
@@ -67,6 +72,7 @@ mod requirements;
 mod result;
 mod search;
 mod search_space;
+mod spread;
 mod successive_halving;
 mod text;
 mod timeouts;
@@ -78,19 +84,23 @@ mod warnings;
 mod zones;
 
 pub use aliases::*;
+pub use areas::area_finding;
 pub use candidate::Candidate;
 pub use candidate_result::CandidateResult;
+pub use choice::DepartureKind;
 pub use commands::{ClusterCommands, NamespaceCommands};
 pub use comparison::Comparison;
 pub use cost::MonthlyCost;
 pub use curve::{Axis, Crossover, Curve, Metric};
 pub use demonstration::{Demonstration, Transcript, demonstrate};
+pub use departures::Departure;
 pub use distribution::Sample;
 pub use evaluation::Evaluation;
 pub use fault::Fault;
 pub use file_edit::EditError;
 pub use objective::objective_value;
 pub use parallel::Progress;
+pub use picks::{Pick, PickLabel};
 pub use placements::{RankedCandidate, rank_candidates};
 pub use region_table::{REGIONS_MAX, RegionTable, add_topology, normalize_site_name};
 pub use report::{FIGURES, PICTURES, needs_figure};
@@ -98,6 +108,7 @@ pub use requirements::Requirements;
 pub use result::{Answer, BaselineGain, LatencySummary, Recommendation, RecommendedTimeouts, RegionLatency, ResultRow, SearchResult};
 pub use search::Search;
 pub use search_space::{SearchSpace, score};
+pub use spread::Spread;
 pub use successive_halving::SearchError;
 pub use trial::{Conditions, Trial, build_load, run_trial};
 

@@ -4,6 +4,8 @@
 //! each protocol, size and quorum, and only the regions of the best ones join the exhaustive ranking.
 
 use crate::candidate::Candidate;
+use crate::candidate_result::MODEL_ERROR;
+use crate::choice::{departure_weight, simplicity};
 use crate::client_places::{RESTRICTED_PREFIXES, familiar_name, widens_jurisdiction};
 use crate::closed_forms::QuorumShape;
 use crate::namespaces::{is_constrained, namespace_space};
@@ -21,6 +23,9 @@ const ADDED_REGIONS_TARGET: usize = 5;
 const SCORE_RATIO_MAX: f64 = 1.25;
 /// The share of the score that a new region must gain, if its round trips are measured and if they are estimated.
 const GAIN_MIN: (f64, f64) = (0.005, 0.03);
+/// The further share that a new region must gain for each ms between it and the nearest client. A spare voter hardly affects the score, and
+/// could otherwise land on any continent.
+const GAIN_MIN_PER_MS: f64 = 0.0005;
 /// The share of `p99_max` that network delay should take at most, so that the simulated p99 meets it too.
 const P99_BUDGET_SHARE: f64 = 0.95;
 
@@ -109,10 +114,12 @@ impl<'a> LocalSearch<'a> {
     fn new(space: &'a SearchSpace<'a>) -> Self {
         let (names, catalog) = (&space.places.names, RoundTrips::new(&[]));
         let is_measured = |a: &str, b: &str| catalog.between(a, b).is_some_and(|it| matches!(it.source, RoundTripSource::Measured { .. }));
-        let handicap = |region: usize| match space.is_added(region) {
-            false => 0.0,
-            true if names.iter().any(|other| is_measured(&names[region], other)) => GAIN_MIN.0,
-            true => GAIN_MIN.1,
+        let handicap = |region: usize| {
+            if !space.is_added(region) {
+                return 0.0;
+            }
+            let has_measurements = names.iter().any(|other| is_measured(&names[region], other));
+            space.remoteness_ms(region) * GAIN_MIN_PER_MS + if has_measurements { GAIN_MIN.0 } else { GAIN_MIN.1 }
         };
         let cluster = |&centre: &usize| {
             let mut regions = space.regions.clone();
@@ -132,9 +139,20 @@ impl<'a> LocalSearch<'a> {
         }
         optima.sort_by(|(a, _), (b, _)| a.excess_ms.total_cmp(&b.excess_ms).then(a.score.total_cmp(&b.score)));
 
+        let Some(best) = optima.first().cloned() else { return Vec::new() };
+
+        // A departure is judged against the simplest system, which therefore needs its best regions too. After the best placement follow
+        // those that are most likely to be recommended.
+        let feasible = optima.iter().filter(|(rating, _)| rating.excess_ms <= best.0.excess_ms);
+        let simplest = feasible.min_by_key(|(_, candidate)| simplicity(candidate)).cloned();
+        let required: Vec<(Rating, Candidate)> = simplest.into_iter().chain([best.clone()]).collect();
+        let merit = |(rating, candidate): &(Rating, Candidate)| rating.score / (1.0 - MODEL_ERROR).powi(departure_weight(candidate).into());
+        optima.retain(|(rating, _)| rating.score <= best.0.score * SCORE_RATIO_MAX);
+        optima.sort_by(|a, b| a.0.excess_ms.total_cmp(&b.0.excess_ms).then(merit(a).total_cmp(&merit(b))));
+
         let mut useful_regions = Vec::new();
-        for (rating, candidate) in &optima {
-            if useful_regions.len() >= ADDED_REGIONS_TARGET || rating.score > optima[0].0.score * SCORE_RATIO_MAX {
+        for (index, (_, candidate)) in required.iter().chain(&optima).enumerate() {
+            if index >= required.len() && useful_regions.len() >= ADDED_REGIONS_TARGET {
                 break;
             }
             for region in self.space.added_regions(candidate) {

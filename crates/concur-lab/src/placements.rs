@@ -71,15 +71,17 @@ pub fn rank_candidates(space: &SearchSpace<'_>) -> (Vec<RankedCandidate>, usize)
         scored.extend(equivalents.iter().map(|candidate| (score, RankedCandidate { candidate: candidate.clone(), ..first })));
     }
 
-    // Ties go to the less complex candidate, then to more regions, then to the lower region indexes.
+    // Ties go to the less complex candidate, then to more regions, then to voters near clients, then to the lower region indexes.
     scored.sort_by_cached_key(|(score, ranked)| {
         let candidate = &ranked.candidate;
         let position = concur::all_strategies().iter().position(|strategy| strategy.traits.name == candidate.name());
+        let remoteness_ms: f64 = candidate.replicas.iter().map(|&region| space.remoteness_ms(region)).sum();
         (
             *score,
             candidate.complexity(),
             position,
             std::cmp::Reverse(candidate.regions().len()),
+            remoteness_ms.round() as u64,
             candidate.replicas.clone(),
             candidate.leader,
         )

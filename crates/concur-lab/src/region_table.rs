@@ -1,5 +1,6 @@
 //! The regions of a scenario, each once whatever its spellings, and the round trips between them.
 
+use crate::areas::area_finding;
 use crate::client_places::nearest_hosts;
 use crate::text::{error_finding, join_list, limit_error, to_ms};
 use concur::regions::{self, canonical_name};
@@ -38,7 +39,14 @@ impl RegionTable {
         let mut between = |a: &String, b: &String| {
             known_rtts.between(a, b).map(|round_trip| round_trip.time).unwrap_or_else(|| {
                 if a < b && findings.len() < UNKNOWN_LISTED_MAX {
-                    findings.push(unknown_round_trip_finding(a, b));
+                    // An area with links is the user's own site, which lacks only this one.
+                    let has_links =
+                        |name: &String| scenario.system.links.iter().any(|link| [&link.between.0, &link.between.1].contains(&name));
+                    let area = [a, b].into_iter().filter(|name| !has_links(name)).find_map(|name| area_finding(name));
+                    let finding = area.unwrap_or_else(|| unknown_round_trip_finding(a, b));
+                    if !findings.contains(&finding) {
+                        findings.push(finding);
+                    }
                 }
                 INTRA_REGION_ROUND_TRIP
             })

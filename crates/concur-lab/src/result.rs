@@ -6,10 +6,13 @@ use crate::commands::ClusterCommands;
 use crate::comparison::Comparison;
 use crate::cost::MonthlyCost;
 use crate::curve::Crossover;
+use crate::departures::Departure;
 use crate::distribution::Distribution;
 use crate::namespaces::{etcd_namespace, jurisdiction_cost_ms};
 use crate::objective::{objective_value, relative_gain};
+use crate::picks::Pick;
 use crate::search_space::{DEFAULT_NAMESPACE, SearchSpace};
+use crate::spread::{Spread, is_near_saturation};
 use concur::{Execution, Fanout, Order, Quorums};
 use serde::{Serialize, Serializer};
 
@@ -17,6 +20,16 @@ use serde::{Serialize, Serializer};
 #[derive(Debug, Clone, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct SearchResult {
+    /// What to run: for the default namespace, and then for each one that the scenario declares.
+    pub headline: Vec<String>,
+    /// Why the default namespace gets this system.
+    pub reason: String,
+    /// The ways in which the recommendation defeats the scenario's purpose, or is uncertain.
+    pub warnings: Vec<String>,
+    /// The recommended, the simplest, the fastest and the cheapest system of the default namespace.
+    pub picks: Vec<Pick>,
+    /// The gain of each departure from Raft with three voters and majorities.
+    pub departures: Vec<Departure>,
     /// The short answers on consistency, residency and latency.
     pub answers: Vec<Answer>,
     /// The verdict in sentences.
@@ -137,6 +150,12 @@ pub struct Recommendation {
     pub reads: Option<LatencySummary>,
     /// The latencies of each region with clients.
     pub by_region: Vec<RegionLatency>,
+    /// Whether the scenario has a `[[namespace]]` table for it.
+    pub is_declared: bool,
+    /// Whether its load nearly fills a machine or a link, so that its figures depend on the seed.
+    pub is_near_saturation: bool,
+    /// The variation between seeds, if it ran with several.
+    pub spread: Option<Spread>,
 }
 
 /// The latencies of one region's clients.
@@ -218,7 +237,7 @@ fn serialize_row_quorums<S: Serializer>(quorums: &Option<(usize, usize, usize)>,
 impl Comparison<'_> {
     /// The recommendation for each namespace, the default one first.
     pub fn recommendations(&self) -> Vec<Recommendation> {
-        let etcd_namespace = Some(self.system().etcd_namespace).filter(|name| !name.is_empty()).unwrap_or(DEFAULT_NAMESPACE.into());
+        let etcd_namespace = self.etcd_namespace();
         let others = self.assignments.iter().map(|assignment| Recommendation {
             jurisdiction_cost_ms: jurisdiction_cost_ms(&self.space, assignment),
             ..Recommendation::new(&assignment.space, &assignment.result, &etcd_namespace)
@@ -226,11 +245,15 @@ impl Comparison<'_> {
         std::iter::once(Recommendation::new(&self.space, self.best(), &etcd_namespace)).chain(others).collect()
     }
 
+    /// The namespace that serves the etcd API in the recommended system.
+    pub(crate) fn etcd_namespace(&self) -> String {
+        Some(self.system().etcd_namespace).filter(|name| !name.is_empty()).unwrap_or(DEFAULT_NAMESPACE.into())
+    }
+
     /// The commands that apply the recommendations to a running cluster.
     pub fn commands(&self) -> ClusterCommands {
         let stated = &self.space.scenario.system;
-        let is_kept = self.baseline.as_ref().is_some_and(|baseline| baseline.is_kept);
-        let is_unchanged = |name: &str| is_kept && name == DEFAULT_NAMESPACE;
+        let is_unchanged = |name: &str| self.keeps_baseline() && name == DEFAULT_NAMESPACE;
         ClusterCommands::for_cluster(&self.system(), &self.recommendations(), Some(stated), is_unchanged)
     }
 
@@ -311,6 +334,9 @@ impl Recommendation {
             writes: summary(false, None),
             reads: summary(true, None),
             by_region: space.clients.iter().map(region).collect(),
+            is_declared: space.scenario.system.namespaces.iter().any(|namespace| namespace.name == space.namespace),
+            is_near_saturation: is_near_saturation(space, result),
+            spread: Spread::of(space, result),
         }
     }
 }

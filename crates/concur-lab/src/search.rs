@@ -201,7 +201,9 @@ impl<'s> Search<'s> {
             assignments,
             within_named_regions,
             with_other_regions,
+            without_observers: None,
         };
+        comparison.without_observers = comparison.simulate_without_observers()?;
         let contenders = contenders_within_budget(&comparison.standings, comparison.contenders());
         comparison.runner.expect_runs(curve_runs * contenders.len());
         comparison.add_curves(&contenders, |_| crossovers)?;
@@ -313,7 +315,7 @@ fn find_better_regions<'s>(
     let ranking = Ranking::of(widen(space)?).ok()?;
     let predicted_ratio = ranking.candidates[0].rounded_score(&ranking.space) as f64 / best.ranked.rounded_score(space) as f64;
     let (wide_space, result) = (predicted_ratio < 1.0 - MODEL_ERROR).then(|| ranking.simulate_best(runner))??;
-    let is_better = !best.is_within_model_error_of(&result) && !wide_space.added_regions(&result.ranked.candidate).is_empty();
+    let is_better = result.beats(best, space.objective()) && !wide_space.added_regions(&result.ranked.candidate).is_empty();
     is_better.then_some((wide_space, result))
 }
 

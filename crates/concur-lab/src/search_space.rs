@@ -174,6 +174,11 @@ impl<'s> SearchSpace<'s> {
         region >= self.named_count
     }
 
+    /// The round trip between a region and its nearest clients.
+    pub(crate) fn remoteness_ms(&self, region: usize) -> f64 {
+        self.clients.iter().map(|(client, _)| self.rtt_ms[*client][region]).fold(f64::INFINITY, f64::min)
+    }
+
     /// The regions of a candidate's members that the search added, each once.
     pub(crate) fn added_regions(&self, candidate: &Candidate) -> Vec<usize> {
         sorted_unique(self.member_regions(candidate).into_iter().filter(|&region| self.is_added(region)).collect())
@@ -181,6 +186,11 @@ impl<'s> SearchSpace<'s> {
 
     pub(crate) fn objective(&self) -> Objective {
         self.scenario.candidates.objective
+    }
+
+    /// The objective by which one system is faster than another.
+    pub(crate) fn speed_objective(&self) -> Objective {
+        if self.objective() == Objective::Cost { Objective::Mean } else { self.objective() }
     }
 
     /// Sets the order that the file states, or else a total one if the clients need it. Clients of the etcd API are assumed to.

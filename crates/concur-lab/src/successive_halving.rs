@@ -2,19 +2,21 @@
 //! seeds. All candidates of a round use the same seeds, so that their differences are not noise.
 
 mod challengers;
+mod first_round;
 
 use crate::candidate::Candidate;
-use crate::candidate_result::CandidateResult;
+use crate::candidate_result::{CandidateResult, choose_result};
+use crate::choice::{DepartureKind, plain_voter_count, sacrifices_tolerance};
 use crate::downscale::{ScaledWorkload, service_time_s};
 use crate::fault::Fault;
 use crate::objective::{convert_score, objective_value};
 use crate::parallel::{Progress, parallel_map};
 use crate::placements::{RankedCandidate, p99_error};
 use crate::search_space::{DEFAULT_NAMESPACE, SearchSpace};
+use crate::spread::{SATURATION_SEEDS_MIN, is_near_saturation};
 use crate::text::{error_finding, format_approximate};
 use crate::trial::{Conditions, Trial, run_trial};
-use concur::{Objective, Order, ValidationError};
-use concur_core::CommitPath;
+use concur::{Objective, ValidationError};
 use concur_sim::load::LoadError;
 use std::fmt;
 use std::ops::Range;
@@ -26,10 +28,12 @@ const NAMESPACE_ROUNDS: [(usize, u64); 2] = [(5, 1), (2, 2)];
 pub(crate) const ALTERNATIVE_ROUNDS: [(usize, u64); 2] = [(2, 1), (1, 2)];
 /// The most losses under which a candidate is simulated. The closed forms cover all, and choose the worst.
 const SIMULATED_LOSSES_MAX: usize = 16;
-/// The share of the best closed form with a leader that direct votes must save, to be simulated.
-const DIRECT_VOTES_GAIN_MIN: f64 = 0.05;
+/// The most seeds of a system that the winner is compared with, if it did not reach the last round.
+const COUNTERPART_SEEDS_MAX: u64 = 3;
 /// A later round takes fewer seeds if it would need more events than this.
 const ROUND_EVENTS_MAX: f64 = 500_000.0;
+/// The most candidates whose capacity is measured, unless the first round has more.
+const CAPACITY_PROBES_MAX: usize = 12;
 /// The multiple of the scenario's rate that is offered to measure a capacity.
 const OVERLOAD_FACTOR: f64 = 1.5;
 /// The multiple of one replica's capacity that is offered to measure the peak throughput.
@@ -103,9 +107,9 @@ impl Runner<'_> {
         ranked: &[RankedCandidate],
         rounds: &[(usize, u64)],
     ) -> Result<Vec<CandidateResult>, SearchError> {
-        let first_count = rounds[0].0.max(space.scenario.candidates.strategies.len() + 1);
-        let selected = self.filter_by_capacity(space, select_candidates(space, ranked))?;
-        let mut results: Vec<CandidateResult> = selected.into_iter().take(first_count).map(CandidateResult::new).collect();
+        let first_count = rounds[0].0.max(space.scenario.candidates.strategies.len() + 2);
+        let selected = self.filter_by_capacity(space, first_round::select_candidates(space, ranked), first_count)?;
+        let mut results: Vec<CandidateResult> = selected.into_iter().map(CandidateResult::new).collect();
         self.run_round(space, &mut results, 0..1)?;
         self.run_challengers(space, ranked, &mut results)?;
 
@@ -121,7 +125,10 @@ impl Runner<'_> {
             sort_results(space, remaining);
         }
 
-        let winner = self.confirm_winner(space, &mut results, seed_count)?;
+        if results.iter().any(|result| is_near_saturation(space, result)) {
+            seed_count = seed_count.max(SATURATION_SEEDS_MIN.min(self.seed_count));
+        }
+        let winner = self.confirm_winner(space, ranked, &mut results, seed_count)?;
         results[..=winner].rotate_right(1);
         let p99s = results.iter().map(|result| (result.quantile_ms(0.99), &result.ranked.candidate));
         if results[0].misses_p99(space)
@@ -132,23 +139,66 @@ impl Runner<'_> {
         Ok(results)
     }
 
-    /// Sorts the results, and returns the index of the preferred one among those close to the best. Both have then run under every loss,
-    /// and the winner with all seeds. Further losses could only worsen the scores of the others.
-    fn confirm_winner(&self, space: &SearchSpace<'_>, results: &mut [CandidateResult], seed_count: u64) -> Result<usize, LoadError> {
+    /// Sorts the results, and returns the index of the chosen one. It has then run with all seeds, and beside the best system without each
+    /// of its departures. These systems and the best score have run under every loss; further losses could only worsen the other scores.
+    fn confirm_winner(
+        &self,
+        space: &SearchSpace<'_>,
+        ranked: &[RankedCandidate],
+        results: &mut Vec<CandidateResult>,
+        seed_count: u64,
+    ) -> Result<usize, SearchError> {
+        let mut overloaded: Vec<&RankedCandidate> = Vec::new();
         loop {
             sort_results(space, results);
-            let is_close = |&rank: &usize| !results[rank].misses_p99(space) && results[rank].is_within_model_error_of(&results[0]);
-            let close_ranks = (0..results.len()).filter(is_close);
-            let winner = close_ranks.min_by_key(|&rank| preference(space, &results[rank].ranked.candidate)).unwrap_or_default();
+            let feasible: Vec<&CandidateResult> = results.iter().take_while(|result| !result.misses_p99(space)).collect();
+            let winner = choose_result(space, &feasible);
+            let winning_candidate = results[winner].ranked.candidate.clone();
 
             let done_before = self.done_count.load(Ordering::Relaxed);
             self.run_remaining_losses(space, &mut results[0])?;
             self.run_remaining_losses(space, &mut results[winner])?;
             self.run_round(space, &mut results[winner..=winner], 0..seed_count)?;
+
+            let voters_min = plain_voter_count(ranked.iter().map(|ranked| &ranked.candidate));
+            for departure in DepartureKind::all_of(&winning_candidate, voters_min) {
+                let is_counterpart = |other: &Candidate| {
+                    departure.is_counterpart(&winning_candidate, other, voters_min) && !sacrifices_tolerance(space, other)
+                };
+                let Some(predicted_best) = ranked.iter().find(|other| is_counterpart(&other.candidate)) else { continue };
+                let is_simulated = results.iter().any(|result| result.ranked.candidate.is_equivalent(&predicted_best.candidate));
+                if !is_simulated && !overloaded.contains(&predicted_best) && !self.add_if_sustainable(space, predicted_best, results)? {
+                    overloaded.push(predicted_best);
+                }
+
+                let counterparts = results.iter_mut().filter(|result| is_counterpart(&result.ranked.candidate));
+                if let Some(counterpart) = counterparts.min_by(|a, b| a.score().total_cmp(&b.score())) {
+                    self.run_remaining_losses(space, counterpart)?;
+                    self.run_round(space, std::slice::from_mut(counterpart), 0..seed_count.min(COUNTERPART_SEEDS_MAX))?;
+                }
+            }
+
             if self.done_count.load(Ordering::Relaxed) == done_before {
                 return Ok(winner);
             }
         }
+    }
+
+    /// Appends the first seed of a candidate to `results`. Returns false if it cannot sustain the workload.
+    fn add_if_sustainable(
+        &self,
+        space: &SearchSpace<'_>,
+        ranked: &RankedCandidate,
+        results: &mut Vec<CandidateResult>,
+    ) -> Result<bool, SearchError> {
+        match self.filter_by_capacity(space, vec![ranked.clone()], 1) {
+            Err(SearchError::Invalid(_)) => return Ok(false),
+            sustaining => sustaining?,
+        };
+        let mut result = CandidateResult::new(ranked.clone());
+        self.run_round(space, std::slice::from_mut(&mut result), 0..1)?;
+        results.push(result);
+        Ok(true)
     }
 
     /// Runs trials, and scores them by the scenario's objective.
@@ -242,11 +292,19 @@ impl Runner<'_> {
         Ok(())
     }
 
-    /// Drops the candidates that cannot sustain the workload.
-    fn filter_by_capacity(&self, space: &SearchSpace<'_>, candidates: Vec<RankedCandidate>) -> Result<Vec<RankedCandidate>, SearchError> {
+    /// The first `count` candidates that can sustain the workload.
+    fn filter_by_capacity(
+        &self,
+        space: &SearchSpace<'_>,
+        candidates: Vec<RankedCandidate>,
+        count: usize,
+    ) -> Result<Vec<RankedCandidate>, SearchError> {
         let (workload, pending_max) = (&space.workload, space.scenario.system.limits.pending_commands_max as f64);
         let (mut sustaining, mut capacity_max) = (Vec::new(), 0.0_f64);
-        for ranked in candidates {
+        for ranked in candidates.into_iter().take(count.max(CAPACITY_PROBES_MAX)) {
+            if sustaining.len() == count {
+                break;
+            }
             let service_s = service_time_s(space, &ranked.candidate, workload.reads);
             let slowest_s = ScaledWorkload::new(space, &ranked.candidate, 1.0, workload.reads, &[]).slowest_s;
             let capacity = match workload.rate {
@@ -281,55 +339,6 @@ impl Runner<'_> {
 fn sort_results(space: &SearchSpace<'_>, results: &mut [CandidateResult]) {
     results.sort_by(|a, b| a.score().total_cmp(&b.score()));
     results.sort_by_cached_key(|result| result.misses_p99(space));
-}
-
-/// The order among candidates within the model's error: the less complex first, then those in the scenario's own regions.
-fn preference(space: &SearchSpace<'_>, candidate: &Candidate) -> ((u8, usize, bool), bool) {
-    (candidate.complexity(), candidate.replicas.iter().any(|&region| space.is_added(region)))
-}
-
-/// The candidates to simulate: first the best of each protocol family (same commit path and order) and of each strategy that the scenario
-/// names, then the best of each other size and quorum. Custom quorums are left out if their best candidate only ties with one of the same
-/// family and size.
-fn select_candidates(space: &SearchSpace<'_>, ranked: &[RankedCandidate]) -> Vec<RankedCandidate> {
-    let family = |ranked: &RankedCandidate| (ranked.candidate.write_path(), ranked.candidate.order == Order::Total);
-    let size = |ranked: &RankedCandidate| (family(ranked), ranked.candidate.replicas.len());
-    let (mut family_leaders, mut variants, mut ties): (Vec<&RankedCandidate>, Vec<&RankedCandidate>, Vec<&RankedCandidate>) =
-        Default::default();
-    let plain_leader = ranked.iter().find(|ranked| ranked.candidate.write_path() == (CommitPath::Leader, false));
-    let direct_score_max = plain_leader.map_or(f64::INFINITY, |plain| plain.rounded_score(space) as f64 * (1.0 - DIRECT_VOTES_GAIN_MIN));
-    let is_promising = |ranked: &&RankedCandidate| {
-        !ranked.candidate.strategy.0.has_direct_votes() || (ranked.rounded_score(space) as f64) < direct_score_max
-    };
-
-    for candidate in ranked.iter().filter(is_promising) {
-        let same_size = || family_leaders.iter().chain(&variants).chain(&ties).filter(|other| size(other) == size(candidate));
-        if same_size().any(|other| other.candidate.quorums == candidate.candidate.quorums) {
-            continue;
-        }
-        if candidate.candidate.quorums.is_some() && same_size().any(|other| other.rounded_score(space) == candidate.rounded_score(space)) {
-            ties.push(candidate);
-        } else if family_leaders.iter().any(|other| family(other) == family(candidate)) {
-            variants.push(candidate);
-        } else {
-            family_leaders.push(candidate);
-        }
-    }
-    // The simplest candidate may be recommended, so it is always simulated.
-    let least_complexity = ranked.iter().map(|ranked| ranked.candidate.complexity()).min();
-    variants.sort_by_key(|ranked| Some(ranked.candidate.complexity()) != least_complexity);
-
-    let named = &space.scenario.candidates.strategies;
-    let mut selected: Vec<&RankedCandidate> = family_leaders;
-    for candidate in ranked.iter().filter(|ranked| named.contains(&ranked.candidate.strategy)) {
-        if selected.iter().all(|other| other.candidate.strategy != candidate.candidate.strategy) {
-            variants.retain(|variant| variant.candidate != candidate.candidate);
-            selected.push(candidate);
-        }
-    }
-
-    let variant_count = DEFAULT_ROUNDS[0].0.saturating_sub(selected.len()).max(1);
-    selected.into_iter().chain(variants.into_iter().take(variant_count)).cloned().collect()
 }
 
 impl fmt::Debug for Runner<'_> {

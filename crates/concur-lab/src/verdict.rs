@@ -2,17 +2,20 @@
 
 mod alternatives;
 mod answers;
+mod headline;
+mod reason;
 mod tradeoffs;
 
-use crate::candidate_result::{CandidateResult, MODEL_ERROR};
+use crate::candidate_result::{CandidateResult, MODEL_ERROR, choose_result};
+use crate::choice::tolerance_of_majorities;
 use crate::comparison::Comparison;
 use crate::curve::{Axis, Crossover};
 use crate::objective::{convert_score, format_objective, objective_noun};
 use crate::result::{LatencySummary, Recommendation, RecommendedTimeouts, SearchResult};
 use crate::search_space::SearchSpace;
-use crate::text::{capitalise, format_approximate, format_latency, format_percent, join_list, to_ms};
+use crate::text::{capitalise, contrast_values, format_approximate, format_latency, format_percent, join_list, to_ms};
 use crate::volume_choice::VolumeChoice;
-use concur::{Execution, Fanout, Member, Objective, Order, Quorums, RoundTripSource};
+use concur::{Execution, Fanout, Member, Objective, Order, RoundTripSource};
 use concur_core::internal::pluralise;
 
 /// The most regions that a sentence lists as estimated.
@@ -21,11 +24,15 @@ const ESTIMATES_LISTED_MAX: usize = 4;
 impl Comparison<'_> {
     /// The owned summary, which implements `Serialize`.
     pub fn result(&self) -> SearchResult {
-        let recommendations = self.recommendations();
         SearchResult {
+            headline: self.headline(),
+            reason: self.reason(),
+            warnings: self.warnings(),
+            picks: self.picks(),
+            departures: self.departures(),
             answers: self.answers(),
-            verdict: self.sentences(&recommendations),
-            recommendations,
+            verdict: self.verdict(),
+            recommendations: self.recommendations(),
             crossovers: self.flips.clone(),
             rows: self.rows(),
             candidates: self.seen,
@@ -46,39 +53,60 @@ impl Comparison<'_> {
 
     /// The verdict, one topic in each string. The gain over today's system comes first, and then the warnings.
     pub fn verdict(&self) -> Vec<String> {
-        self.sentences(&self.recommendations())
+        let mut verdict = Vec::from_iter(self.baseline_sentence());
+        verdict.extend(self.warnings());
+        verdict.push(self.recommendation_sentence(&self.recommendations()));
+        verdict.extend(self.paragraphs().into_iter().map(|(_, text)| text));
+        verdict
     }
 
-    fn sentences(&self, recommendations: &[Recommendation]) -> Vec<String> {
-        let mut verdict = Vec::from_iter(self.baseline_sentence());
-        verdict.extend(self.warnings(recommendations));
-        verdict.push(self.recommendation_sentence(recommendations));
-        verdict.extend(self.member_changes_sentence());
-        verdict.push(self.latency_sentences(&recommendations[0]));
-        verdict.extend(setting_sentences(&self.space, self.best()));
-        if self.best().ranked.candidate.order == Order::PerKey {
-            verdict.push(
-                "It orders writes per key: both APIs read and write it, but there are no watches, no locks, no history and no common revision."
-                    .into(),
-            );
+    /// The paragraphs of the [verdict](Self::verdict), each with its topic, that add to the [headline](Self::headline), the
+    /// [reason](Self::reason), the [warnings](Self::warnings), the [answers](Self::answers) and the figures.
+    pub fn notes(&self) -> Vec<(&'static str, String)> {
+        let mut notes = Vec::from_iter(self.paragraphs().into_iter().filter_map(|(topic, text)| Some((topic?, text))));
+        for (assignment, recommendation) in self.assignments.iter().zip(&self.recommendations()[1..]) {
+            let settings = namespace_settings(&assignment.space, &assignment.result, recommendation);
+            if !recommendation.is_declared {
+                notes.push(("Namespace", namespace_sentence(&assignment.space, &assignment.result, recommendation)));
+            } else if !settings.is_empty() {
+                notes.push(("Namespace", format!("`{}`:{settings}", recommendation.namespace)));
+            }
         }
-        for (assignment, recommendation) in self.assignments.iter().zip(&recommendations[1..]) {
-            verdict.push(namespace_sentence(&assignment.space, &assignment.result, recommendation));
-        }
-        verdict.extend(self.requirement_sentences());
-        verdict.extend(self.system().predict().notes.iter().map(|note| format!("Note: {}.", note.trim_end_matches('.'))));
-        verdict.extend(self.nodes_sentence(&recommendations[0]));
-        verdict.push(self.cost_sentence());
-        verdict.extend(self.alternative_sentences());
-        verdict.push(self.timeouts_sentence());
-        verdict.extend(self.score_sentence());
-        verdict.extend(self.simplicity_sentence());
-        verdict.extend(self.runner_up_sentence());
-        verdict.extend(self.etcd_api_sentence());
-        verdict.extend(self.zone_sentence());
-        verdict.extend(self.crossover_sentence());
-        verdict.extend(self.round_trip_sources());
-        verdict
+        notes
+    }
+
+    /// The verdict after its recommendation. A paragraph has a topic if it is one of the [notes](Self::notes).
+    fn paragraphs(&self) -> Vec<(Option<&'static str>, String)> {
+        let recommendations = self.recommendations();
+        let others = self.assignments.iter().zip(&recommendations[1..]);
+        let namespaces = others.map(|(other, recommendation)| namespace_sentence(&other.space, &other.result, recommendation));
+        let order = (self.best().ranked.candidate.order == Order::PerKey).then(|| {
+            "It orders writes per key: both APIs read and write it, but there are no watches, no locks, no history and no common revision."
+                .into()
+        });
+        let system_notes = self.system().predict().notes.into_iter().map(|note| format!("Note: {}.", note.trim_end_matches('.')));
+
+        let topics: [(Option<&'static str>, Vec<String>); 18] = [
+            (Some("Members"), Vec::from_iter(self.member_changes_sentence())),
+            (None, vec![self.latency_sentences(&recommendations[0])]),
+            (None, Vec::from_iter(Some(self.reason()).filter(|reason| !reason.is_empty()))),
+            (Some("Settings"), setting_sentences(&self.space, self.best())),
+            (Some("Order"), Vec::from_iter(order)),
+            (None, namespaces.collect()),
+            (None, self.requirement_sentences().collect()),
+            (Some("Settings"), system_notes.collect()),
+            (Some("Nodes"), Vec::from_iter(self.nodes_sentence(&recommendations[0]))),
+            (Some("Cost"), vec![self.cost_sentence()]),
+            (Some("Alternatives"), self.alternative_sentences().collect()),
+            (Some("Timeouts"), vec![self.timeouts_sentence()]),
+            (Some("Score"), Vec::from_iter(self.score_sentence())),
+            (None, Vec::from_iter(self.runner_up_sentence())),
+            (Some("etcd API"), Vec::from_iter(self.etcd_api_sentence())),
+            (Some("Zones"), Vec::from_iter(self.zone_sentence())),
+            (Some("Crossovers"), Vec::from_iter(self.crossover_sentence())),
+            (None, Vec::from_iter(self.round_trip_sources())),
+        ];
+        topics.into_iter().flat_map(|(topic, texts)| texts.into_iter().map(move |text| (topic, text))).collect()
     }
 
     /// The members of the file that the recommendation removes, and those that it adds.
@@ -145,9 +173,8 @@ impl Comparison<'_> {
                 &format!(" The objective, the monthly cost of `default` alone, is {cost}; namespaces that share nodes share their cost.");
         }
         if let Some((fault, _)) = self.best().worst_fault().filter(|(_, trials)| trials.iter().any(|trial| trial.mean_ms > 0.0)) {
-            let (before, after) = (format_latency(self.best().mean_ms()), format_latency(self.best().mean_under_fault_ms()));
-            text +=
-                &format!(" When {}, the mean of the remaining clients is {after} instead of {before}.", fault.describe(&self.space.places));
+            let means = contrast_values([self.best().mean_under_fault_ms(), self.best().mean_ms()].map(format_latency), "still");
+            text += &format!(" When {}, the mean of the remaining clients is {means}.", fault.describe(&self.space.places));
         }
         text
     }
@@ -155,18 +182,12 @@ impl Comparison<'_> {
     /// The best system if all clients use the etcd API, unless the implicit etcd namespace is as good.
     fn etcd_api_sentence(&self) -> Option<String> {
         let implicit_result = &self.assignments.iter().find(|assignment| assignment.is_implicit)?.result;
-        let totally_ordered = self.standings.iter().filter(|result| result.ranked.candidate.order == Order::Total);
-        let fastest = totally_ordered.clone().next()?;
-        let best = totally_ordered
-            .filter(|result| result.is_within_model_error_of(fastest))
-            .min_by_key(|result| result.ranked.candidate.complexity())?;
+        let mut totally_ordered = Vec::from_iter(self.standings.iter().filter(|result| result.ranked.candidate.order == Order::Total));
+        totally_ordered.sort_by(|a, b| a.score().total_cmp(&b.score()));
+        let best = *totally_ordered.get(choose_result(&self.space, &totally_ordered))?;
         let is_better = best.ranked.candidate != implicit_result.ranked.candidate && !implicit_result.is_as_good_as(best);
         (self.space.workload.api.is_none() && is_better).then(|| {
-            let best = if self.runner_up().is_some_and(|runner_up| std::ptr::eq(runner_up, best)) {
-                "the runner-up".into()
-            } else {
-                self.alternative_phrase(best)
-            };
+            let best = self.alternative_phrase(best);
             format!(
                 "Clients of the etcd API can also read and write `default`, with the metadata `concur-namespace`. If all clients use the \
                  etcd API with watches or locks (`api = \"etcd\"` under `[workload]`), the best choice is {best}."
@@ -360,8 +381,7 @@ fn setting_sentences(space: &SearchSpace<'_>, result: &CandidateResult) -> Vec<S
             format_objective(objective, convert_score(objective, result.score()))
         )),
     });
-    let with_majorities = candidate.clone().with_quorum_rule(Quorums::Majority);
-    let [tolerated, by_majorities] = [candidate, &with_majorities].map(|candidate| candidate.quorum_system().tolerated_failures());
+    let (tolerated, by_majorities) = (candidate.quorum_system().tolerated_failures(), tolerance_of_majorities(candidate));
     if tolerated < by_majorities {
         sentences
             .push(format!("These quorums tolerate {}; majorities would tolerate {by_majorities}.", pluralise(tolerated, "failed replica")));
@@ -371,10 +391,16 @@ fn setting_sentences(space: &SearchSpace<'_>, result: &CandidateResult) -> Vec<S
 
 fn namespace_sentence(space: &SearchSpace<'_>, result: &CandidateResult, recommendation: &Recommendation) -> String {
     let (name, system, latencies) = (&recommendation.namespace, system_phrase(space, result), latency_phrase(recommendation));
-    let mut text = match recommendation.serves_etcd_api {
+    let text = match recommendation.serves_etcd_api {
         true => format!("Clients of the etcd API, `concur put` among them, get the namespace `{name}`, with {system}: {latencies}."),
         false => format!("For `{name}`, run {system}: {latencies}."),
     };
+    text + &namespace_settings(space, result, recommendation)
+}
+
+/// The sentences on a namespace's order, settings and jurisdiction, each after a space.
+fn namespace_settings(space: &SearchSpace<'_>, result: &CandidateResult, recommendation: &Recommendation) -> String {
+    let mut text = String::new();
     if result.ranked.candidate.order == Order::PerKey {
         text += " It orders writes per key, without watches, history or a common revision.";
     }

@@ -1,26 +1,24 @@
 //! The verdict's warnings: the ways in which a recommendation defeats the scenario's purpose.
 
-use crate::candidate_result::{CandidateResult, mean_of};
+use crate::candidate_result::CandidateResult;
 use crate::comparison::Comparison;
 use crate::curve::Metric;
-use crate::downscale::shared_service_time_s;
 use crate::neighbours::{NEIGHBOURHOOD_KM, partition};
 use crate::placements::rank_candidates;
 use crate::result::Recommendation;
 use crate::search_space::{DEFAULT_NAMESPACE, SearchSpace};
+use crate::spread::{SATURATION_UTILISATION, spread_sentence, utilisation};
 use crate::text::{capitalise, format_latency, format_latency_difference, format_percent, to_ms};
 use concur::regions::{self, CloudRegion};
 use concur::{Api, Candidates, RoundTripSource, RoundTrips, Scenario, System};
 
-/// Above this utilisation, the load of other namespaces adds to each one's latency.
-const SHARED_UTILISATION_MAX: f64 = 0.7;
-
 impl Comparison<'_> {
-    pub(crate) fn warnings(&self, recommendations: &[Recommendation]) -> Vec<String> {
+    /// The ways in which the recommendation defeats the scenario's purpose, and the spread of results near saturation.
+    pub fn warnings(&self) -> Vec<String> {
         let others = self.assignments.iter().map(|assignment| (&assignment.space, &assignment.result));
-        let groups = std::iter::once((&self.space, self.best())).chain(others).zip(recommendations);
+        let groups = std::iter::once((&self.space, self.best())).chain(others).zip(self.recommendations());
         groups
-            .flat_map(|((space, result), recommendation)| warnings(space, result, recommendation))
+            .flat_map(|((space, result), recommendation)| warnings(space, result, &recommendation))
             .chain(self.combined_load_warning())
             .collect()
     }
@@ -30,14 +28,10 @@ impl Comparison<'_> {
         let has_workload = |name: &String| {
             self.space.scenario.namespaces.iter().any(|own_scenario| own_scenario.name == *name && own_scenario.workload.is_some())
         };
-        let utilisation = |space: &SearchSpace<'_>, result: &CandidateResult| {
-            let (candidate, throughput) = (&result.ranked.candidate, mean_of(&result.now, |trial| trial.throughput));
-            throughput * shared_service_time_s(space, candidate)
-        };
         let others = self.assignments.iter().filter(|assignment| has_workload(&assignment.space.namespace));
         let others: f64 = others.map(|assignment| utilisation(&assignment.space, &assignment.result)).sum();
         let total = others + utilisation(&self.space, self.best());
-        (others > 0.0 && total > SHARED_UTILISATION_MAX).then(|| {
+        (others > 0.0 && total > SATURATION_UTILISATION).then(|| {
             format!(
                 "Together the namespaces need about {} of a simulated machine. The latencies below are those of each one alone.",
                 format_percent(total)
@@ -107,6 +101,7 @@ fn warnings(space: &SearchSpace<'_>, result: &CandidateResult, recommendation: &
             space.namespace
         ));
     }
+    warnings.extend(spread_sentence(space, result));
     warnings
 }
 

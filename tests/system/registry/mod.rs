@@ -101,7 +101,7 @@ fn registered_protocol_is_checked_and_compared() {
     let strategies = ["raft", "raft-direct", "zab", "viewstamped"];
     let scenario = format!("clients = {{ paris = 1 }}\nworkload.clients = 1\ncandidates = {{ replicas = 3, strategies = {strategies:?} }}");
     std::fs::write(cluster.dir().join("scenario.toml"), scenario).unwrap();
-    let output = run(&cluster, "lab scenario.toml --seeds 1 --threads 1");
+    let output = run(&cluster, "lab scenario.toml --seeds 1 --threads 1 -o wide");
     for strategy in strategies {
         assert!(output.lines().any(|row| row.split_whitespace().nth(1) == Some(strategy)), "{strategy} has no row:\n{output}");
     }

@@ -30,6 +30,11 @@ pub(super) fn search(params: Params) -> ApiResult {
     let best = &result.recommendations[0];
     Ok(json!({
         "verdict": result.verdict,
+        "headline": result.headline,
+        "reason": result.reason,
+        "warnings": result.warnings,
+        "picks": result.picks,
+        "departures": result.departures,
         "answers": comparison.answers(),
         "best_system": system_params(best),
         "within_named_regions": result.within_named_regions.as_ref().map(system_params),

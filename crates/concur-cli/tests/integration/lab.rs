@@ -38,6 +38,7 @@ fn clients_and_needs_are_read_like_a_file() {
     let dir = write_scenario("flags", SCENARIO);
     for (args, expected_code, fragment) in [
         (&["lab", "--clients", "New York=3, Nairobbi"][..], 3, "`Nairobbi` and `New York`"),
+        (&["lab", "--clients", "Europe"], 3, "such as Germany"),
         (&["lab", "--clients", "Lagos=many"], 3, "a number of clients"),
         (&["lab", "--clients", "Tokyo=1,Tokyo=2"], 3, "twice"),
         (&["lab", "--clients", "Lagos", "--needs", "see-own-edit"], 3, "did you mean `see-own-edits`"),
@@ -55,7 +56,6 @@ fn lab_output_is_valid_and_deterministic() {
     assert_eq!(code, Some(0), "{text}");
     assert!(text.contains("Run ") && text.contains("(median) and") && text.contains("concur serve --config lab/system.toml"), "{text}");
     assert_eq!(text.matches("cargo run --release").count(), usize::from(env!("CONCUR_OPT_LEVEL") == "0"), "{text}");
-    assert!(text.contains("$ concur apply lab/cluster.toml"), "{text}");
     for file in ["lab/system.toml", "lab/cluster.toml"] {
         let (code, text) = code_and_output(&concur(&dir, &["validate", file]));
         assert_eq!(code, Some(0), "{text}");
@@ -71,6 +71,26 @@ fn lab_output_is_valid_and_deterministic() {
         first_results,
         "results do not depend on the thread count"
     );
+}
+
+#[test]
+fn verdict_fits_one_screen_and_wide_output_has_the_rest() {
+    let namespace = |name: &str| format!("[[namespace]]\nname = '{name}'\nworkload = {{ reads = 0.5, needs = ['see-own-edits'] }}\n");
+    let namespaces = String::from_iter(["customers", "orders", "sessions", "stock"].map(namespace));
+    let scenario =
+        "clients = { ohio = 1 }\nworkload = { clients = 2 }\ncandidates = { replicas = 3, strategies = 'raft', regions = ['ohio'] }";
+    let dir = write_scenario("screen", &format!("{scenario}\n{namespaces}"));
+    let screen = String::from_utf8(concur(&dir, &["lab", "shop.toml", "--seeds", "1"]).stdout).unwrap();
+    assert!(screen.lines().count() <= 30, "{screen}");
+    assert!(screen.lines().all(|line| line.chars().count() <= 100), "{screen}");
+    for fragment in ["Run Raft", "Why: ", "For `customers`", "all 4 namespaces", "Warning: Losing ohio", "CHEAPEST", "ohio ×3", "Run it: "]
+    {
+        assert!(screen.contains(fragment), "{fragment}: {screen}");
+    }
+
+    std::fs::write(dir.join("shop.toml"), scenario).unwrap();
+    let (_, wide) = code_and_output(&concur(&dir, &["lab", "shop.toml", "--seeds", "1", "-o", "wide"]));
+    assert!(wide.contains("election timeout") && wide.contains("$ concur apply lab/cluster.toml"), "{wide}");
 }
 
 #[test]

@@ -3,9 +3,10 @@
 //! The closed forms know nothing of partitions, slow machines and bandwidth, so their favourite placement may do badly in the simulator.
 //! They are nearly a lower bound, however, which rules out most other candidates.
 
-use super::{Runner, SearchError, preference};
+use super::{Runner, SearchError};
 use crate::candidate::Candidate;
 use crate::candidate_result::{CandidateResult, MODEL_ERROR, mean_of};
+use crate::choice::{DepartureKind, NOTICEABLE_MS, is_latency, plain_voter_count, preference, sacrifices_tolerance};
 use crate::fault::Fault;
 use crate::objective::objective_value;
 use crate::placements::RankedCandidate;
@@ -29,7 +30,7 @@ impl Runner<'_> {
         ranked: &[RankedCandidate],
         results: &mut Vec<CandidateResult>,
     ) -> Result<(), SearchError> {
-        let mut winner = self.confirm_winner(space, results, 1)?;
+        let mut winner = self.confirm_winner(space, ranked, results, 1)?;
         if space.objective() == Objective::Throughput {
             // It has no closed form.
             return Ok(());
@@ -38,19 +39,17 @@ impl Runner<'_> {
         let (mut unseen, mut events) = (ranked.iter(), 0.0);
         for _ in 0..CHALLENGERS_MAX {
             let Some(challenger) = next_challenger(space, &mut unseen, results, winner).filter(|_| events < EVENTS_MAX) else { break };
-            match self.filter_by_capacity(space, vec![challenger.clone()]) {
-                Err(SearchError::Invalid(_)) => continue,
-                sustaining => results.extend(sustaining?.into_iter().map(CandidateResult::new)),
+            if !self.add_if_sustainable(space, challenger, results)? {
+                continue;
             }
-            self.run_round(space, results, 0..1)?;
             events += results.last().map_or(0.0, |result| mean_of(&result.now, |trial| trial.events as f64));
-            winner = self.confirm_winner(space, results, 1)?;
+            winner = self.confirm_winner(space, ranked, results, 1)?;
         }
         Ok(())
     }
 }
 
-/// The next candidate that is expected to beat the winner, or to be preferred to it.
+/// The next candidate that is expected to replace the winner, or to have the best score by a margin over it.
 fn next_challenger<'r>(
     space: &SearchSpace<'_>,
     unseen: &mut impl Iterator<Item = &'r RankedCandidate>,
@@ -59,7 +58,9 @@ fn next_challenger<'r>(
 ) -> Option<&'r RankedCandidate> {
     let [best_score, winner_score] =
         [0, winner].map(|rank| if results[rank].misses_p99(space) { f64::INFINITY } else { results[rank].score() });
-    let (close_score, better_score) = (best_score / (1.0 - MODEL_ERROR), best_score.min(winner_score * (1.0 - GAIN_MIN)));
+    let unnoticed_ms = if is_latency(space.objective()) { NOTICEABLE_MS } else { 0.0 };
+    let close_score = (winner_score / (1.0 - MODEL_ERROR)).max(winner_score + unnoticed_ms);
+    let beating_score = |score: f64| (score * (1.0 - GAIN_MIN)).min(score - unnoticed_ms * GAIN_MIN / MODEL_ERROR);
 
     // An overhead is the part of a healthy value that its closed form lacks.
     let predict = |objective, candidate: &Candidate| space.predicted_ms(objective, candidate, &space.observers(candidate), &[]);
@@ -86,12 +87,27 @@ fn next_challenger<'r>(
             family.map(|(_, overhead)| *overhead).reduce(f64::min).unwrap_or_default()
         };
         let is_preferred = alike_count == 0 && preference(space, candidate) < preference(space, &results[winner].ranked.candidate);
-        let may_win = predicted_score + least_of(&score_overheads) < if is_preferred { close_score } else { better_score };
+        let expected_score = predicted_score + least_of(&score_overheads);
+        let is_justified =
+            !sacrifices_tolerance(space, candidate) && expected_score < beating_score(counterpart_score(space, candidate, results));
+        let may_be_chosen = is_justified && expected_score < if is_preferred { close_score } else { beating_score(winner_score) };
+        let may_win = may_be_chosen || expected_score < best_score.min(beating_score(winner_score));
         if may_win && space.p99_max.is_none_or(|limit| predict(Objective::P99, candidate) + least_of(&p99_overheads) <= to_ms(limit)) {
             return Some(ranked);
         }
     }
     None
+}
+
+/// The best score among the results that lack one of a candidate's departures; infinite if there are none.
+fn counterpart_score(space: &SearchSpace<'_>, candidate: &Candidate, results: &[CandidateResult]) -> f64 {
+    let voters_min = plain_voter_count(results.iter().map(|result| &result.ranked.candidate));
+    let departures = DepartureKind::all_of(candidate, voters_min);
+    let is_counterpart = |other: &Candidate| {
+        departures.iter().any(|departure| departure.is_counterpart(candidate, other, voters_min)) && !sacrifices_tolerance(space, other)
+    };
+    let counterparts = results.iter().filter(|result| is_counterpart(&result.ranked.candidate) && !result.misses_p99(space));
+    counterparts.map(CandidateResult::score).fold(f64::INFINITY, f64::min)
 }
 
 /// Whether two candidates differ only in regions that no fault other than a loss touches.

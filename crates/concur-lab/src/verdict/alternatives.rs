@@ -7,7 +7,7 @@ use crate::comparison::Comparison;
 use crate::cost::format_dollars;
 use crate::objective::{convert_score, format_objective, objective_noun, objective_value};
 use crate::search_space::SearchSpace;
-use crate::text::{format_approximate, format_latency};
+use crate::text::{contrast_values, format_approximate, format_latency};
 use concur::{Api, Execution, Fanout, Freshness, Objective, Prices};
 use concur_core::internal::pluralise;
 
@@ -67,7 +67,7 @@ impl Comparison<'_> {
     fn contrast_phrase(&self, space: &SearchSpace<'_>, result: &CandidateResult) -> String {
         let objective = space.objective();
         let contrast = |own: &[_], recommended: &[_]| {
-            [own, recommended].map(|trials| format_objective(objective, objective_value(objective, trials))).join(" instead of ")
+            contrast_values([own, recommended].map(|trials| format_objective(objective, objective_value(objective, trials))), "likewise")
         };
         let critical_regions = space.places.join_names(&result.ranked.candidate.critical_regions(), "or");
         let under_failure = match result.scored_fault().zip(self.best().scored_fault()) {

@@ -5,6 +5,7 @@ use crate::comparison::Comparison;
 use crate::cost::format_dollars;
 use crate::requirements::Requirements;
 use crate::result::{Answer, Recommendation};
+use crate::search_space::SearchSpace;
 use crate::text::{capitalise, join_list};
 use concur::RoundTripSource;
 
@@ -18,7 +19,7 @@ impl Comparison<'_> {
         vec![
             Answer { question: "How much consistency do you need?", answer: self.consistency_answer() },
             Answer { question: "Where may the data lie?", answer: self.residency_answer(&recommendations) },
-            Answer { question: "What will users experience?", answer: self.experience_answer(&recommendations[0]) },
+            Answer { question: "What will users experience?", answer: self.experience_answer(&recommendations) },
         ]
     }
 
@@ -52,17 +53,31 @@ impl Comparison<'_> {
         format!("The namespace {}; the whole cluster costs about {} a month.", clauses.join("; "), format_dollars(self.cost().total))
     }
 
-    fn experience_answer(&self, default: &Recommendation) -> String {
-        let space = &self.space;
-        let mut used_regions = space.member_regions(&self.best().ranked.candidate);
-        used_regions.extend(space.clients.iter().map(|(region, _)| region));
-        let uses_estimates = space.places.sources(&space.scenario.system.links).iter().any(|(a, b, source)| {
-            matches!(source, RoundTripSource::Estimated { .. }) && used_regions.contains(a) && used_regions.contains(b)
-        });
+    /// The latencies of the namespaces that the scenario declares, and then those of the default one.
+    fn experience_answer(&self, recommendations: &[Recommendation]) -> String {
+        let others = self.assignments.iter().map(|assignment| &assignment.space).zip(&recommendations[1..]);
+        let declared = others.filter(|(_, recommendation)| recommendation.is_declared).take(NAMESPACES_MAX - 1);
 
-        let scope = if self.assignments.is_empty() { "" } else { "in `default`, " };
-        let basis = if uses_estimates { "by estimated distances, " } else { "" };
-        let slowest = slowest_region_phrase(default).map(|phrase| format!("; {phrase}")).unwrap_or_default();
-        capitalise(&format!("{scope}{basis}{}{slowest}.", latency_phrase(default)))
+        let mut sentences = Vec::new();
+        let mut mentions_estimates = false;
+        for (space, recommendation) in declared.chain([(&self.space, &recommendations[0])]) {
+            let scope = if self.assignments.is_empty() { String::new() } else { format!("in `{}`, ", recommendation.namespace) };
+            let is_first_estimate = !mentions_estimates && uses_estimates(space, recommendation);
+            mentions_estimates |= is_first_estimate;
+            let basis = if is_first_estimate { "by estimated distances, " } else { "" };
+            let slowest = slowest_region_phrase(recommendation).map(|phrase| format!("; {phrase}")).unwrap_or_default();
+            sentences.push(capitalise(&format!("{scope}{basis}{}{slowest}.", latency_phrase(recommendation))));
+        }
+        sentences.join(" ")
     }
+}
+
+/// Whether some round trip between a namespace's members and clients is estimated from distance.
+fn uses_estimates(space: &SearchSpace<'_>, recommendation: &Recommendation) -> bool {
+    let members = recommendation.regions.iter().chain(&recommendation.observers).filter_map(|name| space.places.find(name));
+    let used_regions: Vec<usize> = members.chain(space.clients.iter().map(|(region, _)| *region)).collect();
+    let sources = space.places.sources(&space.scenario.system.links);
+    sources
+        .iter()
+        .any(|(a, b, source)| matches!(source, RoundTripSource::Estimated { .. }) && used_regions.contains(a) && used_regions.contains(b))
 }

@@ -1,8 +1,9 @@
-//! The sentences that weigh the recommendation against today's system, a faster but more complex one, and a single region.
+//! The sentences that weigh the recommendation against today's system and a single region.
 
 use super::system_phrase;
 use crate::candidate::Candidate;
 use crate::candidate_result::{CandidateResult, MODEL_ERROR};
+use crate::choice::{is_latency, is_noticeable};
 use crate::comparison::Comparison;
 use crate::objective::{format_objective, objective_noun, objective_value};
 use crate::text::{format_latency, format_percent};
@@ -16,15 +17,11 @@ impl Comparison<'_> {
             (objective_noun(objective), self.format_values(&baseline.result), self.format_values(self.best()));
         if baseline.is_kept {
             let quickest = self.standings.iter().min_by(|a, b| a.mean_ms().total_cmp(&b.mean_ms()))?;
-            let aside = (quickest.mean_ms() < self.best().mean_ms() * (1.0 - MODEL_ERROR)).then(|| {
+            let aside = is_noticeable(Objective::Mean, quickest.mean_ms(), self.best().mean_ms()).then(|| {
                 let [own, other] = [self.best(), quickest].map(|result| format_latency(result.mean_ms()));
                 format!(" For the healthy mean latency alone, {other} instead of {own}, choose {}.", system_phrase(&self.space, quickest))
             });
-            return Some(format!(
-                "Keep today's system: no change gains more than the model's error of {}. Its {noun} is {before}.{}",
-                format_percent(MODEL_ERROR),
-                aside.unwrap_or_default()
-            ));
+            return Some(format!("Keep today's system: no change pays for itself. Its {noun} is {before}.{}", aside.unwrap_or_default()));
         }
         let verb = if (gain > 0.0) == (objective == Objective::Throughput) { "raises" } else { "lowers" };
         let change = match (gain.abs() * 100.0).round() / 100.0 {
@@ -43,35 +40,14 @@ impl Comparison<'_> {
     /// Why the score in the tables is not the value of the objective.
     pub(super) fn score_sentence(&self) -> Option<String> {
         let objective = self.space.objective();
-        let is_latency = matches!(objective, Objective::Mean | Objective::Median | Objective::P99 | Objective::WorstRegion);
         let [score, healthy] = [self.best().score(), objective_value(objective, &self.best().now)].map(format_latency);
-        (is_latency && score != healthy).then(|| {
+        (is_latency(objective) && score != healthy).then(|| {
             format!(
                 "The recommendation has a `score` of {score}, which weighs its {} while nothing fails ({healthy}) by three quarters, and \
                  that under its worst failure by one quarter.",
                 objective_noun(objective)
             )
         })
-    }
-
-    /// The best-scoring candidate, if it lost to a simpler one.
-    pub(super) fn simplicity_sentence(&self) -> Option<String> {
-        let best = self.best();
-        let more_complex = self.standings.iter().filter(|other| other.ranked.candidate.complexity() > best.ranked.candidate.complexity());
-        let faster = more_complex
-            .filter(|other| !best.is_as_good_as(other) && !other.misses_p99(&self.space) && best.is_within_model_error_of(other))
-            .min_by(|a, b| a.score().total_cmp(&b.score()))?;
-        let ([own, own_fault], [other, other_fault]) = (self.format_values(best), self.format_values(faster));
-        let under_fault =
-            if faster.after.is_empty() { String::new() } else { format!(", and {other_fault} instead of {own_fault} under failure") };
-        let extent = if faster.after.is_empty() { "That" } else { "With failures weighted by a quarter, that" };
-        Some(format!(
-            "The {} would be {other} instead of {own}{under_fault}, with {}. {extent} gains less than the model's error of {}, so the \
-             simpler system is recommended.",
-            objective_noun(self.space.objective()),
-            system_phrase(&self.space, faster),
-            format_percent(MODEL_ERROR)
-        ))
     }
 
     /// The gain of giving up the survival of a region, if the scenario does not ask for it and a third of the latency is at stake.

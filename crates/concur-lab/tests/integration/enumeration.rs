@@ -5,6 +5,11 @@ use concur_core::Rng;
 use concur_lab::{Candidate, Conditions, Fault, Search, SearchSpace, objective_value, rank_candidates, run_trial, score};
 
 const MODEL_ERROR: f64 = 0.1;
+const NOTICEABLE_MS: f64 = 5.0;
+
+fn is_noticeable(score: f64, other_score: f64) -> bool {
+    score < (other_score * (1.0 - MODEL_ERROR)).min(other_score - NOTICEABLE_MS)
+}
 
 fn generate_scenario(seed: u64) -> String {
     let mut rng = Rng::new(seed);
@@ -40,18 +45,25 @@ fn simulate_score(space: &SearchSpace<'_>, candidate: &Candidate, bound: f64) ->
 
 #[test]
 #[ignore = "cargo xtask full lab"]
-fn verdict_is_within_the_model_error_of_the_best_candidate() {
+fn search_misses_no_noticeably_better_candidate() {
     let is_miss = |seed: &u64| {
         let scenario = Scenario::from_toml(&generate_scenario(*seed)).unwrap();
         let comparison = Search::new(&scenario).unwrap().keep_volume().seeds(1).threads(1).crossovers(false).run().unwrap();
         let space = comparison.space();
-        let recommended = simulate_score(space, &comparison.best().ranked.candidate, f64::INFINITY);
+        let leading = comparison.standings.iter().min_by(|a, b| a.score().total_cmp(&b.score())).unwrap();
+        let [recommended, found] =
+            [comparison.best(), leading].map(|result| simulate_score(space, &result.ranked.candidate, f64::INFINITY));
 
         // These spaces are far smaller than the ranking's shortlist.
         let (candidates, _) = rank_candidates(space);
-        let best = candidates.iter().fold(recommended, |best, ranked| best.min(simulate_score(space, &ranked.candidate, best)));
-        println!("seed {seed}: {recommended:.1} recommended, and {best:.1} is the best of {}", candidates.len());
-        best < recommended * (1.0 - MODEL_ERROR)
+        let best_among = |is_included: &dyn Fn(&Candidate) -> bool, bound: f64| {
+            let included = candidates.iter().filter(|ranked| is_included(&ranked.candidate));
+            included.fold(bound, |best, ranked| best.min(simulate_score(space, &ranked.candidate, best)))
+        };
+        let best = best_among(&|_| true, found);
+        let best_plain = best_among(&|candidate| candidate.name() == "raft" && candidate.replicas.len() == 3, recommended);
+        println!("seed {seed}: {recommended:.1} recommended, {found:.1} found, and {best:.1} is the best of {}", candidates.len());
+        is_noticeable(best, found.min(recommended)) || is_noticeable(best_plain, recommended)
     };
     let misses: Vec<String> = (0..30).filter(is_miss).map(generate_scenario).collect();
     assert!(misses.is_empty(), "{}", misses.join("\n\n"));

@@ -78,7 +78,7 @@ fn simpler_system_wins_within_the_error_of_the_model() {
     let result =
         search("clients = { virginia = 12, ireland = 1, oregon = 0 }\ncandidates = { strategies = ['raft', 'epaxos'], replicas = 3 }");
     assert!(result.rows[0].param_strategy == "raft" && result.rows[1].score < result.rows[0].score, "{:#?}", result.rows);
-    assert_verdict_contains(&result, "so the simpler system is recommended");
+    assert_verdict_contains(&result, "The fastest system gains only");
 }
 
 #[test]

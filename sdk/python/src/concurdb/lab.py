@@ -127,6 +127,39 @@ class Search(Params):
         return {item["question"]: item["answer"] for item in self._fitted("answers")}
 
     @property
+    def headline_(self) -> str:
+        """What to run: one line for the default namespace, and one for each declared namespace."""
+        return "\n".join(self._fitted("headline"))
+
+    @property
+    def reason_(self) -> str:
+        """Why `best_system_` is recommended."""
+        return str(self._fitted("reason"))
+
+    @property
+    def warnings_(self) -> list[str]:
+        """The recommendation's weaknesses, and its spread over the seeds if it is near saturation."""
+        return list(self._fitted("warnings"))
+
+    @property
+    def picks_(self) -> DataFrame:
+        """One row for each `label`: the recommended, the simplest, the fastest and the cheapest system. Rows may have the same system."""
+        system_columns = ["strategy", "regions", "leader", "observers", "quorums"]
+        figure_columns = ["rank", "tolerated_failures", "mean_ms", "p99_ms", "after_ms", "monthly_cost"]
+        picks = {label: pick for pick in self._fitted("picks") for label in pick["labels"]}
+        rows = [
+            [label, *(picks[label]["system"][name] for name in system_columns), *(picks[label][name] for name in figure_columns)]
+            for label in ("recommended", "simplest", "fastest", "cheapest")
+        ]
+        return to_frame({"columns": ["label", *system_columns, *figure_columns], "rows": rows})
+
+    @property
+    def departures_(self) -> DataFrame:
+        """One row for each departure from Raft with three voters and majorities, with its `gain` over the best system without it."""
+        columns = ["kind", "description", "is_adopted", "score", "score_without", "gain"]
+        return to_frame({"columns": columns, "rows": [[departure[name] for name in columns] for departure in self._fitted("departures")]})
+
+    @property
     def verdict_(self) -> str:
         """The recommendation and its reasons, in sentences."""
         return "\n".join(self._fitted("verdict"))

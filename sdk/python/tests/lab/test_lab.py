@@ -41,6 +41,11 @@ def test_search_equals_the_command_for_the_same_seed(search, tmp_path):
     expected = json.loads(subprocess.check_output([_program.find_program(), "lab", file, "--seed=7", "--seeds=2", "-ojson"], cwd=tmp_path))
     assert search.verdict_ == "\n".join(expected["verdict"])
     assert len(search.answers_) == 3 and all(question in search.report_.html for question in search.answers_)
+    assert search.headline_ == "\n".join(expected["headline"])
+    assert (search.reason_, search.warnings_) == (expected["reason"], expected["warnings"])
+    assert list(search.picks_.label) == ["recommended", "simplest", "fastest", "cheapest"]
+    assert search.picks_.mean_ms[0] == expected["picks"][0]["mean_ms"]
+    assert list(search.departures_.description) == [departure["description"] for departure in expected["departures"]]
     assert search.system_toml_ == expected["system_toml"]
     assert search.cluster_toml_ == expected["cluster_toml"]
     assert list(search.crossovers_.value) == [crossover["at"] for crossover in expected["crossovers"]]
