@@ -32,6 +32,14 @@ impl<P: Picture> Picture for Annotated<P> {
         self.picture.overview()
     }
 
+    fn chapter(&self) -> Option<String> {
+        self.picture.chapter()
+    }
+
+    fn is_collapsed(&self) -> bool {
+        self.picture.is_collapsed()
+    }
+
     fn draw(&self, width: u32, palette: &Palette) -> String {
         self.picture.draw(width, palette)
     }

@@ -125,14 +125,15 @@ impl LineChart<'_> {
         if self.y_ticks.is_empty() { y.ticks(&self.y.unit, false) } else { self.y_ticks.clone() }
     }
 
-    /// Returns the x values as ticks, if all lines share them and they are few enough.
+    /// Returns the x values as ticks, if all lines share them and they are few and round.
     fn shared_x_ticks(&self, x: &Scale) -> Option<Vec<(f64, String)>> {
         let xs = |line: &Line| line.points.iter().map(|point| point.0).collect::<Vec<f64>>();
         let first = xs(self.lines.first()?);
         let are_shared_and_few = (2..=12).contains(&first.len()) && self.lines.iter().all(|line| xs(line) == first);
+        let are_round = first.iter().copied().all(is_round);
         let ticks: Vec<(f64, String)> =
             first.into_iter().map(|value| (value, if value == 0.0 { "0".into() } else { self.x.unit.format_bare(value) })).collect();
-        are_shared_and_few.then(|| x.thin_ticks(ticks))?
+        (are_shared_and_few && are_round).then(|| x.thin_ticks(ticks))?
     }
 
     fn draw_axes(&self, canvas: &mut Canvas, x: &Scale, y: &Scale, (left, bottom): (f64, f64)) {
@@ -177,6 +178,14 @@ impl LineChart<'_> {
             canvas.circle(&format!("dot {class}"), position(*point), 2.8, &tooltip);
         }
     }
+}
+
+/// Returns whether a person would choose this value, as for 12, 300, 0.75 and 256, but not for 117 or 470.
+fn is_round(value: f64) -> bool {
+    let is_small_count = value.fract() == 0.0 && value.abs() <= 20.0;
+    let is_power_of_two = value.fract() == 0.0 && (value as u64).is_power_of_two();
+    let halves = 2.0 * value.abs() / 10f64.powf(value.abs().log10().floor());
+    is_small_count || is_power_of_two || (halves - halves.round()).abs() < 1e-6
 }
 
 /// Draws the marker labels in rows, each next to its line. Returns the top of the plot and the top of each marker's line.

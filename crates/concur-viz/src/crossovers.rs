@@ -1,5 +1,7 @@
 //! A chart of the crossovers at which another strategy becomes the best.
 
+use std::cmp::Ordering;
+
 use crate::chart::{LineChart, Marker, sorted_lines};
 use crate::scale::is_drawable;
 use crate::text::inline_name;
@@ -33,6 +35,14 @@ pub struct Crossing {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ConfirmedCrossovers(pub Crossovers);
 
+/// A point at which another line is better than the recommended one.
+struct Lead {
+    name: String,
+    at: f64,
+    own: f64,
+    recommended: f64,
+}
+
 impl Picture for ConfirmedCrossovers {
     fn question(&self) -> String {
         self.0.question()
@@ -51,7 +61,17 @@ impl Picture for ConfirmedCrossovers {
             )
         };
         if crossovers.is_empty() {
-            return format!("No confirmed crossover: no other strategy overtakes {recommended} in {metric} as the {axis} changes.");
+            let (value, measured) = (|at: f64| self.0.axis.unit.text(at), |y: f64| self.0.measure.unit.text(y));
+            return match self.0.largest_lead() {
+                None => format!("No crossover: at every {axis} drawn, {recommended} has the best {metric}."),
+                Some(Lead { name, at, own, recommended: behind }) => format!(
+                    "No crossover was confirmed. At most, {} leads with {} against {}, with the {axis} at {}.",
+                    inline_name(&name),
+                    measured(own),
+                    measured(behind),
+                    value(at)
+                ),
+            };
         }
         crossovers.iter().map(crossover).collect::<Vec<_>>().join(" ")
     }
@@ -164,6 +184,19 @@ impl Crossovers {
         .draw(width, palette, picture)
     }
 
+    /// Returns the point at which another line is furthest ahead of the recommended one.
+    fn largest_lead(&self) -> Option<Lead> {
+        let (lines, unit) = (sorted_lines(&self.lines), &self.measure.unit);
+        let (first, others) = lines.split_first()?;
+        let better = if unit.is_higher_better() { Ordering::Greater } else { Ordering::Less };
+        let points = others.iter().flat_map(|line| line.points.iter().map(move |point| (line, *point)));
+        let leads = points.filter_map(|(line, (at, own))| {
+            let recommended = value_at(first, at)?;
+            (unit.compare_shown(own, recommended) == better).then(|| Lead { name: line.name.clone(), at, own, recommended })
+        });
+        leads.max_by(|a, b| (a.own - a.recommended).abs().total_cmp(&(b.own - b.recommended).abs()))
+    }
+
     fn axis_name(&self) -> String {
         if self.axis.name.is_empty() { "value".into() } else { inline_name(&self.axis.name) }
     }
@@ -256,6 +289,14 @@ mod tests {
         let past_crossover = Crossovers { today: Some(0.15), ..sample_crossovers() };
         let answer = "With the share of writes on one key below 10 %, epaxos is better than multipaxos. The current value is 15 %.";
         assert_eq!(past_crossover.answer(), answer);
+    }
+
+    #[test]
+    fn unconfirmed_lead_is_stated() {
+        let mut picture = ConfirmedCrossovers(sample_crossovers());
+        assert!(picture.answer().contains("multipaxos leads with 150 ms against 200 ms"), "{}", picture.answer());
+        picture.0.lines[1].points = vec![(0.0, 300.0), (0.2, 199.9)];
+        assert!(picture.answer().ends_with("epaxos has the best latency of a write."), "{}", picture.answer());
     }
 
     #[test]

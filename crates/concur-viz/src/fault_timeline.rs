@@ -35,7 +35,8 @@ impl Picture for FaultTimeline {
     }
 
     fn answer(&self) -> String {
-        let lines = sorted_lines(&self.lines);
+        let mut lines = sorted_lines(&self.lines);
+        lines.truncate(LINES_MAX);
         if lines.is_empty() {
             return "No operations were counted.".into();
         }

@@ -19,7 +19,11 @@
 //! | picture | shows |
 //! | --- | --- |
 //! | [`Map`] | the locations of clients, replicas and quorums |
+//! | [`NamespaceMaps`] | the same for each namespace, with the latency of its clients |
+//! | [`SystemTable`] | a few systems side by side |
+//! | [`LatencyBars`] | the clients who gain and lose against another system |
 //! | [`Inputs`], [`RoundTripTable`] | the resolved scenario and round-trip times |
+//! | [`Listing`] | commands to copy |
 //! | [`ParetoFront`] | candidates by mean latency when healthy, mean latency after a failure, and cost |
 //! | [`Crossovers`] | where another strategy becomes the best |
 //! | [`RegionLatencies`] | latency by client region |
@@ -33,7 +37,8 @@
 //! | [`Residency`] | the regions in which a namespace is or has been stored |
 //!
 //! **The first item of a list is the recommended one.** This holds for candidates, lines, rows and strategies: an answer describes the
-//! first and compares the others with it. A name has one colour and one dash pattern throughout a [`Page`].
+//! first and compares the others with it. A name has one colour and one dash pattern throughout a [`Page`], and the
+//! first name has the solid line.
 //!
 //! Any numbers and any text are accepted. Missing and non-finite values are omitted or labelled, and text is escaped. The output is
 //! deterministic and needs no scripts, network access or bundled fonts.
@@ -50,10 +55,13 @@ pub mod console;
 mod crossovers;
 mod fault_timeline;
 mod inputs;
+mod latency_bars;
 mod latency_history;
+mod listing;
 mod load_curve;
 mod loss_matrix;
 mod map;
+mod namespace_maps;
 mod page;
 mod palette;
 mod pareto_front;
@@ -65,6 +73,7 @@ mod residency;
 mod scale;
 mod sequence_diagram;
 mod stylesheet;
+mod system_table;
 mod table;
 mod tail_latency;
 mod text;
@@ -79,10 +88,13 @@ pub use annotated::Annotated;
 pub use crossovers::{ConfirmedCrossovers, Crossing, Crossovers};
 pub use fault_timeline::{FaultTimeline, Span};
 pub use inputs::{Inputs, RoundTripTable};
+pub use latency_bars::LatencyBars;
+pub use listing::Listing;
 pub use load_curve::LoadCurve;
 pub use loss_matrix::{Loss, LossMatrix, Outcome};
 pub use map::{Map, Site};
-pub use page::{Page, Section, html, svg};
+pub use namespace_maps::{NamespaceMap, NamespaceMaps};
+pub use page::{Page, Section, html, svg, untitled_svg};
 pub use palette::Palette;
 pub use pareto_front::{Candidate, ParetoFront};
 pub use picture::{Line, Picture, Row};
@@ -90,6 +102,7 @@ pub use read_levels::{ReadLevels, RegionReads};
 pub use region_latencies::RegionLatencies;
 pub use residency::{Presence, Residency, ResidencySite};
 pub use sequence_diagram::{Message, SequenceDiagram};
+pub use system_table::SystemTable;
 pub use tail_latency::TailLatency;
 pub use unit::{Axis, Unit};
 pub use validation_curve::ValidationCurve;

@@ -49,7 +49,7 @@ impl Picture for LossMatrix {
         let names: Vec<String> = outages(0).take(3).map(|loss| inline_name(&loss.name)).collect();
         let count = outages(0).count();
         let mut answer = match count {
-            0 => format!("With {}, reads and writes continue after each of these {} losses.", inline_name(recommended), self.losses.len()),
+            0 => format!("With {}, reads and writes survive each loss{}.", inline_name(recommended), self.pause_clause()),
             1 => format!("With {}, 1 of {} losses stops reads or writes: {}.", inline_name(recommended), self.losses.len(), names[0]),
             2..=3 => format!(
                 "With {}, {count} of {} losses stop reads or writes: {}.",
@@ -90,13 +90,20 @@ impl Picture for LossMatrix {
 }
 
 impl LossMatrix {
+    /// Returns a clause on the longest pause of the recommended strategy, if it has any.
+    fn pause_clause(&self) -> String {
+        let outcomes = self.losses.iter().filter_map(|loss| loss.outcomes.first());
+        let longest_ms = outcomes.filter(|outcome| outcome.has_pause()).map(|outcome| outcome.pause_ms).reduce(f64::max);
+        longest_ms.map(|ms| format!(", after a pause of up to {}", Unit::Milliseconds.text(ms))).unwrap_or_default()
+    }
+
     fn table(&self) -> Table {
         let cell = |loss: &Loss, index: usize| match loss.outcomes.get(index) {
             Some(outcome) => outcome.cell(&loss.name, &self.strategies[index]),
             None => Cell { text: "?".into(), shade: "h1", tooltip: "unknown".into() },
         };
         let row = |loss: &Loss| (loss.name.clone(), (0..self.strategies.len()).map(|index| cell(loss, index)).collect());
-        let caption = "Reads are linearizable. A time is the pause before reads and writes resume.";
+        let caption = "A time is the pause of writes and strong reads.";
         Table {
             corner_header: "lost".into(),
             columns: self.strategies.clone(),
@@ -107,10 +114,13 @@ impl LossMatrix {
 }
 
 impl Outcome {
+    fn has_pause(&self) -> bool {
+        self.pause_ms >= 0.5 && is_drawable(self.pause_ms)
+    }
+
     fn cell(&self, loss: &str, strategy: &str) -> Cell {
-        let has_pause = self.pause_ms >= 0.5 && is_drawable(self.pause_ms);
         let (text, shade) = match (self.reads, self.writes) {
-            (true, true) if has_pause => (Unit::Milliseconds.text(self.pause_ms), "h2"),
+            (true, true) if self.has_pause() => (Unit::Milliseconds.text(self.pause_ms), "h2"),
             (true, true) => ("continue".into(), "h0"),
             (true, false) => ("no writes".into(), "h4"),
             (false, true) => ("no reads".into(), "h4"),
@@ -138,10 +148,10 @@ mod tests {
     }
 
     #[test]
-    fn answer_counts_survivable_losses() {
+    fn answer_states_the_longest_pause() {
         let available = Outcome { reads: true, writes: true, pause_ms: 2300.0 };
         let losses = ["tokyo", "virginia"].map(|name| Loss { name: name.into(), outcomes: vec![available] }).into();
         let picture = LossMatrix { strategies: vec!["raft".into()], losses };
-        assert_eq!(picture.answer(), "With raft, reads and writes continue after each of these 2 losses.");
+        assert_eq!(picture.answer(), "With raft, reads and writes survive each loss, after a pause of up to 2.3 s.");
     }
 }

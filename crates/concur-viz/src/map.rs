@@ -44,20 +44,15 @@ impl Picture for Map {
     }
 
     fn answer(&self) -> String {
-        let names_where = |predicate: fn(&Site) -> bool| {
-            self.sites.iter().filter(|site| predicate(site)).map(|site| inline_name(&site.name)).collect::<Vec<_>>()
-        };
-        let (replicas, leaders) = (names_where(|site| site.replica_count > 0), names_where(|site| site.is_leader));
-        if replicas.is_empty() {
+        if self.sites.iter().all(|site| site.replica_count == 0) {
             return "No replicas were placed.".into();
         }
-        let leader = leaders.first().map_or("without a leader".into(), |leader| format!("with the leader in {leader}"));
-        let mut answer = format!("The replicas are in {}, {leader}.", join_with_and(&replicas));
-        let observers = names_where(|site| site.has_observer);
+        let mut answer = format!("The replicas are {}.", self.placement_phrase());
+        let observers = self.names_where(|site| site.has_observer);
         if !observers.is_empty() {
-            answer += &format!(" Observers, drawn as hollow dots, are in {}.", join_with_and(&observers));
+            answer += &format!(" Observers are in {}.", join_with_and(&observers));
         }
-        let remote_client_sites = names_where(|site| site.replica_count == 0 && !site.has_observer && site.client_share > 0.0);
+        let remote_client_sites = self.names_where(|site| site.replica_count == 0 && !site.has_observer && site.client_share > 0.0);
         match remote_client_sites.len() {
             0 => {}
             1..=4 => answer += &format!(" Clients in {} connect to another region.", join_with_and(&remote_client_sites)),
@@ -70,10 +65,32 @@ impl Picture for Map {
         if self.strategy.is_empty() { Vec::new() } else { vec![self.strategy.clone()] }
     }
 
+    fn footnotes(&self) -> Vec<String> {
+        vec![legend(&Vec::from_iter(&self.sites))]
+    }
+
     fn draw(&self, width: u32, palette: &Palette) -> String {
+        self.draw_labelled(width, palette, "", &[], self)
+    }
+}
+
+impl Map {
+    /// Returns a phrase such as "in ohio and tokyo, with the leader in ohio".
+    pub(crate) fn placement_phrase(&self) -> String {
+        let leaders = self.names_where(|site| site.is_leader);
+        let leader = leaders.first().map_or("without a leader".into(), |leader| format!("with the leader in {leader}"));
+        format!("in {}, {leader}", join_with_and(&self.names_where(|site| site.replica_count > 0)))
+    }
+
+    fn names_where(&self, predicate: fn(&Site) -> bool) -> Vec<String> {
+        self.sites.iter().filter(|site| predicate(site)).map(|site| inline_name(&site.name)).collect()
+    }
+
+    /// Draws the map with a title in its corner, and a phrase on the latency of each site's clients.
+    pub(crate) fn draw_labelled(&self, width: u32, palette: &Palette, title: &str, latencies: &[String], picture: &dyn Picture) -> String {
         let sites = &self.sites[..self.sites.len().min(SITES_MAX)];
         if sites.is_empty() {
-            return draw_placeholder(width, self);
+            return draw_placeholder(width, picture);
         }
         let mut canvas = Canvas::new(width);
         let height = (canvas.width * 0.46).max(220.0).round();
@@ -89,39 +106,35 @@ impl Picture for Map {
         };
         let class = palette.class(&self.strategy);
         draw_routes(&mut canvas, sites, &points, &class);
+        canvas.name_with_detail(10.0, 20.0, title, if title.is_empty() { "" } else { &self.strategy }, canvas.width - 20.0);
         draw_sites(&mut canvas, sites, &points, &class);
-        let bottom = self.draw_legend(&mut canvas, sites, height);
-        canvas.finish(bottom, self)
+        let bottom = self.draw_clients(&mut canvas, sites, latencies, height);
+        canvas.finish(bottom, picture)
+    }
+
+    /// Lists the latency and the quorum of each region's clients below the map. Returns the bottom edge of the text.
+    fn draw_clients(&self, canvas: &mut Canvas, sites: &[Site], latencies: &[String], top: f64) -> f64 {
+        let name = |index: &usize| self.sites.get(*index).map(|site| inline_name(&site.name));
+        let mut y = top + 2.0;
+        for (index, site) in sites.iter().enumerate().filter(|(_, site)| site.client_share > 0.0) {
+            let quorum: Vec<String> = site.quorum.iter().filter_map(name).collect();
+            let mut facts = Vec::from_iter(latencies.get(index).filter(|phrase| !phrase.is_empty()).cloned());
+            facts.extend((!quorum.is_empty()).then(|| format!("quorum in {}", join_with_and(&quorum))));
+            let text = format!("{} ({}): {}", inline_name(&site.name), Unit::Share.text(site.client_share), facts.join("; "));
+            for line in wrap(&text, TextStyle::Plain, canvas.width, 8) {
+                y += 18.0;
+                canvas.text(0.0, y, Anchor::Start, TextStyle::Plain, &line);
+            }
+        }
+        y + 14.0
     }
 }
 
-impl Map {
-    /// Draws the legend and each region's write route below the map. Returns the bottom edge of the text.
-    fn draw_legend(&self, canvas: &mut Canvas, sites: &[Site], top: f64) -> f64 {
-        const LEGEND: &str = "Dots are replicas, hollow dots are observers, a ring marks the leader, and grey discs show the share of clients. Dotted lines lead from \
-                           clients to the replica that coordinates their writes, solid lines from there to the fastest quorum.";
-        let name = |index: &usize| self.sites.get(*index).map(|site| inline_name(&site.name));
-        let route = |site: &Site| {
-            let quorum: Vec<String> = site.quorum.iter().filter_map(name).collect();
-            let (site_name, share, coordinator) =
-                (text::inline_name(&site.name), Unit::Share.text(site.client_share), name(&site.coordinator?)?);
-            Some((
-                TextStyle::Plain,
-                format!("{site_name} ({share}): coordinated in {coordinator}, committed by a quorum in {}", join_with_and(&quorum)),
-            ))
-        };
-        let mut y = top;
-        for (style, text) in std::iter::once((TextStyle::Muted, LEGEND.to_owned()))
-            .chain(sites.iter().filter(|site| site.client_share > 0.0).filter_map(route))
-        {
-            y += 5.0;
-            for line in wrap(&text, style, canvas.width, 8) {
-                y += 17.0;
-                canvas.text(0.0, y, Anchor::Start, style, &line);
-            }
-        }
-        y + 8.0
-    }
+/// Explains the symbols that these sites have.
+pub(crate) fn legend(sites: &[&Site]) -> String {
+    let observers = if sites.iter().any(|site| site.has_observer) { " Hollow dots: observers." } else { "" };
+    let leader = if sites.iter().any(|site| site.is_leader) { " Ring: leader." } else { "" };
+    format!("Dots: replicas.{observers}{leader} Discs: clients. Dotted lines: their writes. Solid lines: the fastest quorum.")
 }
 
 fn draw_routes(canvas: &mut Canvas, sites: &[Site], points: &[Point], class: &str) {
@@ -158,10 +171,14 @@ fn draw_sites(canvas: &mut Canvas, sites: &[Site], points: &[Point], class: &str
     }
     // Label replicas first. A label that does not fit is omitted; the legend names every region.
     let mut order: Vec<usize> = (0..sites.len()).collect();
-    order.sort_by_key(|&index| sites[index].replica_count == 0);
+    order.sort_by_key(|&index| (sites[index].replica_count == 0, sites[index].coordinator.is_none()));
     for index in order {
         let site = &sites[index];
-        let style = if site.replica_count > 0 { TextStyle::Bold } else { TextStyle::Plain };
+        let style = match site.replica_count {
+            0 if site.client_share > 0.0 || site.has_observer => TextStyle::Plain,
+            0 => TextStyle::Muted,
+            _ => TextStyle::Bold,
+        };
         let label = text::truncate_to_width(&site.name, style, 130.0)
             + &if site.replica_count > 1 { format!(" ×{}", site.replica_count) } else { String::new() };
         canvas.label_point(points[index], style, &label);

@@ -53,17 +53,27 @@ impl Page {
         }
         body += &format!("<h1>{}</h1>\n", verdict_html(if self.verdict.is_empty() { &self.title } else { &self.verdict }));
 
+        body.extend(self.summary.iter().map(|text| format!("<p>{}</p>\n", verdict_html(text))));
+
         let mut sections = self.sections.iter().peekable();
         if let Some(first) = sections.next_if(|section| !section.picture.overview().is_empty()) {
             body += &first.overview_html(&palette);
-            body += "<h2 class=\"details\">The verdict in detail</h2>\n";
         }
-        body.extend(self.summary.iter().map(|text| format!("<p>{}</p>\n", verdict_html(text))));
         if !self.run.is_empty() {
             let lines: Vec<String> = self.run.iter().map(|line| escape(line)).collect();
             body += &format!("<pre><code>{}</code></pre>\n", lines.join("\n"));
         }
-        body.extend(sections.map(|section| section.html(&palette)));
+        let mut links = String::new();
+        for (index, section) in sections.enumerate() {
+            if let Some(chapter) = section.picture.chapter().map(|title| escape(&title)) {
+                links += &format!("<a href=\"#chapter-{index}\">{chapter}</a>\n");
+                body += &format!("<h2 class=\"chapter\" id=\"chapter-{index}\">{chapter}</h2>\n");
+            }
+            body += &section.html(&palette, if links.is_empty() { "h2" } else { "h3" });
+        }
+        if !links.is_empty() {
+            body = format!("<nav aria-label=\"Chapters\">\n<a href=\"#top\">Verdict</a>\n{links}</nav>\n{body}");
+        }
         if !self.made.is_empty() {
             let provenance = self.made.iter().map(|(name, value)| format!("<dt>{}</dt><dd>{}</dd>\n", escape(name), prose_html(value)));
             body += &format!("<footer>\n<dl>\n{}</dl>\n</footer>\n", provenance.collect::<String>());
@@ -74,15 +84,20 @@ impl Page {
 }
 
 impl Section {
-    fn html(&self, palette: &Palette) -> String {
+    fn html(&self, palette: &Palette, heading: &str) -> String {
         let (question, answer) = (prose_html(&self.picture.question()), verdict_html(&self.picture.answer()));
-        format!("<section>\n<h2>{question}</h2>\n<p>{answer}</p>\n{}</section>\n", self.figure_and_note_html(palette))
+        let answer = if answer.is_empty() { answer } else { format!("<p>{answer}</p>\n") };
+        let content = answer + &self.figure_and_note_html(palette);
+        if self.picture.is_collapsed() {
+            return format!("<details>\n<summary>{question}</summary>\n{content}</details>\n");
+        }
+        format!("<section>\n<{heading}>{question}</{heading}>\n{content}</section>\n")
     }
 
     fn overview_html(&self, palette: &Palette) -> String {
         let row = |(question, answer): &(String, String)| format!("<h2>{}</h2>\n<p>{}</p>\n", prose_html(question), verdict_html(answer));
         let rows: String = self.picture.overview().iter().map(row).collect();
-        format!("<div class=\"overview\">\n{rows}</div>\n{}", self.figure_and_note_html(palette))
+        format!("{}<div class=\"overview\">\n{rows}</div>\n", self.figure_and_note_html(palette))
     }
 
     fn figure_and_note_html(&self, palette: &Palette) -> String {
@@ -106,22 +121,32 @@ pub fn html(picture: &dyn Picture) -> String {
 
 /// Renders a picture as a standalone SVG document, with its question and answer.
 pub fn svg(picture: &dyn Picture) -> String {
+    svg_document(picture, WIDE_WIDTH_PX, true)
+}
+
+/// Renders a picture as a standalone SVG document without its question and answer, for a document that has its own captions. The drawing
+/// is laid out for `width` pixels, and has a margin around it.
+pub fn untitled_svg(picture: &dyn Picture, width: u32) -> String {
+    svg_document(picture, width, false)
+}
+
+fn svg_document(picture: &dyn Picture, width: u32, has_heading: bool) -> String {
     const MARGIN: f64 = 20.0;
-    let drawing = picture.draw(WIDE_WIDTH_PX, &Palette::new(picture.names()));
+    let drawing = picture.draw(width, &Palette::new(picture.names()));
     let (width, height) = view_box_size(&drawing);
     let mut texts = String::new();
     let mut y = MARGIN;
     // Text is measured at the label font size, so scale the wrapping width for these larger fonts.
-    for (class, size, text) in [("q", 19.0, picture.question()), ("a", 14.0, picture.answer())] {
-        for line in wrap(&text, TextStyle::Bold, width * TextStyle::Bold.size() / size, 8) {
+    let heading = if has_heading { vec![("q", 19.0, picture.question()), ("a", 14.0, picture.answer())] } else { Vec::new() };
+    for (class, size, text) in heading {
+        for line in wrap(&text.replace('`', ""), TextStyle::Bold, width * TextStyle::Bold.size() / size, 8) {
             y += size * 1.35;
             texts += &format!("<text x=\"{MARGIN}\" y=\"{:.1}\" class=\"{class}\">{}</text>\n", y - size * 0.35, escape(&line));
         }
         y += 6.0;
     }
-    y += 10.0;
-    let positioned_tag = format!("<svg x=\"{MARGIN}\" y=\"{y:.1}\" width=\"{width}\" height=\"{height}\" ");
-    let drawing = drawing.replacen("<svg ", &positioned_tag, 1);
+    y += if has_heading { 10.0 } else { 0.0 };
+    let drawing = position_drawing(&drawing, MARGIN, y);
     y += height;
     for line in picture.footnotes().iter().flat_map(|footnote| wrap(footnote, TextStyle::Muted, width, 8)) {
         y += 17.0;
@@ -158,8 +183,14 @@ fn html_document(title: &str, body: &str) -> String {
     )
 }
 
+/// Places a drawing inside another one, at its own size.
+pub(crate) fn position_drawing(drawing: &str, x: f64, y: f64) -> String {
+    let (width, height) = view_box_size(drawing);
+    drawing.replacen("<svg ", &format!("<svg x=\"{x}\" y=\"{y:.1}\" width=\"{width}\" height=\"{height}\" "), 1)
+}
+
 /// Returns the width and height from a drawing's `viewBox`.
-fn view_box_size(drawing: &str) -> (f64, f64) {
+pub(crate) fn view_box_size(drawing: &str) -> (f64, f64) {
     let numbers = drawing.split_once("viewBox=\"").and_then(|(_, rest)| rest.split_once('"')).map_or("", |(numbers, _)| numbers);
     let numbers: Vec<f64> = numbers.split(' ').filter_map(|number| number.parse().ok()).collect();
     match numbers[..] {

@@ -1,7 +1,8 @@
 //! The assignment of a colour and a dash pattern to each name.
 
-/// Assigns each name on a page one colour and one dash pattern, so that it looks the same in all pictures. A protocol has the same style on
+/// Assigns each name on a page one colour and one dash pattern, so that it looks the same in all pictures. A protocol has the same colour on
 /// every page, unless two candidates of one protocol share the page. A rank after a name, as in `raft #3`, does not change its style.
+/// The first name, which is the recommended one, has the solid line.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Palette {
     style_by_name: Vec<(String, usize)>,
@@ -18,6 +19,9 @@ pub(crate) const STYLES: [(&str, &str, &str); 8] = [
     ("#a8323a", "#f58f8f", "4 2 1 2"),
     ("#4d5663", "#b9c1cc", "1 2"),
 ];
+
+/// The index of the style without dashes.
+const SOLID: usize = 0;
 
 /// The hash's initial value, chosen so that the most commonly compared protocols look most distinct.
 const HASH_SEED: u32 = 191_652;
@@ -43,7 +47,7 @@ impl Palette {
             if palette.style_index_of(&name).is_some() || unassigned_names.contains(&name) {
                 continue;
             }
-            match preferred_style(&name) {
+            match preferred_style(&name).or(palette.style_by_name.is_empty().then_some(SOLID)) {
                 Some(style_index) if palette.style_by_name.iter().all(|(_, used_index)| *used_index != style_index) => {
                     palette.style_by_name.push((name, style_index))
                 }
@@ -62,7 +66,14 @@ impl Palette {
     pub fn class(&self, name: &str) -> String {
         let style_index = self.style_index_of(without_rank(name)).unwrap_or(STYLES.len() - 1);
         // Once all colours are used, they repeat with different dash patterns.
-        format!("p{} d{}", style_index % STYLES.len(), (style_index + style_index / STYLES.len()) % STYLES.len())
+        let own_dashes = (style_index + style_index / STYLES.len()) % STYLES.len();
+        let first_dashes = self.style_by_name.first().map_or(SOLID, |(_, first_index)| *first_index);
+        let dashes = match own_dashes {
+            SOLID => first_dashes,
+            _ if own_dashes == first_dashes => SOLID,
+            _ => own_dashes,
+        };
+        format!("p{} d{dashes}", style_index % STYLES.len())
     }
 
     fn style_index_of(&self, name: &str) -> Option<usize> {

@@ -43,7 +43,7 @@ impl Picture for ParetoFront {
     }
 
     fn answer(&self) -> String {
-        let Some((recommended, others)) = self.candidates.split_first() else { return "No system was compared.".into() };
+        let Some((recommended, others)) = self.shown_candidates().split_first() else { return "No system was compared.".into() };
         let ms = |value: f64| Unit::Milliseconds.text(value);
         let mut answer = match (recommended.now_ms.is_finite(), recommended.after_ms.is_finite()) {
             (true, true) => {
@@ -66,13 +66,14 @@ impl Picture for ParetoFront {
             (false, _) => format!("The latency of {} is unknown.", self.display_name(recommended)),
         };
         let mut is_best_in_all_metrics = true;
+        let cost_label = if self.cost.unit == Unit::Bytes { "Less traffic" } else { "Cheaper" };
         let healthy_latency: fn(&Candidate) -> f64 = |candidate| candidate.now_ms;
         for (label, value, unit) in [
             ("Faster when healthy", healthy_latency, &Unit::Milliseconds),
             ("Faster after the failure", |candidate| candidate.after_ms, &Unit::Milliseconds),
-            ("Cheaper", |candidate| candidate.cost, &self.cost.unit),
+            (cost_label, |candidate| candidate.cost, &self.cost.unit),
         ] {
-            let better_candidates = others.iter().filter(|other| value(other) < value(recommended) * 0.995);
+            let better_candidates = others.iter().filter(|other| is_lower(unit, value(other), value(recommended)));
             if let Some(other) = better_candidates.min_by(|a, b| value(a).total_cmp(&value(b))) {
                 answer += &format!(" {label}: {} ({}).", self.display_name(other), unit.text(value(other)));
                 is_best_in_all_metrics = false;
@@ -95,7 +96,7 @@ impl Picture for ParetoFront {
             return draw_placeholder(width, self);
         }
         let mut canvas = Canvas::new(width);
-        let shown_candidates = &self.candidates[..self.candidates.len().min(CANDIDATES_MAX)];
+        let shown_candidates = self.shown_candidates();
         let top = self.draw_legend(&mut canvas);
         let values = shown_candidates.iter().flat_map(|candidate| [candidate.now_ms, candidate.after_ms]);
         // Leave a margin for the value labels next to the dots.
@@ -108,7 +109,7 @@ impl Picture for ParetoFront {
             if index == 0 {
                 canvas.rect("chosen", Rect(0.0, y + 1.0, canvas.width, bottom - 3.0), "");
             }
-            let is_dominated = shown_candidates.iter().any(|other| other.dominates(candidate));
+            let is_dominated = self.is_dominated(candidate);
             let class = if index == 0 {
                 "first"
             } else if is_dominated {
@@ -120,13 +121,8 @@ impl Picture for ParetoFront {
             self.draw_row(&mut canvas, candidate, (y, &details), &x, &palette.class(&candidate.name));
             canvas.close_group();
         }
-        if shown_candidates.iter().any(|candidate| shown_candidates.iter().any(|other| other.dominates(candidate))) {
-            for line in text::wrap(
-                "Grey names are dominated: another candidate is at least as good in every metric.",
-                TextStyle::Muted,
-                canvas.width - 8.0,
-                3,
-            ) {
+        if shown_candidates[1..].iter().any(|candidate| self.is_dominated(candidate)) {
+            for line in text::wrap("Grey: another candidate is as good in every metric.", TextStyle::Muted, canvas.width - 8.0, 3) {
                 bottom += 17.0;
                 canvas.text(8.0, bottom - 4.0, Anchor::Start, TextStyle::Muted, &line);
             }
@@ -146,6 +142,20 @@ impl Picture for ParetoFront {
 }
 
 impl ParetoFront {
+    fn shown_candidates(&self) -> &[Candidate] {
+        &self.candidates[..self.candidates.len().min(CANDIDATES_MAX)]
+    }
+
+    /// Returns whether another candidate is at least as good in every metric and better in at least one.
+    fn is_dominated(&self, candidate: &Candidate) -> bool {
+        let is_better_in_one = |a: &Candidate, b: &Candidate| {
+            is_lower(&Unit::Milliseconds, a.now_ms, b.now_ms)
+                || is_lower(&Unit::Milliseconds, a.after_ms, b.after_ms)
+                || is_lower(&self.cost.unit, a.cost, b.cost)
+        };
+        self.shown_candidates().iter().any(|other| is_better_in_one(other, candidate) && !is_better_in_one(candidate, other))
+    }
+
     /// Returns the candidate's name, with its details if other candidates share the name.
     fn display_name(&self, candidate: &Candidate) -> String {
         let is_unique = self.candidates.iter().filter(|other| other.name == candidate.name).count() == 1;
@@ -236,12 +246,8 @@ impl ParetoFront {
     }
 }
 
-impl Candidate {
-    /// Returns whether this candidate is at least as good in every metric and better in at least one.
-    fn dominates(&self, other: &Candidate) -> bool {
-        let (own_metrics, other_metrics) = ([self.now_ms, self.after_ms, self.cost], [other.now_ms, other.after_ms, other.cost]);
-        own_metrics.iter().zip(&other_metrics).all(|(a, b)| a <= b) && own_metrics.iter().zip(&other_metrics).any(|(a, b)| a < b)
-    }
+fn is_lower(unit: &Unit, a: f64, b: f64) -> bool {
+    a < b && unit.compare_shown(a, b).is_lt()
 }
 
 #[cfg(test)]

@@ -26,10 +26,20 @@ pub trait Picture {
         Vec::new()
     }
 
-    /// Returns the main questions of a [`Page`](crate::Page), each with its answer. If the page's first picture has any, they and its
-    /// drawing come before the summary.
+    /// Returns the main questions of a [`Page`](crate::Page), each with its answer. If the page's first picture has any, the page
+    /// opens with its drawing and with them.
     fn overview(&self) -> Vec<(String, String)> {
         Vec::new()
+    }
+
+    /// Returns the title of the chapter that begins with this picture. A [`Page`](crate::Page) links to its chapters from its top.
+    fn chapter(&self) -> Option<String> {
+        None
+    }
+
+    /// Returns whether a [`Page`](crate::Page) shows only the question, until the reader expands it.
+    fn is_collapsed(&self) -> bool {
+        false
     }
 
     /// Renders an `<svg>` element that is `width` pixels wide. The font size is the same at every width.

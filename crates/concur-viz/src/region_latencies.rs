@@ -1,5 +1,7 @@
 //! A table of latency by strategy and client region.
 
+use std::cmp::Ordering;
+
 use crate::scale::is_drawable;
 use crate::table::{Cell, Table};
 use crate::text::inline_name;
@@ -32,8 +34,8 @@ impl Picture for RegionLatencies {
         );
         let others = self.rows[1..].iter().filter_map(|row| Some((row, self.slowest_region(row)?)));
         let Some((row, (region, lowest_ms))) = others.min_by(|a, b| a.1.1.total_cmp(&b.1.1)) else { return answer };
-        answer += &match lowest_ms {
-            _ if lowest_ms > ms * 1.005 && self.rows.len() == 2 => {
+        answer += &match Unit::Milliseconds.compare_shown(lowest_ms, ms) {
+            Ordering::Greater if self.rows.len() == 2 => {
                 format!(
                     " With {}, the slowest region is {}: {}.",
                     inline_name(&row.name),
@@ -41,10 +43,10 @@ impl Picture for RegionLatencies {
                     Unit::Milliseconds.text(lowest_ms)
                 )
             }
-            _ if lowest_ms > ms * 1.005 => {
+            Ordering::Greater => {
                 format!(" With any other strategy, the slowest region waits {} or longer.", Unit::Milliseconds.text(lowest_ms))
             }
-            _ if lowest_ms < ms * 0.995 => {
+            Ordering::Less => {
                 format!(
                     " With {}, no region waits longer than {} ({}).",
                     inline_name(&row.name),
@@ -52,7 +54,7 @@ impl Picture for RegionLatencies {
                     inline_name(region)
                 )
             }
-            _ => format!(" With {}, the worst latency is the same.", inline_name(&row.name)),
+            Ordering::Equal => format!(" With {}, the worst latency is the same.", inline_name(&row.name)),
         };
         answer
     }
@@ -91,8 +93,7 @@ impl RegionLatencies {
             return Table::default();
         }
         let columns = self.regions.iter().cloned().chain(["worst".into()]).collect();
-        let caption =
-            "Mean latency in milliseconds, by the client's region. Green is the lowest in a region; darker orange is further above it.";
+        let caption = "Mean latency in ms. Green is within 2 % of a region's lowest.";
         Table { corner_header: String::new(), columns, rows, caption: caption.into() }
     }
 

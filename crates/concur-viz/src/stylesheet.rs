@@ -55,7 +55,7 @@ const PAGE_CSS: &str = "
 body{margin:0;font-size:16px;line-height:1.5;overflow-wrap:anywhere}
 main{max-width:752px;margin:0 auto;padding:40px 16px 56px}
 .title{margin:0 0 6px;font-size:14px}h1{margin:0 0 12px;font-size:27px;line-height:1.25;letter-spacing:-.01em;text-wrap:balance}
-p{margin:0 0 8px;text-wrap:pretty}h2{margin:0 0 4px;font-size:19px;line-height:1.3}section{margin-top:52px}figure{margin:16px 0 0}
+p{margin:0 0 8px;text-wrap:pretty}h2,h3{margin:0 0 4px;font-size:19px;line-height:1.3}section{margin-top:52px}figure{margin:16px 0 0}
 pre{margin:16px 0 18px;padding:12px 14px;border-radius:6px;font:13.5px/1.6 ui-monospace,SFMono-Regular,Menlo,Consolas,monospace;white-space:pre-wrap}
 .note{margin-top:10px;font-size:14px}figure svg{display:block;width:100%;height:auto;overflow:visible}
 p code{font:.9em ui-monospace,SFMono-Regular,Menlo,Consolas,monospace}.narrow{display:none}.name{white-space:nowrap}.grid+.grid{margin-top:14px}
@@ -66,12 +66,15 @@ table.grid{width:100%;table-layout:fixed;border-collapse:separate;border-spacing
 .grid th bdi{display:-webkit-box;-webkit-box-orient:vertical;-webkit-line-clamp:4;overflow:hidden}
 figure svg.key{display:block;width:24px;height:6px;margin:0 auto 4px}.grid tbody th:has(.key){position:relative;padding-left:32px}.grid tbody svg.key{position:absolute;left:0;top:50%;margin-top:-3px}.dense{font-size:12.5px}
 footer{margin-top:56px;padding-top:16px;font-size:14px}dl{display:grid;grid-template-columns:max-content 1fr;gap:4px 16px;margin:0}dt{max-width:40vw}dd{margin:0}
-.overview{display:grid;grid-template-columns:170px 1fr;gap:8px 16px}.overview>*{margin:0;font-size:15px;line-height:1.4}h1:has(+.overview){font-size:22px}
-h2.details{margin:40px 0 8px}figcaption{margin-top:8px;font-size:12.5px}
+.overview{margin-top:18px;display:grid;grid-template-columns:170px 1fr;gap:8px 16px}.overview>*{margin:0;font-size:15px;line-height:1.4}main:has(.overview) h1{font-size:22px}
+figcaption{margin-top:8px;font-size:12.5px}
+main:has(nav){padding-top:0}nav{position:sticky;top:0;z-index:1;display:flex;flex-wrap:wrap;gap:0 18px;margin-bottom:16px;padding:6px 0;font-size:14px}nav a{padding:3px 0;color:inherit}
+.chapter{margin:48px 0 0;font-size:24px;scroll-margin-top:76px}.chapter~section{margin-top:32px}.chapter+section{margin-top:12px}h3{font-size:17px}
+details{margin-top:16px}details[open]{margin-bottom:28px}summary{font-size:17px;font-weight:600;cursor:pointer}
 .facts{margin-top:14px;gap:6px 16px;font-size:14px}
 @media screen and (max-width:619px){.facts,.overview{display:block}.overview p{margin-bottom:8px}.facts dt{max-width:none;margin-top:8px}.wide{display:none}.narrow{display:block;max-width:460px}main{padding-top:24px}h1{font-size:22px}section{margin-top:40px}
 .grid{font-size:13px}.grid thead td:first-child{width:var(--narrow)}.grid tbody th:has(.key){padding-left:0}.grid tbody svg.key{position:static;margin:0 0 3px}.grid thead th,.grid thead td{font-size:var(--head)}.grid th,.grid td{padding:6px 1px}table.grid{border-spacing:2px}}
-@media print{main{max-width:none;padding:0}section{margin-top:28px;break-inside:avoid}h1{font-size:22px}}
+@media print{nav{display:none}::details-content{content-visibility:visible}main{max-width:none;padding:0}section{margin-top:28px;break-inside:avoid}h1{font-size:22px}}
 ";
 
 /// Returns the style sheet for drawings.
@@ -90,7 +93,7 @@ pub(crate) fn page_css() -> String {
     let colours = |theme: &Theme| {
         let Theme { background, foreground, muted, border, tint, .. } = theme;
         format!(
-            "body{{color:{foreground};background:{background}}}.title,.note,figcaption,.grid caption,.grid thead,footer,dt{{color:{muted}}}pre{{background:{tint}}}footer{{border-top:1px solid {border}}}"
+            "body{{color:{foreground};background:{background}}}.title,.note,figcaption,.grid caption,.grid thead,footer,dt{{color:{muted}}}pre{{background:{tint}}}footer{{border-top:1px solid {border}}}nav{{background:{background};border-bottom:1px solid {border}}}"
         )
     };
     let dark_css = colours(&DARK);

@@ -1,5 +1,7 @@
 //! A chart of tail latency: the fraction of operations slower than a given time.
 
+use std::cmp::Ordering;
+
 use crate::chart::{LineChart, Marker};
 use crate::scale::{ScaleKind, is_drawable};
 use crate::text::inline_name;
@@ -32,10 +34,10 @@ impl Picture for TailLatency {
         if let Some((other, best_p99)) = other_p99s.min_by(|a, b| a.1.total_cmp(&b.1)) {
             let own_p99 = quantile(latencies, 0.99);
             let (other, ms) = (inline_name(other), Unit::Milliseconds.text(best_p99));
-            answer += &match best_p99 / own_p99 {
-                ratio if ratio < 0.995 => format!(" The tail of {other} is shorter: {ms}."),
-                ratio if ratio > 1.005 => format!(" Every other tail is longer; {other} is next with {ms}."),
-                _ => format!(" The tail of {other} is equally long."),
+            answer += &match Unit::Milliseconds.compare_shown(best_p99, own_p99) {
+                Ordering::Less => format!(" The tail of {other} is shorter: {ms}."),
+                Ordering::Greater => format!(" Every other tail is longer; {other} is next with {ms}."),
+                Ordering::Equal => format!(" The tail of {other} is equally long."),
             };
         }
         if let Some(goal) = self.goal_ms.filter(|goal| is_drawable(*goal)) {
@@ -52,8 +54,8 @@ impl Picture for TailLatency {
     fn draw(&self, width: u32, palette: &Palette) -> String {
         let series = self.sorted_latencies();
         let lines: Vec<Line> = series.iter().map(|(name, latencies)| Line::new(*name, ccdf_points(latencies))).collect();
-        let legend_values =
-            series.iter().map(|(_, latencies)| format!("p99 {}", Unit::Milliseconds.text(quantile(latencies, 0.99)))).collect();
+        let ms = |latencies: &[f64], share: f64| Unit::Milliseconds.text(quantile(latencies, share));
+        let legend_values = series.iter().map(|(_, latencies)| format!("{}, p99 {}", ms(latencies, 0.5), ms(latencies, 0.99))).collect();
         let goal = self
             .goal_ms
             .filter(|goal| is_drawable(*goal))

@@ -153,6 +153,7 @@ impl Generator {
                 }),
                 caption: self.name(),
             }),
+            Box::new(crate::LatencyBars::new(self.name(), self.vec_of(20, Self::name), self.vec_of(3, Self::row))),
         ]
     }
 
@@ -279,6 +280,28 @@ fn empty_picture_reports_missing_data() {
     for picture in pictures {
         assert!(picture.answer().starts_with("No "), "{}", picture.answer());
         assert!(picture.fragment(&Palette::default()).contains("There is nothing to draw."), "{}", picture.question());
+    }
+}
+
+#[test]
+fn ticks_are_round_even_if_the_points_are_not() {
+    let tick_labels = |xs: [f64; 4]| {
+        let curve = ValidationCurve { lines: vec![Line::new("raft", xs.map(|x| (x, 1.0)))], ..ValidationCurve::default() };
+        Vec::from_iter(text_boxes(&curve.draw(720, &Palette::default())).into_iter().map(|(_, text)| text))
+    };
+    let computed = tick_labels([117.0, 233.0, 350.0, 467.0]);
+    assert!(computed.contains(&"200".into()) && !computed.contains(&"467".into()), "{computed:?}");
+    assert!(tick_labels([16.0, 64.0, 128.0, 256.0]).contains(&"128".into()));
+}
+
+#[test]
+fn only_the_recommended_line_is_solid() {
+    let mut names = ["raft", "epaxos", "multipaxos", "mencius", "zab", "fastpaxos", "", "raft-direct"].map(String::from);
+    for _ in 0..names.len() {
+        names.rotate_left(1);
+        let palette = Palette::new(names.clone());
+        let solid = Vec::from_iter(names.iter().filter(|name| palette.class(name).ends_with("d0")));
+        assert_eq!(solid, [&names[0]]);
     }
 }
 

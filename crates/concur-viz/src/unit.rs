@@ -99,6 +99,11 @@ impl Unit {
         if matches!(self, Unit::Of(_)) { Unit::Count.text(value) } else { self.text(value) }
     }
 
+    /// Compares two values as a reader sees them: they are equal if they round to the same text.
+    pub(crate) fn compare_shown(&self, a: f64, b: f64) -> std::cmp::Ordering {
+        if self.text(a) == self.text(b) { std::cmp::Ordering::Equal } else { a.total_cmp(&b) }
+    }
+
     /// Returns whether higher values are better, which holds only for rates.
     pub(crate) fn is_higher_better(&self) -> bool {
         matches!(self, Unit::PerSecond)

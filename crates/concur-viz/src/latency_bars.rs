@@ -1,0 +1,109 @@
+//! A bar chart that compares a few systems for each group of clients.
+
+use crate::canvas::{Anchor, Canvas, Rect, draw_placeholder};
+use crate::scale::is_drawable;
+use crate::table::ROWS_MAX;
+use crate::text::{TextStyle, inline_name};
+use crate::{Palette, Picture, Row, Unit};
+
+/// The width of a bar's label and the height of its row, in pixels.
+const LABEL_WIDTH: f64 = 64.0;
+const ROW_HEIGHT: f64 = 18.0;
+
+/// A bar chart that shows where the recommended system gains and loses against the second one.
+#[derive(Clone, Debug, Default, PartialEq)]
+#[non_exhaustive]
+pub struct LatencyBars {
+    /// The statistic, such as "mean latency".
+    pub measure: String,
+    /// The groups of operations, such as "writes in tokyo".
+    pub groups: Vec<String>,
+    /// For each system, the latency of each group in ms.
+    pub rows: Vec<Row>,
+}
+
+impl LatencyBars {
+    /// Creates a chart.
+    pub fn new(measure: impl Into<String>, groups: Vec<String>, rows: Vec<Row>) -> Self {
+        Self { measure: measure.into(), groups, rows }
+    }
+
+    fn shown_groups(&self) -> &[String] {
+        &self.groups[..self.groups.len().min(ROWS_MAX)]
+    }
+}
+
+impl Picture for LatencyBars {
+    fn question(&self) -> String {
+        "Who gains from the recommendation?".into()
+    }
+
+    fn answer(&self) -> String {
+        let [first, second, ..] = &self.rows[..] else { return "No other system was compared.".into() };
+        let unit = Unit::Milliseconds;
+        let pairs = self.shown_groups().iter().zip(first.values.iter().copied().zip(second.values.iter().copied()));
+        let mut differences = Vec::from_iter(
+            pairs.filter(|(_, (own, other))| is_drawable(*own) && is_drawable(*other) && unit.compare_shown(*own, *other).is_ne()),
+        );
+        differences.sort_by(|(_, a), (_, b)| (a.0 - a.1).total_cmp(&(b.0 - b.1)));
+
+        let describe = |(group, (own, other)): &(&String, (f64, f64))| {
+            format!("on {}: {} instead of {}", inline_name(group), unit.text(*own), unit.text(*other))
+        };
+        let gain = differences.first().filter(|(_, (own, other))| own < other).map(describe);
+        let loss = differences.last().filter(|(_, (own, other))| own > other).map(describe);
+        let subject = format!("Against {}, {}", inline_name(&second.name), inline_name(&first.name));
+        match (gain, loss) {
+            (Some(gain), Some(loss)) => format!("{subject} gains most {gain}. It loses most {loss}."),
+            (Some(gain), None) => format!("{subject} gains most {gain}."),
+            (None, Some(loss)) => format!("{subject} gains nowhere, and loses most {loss}."),
+            (None, None) => format!("{subject} is equally fast everywhere."),
+        }
+    }
+
+    fn names(&self) -> Vec<String> {
+        self.rows.iter().map(|row| row.name.clone()).collect()
+    }
+
+    fn draw(&self, width: u32, palette: &Palette) -> String {
+        if self.groups.is_empty() || self.rows.is_empty() {
+            return draw_placeholder(width, self);
+        }
+        let mut canvas = Canvas::new(width);
+        let legend = Vec::from_iter(self.rows.iter().map(|row| (palette.class(&row.name), row.name.clone(), String::new())));
+        let mut y = canvas.legend(0.0, &legend) + 16.0;
+        canvas.text(0.0, y, Anchor::Start, TextStyle::Muted, &self.measure);
+        let longest_ms = self.rows.iter().flat_map(|row| &row.values).copied().filter(|ms| is_drawable(*ms)).fold(1e-9, f64::max);
+        let px_per_ms = (canvas.width - LABEL_WIDTH) / longest_ms;
+
+        for (index, group) in self.shown_groups().iter().enumerate() {
+            canvas.text(0.0, y + 24.0, Anchor::Start, TextStyle::Bold, group);
+            y += 30.0;
+            for row in &self.rows {
+                if let Some(ms) = row.values.get(index).copied().filter(|ms| is_drawable(*ms)) {
+                    let (right, label) = (ms.max(0.0) * px_per_ms, Unit::Milliseconds.text(ms));
+                    canvas.rect(&format!("dot {}", palette.class(&row.name)), Rect(0.0, y, right, y + ROW_HEIGHT - 2.0), &row.name);
+                    canvas.text(right + 6.0, y + 13.0, Anchor::Start, TextStyle::Plain, &label);
+                }
+                y += ROW_HEIGHT;
+            }
+        }
+        canvas.finish(y + 4.0, self)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn answer_names_the_largest_gain_and_loss() {
+        let groups = ["writes in ohio", "writes in paris", "writes in tokyo"].map(String::from);
+        let rows = vec![Row::new("epaxos", [80.0, 90.0, 150.0]), Row::new("raft", [70.0, 100.0, 225.0])];
+        assert_eq!(
+            LatencyBars::new("mean latency", groups.into(), rows).answer(),
+            "Against raft, epaxos gains most on writes in tokyo: 150 ms instead of 225 ms. \
+             It loses most on writes in ohio: 80 ms instead of 70 ms."
+        );
+    }
+}
