@@ -42,7 +42,7 @@ pub(crate) fn check_behind_proxies() -> Result<()> {
 fn check_wheel() -> Result<()> {
     let (dir, rendered_dir) = (std::env::temp_dir().join(format!("concur-sdk-{}", std::process::id())), target_path("notebooks"));
     let wheel = script("packaging/wheel").arg(shipped_program()).arg(&dir).read_stdout()?;
-    let result = install_python(&dir.join("venv"), &["-r", REQUIREMENTS, &format!("{}[lab]", wheel.trim())]).and_then(|python| {
+    let result = install_python(&dir.join("venv"), &["-r", REQUIREMENTS, &format!("{}[lab,figures]", wheel.trim())]).and_then(|python| {
         pytest_command(&python, PYTHON_TESTS)?.env("CONCUR_BINARY", shipped_program()).env("CONCUR_NOTEBOOKS_DIR", &rendered_dir).run()
     });
     std::fs::remove_dir_all(&dir)?;
@@ -63,7 +63,7 @@ pub(crate) fn python() -> PathBuf {
 
 /// Installs the package as the manual says.
 pub(crate) fn install_from_source() -> Result<()> {
-    install_python(&target_path("tools/sdk"), &[&["-c", REQUIREMENTS, "./sdk/python[lab]"], &GATE_PACKAGES[..]].concat()).map(drop)
+    install_python(&target_path("tools/sdk"), &[&["-c", REQUIREMENTS, "./sdk/python[lab,figures]"], &GATE_PACKAGES[..]].concat()).map(drop)
 }
 
 /// Installs packages into a virtual environment, and returns its interpreter.

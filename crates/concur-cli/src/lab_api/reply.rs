@@ -8,6 +8,9 @@ use concur_viz::Picture;
 use serde_json::{Value, json};
 use std::io::Write;
 
+/// A figure is also drawn at these widths without its heading, so that a caller can choose a title and a size without simulating again.
+const LAYOUT_WIDTHS_PX: [u32; 3] = [360, 520, 720];
+
 pub(super) type ApiResult<T = Value> = Result<T, ApiError>;
 
 pub(super) enum ApiError {
@@ -57,7 +60,13 @@ pub(super) fn table(columns: &str, rows: impl IntoIterator<Item = Value>) -> Val
 }
 
 pub(super) fn figure(picture: &dyn Picture, data: Value) -> Value {
-    json!({ "question": picture.question(), "answer": picture.answer(), "svg": concur_viz::svg(picture), "data": data })
+    json!({
+        "question": picture.question(),
+        "answer": picture.answer(),
+        "svg": concur_viz::svg(picture),
+        "layouts": LAYOUT_WIDTHS_PX.map(|width| concur_viz::untitled_svg(picture, width)),
+        "data": data,
+    })
 }
 
 /// Prints a line of progress. If the caller has died, the process ends instead of computing for nobody.

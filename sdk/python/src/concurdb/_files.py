@@ -1,4 +1,4 @@
-"""`save_text` writes a file so that an overlapping or interrupted run cannot damage it."""
+"""`save_text` and `save_bytes` write a file so that an overlapping or interrupted run cannot damage it."""
 
 import errno
 import os
@@ -10,7 +10,10 @@ _IRREPLACEABLE = (errno.EACCES, errno.EPERM, errno.EROFS, errno.EBUSY, errno.ENO
 
 
 def save_text(path: Path, text: str) -> None:
-    data = text.encode()
+    save_bytes(path, text.encode())
+
+
+def save_bytes(path: Path, data: bytes) -> None:
     if not _replace(path, data):
         path.write_bytes(data)
 

@@ -6,6 +6,7 @@ from typing import Any, ClassVar, Self
 
 from ._display import Figure as Figure
 from ._display import ProgressCallback, show_progress
+from ._drawing import Size, check_size
 from ._program import call
 from ._scenario import Scenario, encode_scenario
 from ._system import System, Systems, encode_system, name_systems, spread_by_default
@@ -15,16 +16,26 @@ from .lab import NotFittedError, Scoring, Search, _choose_seed, validation_curve
 class _FittedFigure(Figure):
     """A figure that is empty until `fit` computes it."""
 
-    def __init__(self, *, n_seeds: int = 3, random_state: int | None = 1, progress: bool | ProgressCallback = True) -> None:
+    def __init__(
+        self,
+        *,
+        n_seeds: int = 3,
+        random_state: int | None = 1,
+        progress: bool | ProgressCallback = True,
+        title: str | None = None,
+        size: Size | None = None,
+    ) -> None:
+        check_size(size)
+        self.title, self.size = title, size
         self.n_seeds, self.random_state, self.progress = n_seeds, random_state, progress
 
     def _fit_curve(self, systems: Systems, scenario: Scenario, name: str, values: Iterable[Any], scoring: Scoring | None) -> Self:
         curve = validation_curve(systems, scenario, name, values, scoring=scoring, n_seeds=self.n_seeds, random_state=self.random_state, progress=self.progress)
-        vars(self).update(vars(curve))
+        Figure.__init__(self, curve._figure)
         return self
 
     def __getattr__(self, name: str) -> object:
-        if name in ("question_", "answer_", "svg_", "data_"):
+        if name in ("question_", "answer_", "svg_", "data_", "_figure"):
             raise NotFittedError(f"this {type(self).__name__} is empty: call `fit(scenario)` first")
         return object.__getattribute__(self, name)
 
@@ -41,8 +52,8 @@ class _FittedFigure(Figure):
 class Anomalies(_FittedFigure):
     """Simulated runs with and without the safeguards that a scenario's `needs` require."""
 
-    def __init__(self) -> None:
-        super().__init__()
+    def __init__(self, *, title: str | None = None, size: Size | None = None) -> None:
+        super().__init__(title=title, size=size)
 
     def fit(self, scenario: Scenario, y: None = None) -> Self:
         """Simulates each need."""
@@ -68,7 +79,7 @@ class Visualizer(_FittedFigure):
 
     Args:
         search: A system, a list of systems, a dict that names them, or a fitted search, whose figure needs no `fit`.
-        options: For systems: `n_seeds`, `random_state` and `progress`, as in `lab.Search`.
+        options: `title` and `size`, as `Figure` describes them. For systems, also `n_seeds`, `random_state` and `progress`, as in `lab.Search`.
     """
 
     _name: ClassVar[str]
@@ -109,7 +120,7 @@ class Visualizer(_FittedFigure):
 
 
 class Map(Visualizer):
-    """The clients, the replicas and the leader."""
+    """The clients, the replicas and the leader of each namespace, with the median latencies."""
 
     _name = "map"
 
