@@ -24,6 +24,7 @@ SCHEMES = ["light", "dark"]
 # Measures the bounding box of every text node, clipped by its ancestors, and returns the layout problems.
 LAYOUT_SCRIPT = r"""
 (() => {
+  for (const details of document.querySelectorAll('details')) details.open = true;
   const texts = [];
   const walker = document.createTreeWalker(document.body, NodeFilter.SHOW_TEXT);
   for (let node; (node = walker.nextNode());) {

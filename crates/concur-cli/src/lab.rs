@@ -88,6 +88,8 @@ enum Figure {
     Levels,
     /// Simulated anomalies behind each need
     Needs,
+    /// Latency by client region, with the recommended and with the simplest system
+    Why,
 }
 
 #[derive(Debug, Args)]

@@ -1,29 +1,39 @@
-//! `Captioned` gives a figure other texts.
+//! `Captioned` gives a figure other texts, and its place in a page.
 
 use concur_viz::{Palette, Picture};
 
-pub(crate) struct Captioned<P> {
+pub(crate) struct Captioned {
     pub(crate) question: String,
     pub(crate) answer: String,
     pub(crate) footnotes: Vec<String>,
     pub(crate) overview: Vec<(String, String)>,
-    pub(crate) picture: P,
+    pub(crate) names: Vec<String>,
+    pub(crate) chapter: Option<String>,
+    pub(crate) is_collapsed: bool,
+    pub(crate) picture: Box<dyn Picture>,
 }
 
-impl<P: Picture> Captioned<P> {
+impl Captioned {
     /// A picture with its own texts.
-    pub(crate) fn new(picture: P) -> Self {
+    pub(crate) fn new(picture: impl Picture + 'static) -> Self {
+        Self::from_box(Box::new(picture))
+    }
+
+    pub(crate) fn from_box(picture: Box<dyn Picture>) -> Self {
         Self {
             question: picture.question(),
             answer: picture.answer(),
             footnotes: picture.footnotes(),
             overview: picture.overview(),
+            names: picture.names(),
+            chapter: picture.chapter(),
+            is_collapsed: picture.is_collapsed(),
             picture,
         }
     }
 }
 
-impl<P: Picture> Picture for Captioned<P> {
+impl Picture for Captioned {
     fn question(&self) -> String {
         self.question.clone()
     }
@@ -33,7 +43,7 @@ impl<P: Picture> Picture for Captioned<P> {
     }
 
     fn names(&self) -> Vec<String> {
-        self.picture.names()
+        self.names.clone()
     }
 
     fn footnotes(&self) -> Vec<String> {
@@ -42,6 +52,14 @@ impl<P: Picture> Picture for Captioned<P> {
 
     fn overview(&self) -> Vec<(String, String)> {
         self.overview.clone()
+    }
+
+    fn chapter(&self) -> Option<String> {
+        self.chapter.clone()
+    }
+
+    fn is_collapsed(&self) -> bool {
+        self.is_collapsed
     }
 
     fn draw(&self, width: u32, palette: &Palette) -> String {

@@ -4,24 +4,27 @@ mod failures;
 mod inputs;
 mod labels;
 mod latencies;
+mod maps;
 mod needs;
+mod opening;
 mod operations;
 
 pub use needs::needs_figure;
 
 use crate::captioned::Captioned;
 use crate::comparison::Comparison;
+use crate::requirements::Requirements;
 use crate::successive_halving::SearchError;
-use concur_viz::{Annotated, Page, Picture, Section};
+use concur_viz::{Annotated, Inputs, Listing, Page, Picture, Section};
 
 /// Builds one figure of a comparison.
 type FigureBuilder = fn(&Comparison<'_>) -> Result<Box<dyn Picture>, SearchError>;
 
-/// The figures by their names, in the order of the page.
+/// The figures by their names.
 pub const FIGURES: &[(&str, FigureBuilder)] = &{
     let [pareto_front, crossovers, region_latencies, tail_latency, fault, load_curve, sequence_diagram, replicas, losses, levels] =
         PICTURES;
-    let map: (&str, FigureBuilder) = ("map", |comparison| Ok(Box::new(comparison.map())));
+    let map: (&str, FigureBuilder) = ("map", |comparison| Ok(Box::new(comparison.namespace_maps())));
     let scenario: (&str, FigureBuilder) = ("scenario", |comparison| Ok(Box::new(comparison.inputs())));
     let round_trips: (&str, FigureBuilder) = ("round-trips", |comparison| Ok(Box::new(comparison.round_trips())));
     [
@@ -39,6 +42,7 @@ pub const FIGURES: &[(&str, FigureBuilder)] = &{
         replicas,
         levels,
         ("needs", |comparison| Ok(needs_figure(comparison.space.scenario))),
+        ("why", |comparison| Ok(Box::new(comparison.gains_figure()))),
     ]
 };
 
@@ -47,14 +51,12 @@ pub const FIGURES: &[(&str, FigureBuilder)] = &{
 pub const PICTURES: [(&str, FigureBuilder); 10] = [
     ("front", |comparison| Ok(Box::new(comparison.pareto_front()))),
     ("flip", |comparison| Ok(Box::new(comparison.crossover_figure()))),
-    ("who-pays", |comparison| {
-        Ok(Box::new(comparison.with_placements(comparison.region_latencies(), "These are means of all operations.")))
-    }),
-    ("tail", |comparison| Ok(Box::new(comparison.with_placements(comparison.tail_latency(), &comparison.tail_note())))),
+    ("who-pays", |comparison| Ok(Box::new(comparison.with_placements(comparison.region_latencies(), "")))),
+    ("tail", |comparison| Ok(Box::new(comparison.tail_figure()))),
     ("fault", |comparison| Ok(Box::new(comparison.with_placements(comparison.fault_timeline()?, failures::PROBE_NOTE)))),
-    ("knee", |comparison| Ok(Box::new(comparison.with_placements(comparison.load_curve(), latencies::MACHINE_NOTE)))),
+    ("knee", |comparison| Ok(Box::new(comparison.load_figure()?))),
     ("lanes", |comparison| {
-        Ok(Box::new(Annotated { picture: comparison.sequence_diagram()?, note: "Only network delay is simulated here.".into() }))
+        Ok(Box::new(Annotated { picture: comparison.sequence_diagram()?, note: "This is only the delay between replicas.".into() }))
     }),
     ("replicas", |comparison| Ok(Box::new(Annotated { picture: comparison.replica_count_curve(), note: comparison.replicas_note() }))),
     ("losses", |comparison| Ok(Box::new(comparison.with_placements(comparison.loss_matrix(), "")))),
@@ -63,51 +65,119 @@ pub const PICTURES: [(&str, FigureBuilder); 10] = [
     }),
 ];
 
+/// The chapters of the report. Each has the names of its figures, and of those that the reader expands on demand.
+const CHAPTERS: [(&str, &[&str], &[&str]); 7] = [
+    ("Placement", &["map"], &["replicas"]),
+    ("Latency", &["why", "who-pays", "tail"], &["levels", "lanes"]),
+    ("Failures", &["fault", "losses"], &[]),
+    ("Load", &["knee", "flip"], &[]),
+    ("Alternatives", &[], &["front", "needs"]),
+    ("Deployment", &[], &["notes", "commands"]),
+    ("Inputs", &[], &["scenario", "round-trips"]),
+];
+
+/// Figures, each with its name.
+type NamedFigures = Vec<(&'static str, Box<dyn Picture>)>;
+
 impl Comparison<'_> {
-    /// The report. Its figures are those of the default namespace.
+    /// The report. Its headline and its maps cover the declared namespaces; the other figures are those of the default one.
     ///
     /// # Errors
     ///
     /// Fails if the simulator rejects a run.
     pub fn report(&self, title: &str) -> Result<Page, SearchError> {
-        let build_figure = |(_, build_figure): &(&str, FigureBuilder)| Ok(Section { picture: build_figure(self)?, note: String::new() });
-        let mut sections: Vec<Section> = FIGURES.iter().map(build_figure).collect::<Result<_, SearchError>>()?;
+        Ok(self.report_with(title, self.figures()?))
+    }
 
-        // The verdict may begin with a warning or a gain, which then joins the answers.
-        let summary = self.verdict();
-        let first_sentence = |text: &str| text.split_inclusive(". ").next().unwrap_or_default().trim_end().to_owned();
-        let opening = first_sentence(&summary[0]);
-        let is_kept = self.baseline.as_ref().is_some_and(|baseline| baseline.is_kept);
-        let headline = if is_kept { opening.clone() } else { first_sentence(&self.recommendation_sentence(&self.recommendations())) };
-        let mut overview: Vec<(String, String)> =
-            self.answers().into_iter().map(|answer| (answer.question.into(), answer.answer)).collect();
-        overview.extend((opening != headline).then(|| ("What else?".into(), opening)));
-        sections[0] = Captioned { overview, ..Captioned::new(self.map()) }.into();
+    /// Builds all [`FIGURES`].
+    ///
+    /// # Errors
+    ///
+    /// Fails if the simulator rejects a run.
+    pub fn figures(&self) -> Result<NamedFigures, SearchError> {
+        FIGURES.iter().map(|(name, build_figure)| Ok((*name, build_figure(self)?))).collect()
+    }
 
-        let commands = self.commands();
-        let file = self.apply_file_name();
-        let next_steps = format!(
-            "concur serve --config system.toml\n\n\
-             # To deploy it, or to change a running cluster, put your nodes into {file}. Then review the plan, and apply it:\n\
-             concur diff {file}\nconcur apply {file}\n\n{commands}"
-        );
-        let run = if commands.is_empty() { String::new() } else { next_steps };
-        Ok(Page {
+    /// The [`report`](Self::report), for a caller that has already built the [`figures`](Self::figures).
+    pub fn report_with(&self, title: &str, mut figures: NamedFigures) -> Page {
+        figures.retain(|(name, _)| self.is_informative(name));
+        figures.push(("notes", Box::new(self.notes_figure())));
+        figures.extend(self.change_commands().map(|listing| ("commands", Box::new(listing) as Box<dyn Picture>)));
+
+        let contenders = Vec::from_iter(self.contender_results().into_iter().map(|result| self.label(result)));
+        let overview = self.answers().into_iter().map(|answer| (answer.question.into(), answer.answer)).collect();
+        // The first name of a page gets the solid line.
+        let opening = Captioned { overview, names: contenders.clone(), ..Captioned::new(self.picks_table()) };
+        let mut sections: Vec<Section> = vec![opening.into()];
+        sections.extend(arrange_chapters(figures, &self.placement_footnotes(&contenders)));
+
+        let mut headline = self.headline().into_iter();
+        let recommendation = headline.next().unwrap_or_default();
+        let (verdict, tolerance) = recommendation.split_at(recommendation.find(". ").map_or(recommendation.len(), |end| end + 1));
+        // The first declared namespace joins the headline, and the others follow it.
+        let verdict = headline.next().map_or(verdict.into(), |namespace| format!("{verdict} {namespace}"));
+        let reason = format!("{tolerance} {}", self.reason()).trim().to_owned();
+        let summary = headline.chain([reason]).chain(self.warnings()).filter(|text| !text.is_empty()).collect();
+        Page {
             title: title.into(),
-            verdict: headline,
+            verdict,
             summary,
-            run: run.lines().map(String::from).collect(),
+            run: Vec::from_iter((!self.commands().is_empty()).then(|| "concur serve --config system.toml".into())),
             sections,
             made: vec![
-                (
-                    "Candidates".into(),
-                    format!("{} by closed forms, {} in the simulator with the real protocols", self.seen, self.standings.len()),
-                ),
-                ("Seeds".into(), format!("{} for the recommended candidate, from {}", self.best().now.len(), self.runner.first_seed)),
-                ("Latencies".into(), "weighted by each region's share of the clients, who use the nearest member".into()),
-                ("Figures".into(), "of the default namespace".into()),
+                ("Candidates".into(), format!("{} ranked, {} simulated", self.seen, self.standings.len())),
+                ("Seeds".into(), format!("{}, from {}", self.best().now.len(), self.runner.first_seed)),
+                ("Charts".into(), "of the namespace `default`".into()),
                 ("Made by".into(), concat!("concur lab ", env!("CARGO_PKG_VERSION")).into()),
             ],
-        })
+        }
     }
+
+    /// Whether a figure has anything to say about this scenario.
+    fn is_informative(&self, figure: &str) -> bool {
+        match figure {
+            "why" => self.simpler_system().is_some(),
+            "knee" => !self.load_curve().lines.is_empty(),
+            "flip" => self.first_crossover().lines.len() > 1,
+            "needs" => Requirements::of(self.space.scenario).iter().any(|namespace| !namespace.needs.is_empty()),
+            _ => true,
+        }
+    }
+
+    /// The parts of the verdict that no figure shows.
+    fn notes_figure(&self) -> Captioned {
+        let mut entries = Vec::from_iter(self.notes().into_iter().map(|(topic, note)| (topic.into(), note)));
+        entries.extend(self.cluster_notes().into_iter().map(|note| ("cluster.toml".into(), note)));
+        let question = "What does it cost, and how is it set up?".into();
+        Captioned { question, answer: String::new(), ..Captioned::new(Inputs { entries }) }
+    }
+
+    fn change_commands(&self) -> Option<Captioned> {
+        let (commands, file) = (self.commands(), self.apply_file_name());
+        let text = format!(
+            "# Put your nodes into {file}, and review the plan:\nconcur diff {file}\nconcur apply {file}\n\n# Or step by step:\n{commands}"
+        );
+        (!commands.is_empty())
+            .then(|| Captioned { answer: String::new(), ..Captioned::new(Listing::new("How do I change a running cluster?", text)) })
+    }
+}
+
+/// Sorts figures into the [`CHAPTERS`]. Each of the `placements` stays only below the first expanded figure that has it.
+fn arrange_chapters(mut figures: NamedFigures, placements: &[String]) -> Vec<Section> {
+    let mut sections = Vec::new();
+    let mut stated_placements: Vec<String> = Vec::new();
+    for (title, expanded, collapsed) in CHAPTERS {
+        let mut chapter = Some(title.to_owned());
+        for name in expanded.iter().chain(collapsed) {
+            let Some(index) = figures.iter().position(|(other, _)| other == name) else { continue };
+            let picture = Captioned::from_box(figures.swap_remove(index).1);
+            let mut figure = Captioned { chapter: chapter.take(), is_collapsed: collapsed.contains(name), ..picture };
+            figure.footnotes.retain(|footnote| !stated_placements.contains(footnote));
+            if !figure.is_collapsed {
+                stated_placements.extend(figure.footnotes.iter().filter(|footnote| placements.contains(footnote)).cloned());
+            }
+            sections.push(figure.into());
+        }
+    }
+    sections
 }

@@ -58,7 +58,7 @@ main{max-width:752px;margin:0 auto;padding:40px 16px 56px}
 p{margin:0 0 8px;text-wrap:pretty}h2,h3{margin:0 0 4px;font-size:19px;line-height:1.3}section{margin-top:52px}figure{margin:16px 0 0}
 pre{margin:16px 0 18px;padding:12px 14px;border-radius:6px;font:13.5px/1.6 ui-monospace,SFMono-Regular,Menlo,Consolas,monospace;white-space:pre-wrap}
 .note{margin-top:10px;font-size:14px}figure svg{display:block;width:100%;height:auto;overflow:visible}
-p code{font:.9em ui-monospace,SFMono-Regular,Menlo,Consolas,monospace}.narrow{display:none}.name{white-space:nowrap}.grid+.grid{margin-top:14px}
+h1 code,p code{font:.9em ui-monospace,SFMono-Regular,Menlo,Consolas,monospace}.narrow{display:none}.name{white-space:nowrap}.grid+.grid{margin-top:14px}
 table.grid{width:100%;table-layout:fixed;border-collapse:separate;border-spacing:3px;font-size:14px;line-height:1.25;font-variant-numeric:tabular-nums}
 .grid caption{caption-side:bottom;padding:8px 0 0;font-size:13px;line-height:1.45;text-align:left;text-wrap:pretty}
 .grid th,.grid td{padding:7px 4px;text-align:center;font-weight:400;border-radius:4px}.grid thead th,.grid thead td{font-size:13px;vertical-align:bottom}

@@ -4,8 +4,8 @@ use super::reply::{ApiError, ApiResult, check_count, figure, print_progress, tab
 use super::scenario::{ScenarioParams, SystemParams, system_names};
 use concur_lab::{Axis, Comparison, Evaluation, FIGURES};
 use concur_viz::{
-    Candidate, Crossovers, Line, LossMatrix, Map, Message, Page, ParetoFront, ReadLevels, RegionLatencies, RoundTripTable, Row,
-    SequenceDiagram, Site, TailLatency,
+    Candidate, Crossovers, Line, LossMatrix, Message, NamespaceMaps, ParetoFront, Picture, ReadLevels, RegionLatencies, RoundTripTable,
+    Row, SequenceDiagram, TailLatency,
 };
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -14,7 +14,7 @@ type TableBuilder = fn(&Comparison<'_>) -> ApiResult;
 
 /// Each figure's name in [`FIGURES`], its name here, and its numbers.
 const TABLES: [(&str, &str, TableBuilder); 12] = [
-    ("map", "map", |runs| Ok(sites(&runs.map()))),
+    ("map", "map", |runs| Ok(sites(&runs.namespace_maps()))),
     ("round-trips", "round_trips", |runs| Ok(round_trips(&runs.round_trips()))),
     ("front", "pareto_front", |runs| Ok(candidates(&runs.pareto_front()))),
     ("flip", "crossovers", |runs| Ok(crossovers(&runs.first_crossover()))),
@@ -38,11 +38,11 @@ pub(super) struct Params {
     seed: u64,
 }
 
-pub(super) fn figures(comparison: &Comparison<'_>, report: &Page) -> ApiResult {
+pub(super) fn figures(comparison: &Comparison<'_>, pictures: &[(&str, Box<dyn Picture>)]) -> ApiResult {
     let mut figures = json!({});
-    for ((key, _), section) in FIGURES.iter().zip(&report.sections) {
+    for (key, picture) in pictures {
         if let Some((_, name, build_table)) = TABLES.iter().find(|(other, ..)| other == key) {
-            figures[name] = figure(section.picture.as_ref(), split_labels(comparison, build_table(comparison)?));
+            figures[name] = figure(picture.as_ref(), split_labels(comparison, build_table(comparison)?));
         }
     }
     Ok(figures)
@@ -102,9 +102,24 @@ fn cells(columns: &str, rows: &[Row], label: &dyn Fn(&Row, usize) -> Value) -> V
     table(columns, cells)
 }
 
-fn sites(map: &Map) -> Value {
-    let row = |site: &Site| json!([site.name, site.client_share, site.replica_count, site.is_leader, site.has_observer]);
-    table("region client_share replicas is_leader has_observer", map.sites.iter().map(row))
+fn sites(maps: &NamespaceMaps) -> Value {
+    let mut rows = Vec::new();
+    // The default namespace has the last map, but the first rows.
+    for map in maps.maps.split_last().into_iter().flat_map(|(default, declared)| std::iter::once(default).chain(declared)) {
+        for ((site, write_ms), read_ms) in map.map.sites.iter().zip(&map.write_ms).zip(&map.read_ms) {
+            rows.push(json!([
+                site.name,
+                site.client_share,
+                site.replica_count,
+                site.is_leader,
+                site.has_observer,
+                map.namespace,
+                write_ms,
+                read_ms
+            ]));
+        }
+    }
+    table("region client_share replicas is_leader has_observer namespace write_median_ms read_median_ms", rows)
 }
 
 fn round_trips(matrix: &RoundTripTable) -> Value {

@@ -26,7 +26,9 @@ pub(super) fn search(params: Params) -> ApiResult {
         search = search.threads(check_count("threads", threads, 1024)?);
     }
     let comparison = search.crossovers(params.crossovers).on_progress(print_progress).run()?;
-    let (result, report) = (comparison.result(), comparison.report("Consensus strategy comparison")?);
+    let (result, pictures) = (comparison.result(), comparison.figures()?);
+    let figures = figures(&comparison, &pictures)?;
+    let report = comparison.report_with("Consensus strategy comparison", pictures);
     let best = &result.recommendations[0];
     Ok(json!({
         "verdict": result.verdict,
@@ -49,7 +51,7 @@ pub(super) fn search(params: Params) -> ApiResult {
         "cluster_toml": result.cluster_toml,
         "commands": result.commands.to_string(),
         "html": report.html(),
-        "figures": figures(&comparison, &report)?,
+        "figures": figures,
     }))
 }
 

@@ -1,63 +1,15 @@
-//! The figures for the inputs and the placement: the resolved scenario, its round trips, and the map.
+//! The figures for the inputs: the resolved scenario and its round trips.
 
 use crate::candidate::Candidate;
 use crate::comparison::Comparison;
 use crate::objective::objective_noun;
 use crate::search_space::{SearchSpace, describe_quorums};
 use crate::text::{format_latency, format_percent, join_list, to_ms};
-use concur::{Execution, Fanout, Quorums, RoundTripSource, regions};
+use concur::{Execution, Fanout, RoundTripSource, regions};
 use concur_core::internal::pluralise;
-use concur_core::{CommitPath, Phase};
-use concur_viz::{Inputs, Map, RoundTripTable, Row, Site, Unit};
+use concur_viz::{Inputs, RoundTripTable, Row, Unit};
 
 impl Comparison<'_> {
-    /// The clients, the replicas, the leader and the nearest quorum of each region.
-    pub fn map(&self) -> Map {
-        let (space, candidate) = (&self.space, &self.best().ranked.candidate);
-        let (replicas, observers) = (&candidate.replicas, space.observers(candidate));
-        let is_by_region = candidate.quorum_rule() == Quorums::ByRegion;
-        // The number of regions or replicas in a quorum.
-        let quorum_size = match candidate.strategy.0.traits.delay {
-            _ if is_by_region => candidate.regions().len() / 2 + 1,
-            CommitPath::Fast => candidate.quorum_system().size(Phase::Fast),
-            _ => candidate.quorum_system().size(Phase::Accept),
-        };
-        let is_shown = |region: &usize| {
-            let has_clients = space.clients.iter().any(|(client_region, _)| client_region == region);
-            let is_listed = space.scenario.candidates.regions.contains(&space.places.names[*region]);
-            has_clients || is_listed || replicas.contains(region) || observers.contains(region)
-        };
-        let shown_regions: Vec<usize> = (0..space.places.names.len()).filter(is_shown).collect();
-        let site_index = |region: usize| shown_regions.partition_point(|shown| *shown < region);
-
-        let site = |&region_index: &usize| {
-            let client_share =
-                space.clients.iter().find(|(client_region, _)| *client_region == region_index).map_or(0.0, |(_, share)| *share);
-            let leader = candidate.leader_region().filter(|_| candidate.strategy.0.traits.delay == CommitPath::Leader);
-            let origin = replicas[space.nearest_replica(replicas, &[], region_index).1];
-            let coordinator = leader.unwrap_or(origin);
-            let counts_own_votes = candidate.strategy.0.has_direct_votes() && !observers.contains(&region_index);
-            let vote_counter = if counts_own_votes { origin } else { coordinator };
-
-            let round_trips = &space.places.round_trips;
-            let mut quorum = if is_by_region { candidate.regions() } else { replicas.clone() };
-            quorum.sort_by_key(|&region| (region != coordinator, round_trips[coordinator][region] + round_trips[region][vote_counter]));
-            quorum.truncate(quorum_size);
-            quorum.dedup();
-            Site {
-                name: space.places.names[region_index].clone(),
-                position: space.places.position(region_index),
-                client_share,
-                replica_count: replicas.iter().filter(|region| **region == region_index).count(),
-                has_observer: observers.contains(&region_index),
-                is_leader: candidate.leader_region() == Some(region_index),
-                coordinator: (client_share > 0.0).then_some(site_index(coordinator)),
-                quorum: quorum.into_iter().map(site_index).collect(),
-            }
-        };
-        Map { strategy: candidate.name().into(), sites: shown_regions.iter().map(site).collect() }
-    }
-
     /// The resolved scenario, with its defaults.
     pub fn inputs(&self) -> Inputs {
         let (space, region_table) = (&self.space, &self.space.places);
@@ -103,12 +55,13 @@ impl Comparison<'_> {
             ("Settings".into(), self.describe_settings()),
         ];
         for assignment in self.assignments.iter().filter(|assignment| !assignment.is_implicit) {
-            let (space, consensus) = (&assignment.space, describe_consensus(&assignment.space, &assignment.result.ranked.candidate));
-            let jurisdiction = if space.jurisdiction.is_empty() { String::new() } else { format!("; jurisdiction {}", space.jurisdiction) };
-            entries.push((
-                format!("Namespace {}", space.namespace),
-                format!("{}; {}; {consensus}{jurisdiction}", describe_clients(space), describe_workload(space)),
-            ));
+            let own_space = &assignment.space;
+            let own_topics = describe_topics(own_space, &assignment.result.ranked.candidate);
+            let default_topics = describe_topics(space, &self.best().ranked.candidate);
+            let mut differences = Vec::from_iter(own_topics.into_iter().filter(|topic| !default_topics.contains(topic)));
+            differences.extend((!own_space.jurisdiction.is_empty()).then(|| format!("jurisdiction {}", own_space.jurisdiction)));
+            differences.push(if differences.is_empty() { "as above" } else { "otherwise as above" }.into());
+            entries.push((format!("Namespace {}", own_space.namespace), differences.join("; ")));
         }
         Inputs { entries }
     }
@@ -138,6 +91,11 @@ impl Comparison<'_> {
             sources: self.round_trip_sources().unwrap_or_default(),
         }
     }
+}
+
+/// The inputs in which namespaces may differ.
+fn describe_topics(space: &SearchSpace<'_>, candidate: &Candidate) -> [String; 3] {
+    [describe_clients(space), describe_workload(space), describe_consensus(space, candidate)]
 }
 
 /// The quorums, the volume and the execution with which a candidate was simulated.

@@ -16,16 +16,20 @@ impl Comparison<'_> {
         }
     }
 
-    /// A picture of the contenders, with a note after its answer and their placements below it.
-    pub(super) fn with_placements<P: Picture>(&self, picture: P, note: &str) -> Captioned<P> {
-        let names = picture.names();
+    /// A picture of the contenders, with a note and their placements below it.
+    pub(super) fn with_placements(&self, picture: impl Picture + 'static, note: &str) -> Captioned {
+        let mut footnotes = Vec::from_iter((!note.is_empty()).then(|| note.to_owned()));
+        footnotes.extend(self.placement_footnotes(&picture.names()));
+        Captioned { footnotes, ..Captioned::new(picture) }
+    }
+
+    /// A sentence on the placement of each contender that has one of these names.
+    pub(super) fn placement_footnotes(&self, names: &[String]) -> Vec<String> {
         let describe = |result: &CandidateResult| {
             let label = self.label(result);
             names.contains(&label).then(|| format!("{label} runs {}.", self.space_of(result).describe_placement(&result.ranked.candidate)))
         };
-        let footnotes = self.contender_results().into_iter().filter_map(describe).collect();
-        let answer = format!("{} {note}", picture.answer()).trim_end().into();
-        Captioned { answer, footnotes, ..Captioned::new(picture) }
+        self.contender_results().into_iter().filter_map(describe).collect()
     }
 
     fn has_several_placements(&self) -> bool {

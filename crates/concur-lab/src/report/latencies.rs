@@ -5,16 +5,20 @@ use crate::captioned::Captioned;
 use crate::comparison::Comparison;
 use crate::curve::{Axis, Curve, Metric};
 use crate::distribution::Distribution;
+use crate::parallel::parallel_map;
 use crate::placements::{placement_count, rank_candidates};
 use crate::search_space::SearchSpace;
+use crate::successive_halving::SearchError;
 use crate::text::{join_list, round_approximately, to_ms};
-use crate::trial::{Conditions, Trial};
+use crate::trial::{Conditions, Trial, run_trial};
 use concur_viz::{
-    Axis as Label, ConfirmedCrossovers, Crossing, Crossovers, Line, LoadCurve, ParetoFront, Picture, RegionLatencies, Row, TailLatency,
-    Unit, ValidationCurve,
+    Axis as Label, ConfirmedCrossovers, Crossing, Crossovers, Line, LoadCurve, ParetoFront, RegionLatencies, Row, TailLatency, Unit,
+    ValidationCurve,
 };
 
-pub(super) const MACHINE_NOTE: &str = "The simulated machines have two cores; `concur bench` measures your own.";
+const MACHINE_NOTE: &str = "Machines have two cores; `concur bench` measures yours.";
+/// How many seeds measure the spread at saturation.
+const SATURATION_SEEDS: u64 = 3;
 /// The numbers of replicas in the validation curve, in addition to those of the scenario.
 const CURVE_REPLICA_COUNTS: [usize; 3] = [3, 5, 7];
 /// An additional number of replicas is omitted if it has more placements than this.
@@ -57,13 +61,9 @@ impl Comparison<'_> {
         self.flips.first().map_or_else(|| self.conflict_crossovers(), |first| self.crossover_chart(first.axis, first.measure))
     }
 
-    /// That curve, with the verdict's sentence on all crossovers.
-    pub(super) fn crossover_figure(&self) -> Captioned<ConfirmedCrossovers> {
-        let picture = ConfirmedCrossovers(self.first_crossover());
-        Captioned {
-            answer: self.crossover_sentence().filter(|_| self.given_systems.is_empty()).unwrap_or_else(|| picture.answer()),
-            ..self.with_placements(picture, "")
-        }
+    /// That curve, with a sentence on what it shows. The verdict names the crossovers on the other curves.
+    pub(super) fn crossover_figure(&self) -> Captioned {
+        self.with_placements(ConfirmedCrossovers(self.first_crossover()), "")
     }
 
     fn crossover_chart(&self, axis: Axis, metric: Metric) -> Crossovers {
@@ -111,9 +111,11 @@ impl Comparison<'_> {
         TailLatency { rows: self.rows_with_baseline(row), goal_ms: self.space.goals.write_latency.filter(|_| !is_read).map(to_ms) }
     }
 
-    pub(super) fn tail_note(&self) -> String {
-        let reads = self.space.workload.reads;
-        if reads > 0.0 && reads < 1.0 { "Only writes are shown.".into() } else { String::new() }
+    /// That distribution, with a caption that names the kind of operation.
+    pub(super) fn tail_figure(&self) -> Captioned {
+        let kind = if self.space.workload.reads >= 1.0 { "reads" } else { "writes" };
+        let figure = self.with_placements(self.tail_latency(), &format!("Only {kind} are drawn."));
+        Captioned { answer: figure.answer.replacen("operations take", &format!("{kind} take"), 1), ..figure }
     }
 
     /// The latency by the throughput, up to saturation.
@@ -126,6 +128,45 @@ impl Comparison<'_> {
             line.band = band.points;
         }
         LoadCurve { lines }
+    }
+
+    /// That curve, with the spread over seeds at saturation.
+    pub(super) fn load_figure(&self) -> Result<Captioned, SearchError> {
+        let mut figure = self.with_placements(self.load_curve(), MACHINE_NOTE);
+        if let Some(spread) = self.saturation_spread()? {
+            figure.footnotes.insert(0, spread);
+        }
+        Ok(figure)
+    }
+
+    /// The range over seeds at the recommended line's first point beyond its knee, or else at its last point.
+    fn saturation_spread(&self) -> Result<Option<String>, SearchError> {
+        let Some(curve) = self.curves.iter().find(|curve| curve.axis == Axis::Load) else { return Ok(None) };
+        let Some((index, points)) = curve.lines.first().filter(|(_, points)| !points.is_empty()) else { return Ok(None) };
+        let medians_ms = Vec::from_iter(points.iter().map(|trials| trials[0].quantile_ms(0.5)));
+        let lowest_ms = medians_ms.iter().copied().fold(f64::MAX, f64::min);
+        let point = medians_ms.iter().position(|ms| *ms > 2.0 * lowest_ms).unwrap_or(points.len() - 1);
+
+        let (result, mut trials) = (&self.standings[*index], points[point].clone());
+        let space = self.space_of(result);
+        let conditions =
+            Conditions { answers_max: trials[0].latencies_ms.len().max(1), ..Axis::Load.conditions(space, curve.values[point]) };
+        let seeds = Vec::from_iter((trials.len() as u64..SATURATION_SEEDS).map(|offset| self.runner.first_seed.wrapping_add(offset)));
+        for trial in parallel_map(self.runner.threads, &seeds, |seed| run_trial(space, &result.ranked.candidate, &conditions, *seed)) {
+            trials.push(trial?);
+        }
+
+        let range = |unit: Unit, statistic: fn(&Trial) -> f64| {
+            let [low, high] = [f64::min, f64::max].map(|pick| unit.text(trials.iter().map(statistic).fold(f64::NAN, pick)));
+            if low == high { low } else { format!("{low} to {high}") }
+        };
+        Ok(Some(format!(
+            "Near saturation, {} seeds give {} {}, with a median of {}.",
+            trials.len(),
+            self.label(result),
+            range(Unit::PerSecond, |trial| trial.throughput),
+            range(Unit::Milliseconds, |trial| trial.quantile_ms(0.5))
+        )))
     }
 
     /// The mean latency by the number of replicas, among candidates that meet the constraints.
@@ -153,9 +194,7 @@ impl Comparison<'_> {
 
     pub(super) fn replicas_note(&self) -> String {
         let counts = join_list(self.space.counts.iter().map(usize::to_string), "or");
-        format!(
-            "Each point has its own best placement. The recommendation is among {counts} replicas, and also weighs simplicity and the latency after a failure."
-        )
+        format!("Each point has its best placement. The search covered {counts} replicas.")
     }
 
     /// A row for each contender, and one for today's system.

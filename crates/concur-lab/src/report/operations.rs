@@ -101,12 +101,8 @@ impl Comparison<'_> {
             local_ms: searched_ms(client_region, false).unwrap_or_else(|| median_ms(2 * region_position + 1)),
             stale_ms: space.staleness_ms(candidate, client_region),
         };
-        let caption = format!(
-            "Weaker: eventual; causal, monotonic and read-your-writes while a client stays with its replica; bounded while such reads \
-             come often and the bound is a few strong reads long. Latency is the simulated median with {}. Staleness is estimated from \
-             distances; load and faults add to it, and only bounded limits it.",
-            candidate.name()
-        );
+        let caption =
+            format!("Medians with {}; weaker is eventual. Staleness is estimated, and grows with load and faults.", candidate.name());
         Ok(ReadLevels { regions: space.clients.iter().enumerate().map(region).collect(), caption })
     }
 

@@ -2,7 +2,7 @@
 
 use crate::verdicts::{assert_verdict_contains, search};
 use concur::Scenario;
-use concur_lab::{Comparison, FIGURES, Search};
+use concur_lab::{Axis, Comparison, Evaluation, FIGURES, Search};
 use concur_viz::{Picture, Unit};
 
 const DISTANT_CLIENTS: &str = r#"
@@ -61,7 +61,7 @@ fn series_name_their_placements() {
 }
 
 #[test]
-fn report_begins_with_three_answers_and_the_map() {
+fn report_begins_with_the_table_the_answers_and_the_declared_namespace() {
     let text = r#"
         clients = { "New York" = 3, Lagos = 1 }
         workload = { clients = 2, api = "etcd", needs = ["see-own-edits"], reads = 0.5 }
@@ -74,11 +74,35 @@ fn report_begins_with_three_answers_and_the_map() {
     assert!(comparison.map().sites.iter().all(|site| site.client_share > 0.0 || site.replica_count > 0 || site.has_observer));
 
     let html = comparison.report("shop").unwrap().html();
-    let (first_screen, details) = html.split_once("<figure>").unwrap();
-    for fragment in ["read-your-writes", "within EEA (suggested for GDPR", "Run Raft", "by estimated distances, writes take", "Lagos"] {
+    let (first_screen, details) = html.split_once("<h2 class=\"chapter\"").unwrap();
+    for fragment in [
+        "simplest",
+        "cheapest",
+        "For <code>customers</code>",
+        "read-your-writes",
+        "within EEA (suggested for GDPR",
+        "Run Raft",
+        "estimated distances",
+        "Lagos",
+    ] {
         assert!(first_screen.contains(fragment), "{fragment}: {:#?}", comparison.answers());
     }
-    assert!(details.split_once("heartbeat").unwrap().0.contains("Dots are replicas"));
+    let first_map = details.split_once("</svg>").unwrap().0;
+    assert!(first_map.contains("namespace customers"), "{first_map}");
+
+    let targets = Vec::from_iter(html.split("href=\"#chapter").skip(1).map(|rest| rest.split_once('"').unwrap().0));
+    assert!(targets.len() >= 5 && targets.iter().all(|target| html.contains(&format!("id=\"chapter{target}\""))), "{targets:?}");
+    assert_eq!(html.matches("raft runs in").count(), 1, "a placement is stated once");
+}
+
+#[test]
+fn load_curve_states_its_spread_over_seeds() {
+    let text = "clients = { ohio = 1 }\nworkload = { clients = 2 }\nbaseline = { strategy = 'raft', regions = ['ohio'] }";
+    let scenario = Scenario::from_toml(text).unwrap();
+    let systems = vec![("one".into(), Evaluation::new(&scenario).unwrap())];
+    let comparison = Evaluation::compare(systems, 1, 1, &[Axis::Load], |_| {}).unwrap();
+    let footnotes = figure(&comparison, "knee").footnotes();
+    assert!(footnotes[0].starts_with("Near saturation, 3 seeds give one ") && footnotes[0].contains("/s"), "{footnotes:?}");
 }
 
 /// The ratios to one replica are those of real processes, from the simulator's README.

@@ -1,6 +1,7 @@
 //! Integration tests of the lab.
 
 mod advice;
+mod captions;
 mod choice;
 mod closed_forms;
 mod combinations;

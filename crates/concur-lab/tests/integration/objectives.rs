@@ -111,7 +111,8 @@ fn crossover_figure_names_the_crossovers_of_the_verdict() {
     comparison.curves.push(Curve { axis: Axis::Reads, values: vec![0.0, 1.0], lines });
     comparison.flips.push(Crossover { axis: Axis::Reads, above: true, measure: Metric::Mean, at: 0.5, place: 1, winner: "raft" });
     let answer = FIGURES.iter().find(|(name, _)| *name == "flip").unwrap().1(&comparison).unwrap().answer();
-    assert!(answer.contains("above 50 % reads") && comparison.verdict().contains(&answer), "{answer}");
+    assert!(answer.contains("share of reads above 50 %"), "{answer}");
+    assert!(comparison.verdict().concat().contains("above 50 % reads"));
     assert_eq!(comparison.first_crossover().flips.len(), 1);
 }
 

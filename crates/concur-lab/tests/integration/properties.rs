@@ -20,7 +20,7 @@ const REGIONS: [[&str; 2]; 10] = [
 ];
 
 /// The scenario of a seed. With `respelt`, the same one with other names, and its regions in the opposite order.
-fn generate_scenario(seed: u64, respelt: bool) -> String {
+pub(crate) fn generate_scenario(seed: u64, respelt: bool) -> String {
     let mut rng = Rng::new(seed);
     let mut pick = |count: usize| rng.below(count as u64) as usize;
     let mut pool: Vec<usize> = (0..REGIONS.len()).collect();
