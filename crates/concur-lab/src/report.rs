@@ -172,7 +172,8 @@ fn arrange_chapters(mut figures: NamedFigures, placements: &[String]) -> Vec<Sec
             let Some(index) = figures.iter().position(|(other, _)| other == name) else { continue };
             let picture = Captioned::from_box(figures.swap_remove(index).1);
             let mut figure = Captioned { chapter: chapter.take(), is_collapsed: collapsed.contains(name), ..picture };
-            figure.footnotes.retain(|footnote| !stated_placements.contains(footnote));
+            // The table at the top describes the systems of `why`.
+            figure.footnotes.retain(|footnote| *name != "why" && !stated_placements.contains(footnote));
             if !figure.is_collapsed {
                 stated_placements.extend(figure.footnotes.iter().filter(|footnote| placements.contains(footnote)).cloned());
             }

@@ -3,10 +3,11 @@
 use crate::captioned::Captioned;
 use crate::comparison::Comparison;
 use crate::cost::format_dollars;
+use crate::objective::format_objective;
+use crate::picks::{Pick, PickLabel};
 use crate::result::{LatencySummary, Recommendation, RegionLatency};
 use crate::search_space::DEFAULT_NAMESPACE;
 use crate::text::{format_latency, join_list};
-use crate::{Pick, PickLabel};
 use concur::Objective;
 use concur_core::internal::pluralise;
 use concur_viz::{LatencyBars, Row, SystemTable};
@@ -37,6 +38,10 @@ impl Comparison<'_> {
             if picks.iter().any(|pick| property(pick).is_some()) {
                 properties.push((name.into(), picks.iter().map(|pick| property(pick).unwrap_or("–".into())).collect()));
             }
+        }
+        if let objective @ (Objective::Median | Objective::WorstRegion | Objective::Throughput) = self.space.objective() {
+            let values = picks.iter().map(|pick| format_objective(objective, pick.system.objective_value));
+            properties.push((objective.name().into(), values.collect()));
         }
         let scope = if self.assignments.is_empty() { String::new() } else { format!(" in the namespace {DEFAULT_NAMESPACE}") };
         SystemTable::new(headers, properties, format!("Reads and writes together{scope}."))

@@ -2,6 +2,7 @@
 
 use crate::properties::generate_scenario;
 use concur::Scenario;
+use concur_core::Rng;
 use concur_lab::{Comparison, Search};
 use concur_viz::{Palette, Picture, Unit};
 
@@ -63,10 +64,23 @@ fn check_maps(comparison: &Comparison<'_>, context: &str) {
     }
 }
 
-fn check_scenarios(seeds: std::ops::Range<u64>, with_curves: bool) {
+/// A scenario that is quick to simulate: three regions, one strategy, and a namespace with clients of its own.
+fn generate_small_scenario(seed: u64) -> String {
+    let mut rng = Rng::new(seed);
+    let mut weight = || 1 + rng.below(5);
+    let strategy = ["raft", "epaxos"][seed as usize % 2];
+    format!(
+        "clients = {{ virginia = {}, tokyo = {} }}\nworkload = {{ clients = 2 }}\n\
+         candidates = {{ strategies = '{strategy}', replicas = 3, regions = ['virginia', 'ireland', 'tokyo'], survive = 'region' }}\n\
+         namespace = [{{ name = 'carts', clients = {{ ireland = 1 }} }}]",
+        weight(),
+        weight()
+    )
+}
+
+fn check_scenarios(texts: impl Iterator<Item = String>, with_curves: bool) {
     let mut count = 0;
-    for seed in seeds {
-        let text = generate_scenario(seed, false);
+    for text in texts {
         let scenario = Scenario::from_toml(&text).unwrap();
         // Some generated goals cannot be met.
         let Ok(search) = Search::new(&scenario) else { continue };
@@ -74,17 +88,17 @@ fn check_scenarios(seeds: std::ops::Range<u64>, with_curves: bool) {
         count += check_captions(&comparison, &text);
         check_maps(&comparison, &text);
     }
-    assert!(count >= 20, "only {count} quantities were checked");
+    assert!(count >= 10, "only {count} quantities were checked");
 }
 
 #[test]
 fn captions_agree_with_their_figures() {
-    check_scenarios(0..3, false);
+    check_scenarios((0..2).map(generate_small_scenario), false);
 }
 
 #[test]
 #[ignore = "cargo xtask full matrix"]
 fn captions_agree_with_their_figures_matrix() {
     let count = std::env::var("CONCUR_LAB_SCENARIOS").map_or(30, |count| count.parse().unwrap());
-    check_scenarios(3..3 + u64::min(count, 30), true);
+    check_scenarios((0..u64::min(count, 30)).map(|seed| generate_scenario(seed, false)), true);
 }
