@@ -213,6 +213,19 @@ impl<'a> ScriptedRun<'a> {
         })
     }
 
+    /// Cuts the link between two machines in both directions, or restores it. Cuts nest: each needs its own restoration.
+    ///
+    /// # Errors
+    ///
+    /// Returns the first violation.
+    pub fn set_link_cut(&mut self, a: usize, b: usize, is_cut: bool) -> Result<(), Violation> {
+        self.perform(|world| {
+            world.links.set_link_cut(a, b, is_cut);
+            world.update_leader_reachability();
+            Ok(())
+        })
+    }
+
     /// Checks the clients' histories, and returns the observations.
     ///
     /// # Errors
