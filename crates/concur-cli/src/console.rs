@@ -1,6 +1,6 @@
 //! `concur console`: serves a live, read-only page about a cluster, on loopback.
 //!
-//! `sources` polls the cluster while somebody looks, `overview` joins the results, `views` renders them as HTML, and `server` guards them.
+//! `sources` polls the cluster while somebody looks, `overview` joins the results, `views` renders them as HTML, and `server` routes to them.
 //! `history` remembers the last hour, and `insight` shows one namespace's usage and requests.
 //! The page's script only fetches a view every second, and merges it into the document.
 
@@ -18,6 +18,7 @@ mod views;
 
 use crate::connection::{ConnectArgs, block_on};
 use crate::exit::{CliResult, MessageKind, print_message};
+use crate::loopback;
 use crate::output::{OutputArgs, own_variable};
 use clap::Args;
 use concur_client::admin::Admin;
@@ -29,7 +30,7 @@ use std::time::Duration;
 #[command(mut_arg("format", own_variable("CONCUR_CONSOLE_OUTPUT")))]
 pub(crate) struct ConsoleArgs {
     /// Loopback address to serve the page on; port 0 chooses a free one
-    #[arg(long, env = "CONCUR_CONSOLE_LISTEN", value_parser = parse_loopback, default_value = "127.0.0.1:0", value_name = "IP:PORT")]
+    #[arg(long, env = "CONCUR_CONSOLE_LISTEN", value_parser = loopback::parse_address, default_value = "127.0.0.1:0", value_name = "IP:PORT")]
     listen: SocketAddr,
     /// Show keys and users' names in the views of usage and requests
     #[arg(long, env = "CONCUR_CONSOLE_SHOW_KEYS")]
@@ -59,12 +60,6 @@ impl ConsoleArgs {
 
 /// Starts a console on the current `LocalSet`, and returns its URL.
 pub(crate) async fn start(address: SocketAddr, admin: &Admin, show_keys: bool) -> CliResult<String> {
-    server::start(address, sources::Sources::start(admin), insight::Insight::new(admin, show_keys)).await
-}
-
-fn parse_loopback(text: &str) -> Result<SocketAddr, String> {
-    let address: SocketAddr =
-        text.replacen("localhost:", "127.0.0.1:", 1).parse().map_err(|_| "expected IP:PORT, such as 127.0.0.1:2390")?;
-    let refusal = "the console has no TLS, so it listens only on loopback; from another machine, forward the same port with SSH";
-    if address.ip().is_loopback() { Ok(address) } else { Err(refusal.into()) }
+    let site = server::ConsoleSite { sources: sources::Sources::start(admin), insight: insight::Insight::new(admin, show_keys) };
+    loopback::start(address, Box::new(site)).await
 }

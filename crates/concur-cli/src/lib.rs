@@ -48,6 +48,7 @@ mod local_paths;
 mod lock;
 mod log_writer;
 mod logs;
+mod loopback;
 mod maintenance;
 mod member;
 mod operator;
