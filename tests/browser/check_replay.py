@@ -23,7 +23,7 @@ WIDTHS = [400, 1200]
 SCHEMES = ["light", "dark"]
 BYTES_MAX = 10_000_000
 MARKUP = '</script><img id="injected" src="x">'
-KEY_CODES = {" ": 32, "End": 35, "Home": 36, "ArrowLeft": 37, "ArrowRight": 39, "n": 78, "p": 80}
+KEY_CODES = {" ": 32, "End": 35, "Home": 36, "ArrowLeft": 37, "ArrowRight": 39, "Tab": 9, "Enter": 13}
 DATA = re.compile(r'(?<=id="run">).*?(?=</script>)', re.DOTALL)
 
 
@@ -73,9 +73,11 @@ class Tab:
         self.expect(description, self.evaluate(expression))
 
     def press(self, key: str) -> None:
+        character = "\r" if key == "Enter" else key
+        code = KEY_CODES.get(key) or ord(key.upper())
         for kind in ["keyDown", "keyUp"]:
-            text = {"text": key} if kind == "keyDown" and len(key) == 1 else {}
-            self.browser.call("Input.dispatchKeyEvent", type=kind, key=key, windowsVirtualKeyCode=KEY_CODES[key], **text)
+            text = {"text": character} if kind == "keyDown" and len(character) == 1 else {}
+            self.browser.call("Input.dispatchKeyEvent", type=kind, key=key, windowsVirtualKeyCode=code, **text)
 
     def click(self, control: str) -> None:
         box = self.evaluate(f"document.getElementById('{control}').getBoundingClientRect().toJSON()")

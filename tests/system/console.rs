@@ -15,7 +15,11 @@ pub(crate) struct Console {
 
 impl Console {
     pub(crate) fn start(arguments: &[&str]) -> Self {
-        let (mut process, mut url) = (concur().arg("console").args(arguments).stdout(Stdio::piped()).spawn().unwrap(), String::new());
+        Self::start_command("console", arguments)
+    }
+
+    fn start_command(command: &str, arguments: &[&str]) -> Self {
+        let (mut process, mut url) = (concur().arg(command).args(arguments).stdout(Stdio::piped()).spawn().unwrap(), String::new());
         BufReader::new(process.stdout.take().unwrap()).read_line(&mut url).unwrap();
         let (address, token) = url.trim().trim_start_matches("http://").split_once("/#token=").expect("the console prints its URL");
         Self { process, address: address.into(), token: token.into() }
@@ -83,6 +87,26 @@ fn only_the_consoles_own_page_with_the_token_reads_the_cluster() {
     let _idle_connections: Vec<_> = (0..100).map(|_| TcpStream::connect(&console.address).unwrap()).collect();
     assert!(console.shows("namespaces", "raft").is_some());
     assert!(http::get(endpoint, "/").contains("concur console"));
+}
+
+#[test]
+fn playground_runs_only_for_its_own_page_with_the_token() {
+    let playground = Console::start_command("learn", &["--serve"]);
+    let host = format!("Host: {}", playground.address);
+    let token = format!("concur-console-token: {}", playground.token);
+    let election = "GET /run?strategy=raft&action=1.crash.0";
+    let cases: [(&str, &[&str], &str, &str); 6] = [
+        ("GET /playground.js", &[&host], " 200 ", "text/javascript"),
+        (election, &[&host, &token], " 200 ", "becomes leader"),
+        (election, &[&host], " 401 ", "token"),
+        (election, &[&host, &token, "Origin: null"], " 403 ", "concur learn --serve"),
+        ("GET /replay?strategy=raft&action=1.crash.3", &[&host, &token], " 400 ", "there is no replica 3"),
+        ("GET /views/cluster", &[&host, &token], " 404 ", "no such page"),
+    ];
+    for (request_line, headers, status, text) in cases {
+        let response = playground.send(request_line, headers);
+        assert!(response.lines().next().unwrap().contains(status) && response.contains(text), "{request_line}: {response}");
+    }
 }
 
 #[test]

@@ -1,13 +1,8 @@
 // Draws any moment of a recorded run. A moment is the index of the last event that has happened, and a time.
 // Every lookup is a binary search in a per-topic list, so going back costs the same as going forward.
+// A self-contained page embeds its run. The playground imports this module instead, and loads a new run after each action.
 // Text from the run reaches the document only through textContent.
-"use strict";
 
-const { settings, strings, rows } = JSON.parse(document.getElementById("run").textContent);
-const hasMultiplePanels = settings.panels.length > 1;
-// In a notebook's cell, the page has no URL of its own.
-const isEmbedded = location.protocol === "about:";
-const LOG_ROWS = hasMultiplePanels ? 4 : 8;
 const FLIGHTS_LISTED = 24;
 const MESSAGES_DRAWN = 300;
 // With more messages in view, delivered messages are drawn faintly and without labels.
@@ -15,6 +10,13 @@ const CROWDED_MESSAGES = 40;
 const COLORS = 8;
 // How long the diagram takes to scroll by its own height at normal speed.
 const SPAN_PLAY_MS = 4000;
+
+// The loaded run; see loadRun.
+let settings, strings, events, panels, hasMultiplePanels, colors, highlights;
+// The events up to `first` only describe the initial state.
+let first, last;
+// A typical message's delay and the diagram's height, in microseconds.
+let typicalDelay, span;
 
 // ---- Decoding; src/encoding.rs describes the rows.
 
@@ -34,15 +36,16 @@ const DECODERS = [
   (node, text) => ({ type: "note", node, text: strings[text] }),
 ];
 
-const events = [];
-for (const [code, elapsed, panel, ...fields] of rows) {
-  const event = DECODERS[code](...fields);
-  events.push(Object.assign(event, { index: events.length, time: (events.at(-1)?.time ?? 0) + elapsed, panel }));
+function decodeEvents(rows) {
+  const decoded = [];
+  for (const [code, elapsed, panel, ...fields] of rows) {
+    const event = DECODERS[code](...fields);
+    decoded.push(Object.assign(event, { index: decoded.length, time: (decoded.at(-1)?.time ?? 0) + elapsed, panel }));
+  }
+  return decoded;
 }
 
-// The events before `first` only describe the initial state. Steps are numbered from the start of the whole run.
-const first = settings.context - 1;
-const last = events.length - 1;
+// Steps are numbered from the start of the whole run.
 const stepOf = (index) => index - first + settings.skipped;
 const indexOf = (step) => step - settings.skipped + first;
 const timeOf = (index) => Math.max(events[index]?.time ?? 0, settings.origin);
@@ -96,17 +99,18 @@ function buildPanel({ title, machines, captions }, number) {
   return panel;
 }
 
-const panels = settings.panels.map(buildPanel);
-const messages = events.filter((event) => event.type === "sent");
-const delays = Float64Array.from(messages.filter((message) => !message.lost), (message) => message.delay).sort();
-const typicalDelay = Math.max(delays[Math.floor(delays.length * 0.6)] ?? 0, 100);
-// The diagram's height in microseconds.
-const span = typicalDelay * 5;
+function findTypicalDelay(messages) {
+  const delays = Float64Array.from(messages.filter((message) => !message.lost), (message) => message.delay).sort();
+  return Math.max(delays[Math.floor(delays.length * 0.6)] ?? 0, 100);
+}
 
 // Message kinds get their colors in order of first use.
-const colors = new Map();
-for (const { kind } of [...messages.filter(({ index }) => index > first), ...messages]) {
-  if (!colors.has(kind)) colors.set(kind, `var(--kind-${colors.size % COLORS})`);
+function assignColors(messages) {
+  const assigned = new Map();
+  for (const { kind } of [...messages.filter(({ index }) => index > first), ...messages]) {
+    if (!assigned.has(kind)) assigned.set(kind, `var(--kind-${assigned.size % COLORS})`);
+  }
+  return assigned;
 }
 
 // Highlights are a lesson's captions, or else a run's faults, new leaders and violation.
@@ -119,7 +123,27 @@ function findHighlights() {
   if (settings.violated) indexes.push(indexOf(settings.opening));
   return indexes.filter((index) => index > first).sort((a, b) => a - b);
 }
-const highlights = findHighlights();
+
+/** Replaces the run and its panels. Without a `delay`, the run's messages determine the diagram's scale. */
+function loadRun(run, delay) {
+  ({ settings, strings } = run);
+  events = decodeEvents(run.rows);
+  first = settings.context - 1;
+  last = events.length - 1;
+  panels = settings.panels.map(buildPanel);
+  hasMultiplePanels = panels.length > 1;
+  highlights = findHighlights();
+
+  const messages = events.filter((event) => event.type === "sent");
+  colors = assignColors(messages);
+  typicalDelay = delay ?? findTypicalDelay(messages);
+  span = typicalDelay * 5;
+
+  control("panels").classList.toggle("several", hasMultiplePanels);
+  control("panels").style.setProperty("--panel-width", panels[0].replicas.length > 3 ? "540px" : "330px");
+  control("panels").replaceChildren(...panels.map(mountPanel));
+  Object.assign(control("slider"), { min: stepOf(first), max: stepOf(last) });
+}
 
 // ---- Text
 
@@ -214,7 +238,7 @@ function currentState(replica, index) {
 }
 
 function drawReplicas(panel, index) {
-  const entries = recent(panel.entries, index, LOG_ROWS).sort((a, b) => a.epoch - b.epoch || a.number - b.number || a.lane - b.lane);
+  const entries = recent(panel.entries, index, hasMultiplePanels ? 4 : 8).sort((a, b) => a.epoch - b.epoch || a.number - b.number || a.lane - b.lane);
   // The title names the strategy, unless there are several groups or epochs.
   const showsStrategy = (hasMultiplePanels && !panel.captions.length) || panel.replicas.some((replica) => replica.state.at(-1)?.epoch > 0);
   panel.cards.replaceChildren(...panel.replicas.map((replica, node) => {
@@ -287,7 +311,7 @@ class Diagram {
 }
 
 function drawDiagram(panel, index, time) {
-  const [width, height, top] = [panel.stage.clientWidth, hasMultiplePanels ? 220 : 340, 20];
+  const [width, height, top] = [panel.stage.clientWidth, hasMultiplePanels ? 220 : player.diagramHeight(), 20];
   const since = time - span * 0.8;
   const x = (node) => (width * (node + 0.5)) / panel.replicas.length;
   const y = (moment) => top + ((height - top) * (moment - since)) / span;
@@ -341,7 +365,7 @@ function drawDiagram(panel, index, time) {
 function mountPanel(panel) {
   const section = (panel.section = element("section", "panel"));
   if (panel.title) section.append(element("h2", "", panel.title));
-  if (panel.captions.length) section.append((panel.caption = element("p", "caption")));
+  if (panel.captions.length || player.isOpenEnded) section.append((panel.caption = element("p", "caption")));
   panel.caption?.setAttribute("aria-live", hasMultiplePanels ? "off" : "polite");
   panel.svg = document.createElementNS("http://www.w3.org/2000/svg", "svg");
   panel.svg.setAttribute("role", "img");
@@ -350,13 +374,13 @@ function mountPanel(panel) {
   panel.stage.append((panel.conditions = element("p", "conditions")), panel.svg, (panel.cards = element("div", "replicas")));
   const lists = element("div", "lists");
   lists.append(element("h3", "", "Messages in flight"), (panel.flights = element("ul", "flights")));
-  if (!hasMultiplePanels || !panel.caption) lists.append(element("h3", "", "Latest steps"), (panel.steps = element("ul", "events")));
+  if (!hasMultiplePanels || !panel.caption) lists.append(element("h3", "", "Latest events"), (panel.steps = element("ul", "events")));
   section.append(panel.stage, lists);
   return section;
 }
 
 function drawPanel(panel, index, time) {
-  const caption = latest(panel.captions, index)?.text ?? "Press Play, or Next highlight to go from caption to caption.";
+  const caption = latest(panel.captions, index)?.text ?? player.openingCaption;
   if (panel.caption && panel.caption.textContent !== caption) panel.caption.textContent = caption;
   const [faults, partition] = [latest(panel.faults, index)?.active, latest(panel.partition, index)];
   panel.conditions.textContent = [faults && `Active faults: ${faults}.`, partition && describePartition(partition)].filter(Boolean).join(" ");
@@ -379,8 +403,18 @@ function drawPanel(panel, index, time) {
 // ---- Controls
 
 const control = (id) => document.getElementById(id);
-const player = { index: first, time: 0, frame: null };
-const transcript = hasMultiplePanels ? [] : panels[0].captions;
+const player = {
+  index: 0,
+  time: 0,
+  frame: null,
+  /** Whether the reader adds to the run. It then has captions from the start, and an idle period after its last one. */
+  isOpenEnded: false,
+  openingCaption: "Press Play, or Next highlight to go from caption to caption.",
+  diagramHeight: () => 340,
+  onDraw: () => {},
+  /** Called when playback, dragging or a jump ends. */
+  onRest: () => {},
+};
 
 function draw() {
   const { index, time } = player;
@@ -391,8 +425,7 @@ function draw() {
   const hasChanged = panels.some((panel) => panel.section.isConnected !== shown.includes(panel));
   if (hasChanged) control("panels").replaceChildren(...shown.map((panel) => panel.section));
   shown.forEach((panel) => drawPanel(panel, index, time));
-  const current = latest(transcript, index);
-  transcript.forEach((caption) => caption.item.classList.toggle("current", caption === current));
+  player.onDraw();
 }
 
 function stopPlaying() {
@@ -408,18 +441,16 @@ function show(index) {
   draw();
 }
 
-// Browsers rate-limit URL changes, so playback and dragging update the fragment only when they stop.
-const updateFragment = () => isEmbedded || history.replaceState(null, "", `#step=${stepOf(player.index)}`);
-
 function goTo(index) {
   show(index);
-  updateFragment();
+  player.onRest();
 }
 
 function togglePlay() {
   if (player.frame !== null) return goTo(player.index);
   if (player.index === last) show(first);
   control("play").textContent = "Pause";
+  const end = player.isOpenEnded && highlights.at(-1) > player.index ? highlights.at(-1) : last;
   let before = performance.now();
   const advance = (now) => {
     const elapsed = Math.min(Math.max(now - before, 0), 100);
@@ -428,7 +459,7 @@ function togglePlay() {
     // Skips idle periods, in which the diagram would be empty.
     if (player.time - timeOf(player.index) > span / 2) player.time = Math.max(player.time, timeOf(player.index + 1) - span / 8);
     player.index = Math.max(player.index, indexAt(player.time));
-    if (player.index === last) return goTo(last);
+    if (player.index >= end) return goTo(end);
     draw();
     player.frame = requestAnimationFrame(advance);
   };
@@ -440,7 +471,7 @@ const ACTIONS = {
   back: () => goTo(player.index - 1),
   step: () => goTo(player.index + 1),
   previous: () => goTo(highlights.findLast((index) => index < player.index) ?? first),
-  next: () => goTo(highlights.find((index) => index > player.index) ?? last),
+  next: () => goTo(highlights.find((index) => index > player.index) ?? (player.isOpenEnded ? player.index : last)),
   violation: () => goTo(indexOf(settings.opening)),
 };
 const KEYS = {
@@ -448,40 +479,57 @@ const KEYS = {
   Home: () => goTo(first), End: () => goTo(last),
 };
 
+for (const [id, action] of Object.entries(ACTIONS)) control(id)?.addEventListener("click", action);
+control("slider").addEventListener("input", (event) => show(indexOf(Number(event.target.value))));
+control("slider").addEventListener("change", () => player.onRest());
+document.addEventListener("keydown", (event) => {
+  const action = KEYS[event.key] ?? KEYS[event.key.toLowerCase()];
+  // A focused control keeps the keys that operate it.
+  const isNative = event.target.matches("select, [type=number]") || (event.key === " " && event.target.matches("button, summary"));
+  if (!action || !panels || isNative || event.ctrlKey || event.altKey || event.metaKey) return;
+  event.preventDefault();
+  action();
+});
+addEventListener("resize", () => panels && draw());
+
+// ---- A self-contained page
+
 function openFragment() {
   const step = /^#step=(\d+)$/.exec(location.hash)?.[1];
   show(indexOf(step === undefined ? settings.opening : Number(step)));
 }
 
-if (isEmbedded) document.querySelector("nav")?.remove();
-control("panels").classList.toggle("several", hasMultiplePanels);
-control("panels").style.setProperty("--panel-width", panels[0].replicas.length > 3 ? "540px" : "330px");
-control("panels").append(...panels.map(mountPanel));
-for (const caption of transcript) {
-  const link = element("a", "", clock(caption.time));
-  link.href = `#step=${stepOf(caption.index)}`;
-  if (isEmbedded) link.addEventListener("click", (event) => {
-    event.preventDefault();
-    show(caption.index);
-    scrollTo(0, 0);
-  });
-  caption.item = element("li");
-  caption.item.append(link, caption.text);
-  control("transcript").append(caption.item);
+function openEmbeddedRun() {
+  // In a notebook's cell, the page has no URL of its own.
+  const isInNotebook = location.protocol === "about:";
+  if (isInNotebook) document.querySelector("nav")?.remove();
+  loadRun(JSON.parse(control("run").textContent));
+  control("violation").hidden = !settings.violated;
+
+  const transcript = hasMultiplePanels ? [] : panels[0].captions;
+  for (const caption of transcript) {
+    const link = element("a", "", clock(caption.time));
+    link.href = `#step=${stepOf(caption.index)}`;
+    if (isInNotebook) link.addEventListener("click", (event) => {
+      event.preventDefault();
+      show(caption.index);
+      scrollTo(0, 0);
+    });
+    caption.item = element("li");
+    caption.item.append(link, caption.text);
+    control("transcript").append(caption.item);
+  }
+  player.onDraw = () => {
+    const current = latest(transcript, player.index);
+    transcript.forEach((caption) => caption.item.classList.toggle("current", caption === current));
+  };
+
+  // Browsers rate-limit URL changes, so playback and dragging update the fragment only when they stop.
+  player.onRest = () => isInNotebook || history.replaceState(null, "", `#step=${stepOf(player.index)}`);
+  addEventListener("hashchange", openFragment);
+  openFragment();
 }
-for (const [id, action] of Object.entries(ACTIONS)) control(id).addEventListener("click", action);
-control("violation").hidden = !settings.violated;
-Object.assign(control("slider"), { min: stepOf(first), max: stepOf(last) });
-control("slider").addEventListener("input", (event) => show(indexOf(Number(event.target.value))));
-control("slider").addEventListener("change", updateFragment);
-document.addEventListener("keydown", (event) => {
-  const action = KEYS[event.key] ?? KEYS[event.key.toLowerCase()];
-  // A focused control keeps the keys that operate it.
-  const isNative = event.target.matches("select") || (event.key === " " && event.target.matches("button, summary"));
-  if (!action || isNative || event.ctrlKey || event.altKey || event.metaKey) return;
-  event.preventDefault();
-  action();
-});
-addEventListener("hashchange", openFragment);
-addEventListener("resize", draw);
-openFragment();
+
+if (control("run")) openEmbeddedRun();
+
+export { control, element, highlights, indexAt, loadRun, panels, player, recent, settings, show, stopPlaying, togglePlay };

@@ -7,6 +7,7 @@ mod comparison;
 mod custom;
 mod message_text;
 mod narration;
+mod playground;
 mod script;
 mod strategy;
 
@@ -15,6 +16,7 @@ use crate::page::{html_document, paragraph};
 use concur_core::Strategy;
 
 pub use custom::{Attempt, CustomScript, Playback, Request, Step};
+pub use playground::Playground;
 pub use script::LessonError;
 
 /// One page of a course.

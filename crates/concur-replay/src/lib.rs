@@ -3,7 +3,8 @@
 //! Internal: only what the public crates, such as `concur`, re-export from here is stable.
 //!
 //! [`Replay`] records any schedule of the simulator and opens a failing one at its violation. [`course`] runs short scripts on the real
-//! protocols and writes their captions from the observations. A [`CustomScript`] does the same for a user's own steps.
+//! protocols and writes their captions from the observations. A [`CustomScript`] does the same for a user's own steps, and a
+//! [`Playground`] for the actions that a reader takes in a served page.
 //!
 //! ```
 //! use concur_sim::{Options, Schedule};
@@ -13,7 +14,7 @@
 //! assert!(replay.html.starts_with("<!doctype html>"));
 //! ```
 //!
-//! Both kinds of page hold the simulator's observations as JSON (`encode`), and one script (`assets/player.js`) renders any moment from them.
+//! All pages get the simulator's observations as JSON (`encode`), and one script (`assets/player.js`) renders any moment from them.
 //! The code is protocol-independent: message kinds, roles and transitions come from the run, and their reasons from a text file.
 
 mod encoding;
@@ -24,5 +25,5 @@ mod page;
 mod replay;
 mod window;
 
-pub use lessons::{Attempt, CustomScript, Lesson, LessonError, Playback, Request, Step, course};
+pub use lessons::{Attempt, CustomScript, Lesson, LessonError, Playback, Playground, Request, Step, course};
 pub use replay::{Limits, Replay};

@@ -45,6 +45,14 @@ pub(crate) struct Caption {
 
 impl Page {
     pub(crate) fn render(&self, window: &Window) -> String {
+        let data = escape_script(&self.encode_run(window));
+        let (player, script) = (include_str!("../assets/player.html"), include_str!("../assets/player.js"));
+        let scripts = format!("<script type=\"application/json\" id=\"run\">{data}</script>\n<script type=\"module\">\n{script}</script>");
+        html_document(&self.title, &format!("{}\n{player}{}\n{scripts}", self.header_html, self.footer_html))
+    }
+
+    /// The JSON object that the player loads.
+    pub(crate) fn encode_run(&self, window: &Window) -> String {
         let context = window.context();
         let panel = |panel: &Panel| {
             let captions: Vec<_> = panel.captions.iter().map(|caption| json!([caption.at.as_micros() as u64, caption.text])).collect();
@@ -59,10 +67,7 @@ impl Page {
             "violated": self.is_violation,
         });
         let (rows, strings) = encode(context.into_iter().chain(window.events()));
-        let data = escape_script(&format!(r#"{{"settings":{settings},"strings":{strings},"rows":{rows}}}"#));
-        let (player, script) = (include_str!("../assets/player.html"), include_str!("../assets/player.js"));
-        let scripts = format!("<script type=\"application/json\" id=\"run\">{data}</script>\n<script>\n{script}</script>");
-        html_document(&self.title, &format!("{}\n{player}{}\n{scripts}", self.header_html, self.footer_html))
+        format!(r#"{{"settings":{settings},"strings":{strings},"rows":{rows}}}"#)
     }
 }
 

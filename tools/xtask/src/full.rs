@@ -201,6 +201,7 @@ fn check_in_browser(options: &Options) -> Result<()> {
     script("tests/browser/check_page.py").arg(dir.join("report.html")).arg("--shots").arg(dir.join("screenshots")).run()?;
     println!("screenshots are in {}", dir.join("screenshots").display());
     check_replays_in_browser()?;
+    script("tests/browser/check_playground.py").arg(shipped_program()).arg("--shots").arg(target_path("playground")).run()?;
     check_console_in_browser()
 }
 

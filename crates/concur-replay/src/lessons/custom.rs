@@ -1,5 +1,6 @@
 //! `CustomScript` is a lesson whose requests and faults come from the user.
 
+use super::narration::Detail;
 use super::script::{Draft, ELECTION_TIMEOUT, LessonError, Script, WARM_UP, cluster_led_by_first_of};
 use crate::format::{format_millis, format_replicas};
 use concur_core::internal::pluralise;
@@ -100,8 +101,7 @@ impl CustomScript {
         let (replicas, step_count) = (self.replicas, self.steps.len());
         require((1..=REPLICAS_MAX).contains(&replicas), || format!("a script needs 1 to {REPLICAS_MAX} replicas, not {replicas}"))?;
         require((1..=STEPS_MAX).contains(&step_count), || format!("a script needs 1 to {STEPS_MAX} steps, not {step_count}"))?;
-        let seeds = (0..SEED_STRIDE).map(|offset| self.seed.wrapping_mul(SEED_STRIDE) + offset);
-        let schedule = cluster_led_by_first_of(self.strategy, replicas, seeds, |schedule| Script::start_with_reads(schedule))?;
+        let schedule = seeded_cluster(self.strategy, replicas, self.seed)?;
         let (mut script, mut state) =
             (Script::start_with_reads(&schedule)?, Interpreter { levels: self.client_levels()?, ..Interpreter::default() });
         for (step, number) in self.steps.iter().zip(1..) {
@@ -112,7 +112,7 @@ impl CustomScript {
         }
         // Shows the effects of the last step.
         script.run_for(ELECTION_TIMEOUT)?;
-        let recording = script.finish_with("", |observation| state.relabel(observation))?;
+        let recording = script.finish_with("", Detail::Brief, |observation| state.relabel(observation))?;
         let captions = recording.captions.iter().map(|caption| (caption.at - WARM_UP, caption.text.clone())).collect();
         let attempts = list_attempts(&recording.observations, &state.labels_by_operation);
         let draft = Draft {
@@ -141,9 +141,15 @@ impl CustomScript {
     }
 }
 
+/// The cluster that belongs to a user's seed. Its script must begin with [`Script::start_with_reads`].
+pub(super) fn seeded_cluster(strategy: Strategy, replicas: usize, seed: u64) -> Result<Schedule, LessonError> {
+    let seeds = (0..SEED_STRIDE).map(|offset| seed.wrapping_mul(SEED_STRIDE) + offset);
+    cluster_led_by_first_of(strategy, replicas, seeds, |schedule| Script::start_with_reads(schedule))
+}
+
 /// The faults in effect, and the user's names for the simulator's keys, clients and values.
 #[derive(Default)]
-struct Interpreter {
+pub(super) struct Interpreter {
     crashed_replicas: BTreeSet<usize>,
     partitions: Vec<Vec<usize>>,
     keys: BTreeMap<String, u8>,
@@ -156,7 +162,7 @@ struct Interpreter {
 }
 
 impl Interpreter {
-    fn perform(&mut self, script: &mut Script, schedule: &Schedule, step: &Step) -> Result<(), LessonError> {
+    pub(super) fn perform(&mut self, script: &mut Script, schedule: &Schedule, step: &Step) -> Result<(), LessonError> {
         self.validate(script, schedule, step)?;
         match step {
             Step::Put(request, value) => {
@@ -269,7 +275,7 @@ impl Interpreter {
         self.requests_by_operation.insert(operation, request);
     }
 
-    fn relabel(&self, observation: &mut Observation) {
+    pub(super) fn relabel(&self, observation: &mut Observation) {
         let look_up = |names: &BTreeMap<String, String>, name: &str| names.get(name).map_or(name, String::as_str).to_owned();
         let label = |operation: &str| look_up(&self.labels_by_operation, operation);
         match &mut observation.kind {
@@ -313,6 +319,6 @@ fn list_attempts(observations: &[Observation], labels_by_operation: &BTreeMap<St
     attempts
 }
 
-fn require(condition: bool, problem: impl FnOnce() -> String) -> Result<(), LessonError> {
+pub(super) fn require(condition: bool, problem: impl FnOnce() -> String) -> Result<(), LessonError> {
     if condition { Ok(()) } else { Err(LessonError::Invalid(problem())) }
 }

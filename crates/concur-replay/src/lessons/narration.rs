@@ -1,8 +1,7 @@
-//! Turns observations into captions. Repetitions and the periodic messages of an idle cluster are left out, and each reason is
-//! given once.
+//! Turns observations into captions. Repetitions and the periodic messages of an idle cluster are left out.
 
 use crate::explanations::{ballot_name, explanation};
-use crate::format::{format_millis, format_replicas, message_kind};
+use crate::format::{format_millis, format_replicas, join_list, message_kind};
 use crate::page::Caption;
 use concur_sim::{MachineStatus, Observation, ObservationKind};
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,17 +11,36 @@ use std::time::Duration;
 const IDLE_SAMPLE: Duration = Duration::from_secs(3);
 const STEP_DOWN_REASON: &str = "A leader that is no longer sure of its quorum steps down, because the others may have replaced it.";
 
+/// How much a narration says.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Detail {
+    /// For a lesson, which is read from its start: each reason is given once.
+    #[default]
+    Brief,
+    /// For a reader who tries one thing after another: reasons return after each new request or fault, and every replica's application
+    /// of a write is a step.
+    Full,
+}
+
 /// Captions for the observations from `start` on, each with the index of its observation.
-pub(super) fn narrate(strategy: &'static str, observations: &[Observation], start: Duration) -> Vec<(usize, Caption)> {
-    let mut narrator = Narrator { strategy, periodic_kinds: periodic_kinds(observations, start), ..Narrator::default() };
+pub(super) fn narrate(strategy: &'static str, observations: &[Observation], start: Duration, detail: Detail) -> Vec<(usize, Caption)> {
+    let mut narrator = Narrator { strategy, detail, periodic_kinds: periodic_kinds(observations, start), ..Narrator::default() };
     let mut captions = Vec::new();
     for (index, observation) in observations.iter().enumerate() {
         if observation.at >= start {
+            if detail == Detail::Full && narrator.is_action(observation) {
+                narrator.given_reasons.clear();
+                narrator.mentioned_events.clear();
+            }
             let text = narrator.describe(observation, &observations[index..]);
             captions.extend(text.map(|text| (index, Caption { at: observation.at, text })));
         }
         if let ObservationKind::State { node, view } = &observation.kind {
             narrator.roles.insert(*node, view.role);
+        }
+        // A leader that returns from a crash as a follower has not stepped down.
+        if let ObservationKind::Machine { node, status: MachineStatus::Down } = &observation.kind {
+            narrator.roles.remove(node);
         }
     }
     captions
@@ -48,17 +66,28 @@ fn quote(operation: &str) -> String {
 #[derive(Default)]
 struct Narrator<'a> {
     strategy: &'static str,
+    detail: Detail,
     given_reasons: BTreeSet<&'static str>,
     periodic_kinds: BTreeSet<&'a str>,
     roles: BTreeMap<usize, &'static str>,
     /// Each replica's message kinds and transitions that were mentioned since the last request, restart or partition.
     mentioned_events: BTreeSet<(usize, &'a str)>,
     committed_values: BTreeSet<&'a str>,
+    applied_values: BTreeSet<(usize, &'a str)>,
     /// When each operation was last requested.
     request_times: BTreeMap<&'a str, Duration>,
 }
 
 impl<'a> Narrator<'a> {
+    /// Whether an observation is a fault, a repair, or a request other than a retry.
+    fn is_action(&self, observation: &Observation) -> bool {
+        match &observation.kind {
+            ObservationKind::Request { operation, .. } => !self.request_times.contains_key(operation.as_str()),
+            ObservationKind::Machine { .. } | ObservationKind::Partition { .. } => true,
+            _ => false,
+        }
+    }
+
     /// A sentence about an observation, unless it repeats an earlier one. `remaining` begins with that observation.
     fn describe(&mut self, observation: &'a Observation, remaining: &'a [Observation]) -> Option<String> {
         let at = observation.at;
@@ -97,6 +126,12 @@ impl<'a> Narrator<'a> {
                 let elapsed = format_millis(at - *self.request_times.get(value.as_str())?);
                 let sentence = format!("r{node} is the first to know that {} is committed, {elapsed} after the request.", quote(value));
                 Some(self.with_reason(sentence, explanation(self.strategy, "commit")))
+            }
+            ObservationKind::Applied { node, value, .. } if self.detail == Detail::Full => {
+                // A value lists the writes of a batch. One that is committed twice takes effect the first time.
+                let writes = value.split(", ").filter(|write| self.request_times.contains_key(write));
+                let new_writes = join_list(writes.filter(|write| self.applied_values.insert((*node, *write))).map(quote));
+                (!new_writes.is_empty()).then(|| format!("r{node} applies {new_writes}."))
             }
             ObservationKind::Reply { node, operation, result } => {
                 let elapsed = format_millis(at - *self.request_times.get(operation.as_str())?);

@@ -1,7 +1,7 @@
 //! `Script` is the common base of all lessons: a small cluster that has warmed up, ways to wait for an event, and the captions.
 
 use super::message_text::simplify_message;
-use super::narration::narrate;
+use super::narration::{Detail, narrate};
 use crate::format::{format_millis, join_list};
 use crate::page::{Caption, Page, Panel, paragraph};
 use crate::window::Window;
@@ -54,8 +54,13 @@ pub(super) struct Draft {
 }
 
 impl Draft {
-    /// Merges the runs into one timeline, with a panel for each.
     pub(super) fn render(self, navigation_html: &str) -> String {
+        let (page, window) = self.into_page(navigation_html);
+        page.render(&window)
+    }
+
+    /// Merges the runs into one timeline, with a panel for each.
+    pub(super) fn into_page(self, navigation_html: &str) -> (Page, Window) {
         let Self { title, introduction, table_html, runs, .. } = self;
         let (mut panels, mut timeline) = (Vec::new(), Vec::new());
         for (panel, Recording { title, replicas, observations, captions }) in runs.into_iter().enumerate() {
@@ -74,7 +79,7 @@ impl Draft {
             time_origin: WARM_UP,
             ..Page::default()
         };
-        page.render(&window)
+        (page, window)
     }
 }
 
@@ -237,11 +242,11 @@ impl<'a> Script<'a> {
 
     /// Checks the run, and merges the script's captions with a narration of the replicas' actions.
     pub(super) fn finish(self, title: &str) -> Result<Recording, LessonError> {
-        self.finish_with(title, |_| ())
+        self.finish_with(title, Detail::Brief, |_| ())
     }
 
     /// Like [`finish`](Self::finish), and lets `relabel` change each observation before it is narrated.
-    pub(super) fn finish_with(self, title: &str, relabel: impl Fn(&mut Observation)) -> Result<Recording, LessonError> {
+    pub(super) fn finish_with(self, title: &str, detail: Detail, relabel: impl Fn(&mut Observation)) -> Result<Recording, LessonError> {
         let Self { schedule, run, captions: script_captions } = self;
         let mut observations = run.finish().map_err(|violation| violation_error(schedule, violation))?;
         for observation in &mut observations {
@@ -250,7 +255,7 @@ impl<'a> Script<'a> {
             }
             relabel(observation);
         }
-        let mut sentences = [script_captions, narrate(schedule.strategy.traits.name, &observations, WARM_UP)].concat();
+        let mut sentences = [script_captions, narrate(schedule.strategy.traits.name, &observations, WARM_UP, detail)].concat();
         sentences.sort_by_key(|(index, _)| *index);
         let sentences: Vec<Caption> = sentences.into_iter().map(|(_, caption)| caption).collect();
         let merge_captions = |moment: &[Caption]| {

@@ -1,5 +1,7 @@
 //! Replays and lessons, checked through the pages that they produce. `tests/browser/check_replay.py` tests the player.
 
+mod playground;
+
 use bytes::Bytes;
 use concur_core::{AnyEffect, AnyInput, AnyProtocol, Freshness, Frontier, Inspection, Strategy, Ticket, Time, Traits};
 use concur_decision::registry;

@@ -1,0 +1,127 @@
+//! The playground's runs. `tests/browser/check_playground.py` tests its page.
+
+use crate::embedded_data;
+use concur_replay::{LessonError, Playground};
+use serde_json::Value;
+
+fn query(setup: &str, actions: &[&str]) -> String {
+    actions.iter().fold(setup.to_owned(), |query, action| format!("{query}&action={action}"))
+}
+
+fn try_run(query: &str) -> Result<Value, LessonError> {
+    let mut answer: Value = serde_json::from_str(&query.parse::<Playground>()?.run_json()?).unwrap();
+    Ok(answer["run"].take())
+}
+
+fn run(setup: &str, actions: &[&str]) -> Value {
+    try_run(&query(setup, actions)).unwrap_or_else(|error| panic!("{}: {error}", query(setup, actions)))
+}
+
+fn captions(run: &Value, panel: usize) -> &[Value] {
+    run["settings"]["panels"][panel]["captions"].as_array().unwrap()
+}
+
+fn story(run: &Value, panel: usize) -> String {
+    Vec::from_iter(captions(run, panel).iter().map(|caption| caption[1].as_str().unwrap())).join("\n")
+}
+
+/// The rows and captions before a time. Strings are numbered in order of first use, so equal pasts have equal rows.
+fn past(run: &Value, time_ms: u64) -> (Vec<Value>, Vec<Value>) {
+    let end_us = run["settings"]["origin"].as_u64().unwrap() + time_ms * 1000;
+    let mut time_us = 0;
+    let rows = run["rows"].as_array().unwrap().iter().take_while(|row| {
+        time_us += row[1].as_u64().unwrap();
+        time_us < end_us
+    });
+    let captions = captions(run, 0).iter().filter(|caption| caption[0].as_u64().unwrap() < end_us);
+    (rows.cloned().collect(), captions.cloned().collect())
+}
+
+#[test]
+fn appended_action_leaves_the_past_unchanged() {
+    let actions = ["1.put.1.x", "30.cut.0.1", "45.crash.0", "1500.get.2.x", "1700.restart.0"];
+    for strategy in ["raft", "mencius", "epaxos"] {
+        let setup = format!("strategy={strategy}");
+        let whole_run = run(&setup, &actions);
+        for count in [1, 2, 4] {
+            let time_ms = actions[count].split('.').next().unwrap().parse().unwrap();
+            let shorter_run = run(&setup, &actions[..count]);
+            assert!(!past(&shorter_run, time_ms).1.is_empty(), "{setup}");
+            assert!(past(&shorter_run, time_ms) == past(&whole_run, time_ms), "{setup} differs before {}", actions[count]);
+        }
+    }
+}
+
+#[test]
+fn every_election_is_explained() {
+    let story = story(&run("strategy=raft&replicas=5", &["1.crash.0", "2500.crash.1", "2501.crash.2", "5000.restart.0"]), 0);
+    assert!(story.starts_with("r0 loses power"), "{story}");
+    assert!(story.matches("becomes leader").count() >= 2, "{story}");
+    assert!(story.matches("so a term cannot have two leaders").count() >= 2, "{story}");
+}
+
+#[test]
+fn restarted_leader_is_not_said_to_step_down() {
+    let story = story(&run("strategy=raft", &["1.crash.0", "1500.restart.0"]), 0);
+    assert!(story.contains("r0 becomes follower") && !story.contains("steps down"), "{story}");
+}
+
+#[test]
+fn only_writes_to_one_key_take_the_slow_path() {
+    let story = |key: &str| story(&run("strategy=epaxos", &["1.put.1.x", &format!("2.put.2.{key}")]), 0);
+    assert!(story("x").contains("r2 completes the slow path"), "{}", story("x"));
+    assert!(!story("y").contains("slow path"), "{}", story("y"));
+}
+
+#[test]
+fn cut_affects_one_link_until_it_heals() {
+    let actions = ["1.cut.1.0", "2.put.0.x", "200.heal.0.1", "1000.put.0.x"];
+    let story = story(&run("strategy=raft", &actions), 0);
+    // The round trip from r0 takes 40 ms to r1 and 60 ms to r2, and a sync takes 4 ms.
+    assert!(story.contains("replies to “put x = 1” after 64 ms"), "{story}");
+    assert!(story.contains("replies to “put x = 2” after 44 ms"), "{story}");
+}
+
+#[test]
+fn two_protocols_run_as_they_do_alone_and_are_saved_as_a_replay() {
+    let (setup, actions) = ("strategy=raft&strategy=epaxos&seed=7", ["1.put.2.x", "300.crash.0", "2000.get.1.x"]);
+    let both = run(setup, &actions);
+    for (panel, name) in ["raft", "epaxos"].into_iter().enumerate() {
+        assert_eq!(captions(&both, panel), captions(&run(&format!("strategy={name}&seed=7"), &actions), 0));
+        assert!(story(&both, panel).contains("with the value 1"), "{}", story(&both, panel));
+    }
+
+    let page = query(setup, &actions).parse::<Playground>().unwrap().replay_html().unwrap();
+    assert!(page.contains("<h1>Raft and EPaxos with 3 replicas</h1>"));
+    assert!(embedded_data(&page) == both);
+}
+
+#[test]
+fn impossible_and_excessive_runs_are_rejected() {
+    let raft = |actions: &[&str]| query("strategy=raft", actions);
+    let writes = |count: usize| String::from_iter((1..=count).map(|time| format!("&action={time}.put.1.x")));
+    let endless_reads = String::from_iter((3..60).map(|time| format!("&action={time}.get.2.x")));
+    for (query, problem) in [
+        (String::new(), "1 or 2 strategies, not 0"),
+        ("strategy=raft&strategy=zab&strategy=paxos".into(), "1 or 2 strategies, not 3"),
+        ("strategy=chain".into(), "unknown strategy"),
+        ("strategy=raft&replicas=0".into(), "1 to 5 replicas"),
+        ("strategy=raft&seed=-1".into(), "the seed must be a whole number"),
+        ("strategy=raft&speed".into(), "unknown parameter"),
+        (raft(&["1.crash.3"]), "there is no replica 3"),
+        (raft(&["1.crash"]), "unknown action"),
+        (raft(&["1.put.0.<b>"]), "one letter"),
+        (raft(&["1.cut.1.1"]), "no link to itself"),
+        (raft(&["1.cut.0.1", "2.cut.1.0"]), "action 2: the link between r0 and r1 is cut already"),
+        (raft(&["1.heal.0.1"]), "is not cut"),
+        (raft(&["1.crash.0", "2.put.0.x"]), "action 2: r0 has crashed"),
+        (raft(&["5.crash.0", "5.crash.1"]), "must be later"),
+        (raft(&["18446744073709551615.crash.0"]), "60s of simulated time"),
+        (raft(&[]) + &writes(61), "at most 60 actions"),
+        (format!("strategy=epaxos&action=1.crash.0&action=2.crash.1{endless_reads}&action=60000.restart.0"), "at most 40,000 events"),
+        (raft(&[]) + &writes(300), "the limit is 4096"),
+    ] {
+        let result = try_run(&query).map(drop);
+        assert!(matches!(&result, Err(LessonError::Invalid(error)) if error.contains(problem)), "{query}: {result:?}");
+    }
+}
