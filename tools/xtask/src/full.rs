@@ -103,6 +103,9 @@ pub(crate) const PARTS: &[Check] = &[
         5,
         2,
     ),
+    Check::new("gallery", Computes, |_| builds::tests("concur-lab", "integration", "gallery:: --ignored --nocapture")?.run())
+        .needs(&["build"])
+        .reads(&[PROGRAM, Code(&["crates/concur-lab", "examples/gallery"])]),
     Check::new("api", Computes, check_api).reads(&[PROGRAM, Code(&["tests/released"])]),
     Check::new("targets", Computes, |_| targets::check()).reads(&[RUST_CODE]),
     Check::new("search", Computes, explore_state_space)
@@ -186,6 +189,14 @@ fn run_matrix(options: &Options) -> Result<()> {
 fn check_api(_: &Options) -> Result<()> {
     api::check()?;
     released::check_programs()
+}
+
+/// Runs the part `gallery`, and lets it rewrite the page and its pictures.
+pub(crate) fn write_gallery() -> Result<()> {
+    let mut tests = command_line("cargo test -q -p concur-lab --test integration gallery:: -- --ignored --nocapture");
+    tests.env("CONCUR_TEST_WRITE", "1").run()?;
+    println!("review the changes with `git diff`");
+    Ok(())
 }
 
 fn check_lab(_: &Options) -> Result<()> {

@@ -54,6 +54,7 @@ usage: cargo xtask COMMAND
   version VERSION          raise the version of every package
   benchmarks [SECTION...]  measure the shipped build and generate docs/reference/benchmarks.md; takes the flags of tools/benchmarks/measure.py
   bless                    rewrite golden files and generated code
+  gallery                  rewrite the tables and pictures of docs/choose/gallery.md
   api-listing COMMIT       record the public API of a released commit in tests/released/api
 ";
 
@@ -106,6 +107,7 @@ fn run(arguments: &[&str]) -> Result<()> {
         }
         ["benchmarks", arguments @ ..] => benchmarks::run(arguments),
         ["bless"] => gate::bless(),
+        ["gallery"] => full::write_gallery(),
         ["api-listing", commit] => api::write_listing(commit),
         ["api-listing", ..] => Err(UsageError("api-listing takes one commit".into()).into()),
         _ => Err(UsageError(format!("unknown command `{}`", arguments.join(" "))).into()),

@@ -8,6 +8,7 @@ mod combinations;
 mod enumeration;
 mod failures;
 mod figures;
+mod gallery;
 mod needs;
 mod neighbours;
 mod node_lists;

@@ -1,0 +1,122 @@
+//! Checks the winner of each scenario in `examples/gallery`, and writes the gallery's tables and pictures.
+//!
+//! `cargo xtask gallery` runs these tests with `CONCUR_TEST_WRITE=1`. The page's reasons are written by hand, so a new winner fails
+//! the test then too.
+
+use concur::Scenario;
+use concur_lab::{Comparison, FIGURES, Pick, Recommendation, Search};
+use std::path::{Path, PathBuf};
+
+const PAGE: &str = "docs/choose/gallery.md";
+
+/// A scenario, and the system that the page explains.
+struct Exhibit {
+    name: &'static str,
+    strategy: &'static str,
+    voters: usize,
+    has_custom_quorums: bool,
+}
+
+const EXHIBITS: [Exhibit; 5] = [
+    Exhibit { name: "stable-leader", strategy: "raft", voters: 3, has_custom_quorums: false },
+    Exhibit { name: "direct-votes", strategy: "raft-direct", voters: 3, has_custom_quorums: false },
+    Exhibit { name: "flexible-quorums", strategy: "multipaxos", voters: 4, has_custom_quorums: true },
+    Exhibit { name: "rotating-leaders", strategy: "mencius", voters: 3, has_custom_quorums: false },
+    Exhibit { name: "optimistic-commits", strategy: "epaxos", voters: 5, has_custom_quorums: false },
+];
+
+#[test]
+#[ignore = "takes minutes: cargo xtask full gallery"]
+fn every_scenario_keeps_its_winner() {
+    let mut page = read(PAGE);
+    for exhibit in &EXHIBITS {
+        let scenario = exhibit.scenario();
+        let comparison = Search::new(&scenario).unwrap().crossovers(false).run().unwrap();
+        println!("{}: {}", exhibit.name, comparison.reason());
+
+        let winner = &comparison.recommendations()[0];
+        let advice = format!("{} has a new winner, so {PAGE} needs a new reason: {}", exhibit.name, comparison.headline()[0]);
+        assert_eq!(winner.strategy, exhibit.strategy, "{advice}");
+        assert_eq!(winner.regions.len(), exhibit.voters, "{advice}");
+        assert_eq!(winner.quorums.is_some(), exhibit.has_custom_quorums, "{advice}");
+
+        page = exhibit.replace_section(&page, &describe(&comparison));
+        write_if_asked(&format!("docs/pictures/gallery/{}.svg", exhibit.name), &draw(&comparison, "why"));
+    }
+    write_if_asked(PAGE, &page);
+}
+
+#[test]
+fn every_scenario_is_valid_and_has_its_section_and_picture() {
+    let page = read(PAGE);
+    for exhibit in &EXHIBITS {
+        Search::new(&exhibit.scenario()).unwrap();
+        assert!(page.contains(&exhibit.start_marker()), "{}", exhibit.name);
+        assert!(page.contains(&format!("(../pictures/gallery/{}.svg)", exhibit.name)), "{}", exhibit.name);
+    }
+    let file_count = std::fs::read_dir(repository_path("examples/gallery")).unwrap().count();
+    assert_eq!(file_count, EXHIBITS.len());
+}
+
+impl Exhibit {
+    fn scenario(&self) -> Scenario {
+        Scenario::from_toml(&read(&format!("examples/gallery/{}.toml", self.name))).unwrap()
+    }
+
+    fn start_marker(&self) -> String {
+        format!("<!-- generated: {} -->\n", self.name)
+    }
+
+    fn replace_section(&self, page: &str, section: &str) -> String {
+        let marker = self.start_marker();
+        let (before, rest) = page.split_once(&marker).unwrap();
+        let end = rest.find("<!-- end -->").unwrap();
+        format!("{before}{marker}{section}{}", &rest[end..])
+    }
+}
+
+/// The lab's recommendation, and its table as Markdown.
+fn describe(comparison: &Comparison<'_>) -> String {
+    let mut text = format!("> {}\n\n", comparison.headline()[0]);
+    text += "| | strategy | voters | mean | p99 | a month |\n";
+    text += "| --- | --- | --- | --- | --- | --- |\n";
+    for pick in comparison.picks() {
+        text += &table_row(&pick);
+    }
+    text + "\n"
+}
+
+fn table_row(pick: &Pick) -> String {
+    let Pick { system, mean_ms, p99_ms, monthly_cost, .. } = pick;
+    let labels: Vec<&str> = pick.labels.iter().map(|label| label.name()).collect();
+    let labels = labels.join(", ");
+    let strategy = describe_strategy(system);
+    let voters = system.regions.join(", ");
+    format!("| {labels} | {strategy} | {voters} | {mean_ms:.0} ms | {p99_ms:.0} ms | ${monthly_cost:.0} |\n")
+}
+
+fn describe_strategy(system: &Recommendation) -> String {
+    match system.quorums {
+        Some((prepare, accept, _)) => format!("`{}`, `prepare = {prepare}`, `accept = {accept}`", system.strategy),
+        None => format!("`{}`", system.strategy),
+    }
+}
+
+fn draw(comparison: &Comparison<'_>, figure: &str) -> String {
+    let (_, build) = FIGURES.iter().find(|(name, _)| *name == figure).unwrap();
+    concur_viz::svg(build(comparison).unwrap().as_ref())
+}
+
+fn repository_path(path: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(path)
+}
+
+fn read(path: &str) -> String {
+    std::fs::read_to_string(repository_path(path)).unwrap()
+}
+
+fn write_if_asked(path: &str, text: &str) {
+    if std::env::var_os("CONCUR_TEST_WRITE").is_some() {
+        std::fs::write(repository_path(path), text).unwrap();
+    }
+}
