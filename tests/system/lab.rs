@@ -2,6 +2,8 @@
 //!
 //! The lab's costs are those of an optimised build, which `CONCUR_TEST_BINARY` names. A step of the debug build takes several times as long.
 
+mod gallery;
+
 use crate::{binary, concur};
 use concur::apply::QuorumChoice;
 use concur::{RoundTrips, Scenario, System};
@@ -82,26 +84,25 @@ async fn median_write_latency(address: String, namespace: String, is_etcd: bool,
     latencies[MEASURED_WRITES / 2]
 }
 
-/// The median latency of eventual reads of a key that was written through this member.
-async fn median_read_latency(address: &str, namespace: String, key: String) -> Duration {
+/// The median latency of reads of a key that was written through this member.
+async fn median_read_latency(address: &str, namespace: String, key: String, level: Freshness) -> Duration {
     let (store, mut latencies) =
         (Store::open(Options { namespace, prefer_nearest: false, ..Options::new([address]) }).unwrap(), Vec::new());
     let query = concur_client::kv::RangeQuery { key: key.into(), ..Default::default() };
     for _ in 0..101 {
         let started_at = Instant::now();
-        assert_eq!(store.range(Freshness::Eventual, query.clone()).await.unwrap().value.kvs.len(), 1);
+        assert_eq!(store.range(level, query.clone()).await.unwrap().value.kvs.len(), 1);
         latencies.push(started_at.elapsed());
     }
     latencies.sort_unstable();
     latencies[latencies.len() / 2]
 }
 
-async fn check_recommendation(cluster: &Cluster, system: &System, recommendation: &Value) {
-    let text = |value: &Value| value.as_str().unwrap().to_owned();
+/// Waits until each region's nearest member serves writes, and the recommended member leads.
+async fn wait_until_serving(cluster: &Cluster, system: &System, recommendation: &Value) {
     let member_in = |region: &Value| system.members.iter().position(|member| *region == member.region).unwrap();
-    let (namespace, is_etcd) = (text(&recommendation["namespace"]), recommendation["serves_etcd_api"] == true);
-    let regions = recommendation["by_region"].as_array().unwrap();
-    for region in regions {
+    let namespace = recommendation["namespace"].as_str().unwrap().to_owned();
+    for region in recommendation["by_region"].as_array().unwrap() {
         let address = cluster.client_address(member_in(&region["nearest_replica"]));
         cluster.cli().retry(&format!("put k v -n {namespace} --endpoints {address}"));
     }
@@ -115,6 +116,15 @@ async fn check_recommendation(cluster: &Cluster, system: &System, recommendation
         };
         cluster.retry(is_leader).await;
     }
+}
+
+async fn check_recommendation(cluster: &Cluster, system: &System, recommendation: &Value) {
+    wait_until_serving(cluster, system, recommendation).await;
+
+    let text = |value: &Value| value.as_str().unwrap().to_owned();
+    let member_in = |region: &Value| system.members.iter().position(|member| *region == member.region).unwrap();
+    let (namespace, is_etcd) = (text(&recommendation["namespace"]), recommendation["serves_etcd_api"] == true);
+    let regions = recommendation["by_region"].as_array().unwrap();
     let client = |region: &Value| {
         let address = cluster.client_address(member_in(&region["nearest_replica"])).to_owned();
         let client_round_trip = round_trip(system, &text(&region["region"]), &text(&region["nearest_replica"]));
@@ -141,7 +151,8 @@ async fn check_recommendation(cluster: &Cluster, system: &System, recommendation
         mispredictions.extend(((measured_ms / predicted_ms - 1.0).abs() > TOLERANCE).then_some(line));
         if let Some(predicted_ms) = region["reads"]["median_ms"].as_f64() {
             let (address, key) = (cluster.client_address(member_in(&region["nearest_replica"])), text(&region["region"]) + "/0");
-            let measured_ms = (median_read_latency(address, namespace.clone(), key).await + client_round_trip).as_secs_f64() * 1e3;
+            let read_latency = median_read_latency(address, namespace.clone(), key, Freshness::Eventual).await;
+            let measured_ms = (read_latency + client_round_trip).as_secs_f64() * 1e3;
             let line = format!("{namespace}, reads in {}: predicted {predicted_ms:.1} ms, measured {measured_ms:.1} ms", region["region"]);
             println!("{line}");
             mispredictions
