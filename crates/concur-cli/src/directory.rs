@@ -9,6 +9,7 @@ mod audit_list;
 mod audit_receipt;
 pub(crate) mod audit_report;
 mod erase;
+mod erase_from;
 mod erase_within;
 pub(crate) mod evidence;
 mod holders;

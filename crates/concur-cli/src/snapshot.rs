@@ -325,6 +325,7 @@ impl OfflineRecoveryArgs {
         for warning in residency_warnings.chain(report.warnings) {
             print_message(MessageKind::Warning, &warning);
         }
+        print_message(MessageKind::Note, "any erasures that only the lost nodes had recorded are unknown, and their keys return");
         let value = json!({
             "data_dir": data_dir.display().to_string(),
             "namespaces": recovered.iter().map(|recovered| recovery_json(&data_dir, recovered)).collect::<Vec<_>>(),

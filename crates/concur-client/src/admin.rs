@@ -9,7 +9,7 @@
 //! | backups | [`run_backup`](Admin::run_backup), [`remove_backup`](Admin::remove_backup), [`save_snapshot`](Admin::save_snapshot), [`restore`](Admin::restore) |
 //! | transactions across namespaces | [`prepared_parts`](Admin::prepared_parts), [`recover_part`](Admin::recover_part), [`cut_backup`](Admin::cut_backup) |
 //! | disasters | [`plan_recovery`](Admin::plan_recovery), [`apply_recovery`](Admin::apply_recovery) |
-//! | erasure and audits | [`erase`](Admin::erase), [`erase_within`](Admin::erase_within), [`audit_entries`](Admin::audit_entries) |
+//! | erasure and audits | [`erase`](Admin::erase), [`erase_within`](Admin::erase_within), [`repeat_erasures`](Admin::repeat_erasures), [`audit_entries`](Admin::audit_entries) |
 //! | health and advice | [`status`](Admin::status), [`measure`](Admin::measure), [`usage`](Admin::usage), [`requests`](Admin::requests) |
 //! | operators | [`add_operator`](Admin::add_operator), [`operators`](Admin::operators), [`set_root_password`](Admin::set_root_password) |
 //! | users and roles | [`users`](Admin::users), [`keyspace_users`](Admin::keyspace_users) |
@@ -38,6 +38,7 @@ mod defragmentation;
 mod directory_recovery;
 mod directory_session;
 mod erasure;
+mod erasure_repetition;
 mod erasure_within;
 mod error;
 mod etcd_kv;
@@ -95,6 +96,7 @@ pub use cut::CutId;
 pub use defragmentation::Defragmentation;
 pub use directory_recovery::DirectoryRecovery;
 pub use erasure::{EraseOptions, Erasure};
+pub use erasure_repetition::{ErasedKeys, Repetition, RepetitionOptions, RepetitionReport};
 pub use erasure_within::{EraseWithinOptions, QueuedErasure};
 pub use error::{Error, ErrorKind, Result};
 pub use handle::Admin;

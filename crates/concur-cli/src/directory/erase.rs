@@ -1,6 +1,7 @@
 //! `concur erase`: removes keys and their history from the files of every holder, and prints a receipt.
 
 use super::args::ProgressArgs;
+use super::erase_from::{RepetitionArgs, RepetitionContext};
 use super::erase_within::{erase_within, parse_within};
 use super::evidence::{backups_text, erasure_json, join, timestamp};
 use crate::confirmation::confirm_at_terminal;
@@ -25,7 +26,7 @@ use std::time::Duration;
 #[derive(Debug, Args)]
 pub(crate) struct EraseArgs {
     #[command(flatten)]
-    keys: KeyRangeArgs,
+    keys: Option<KeyRangeArgs>,
     #[command(flatten)]
     namespace_args: NamespaceArgs,
     /// Erase in the shards of this keyspace that may have the keys
@@ -40,6 +41,8 @@ pub(crate) struct EraseArgs {
     /// Delete no live key, and only remove the history, as after a move
     #[arg(long, env = "CONCUR_HISTORY_ONLY", requires = "within")]
     history_only: bool,
+    #[command(flatten)]
+    repetition: RepetitionArgs,
     /// Operator who orders the scrubs, if the cluster does not accept --user for that [default: --user]
     #[arg(long, env = "CONCUR_CLUSTER_USER", hide_env_values = true, value_name = "NAME:PASSWORD")]
     cluster_user: Option<String>,
@@ -52,6 +55,14 @@ pub(crate) struct EraseArgs {
 
 impl EraseArgs {
     pub(crate) fn run(self) -> CliResult {
+        if let Some(file) = &self.repetition.from {
+            let scope = self.keyspace.clone().or(self.namespace_args.namespace.clone());
+            let context = RepetitionContext { scope, within: self.within, is_confirmed: self.yes, request: &self.progress.request };
+            return self.repetition.run(file, context);
+        }
+        let keys = self.keys.as_ref().ok_or_else(|| Failure::new(ExitStatus::UsageError, "name the keys, or pass --from"))?;
+        let (key, range_end) = keys.to_etcd_range();
+
         if !self.yes && !self.progress.request.dry_run {
             let subject = self.keyspace.as_deref().or(self.namespace_args.namespace.as_deref()).unwrap_or("the primary namespace");
             let keys = if self.history_only { "the history of the selected keys" } else { "the selected keys" };
@@ -64,7 +75,6 @@ impl EraseArgs {
             options.history_only = self.history_only;
             options.all_shards = self.all_shards;
             options.dry_run = self.progress.request.dry_run;
-            let (key, range_end) = self.keys.to_etcd_range();
             return block_on(erase_within(&key, &range_end, self.keyspace.as_deref(), &options, &self.progress));
         }
         block_on(async {
@@ -76,7 +86,6 @@ impl EraseArgs {
                 dry_run: request.dry_run,
                 all_shards: self.all_shards,
             };
-            let (key, range_end) = self.keys.to_etcd_range();
             if let Some(name) = &self.keyspace {
                 let keyspace = request.admin()?.keyspace_admin(name).await?;
                 let results = keyspace.erase(&key, &range_end, &options).await?;

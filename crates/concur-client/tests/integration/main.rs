@@ -16,6 +16,7 @@ mod nearest;
 mod outcomes;
 mod pipeline;
 mod read_levels;
+mod receipts;
 mod recipes;
 mod retries;
 mod store_client;

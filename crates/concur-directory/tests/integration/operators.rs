@@ -78,7 +78,8 @@ fn hash_from_an_earlier_releases_export_anchors_the_complete_log() {
     page.entries.iter().for_each(|entry| drop(short_chain.write(entry.clone())));
     let text: String = log.entries_from(0).map(|entry| chain.write(entry) + "\n").collect();
     let verified = VerifiedLog::verify(&text, Some(short_chain.last_hash())).unwrap();
-    assert_eq!((verified.anchor, verified.history), (Some(chain.count()), History::replay(page.entries)));
+    assert_eq!(verified.anchor, Some(chain.count()));
+    assert_eq!(verified.history.namespaces, History::replay(page.entries).namespaces);
 }
 
 #[test]

@@ -1,0 +1,258 @@
+//! Repeats the erasures that a restore or a recovery has undone.
+//!
+//! The audit log says in which namespaces each receipt is open, and which keys were written later. The caller knows the keys. The
+//! directory closes a receipt when it records the repetition.
+
+use super::erasure_within::EraseWithinOptions;
+use super::error::{Error, Result};
+use super::handle::Admin;
+use crate::directory::{ClusterView, History, Origin};
+use bytes::Bytes;
+use concur_directory::keyspace_of_shard;
+use concur_kv::keyspace::KeyspaceMap;
+use futures_util::{StreamExt, stream};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// The number of repetitions that run at once.
+const CONCURRENT_REPETITIONS_MAX: usize = 8;
+
+/// The keys that an application has kept with a receipt.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ErasedKeys {
+    /// The receipt's id.
+    pub receipt: u64,
+    /// The first key.
+    pub key: Bytes,
+    /// The end of the range, or empty for one key.
+    pub range_end: Bytes,
+    /// Whether no key may be deleted. The audit log knows that for every receipt that it has.
+    pub is_history_only: bool,
+}
+
+/// Options of [`Admin::repeat_erasures`]. Start with the default, and set its fields.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct RepetitionOptions {
+    /// The deadline of the purge and the scrubs; by default, ten minutes. If the call takes less than a quarter of it, one scrub serves all.
+    pub within: Duration,
+    /// The only namespace or keyspace in which to repeat them; `None` for all.
+    pub scope: Option<String>,
+    /// Whether to also repeat the receipts that the audit log lacks, where it says that erasures are unknown. This needs `scope`.
+    /// **Pass only the erasures of that period**: the keys of an earlier one may have been written again before the backup.
+    pub includes_unlisted: bool,
+    /// Whether to also delete the keys that were written after the restore. A store that is ordered per key cannot tell them apart.
+    pub is_unconditional: bool,
+    /// Whether to only count the keys.
+    pub dry_run: bool,
+}
+
+/// The result of [`Admin::repeat_erasures`].
+#[derive(Debug, Clone, Default)]
+#[must_use = "some repetitions may have failed, or left their receipts open"]
+#[non_exhaustive]
+pub struct RepetitionReport {
+    /// The outcome of each request, in their order.
+    pub repetitions: Vec<Repetition>,
+    /// The receipts that are open afterwards, each with its namespaces. After a dry run, those that would stay open.
+    pub open_receipts: BTreeMap<u64, BTreeSet<String>>,
+}
+
+/// The outcome of repeating one erasure.
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct Repetition {
+    /// The namespaces in which it was repeated. There are none if no restore has undone it for these keys.
+    pub namespaces: Vec<String>,
+    /// Whether it has only purged history.
+    pub is_history_only: bool,
+    /// The number of deleted keys.
+    pub key_count: u64,
+    /// The number of keys that stay, because they were written after the restore.
+    pub spared_count: u64,
+    /// The first of those keys.
+    pub spared_keys: Vec<Bytes>,
+    /// The namespaces in which it has failed.
+    pub failed: BTreeMap<String, Error>,
+}
+
+/// One request's part in one namespace.
+struct Part {
+    request_index: usize,
+    key: Bytes,
+    range_end: Bytes,
+    options: EraseWithinOptions,
+}
+
+/// What a repetition may delete in one namespace.
+struct Target<'a> {
+    namespace: &'a str,
+    revision: u64,
+    is_history_only: bool,
+}
+
+impl ErasedKeys {
+    /// A range of keys, as it was passed to the erasure.
+    pub fn new(receipt: u64, key: impl Into<Bytes>, range_end: impl Into<Bytes>) -> Self {
+        Self { receipt, key: key.into(), range_end: range_end.into(), is_history_only: false }
+    }
+}
+
+impl Default for RepetitionOptions {
+    fn default() -> Self {
+        Self { within: Duration::from_secs(600), scope: None, includes_unlisted: false, is_unconditional: false, dry_run: false }
+    }
+}
+
+impl Admin {
+    /// Repeats the erasures whose receipts a restore or a recovery has reopened, and ignores the others, so `requests` may be all that the
+    /// application has ever made. It spares the keys that were written after the restore. The user must be an `admin`.
+    ///
+    /// A receipt stays open if its repetition spares a key or finds none, because the person may have had other keys at that time.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the audit log cannot be read, or the options are invalid. The failure of one repetition is in the report.
+    pub async fn repeat_erasures(&self, requests: &[ErasedKeys], options: &RepetitionOptions) -> Result<RepetitionReport> {
+        let (entries, view) = self.audit_entries().await?;
+        let history = History::replay(entries);
+        check_scope(&history, &view, options)?;
+        let parts = self.plan_repetitions(requests, &history, &view, options).await?;
+
+        let run = async |part: &Part| Box::pin(self.erase_within(part.key.clone(), part.range_end.clone(), &part.options)).await;
+        let calls = Vec::from_iter(parts.iter().map(run));
+        let results: Vec<_> = stream::iter(calls).buffered(CONCURRENT_REPETITIONS_MAX).collect().await;
+
+        let mut repetitions = vec![Repetition::default(); requests.len()];
+        for (part, result) in parts.iter().zip(results) {
+            let repetition = &mut repetitions[part.request_index];
+            let namespace = part.options.namespace.clone().unwrap_or_default();
+            match result {
+                Ok(erasure) => {
+                    repetition.namespaces.push(namespace);
+                    repetition.is_history_only = part.options.history_only;
+                    repetition.key_count += erasure.key_count;
+                    repetition.spared_count += erasure.spared_count;
+                    repetition.spared_keys.extend(erasure.spared_keys);
+                }
+                Err(error) => _ = repetition.failed.insert(namespace, error),
+            }
+        }
+
+        let open_receipts = if options.dry_run {
+            let mut open = find_open_receipts(&history, options);
+            remove_closing_receipts(&mut open, requests, &repetitions);
+            open
+        } else {
+            find_open_receipts(&History::replay(self.audit_entries().await?.0), options)
+        };
+        Ok(RepetitionReport { repetitions, open_receipts })
+    }
+
+    async fn plan_repetitions(
+        &self,
+        requests: &[ErasedKeys],
+        history: &History,
+        view: &ClusterView,
+        options: &RepetitionOptions,
+    ) -> Result<Vec<Part>> {
+        let restored = restored_namespaces(history, view, options);
+        let mut maps = BTreeMap::<&str, KeyspaceMap>::new();
+        for keyspace in BTreeSet::from_iter(restored.iter().filter_map(|name| keyspace_of_shard(name))) {
+            maps.insert(keyspace, self.keyspace_admin(keyspace).await?.map);
+        }
+
+        let erased = history.namespaces.values().flat_map(|namespace| &namespace.erasures).map(|receipt| receipt.id);
+        let listed_receipts = BTreeSet::from_iter(erased.chain(history.revivals.values().flat_map(BTreeMap::keys).copied()));
+
+        let mut parts = Vec::new();
+        for (request_index, request) in requests.iter().enumerate() {
+            let is_unlisted = options.includes_unlisted && !listed_receipts.contains(&request.receipt);
+            for target in restored.iter().filter_map(|name| find_target(history, name, request.receipt, is_unlisted)) {
+                let map = keyspace_of_shard(target.namespace).and_then(|keyspace| maps.get(keyspace));
+                for (key, range_end) in clip_to_namespace(request, target.namespace, map) {
+                    parts.push(Part { request_index, key, range_end, options: target.to_options(request, options) });
+                }
+            }
+        }
+        Ok(parts)
+    }
+}
+
+impl Target<'_> {
+    fn to_options(&self, request: &ErasedKeys, options: &RepetitionOptions) -> EraseWithinOptions {
+        let mut erase = EraseWithinOptions::new(options.within);
+        erase.namespace = Some(self.namespace.into());
+        erase.repeats = Some(request.receipt);
+        erase.history_only = self.is_history_only || request.is_history_only;
+        erase.spare_after_revision = (!options.is_unconditional && !erase.history_only).then_some(self.revision);
+        erase.dry_run = options.dry_run;
+        erase
+    }
+}
+
+fn check_scope(history: &History, view: &ClusterView, options: &RepetitionOptions) -> Result {
+    let Some(scope) = &options.scope else {
+        let reason = "--unlisted needs the --namespace or the --keyspace in which those erasures were made";
+        return if options.includes_unlisted { Err(Error::invalid(reason)) } else { Ok(()) };
+    };
+
+    if view.namespace(scope).is_none() && view.keyspace(scope).is_none() {
+        return Err(Error::invalid(format!("there is no namespace or keyspace `{}`", scope.escape_debug())));
+    }
+    if options.includes_unlisted && !history.unknown_erasures.keys().any(|name| is_in_scope(name, options)) {
+        return Err(Error::invalid(format!("no restore has left erasures of {scope} unknown; use `concur erase` for each of them")));
+    }
+    Ok(())
+}
+
+fn is_in_scope(namespace: &str, options: &RepetitionOptions) -> bool {
+    options.scope.as_deref().is_none_or(|scope| namespace == scope || keyspace_of_shard(namespace) == Some(scope))
+}
+
+/// The namespaces with a gap. If its restore has failed, the name may belong to a new namespace, whose keys must stay.
+fn restored_namespaces<'a>(history: &'a History, view: &ClusterView, options: &RepetitionOptions) -> BTreeSet<&'a str> {
+    let is_restored = |name: &&str| {
+        let namespace = view.namespace(name).and_then(|namespace| history.namespaces.get(&namespace.id.0));
+        namespace.is_some_and(|namespace| namespace.origin == Origin::Restored || !namespace.recoveries_ms.is_empty())
+    };
+    let names = history.revivals.keys().chain(history.unknown_erasures.keys()).map(String::as_str);
+    names.filter(|name| is_in_scope(name, options)).filter(is_restored).collect()
+}
+
+fn find_target<'a>(history: &History, namespace: &'a str, receipt: u64, is_unlisted: bool) -> Option<Target<'a>> {
+    if is_unlisted {
+        return Some(Target { namespace, revision: history.unknown_erasures.get(namespace)?.revision, is_history_only: false });
+    }
+    let revival = history.revivals.get(namespace)?.get(&receipt).filter(|revival| revival.closed_ms.is_none())?;
+    Some(Target { namespace, revision: revival.undone.revision, is_history_only: revival.undone.is_history_only })
+}
+
+/// The parts of a request's range that a namespace may have. `map` is that of its keyspace.
+fn clip_to_namespace(request: &ErasedKeys, namespace: &str, map: Option<&KeyspaceMap>) -> Vec<(Bytes, Bytes)> {
+    let Some(map) = map else { return vec![(request.key.clone(), request.range_end.clone())] };
+    let ranges = map.split(&request.key, &request.range_end).into_iter();
+    ranges.filter(|range| range.shard == namespace).map(|range| (range.key, range.range_end)).collect()
+}
+
+fn find_open_receipts(history: &History, options: &RepetitionOptions) -> BTreeMap<u64, BTreeSet<String>> {
+    let mut open = BTreeMap::<_, BTreeSet<_>>::new();
+    for (name, revivals) in history.revivals.iter().filter(|(name, _)| is_in_scope(name, options)) {
+        for (&id, _) in revivals.iter().filter(|(_, revival)| revival.closed_ms.is_none()) {
+            open.entry(id).or_default().insert(name.clone());
+        }
+    }
+    open
+}
+
+/// Predicts which receipts the repetitions of a dry run would close.
+fn remove_closing_receipts(open: &mut BTreeMap<u64, BTreeSet<String>>, requests: &[ErasedKeys], repetitions: &[Repetition]) {
+    for (request, repetition) in requests.iter().zip(repetitions) {
+        let has_found_key = repetition.key_count > 0 || repetition.is_history_only;
+        if has_found_key && repetition.spared_count == 0 && repetition.failed.is_empty() {
+            open.entry(request.receipt).or_default().retain(|name| !repetition.namespaces.contains(name));
+        }
+    }
+    open.retain(|_, namespaces| !namespaces.is_empty());
+}
