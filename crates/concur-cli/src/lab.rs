@@ -203,7 +203,7 @@ impl LabArgs {
     /// [`all_next_steps`](Self::all_next_steps), no line begins with `concur`.
     fn next_command(&self, scenario: &Scenario, result: &SearchResult, apply_file_name: &str) -> String {
         let path = |name: &str| quote(self.dir.join(name).as_os_str());
-        let details = format!("Details: {}. Pass -o wide for all candidates and the steps to deploy it.\n", path("report.html"));
+        let details = format!("Details: {}. Pass -o wide for all candidates and further steps.\n", path("report.html"));
         let has_machines = scenario.system.members.iter().any(|member| !concur_tls::is_loopback(&member.peer));
         if result.commands.is_empty() {
             details + "The running cluster needs no change.\n"
@@ -213,7 +213,9 @@ impl LabArgs {
             let caveat = if notes > 0 { ", after the notes of -o wide" } else { "" };
             format!("{details}Review it: concur diff {file}\nApply it{caveat}: concur apply {file}\n")
         } else {
-            format!("{details}Run it: concur serve --config {}\n", path("system.toml"))
+            let hosts = host_placeholders(&result.cluster_toml);
+            let deploy = hosts.map(|hosts| format!("Deploy it: concur init {} --out prod --hosts {hosts}\n", path("cluster.toml")));
+            format!("{details}Run it: concur serve --config {}\n{}", path("system.toml"), deploy.unwrap_or_default())
         }
     }
 

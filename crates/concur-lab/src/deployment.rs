@@ -11,6 +11,7 @@ use concur::{Api, Design, Link, Member, Namespace, Network, Quorums, RoundTripSo
 use concur_core::internal::fnv1a;
 use std::path::PathBuf;
 
+const DATA_DIR: &str = "concur-data";
 const TRIAL_DATA_DIR_PREFIX: &str = "concur-data-";
 const ZOOKEEPER_PORT: u16 = 2181;
 /// The comment at the top of `system.toml`.
@@ -98,7 +99,8 @@ pub(crate) fn build_system(space: &SearchSpace<'_>, default_candidate: &Candidat
         }
     }
     if system.data_dir.as_os_str().is_empty() || is_trial(&space.scenario.system) {
-        system.data_dir = trial_data_dir(&system).into();
+        // Real machines must find their data again after the next verdict.
+        system.data_dir = if is_local(&system) { trial_data_dir(&system).into() } else { DATA_DIR.into() };
     }
     system
 }
@@ -110,10 +112,15 @@ fn trial_data_dir(system: &System) -> String {
 }
 
 /// Whether a system is an earlier recommendation that still runs on this machine, in the directory that the lab chose.
-fn is_trial(system: &System) -> bool {
+pub(crate) fn is_trial(system: &System) -> bool {
     let suffix = system.data_dir.to_str().and_then(|dir| dir.strip_prefix(TRIAL_DATA_DIR_PREFIX));
     let is_generated = suffix.is_some_and(|suffix| suffix.len() == 8 && suffix.bytes().all(|byte| byte.is_ascii_hexdigit()));
-    is_generated && system.members.iter().all(|member| member.peer.contains("127.0.0.1:"))
+    is_generated && is_local(system)
+}
+
+/// Whether all members have the address that the lab gives to those on this machine.
+fn is_local(system: &System) -> bool {
+    system.members.iter().all(|member| member.peer.rsplit("://").next().is_some_and(|address| address.starts_with("127.0.0.1:")))
 }
 
 /// Makes a system one with fixed members. [`Comparison::cluster_system`](crate::Comparison::cluster_system) keeps these keys.

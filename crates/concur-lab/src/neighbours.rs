@@ -23,9 +23,9 @@ const ADDED_REGIONS_TARGET: usize = 5;
 const SCORE_RATIO_MAX: f64 = 1.25;
 /// The share of the score that a new region must gain, if its round trips are measured and if they are estimated.
 const GAIN_MIN: (f64, f64) = (0.005, 0.03);
-/// The further share that a new region must gain for each ms between it and the nearest client. A spare voter hardly affects the score, and
-/// could otherwise land on any continent.
-const GAIN_MIN_PER_MS: f64 = 0.0005;
+/// The further share that a new region must gain for each ms of [remoteness](SearchSpace::remoteness_ms). A spare voter hardly affects the
+/// score, and could otherwise land on any continent.
+const GAIN_MIN_PER_MS: f64 = 0.005;
 /// The share of `p99_max` that network delay should take at most, so that the simulated p99 meets it too.
 const P99_BUDGET_SHARE: f64 = 0.95;
 

@@ -159,7 +159,7 @@ fn as_node_list(stated: &System, recommended: &System) -> System {
         keep_deployed_nodes(&mut system, stated);
     } else {
         system.etcd_namespace.clear();
-        if stated.data_dir.as_os_str().is_empty() {
+        if stated.data_dir.as_os_str().is_empty() || crate::deployment::is_trial(stated) {
             system.data_dir = DATA_DIR.into();
         }
     }

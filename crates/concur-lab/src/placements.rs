@@ -72,10 +72,11 @@ pub fn rank_candidates(space: &SearchSpace<'_>) -> (Vec<RankedCandidate>, usize)
     }
 
     // Ties go to the less complex candidate, then to more regions, then to voters near clients, then to the lower region indexes.
+    let remoteness_by_region: Vec<f64> = (0..space.places.names.len()).map(|region| space.remoteness_ms(region)).collect();
     scored.sort_by_cached_key(|(score, ranked)| {
         let candidate = &ranked.candidate;
         let position = concur::all_strategies().iter().position(|strategy| strategy.traits.name == candidate.name());
-        let remoteness_ms: f64 = candidate.replicas.iter().map(|&region| space.remoteness_ms(region)).sum();
+        let remoteness_ms: f64 = candidate.replicas.iter().map(|&region| remoteness_by_region[region]).sum();
         (
             *score,
             candidate.complexity(),

@@ -174,9 +174,11 @@ impl<'s> SearchSpace<'s> {
         region >= self.named_count
     }
 
-    /// The round trip between a region and its nearest clients.
+    /// By how much the clients' mean round trip to a region exceeds that to their most outlying one. It is 0 for a region among them.
     pub(crate) fn remoteness_ms(&self, region: usize) -> f64 {
-        self.clients.iter().map(|(client, _)| self.rtt_ms[*client][region]).fold(f64::INFINITY, f64::min)
+        let mean_ms = |region: usize| self.clients.iter().map(|&(client, share)| share * self.rtt_ms[client][region]).sum::<f64>();
+        let outlying_ms = self.clients.iter().map(|&(client, _)| mean_ms(client)).fold(0.0, f64::max);
+        (mean_ms(region) - outlying_ms).max(0.0)
     }
 
     /// The regions of a candidate's members that the search added, each once.

@@ -56,6 +56,7 @@ fn lab_output_is_valid_and_deterministic() {
     assert_eq!(code, Some(0), "{text}");
     assert!(text.contains("Run ") && text.contains("(median) and") && text.contains("concur serve --config lab/system.toml"), "{text}");
     assert_eq!(text.matches("cargo run --release").count(), usize::from(env!("CONCUR_OPT_LEVEL") == "0"), "{text}");
+    assert!(text.contains("Deploy it: concur init lab/cluster.toml --out prod --hosts virginia=HOST1,"), "{text}");
     for file in ["lab/system.toml", "lab/cluster.toml"] {
         let (code, text) = code_and_output(&concur(&dir, &["validate", file]));
         assert_eq!(code, Some(0), "{text}");

@@ -15,13 +15,13 @@ impl Comparison<'_> {
         if !self.given_systems.is_empty() {
             return String::new();
         }
-        if self.keeps_baseline() {
-            return self.declined_sentence().unwrap_or_else(|| "No simulated system is faster.".into());
-        }
-
         let sentences: Vec<String> =
             [self.adopted_sentences(), self.observers_sentence(), self.declined_sentence()].into_iter().flatten().collect();
-        if sentences.is_empty() { "No simulated system is faster.".into() } else { sentences.join(" ") }
+        if sentences.is_empty() {
+            "No other protocol, number of voters or quorum is noticeably faster.".into()
+        } else {
+            sentences.join(" ")
+        }
     }
 
     /// The objective's value without each departure. Departures that have the same counterpart share a sentence.
@@ -79,7 +79,7 @@ impl Comparison<'_> {
         // A departure explains more only if the fastest system as a whole would be worth it.
         let declined = self.declined_contrasts().into_iter().next().filter(|_| fastest.beats(self.best(), objective));
         let (without, source) = match &declined {
-            Some(contrast) => (contrast.without?, format!(" from {}", contrast.description())),
+            Some(contrast) => (contrast.without?, format!(" by using {}", contrast.description())),
             None => (self.best(), String::new()),
         };
         let percent = (self.score_gain(fastest, without) * 100.0).floor();

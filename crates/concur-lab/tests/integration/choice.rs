@@ -66,9 +66,8 @@ fn one_region_gets_plain_raft() {
 #[test]
 fn five_voters_that_tolerate_one_failure_are_only_the_fastest() {
     let result = search(
-        "clients = { virginia = 1 }\nworkload = { clients = 3 }\n\
-         candidates = { strategies = 'raft', replicas = 5, regions = ['virginia', 'ireland', 'tokyo', 'sydney', 'oregon'] }\n\
-         failure = [{ lose = 'tokyo' }]",
+        "clients = { virginia = 1, ohio = 1, ireland = 1, tokyo = 1, sydney = 1 }\n\
+         workload = { clients = 5, reads = 0.5, level = 'eventual' }\ncandidates = { strategies = 'raft', replicas = 5, observers = 0 }",
     );
     assert_consistent(&result);
     assert_eq!(pick(&result, PickLabel::Recommended).tolerated_failures, 2);
@@ -125,6 +124,19 @@ fn each_recommendation_has_its_own_data_directory() {
     assert_ne!(data_dir(&first), data_dir(&search(&format!("{RAFT}clients = {{ paris = 1 }}"))));
     assert_ne!(data_dir(&first), data_dir(&search(&first.system_toml.replace("\"raft\"", "\"zab\""))));
     assert_eq!(data_dir(&search(&format!("{RAFT}clients = {{ ohio = 1 }}\nsystem = {{ data_dir = 'mine' }}"))).to_str(), Some("mine"));
+}
+
+#[test]
+fn real_machines_and_node_lists_keep_their_data_directory() {
+    let data_dir = |toml: &str| System::from_toml(toml).unwrap().data_dir;
+    let scenario = format!("{RAFT}clients = {{ ohio = 1 }}\n");
+    let members = [1, 2, 3].map(|number| format!("{{ name = 'n{number}', region = 'ohio', peer = '192.0.2.{number}:2380' }}")).join(", ");
+    let deployed = search(&format!("{scenario}security = {{ insecure = true }}\nmembers = [{members}]"));
+    assert_eq!(data_dir(&deployed.system_toml).to_str(), Some("concur-data"));
+
+    let first = search(&scenario);
+    let second = search(&first.system_toml.replace("\"raft\"", "\"zab\""));
+    assert_eq!(data_dir(&first.cluster_toml), data_dir(&second.cluster_toml));
 }
 
 #[test]

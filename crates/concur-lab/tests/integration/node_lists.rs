@@ -10,7 +10,7 @@ use concur_lab::{Recommendation, Search, SearchResult};
 const SHOP: &str = "
     clients = { virginia = 3, ireland = 2, tokyo = 1 }
     workload = { api = 'etcd', clients = 6 }
-    candidates = { strategies = 'raft', replicas = 5, regions = ['virginia', 'ireland', 'london', 'ohio', 'montreal'] }
+    candidates = { strategies = 'raft', replicas = 4, regions = ['virginia', 'ireland', 'london', 'ohio', 'montreal'] }
 ";
 const GDPR: &str = "
     clients = { 'New York' = 3, Germany = 2 }
@@ -72,7 +72,7 @@ fn deploy(result: &SearchResult) -> ClusterView {
 fn shop_deploys_on_default_with_its_voters_and_quorums() {
     let result = search(SHOP);
     let view = deploy(&result);
-    assert_eq!(result.recommendations[0].quorums, Some((4, 2, 4)));
+    assert_eq!(result.recommendations[0].quorums, Some((3, 2, 3)));
     assert!(view.namespace("default").unwrap().is_primary);
 
     let commands = result.commands.to_string();
