@@ -775,6 +775,20 @@ const (
 	AuditEntry_DATA_ACCESSED AuditEntry_Event = 19
 	// region: a node began to send a snapshot. BACKUP_SAVED follows if it succeeds.
 	AuditEntry_BACKUP_STARTED AuditEntry_Event = 20
+	// backup_id, is_stale: the snapshot of the previous entry belongs to this backup.
+	AuditEntry_BACKUP_IDENTIFIED AuditEntry_Event = 91
+	// backup_id, is_statement. An id below 2^63 is the number of a BACKUP_STARTED entry, counted from 1.
+	AuditEntry_BACKUP_REMOVED AuditEntry_Event = 92
+	// source_id: it was restored from a backup of that namespace, which has another name or was removed.
+	AuditEntry_NAMESPACE_COPIED AuditEntry_Event = 93
+	// erasure_id, revision, history_only: a restore or a recovery may bring its keys back. A repetition spares keys above the revision.
+	AuditEntry_ERASURE_REVIVED AuditEntry_Event = 94
+	// since_ms, revision: the same for the erasures after that time, which are in no audit log.
+	AuditEntry_ERASURES_UNKNOWN AuditEntry_Event = 95
+	// erasure_id: a revived erasure is in effect again.
+	AuditEntry_ERASURE_REPEATED AuditEntry_Event = 96
+	// is_accepted: an operator has accepted the revived and unknown erasures, or else has removed the namespace.
+	AuditEntry_ERASURE_GAP_CLOSED AuditEntry_Event = 97
 	// predecessor_id: the id that the namespace had before it was recovered or restored.
 	AuditEntry_NAMESPACE_REPLACED     AuditEntry_Event = 70
 	AuditEntry_FORMER_COPIES_RELEASED AuditEntry_Event = 71
@@ -813,6 +827,13 @@ var (
 		80:  "DIRECTORY_RECOVERED",
 		19:  "DATA_ACCESSED",
 		20:  "BACKUP_STARTED",
+		91:  "BACKUP_IDENTIFIED",
+		92:  "BACKUP_REMOVED",
+		93:  "NAMESPACE_COPIED",
+		94:  "ERASURE_REVIVED",
+		95:  "ERASURES_UNKNOWN",
+		96:  "ERASURE_REPEATED",
+		97:  "ERASURE_GAP_CLOSED",
 		70:  "NAMESPACE_REPLACED",
 		71:  "FORMER_COPIES_RELEASED",
 		72:  "ERASURE_UNDONE",
@@ -842,6 +863,13 @@ var (
 		"DIRECTORY_RECOVERED":    80,
 		"DATA_ACCESSED":          19,
 		"BACKUP_STARTED":         20,
+		"BACKUP_IDENTIFIED":      91,
+		"BACKUP_REMOVED":         92,
+		"NAMESPACE_COPIED":       93,
+		"ERASURE_REVIVED":        94,
+		"ERASURES_UNKNOWN":       95,
+		"ERASURE_REPEATED":       96,
+		"ERASURE_GAP_CLOSED":     97,
 		"NAMESPACE_REPLACED":     70,
 		"FORMER_COPIES_RELEASED": 71,
 		"ERASURE_UNDONE":         72,
@@ -6790,8 +6818,10 @@ type ListAuditEntriesRequest struct {
 	// The default and the maximum are 8192.
 	Limit          uint32 `protobuf:"varint,2,opt,name=limit,proto3" json:"limit,omitempty"`
 	IncludeCluster bool   `protobuf:"varint,3,opt,name=include_cluster,json=includeCluster,proto3" json:"include_cluster,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// The highest feature level whose events the client knows; at least 6. The log is listed and counted without later events.
+	FeatureLevel  uint32 `protobuf:"varint,4,opt,name=feature_level,json=featureLevel,proto3" json:"feature_level,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ListAuditEntriesRequest) Reset() {
@@ -6843,6 +6873,13 @@ func (x *ListAuditEntriesRequest) GetIncludeCluster() bool {
 		return x.IncludeCluster
 	}
 	return false
+}
+
+func (x *ListAuditEntriesRequest) GetFeatureLevel() uint32 {
+	if x != nil {
+		return x.FeatureLevel
+	}
+	return 0
 }
 
 type ListAuditEntriesResponse struct {
@@ -6935,7 +6972,15 @@ type AuditEntry struct {
 	Revision      *uint64            `protobuf:"varint,15,opt,name=revision,proto3,oneof" json:"revision,omitempty"`
 	OperatorName  *string            `protobuf:"bytes,16,opt,name=operator_name,json=operatorName,proto3,oneof" json:"operator_name,omitempty"`
 	// `viewer`, `backup` or `admin`.
-	OperatorRole  *string `protobuf:"bytes,17,opt,name=operator_role,json=operatorRole,proto3,oneof" json:"operator_role,omitempty"`
+	OperatorRole *string `protobuf:"bytes,17,opt,name=operator_role,json=operatorRole,proto3,oneof" json:"operator_role,omitempty"`
+	BackupId     *uint64 `protobuf:"varint,90,opt,name=backup_id,json=backupId,proto3,oneof" json:"backup_id,omitempty"`
+	// Whether the member had no quorum.
+	IsStale *bool `protobuf:"varint,91,opt,name=is_stale,json=isStale,proto3,oneof" json:"is_stale,omitempty"`
+	// Whether an operator has stated the removal. Otherwise Concur has deleted the backup.
+	IsStatement   *bool   `protobuf:"varint,92,opt,name=is_statement,json=isStatement,proto3,oneof" json:"is_statement,omitempty"`
+	SourceId      *uint64 `protobuf:"varint,93,opt,name=source_id,json=sourceId,proto3,oneof" json:"source_id,omitempty"`
+	SinceMs       *uint64 `protobuf:"varint,94,opt,name=since_ms,json=sinceMs,proto3,oneof" json:"since_ms,omitempty"`
+	IsAccepted    *bool   `protobuf:"varint,95,opt,name=is_accepted,json=isAccepted,proto3,oneof" json:"is_accepted,omitempty"`
 	PredecessorId *uint64 `protobuf:"varint,70,opt,name=predecessor_id,json=predecessorId,proto3,oneof" json:"predecessor_id,omitempty"`
 	DeadlineMs    *uint64 `protobuf:"varint,100,opt,name=deadline_ms,json=deadlineMs,proto3,oneof" json:"deadline_ms,omitempty"`
 	HistoryOnly   *bool   `protobuf:"varint,101,opt,name=history_only,json=historyOnly,proto3,oneof" json:"history_only,omitempty"`
@@ -7093,6 +7138,48 @@ func (x *AuditEntry) GetOperatorRole() string {
 		return *x.OperatorRole
 	}
 	return ""
+}
+
+func (x *AuditEntry) GetBackupId() uint64 {
+	if x != nil && x.BackupId != nil {
+		return *x.BackupId
+	}
+	return 0
+}
+
+func (x *AuditEntry) GetIsStale() bool {
+	if x != nil && x.IsStale != nil {
+		return *x.IsStale
+	}
+	return false
+}
+
+func (x *AuditEntry) GetIsStatement() bool {
+	if x != nil && x.IsStatement != nil {
+		return *x.IsStatement
+	}
+	return false
+}
+
+func (x *AuditEntry) GetSourceId() uint64 {
+	if x != nil && x.SourceId != nil {
+		return *x.SourceId
+	}
+	return 0
+}
+
+func (x *AuditEntry) GetSinceMs() uint64 {
+	if x != nil && x.SinceMs != nil {
+		return *x.SinceMs
+	}
+	return 0
+}
+
+func (x *AuditEntry) GetIsAccepted() bool {
+	if x != nil && x.IsAccepted != nil {
+		return *x.IsAccepted
+	}
+	return false
 }
 
 func (x *AuditEntry) GetPredecessorId() uint64 {
@@ -11277,17 +11364,18 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\fspared_count\x18\x05 \x01(\x04R\vsparedCount\x12\x1f\n" +
 	"\vspared_keys\x18\x06 \x03(\fR\n" +
 	"sparedKeys\x128\n" +
-	"\toperation\x18\a \x01(\v2\x1a.concur.admin.v1.OperationR\toperation\"p\n" +
+	"\toperation\x18\a \x01(\v2\x1a.concur.admin.v1.OperationR\toperation\"\x95\x01\n" +
 	"\x17ListAuditEntriesRequest\x12\x16\n" +
 	"\x06offset\x18\x01 \x01(\x04R\x06offset\x12\x14\n" +
 	"\x05limit\x18\x02 \x01(\rR\x05limit\x12'\n" +
-	"\x0finclude_cluster\x18\x03 \x01(\bR\x0eincludeCluster\"\xc1\x01\n" +
+	"\x0finclude_cluster\x18\x03 \x01(\bR\x0eincludeCluster\x12#\n" +
+	"\rfeature_level\x18\x04 \x01(\rR\ffeatureLevel\"\xc1\x01\n" +
 	"\x18ListAuditEntriesResponse\x125\n" +
 	"\aentries\x18\x01 \x03(\v2\x1b.concur.admin.v1.AuditEntryR\aentries\x12\x1f\n" +
 	"\vtotal_count\x18\x02 \x01(\x04R\n" +
 	"totalCount\x12\x19\n" +
 	"\bis_stale\x18\x03 \x01(\bR\aisStale\x122\n" +
-	"\acluster\x18\x04 \x01(\v2\x18.concur.admin.v1.ClusterR\acluster\"\x98\x0e\n" +
+	"\acluster\x18\x04 \x01(\v2\x18.concur.admin.v1.ClusterR\acluster\"\xdb\x11\n" +
 	"\n" +
 	"AuditEntry\x12\x17\n" +
 	"\atime_ms\x18\x01 \x01(\x04R\x06timeMs\x12\x1a\n" +
@@ -11308,15 +11396,22 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\tkey_count\x18\x0e \x01(\x04H\x06R\bkeyCount\x88\x01\x01\x12\x1f\n" +
 	"\brevision\x18\x0f \x01(\x04H\aR\brevision\x88\x01\x01\x12(\n" +
 	"\roperator_name\x18\x10 \x01(\tH\bR\foperatorName\x88\x01\x01\x12(\n" +
-	"\roperator_role\x18\x11 \x01(\tH\tR\foperatorRole\x88\x01\x01\x12*\n" +
-	"\x0epredecessor_id\x18F \x01(\x04H\n" +
-	"R\rpredecessorId\x88\x01\x01\x12$\n" +
-	"\vdeadline_ms\x18d \x01(\x04H\vR\n" +
+	"\roperator_role\x18\x11 \x01(\tH\tR\foperatorRole\x88\x01\x01\x12 \n" +
+	"\tbackup_id\x18Z \x01(\x04H\n" +
+	"R\bbackupId\x88\x01\x01\x12\x1e\n" +
+	"\bis_stale\x18[ \x01(\bH\vR\aisStale\x88\x01\x01\x12&\n" +
+	"\fis_statement\x18\\ \x01(\bH\fR\visStatement\x88\x01\x01\x12 \n" +
+	"\tsource_id\x18] \x01(\x04H\rR\bsourceId\x88\x01\x01\x12\x1e\n" +
+	"\bsince_ms\x18^ \x01(\x04H\x0eR\asinceMs\x88\x01\x01\x12$\n" +
+	"\vis_accepted\x18_ \x01(\bH\x0fR\n" +
+	"isAccepted\x88\x01\x01\x12*\n" +
+	"\x0epredecessor_id\x18F \x01(\x04H\x10R\rpredecessorId\x88\x01\x01\x12$\n" +
+	"\vdeadline_ms\x18d \x01(\x04H\x11R\n" +
 	"deadlineMs\x88\x01\x01\x12&\n" +
-	"\fhistory_only\x18e \x01(\bH\fR\vhistoryOnly\x88\x01\x01\x12\x1d\n" +
-	"\arepeats\x18f \x01(\x04H\rR\arepeats\x88\x01\x01\x12&\n" +
-	"\fspared_count\x18g \x01(\x04H\x0eR\vsparedCount\x88\x01\x01\x12\x1e\n" +
-	"\bscrub_id\x18h \x01(\x04H\x0fR\ascrubId\x88\x01\x01\"\xa1\x04\n" +
+	"\fhistory_only\x18e \x01(\bH\x12R\vhistoryOnly\x88\x01\x01\x12\x1d\n" +
+	"\arepeats\x18f \x01(\x04H\x13R\arepeats\x88\x01\x01\x12&\n" +
+	"\fspared_count\x18g \x01(\x04H\x14R\vsparedCount\x88\x01\x01\x12\x1e\n" +
+	"\bscrub_id\x18h \x01(\x04H\x15R\ascrubId\x88\x01\x01\"\xbb\x05\n" +
 	"\x05Event\x12\x0f\n" +
 	"\vUNSPECIFIED\x10\x00\x12\x0e\n" +
 	"\n" +
@@ -11341,7 +11436,14 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\x10OPERATOR_REMOVED\x10\x12\x12\x17\n" +
 	"\x13DIRECTORY_RECOVERED\x10P\x12\x11\n" +
 	"\rDATA_ACCESSED\x10\x13\x12\x12\n" +
-	"\x0eBACKUP_STARTED\x10\x14\x12\x16\n" +
+	"\x0eBACKUP_STARTED\x10\x14\x12\x15\n" +
+	"\x11BACKUP_IDENTIFIED\x10[\x12\x12\n" +
+	"\x0eBACKUP_REMOVED\x10\\\x12\x14\n" +
+	"\x10NAMESPACE_COPIED\x10]\x12\x13\n" +
+	"\x0fERASURE_REVIVED\x10^\x12\x14\n" +
+	"\x10ERASURES_UNKNOWN\x10_\x12\x14\n" +
+	"\x10ERASURE_REPEATED\x10`\x12\x16\n" +
+	"\x12ERASURE_GAP_CLOSED\x10a\x12\x16\n" +
 	"\x12NAMESPACE_REPLACED\x10F\x12\x1a\n" +
 	"\x16FORMER_COPIES_RELEASED\x10G\x12\x12\n" +
 	"\x0eERASURE_UNDONE\x10H\x12\x12\n" +
@@ -11366,7 +11468,15 @@ const file_concur_admin_proto_rawDesc = "" +
 	"_key_countB\v\n" +
 	"\t_revisionB\x10\n" +
 	"\x0e_operator_nameB\x10\n" +
-	"\x0e_operator_roleB\x11\n" +
+	"\x0e_operator_roleB\f\n" +
+	"\n" +
+	"_backup_idB\v\n" +
+	"\t_is_staleB\x0f\n" +
+	"\r_is_statementB\f\n" +
+	"\n" +
+	"_source_idB\v\n" +
+	"\t_since_msB\x0e\n" +
+	"\f_is_acceptedB\x11\n" +
 	"\x0f_predecessor_idB\x0e\n" +
 	"\f_deadline_msB\x0f\n" +
 	"\r_history_onlyB\n" +
