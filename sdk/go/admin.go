@@ -168,7 +168,13 @@ func (r *adminRouter) send(ctx context.Context, connection *grpc.ClientConn, nam
 		if err != nil {
 			return asRejection(err)
 		}
-		if err = invoke(authorized); isRetry || !CauseOf(err).needsLogin() {
+		err = invoke(authorized)
+		if token, _ := r.tokens.Load(namespace); isRetry && token == "" && CauseOf(err) == causeMissingUser {
+			// A namespace without authentication accepts every login, and issues no token.
+			const message = "concur: permission denied: the login of %q is not an operator's, and namespace %q has no users of its own"
+			return &RejectionError{status: status.Newf(codes.PermissionDenied, message, r.cluster.config.Username, namespace), source: err}
+		}
+		if isRetry || !CauseOf(err).needsLogin() {
 			return err
 		}
 		r.tokens.Delete(namespace)

@@ -7,6 +7,8 @@ import (
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	"concur"
 )
@@ -58,4 +60,28 @@ func TestErasureOfHistoryKeepsLiveKeys(t *testing.T) {
 	if present, err := store.Get(ctx, "ada"); err != nil || present.Count != 1 || receipt.KeyCount != 0 {
 		t.Error(present, receipt, err)
 	}
+}
+
+func TestErasureWithoutPermissionIsDenied(t *testing.T) {
+	ctx, cluster := startCluster(t)
+	cluster.Store("shop")
+	primary, err := cluster.Namespace(ctx, "default")
+	check(t, err)
+	check(t, errorOf(primary.UserAdd(ctx, "root", "secret")))
+	check(t, errorOf(primary.UserAdd(ctx, "clerk", "secret")))
+	check(t, errorOf(primary.UserGrantRole(ctx, "root", "root")))
+	check(t, errorOf(primary.AuthEnable(ctx)))
+
+	eraseAs := func(user string) error {
+		connection, err := concur.Connect(ctx, clientv3.Config{Endpoints: cluster.Endpoints, Username: user, Password: "secret"})
+		check(t, err)
+		defer connection.Close()
+		store, err := connection.Namespace(ctx, "shop")
+		check(t, err)
+		return errorOf(concur.Erase(ctx, store, concur.Erasure{Key: "ada", Within: time.Hour}))
+	}
+	if err := eraseAs("clerk"); status.Code(err) != codes.PermissionDenied || concur.IsOutcomeUnknown(err) {
+		t.Error("the clerk's erasure has returned", err)
+	}
+	check(t, eraseAs("root"))
 }

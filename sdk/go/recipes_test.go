@@ -23,7 +23,7 @@ func startCluster(t *testing.T) (context.Context, *concurtest.Cluster) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	t.Cleanup(cancel)
-	return ctx, concurtest.Start(t, 1, "--heartbeat-interval=20", "--election-timeout=200")
+	return ctx, concurtest.Start(t, 1, "--heartbeat-interval=20", "--election-timeout=200", "--bcrypt-cost=4")
 }
 
 func await(t *testing.T, description string, isReached func() bool) {
