@@ -70,8 +70,8 @@ impl Comparison<'_> {
         }
         if sacrifices_tolerance(&self.space, candidate) {
             return Some(format!(
-                "The fastest system tolerates {}, where majorities would tolerate {}.",
-                pluralise(candidate.quorum_system().tolerated_failures(), "failed voter"),
+                "The fastest system is not chosen, because its voters tolerate only {} instead of {}.",
+                pluralise(candidate.quorum_system().tolerated_failures(), "failure"),
                 tolerance_of_majorities(candidate)
             ));
         }

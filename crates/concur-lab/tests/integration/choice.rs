@@ -72,7 +72,7 @@ fn five_voters_that_tolerate_one_failure_are_only_the_fastest() {
     assert_consistent(&result);
     assert_eq!(pick(&result, PickLabel::Recommended).tolerated_failures, 2);
     assert_eq!(pick(&result, PickLabel::Fastest).tolerated_failures, 1);
-    assert_eq!(result.reason, "The fastest system tolerates 1 failed voter, where majorities would tolerate 2.");
+    assert_eq!(result.reason, "The fastest system is not chosen, because its voters tolerate only 1 failure instead of 2.");
 }
 
 #[test]
