@@ -199,3 +199,14 @@ def test_only_the_root_of_a_namespace_erases_and_waits():
             erasure = cluster.namespace("tenant").erase("k")
             erasure.wait(TIMEOUT_SECONDS)
         assert erasure.count == 1
+
+
+@pytest.mark.slow
+def test_stranger_cannot_erase_in_a_namespace_without_users():
+    with running_cluster(1) as servers:
+        servers.run("namespace create open --replicas 1")
+        servers.add_user("", "root", "root")
+        servers.call("auth/enable", {})
+        with concurdb.connect(servers.endpoints, user="clerk", password="secret", timeout=60) as cluster:
+            with pytest.raises(concurdb.PermissionDenied, match="needs an operator"):
+                cluster.namespace("open").erase("k")

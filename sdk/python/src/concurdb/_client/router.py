@@ -13,7 +13,7 @@ from typing import NamedTuple
 import httptools
 
 from .._error import ConcurError
-from .errors import Closed, NamespaceReplaced, OutcomeUnknown, Overloaded, Unavailable
+from .errors import Closed, NamespaceReplaced, OutcomeUnknown, Overloaded, PermissionDenied, Unavailable
 from .http import Address, Connection, ConnectionPool, Response
 from .messages import encode_data
 from .runtime import PerProcess, Runtime, Signal, TransportError, TransportTimeout, now
@@ -40,6 +40,7 @@ REQUIRE_LEADER = "grpc-metadata-hasleader: true\r\n"
 PROGRESS_REQUEST = b'{"progress_request":{}}'
 # Without this header, a client that logged in to an open cluster would later be taken for its certificate's user, and not log in again.
 _IGNORE_CERTIFICATE = "grpcgateway-accept: */*\r\n"
+_UNKNOWN_USER = "permission denied: the namespace has no users, so this call needs an operator; check `user` and `password`"
 
 
 class Context:
@@ -152,6 +153,8 @@ class Router:
                 if request.keeps_waiting and not request.keeps_waiting():
                     break
                 if failure.needs_login and can_log_in:
+                    if rejected_login and self._lacks_identity(request, failure):
+                        raise with_cause(PermissionDenied(_UNKNOWN_USER, Code.PERMISSION_DENIED), failure)
                     rejected_login = login
                     # A member that rejects a new token may have a wrong clock or key.
                     if is_repeated:
@@ -249,6 +252,11 @@ class Router:
             return connection
         connection.close()
         return await pool.open(node.address, deadline)
+
+    def _lacks_identity(self, request: Request, failure: Failure) -> bool:
+        """A namespace without authentication gives no token, although its administration needs a user."""
+        is_administration = request.path.startswith("concur/admin/")
+        return is_administration and failure.cause == "missing_user" and self._auth_header == _IGNORE_CERTIFICATE
 
     def _record_failure(self, node: Node, failure: Failure) -> None:
         if failure.pushback_seconds:

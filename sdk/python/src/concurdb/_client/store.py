@@ -137,7 +137,7 @@ class Store:
                 keep a quarter of this time as history. With 0, the store's whole history is discarded at once.
             history_only: Purges only earlier versions and deleted keys, as after a move, and deletes no key.
             dry_run: Only counts the keys.
-            receipt: The receipt's id, from `new_receipt`. With the same id and keys, repeating the call is safe.
+            receipt: The receipt's id, from `new_receipt`. A prompt repetition with the same id erases nothing more.
         """
         span, options = select_erased_span(key, end, prefix), encode_options(within, history_only, dry_run, receipt)
         return await erase(self._context, {self._participant: span}, options)
