@@ -13,21 +13,23 @@ const PYTHON_TESTS: &str = "sdk/python/tests";
 const REQUIREMENTS: &str = "sdk/python/tests/requirements.txt";
 const GATE_PACKAGES: [&str; 6] = ["griffe-public-redundant-aliases", "griffelib", "pandas-stubs", "pytest", "pytest-xdist", "pyyaml"];
 
-/// The gate's step: the tests of both libraries but the slow ones, and the quick scenarios for three languages.
+/// The gate's step: the tests of both libraries but the slow ones, the shop's, and the quick scenarios for three languages.
 pub(crate) fn check_quickly() -> Result<()> {
     let python = python();
     with_programs(script("sdk/go/check.sh"))?.run()?;
     pytest_command(&python, PYTHON_TESTS)?.args(["-m", "not slow"]).run()?;
+    pytest_command(&python, "examples/shop")?.run()?;
     scenarios_command(&debug_program())?.arg("--quick").run()
 }
 
-/// The part `sdk`: all tests of both libraries, those for Python against its wheel, and the scenarios for three languages.
+/// The part `sdk`: all tests of both libraries, those for Python against its wheel, the shop's erasure, and the scenarios for three languages.
 pub(crate) fn check_fully(lock_rounds: u64) -> Result<()> {
     tools::require(&["chromium", "curl", "etcdctl", "openssl", "protoc"])?;
     check_wheel()?;
     // The race detector compiles all dependencies again, which is too slow for the gate.
     with_programs(script("sdk/go/check.sh"))?.arg("-race").env("CGO_ENABLED", "1").run()?;
     with_programs(script("sdk/go/generate.sh"))?.arg("--check").run()?;
+    command(python()).arg("tests/sdk/shop_erasure.py").arg(shipped_program()).run()?;
     scenarios_command(&shipped_program())?.args(["--rounds", &lock_rounds.to_string()]).run()
 }
 

@@ -1,5 +1,6 @@
 """Runs the manual's examples. The comment after a print statement is its expected output."""
 
+import doctest
 import json
 import os
 import re
@@ -7,6 +8,7 @@ import shlex
 import sys
 import textwrap
 
+import concurdb
 import pytest
 from client_support import BINARY, ROOT, run, running_cluster
 
@@ -14,7 +16,7 @@ from testkit import TIMEOUT_SECONDS
 
 PAGES = ["build/clients.md", "reference/clients.md", "concepts/consistency.md", "build/locks.md"]
 GO_PROGRAM = """package main
-import ("concur"; "concur/adminpb"; "context"; "fmt"; "os"; clientv3 "go.etcd.io/etcd/client/v3"; "go.etcd.io/etcd/client/v3/concurrency")
+import ("concur"; "concur/adminpb"; "context"; "fmt"; "os"; "time"; clientv3 "go.etcd.io/etcd/client/v3"; "go.etcd.io/etcd/client/v3/concurrency")
 func check(err error) { if err != nil { panic(err) } }
 func main() {
 ctx, endpoints := context.Background(), os.Args[1:]
@@ -24,6 +26,9 @@ ctx, endpoints := context.Background(), os.Args[1:]
 
 def read_program(language):
     pages = [page for page in PAGES if (page, language) != ("reference/clients.md", "rust")]
+    # Another test runs the recipes for Rust.
+    if language != "rust":
+        pages.append("build/recipes.md")
     blocks = [re.findall(rf"(?ms)^```{language}\n(.*?)^```", (ROOT / "docs" / page).read_text()) for page in pages]
     assert all(blocks), f"a page has no example in {language}"
     return "\n".join(block for page in blocks for block in page)
@@ -49,6 +54,33 @@ def test_rust_examples_print_their_results():
 def test_python_examples_print_their_results(endpoints):
     program = read_program("python")
     check_output(program, sys.executable, "-c", f"endpoints = {endpoints}\n{program}")
+
+
+def read_tutorial(language):
+    blocks = re.findall(rf"(?ms)^```{language}\n(.*?)^```", (ROOT / "docs/build/shop.md").read_text())
+    assert blocks
+    return blocks
+
+
+def test_tutorial_quotes_the_shop():
+    def unindent(text):
+        return "\n".join(line.strip() for line in text.splitlines())
+
+    source = "".join(path.read_text() for path in (ROOT / "examples/shop").rglob("*.py"))
+    for block in read_tutorial("python"):
+        assert unindent(block) in unindent(source)
+
+
+@pytest.mark.slow
+def test_tutorial_session_prints_its_results(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.syspath_prepend(ROOT / "examples/shop")
+    with concurdb.testing.TemporaryCluster(ROOT / "examples/shop/system.toml") as servers:
+        session = "\n".join(read_tutorial("pycon")).replace("127.0.0.1:2379", servers.endpoints[0])
+        test = doctest.DocTestParser().get_doctest(session, {}, "shop.md", None, 0)
+        results = doctest.DocTestRunner().run(test, clear_globs=False)
+        test.globs["cluster"].close()
+    assert not results.failed
 
 
 def test_go_examples_print_their_results(tmp_path, request):
