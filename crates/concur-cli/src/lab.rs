@@ -8,7 +8,7 @@ use crate::output::{OutputArgs, Table, own_variable, write_stdout};
 use crate::text_file;
 use crate::undelete::quote;
 use clap::{Args, ValueEnum};
-use concur::{Document, Objective, Quorums, Scenario, ValidationError};
+use concur::{Document, Objective, Quorums, Scenario, System, ValidationError};
 use concur_backup::files::{Access, PendingFile, write_report};
 use concur_lab::{Comparison, EXAMPLE, FIGURES, LatencySummary, Progress, REGIONS_MAX, ResultRow, Search, SearchError, SearchResult};
 use serde_json::json;
@@ -159,6 +159,7 @@ impl LabArgs {
             }
         }
 
+        self.report_new_data_dir(&result.system_toml);
         self.back_up("system.toml", &result.system_toml)?;
         self.back_up("cluster.toml", &result.cluster_toml)?;
         let files = [
@@ -182,6 +183,20 @@ impl LabArgs {
             };
             if self.commands { format!("{text}\n{}", result.commands) } else { text }
         })
+    }
+
+    /// Says so if the previous verdict has run, and the new one will not find its data.
+    fn report_new_data_dir(&self, new_toml: &str) {
+        let data_dir = |toml: &str| System::from_toml(toml).ok().map(|system| system.data_dir);
+        let old_file = Some(self.dir.join("system.toml")).filter(|file| file.is_file());
+        let old_toml = old_file.and_then(|file| std::fs::read_to_string(file).ok()).unwrap_or_default();
+        if let Some((old, new)) = data_dir(&old_toml).zip(data_dir(new_toml))
+            && old != new
+            && old.is_dir()
+        {
+            let (old, new) = (old.display(), new.display());
+            print_message(MessageKind::Note, &format!("this system starts empty in {new}; the previous one's data stays in {old}"));
+        }
     }
 
     /// Backs up an existing configuration file that differs from the new one, because its header invites the user to edit it.

@@ -1,6 +1,6 @@
 //! Cities and countries have clients but no machines. This module finds the cloud regions that serve them.
 
-use concur::regions::{self, CloudRegion, canonical_name};
+use concur::regions::{self, CloudRegion};
 use concur::{FailureDomain, RoundTrips, Scenario, places};
 
 /// The fewest regions that survive the loss of one.
@@ -80,13 +80,13 @@ pub(crate) fn public_regions(provider: &str) -> impl Iterator<Item = &'static Cl
 
 /// Whether the catalog puts a region into a jurisdiction that the file defines itself, as it puts Canada into a `CA` for California.
 pub(crate) fn widens_jurisdiction(scenario: &Scenario, region: &CloudRegion) -> bool {
-    let is_named = || scenario.region_names().any(|name| canonical_name(name) == region.id);
+    let is_named = || scenario.region_names().any(|name| regions::find(name) == Some(region));
     scenario.system.regions.values().any(|declared| region.is_in(&declared.jurisdiction)) && !is_named()
 }
 
 /// A region's city, or its ID if the city means another provider's region.
 pub(crate) fn familiar_name(region: &CloudRegion) -> String {
-    region.aliases.first().copied().filter(|alias| canonical_name(alias) == region.id).unwrap_or(region.id).into()
+    region.aliases.first().copied().filter(|alias| regions::find(alias) == Some(region)).unwrap_or(region.id).into()
 }
 
 fn cloud_region(name: &str) -> Option<&'static CloudRegion> {

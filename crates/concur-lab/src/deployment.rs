@@ -107,7 +107,8 @@ pub(crate) fn build_system(space: &SearchSpace<'_>, default_candidate: &Candidat
 
 /// A data directory that only this system uses. Members refuse data that another system wrote, such as the previous recommendation.
 fn trial_data_dir(system: &System) -> String {
-    let description = System { data_dir: PathBuf::new(), ..system.clone() }.to_toml();
+    // A member accepts its data with other timeouts and round trips.
+    let description = System { data_dir: PathBuf::new(), timeouts: Timeouts::default(), links: Vec::new(), ..system.clone() }.to_toml();
     format!("{TRIAL_DATA_DIR_PREFIX}{:08x}", fnv1a(description.as_bytes()) as u32)
 }
 

@@ -86,8 +86,7 @@ impl Comparison<'_> {
         });
         let system_notes = self.system().predict().notes.into_iter().map(|note| format!("Note: {}.", note.trim_end_matches('.')));
 
-        let topics: [(Option<&'static str>, Vec<String>); 18] = [
-            (Some("Members"), Vec::from_iter(self.member_changes_sentence())),
+        let topics: [(Option<&'static str>, Vec<String>); 17] = [
             (None, vec![self.latency_sentences(&recommendations[0])]),
             (None, Vec::from_iter(Some(self.reason()).filter(|reason| !reason.is_empty()))),
             (Some("Settings"), setting_sentences(&self.space, self.best())),
@@ -110,7 +109,7 @@ impl Comparison<'_> {
     }
 
     /// The members of the file that the recommendation removes, and those that it adds.
-    fn member_changes_sentence(&self) -> Option<String> {
+    pub(crate) fn member_changes_sentence(&self) -> Option<String> {
         let (before, after) = (&self.space.scenario.system.members, self.system().members);
         let names_missing = |from: &[Member], among: &[Member]| {
             join_list(

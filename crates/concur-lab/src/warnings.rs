@@ -13,14 +13,13 @@ use concur::regions::{self, CloudRegion};
 use concur::{Api, Candidates, RoundTripSource, RoundTrips, Scenario, System};
 
 impl Comparison<'_> {
-    /// The ways in which the recommendation defeats the scenario's purpose, and the spread of results near saturation.
+    /// The members that the recommendation replaces, the ways in which it defeats the scenario's purpose, and the spread of results near
+    /// saturation.
     pub fn warnings(&self) -> Vec<String> {
         let others = self.assignments.iter().map(|assignment| (&assignment.space, &assignment.result));
         let groups = std::iter::once((&self.space, self.best())).chain(others).zip(self.recommendations());
-        groups
-            .flat_map(|((space, result), recommendation)| warnings(space, result, &recommendation))
-            .chain(self.combined_load_warning())
-            .collect()
+        let namespace_warnings = groups.flat_map(|((space, result), recommendation)| warnings(space, result, &recommendation));
+        self.member_changes_sentence().into_iter().chain(namespace_warnings).chain(self.combined_load_warning()).collect()
     }
 
     /// Each namespace is simulated by itself, so the sum of their loads is checked here.

@@ -60,9 +60,12 @@ pub fn ignored_word(name: &str) -> Option<String> {
     found.label.iter().find(|word| !is_known(word)).cloned()
 }
 
-/// Returns the canonical name of a region: its catalog ID, or `name` itself if it is not in the catalog.
+/// Returns the canonical name of a region: its catalog ID if it belongs to AWS, Google Cloud or Azure, and otherwise `name` itself.
+///
+/// Members with the same canonical name count as one region in a quorum. Two names that a release tells apart must therefore stay apart,
+/// even if the catalog has learned that they mean one site.
 pub fn canonical_name(name: &str) -> &str {
-    find(name).map_or(name, |region| region.id)
+    find(name).filter(|region| CANONICAL_PROVIDERS.contains(&region.provider)).map_or(name, |region| region.id)
 }
 
 impl CloudRegion {
@@ -118,6 +121,9 @@ const EU_COUNTRIES: [&str; 27] = [
     "AT", "BE", "BG", "CY", "CZ", "DE", "DK", "EE", "ES", "FI", "FR", "GR", "HR", "HU", "IE", "IT", "LT", "LU", "LV", "MT", "NL", "PL",
     "PT", "RO", "SE", "SI", "SK",
 ];
+
+/// The providers whose regions' spellings share a [`canonical_name`].
+const CANONICAL_PROVIDERS: [&str; 3] = ["aws", "gcp", "azure"];
 
 const PROVIDER_PREFIXES: [(&str, &str); 5] =
     [("aws-", "aws"), ("gcp-", "gcp"), ("google-cloud-", "gcp"), ("google-", "gcp"), ("azure-", "azure")];
@@ -271,15 +277,27 @@ mod tests {
             ("westeurope", &["West Europe", "(Europe) West Europe", "azure/westeurope"]),
             ("ca-central-1", &["Canada (Central)", "Montréal"]),
             ("canadacentral", &["Canada Central"]),
-            ("hetzner-fsn1", &["fsn1", "Falkenstein", "hetzner:fsn1", "Hetzner Falkenstein", "fsn1 (Falkenstein)"]),
-            ("hetzner-ash", &["hetzner:ash", "Hetzner Ashburn"]),
-            ("ovh-gra", &["GRA", "GRA11", "Gravelines", "ovh:gra"]),
         ];
         for (id, names) in spellings {
             names.iter().for_each(|name| assert_eq!(canonical_name(name), id, "{name}"));
         }
         for name in ["basement", "", "()", "aws", "frankfurt (rack 2)", "virginia-a", "lim", "sin"] {
             assert_eq!(find(name), None, "{name}");
+        }
+    }
+
+    #[test]
+    fn sites_of_other_providers_are_found_but_keep_their_names_in_quorums() {
+        let spellings: [(&str, &[&str]); 3] = [
+            ("hetzner-fsn1", &["fsn1", "Falkenstein", "hetzner:fsn1", "Hetzner Falkenstein", "fsn1 (Falkenstein)"]),
+            ("hetzner-ash", &["hetzner:ash", "Hetzner Ashburn"]),
+            ("ovh-gra", &["GRA5", "GRA11", "Gravelines", "ovh:gra"]),
+        ];
+        for (id, names) in spellings {
+            for name in names {
+                assert_eq!(find(name).map(|region| region.id), Some(id), "{name}");
+                assert_eq!(canonical_name(name), *name);
+            }
         }
     }
 

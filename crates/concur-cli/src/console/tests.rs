@@ -5,7 +5,8 @@ use super::html::{Selection, command_line};
 use super::overview::{ListedNamespace, Listing, Namespace, Overview};
 use super::residency::{self, AuditSummary};
 use super::sources::{Reading, Source};
-use super::{advice, parse_loopback, server, views};
+use super::{advice, server, views};
+use crate::loopback;
 use concur_client::directory::AuditEntry;
 use concur_core::MemberState;
 use concur_lab::advice::{Advice, Scope, advise};
@@ -209,8 +210,8 @@ fn commands_quote_names_and_never_read_them_as_flags() {
 
 #[test]
 fn only_loopback_addresses_are_accepted() {
-    assert!(["127.0.0.1:0", "localhost:2390", "[::1]:1"].iter().all(|text| parse_loopback(text).is_ok()));
-    assert!(["0.0.0.0:1", "[::]:1", "192.0.2.1:1", "name:1", ""].iter().all(|text| parse_loopback(text).is_err()));
+    assert!(["127.0.0.1:0", "localhost:2390", "[::1]:1"].iter().all(|text| loopback::parse_address(text).is_ok()));
+    assert!(["0.0.0.0:1", "[::]:1", "192.0.2.1:1", "name:1", ""].iter().all(|text| loopback::parse_address(text).is_err()));
 }
 
 #[tokio::test(start_paused = true)]

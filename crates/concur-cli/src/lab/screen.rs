@@ -14,18 +14,23 @@ const COLUMN_GAP: usize = 2;
 const NAMESPACES_MAX: usize = 3;
 const WARNINGS_MAX: usize = 2;
 
-/// Text that is wrapped, and that may lose its last clauses if the screen is full.
+/// Text that is wrapped.
 struct Paragraph {
     /// A line above the text, which is then indented.
     heading: Option<&'static str>,
     text: String,
+    /// Whether it keeps its last clauses on a full screen, because they may name an unmet constraint or a risk.
+    is_essential: bool,
 }
 
 /// The screen, ending with `next_steps`. Commands are never wrapped.
 pub(super) fn render(result: &SearchResult, next_steps: &str) -> String {
-    let mut opening: Vec<Paragraph> = opening_texts(result).into_iter().map(|text| Paragraph { heading: None, text }).collect();
-    let mut answers: Vec<Paragraph> =
-        result.answers.iter().map(|answer| Paragraph { heading: Some(answer.question), text: answer.answer.clone() }).collect();
+    let mut opening: Vec<Paragraph> = opening_paragraphs(result);
+    let mut answers: Vec<Paragraph> = result
+        .answers
+        .iter()
+        .map(|answer| Paragraph { heading: Some(answer.question), text: answer.answer.clone(), is_essential: false })
+        .collect();
     let table = picks_table(result);
 
     loop {
@@ -42,20 +47,21 @@ pub(super) fn render(result: &SearchResult, next_steps: &str) -> String {
 }
 
 /// The headline, the reason and the warnings.
-fn opening_texts(result: &SearchResult) -> Vec<String> {
+fn opening_paragraphs(result: &SearchResult) -> Vec<Paragraph> {
+    let essential = |text: String| Paragraph { heading: None, text, is_essential: true };
     let (default, declared) = result.headline.split_at(result.headline.len().min(1));
-    let mut texts = default.to_vec();
-    texts.push(format!("Why: {}", result.reason));
-    texts.extend(declared.iter().take(NAMESPACES_MAX).cloned());
-    texts.extend(result.warnings.iter().take(WARNINGS_MAX).map(|warning| format!("Warning: {warning}")));
+    let mut paragraphs = Vec::from_iter(default.iter().cloned().map(essential));
+    paragraphs.push(Paragraph { heading: None, text: format!("Why: {}", result.reason), is_essential: false });
+    paragraphs.extend(declared.iter().take(NAMESPACES_MAX).cloned().map(essential));
+    paragraphs.extend(result.warnings.iter().take(WARNINGS_MAX).map(|warning| essential(format!("Warning: {warning}"))));
 
     let omitted = [("namespaces", declared.len(), NAMESPACES_MAX), ("warnings", result.warnings.len(), WARNINGS_MAX)];
     let omitted =
         Vec::from_iter(omitted.iter().filter(|(_, count, max)| count > max).map(|(noun, count, _)| format!("all {count} {noun}")));
     if !omitted.is_empty() {
-        texts.push(format!("The report has {}.", omitted.join(" and ")));
+        paragraphs.push(essential(format!("The report has {}.", omitted.join(" and "))));
     }
-    texts
+    paragraphs
 }
 
 impl Paragraph {
@@ -65,9 +71,9 @@ impl Paragraph {
         heading + &String::from_iter(lines.iter().map(|line| format!("{indent}{line}\n")))
     }
 
-    /// The position of the punctuation before the last sentence or clause, unless there is only one.
+    /// The position of the punctuation before the last sentence or clause, if that may be left out.
     fn last_clause(&self) -> Option<usize> {
-        self.text.rfind(". ").max(self.text.rfind("; "))
+        self.text.rfind(". ").max(self.text.rfind("; ")).filter(|_| !self.is_essential)
     }
 }
 

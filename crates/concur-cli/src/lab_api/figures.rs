@@ -102,24 +102,15 @@ fn cells(columns: &str, rows: &[Row], label: &dyn Fn(&Row, usize) -> Value) -> V
     table(columns, cells)
 }
 
+/// One row for each region of the default namespace, which has the last map.
 fn sites(maps: &NamespaceMaps) -> Value {
     let mut rows = Vec::new();
-    // The default namespace has the last map, but the first rows.
-    for map in maps.maps.split_last().into_iter().flat_map(|(default, declared)| std::iter::once(default).chain(declared)) {
+    if let Some(map) = maps.maps.last() {
         for ((site, write_ms), read_ms) in map.map.sites.iter().zip(&map.write_ms).zip(&map.read_ms) {
-            rows.push(json!([
-                site.name,
-                site.client_share,
-                site.replica_count,
-                site.is_leader,
-                site.has_observer,
-                map.namespace,
-                write_ms,
-                read_ms
-            ]));
+            rows.push(json!([site.name, site.client_share, site.replica_count, site.is_leader, site.has_observer, write_ms, read_ms]));
         }
     }
-    table("region client_share replicas is_leader has_observer namespace write_median_ms read_median_ms", rows)
+    table("region client_share replicas is_leader has_observer write_median_ms read_median_ms", rows)
 }
 
 fn round_trips(matrix: &RoundTripTable) -> Value {

@@ -120,3 +120,26 @@ fn lab_prints_example_and_reports_invalid_input() {
     let (code, text) = code_and_output(&concur(&dir, &["lab", "missing.toml"]));
     assert!(code.is_some_and(|code| code > 0) && text.contains("missing.toml"), "{text}");
 }
+
+#[test]
+fn crowded_screen_names_the_replaced_member_and_the_unmet_constraint() {
+    let scenario = r#"
+        clients = { virginia = 1 }
+        workload = { clients = 2, api = "etcd" }
+        candidates = { strategies = ["raft"], replicas = [3], regions = ["virginia", "ohio", "montreal"], survive = "region" }
+        baseline = { regions = ["virginia", "virginia", "ohio"] }
+        namespace = [{ name = "carts" }, { name = "orders" }, { name = "users" }]
+        members = [
+            { name = "a", region = "virginia", peer = "127.0.0.1:12380" },
+            { name = "b", region = "virginia", peer = "127.0.0.1:22380" },
+            { name = "c", region = "ohio", peer = "127.0.0.1:32380" },
+        ]
+    "#;
+    let dir = write_scenario("crowded", scenario);
+    let (code, text) = code_and_output(&concur(&dir, &["lab", "shop.toml", "--seeds", "1"]));
+    let text = Vec::from_iter(text.split_whitespace()).join(" ");
+
+    assert_eq!(code, Some(0), "{text}");
+    assert!(text.contains("Warning: Compared with the file's members, this removes `b`"), "{text}");
+    assert!(text.contains("the loss of virginia"), "{text}");
+}

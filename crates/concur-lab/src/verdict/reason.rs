@@ -18,7 +18,8 @@ impl Comparison<'_> {
         let sentences: Vec<String> =
             [self.adopted_sentences(), self.observers_sentence(), self.declined_sentence()].into_iter().flatten().collect();
         if sentences.is_empty() {
-            "No other protocol, number of voters or quorum is noticeably faster.".into()
+            let quality = if self.space.objective() == Objective::Cost { "cheaper" } else { "faster" };
+            format!("No other candidate is noticeably {quality}.")
         } else {
             sentences.join(" ")
         }

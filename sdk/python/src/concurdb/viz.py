@@ -120,7 +120,7 @@ class Visualizer(_FittedFigure):
 
 
 class Map(Visualizer):
-    """The clients, the replicas and the leader of each namespace, with the median latencies."""
+    """The clients, the replicas and the leader of each namespace, with the median latencies. `data_` has those of `default`."""
 
     _name = "map"
 
