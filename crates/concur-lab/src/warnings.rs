@@ -11,6 +11,7 @@ use crate::spread::{SATURATION_UTILISATION, spread_sentence, utilisation};
 use crate::text::{capitalise, format_latency, format_latency_difference, format_percent, to_ms};
 use concur::regions::{self, CloudRegion};
 use concur::{Api, Candidates, RoundTripSource, RoundTrips, Scenario, System};
+use std::collections::BTreeMap;
 
 impl Comparison<'_> {
     /// The members that the recommendation replaces, the ways in which it defeats the scenario's purpose, and the spread of results near
@@ -37,6 +38,24 @@ impl Comparison<'_> {
             )
         })
     }
+}
+
+/// A city's name selects the region of any provider that has one there, which its user may not expect.
+fn provider_warning(space: &SearchSpace<'_>, result: &CandidateResult, subject: &str) -> Option<String> {
+    let mut regions_by_provider = BTreeMap::<&str, Vec<usize>>::new();
+    for index in result.ranked.candidate.regions() {
+        if let Some(region) = space.places.cloud_region(index) {
+            regions_by_provider.entry(region.provider).or_default().push(index);
+        }
+    }
+    let states_hosts = !space.scenario.candidates.regions.is_empty() || !space.scenario.system.members.is_empty();
+    if regions_by_provider.len() < 2 || states_hosts {
+        return None;
+    }
+
+    let describe = |(provider, regions): (&&str, &Vec<usize>)| format!("{} at {provider}", space.places.join_names(regions, "and"));
+    let places = Vec::from_iter(regions_by_provider.iter().map(describe)).join("; ");
+    Some(format!("{} spans providers: {places}. To choose, list `regions` under `[candidates]`.", capitalise(subject)))
 }
 
 /// The warnings for one namespace.
@@ -67,6 +86,7 @@ fn warnings(space: &SearchSpace<'_>, result: &CandidateResult, recommendation: &
         let names = space.places.join_names(&area, "and");
         warnings.push(format!("One disaster can stop {subject}: {names} lie within {NEIGHBOURHOOD_KM} km. List them under `lose` in a `[[failure]]` to rule that out."));
     }
+    warnings.extend(provider_warning(space, result, &subject));
     if let Some(goal_ms) = space.goals.write_latency.map(to_ms) {
         let (idle_ms, goal_phrase) = (
             space.slowest_write_ms(candidate),

@@ -89,6 +89,10 @@ export function findGuidance(experiment, actions, runs, now) {
     const findTime = (items, matches) => items.find((item) => item.time >= since && matches(item))?.time ?? Infinity;
     const doneAt = button ? findTime(actions, (action) => action.button === button) : Math.max(...runs.map((run) => findTime(run, awaits)));
     if (awaits && doneAt === Infinity) return { heading: "Your run takes another course.", text: `${otherwise ?? ""} ${DETOUR}` };
+    // The step's text may no longer be true after a fault that the experiment does not have.
+    const isForeignFault = (action) => /^(crash|cut)/.test(action.button) && !experiment.steps.some((step) => step.button === action.button);
+    const hasLeftExperiment = actions.some((action) => action.time <= now && isForeignFault(action));
+    if (button && doneAt > now && hasLeftExperiment) return { heading: "Your run takes another course.", text: DETOUR };
     if (doneAt > now) return { heading: `${position + 1} of ${experiment.steps.length}.`, text, button: button ?? "next" };
     since = doneAt;
   }

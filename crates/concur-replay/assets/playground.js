@@ -62,6 +62,7 @@ async function open(next, at) {
   stopPlaying();
   const query = toQuery(next);
   const answer = await (await request(`/run?${query}`)).json();
+  const isPlayRequested = player.frame !== null;
   loadRun(answer.run, TYPICAL_DELAY);
   const hasOtherReplicas = next.replicas !== run?.replicas;
   run = next;
@@ -77,6 +78,7 @@ async function open(next, at) {
   control("description").textContent = answer.description;
   drawSetup();
   show(indexAt(timeOfAction({ at })));
+  if (isPlayRequested) togglePlay();
 
   const fragment = new URLSearchParams({ token: readFragment().get("token") });
   if (run.experiment) fragment.set("experiment", run.experiment.name);
@@ -104,7 +106,7 @@ async function act(command) {
   const wasPlaying = player.frame !== null;
   const at = Math.floor((player.time - settings.origin) / 1000) + 1;
   await open({ ...run, actions: [...pastActions(), { at, command }] }, at);
-  if (wasPlaying) togglePlay();
+  if (wasPlaying && player.frame === null) togglePlay();
 }
 
 async function undo() {

@@ -49,8 +49,8 @@ impl Picture for LoadCurve {
         let lines = finite_lines(&self.lines);
         let (x, y) = (Axis::new("throughput", Unit::PerSecond), Axis::new("median latency; p99 as a thin line", Unit::Milliseconds));
         let capacity_label = |line: &Line| match find_knee(line) {
-            (rate, true) => format!("up to {}", Unit::PerSecond.text(rate)),
-            (rate, false) => format!("{} or more", Unit::PerSecond.text(rate)),
+            (rate, true) => format!("doubles at {}", Unit::PerSecond.text(rate)),
+            (rate, false) => format!("flat up to {}", Unit::PerSecond.text(rate)),
         };
         let legend_values = lines.iter().map(capacity_label).collect();
         LineChart { x: &x, y: &y, lines: &lines, legend_values, markers: Vec::new(), y_ticks: Vec::new(), x_scale_kind: None }

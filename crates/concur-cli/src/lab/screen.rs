@@ -73,7 +73,10 @@ impl Paragraph {
 
     /// The position of the punctuation before the last sentence or clause, if that may be left out.
     fn last_clause(&self) -> Option<usize> {
-        self.text.rfind(". ").max(self.text.rfind("; ")).filter(|_| !self.is_essential)
+        // A latency of writes alone would seem to contradict the table, which includes the reads.
+        let last_semicolon =
+            self.text.rmatch_indices("; ").map(|(start, _)| start).find(|&start| !self.text[start..].starts_with("; reads"));
+        self.text.rfind(". ").max(last_semicolon).filter(|_| !self.is_essential)
     }
 }
 

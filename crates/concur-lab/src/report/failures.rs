@@ -14,7 +14,7 @@ use concur_viz::{Line, Loss, LossMatrix, Outcome, Span};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-pub(super) const PROBE_NOTE: &str = "Writes and strong reads, under a light load.";
+pub(super) const PROBE_NOTE: &str = "Writes and strong reads, under a light load. A very short pause does not show.";
 /// The steps at which the fault begins and ends, and at which the run ends. A step is half a second, or longer for slow systems.
 const OUTAGE_STEPS: [u32; 3] = [8, 28, 40];
 /// The probing clients, and the most operations of each in a step.

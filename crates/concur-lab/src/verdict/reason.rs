@@ -1,7 +1,7 @@
 //! The reason for the recommendation: what its departures gain, and why the fastest system is not chosen.
 
 use crate::candidate_result::{CandidateResult, MODEL_ERROR};
-use crate::choice::{DepartureKind, NOTICEABLE_MS, is_latency, is_noticeable, sacrifices_tolerance, tolerance_of_majorities};
+use crate::choice::{DepartureKind, NOTICEABLE_MS, PLAIN_VOTERS, is_latency, is_noticeable, sacrifices_tolerance, tolerance_of_majorities};
 use crate::comparison::Comparison;
 use crate::departures::Contrast;
 use crate::objective::{convert_score, format_objective, objective_noun, objective_value};
@@ -15,8 +15,11 @@ impl Comparison<'_> {
         if !self.given_systems.is_empty() {
             return String::new();
         }
-        let sentences: Vec<String> =
-            [self.adopted_sentences(), self.observers_sentence(), self.declined_sentence()].into_iter().flatten().collect();
+        let declined = self.declined_sentence();
+        let is_plain = DepartureKind::all_of(&self.best().ranked.candidate, PLAIN_VOTERS).is_empty();
+        let plain_sentence = || (is_plain && declined.is_some()).then(|| "Nothing more complex pays for itself.".to_owned());
+        let adopted = self.adopted_sentences().or_else(plain_sentence);
+        let sentences: Vec<String> = [adopted, self.observers_sentence(), declined].into_iter().flatten().collect();
         if sentences.is_empty() {
             let quality = if self.space.objective() == Objective::Cost { "cheaper" } else { "faster" };
             format!("No other candidate is noticeably {quality}.")
@@ -71,7 +74,8 @@ impl Comparison<'_> {
         }
         if sacrifices_tolerance(&self.space, candidate) {
             return Some(format!(
-                "The fastest system is not chosen, because its voters tolerate only {} instead of {}.",
+                "The fastest system is not chosen, because its {} voters tolerate only {} instead of {}.",
+                candidate.replicas.len(),
                 pluralise(candidate.quorum_system().tolerated_failures(), "failure"),
                 tolerance_of_majorities(candidate)
             ));

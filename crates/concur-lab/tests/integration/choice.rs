@@ -72,7 +72,7 @@ fn five_voters_that_tolerate_one_failure_are_only_the_fastest() {
     assert_consistent(&result);
     assert_eq!(pick(&result, PickLabel::Recommended).tolerated_failures, 2);
     assert_eq!(pick(&result, PickLabel::Fastest).tolerated_failures, 1);
-    assert_eq!(result.reason, "The fastest system is not chosen, because its voters tolerate only 1 failure instead of 2.");
+    assert!(result.reason.ends_with("is not chosen, because its 5 voters tolerate only 1 failure instead of 2."), "{}", result.reason);
 }
 
 #[test]
@@ -160,4 +160,10 @@ fn sites_of_hetzner_get_their_neighbours() {
     let scenario = Scenario::from_toml(&format!("{RAFT}clients = {{ fsn1 = 1 }}\ngoals = {{ regions_lost = 1 }}")).unwrap();
     let search = Search::new(&scenario).unwrap().rank().unwrap();
     assert_eq!(search.space().design(&search.provisional().unwrap().0.candidate).regions, ["fsn1", "hel1", "nbg1"]);
+}
+
+#[test]
+fn city_of_another_provider_is_named_in_a_warning() {
+    let result = search(&format!("{RAFT}clients = {{ fsn1 = 1, nbg1 = 1, Warsaw = 8 }}"));
+    assert!(result.warnings.concat().contains("Warsaw at gcp"), "{:?} {:?}", result.headline, result.warnings);
 }
