@@ -1,0 +1,61 @@
+//! `SearchResult` is the owned, serialisable summary of a search.
+
+use crate::commands::ClusterCommands;
+use crate::cost::MonthlyCost;
+use crate::curve::Crossover;
+use crate::departures::Departure;
+use crate::picks::Pick;
+use crate::result::{Answer, BaselineGain, Recommendation, RecommendedTimeouts, ResultRow};
+use serde::Serialize;
+
+/// The result of a search. It borrows nothing.
+#[derive(Debug, Clone, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct SearchResult {
+    /// What to run: for the default namespace, and then for each one that the scenario declares.
+    pub headline: Vec<String>,
+    /// Why the default namespace gets this system.
+    pub reason: String,
+    /// The ways in which the recommendation defeats the scenario's purpose, or is uncertain.
+    pub warnings: Vec<String>,
+    /// The recommended, the simplest, the fastest and the cheapest system of the default namespace.
+    pub picks: Vec<Pick>,
+    /// The gain of each departure from Raft with three voters and majorities.
+    pub departures: Vec<Departure>,
+    /// The short answers on consistency, residency and latency.
+    pub answers: Vec<Answer>,
+    /// The verdict in sentences.
+    pub verdict: Vec<String>,
+    /// The recommendation for each namespace, the default one first.
+    pub recommendations: Vec<Recommendation>,
+    /// The confirmed crossovers of the default namespace.
+    pub crossovers: Vec<Crossover>,
+    /// The simulated candidates of the default namespace.
+    pub rows: Vec<ResultRow>,
+    /// How many candidates the closed forms evaluated.
+    pub candidates: usize,
+    /// Whether another candidate tied with the recommended one.
+    pub close: bool,
+    /// The file that runs the recommended system.
+    pub system_toml: String,
+    /// The same system as a node list, which is the file for `concur apply`.
+    pub cluster_toml: String,
+    /// What `cluster_toml` still needs, or cannot express.
+    pub cluster_notes: Vec<String>,
+    /// The commands that apply the recommendations to a running cluster.
+    pub commands: ClusterCommands,
+    /// The name of the objective by which candidates were ranked.
+    pub objective: &'static str,
+    /// The gain over today's system, if the scenario names one.
+    pub baseline: Option<BaselineGain>,
+    /// The timeouts of the recommended system.
+    pub timeouts: RecommendedTimeouts,
+    /// The cost of the recommended cluster, with all its namespaces.
+    pub cost: MonthlyCost,
+    /// The cost of each of the `rows`, in US dollars a month.
+    pub monthly_costs: Vec<f64>,
+    /// The best default namespace in the scenario's own regions, if the recommended one uses others.
+    pub within_named_regions: Option<Recommendation>,
+    /// A better default namespace in other regions, if the scenario keeps its own, as one with members or links does.
+    pub with_other_regions: Option<Recommendation>,
+}
