@@ -1,6 +1,6 @@
 //! Runs the queues of many shards, the directory and the nodes' agents against each other, in virtual time.
 
-use concur_core::{ApplyContext, Epoch, GroupId, StateMachine, Time};
+use concur_core::{ApplyContext, Epoch, GroupId, ReplicaId, StateMachine, Time};
 use concur_directory::health::assess_health;
 use concur_directory::{
     AdminReply, Agent, Author, ClusterView, Command, DIRECTORY_NAME, Directory, ErasureReceipt, GroupReport, History, HostingState, Job,
@@ -9,7 +9,7 @@ use concur_directory::{
 use concur_kv::purge::{ErasureCommand, ErasureRequest};
 use concur_kv::{Account, Config, Kv};
 use concur_kv_grpc::erasure_report;
-use concur_peers::{Configuration, Member, Newcomer, Role};
+use concur_peers::{Configuration, Newcomer};
 use concur_proto::concur::admin::v1::StatusResponse;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -35,8 +35,7 @@ impl Model {
         let scrubs_ms = NODES.map(|name| (name, Vec::new())).into();
         let mut model = Self { now_ms: 0, shards, history: Epoch(0), directory: Directory::default(), scrubs_ms };
 
-        let members = NODES.map(|name| Member { name: name.into(), role: Role::Voter, weight: 1, ..Member::default() });
-        let configuration = Configuration::initial("raft", members.into());
+        let configuration = Configuration::of_voters(Epoch(0), "raft", (0..3).map(ReplicaId).collect());
         let groups = Vec::from_iter(model.shards.keys().map(|&id| group_report(id, configuration.clone())));
         for name in NODES {
             model.execute(Command::Register { node: identity(name), incarnation: 1, groups: groups.clone(), regions: BTreeMap::new() });
