@@ -247,6 +247,16 @@ pub(crate) fn parse_timeout(text: &str) -> Result<Duration, String> {
     duration.ok_or_else(|| "expected seconds or a duration with a unit, up to one day: 5, 500ms, 2min".into())
 }
 
+/// Parses a duration that begins with days, such as `30d` or `1d12h`.
+pub(crate) fn parse_days(text: &str) -> Option<Duration> {
+    let text = text.to_lowercase();
+    let (days, rest) = text.split_once('d').filter(|(days, _)| days.trim().parse::<f64>().is_ok())?;
+    let days = concur::parse_duration(&format!("{days}h"))?.checked_mul(24)?;
+
+    let rest = rest.strip_prefix("ays").or(rest.strip_prefix("ay")).unwrap_or(rest).trim();
+    if rest.is_empty() { Some(days) } else { days.checked_add(concur::parse_duration(rest)?) }
+}
+
 /// Runs a command's future on a new single-threaded runtime.
 pub(crate) fn block_on(future: impl Future<Output = CliResult>) -> CliResult {
     // With one type of future, Tokio's scheduler is compiled once instead of for every command.

@@ -2,6 +2,7 @@
 
 use super::args::ProgressArgs;
 use super::evidence::timestamp;
+use crate::connection::parse_days;
 use crate::exit::{CliResult, ExitStatus, Failure};
 use crate::output::Table;
 use concur_client::admin::{EraseWithinOptions, QueuedErasure};
@@ -14,7 +15,8 @@ pub(super) fn parse_within(text: &str) -> Result<Duration, String> {
     if text == "0" {
         return Ok(Duration::ZERO);
     }
-    concur_core::parse_duration(text).ok_or_else(|| "expected 0, or a duration with a unit, such as 30min or 24h".into())
+    let duration = parse_days(text).or_else(|| concur::parse_duration(text));
+    duration.ok_or_else(|| "expected 0, or a duration with a unit, such as 30min, 24h or 7d".into())
 }
 
 pub(super) async fn erase_within(
@@ -95,6 +97,7 @@ mod tests {
     fn deadline_needs_a_unit_unless_it_is_zero() {
         assert_eq!(parse_within("0"), Ok(Duration::ZERO));
         assert_eq!(parse_within("24h"), Ok(Duration::from_secs(86_400)));
+        assert_eq!(parse_within("1d"), parse_within("24h"));
         assert!(parse_within("24").is_err());
     }
 }

@@ -187,17 +187,8 @@ impl BackupSaveArgs {
 
 /// A duration with a unit, which may begin with days. A bare number is refused, because seconds in place of days would empty the series.
 fn parse_age(text: &str) -> Result<Duration, String> {
-    let age = match text.to_lowercase().split_once('d') {
-        Some((days, rest)) if days.trim().parse::<f64>().is_ok() => {
-            let rest = rest.strip_prefix("ays").or(rest.strip_prefix("ay")).unwrap_or(rest).trim();
-            let rest = if rest.is_empty() { Some(Duration::ZERO) } else { concur::parse_duration(rest) };
-            let days = concur::parse_duration(&format!("{days}h")).and_then(|hours| hours.checked_mul(24));
-            days.zip(rest).and_then(|(days, rest)| days.checked_add(rest))
-        }
-        // An age of months is more likely than one of minutes.
-        _ if text.trim().ends_with(['m', 'M']) => None,
-        _ => concur::parse_duration(text),
-    };
+    // An age of months is more likely than one of minutes.
+    let age = crate::connection::parse_days(text).or_else(|| concur::parse_duration(text).filter(|_| !text.trim().ends_with(['m', 'M'])));
     age.filter(|age| !age.is_zero()).ok_or_else(|| "expected a duration above zero with the unit d, h, min or s, such as 30d".into())
 }
 
