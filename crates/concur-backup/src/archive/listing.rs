@@ -604,7 +604,7 @@ mod tests {
         let marker = json!({ "time_ms": 1, "identity": identity });
         storage.create(&format!("{}/{MARKER_NAME}", name(1)), marker.to_string().as_bytes()).unwrap();
         storage.add(2, json!({}));
-        storage.add(3, json!({ "time_ms": 2 * UNFINISHED_AGE_MAX_MS, "identity": identity }));
+        storage.add(3, json!({ "time_ms": 2 * UNFINISHED_AGE_MAX.as_secs() * 1000, "identity": identity }));
 
         let error = series.prune(&name(3), NonZeroUsize::MIN, &BTreeSet::new()).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::PermissionDenied, "{error}");
