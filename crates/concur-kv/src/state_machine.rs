@@ -91,7 +91,8 @@ impl StateMachine for Kv {
         // A member that runs an older release proposes commands that it cannot decode, and rejects them when it applies them.
         let is_supported = |command: &Command| reply_needs.can_redact || !matches!(command.split_account().1, Command::Erase { .. });
         let Some(command) = Command::from_bytes(command).ok().filter(is_supported) else {
-            if let Some(command) = ErasureCommand::decode(command) {
+            // Such a member would propose this one with any sender that a client names.
+            if let Some(command) = ErasureCommand::decode(command).filter(|_| reply_needs.can_block) {
                 return self.begin_erasure_command(command, context.time_ms);
             }
             self.store.begin_command();

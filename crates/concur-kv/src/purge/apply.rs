@@ -1,24 +1,11 @@
 //! Applies [`ErasureCommand`]s, in slices like other [large commands](crate::incremental_apply).
 
-use super::{ErasureCommand, ErasureQueue, ErasureReply, ErasureRequest, QueuedErasure, Selection};
+use super::{ErasureCommand, ErasureJob, ErasureQueue, ErasureReply, ErasureRequest, QueuedErasure, Selection};
 use crate::incremental_apply::SLICE_KEYS_MAX;
 use crate::kv::Obstacle;
 use crate::{Account, Command, Kv, LeaseId, Ordering, Revision};
 use bytes::Bytes;
 use concur_core::{ApplyStep, Wire};
-
-/// The rest of a partially applied command.
-#[derive(Debug)]
-pub(crate) enum ErasureJob {
-    Delete {
-        erasure: QueuedErasure,
-        next_key: Bytes,
-        spared_keys: Vec<Bytes>,
-    },
-    FinishCompaction,
-    /// With per-key ordering, removes the tombstones from this key on.
-    PurgeTombstones(Vec<u8>),
-}
 
 impl Kv {
     /// The erasures with a deadline that the store still tracks.

@@ -10,9 +10,10 @@
 
 mod apply;
 mod command;
+mod job;
 mod queue;
 
-pub(crate) use apply::ErasureJob;
 pub use command::{ErasureCommand, ErasureReply, ErasureRequest, PURGE_LEVEL, Selection};
+pub(crate) use job::ErasureJob;
 pub(crate) use queue::QUEUE_PREFIX;
 pub use queue::{ErasureQueue, QueueStatus, QueuedErasure, queued_revision};

@@ -4,7 +4,7 @@ use crate::erasure::has_secret;
 use crate::support::engine::{TestEngine, assert_same_state};
 use crate::support::*;
 use bytes::Bytes;
-use concur_core::{ApplyContext, StateMachine, StoredState, Wire};
+use concur_core::{ApplyContext, ApplyStep, ReplyNeeds, StateMachine, StoredState, Wire};
 use concur_kv::purge::{ErasureCommand, ErasureReply, ErasureRequest, QueuedErasure, Selection};
 use concur_kv::*;
 use std::sync::Arc;
@@ -16,7 +16,13 @@ fn request(id: u64, key: &str, range_end: &str) -> ErasureRequest {
 }
 
 fn apply(kv: &mut Kv, command: &ErasureCommand, time_ms: u64) -> ErasureReply {
-    ErasureReply::from_bytes(&kv.apply(&command.encode(), &ApplyContext { time_ms })).unwrap()
+    let mut step = kv.begin_apply(&command.encode(), &ApplyContext { time_ms }, ReplyNeeds::new(true, None));
+    loop {
+        match step {
+            ApplyStep::Done { client_reply, .. } => return ErasureReply::from_bytes(&client_reply).unwrap(),
+            _ => step = kv.continue_apply(),
+        }
+    }
 }
 
 fn queue(kv: &mut Kv, request: ErasureRequest, time_ms: u64) -> (QueuedErasure, Vec<Bytes>) {
@@ -161,4 +167,16 @@ fn plain_erasure_also_removes_the_names_in_the_queue() {
     store.run(Command::Erase { key: bytes("secret"), range_end: Bytes::new() });
     restart(&mut store.0, &engine);
     assert!(!has_secret(&engine));
+}
+
+#[test]
+fn erasure_is_malformed_below_the_level_of_transactions() {
+    let mut kv = Kv::new(Config::default());
+    let mut needs = ReplyNeeds::new(true, None);
+    needs.can_block = false;
+
+    let step = kv.begin_apply(&ErasureCommand::Queue(Account::Node, request(1, "a", "")).encode(), &ApplyContext { time_ms: 0 }, needs);
+
+    let ApplyStep::Done { client_reply, .. } = step else { panic!("the command is not refused at once") };
+    assert_eq!(Reply::from_bytes(&client_reply).unwrap(), Reply::Refused(KvError::Malformed));
 }

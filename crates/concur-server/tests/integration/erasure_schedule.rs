@@ -1,6 +1,6 @@
 //! Runs the queues of many shards, the directory and the nodes' agents against each other, in virtual time.
 
-use concur_core::{ApplyContext, Epoch, GroupId, ReplicaId, StateMachine, Time};
+use concur_core::{ApplyContext, ApplyStep, Epoch, GroupId, ReplicaId, ReplyNeeds, StateMachine, Time};
 use concur_directory::health::assess_health;
 use concur_directory::{
     AdminReply, Agent, Author, ClusterView, Command, DIRECTORY_NAME, Directory, ErasureReceipt, GroupReport, History, HostingState, Job,
@@ -48,7 +48,11 @@ impl Model {
     }
 
     fn apply(&mut self, shard: GroupId, command: &ErasureCommand) {
-        self.shards.get_mut(&shard).unwrap().apply(&command.encode(), &ApplyContext { time_ms: self.now_ms });
+        let kv = self.shards.get_mut(&shard).unwrap();
+        let mut step = kv.begin_apply(&command.encode(), &ApplyContext { time_ms: self.now_ms }, ReplyNeeds::new(true, None));
+        while !matches!(step, ApplyStep::Done { .. }) {
+            step = kv.continue_apply();
+        }
     }
 
     fn erase(&mut self, shard: GroupId, id: u64) {
