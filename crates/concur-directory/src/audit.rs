@@ -53,6 +53,14 @@ pub struct AuditEntry {
     pub event: AuditEvent,
 }
 
+impl AuditEntry {
+    /// An entry without an operator.
+    #[doc(hidden)]
+    pub fn for_tests(time_ms: u64, namespace: &str, namespace_id: u64, event: AuditEvent) -> Self {
+        Self { time_ms, operator: String::new(), namespace: namespace.into(), namespace_id, event }
+    }
+}
+
 /// What an [`AuditEntry`] records.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[cfg_attr(feature = "audit-file", derive(serde::Serialize, serde::Deserialize), serde(tag = "event", rename_all = "snake_case"))]

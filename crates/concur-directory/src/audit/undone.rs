@@ -2,10 +2,11 @@
 //!
 //! In doubt, a receipt is listed. That is safe, because a repetition spares every key that was written after the erasure.
 
-use super::{ErasureReceipt, History, NamespaceHistory, Origin};
+use super::{ErasureReceipt, History, NamespaceHistory, Origin, Revival};
 use crate::keyspace_of_shard;
 use crate::undone_erasures::{UndoneErasure, UndoneErasures, UnknownErasures};
 use concur_core::GroupId;
+use std::collections::BTreeSet;
 
 /// One namespace's snapshot in a backup.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -26,16 +27,21 @@ impl History {
     /// The erasures in this log whose keys a snapshot may have.
     pub fn undone_by_restore(&self, state: &SavedState<'_>) -> UndoneErasures {
         let mut undone = UndoneErasures::default();
+        let own_groups = self.namespaces.iter().filter(|(id, namespace)| state.is_of_group(GroupId(**id), namespace));
+        let own_receipts = BTreeSet::from_iter(own_groups.flat_map(|(_, namespace)| &namespace.erasures).map(|receipt| receipt.id));
+
         for (&id, namespace) in &self.namespaces {
             // Such a group may continue an older snapshot, so its revisions say nothing about this one.
             let is_restored_later = namespace.origin == Origin::Restored && state.time_ms != 0 && state.time_ms < namespace.added_ms;
-            let is_same_group = state.id.map_or(namespace.name == state.name, |saved| saved.is_related_to(GroupId(id)));
+            let is_same_group = state.is_of_group(GroupId(id), namespace);
             let is_copy = namespace.copied_from.zip(state.id).is_some_and(|(source, saved)| saved.is_related_to(GroupId(source)));
             let has_same_data =
                 if namespace.name == state.name { is_same_group || is_restored_later } else { is_copy && is_restored_later };
 
             for receipt in namespace.erasures.iter().filter(|_| has_same_data) {
-                if is_restored_later || state.may_precede(receipt) {
+                // The first erasure decides, because the person may have returned between it and its repetition.
+                let is_decided = receipt.repeats.is_some_and(|first| own_receipts.contains(&first));
+                if !is_decided && (is_restored_later || state.may_precede(receipt)) {
                     self.add_receipt(&mut undone, namespace, receipt, state.revision.unwrap_or(0));
                 }
             }
@@ -97,21 +103,30 @@ impl History {
         periods.find(|(_, end_ms)| time_ms <= **end_ms).map(|(start_ms, _)| time_ms.max(*start_ms))
     }
 
+    pub(super) fn revival(&self, name: &str, receipt: u64) -> Option<&Revival> {
+        self.revivals.get(name)?.get(&receipt)
+    }
+
     /// Lists a repetition under the receipt that it repeats, because the application knows only that one.
     fn add_receipt(&self, undone: &mut UndoneErasures, namespace: &NamespaceHistory, receipt: &ErasureReceipt, state_revision: u64) {
         let mut erasure = UndoneErasure { revision: receipt.revision.min(state_revision), is_history_only: receipt.is_history_only };
         let id = receipt.repeats.unwrap_or(receipt.id);
 
-        // The keys that the repetition has spared must stay again.
-        let revival = self.revivals.get(&namespace.name).and_then(|revivals| revivals.get(&id));
-        if let Some(revival) = revival.filter(|_| receipt.spared_count > 0) {
-            erasure.revision = erasure.revision.min(revival.undone.revision);
+        // A repetition's own revision is far above the first erasure's. If the log lacks that one, every key is in doubt, and stays.
+        if receipt.repeats.is_some() {
+            let first_revision = self.revival(&namespace.name, id).map_or(0, |revival| revival.undone.revision);
+            erasure.revision = erasure.revision.min(first_revision);
         }
         undone.add(id, erasure);
     }
 }
 
 impl SavedState<'_> {
+    /// Whether it was saved from this group, or from one of its predecessors or successors.
+    fn is_of_group(&self, id: GroupId, namespace: &NamespaceHistory) -> bool {
+        self.id.map_or(namespace.name == self.name, |saved| saved.is_related_to(id))
+    }
+
     /// Whether it may lack an erasure's deletion. The time decides only where revisions cannot. A state that has the deletion but not
     /// the purge needs no repetition, because it also has the queued erasure.
     fn may_precede(&self, receipt: &ErasureReceipt) -> bool {

@@ -1,0 +1,121 @@
+//! What written audit logs say about receipts, after restores and copies that a directory's model cannot make.
+
+use concur_core::GroupId;
+use concur_directory::{AuditEntry, AuditEvent, History, Origin, SavedState};
+
+const RECEIPT: u64 = 0xe1;
+const APP: Group = Group { id: 0x1111_1111_1111_1111, name: "app" };
+const DRILL: Group = Group { id: 0x2222_2222_2222_2222, name: "drill" };
+
+#[derive(Clone, Copy)]
+struct Group {
+    id: u64,
+    name: &'static str,
+}
+
+/// A log in which each entry takes one millisecond.
+#[derive(Default)]
+struct Log(Vec<AuditEntry>);
+
+impl Log {
+    fn add(&mut self, group: Group, event: AuditEvent) {
+        self.0.push(AuditEntry::for_tests(self.0.len() as u64 + 1, group.name, group.id, event));
+    }
+
+    fn create(&mut self, group: Group) {
+        self.add(group, AuditEvent::NamespaceAdded { origin: Origin::Created });
+    }
+
+    /// Restores a group in place, and returns its successor.
+    fn replace(&mut self, group: Group) -> Group {
+        let successor = Group { id: GroupId(group.id).successor(self.0.len() as u64).0, ..group };
+        self.add(successor, AuditEvent::NamespaceAdded { origin: Origin::Restored });
+        self.add(group, AuditEvent::NamespaceRemoved);
+        self.add(successor, AuditEvent::NamespaceReplaced { predecessor: group.id });
+        successor
+    }
+
+    fn queue(&mut self, group: Group, erasure: u64, revision: u64, repeats: u64) {
+        let event =
+            AuditEvent::ErasureQueued { erasure, key_count: 1, revision, deadline_ms: 1, history_only: false, repeats, spared_count: 0 };
+        self.add(group, event);
+    }
+
+    /// Records a complete erasure.
+    fn erase(&mut self, group: Group, erasure: u64, revision: u64, repeats: u64) {
+        self.queue(group, erasure, revision, repeats);
+        self.add(group, AuditEvent::ErasuresPurged { erasure, scrub: erasure });
+        self.add(group, AuditEvent::ErasureCompleted { erasure });
+    }
+
+    fn revive(&mut self, group: Group, revision: u64) {
+        self.add(group, AuditEvent::ErasureRevived { erasure: RECEIPT, revision, is_history_only: false });
+    }
+
+    fn repeat(&mut self, group: Group) {
+        self.erase(group, RECEIPT + 1, 1_000_000, RECEIPT);
+        self.add(group, AuditEvent::ErasureRepeated { erasure: RECEIPT });
+    }
+
+    fn save(&mut self, group: Group, revision: u64) -> SavedState<'static> {
+        self.add(group, AuditEvent::BackupStarted { region: String::new() });
+        SavedState {
+            name: group.name,
+            id: Some(GroupId(group.id)),
+            revision: Some(revision),
+            time_ms: self.0.len() as u64,
+            is_stale: false,
+        }
+    }
+
+    fn history(&self) -> History {
+        History::replay(self.0.clone())
+    }
+
+    /// The revision up to which the receipt's repetition would delete after a restore; `None` if it is not listed.
+    fn undone_revision(&self, state: &SavedState<'_>) -> Option<u64> {
+        self.history().undone_by_restore(state).receipts.get(&RECEIPT).map(|erasure| erasure.revision)
+    }
+}
+
+#[test]
+fn repetition_does_not_reopen_a_receipt_for_a_backup_that_follows_the_erasure() {
+    for is_drill in [false, true] {
+        let mut log = Log::default();
+        log.create(APP);
+        let before = log.save(APP, 2);
+        log.erase(APP, RECEIPT, 4, 0);
+        let with_new_account = log.save(APP, 5);
+
+        let restored = if is_drill {
+            log.revive(DRILL, 2);
+            log.add(DRILL, AuditEvent::NamespaceAdded { origin: Origin::Restored });
+            log.add(DRILL, AuditEvent::NamespaceCopied { source: APP.id });
+            DRILL
+        } else {
+            log.revive(APP, 2);
+            log.replace(APP)
+        };
+        let unrepeated = log.save(restored, 999_000);
+        log.repeat(restored);
+
+        assert_eq!(log.undone_revision(&with_new_account), None);
+        assert_eq!(log.undone_revision(&before), Some(2));
+        assert_eq!(log.undone_revision(&unrepeated), Some(2));
+    }
+}
+
+#[test]
+fn repetition_of_another_logs_receipt_spares_the_keys_in_doubt() {
+    for revived_revision in [Some(2), None] {
+        let mut log = Log::default();
+        let with_new_account = Log::default().save(APP, 5);
+        if let Some(revision) = revived_revision {
+            log.revive(APP, revision);
+        }
+        log.add(APP, AuditEvent::NamespaceAdded { origin: Origin::Restored });
+        log.repeat(APP);
+
+        assert_eq!(log.undone_revision(&with_new_account), Some(revived_revision.unwrap_or(0)));
+    }
+}
