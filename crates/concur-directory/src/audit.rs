@@ -10,6 +10,7 @@ mod file;
 mod history;
 mod log;
 mod recorder;
+mod route_copies;
 mod trace;
 mod undone;
 mod verdict;
@@ -138,6 +139,7 @@ pub enum AuditEvent {
         is_statement: bool,
     },
     /// The namespace was restored from a backup of another namespace, which has this id. That one has another name, or was removed.
+    /// If they are shards of different routes, `concur keyspace copy` has instead begun to copy that route to this one.
     NamespaceCopied {
         #[cfg_attr(feature = "audit-file", serde(with = "file::hex_id"))]
         source: u64,

@@ -18,7 +18,8 @@ pub const REMOVED_BACKUPS_MAX: usize = 4096;
 pub enum BackupRecord {
     /// These backups no longer exist. With `is_statement`, an operator says so; otherwise the client has deleted them.
     Removal { ids: BTreeSet<u64>, is_statement: bool },
-    /// The group `id` was restored from a backup of the unrelated group `source`.
+    /// The group `id` was restored from a backup of the unrelated group `source`. If they are shards of different routes, the route of
+    /// `source` is instead being copied to the route of `id`.
     Copy { id: GroupId, source: GroupId },
 }
 
@@ -46,8 +47,9 @@ impl Directory {
         let record = match record {
             BackupRecord::Removal { ids, is_statement } => BackupRecord::Removal { ids: self.existing_backups(ids)?, is_statement },
             BackupRecord::Copy { id, .. } if !self.namespaces.contains_key(&id) => {
-                return Err(NotFound("the restored namespace is no longer listed".into()));
+                return Err(NotFound("the namespace is no longer listed".into()));
             }
+            BackupRecord::Copy { id, source } if self.has_recorded_copy(id, source) => return Ok(None),
             copy => copy,
         };
         let is_repetition = matches!(&record, BackupRecord::Removal { ids, .. } if ids.is_empty());
@@ -67,6 +69,11 @@ impl Directory {
             }
         }
         Ok(())
+    }
+
+    fn has_recorded_copy(&self, id: GroupId, source: GroupId) -> bool {
+        let event = AuditEvent::NamespaceCopied { source: source.0 };
+        self.audit.entries_from(0).any(|entry| entry.namespace_id == id.0 && entry.event == event)
     }
 
     /// Checks that the audit log has each of these backups, and leaves out those that it already shows as removed.

@@ -20,10 +20,11 @@ mod undone_copies;
 use super::error::{Error, Result};
 use super::handle::Admin;
 use super::shard_messages::{join_namespaces, unrouted_shards};
-use crate::directory::{ClusterView, RegionRule, RouteView};
+use crate::directory::{ClusterView, DirectoryRequest, RegionRule, RouteView};
 use crate::retry::random_nonzero;
 use crate::{ClientError, Keyspace};
 use bytes::Bytes;
+use concur_directory::{BackupRecord, RECEIPT_LEVEL};
 use concur_kv::cross_txn::FenceState;
 use mirror::Mirror;
 use remaining_routes::describe_remaining_route;
@@ -187,6 +188,7 @@ impl Admin {
                 return run.check_source_closed(from, to).map(|()| CopyReport::default());
             }
             Box::pin(self.repair_and_open(run, view, from, to)).await?;
+            Box::pin(self.record_sources(run, view, from, to)).await;
             // The run leaves out the routes with a copy of their own.
             let (copied, mut routes) = (select_routes(view, from, options.route.as_ref())?, select_routes(view, to, None)?);
             routes.retain(|route| copied.iter().any(|source| source.prefix == route.prefix));
@@ -210,6 +212,7 @@ impl Admin {
             return Ok(CopyReport::default());
         }
         run.claim(&histories).await?;
+        Box::pin(self.record_sources(run, view, from, to)).await;
         let (source, target) = (self.keyspace_admin(from).await?, self.keyspace_admin(to).await?);
         let copy_users = || Box::pin(target.copy_users_from(&source, options.route.as_ref()));
         copy_users().await?;
@@ -225,6 +228,23 @@ impl Admin {
         }
         let key_count = shard::count_keys(&run.targets).await?;
         Ok(CopyReport { key_count, leased_count: mirror.leased_count(), is_finished: options.finish, pause, ..CopyReport::default() })
+    }
+
+    /// Lets the receipts of each keyspace list the other. One shard stands for its route.
+    async fn record_sources(&self, run: &Run, view: &ClusterView, from: &str, to: &str) {
+        if view.feature_level < RECEIPT_LEVEL {
+            return;
+        }
+
+        let first_id = |route: &RouteView| Some(view.namespace(route.shards.first()?)?.id);
+        for route in &run.routes {
+            let target = view.keyspace(to).and_then(|keyspace| keyspace.route(&route.prefix));
+            let Some((id, source)) = target.and_then(first_id).zip(first_id(route)) else { continue };
+            if let Err(error) = self.send(DirectoryRequest::record_about_backups(BackupRecord::Copy { id, source })).await {
+                let warning = format!("the receipts of {to} will not list {from} until an `admin` repeats the copy: {error}");
+                return self.connector.warn(&warning);
+            }
+        }
     }
 
     async fn copy_and_verify(&self, run: &mut Run, options: &CopyOptions) -> Result<Mirror> {

@@ -4,10 +4,10 @@ use crate::admin::{create_keyspace, start_sole_member};
 use concur::offline::RecoveryOptions;
 use concur::{Member, PeerManagement, ServeOptions, System};
 use concur_client::admin::{
-    Admin, BackupDestination, BackupJob, BackupToRemove, EraseWithinOptions, ErasedKeys, RepetitionOptions, RestoreOptions, RestoreReport,
-    SavedBackup,
+    Admin, BackupDestination, BackupJob, BackupToRemove, CopyOptions, EraseWithinOptions, ErasedKeys, Goal, RepetitionOptions,
+    RestoreOptions, RestoreReport, SavedBackup,
 };
-use concur_client::directory::{CopyKind, DirectoryRequest, History, parse_backup_id};
+use concur_client::directory::{CopyKind, DirectoryRequest, History, KeyspaceChange, NewRoute, Placement, Survival, parse_backup_id};
 use concur_client::{Level, Options, Store};
 use concur_testkit::{TIMEOUT, TempDir, free_address};
 use std::collections::BTreeSet;
@@ -221,4 +221,22 @@ async fn new_cluster_and_forced_recovery_keep_the_receipts_and_name_the_unknown_
     options.includes_unlisted = true;
     assert_eq!(admin.repeat_erasures(&requests, &options).await.unwrap().repetitions[1].key_count, 1);
     member.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn receipt_lists_the_source_of_a_copied_keyspace() {
+    let (cluster, admin, _) = start_with_keys(&[]).await;
+    create_keyspace(&admin).await;
+    let mut route = NewRoute::new("", 1);
+    route.placement = Placement::Planned { replicas: 1, survive: Survival::Node };
+    admin.send(DirectoryRequest::change_keyspace("copy", KeyspaceChange::Create)).await.unwrap();
+    let view = admin.send(DirectoryRequest::change_keyspace("copy", KeyspaceChange::AddRoute(route))).await.unwrap();
+    admin.wait_for(Goal::KeyspaceReady("copy"), view, Some(TIMEOUT)).await.unwrap();
+    admin.copy_keyspace("players", "copy", &CopyOptions { finish: true, ..CopyOptions::default() }).await.unwrap();
+
+    let keyspace = admin.keyspace_admin("copy").await.unwrap();
+    let erasures = keyspace.erase_within(b"ada/", b"ada0", &EraseWithinOptions::new(HOUR)).await.unwrap();
+    let receipt = erasures.succeeded.values().next().unwrap().id;
+    assert_eq!(remaining(&admin, receipt, CopyKind::KeyspaceCopy).await, ["players".into()].into());
+    cluster.stop().await.unwrap();
 }

@@ -2,6 +2,7 @@
 //!
 //! It needs only the entries, so it gives the same answer for a running cluster and for an exported file.
 
+use super::route_copies::route_of_shard;
 use super::{AuditEntry, AuditEvent, HolderCause, Origin};
 use crate::RegionRule;
 use crate::undone_erasures::{UndoneErasure, UnknownErasures};
@@ -30,6 +31,8 @@ pub struct History {
     pub unknown_erasures: BTreeMap<String, UnknownErasures>,
     /// The time of the last entry.
     pub last_entry_ms: u64,
+    /// When `concur keyspace copy` began to copy a route, by the [routes](route_of_shard) of its target and its source.
+    pub(super) route_copies_ms: BTreeMap<(String, String), u64>,
     /// The time of the last entry before each of `gaps_ms`.
     pub(super) gap_starts_ms: Vec<u64>,
     entry_count: u64,
@@ -244,6 +247,7 @@ impl History {
             | AuditEvent::ErasuresUnknown { .. }
             | AuditEvent::ErasureRepeated { .. }
             | AuditEvent::ErasureGapClosed { .. } => self.apply_gap_change(name, &event, time_ms),
+            AuditEvent::NamespaceCopied { source } => self.record_copy(namespace_id, &name, source, time_ms),
             AuditEvent::NamespaceReplaced { predecessor } => {
                 let former = self.namespaces.get(&predecessor).map(|former| (former.predecessors.clone(), former.backups.clone()));
                 let copied_from = self.namespaces.get(&predecessor).and_then(|former| former.copied_from);
@@ -273,6 +277,16 @@ impl History {
                 }
                 namespace.erasures.last_mut().zip(lost_disks).into_iter().for_each(|(receipt, disks)| receipt.lost.extend(disks));
             }
+        }
+    }
+
+    /// A restored shard keeps its name, so a source in another route is that of a keyspace's copy.
+    fn record_copy(&mut self, id: u64, name: &str, source: u64, time_ms: u64) {
+        let source_route = self.namespaces.get(&source).and_then(|source| route_of_shard(&source.name));
+        if let Some((target, source)) = route_of_shard(name).zip(source_route).filter(|(target, source)| target != source) {
+            self.route_copies_ms.entry((target.into(), source.into())).or_insert(time_ms);
+        } else if let Some(namespace) = self.namespaces.get_mut(&id) {
+            namespace.copied_from = Some(source);
         }
     }
 
@@ -342,13 +356,12 @@ impl NamespaceHistory {
             | AuditEvent::OperatorRemoved { .. }
             | AuditEvent::DirectoryRecovered { .. }
             | AuditEvent::DataAccessed { .. } => {}
-            AuditEvent::NamespaceReplaced { .. } | AuditEvent::FormerCopiesReleased => {}
+            AuditEvent::NamespaceReplaced { .. } | AuditEvent::NamespaceCopied { .. } | AuditEvent::FormerCopiesReleased => {}
             AuditEvent::BackupRemoved { .. }
             | AuditEvent::ErasureRevived { .. }
             | AuditEvent::ErasuresUnknown { .. }
             | AuditEvent::ErasureRepeated { .. }
             | AuditEvent::ErasureGapClosed { .. } => {}
-            AuditEvent::NamespaceCopied { source } => self.copied_from = Some(source),
             AuditEvent::BackupIdentified { backup, is_stale } => {
                 if let Some(started) = self.backups.last_mut() {
                     started.id = backup;

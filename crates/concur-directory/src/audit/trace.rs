@@ -2,8 +2,10 @@
 //!
 //! The log cannot know of a bucket's earlier versions, or of copies that somebody has made of a backup or a disk.
 
+use super::route_copies::route_of_shard;
 use super::{Backup, CopyState, ErasureReceipt, History, NamespaceHistory, Origin, Revival};
 use crate::backup_records::format_backup_id;
+use crate::keyspace_of_shard;
 use concur_core::GroupId;
 use std::collections::BTreeSet;
 
@@ -33,7 +35,7 @@ pub struct ErasureTrace {
 pub struct KnownCopy {
     /// What it is.
     pub kind: CopyKind,
-    /// The name of the node or the namespace, or the [id](format_backup_id) of the backup.
+    /// The name of the node, the namespace or the keyspace, or the [id](format_backup_id) of the backup.
     pub name: String,
     /// The namespace whose data it has.
     pub namespace: String,
@@ -53,6 +55,8 @@ pub enum CopyKind {
     LostDisk,
     /// A namespace that was restored or recovered from a state with the keys.
     RestoredCopy,
+    /// The keyspace at the other end of a `concur keyspace copy`.
+    KeyspaceCopy,
     /// A backup that was begun before the purge.
     Backup,
 }
@@ -62,6 +66,7 @@ impl History {
     pub fn trace_erasure(&self, id: u64) -> Option<ErasureTrace> {
         let mut trace = ErasureTrace::default();
         let mut is_known = false;
+        let mut copied_routes = BTreeSet::new();
 
         for (&group, namespace) in &self.namespaces {
             for receipt in namespace.erasures.iter().filter(|receipt| receipt.id == id) {
@@ -70,8 +75,10 @@ impl History {
                 trace.time_ms = if trace.time_ms == 0 { receipt.time_ms } else { trace.time_ms.min(receipt.time_ms) };
                 trace.add_receipt(self, GroupId(group), receipt, 0);
                 trace.add_log_start(self, namespace);
+                copied_routes.extend(self.routes_sharing_keys(&namespace.name, receipt.time_ms));
             }
         }
+        trace.add_copied_routes(self, id, copied_routes);
 
         for (name, revivals) in &self.revivals {
             if let Some(revival) = revivals.get(&id) {
@@ -134,6 +141,40 @@ impl ErasureTrace {
                     sources.push(GroupId(id));
                 }
             }
+        }
+    }
+
+    /// Adds the routes at the other ends of a keyspace's copies, and the namespaces that were restored from their backups.
+    fn add_copied_routes(&mut self, history: &History, id: u64, mut routes: BTreeSet<&str>) {
+        // The application may have erased the keys there too, under the same receipt.
+        for route in self.namespaces.iter().filter_map(|name| route_of_shard(name)) {
+            routes.remove(route);
+        }
+
+        let is_in_routes = |name: &str| route_of_shard(name).is_some_and(|route| routes.contains(route));
+        let mut pending = Vec::from_iter(history.namespaces.iter().filter(|(_, namespace)| is_in_routes(&namespace.name)));
+        let mut visited = BTreeSet::from_iter(pending.iter().map(|(group, _)| **group));
+
+        while let Some((&group, namespace)) = pending.pop() {
+            // A restore that has listed the receipt is followed as a revival.
+            let is_revived = history.revival(&namespace.name, id).is_some_and(|revival| revival.is_open_at(namespace.added_ms));
+            if is_revived {
+                continue;
+            }
+
+            match keyspace_of_shard(&namespace.name).filter(|_| namespace.removed_ms.is_none()) {
+                Some(keyspace) => {
+                    self.add(CopyKind::KeyspaceCopy, keyspace, &namespace.name);
+                    for backup in &namespace.backups {
+                        self.add_backup(history, backup, &namespace.name);
+                    }
+                }
+                None => self.add_whole_copy(history, namespace),
+            }
+            self.add_log_start(history, namespace);
+
+            let is_copy = |copy: &NamespaceHistory| copy.copied_from.is_some_and(|source| GroupId(group).is_related_to(GroupId(source)));
+            pending.extend(history.namespaces.iter().filter(|(copy_id, copy)| is_copy(copy) && visited.insert(**copy_id)));
         }
     }
 
@@ -236,6 +277,12 @@ impl History {
     }
 }
 
+impl Revival {
+    fn is_open_at(&self, time_ms: u64) -> bool {
+        self.time_ms <= time_ms && self.closed_ms.is_none_or(|closed_ms| time_ms <= closed_ms)
+    }
+}
+
 impl CopyKind {
     /// The name in listings.
     pub fn as_str(self) -> &'static str {
@@ -245,6 +292,7 @@ impl CopyKind {
             Self::FormerCopy => "former_copy",
             Self::LostDisk => "lost_disk",
             Self::RestoredCopy => "restored_copy",
+            Self::KeyspaceCopy => "keyspace_copy",
             Self::Backup => "backup",
         }
     }

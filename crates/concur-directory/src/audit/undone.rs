@@ -2,6 +2,7 @@
 //!
 //! In doubt, a receipt is listed. That is safe, because a repetition spares every key that was written after the erasure.
 
+use super::route_copies::route_of_shard;
 use super::{ErasureReceipt, History, NamespaceHistory, Origin, Revival};
 use crate::keyspace_of_shard;
 use crate::undone_erasures::{UndoneErasure, UndoneErasures, UnknownErasures};
@@ -46,6 +47,8 @@ impl History {
                 }
             }
         }
+
+        self.add_receipts_of_copies(&mut undone, state, &own_receipts);
 
         // The snapshot may have been saved between an earlier restore and the repetition of its erasures.
         let group_added_ms = state.id.and_then(|id| self.namespaces.get(&id.0)).map_or(0, |namespace| namespace.added_ms);
@@ -101,6 +104,21 @@ impl History {
     pub fn first_lost_period_after(&self, time_ms: u64) -> Option<u64> {
         let mut periods = self.gap_starts_ms.iter().zip(&self.gaps_ms);
         periods.find(|(_, end_ms)| time_ms <= **end_ms).map(|(start_ms, _)| time_ms.max(*start_ms))
+    }
+
+    /// Adds the erasures in the keyspaces to which a snapshot's shard was copied. They have never reached that shard.
+    fn add_receipts_of_copies(&self, undone: &mut UndoneErasures, state: &SavedState<'_>, own_receipts: &BTreeSet<u64>) {
+        for (route, copied_ms) in self.copies_of_route(state.name) {
+            let shards = self.namespaces.values().filter(|namespace| route_of_shard(&namespace.name) == Some(route));
+            for receipt in shards.flat_map(|shard| &shard.erasures) {
+                if receipt.time_ms >= copied_ms && receipt.repeats.is_none() && !own_receipts.contains(&receipt.id) {
+                    // The revisions of two stores do not compare, so any key of a later snapshot may be a new one.
+                    let is_earlier = state.time_ms != 0 && state.time_ms < receipt.time_ms;
+                    let revision = state.revision.filter(|_| is_earlier).unwrap_or(0);
+                    undone.add(receipt.id, UndoneErasure { revision, is_history_only: receipt.is_history_only });
+                }
+            }
+        }
     }
 
     pub(super) fn revival(&self, name: &str, receipt: u64) -> Option<&Revival> {

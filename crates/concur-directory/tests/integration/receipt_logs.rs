@@ -1,7 +1,7 @@
 //! What written audit logs say about receipts, after restores and copies that a directory's model cannot make.
 
 use concur_core::GroupId;
-use concur_directory::{AuditEntry, AuditEvent, History, Origin, SavedState};
+use concur_directory::{AuditEntry, AuditEvent, CopyKind, History, Origin, SavedState};
 
 const RECEIPT: u64 = 0xe1;
 const APP: Group = Group { id: 0x1111_1111_1111_1111, name: "app" };
@@ -72,6 +72,11 @@ impl Log {
         History::replay(self.0.clone())
     }
 
+    fn remaining(&self, kind: CopyKind) -> Vec<String> {
+        let copies = self.history().trace_erasure(RECEIPT).unwrap().remaining.into_iter();
+        copies.filter(|copy| copy.kind == kind).map(|copy| copy.name).collect()
+    }
+
     /// The revision up to which the receipt's repetition would delete after a restore; `None` if it is not listed.
     fn undone_revision(&self, state: &SavedState<'_>) -> Option<u64> {
         self.history().undone_by_restore(state).receipts.get(&RECEIPT).map(|erasure| erasure.revision)
@@ -118,4 +123,34 @@ fn repetition_of_another_logs_receipt_spares_the_keys_in_doubt() {
 
         assert_eq!(log.undone_revision(&with_new_account), Some(revived_revision.unwrap_or(0)));
     }
+}
+
+#[test]
+fn receipt_follows_a_keyspace_back_through_its_copies() {
+    let oldest = Group { id: 0x3333_3333_3333_3333, name: "k0.0000000a.000" };
+    let sibling = Group { id: 0x4444_4444_4444_4444, name: "k0.0000000a.001" };
+    let source = Group { id: 0x5555_5555_5555_5555, name: "k1.0000000b.000" };
+    let target = Group { id: 0x6666_6666_6666_6666, name: "k2.0000000c.000" };
+    let later = Group { id: 0x7777_7777_7777_7777, name: "k3.0000000d.000" };
+    let mut log = Log::default();
+    for shard in [oldest, sibling, source, target, later] {
+        log.create(shard);
+    }
+
+    let earlier_state = log.save(sibling, 7);
+    log.add(source, AuditEvent::NamespaceCopied { source: oldest.id });
+    log.add(target, AuditEvent::NamespaceCopied { source: source.id });
+    log.add(oldest, AuditEvent::NamespaceRemoved);
+    log.add(sibling, AuditEvent::NamespaceRemoved);
+    log.erase(target, RECEIPT, 4, 0);
+    log.add(later, AuditEvent::NamespaceCopied { source: target.id });
+
+    assert_eq!(log.remaining(CopyKind::KeyspaceCopy), ["k1"]);
+    assert_eq!(log.remaining(CopyKind::Backup), [earlier_state.time_ms.to_string()]);
+    assert_eq!(log.undone_revision(&earlier_state), Some(7));
+
+    let later_state = log.save(source, 9);
+    assert_eq!(log.undone_revision(&later_state), Some(0));
+    log.add(source, AuditEvent::NamespaceRemoved);
+    assert!(log.remaining(CopyKind::KeyspaceCopy).is_empty());
 }
