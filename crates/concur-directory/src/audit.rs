@@ -139,7 +139,8 @@ pub enum AuditEvent {
         is_statement: bool,
     },
     /// The namespace was restored from a backup of another namespace, which has this id. That one has another name, or was removed.
-    /// If they are shards of different routes, `concur keyspace copy` has instead begun to copy that route to this one.
+    /// If they are shards of different routes, `concur keyspace copy` has instead begun to copy that route to this one. With its own id,
+    /// it is no copy, and the entry only says that its restore has looked for undone erasures.
     NamespaceCopied {
         #[cfg_attr(feature = "audit-file", serde(with = "file::hex_id"))]
         source: u64,

@@ -71,6 +71,7 @@ fn describe_copy(history: &History, copy: &KnownCopy) -> String {
             "restored or recovered from an earlier state; see `concur erase --from`".into()
         }
         CopyKind::RestoredCopy => "restored or recovered from an earlier state; remove that namespace".into(),
+        CopyKind::UncheckedRestore => "restored without a check for this receipt; save a backup of it, and restore that".into(),
         CopyKind::KeyspaceCopy => "the source or the target of a `concur keyspace copy`; remove it once it is unused".into(),
         CopyKind::Backup => describe_backup(history, copy),
         _ => String::new(),

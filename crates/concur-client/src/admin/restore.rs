@@ -77,6 +77,7 @@ impl Admin {
             let is_rollback = is_own_backup && replaced.is_some_and(|namespace| entry.is_related_to(namespace.id));
             let keeps_open = source.manifest.protected;
             let copied_from = entry.group_id().filter(|_| is_own_backup && !is_rollback);
+            let has_receipts = history.has_erased_in(name);
             RestorePlan {
                 name,
                 entry,
@@ -85,6 +86,7 @@ impl Admin {
                 replaced,
                 is_rollback,
                 copied_from,
+                has_receipts,
                 keeps_open,
                 cluster: &view,
                 verified_file: Default::default(),

@@ -102,6 +102,8 @@ pub struct NamespaceHistory {
     pub predecessors: Vec<u64>,
     /// The id of the namespace from whose backup it was restored under another name.
     pub copied_from: Option<u64>,
+    /// When it was restored, if the client has not recorded that it compared the snapshot with this log. An earlier release does not.
+    pub(super) uncompared_restore_ms: Option<u64>,
 }
 
 /// The time for which one disk of one node had a copy of a namespace.
@@ -247,6 +249,8 @@ impl History {
             | AuditEvent::ErasuresUnknown { .. }
             | AuditEvent::ErasureRepeated { .. }
             | AuditEvent::ErasureGapClosed { .. } => self.apply_gap_change(name, &event, time_ms),
+            // A recovery is compared by the directory, and continues whatever its predecessor had.
+            AuditEvent::NamespaceRecovered if self.namespaces.contains_key(&namespace_id) => self.record_recovery(namespace_id, time_ms),
             AuditEvent::NamespaceCopied { source } => self.record_copy(namespace_id, &name, source, time_ms),
             AuditEvent::NamespaceReplaced { predecessor } => {
                 let former = self.namespaces.get(&predecessor).map(|former| (former.predecessors.clone(), former.backups.clone()));
@@ -286,8 +290,23 @@ impl History {
         if let Some((target, source)) = route_of_shard(name).zip(source_route).filter(|(target, source)| target != source) {
             self.route_copies_ms.entry((target.into(), source.into())).or_insert(time_ms);
         } else if let Some(namespace) = self.namespaces.get_mut(&id) {
-            namespace.copied_from = Some(source);
+            namespace.uncompared_restore_ms = None;
+            if source != id {
+                namespace.copied_from = Some(source);
+            }
         }
+    }
+
+    fn record_recovery(&mut self, id: u64, time_ms: u64) {
+        let predecessor = self.namespaces.get(&id).and_then(|namespace| self.namespaces.get(namespace.predecessors.last()?));
+        let inherited_ms = predecessor.and_then(|predecessor| predecessor.uncompared_restore_ms);
+        let Some(namespace) = self.namespaces.get_mut(&id) else { return };
+
+        // A successor is added and recovered by one command.
+        if namespace.added_ms == time_ms {
+            namespace.uncompared_restore_ms = inherited_ms;
+        }
+        namespace.recoveries_ms.push(time_ms);
     }
 
     fn apply_gap_change(&mut self, name: String, event: &AuditEvent, time_ms: u64) {
@@ -346,6 +365,7 @@ impl NamespaceHistory {
             recoveries_ms,
             predecessors: Vec::new(),
             copied_from: None,
+            uncompared_restore_ms: (origin == Origin::Restored).then_some(added_ms),
         }
     }
 

@@ -55,6 +55,8 @@ pub enum CopyKind {
     LostDisk,
     /// A namespace that was restored or recovered from a state with the keys.
     RestoredCopy,
+    /// A namespace that was restored later, by a client that has not looked for this receipt.
+    UncheckedRestore,
     /// The keyspace at the other end of a `concur keyspace copy`.
     KeyspaceCopy,
     /// A backup that was begun before the purge.
@@ -112,6 +114,7 @@ impl ErasureTrace {
         if receipt.is_undone && !history.revivals.get(name).is_some_and(|revivals| revivals.contains_key(&receipt.id)) {
             self.add_undone(history, group, receipt);
         }
+        self.add_uncompared_restores(history, namespace, receipt);
         self.last_removal_ms = self.last_removal_ms.max(receipt.completed_ms.unwrap_or(0));
 
         for (index, backup) in namespace.backups.iter().enumerate().filter(|(_, backup)| backup.time_ms >= since_ms) {
@@ -175,6 +178,28 @@ impl ErasureTrace {
 
             let is_copy = |copy: &NamespaceHistory| copy.copied_from.is_some_and(|source| GroupId(group).is_related_to(GroupId(source)));
             pending.extend(history.namespaces.iter().filter(|(copy_id, copy)| is_copy(copy) && visited.insert(**copy_id)));
+        }
+    }
+
+    /// Adds the later restores of a namespace that may have brought the keys back without listing the receipt.
+    fn add_uncompared_restores(&mut self, history: &History, erased: &NamespaceHistory, receipt: &ErasureReceipt) {
+        let revival = history.revival(&erased.name, receipt.repeats.unwrap_or(receipt.id));
+
+        for later in history.namespaces.values().filter(|other| other.name == erased.name) {
+            let Some(restored_ms) = later.uncompared_restore_ms.filter(|restored_ms| *restored_ms > erased.added_ms) else { continue };
+            let is_listed = revival.is_some_and(|revival| revival.is_open_at(restored_ms));
+            let has_receipt = later.erasures.iter().any(|other| other.id == receipt.id);
+            if is_listed || has_receipt {
+                continue;
+            }
+
+            match later.removed_ms {
+                None => self.add(CopyKind::UncheckedRestore, &later.name, &later.name),
+                Some(_) => self.add_holders(later),
+            }
+            for backup in later.backups.iter().filter(|backup| backup.time_ms >= restored_ms) {
+                self.add_backup(history, backup, &later.name);
+            }
         }
     }
 
@@ -292,6 +317,7 @@ impl CopyKind {
             Self::FormerCopy => "former_copy",
             Self::LostDisk => "lost_disk",
             Self::RestoredCopy => "restored_copy",
+            Self::UncheckedRestore => "unchecked_restore",
             Self::KeyspaceCopy => "keyspace_copy",
             Self::Backup => "backup",
         }

@@ -49,6 +49,7 @@ impl History {
         }
 
         self.add_receipts_of_copies(&mut undone, state, &own_receipts);
+        self.add_uncompared_receipts(&mut undone, state);
 
         // The snapshot may have been saved between an earlier restore and the repetition of its erasures.
         let group_added_ms = state.id.and_then(|id| self.namespaces.get(&id.0)).map_or(0, |namespace| namespace.added_ms);
@@ -117,6 +118,17 @@ impl History {
                     let revision = state.revision.filter(|_| is_earlier).unwrap_or(0);
                     undone.add(receipt.id, UndoneErasure { revision, is_history_only: receipt.is_history_only });
                 }
+            }
+        }
+    }
+
+    /// Adds the erasures that precede an earlier release's restore of a snapshot's group. That release has only warned of plain ones.
+    fn add_uncompared_receipts(&self, undone: &mut UndoneErasures, state: &SavedState<'_>) {
+        let Some(restored_ms) = state.id.and_then(|id| self.namespaces.get(&id.0)?.uncompared_restore_ms) else { return };
+
+        for namespace in self.namespaces.values().filter(|namespace| namespace.name == state.name && namespace.added_ms < restored_ms) {
+            for receipt in namespace.erasures.iter().filter(|receipt| receipt.deadline_ms.is_some()) {
+                self.add_receipt(undone, namespace, receipt, state.revision.unwrap_or(0));
             }
         }
     }

@@ -154,3 +154,26 @@ fn receipt_follows_a_keyspace_back_through_its_copies() {
     log.add(source, AuditEvent::NamespaceRemoved);
     assert!(log.remaining(CopyKind::KeyspaceCopy).is_empty());
 }
+
+#[test]
+fn receipt_lists_a_later_restore_that_has_not_looked_for_it() {
+    let mut log = Log::default();
+    log.create(APP);
+    log.erase(APP, RECEIPT, 4, 0);
+
+    let checked = log.replace(APP);
+    log.add(checked, AuditEvent::NamespaceCopied { source: checked.id });
+    assert!(log.history().trace_erasure(RECEIPT).unwrap().remaining.is_empty());
+
+    let unchecked = log.replace(checked);
+    assert_eq!(log.remaining(CopyKind::UncheckedRestore), ["app"]);
+
+    // The restore of its own backup lists the receipt, which can then be repeated.
+    let state = log.save(unchecked, 999_000);
+    assert_eq!(log.undone_revision(&state), Some(4));
+    log.revive(unchecked, 4);
+    let repaired = log.replace(unchecked);
+    log.repeat(repaired);
+    assert!(log.remaining(CopyKind::UncheckedRestore).is_empty());
+    assert_eq!(log.remaining(CopyKind::Backup), [state.time_ms.to_string()]);
+}

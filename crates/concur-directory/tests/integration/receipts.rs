@@ -4,8 +4,8 @@ use crate::model::{Model, names};
 use crate::succession::complete;
 use concur_core::{GroupId, StateMachine};
 use concur_directory::{
-    AdminReply, BACKUP_ID_MIN, BackupRecord, Command, CopyKind, CopyPosition, Directory, DirectoryError, DirectoryRequest, History,
-    SavedState,
+    AdminReply, AuditEvent, BACKUP_ID_MIN, BackupRecord, Command, CopyKind, CopyPosition, Directory, DirectoryError, DirectoryRequest,
+    History, Origin, SavedState,
 };
 
 const RECEIPT: u64 = 0xe1;
@@ -112,6 +112,25 @@ fn reopened_receipt_survives_a_restart_and_a_backup_until_it_is_accepted() {
     assert!(findings(&model).is_empty());
     assert!(history(&model).undone_by_restore(&later_state).is_empty());
     assert_eq!(Vec::from_iter(history(&model).trace_erasure(RECEIPT).unwrap().accepted_in), ["app"]);
+}
+
+#[test]
+fn recovery_is_not_listed_as_an_unchecked_restore() {
+    let (mut model, _) = start();
+    erase(&mut model);
+    let version = model.directory.version;
+    model.directory.execute(Command::ConfirmScrub { node: "n0".into(), version, erasures: vec![RECEIPT] }).unwrap();
+    recover(&mut model, "n0");
+    complete(&mut model, [CopyPosition::default(), CopyPosition::default()]);
+
+    // The model has no clock, so only the recovery's own entries get a later time.
+    let mut entries = Vec::from_iter(model.directory.audit.entries_from(0));
+    let restored = AuditEvent::NamespaceAdded { origin: Origin::Restored };
+    for entry in entries.iter_mut().skip_while(|entry| entry.event != restored) {
+        entry.time_ms += 1;
+    }
+    let trace = History::replay(entries).trace_erasure(RECEIPT).unwrap();
+    assert!(trace.remaining.iter().all(|copy| copy.kind != CopyKind::UncheckedRestore), "{trace:?}");
 }
 
 #[test]

@@ -44,11 +44,16 @@ impl Admin {
         }
     }
 
-    /// Lets the receipts of a backup's namespace list the copy that was restored from it.
+    /// Lets the receipts of a backup's namespace list the copy that was restored from it. Any other restore names itself as its source,
+    /// because receipts list a later restore that has no such record.
     pub(super) async fn record_copy(&self, plan: &RestorePlan<'_>, id: GroupId, report: &mut RestoreReport) {
-        let Some(source) = plan.copied_from.filter(|_| plan.cluster.feature_level >= RECEIPT_LEVEL) else { return };
+        if plan.cluster.feature_level < RECEIPT_LEVEL || (plan.copied_from.is_none() && !plan.has_receipts) {
+            return;
+        }
+
+        let source = plan.copied_from.unwrap_or(id);
         if let Err(error) = self.send(DirectoryRequest::record_about_backups(BackupRecord::Copy { id, source })).await {
-            report.warn(self, &format!("receipts will not list {} as a copy of {}: {error}", plan.name, plan.entry.name));
+            report.warn(self, &format!("receipts cannot follow the restore of {}, because it was not recorded: {error}", plan.name));
         }
     }
 
