@@ -201,7 +201,7 @@ impl BackupRestoreArgs {
         let (mut backup, file_options) = (merged.to_backup(), self.bump_args.file_options());
         backup.gaps = merged.gaps(self.input.audit_log.as_deref()).map_err(input_failure)?;
         if let Some(note) = merged.unknown_erasures_note(self.input.audit_log.as_deref()).map_err(input_failure)? {
-            print_message(MessageKind::Note, &note);
+            print_message(MessageKind::Warning, &note);
         }
         backup.rule_overrides = self.rule_args.to_overrides()?;
         let mut warn = |warning: String| {

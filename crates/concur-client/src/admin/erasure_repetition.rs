@@ -39,7 +39,8 @@ pub struct RepetitionOptions {
     pub within: Duration,
     /// The only namespace or keyspace in which to repeat them; `None` for all.
     pub scope: Option<String>,
-    /// Whether to also repeat the receipts that the audit log lacks, where it says that erasures are unknown. This needs `scope`.
+    /// Whether to also repeat the receipts that the audit log lacks, in namespaces that were restored or recovered. This needs `scope`.
+    /// Where no gap names a period of unknown erasures, every key is spared unless `is_unconditional` is set.
     /// **Pass only the erasures of that period**: the keys of an earlier one may have been written again before the backup.
     pub includes_unlisted: bool,
     /// Whether to also delete the keys that were written after the restore. A store that is ordered per key cannot tell them apart.
@@ -118,6 +119,13 @@ impl Admin {
         let (entries, view) = self.audit_entries().await?;
         let history = History::replay(entries);
         check_scope(&history, &view, options)?;
+        let lacks_revision = restored_namespaces(&history, &view, options).iter().any(|name| !history.unknown_erasures.contains_key(*name));
+        if options.includes_unlisted && lacks_revision && !options.is_unconditional {
+            self.connector.warn(
+                "the restore has no open gap that tells restored keys from later ones, so the keys of unlisted receipts are only \
+                 listed; check them, and add --unconditional to delete them",
+            );
+        }
         let parts = self.plan_repetitions(requests, &history, &view, options).await?;
 
         let run = async |part: &Part| Box::pin(self.erase_within(part.key.clone(), part.range_end.clone(), &part.options)).await;
@@ -201,8 +209,8 @@ fn check_scope(history: &History, view: &ClusterView, options: &RepetitionOption
     if view.namespace(scope).is_none() && view.keyspace(scope).is_none() {
         return Err(Error::invalid(format!("there is no namespace or keyspace `{}`", scope.escape_debug())));
     }
-    if options.includes_unlisted && !history.unknown_erasures.keys().any(|name| is_in_scope(name, options)) {
-        return Err(Error::invalid(format!("no restore has left erasures of {scope} unknown; use `concur erase` for each of them")));
+    if options.includes_unlisted && restored_namespaces(history, view, options).is_empty() {
+        return Err(Error::invalid(format!("{scope} was neither restored nor recovered; use `concur erase` for each erasure")));
     }
     Ok(())
 }
@@ -211,19 +219,21 @@ fn is_in_scope(namespace: &str, options: &RepetitionOptions) -> bool {
     options.scope.as_deref().is_none_or(|scope| namespace == scope || keyspace_of_shard(namespace) == Some(scope))
 }
 
-/// The namespaces with a gap. If its restore has failed, the name may belong to a new namespace, whose keys must stay.
+/// The namespaces with a gap, and for unlisted receipts all restored ones. If a restore has failed, the name may belong to a new namespace, whose keys must stay.
 fn restored_namespaces<'a>(history: &'a History, view: &ClusterView, options: &RepetitionOptions) -> BTreeSet<&'a str> {
     let is_restored = |name: &&str| {
         let namespace = view.namespace(name).and_then(|namespace| history.namespaces.get(&namespace.id.0));
         namespace.is_some_and(|namespace| namespace.origin == Origin::Restored || !namespace.recoveries_ms.is_empty())
     };
-    let names = history.revivals.keys().chain(history.unknown_erasures.keys()).map(String::as_str);
+    let all_names = history.namespaces.values().map(|namespace| &namespace.name).filter(|_| options.includes_unlisted);
+    let names = history.revivals.keys().chain(history.unknown_erasures.keys()).chain(all_names).map(String::as_str);
     names.filter(|name| is_in_scope(name, options)).filter(is_restored).collect()
 }
 
 fn find_target<'a>(history: &History, namespace: &'a str, receipt: u64, is_unlisted: bool) -> Option<Target<'a>> {
     if is_unlisted {
-        return Some(Target { namespace, revision: history.unknown_erasures.get(namespace)?.revision, is_history_only: false });
+        let revision = history.unknown_erasures.get(namespace).map_or(0, |unknown| unknown.revision);
+        return Some(Target { namespace, revision, is_history_only: false });
     }
     let revival = history.revivals.get(namespace)?.get(&receipt).filter(|revival| revival.closed_ms.is_none())?;
     Some(Target { namespace, revision: revival.undone.revision, is_history_only: revival.undone.is_history_only })

@@ -166,7 +166,7 @@ impl Admin {
         merged.set_new_name(options.new_name.clone());
         merged.warnings(options.audit_log.as_deref()).map_err(input_error)?.into_iter().for_each(|warning| report.warn(self, &warning));
         if let Some(note) = merged.unknown_erasures_note(options.audit_log.as_deref()).map_err(input_error)? {
-            self.connector.note(&note);
+            self.connector.warn(&note);
         }
         // Only a restore of everything covers the operators. A copy under a new name is meant to have the old state, but not its erased keys.
         let is_whole = options.namespace.is_none() && options.keyspace.is_none();

@@ -240,3 +240,24 @@ async fn receipt_lists_the_source_of_a_copied_keyspace() {
     assert_eq!(remaining(&admin, receipt, CopyKind::KeyspaceCopy).await, ["players".into()].into());
     cluster.stop().await.unwrap();
 }
+
+#[tokio::test]
+async fn unlisted_receipt_is_repeated_in_a_restored_namespace_without_a_gap() {
+    let (cluster, admin, endpoint) = start_with_keys(&["ada/name", "kept"]).await;
+    let root = TempDir::new("receipts");
+    let requests = [ErasedKeys::new(0xe1, "ada/", "ada0")];
+    let mut options = RepetitionOptions::default();
+    options.scope = Some("default".into());
+    options.includes_unlisted = true;
+    let refusal = admin.repeat_erasures(&requests, &options).await.unwrap_err();
+    assert!(refusal.to_string().contains("neither restored nor recovered"), "{refusal}");
+
+    save(&admin, &root.join("monday")).await;
+    assert!(restore(&admin, &root.join("monday"), RestoreOptions::default()).await.undone_erasures.is_empty());
+    assert_eq!(admin.repeat_erasures(&requests, &options).await.unwrap().repetitions[0].spared_keys, ["ada/name"]);
+
+    options.is_unconditional = true;
+    assert_eq!(admin.repeat_erasures(&requests, &options).await.unwrap().repetitions[0].key_count, 1);
+    assert_eq!(keys_of(&endpoint, "default").await, ["kept"]);
+    cluster.stop().await.unwrap();
+}

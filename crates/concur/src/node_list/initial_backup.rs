@@ -81,7 +81,7 @@ impl<'a> InitialBackup<'a> {
             }
             merged.warnings(None)?.iter().for_each(|warning| tracing::warn!("{}", warning.replace(char::is_control, " ")));
             if let Some(note) = merged.unknown_erasures_note(None)? {
-                tracing::info!("{note}");
+                tracing::warn!("{note}");
             }
             self.backup = merged.to_backup();
         }
