@@ -46,7 +46,7 @@ pub struct CopyOptions {
     pub finish: bool,
     /// How long the last changes may take before the source becomes writable again, and the copy fails. The default is ten seconds.
     pub pause_max: Duration,
-    /// Whether to finish although keys have leases. A lease cannot leave its shard, so such keys are never copied.
+    /// Whether to finish although keys have leases or TTLs. A lease cannot leave its shard, so such keys are never copied.
     pub skip_leased: bool,
     /// Whether to check only that the copy can start, and report nothing.
     pub dry_run: bool,
@@ -374,8 +374,9 @@ impl Run {
     async fn finish(&mut self, mirror: &mut Mirror, options: &CopyOptions) -> Result<Duration> {
         let check_leases = |mirror: &Mirror| match mirror.leased_count() {
             count @ 1.. if !options.skip_leased => Err(Error::failed(format!(
-                "keys with leases cannot be copied, and the source has {count}; stop their owners, or pass --skip-leased, after \
-                 which a held lock can get a second holder"
+                "keys with a lease or a TTL cannot be copied, and the source has {count}; stop the owners of the leases, and let the \
+                 keys with a TTL expire or write them without one. Or pass --skip-leased, which leaves all those keys out of the \
+                 target, so that a held lock can get a second holder"
             ))),
             _ => Ok(()),
         };
