@@ -6,6 +6,7 @@ use super::route_copies::route_of_shard;
 use super::{AuditEntry, AuditEvent, HolderCause, Origin};
 use crate::RegionRule;
 use crate::undone_erasures::{UndoneErasure, UnknownErasures};
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The number of a namespace's latest backups among which the start of a saved one is found.
@@ -104,6 +105,10 @@ pub struct NamespaceHistory {
     pub copied_from: Option<u64>,
     /// When it was restored, if the client has not recorded that it compared the snapshot with this log. An earlier release does not.
     pub(super) uncompared_restore_ms: Option<u64>,
+    /// The positions in `erasures` of those that wait for their purge, by id.
+    queued_positions: BTreeMap<u64, usize>,
+    /// The positions of the purged ones that have not completed, by the id with which the events of their scrubs refer to them.
+    scrub_positions: BTreeMap<u64, Vec<usize>>,
 }
 
 /// The time for which one disk of one node had a copy of a namespace.
@@ -198,8 +203,6 @@ pub struct ErasureReceipt {
     pub repeats: Option<u64>,
     /// The number of keys that it spared, because they were written after that restore.
     pub spared_count: u64,
-    /// The id by which the events of its scrubs refer to it, once it is purged.
-    scrub_id: Option<u64>,
 }
 
 impl History {
@@ -366,6 +369,8 @@ impl NamespaceHistory {
             predecessors: Vec::new(),
             copied_from: None,
             uncompared_restore_ms: (origin == Origin::Restored).then_some(added_ms),
+            queued_positions: BTreeMap::new(),
+            scrub_positions: BTreeMap::new(),
         }
     }
 
@@ -457,7 +462,8 @@ impl NamespaceHistory {
             }
             AuditEvent::KeysErased { erasure: id, key_count, revision } => {
                 let receipt = self.new_receipt(id, time_ms, operator);
-                self.erasures.push(ErasureReceipt { key_count, revision, purged_ms: Some(time_ms), scrub_id: Some(id), ..receipt });
+                self.scrub_positions.entry(id).or_default().push(self.erasures.len());
+                self.erasures.push(ErasureReceipt { key_count, revision, purged_ms: Some(time_ms), ..receipt });
             }
             AuditEvent::ErasureQueued { erasure: id, key_count, revision, deadline_ms, history_only, repeats, spared_count } => {
                 let receipt = ErasureReceipt {
@@ -470,7 +476,8 @@ impl NamespaceHistory {
                     ..self.new_receipt(id, time_ms, operator)
                 };
                 // A store reports its queue again after a forced recovery.
-                if !self.queued_erasures().any(|queued| queued.id == id) {
+                if let Entry::Vacant(position) = self.queued_positions.entry(id) {
+                    position.insert(self.erasures.len());
                     self.erasures.push(receipt);
                 }
             }
@@ -484,7 +491,10 @@ impl NamespaceHistory {
                 erasure.scrubbed.insert(node.clone(), time_ms);
             }),
             AuditEvent::ErasureUndone { erasure } => self.update_erasure(erasure, |erasure| erasure.is_undone = true),
-            AuditEvent::ErasureCompleted { erasure } => self.update_erasure(erasure, |erasure| erasure.completed_ms = Some(time_ms)),
+            AuditEvent::ErasureCompleted { erasure } => {
+                self.update_erasure(erasure, |erasure| erasure.completed_ms = Some(time_ms));
+                self.scrub_positions.remove(&erasure);
+            }
         }
     }
 
@@ -499,31 +509,32 @@ impl NamespaceHistory {
         ErasureReceipt { id, time_ms, operator, lost, earlier_backup_count: self.backups.len(), ..Default::default() }
     }
 
-    /// The erasures that wait for their purge, newest first. A purge covers all earlier ones, so the search ends at the first purged one.
-    fn queued_erasures(&mut self) -> impl Iterator<Item = &mut ErasureReceipt> {
-        let with_deadline = self.erasures.iter_mut().rev().filter(|erasure| erasure.deadline_ms.is_some());
-        with_deadline.take_while(|erasure| erasure.purged_ms.is_none())
-    }
-
+    /// A purge covers all earlier erasures.
     fn record_purge(&mut self, last_id: u64, scrub_id: u64, time_ms: u64) {
-        for erasure in self.queued_erasures().skip_while(|erasure| erasure.id != last_id) {
-            erasure.purged_ms = Some(time_ms);
-            erasure.scrub_id = Some(scrub_id);
-        }
+        let Some(&last_position) = self.queued_positions.get(&last_id) else { return };
+
+        self.queued_positions.retain(|_, &mut position| {
+            if position <= last_position {
+                self.erasures[position].purged_ms = Some(time_ms);
+                self.scrub_positions.entry(scrub_id).or_default().push(position);
+            }
+            position > last_position
+        });
     }
 
     /// Counts a new backup for the erasures whose keys are still in the history.
     fn count_backups(&mut self) {
         let backup_count = self.backups.len();
-        for erasure in self.queued_erasures() {
-            erasure.earlier_backup_count = backup_count;
+        for &position in self.queued_positions.values() {
+            self.erasures[position].earlier_backup_count = backup_count;
         }
     }
 
     /// Updates the unfinished erasures that share a scrub.
-    fn update_erasure(&mut self, scrub_id: u64, update: impl FnMut(&mut ErasureReceipt)) {
-        let is_served = |erasure: &&mut ErasureReceipt| erasure.scrub_id == Some(scrub_id) && erasure.completed_ms.is_none();
-        self.erasures.iter_mut().filter(is_served).for_each(update);
+    fn update_erasure(&mut self, scrub_id: u64, mut update: impl FnMut(&mut ErasureReceipt)) {
+        for &position in self.scrub_positions.get(&scrub_id).into_iter().flatten() {
+            update(&mut self.erasures[position]);
+        }
     }
 }
 

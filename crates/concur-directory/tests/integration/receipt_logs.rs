@@ -177,3 +177,23 @@ fn receipt_lists_a_later_restore_that_has_not_looked_for_it() {
     assert!(log.remaining(CopyKind::UncheckedRestore).is_empty());
     assert_eq!(log.remaining(CopyKind::Backup), [state.time_ms.to_string()]);
 }
+
+/// A search through all receipts for each entry would take minutes.
+#[test]
+fn long_log_is_replayed_in_linear_time() {
+    const COUNT: u64 = 50_000;
+    let mut log = Log::default();
+    log.create(APP);
+    for id in 1..=COUNT {
+        log.erase(APP, id, id, 0);
+    }
+    for id in COUNT + 1..=2 * COUNT {
+        log.queue(APP, id, id, 0);
+    }
+    log.add(APP, AuditEvent::ErasuresPurged { erasure: 2 * COUNT - 1, scrub: 1 });
+
+    let history = log.history();
+    let receipts = &history.namespaces[&APP.id].erasures;
+    assert_eq!(receipts.iter().filter(|receipt| receipt.completed_ms.is_some()).count() as u64, COUNT);
+    assert_eq!(receipts.iter().filter(|receipt| receipt.purged_ms.is_none()).count(), 1);
+}
