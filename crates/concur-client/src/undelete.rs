@@ -33,7 +33,8 @@ impl Store {
     ///
     /// # Errors
     ///
-    /// [`ClientError::Refused`] if the history is compacted or erased, or has no such deletion. Otherwise as for [`txn`](Self::txn).
+    /// [`ClientError::Refused`] if the history is compacted or erased, also by an erasure that waits for its purge, or has no
+    /// such deletion. Otherwise as for [`txn`](Self::txn).
     pub async fn undelete(&self, key: impl Into<Bytes>, range_end: impl Into<Bytes>, revision: Revision) -> Result<Undeleted, ClientError> {
         let range = RangeQuery { key: key.into(), range_end: range_end.into(), revision, ..RangeQuery::default() };
         let mut counts = Undeleted::default();
@@ -93,9 +94,14 @@ impl Store {
 
     /// Writes those of the keys that do not exist, and returns their number. They were read at `revision`.
     async fn put_absent_keys(&self, kvs: &[&KeyValue], revision: Revision) -> Result<u64, ClientError> {
-        // An erasure compacts the history. This read then fails the transaction, which would otherwise bring erased values back.
-        let guard =
-            kvs.first().map(|kv| Op::Range(RangeQuery { key: kv.key.clone(), revision, count_only: true, ..RangeQuery::default() }));
+        // This read fails the transaction if an erasure has compacted the history, or covers some of these keys and waits for its purge.
+        let range_end = match kvs {
+            [_, .., last] => [&last.key[..], &[0]].concat().into(),
+            _ => Bytes::new(),
+        };
+        let guard = kvs
+            .first()
+            .map(|first| Op::Range(RangeQuery { key: first.key.clone(), range_end, revision, count_only: true, ..RangeQuery::default() }));
         let puts = kvs.iter().map(|kv| {
             let is_absent = Compare { key: kv.key.clone(), range_end: Bytes::new(), relation: Relation::Equal, target: Target::Version(0) };
             let put = Put { key: kv.key.clone(), value: kv.value.clone(), ..Put::default() };
