@@ -1,27 +1,18 @@
 //! The audit log's records of what clients do with backups: their ids, their removals, and the copies that are restored from them.
 
+pub(crate) mod record;
+
 use crate::DirectoryError::{self, Conflict, Invalid, NotFound, NotReady};
 use crate::undone_erasures::RECEIPT_LEVEL;
 use crate::{AuditEvent, Author, Command, Directory, Environment};
-use concur_core::{GroupId, wire_enum};
+use concur_core::GroupId;
+use record::BackupRecord;
 use std::collections::BTreeSet;
 
 /// The lowest id of a backup. The audit log identifies a snapshot without an id by the number of its entry, which is lower.
 pub const BACKUP_ID_MIN: u64 = 1 << 63;
 /// The maximum number of backups in one [`BackupRecord::Removal`].
 pub const REMOVED_BACKUPS_MAX: usize = 4096;
-
-/// A fact about backups that only a client knows. It needs feature level 7.
-#[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
-#[allow(missing_docs, reason = "the fields are described with their variants")]
-pub enum BackupRecord {
-    /// These backups no longer exist. With `is_statement`, an operator says so; otherwise the client has deleted them.
-    Removal { ids: BTreeSet<u64>, is_statement: bool },
-    /// The group `id` was restored from a backup of the unrelated group `source`. If they are shards of different routes, the route of
-    /// `source` is instead being copied to the route of `id`. If they are equal, the restore of `id` has only looked for undone erasures.
-    Copy { id: GroupId, source: GroupId },
-}
 
 /// A backup's id as commands show it: 16 hexadecimal digits, or the decimal number of its audit entry.
 pub fn format_backup_id(id: u64) -> String {
@@ -97,5 +88,3 @@ impl Directory {
         }
     }
 }
-
-wire_enum!(BackupRecord { 0 => Removal { ids, is_statement }, 1 => Copy { id, source } });

@@ -103,7 +103,8 @@ pub use audit::{
     HoldingPeriod, NamespaceHistory, Origin, RegionChange,
 };
 pub use audit::{BackupRemoval, CopyKind, ErasureTrace, KnownCopy, Revival, SavedState};
-pub use backup_records::{BACKUP_ID_MIN, BackupRecord, REMOVED_BACKUPS_MAX, format_backup_id, parse_backup_id};
+pub use backup_records::record::BackupRecord;
+pub use backup_records::{BACKUP_ID_MIN, REMOVED_BACKUPS_MAX, format_backup_id, parse_backup_id};
 pub use bootstrap::{Applicant, BootstrapRecord, EmptyNode, PollReplies, Presence, StartStep};
 pub use cluster_identity::ClusterIdentity;
 pub use commands::{Command, GroupReport, KeyspaceStep};
@@ -126,7 +127,7 @@ pub use operators::{
 };
 pub use outage::Outage;
 pub use planner::{Availability, Plan, PlannedMove, plan, plan_step};
-pub use purge::{ErasureRecord, ErasureReport, PurgeRecord};
+pub use purge::progress::{ErasureRecord, ErasureReport, PurgeRecord};
 pub use reconcile::{next_change, next_directory_change};
 pub use request::{DirectoryRequest, NewNamespace, NewNode};
 pub use restore_gap::{RestoreGap, RestoreGapChange, RestoreGapKind};

@@ -4,10 +4,13 @@
 //! purge an *order*: an [`Erasure`](crate::Erasure) for which nodes scrub only when it is due, or when they scrub anyway. It keeps no
 //! state for a single erasure, and only a few orders for each namespace.
 
+pub(crate) mod progress;
+
 use crate::audit::{AuditEvent, Author};
 use crate::{ClusterView, Directory, DirectoryError, ErasureBacklog};
 use concur_core::internal::fnv1a;
-use concur_core::{Epoch, GroupId, Wire, wire_struct};
+use concur_core::{Epoch, GroupId, Wire};
+use progress::{ErasureProgress, ErasureRecord, ErasureReport, PurgeOrder, PurgeRecord};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Further purges of a namespace merge into its newest order. Merging renews an order, so it must spare the oldest ones, which a running
@@ -15,78 +18,6 @@ use std::collections::{BTreeMap, BTreeSet};
 const ORDERS_MAX: usize = 4;
 /// How long after its deadline an erasure counts as overdue. One that acts at once needs a moment too.
 const OVERDUE_GRACE_MS: u64 = 60_000;
-
-/// What a store's queue of erasures has that the directory may lack. Repeated and late reports are harmless.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct ErasureReport {
-    /// The store's history.
-    pub history: Epoch,
-    /// The erasures that follow the directory's last one, in order.
-    pub queued: Vec<ErasureRecord>,
-    /// The purges since the directory's last one.
-    pub purge: Option<PurgeRecord>,
-}
-
-/// A queued erasure. The fields without a comment are those of [`AuditEvent::ErasureQueued`].
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the fields are described with the event")]
-pub struct ErasureRecord {
-    /// Its position among the store's erasures.
-    pub number: u64,
-    /// Who has ordered it.
-    pub operator: String,
-    pub erasure: u64,
-    pub key_count: u64,
-    pub revision: u64,
-    pub deadline_ms: u64,
-    pub history_only: bool,
-    pub repeats: u64,
-    pub spared_count: u64,
-}
-
-/// A purge of all erasures up to one.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct PurgeRecord {
-    /// The number of the last one.
-    pub number: u64,
-    /// Its id; 0 if the store has released it, and it is the directory's last one.
-    pub erasure: u64,
-    /// The store's epoch at the purge, or a later one.
-    pub epoch: Epoch,
-    /// When nodes must begin to scrub.
-    pub scrub_at_ms: u64,
-    /// The earliest deadline of the purged erasures.
-    pub deadline_ms: u64,
-    /// The number of the store's last erasure.
-    pub last_queued: u64,
-    /// The earliest deadline of the erasures after the purged ones.
-    pub next_deadline_ms: Option<u64>,
-}
-
-/// How far a namespace's erasures have come.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct ErasureProgress {
-    history: Epoch,
-    /// The number of the last erasure in the audit log.
-    queued_number: u64,
-    /// Its id.
-    queued_id: u64,
-    purged_number: u64,
-    /// The earliest deadline of the erasures that wait for their purge.
-    deadline_ms: Option<u64>,
-    /// The unfinished orders, oldest first.
-    orders: Vec<PurgeOrder>,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-struct PurgeOrder {
-    /// Its id among the directory's erasures.
-    id: u64,
-    first_number: u64,
-    deadline_ms: u64,
-    /// When each node must scrub. A later holder does so at once.
-    scrub_at_ms: BTreeMap<String, u64>,
-}
 
 impl Directory {
     /// The numbers of the last erasure and of the last purged one that the directory has of a store's history.
@@ -282,15 +213,3 @@ impl ErasureBacklog {
         }
     }
 }
-
-impl ErasureProgress {
-    fn has_unpurged(&self) -> bool {
-        self.queued_number > self.purged_number
-    }
-}
-
-wire_struct!(ErasureReport { history, queued, purge });
-wire_struct!(ErasureRecord { number, operator, erasure, key_count, revision, deadline_ms, history_only, repeats, spared_count });
-wire_struct!(PurgeRecord { number, erasure, epoch, scrub_at_ms, deadline_ms, last_queued, next_deadline_ms });
-wire_struct!(ErasureProgress { history, queued_number, queued_id, purged_number, deadline_ms, orders });
-wire_struct!(PurgeOrder { id, first_number, deadline_ms, scrub_at_ms });

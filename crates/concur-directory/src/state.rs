@@ -35,7 +35,7 @@ pub struct Directory {
     /// The erasures of keys that wait for nodes, by id.
     pub erasures: BTreeMap<u64, Erasure>,
     /// How far each store's erasures with a deadline have come. The directory's encoding omits it, because earlier releases decode that.
-    pub(crate) erasure_progress: BTreeMap<GroupId, crate::purge::ErasureProgress>,
+    pub(crate) erasure_progress: BTreeMap<GroupId, crate::purge::progress::ErasureProgress>,
     /// The recoveries and restores of namespaces. The directory's encoding omits them, because earlier releases decode it.
     pub successions: Successions,
     /// The lost voters that each pinned successor lacks. The directory's encoding omits them, because earlier releases decode it.

@@ -1,0 +1,18 @@
+//! What a client asks the directory to record about backups and copies.
+
+use concur_core::{GroupId, wire_enum};
+use std::collections::BTreeSet;
+
+/// A fact about backups that only a client knows. It needs feature level 7.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+#[allow(missing_docs, reason = "the fields are described with their variants")]
+pub enum BackupRecord {
+    /// These backups no longer exist. With `is_statement`, an operator says so; otherwise the client has deleted them.
+    Removal { ids: BTreeSet<u64>, is_statement: bool },
+    /// The group `id` was restored from a backup of the unrelated group `source`. If they are shards of different routes, the route of
+    /// `source` is instead being copied to the route of `id`. If they are equal, the restore of `id` has only looked for undone erasures.
+    Copy { id: GroupId, source: GroupId },
+}
+
+wire_enum!(BackupRecord { 0 => Removal { ids, is_statement }, 1 => Copy { id, source } });
