@@ -131,6 +131,7 @@ impl Kv {
         if let Some(keys) = self.cross.blocking_keys(command) {
             return Err(Obstacle::Lock(keys));
         }
+        self.check_undeletion(command)?;
         self.check_admission(command)?;
         Ok(command)
     }

@@ -5,9 +5,10 @@ use concur::offline::RecoveryOptions;
 use concur::{Member, PeerManagement, ServeOptions, System};
 use concur_client::admin::{
     Admin, BackupDestination, BackupJob, BackupToRemove, CopyOptions, EraseWithinOptions, ErasedKeys, Goal, RepetitionOptions,
-    RestoreOptions, RestoreReport, SavedBackup,
+    RestoreOptions, RestoreReport, SavedBackup, StoreClient,
 };
 use concur_client::directory::{CopyKind, DirectoryRequest, History, KeyspaceChange, NewRoute, Placement, Survival, parse_backup_id};
+use concur_client::kv::{DeleteRange, Revision};
 use concur_client::{Level, Options, Store};
 use concur_testkit::{TIMEOUT, TempDir, free_address};
 use std::collections::BTreeSet;
@@ -259,5 +260,24 @@ async fn unlisted_receipt_is_repeated_in_a_restored_namespace_without_a_gap() {
     options.is_unconditional = true;
     assert_eq!(admin.repeat_erasures(&requests, &options).await.unwrap().repetitions[0].key_count, 1);
     assert_eq!(keys_of(&endpoint, "default").await, ["kept"]);
+    cluster.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn undelete_refuses_the_keys_of_an_unpurged_erasure() {
+    let (cluster, admin, endpoint) = start_with_keys(&["ada/name", "bob/name", "cy/name", "eve/name"]).await;
+    let store = store_at(&endpoint, "default");
+    let deletion = DeleteRange { key: "a".into(), range_end: "d".into(), prev_kv: false };
+    let deleted_at = StoreClient::from(store.clone()).delete_range(deletion).await.unwrap().0.revision;
+    erase(&admin, "eve/", &EraseWithinOptions::new(HOUR)).await;
+    erase(&admin, "bob/", &EraseWithinOptions::new(HOUR)).await;
+
+    // The erasure itself has deleted Eve, and Bob is in the middle of the earlier deletion.
+    for (key, range_end, revision) in [("eve/", "eve0", Revision(deleted_at.0 + 1)), ("a", "d", deleted_at)] {
+        let refusal = store.undelete(key, range_end, revision).await.unwrap_err();
+        assert!(refusal.to_string().contains("compacted or erased"), "{refusal}");
+    }
+    assert_eq!(store.undelete("cy/", "cy0", deleted_at).await.unwrap().restored, 1);
+    assert_eq!(keys_of(&endpoint, "default").await, ["cy/name"]);
     cluster.stop().await.unwrap();
 }

@@ -3,7 +3,7 @@
 use super::{ErasureCommand, ErasureJob, ErasureQueue, ErasureReply, ErasureRequest, QueuedErasure, Selection};
 use crate::incremental_apply::SLICE_KEYS_MAX;
 use crate::kv::Obstacle;
-use crate::{Account, Command, Kv, LeaseId, Ordering, Revision};
+use crate::{Account, Command, Kv, KvError, LeaseId, Op, Ordering, Revision};
 use bytes::Bytes;
 use concur_core::{ApplyStep, Wire};
 
@@ -23,6 +23,22 @@ impl Kv {
             }
         }
         (erasure, spared_keys)
+    }
+
+    /// Refuses an undeletion of keys that a queued erasure covers, as the purge will. An undeletion is a writing transaction that begins by
+    /// counting its keys at a past revision.
+    pub(crate) fn check_undeletion(&self, command: &Command) -> Result<(), KvError> {
+        let Command::Txn(txn) = command else { return Ok(()) };
+        let Some(Op::Range(guard)) = txn.success.first() else { return Ok(()) };
+        if !guard.count_only || guard.revision <= Revision::CURRENT || txn.is_read_only() {
+            return Ok(());
+        }
+
+        let is_erased = self.erasure_queue.unpurged().any(|erasure| {
+            let ErasureRequest { key, range_end, .. } = &erasure.request;
+            erasure.revision > guard.revision && precedes_end(&guard.key, key, range_end) && precedes_end(key, &guard.key, &guard.range_end)
+        });
+        if is_erased { Err(KvError::Compacted) } else { Ok(()) }
     }
 
     pub(crate) fn begin_erasure_command(&mut self, command: ErasureCommand, time_ms: u64) -> ApplyStep {
@@ -162,5 +178,14 @@ impl QueuedErasure {
             spared_keys.push(Bytes::copy_from_slice(key));
         }
         false
+    }
+}
+
+/// Whether a key is within or before a range.
+fn precedes_end(key: &[u8], start: &[u8], range_end: &[u8]) -> bool {
+    match range_end {
+        [] => key <= start,
+        [0] => true,
+        _ => key < range_end,
     }
 }
