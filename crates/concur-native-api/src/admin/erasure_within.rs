@@ -47,12 +47,12 @@ impl NativeFrontend {
         if view.feature_level.min(store.feature_level()) < PURGE_LEVEL {
             return Err(rejection(Reason::NotReady, "an erasure within a deadline needs feature level 7; upgrade every node first"));
         }
+        if view.is_stale {
+            return Err(Status::unavailable("the directory is unavailable: it has no quorum; nothing was deleted"));
+        }
         if message.dry_run {
             let ((preview, spared_keys), _) = store.read(Level::Eventual, move |kv| kv.preview_erasure(erasure)).await?;
             return Ok(namespace_response(group.id, pb::EraseWithinResponse { deadline_ms: 0, ..describe(&preview, spared_keys) }));
-        }
-        if view.is_stale {
-            return Err(Status::unavailable("the directory has no quorum, which an erasure needs; nothing was deleted"));
         }
         if !view.has_directory {
             call.send(AdminRequest::Bootstrap).await?;
