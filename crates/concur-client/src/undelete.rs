@@ -40,7 +40,8 @@ impl Store {
         let mut counts = Undeleted::default();
         match self.restore_range(range, &mut counts).await {
             Err(ClientError::Store(KvError::Compacted) | ClientError::Compacted { .. }) => Err(ClientError::Refused(format!(
-                "the history before revision {revision} is compacted or erased, so only a backup can have the keys; {} were restored",
+                "the history before revision {revision} is compacted or erased, so only a backup can have the keys; {} were restored. \
+                 If only some of them were erased, restore narrower ranges",
                 counts.restored
             ))),
             Err(error) if counts.restored > 0 => {

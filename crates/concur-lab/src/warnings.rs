@@ -86,7 +86,6 @@ fn warnings(space: &SearchSpace<'_>, result: &CandidateResult, recommendation: &
         let names = space.places.join_names(&area, "and");
         warnings.push(format!("One disaster can stop {subject}: {names} lie within {NEIGHBOURHOOD_KM} km. List them under `lose` in a `[[failure]]` to rule that out."));
     }
-    warnings.extend(provider_warning(space, result, &subject));
     if let Some(goal_ms) = space.goals.write_latency.map(to_ms) {
         let (idle_ms, goal_phrase) = (
             space.slowest_write_ms(candidate),
@@ -121,6 +120,7 @@ fn warnings(space: &SearchSpace<'_>, result: &CandidateResult, recommendation: &
         ));
     }
     warnings.extend(spread_sentence(space, result));
+    warnings.extend(provider_warning(space, result, &subject));
     warnings
 }
 

@@ -31,8 +31,15 @@ pub fn all() -> &'static [CloudRegion] {
 /// Finds a region by its ID, its city or its name in the provider's console, ignoring case, accents and separators. If several providers
 /// have a region in a city, AWS is preferred, then Google Cloud, unless a prefix such as `azure:` selects the provider.
 ///
-/// An [ambiguous](ambiguity) name finds nothing.
+/// An [ambiguous](ambiguity) name finds nothing. A site of another provider is found only by its whole name.
 pub fn find(name: &str) -> Option<&'static CloudRegion> {
+    let key = strip_separators(&normalize(name));
+    let has_name = |region: &&CloudRegion| region.names().any(|own_name| strip_separators(own_name) == key);
+    find_canonical(name).or_else(|| all().iter().filter(|region| !region.is_canonical()).find(has_name))
+}
+
+/// Like [`find`], among the regions of AWS, Google Cloud and Azure. Checks that may refuse a running cluster's names use only those.
+pub fn find_canonical(name: &str) -> Option<&'static CloudRegion> {
     NameMatch::of(name).filter(|found| found.other_meaning().is_none()).map(|found| found.region)
 }
 
@@ -65,7 +72,7 @@ pub fn ignored_word(name: &str) -> Option<String> {
 /// Members with the same canonical name count as one region in a quorum. Two names that a release tells apart must therefore stay apart,
 /// even if the catalog has learned that they mean one site.
 pub fn canonical_name(name: &str) -> &str {
-    find(name).filter(|region| CANONICAL_PROVIDERS.contains(&region.provider)).map_or(name, |region| region.id)
+    find_canonical(name).map_or(name, |region| region.id)
 }
 
 impl CloudRegion {
@@ -89,6 +96,14 @@ impl CloudRegion {
     /// Returns the great-circle distance to another region.
     pub fn distance_km(&self, other: &Self) -> f64 {
         distance_km(position_of(self), position_of(other))
+    }
+
+    fn is_canonical(&self) -> bool {
+        CANONICAL_PROVIDERS.contains(&self.provider)
+    }
+
+    fn names(&self) -> impl Iterator<Item = &'static str> {
+        std::iter::once(self.id).chain(self.aliases.iter().copied())
     }
 }
 
@@ -157,11 +172,11 @@ static CATALOG: LazyLock<Vec<CloudRegion>> = LazyLock::new(|| {
     include_str!("../catalog.csv").lines().filter_map(region).collect()
 });
 
-/// Maps each name, without separators, to its regions in catalog order.
+/// Maps each name, without separators, to its regions in catalog order. It has only the canonical providers.
 static REGIONS_BY_NAME: LazyLock<HashMap<String, Vec<&'static CloudRegion>>> = LazyLock::new(|| {
     let mut index: HashMap<String, Vec<_>> = HashMap::new();
-    for region in all() {
-        for name in std::iter::once(&region.id).chain(&region.aliases) {
+    for region in all().iter().filter(|region| region.is_canonical()) {
+        for name in region.names() {
             index.entry(strip_separators(name)).or_default().push(region);
         }
     }
@@ -289,7 +304,7 @@ mod tests {
     #[test]
     fn sites_of_other_providers_are_found_but_keep_their_names_in_quorums() {
         let spellings: [(&str, &[&str]); 3] = [
-            ("hetzner-fsn1", &["fsn1", "Falkenstein", "hetzner:fsn1", "Hetzner Falkenstein", "fsn1 (Falkenstein)"]),
+            ("hetzner-fsn1", &["fsn1", "Falkenstein", "hetzner:fsn1", "Hetzner Falkenstein"]),
             ("hetzner-ash", &["hetzner:ash", "Hetzner Ashburn"]),
             ("ovh-gra", &["GRA5", "GRA11", "Gravelines", "ovh:gra"]),
         ];
@@ -299,6 +314,8 @@ mod tests {
                 assert_eq!(canonical_name(name), *name);
             }
         }
+        assert_eq!(canonical_name("ovh-eri (London)"), canonical_name("london"));
+        assert_eq!(canonical_name("eu-central-1 (SBG)"), "eu-central-1");
     }
 
     #[test]

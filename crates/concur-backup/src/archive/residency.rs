@@ -28,7 +28,7 @@ pub(super) fn check_bucket_region(bucket: &CloudRegion, backup: &Backup) -> std:
 
 fn may_include(rule: &RegionRule, bucket: &CloudRegion, backup: &Backup) -> bool {
     let may_be_there = |name: &String| {
-        let region = regions::find(name).or_else(|| regions::find_by_zone(name));
+        let region = regions::find_canonical(name).or_else(|| regions::find_by_zone(name));
         region.is_none_or(|region| region.country == bucket.country && region.distance_km(bucket) < SAME_PLACE_KM)
     };
     match rule {

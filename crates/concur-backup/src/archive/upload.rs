@@ -69,7 +69,7 @@ impl BackupUpload {
     /// Stores the files, and then the index.
     #[doc(hidden)]
     pub fn finish(&self, backup: &SavedBackup) -> Result<()> {
-        if let Some(region) = self.series.storage.region().and_then(concur_regions::find) {
+        if let Some(region) = self.series.storage.region().and_then(concur_regions::find_canonical) {
             check_bucket_region(region, &Manifest::read(&backup.directory)?.1)?;
         }
 
