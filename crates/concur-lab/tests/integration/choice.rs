@@ -164,6 +164,7 @@ fn sites_of_hetzner_get_their_neighbours() {
 
 #[test]
 fn city_of_another_provider_is_named_in_a_warning() {
-    let result = search(&format!("{RAFT}clients = {{ fsn1 = 1, nbg1 = 1, Warsaw = 8 }}"));
+    let scenario = Scenario::from_toml(&format!("{RAFT}clients = {{ fsn1 = 1, nbg1 = 1, Warsaw = 8 }}")).unwrap();
+    let result = Search::new(&scenario).unwrap().seeds(1).crossovers(false).run().unwrap().result();
     assert!(result.warnings.concat().contains("Warsaw at gcp"), "{:?} {:?}", result.headline, result.warnings);
 }
