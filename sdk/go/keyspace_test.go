@@ -92,7 +92,7 @@ func TestKeyspaceOnARealCluster(t *testing.T) {
 			prefix     string
 			writeCount int
 			code       codes.Code
-		}{{"eu/", 8, codes.OK}, {"", 0, codes.OK}, {"", 1, codes.InvalidArgument}, {"eu/", 500, codes.InvalidArgument}} {
+		}{{"eu/", 8, codes.OK}, {"", 0, codes.OK}, {"", 1, codes.InvalidArgument}, {"eu/", 20_000, codes.InvalidArgument}} {
 			var entries []concur.Entry
 			err := players.Run(ctx, func(tx *concur.Tx) (err error) {
 				for number := range test.writeCount {
