@@ -42,7 +42,7 @@ const REMOVED_MAX: usize = 32;
 /// | 4 | stored ids of the cluster and of added members; shared terms; time ticks that adapt to the latency; short replies in sessions; erasure of keys; quorums by region, and changes of quorums; confirmations; thrifty fan-out; strategies beyond the first six; reports of congestion and speed; relays; the directory, allowed regions and demotions; trees |
 /// | 5 | limits on the replies that sessions retain; online recovery and restore of namespaces; comparison of digests; node lists; erasure in trees; operators; transactions across namespaces |
 /// | 6 | provisional epochs; the gaps of restores; quorum reads under a leader, and direct votes; snapshot locks, turns and guards; moved shards; typed machines' callers, key orders and check of stored options; sleep; sparse ticks; strict access; engine format 3 |
-/// | 7 | preferred voters of the primary namespace; swaps of a voter and an observer; conditional requests to the directory |
+/// | 7 | preferred voters of the primary namespace; swaps of a voter and an observer; conditional requests to the directory; large parts and TTLs; erasures with a deadline; receipts in restore gaps |
 ///
 /// Levels up to 6 are released, so their features are final. New replicated behaviour belongs to level 7.
 pub const FEATURE_LEVEL: u32 = 7;

@@ -14,7 +14,7 @@ pub struct ErasureReport {
     pub purge: Option<PurgeRecord>,
 }
 
-/// A queued erasure. The fields without a comment are those of [`AuditEvent::ErasureQueued`].
+/// A queued erasure. The fields without a comment are those of [`ErasureQueued`](crate::AuditEvent::ErasureQueued).
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the fields are described with the event")]
 pub struct ErasureRecord {
