@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Further purges of a namespace merge into its newest order. Merging renews an order, so it must spare the oldest ones, which a running
 /// scrub may be about to confirm.
 const ORDERS_MAX: usize = 4;
-/// How long after its deadline an erasure counts as overdue. One that acts at once needs a moment too.
+/// How long after its deadline an erasure counts as overdue. Even `--within 0` needs time for its scrubs.
 const OVERDUE_GRACE_MS: u64 = 60_000;
 
 impl Directory {

@@ -39,7 +39,7 @@ pub struct BackupJob {
     /// The number of good backups to keep in the destination's series; `None` removes none.
     pub keep: Option<NonZeroUsize>,
     /// The age from which the series' backups are removed, even if `keep` or the last copy of a removed or replaced namespace would
-    /// protect them. One that must stay is a [problem](BackupProblem::Overdue).
+    /// protect them. An expired backup that must stay is a [problem](BackupProblem::Overdue).
     pub age_max: Option<Duration>,
     /// The place where this job [agrees on cuts](Admin::share_cuts) with the jobs of other jurisdictions. Those cuts replace
     /// [`BackupOptions::cuts`].

@@ -28,7 +28,7 @@ pub struct ErasureQueue {
 pub struct QueueStatus {
     /// The number of the last erasure that was queued. The first has 1.
     pub last_number: u64,
-    /// The number of the last one that was purged.
+    /// The number of the last purged erasure.
     pub purged_number: u64,
     /// Whether any purged one is not released yet.
     pub has_purged: bool,

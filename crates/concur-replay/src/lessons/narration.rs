@@ -128,7 +128,7 @@ impl<'a> Narrator<'a> {
                 Some(self.with_reason(sentence, explanation(self.strategy, "commit")))
             }
             ObservationKind::Applied { node, value, .. } if self.detail == Detail::Full => {
-                // A value lists the writes of a batch. One that is committed twice takes effect the first time.
+                // A value lists the writes of a batch. A write that is committed twice takes effect the first time.
                 let writes = value.split(", ").filter(|write| self.request_times.contains_key(write));
                 let new_writes = join_list(writes.filter(|write| self.applied_values.insert((*node, *write))).map(quote));
                 (!new_writes.is_empty()).then(|| format!("r{node} applies {new_writes}."))
