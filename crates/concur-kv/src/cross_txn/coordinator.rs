@@ -169,6 +169,12 @@ impl Coordinator {
         Self { is_function: true, reserved: (0..self.parts.len()).filter(|_| has_turn).collect(), ..self }
     }
 
+    /// Skips the first attempt, and waits for a turn as after a conflict. It is for parts that the caller expects to conflict.
+    #[must_use]
+    pub fn starting_in_queue(self) -> Self {
+        Self { phase: Phase::BeforeQueueing, ..self }
+    }
+
     /// Whether the finished coordinator has left its keys reserved, so that its function should run again.
     pub fn has_turn(&self) -> bool {
         !self.reserved.is_empty()
