@@ -42,6 +42,22 @@ fn list_suite_counts_every_key_with_a_partial_last_page() {
 }
 
 #[test]
+fn distances_suite_delays_every_link_and_tells_the_leader_from_a_follower() {
+    let report = run_bench("distances --voters 3 --round-trips 20ms --rate 100 -d 500ms --warm-up 0s");
+    let cases = report["cases"].as_array().unwrap();
+    let names: Vec<&Value> = cases.iter().map(|case| &case["system"]["name"]).collect();
+    assert_eq!(names, ["Concur", "Concur (baseline)"]);
+
+    for case in cases {
+        let round_trips = |member: &str, operation: &str| case[member][operation]["p50_us"].as_f64().unwrap() / 20e3;
+        assert!(round_trips("leader", "put") >= 1.0, "{case}");
+        assert!(round_trips("leader", "read") >= 1.0, "{case}");
+        assert!(round_trips("follower", "read") >= 1.0, "{case}");
+        assert!(round_trips("follower", "put") >= 2.0 || case["has_leader_changed"] == true, "{case}");
+    }
+}
+
+#[test]
 fn large_suite_finds_every_key_and_previous_value_after_the_restart() {
     let report = run_bench("large --keys 2500 --reads 500");
     let steps = report["ours"]["steps"].as_array().unwrap();

@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 use concur_proto::etcdserverpb::{StatusRequest, StatusResponse};
 
 use crate::BenchError;
-use crate::delayed_link::Relay;
+use crate::delayed_link::{DelayedLinks, Relay};
 use crate::grpc_client::{CallError, Endpoint, RpcMethod, SharedConnection, UnaryClient};
 use crate::load;
 use crate::sync_trace;
@@ -77,6 +77,8 @@ pub(crate) struct Cluster {
     dir: PathBuf,
     watchdog: Option<Child>,
     keep_data: bool,
+    /// The relays between the nodes, which stop when they are dropped.
+    _links: Option<DelayedLinks>,
 }
 
 struct Node {
@@ -159,6 +161,24 @@ impl Cluster {
         }
     }
 
+    /// Starts nodes that reach each other through relays, with the given round trip between each pair.
+    pub(crate) fn start_at_distances(
+        system: &SystemUnderTest,
+        dir: &Path,
+        node_count: usize,
+        round_trip: impl Fn(usize, usize) -> Duration,
+    ) -> Result<Cluster, BenchError> {
+        let links = DelayedLinks::start(node_count, round_trip)
+            .map_err(|error| BenchError::MeasurementFailed(format!("cannot start the relays: {error}")))?;
+        let hosts: Vec<Host> = links.relays.iter().map(|relay| Host { relay: Some(relay.clone()), ..Host::default() }).collect();
+
+        let node_args = &vec![Vec::new(); node_count];
+        let options = ClusterOptions { system, dir, trace_syncs: false, keep_data: false, node_args };
+        let mut cluster = Cluster::start_on_hosts(options, &hosts)?;
+        cluster._links = Some(links);
+        Ok(cluster)
+    }
+
     fn start_once(options: ClusterOptions, hosts: &[Host]) -> Result<Cluster, BenchError> {
         fs::create_dir_all(options.dir).map_err(|error| path_error(options.dir, error))?;
         // Construct the cluster first, so that on any failure its `Drop` kills the nodes already started.
@@ -168,6 +188,7 @@ impl Cluster {
             dir: options.dir.to_owned(),
             watchdog: None,
             keep_data: options.keep_data,
+            _links: None,
         };
         let node_count = if options.node_args.is_empty() { DEFAULT_NODE_COUNT } else { options.node_args.len() };
         let ports = free_ports(2 * node_count)?;

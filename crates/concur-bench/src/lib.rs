@@ -17,6 +17,7 @@ mod cluster;
 mod comparison;
 mod delayed_link;
 mod disk_probe;
+mod distances;
 mod error;
 mod flood;
 mod grpc_client;
@@ -46,8 +47,8 @@ use std::path::{Path, PathBuf};
 use load_client::ClientProtocol;
 
 pub use args::{
-    BenchArgs, BenchCommand, BinaryArgs, CompareArgs, FloodArgs, LargeArgs, LeasesArgs, LoadArgs, OutputFormat, PagingArgs, PausesArgs,
-    RegionsArgs, ScaleArgs, parse_region,
+    BenchArgs, BenchCommand, BinaryArgs, CompareArgs, DistancesArgs, FloodArgs, LargeArgs, LeasesArgs, LoadArgs, OutputFormat, PagingArgs,
+    PausesArgs, RegionsArgs, ScaleArgs, parse_region,
 };
 pub use comparison::{Case, CaseResult, Comparison, ErrorCount, MachineInfo, Placement, SyncComparison, SystemInfo};
 pub use error::BenchError;
@@ -88,6 +89,7 @@ pub fn run_with_chart(args: BenchArgs, chart: Option<FloodChart>) -> i32 {
         Some(BenchCommand::Flood(flood)) => run_flood(flood, chart),
         Some(BenchCommand::Leases(leases)) => run_leases(leases),
         Some(BenchCommand::Paging(paging)) => run_paging(paging),
+        Some(BenchCommand::Distances(distances)) => run_distances(distances),
         None => run_load(&args.load),
     });
     match result {
@@ -110,6 +112,7 @@ fn check_output_files(args: &BenchArgs) -> Result<(), BenchError> {
         Some(BenchCommand::Flood(flood)) => vec![&flood.json_file, &flood.svg_file],
         Some(BenchCommand::Leases(leases)) => vec![&leases.json_file],
         Some(BenchCommand::Paging(paging)) => vec![&paging.json_file],
+        Some(BenchCommand::Distances(distances)) => vec![&distances.json_file],
         None => Vec::new(),
     };
     let has_no_directory = |file: &&PathBuf| file.parent().is_some_and(|parent| !parent.as_os_str().is_empty() && !parent.is_dir());
@@ -149,6 +152,10 @@ fn run_pauses(args: &PausesArgs) -> Result<(), BenchError> {
 
 fn run_regions(args: &RegionsArgs) -> Result<(), BenchError> {
     write_report(&regions::run(args, print_progress)?, report_format::format_regions, args.json_file.as_deref(), args.output)
+}
+
+fn run_distances(args: &DistancesArgs) -> Result<(), BenchError> {
+    write_report(&distances::run(args, print_progress)?, report_format::format_distances, args.json_file.as_deref(), args.output)
 }
 
 fn run_large(args: &LargeArgs) -> Result<(), BenchError> {
@@ -373,6 +380,11 @@ mod tests {
             "--native --connections 2",
             "leases -d 0s",
             "paging --page-keys 0",
+            "distances --voters 1",
+            "distances --voters 10",
+            "distances --round-trips 0ms",
+            "distances --round-trips 5",
+            "distances --round-trips 5ms,1s",
             "flood --limit memory",
             "flood --phase 0s",
             "flood --timeout 0s",

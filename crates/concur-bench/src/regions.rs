@@ -17,9 +17,8 @@ use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::{Channel, Endpoint as TonicEndpoint};
 use tonic::{Request, Response};
 
-use crate::cluster::{Cluster, ClusterOptions, Host, SystemUnderTest};
+use crate::cluster::{Cluster, SystemUnderTest};
 use crate::comparison::{baseline_systems, durable_filesystem, strategy_systems, with_scratch_dir};
-use crate::delayed_link::DelayedLinks;
 use crate::grpc_client::Endpoint;
 use crate::load;
 use crate::measurement::Latency;
@@ -106,11 +105,7 @@ fn run_in_dir(args: &RegionsArgs, dir: &Path, log_progress: &mut impl FnMut(&str
 fn measure_system(system: &SystemUnderTest, dir: &Path, levels: &[&'static str], reads: u32) -> Result<Vec<RegionLatencies>, BenchError> {
     let node_regions: Vec<usize> = REGIONS.iter().enumerate().flat_map(|(region, (_, nodes))| vec![region; *nodes]).collect();
     let round_trip = |a: usize, b: usize| Duration::from_millis(ROUND_TRIPS_MS[node_regions[a]][node_regions[b]]);
-    let links = DelayedLinks::start(node_regions.len(), round_trip)
-        .map_err(|error| BenchError::MeasurementFailed(format!("cannot start the relays: {error}")))?;
-    let hosts: Vec<Host> = links.relays.iter().map(|relay| Host { relay: Some(relay.clone()), ..Host::default() }).collect();
-    let node_args = &vec![Vec::new(); hosts.len()];
-    let cluster = Cluster::start_on_hosts(ClusterOptions { system, dir, trace_syncs: false, keep_data: false, node_args }, &hosts)?;
+    let cluster = Cluster::start_at_distances(system, dir, node_regions.len(), round_trip)?;
 
     let (runtime, endpoints) = (load::build_runtime()?, cluster.endpoints());
     let client = |region: usize| RegionClient::new(&endpoints[node_regions.partition_point(|&other| other < region)], region);

@@ -3,6 +3,7 @@
 use concur_core::internal::{format_thousands, pluralise};
 
 use crate::comparison::{CaseResult, Comparison, MachineInfo, OPEN_LOOP_LOAD_FACTOR, Pairing, Pairings, Placement, SystemInfo};
+use crate::distances::DistancesReport;
 use crate::idle_leases::{IdleCost, IdleLeasesReport};
 use crate::large_store::{self, LargeStoreReport};
 use crate::measurement::{Latency, LoadReport};
@@ -309,6 +310,29 @@ fn format_region_table(machine: &MachineInfo, system: &SystemInfo, regions: &[cr
             percentiles(&region.lone_put),
             percentiles(&region.lone_read)
         );
+    }
+    text
+}
+
+/// Formats a row for each cluster, with its latencies as multiples of the floor.
+pub(crate) fn format_distances(report: &DistancesReport) -> String {
+    let setup = report.cases.first().map(|ours| format_setup(&report.machine, "durable nodes behind relays", &ours.system, None));
+    let mut text = setup.unwrap_or_default();
+    _ = writeln!(text, "The leader and one follower each get {} operations per second, of which half are puts.", report.rate);
+    _ = writeln!(text, "Each cell has the median and the p99, as multiples of the floor, which is one round trip.\n");
+    _ = writeln!(text, "| voters | floor | system | leader's put | leader's read | follower's put | follower's read | failures |");
+    _ = writeln!(text, "|{}", " --- |".repeat(8));
+
+    for case in &report.cases {
+        let SystemInfo { name, version } = &case.system;
+        let floor_us = case.round_trip_ms * 1e3;
+        _ = write!(text, "| {} | {} ms | {name} {version} |", case.voters, case.round_trip_ms);
+        for latency in [case.leader.put, case.leader.read, case.follower.put, case.follower.read] {
+            _ = write!(text, " {:.2} / {:.2} |", latency.p50_us / floor_us, latency.p99_us / floor_us);
+        }
+
+        let note = if case.has_leader_changed { ", and the leader changed" } else { "" };
+        _ = writeln!(text, " {}{note} |", case.leader.failures + case.follower.failures);
     }
     text
 }
