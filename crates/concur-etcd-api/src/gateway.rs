@@ -16,10 +16,13 @@
 //! The administration service has no etcd to match. It rejects unknown fields, writes default values, and repeats an error's metadata in
 //! the body.
 //!
+//! A client may ask for a range's keys in a binary form (`packed_range`).
+//!
 //! WebSockets, and GET or PUT instead of POST, are not supported.
 
 mod json;
 mod machines;
+mod packed_range;
 mod paths;
 
 use bytes::{Bytes, BytesMut};
@@ -102,8 +105,9 @@ pub(crate) fn handle_request(
 ) -> ResponseFuture {
     Box::pin(async move {
         let is_admin = is_admin_api_path(request.uri().path());
+        let is_packed = packed_range::is_requested(&request);
         let result = match to_grpc_request(request, &budget, bytes_max).await {
-            Ok((route, request)) => to_json_response(route, call(request).await?).await,
+            Ok((route, request)) => to_http_response(route, call(request).await?, is_packed).await,
             Err(status) => Err(not_applied(status)),
         };
         Ok(result.unwrap_or_else(|status| if is_admin { admin_error_response(&status) } else { error_response(&status) }))
@@ -150,7 +154,7 @@ async fn read_body(body: Body, budget: &RequestMemoryBudget, bytes_max: usize) -
     Ok(collected.to_bytes())
 }
 
-async fn to_json_response(route: Route, grpc_response: Response<Body>) -> Result<Response<Body>, Status> {
+async fn to_http_response(route: Route, grpc_response: Response<Body>, is_packed: bool) -> Result<Response<Body>, Status> {
     // The head holds the answer's reservation until the conversion is complete.
     let (mut head, body) = grpc_response.into_parts();
     if let Some(status) = Status::from_header_map(&head.headers).filter(|status| status.code() != Code::Ok) {
@@ -158,6 +162,10 @@ async fn to_json_response(route: Route, grpc_response: Response<Body>) -> Result
     }
     let responses = ResponseReader { body, buffer: Bytes::new(), output: route.output };
     let mut response = match head.extensions.remove::<LargeRange>() {
+        Some(large_range) if is_packed => {
+            mark_bulk();
+            packed_range::large_response(&responses.output, large_range)?
+        }
         Some(large_range) => {
             mark_bulk();
             let mut response = Response::new(large_range.into_json(|message| json::to_json(&responses.output, message))?);
@@ -165,16 +173,20 @@ async fn to_json_response(route: Route, grpc_response: Response<Body>) -> Result
             response
         }
         None if route.is_server_streaming => streaming_response(responses).await?,
-        None => unary_response(responses).await?,
+        None => unary_response(responses, is_packed).await?,
     };
     copy_metadata(&head.headers, &mut response);
     Ok(response)
 }
 
-async fn unary_response(mut responses: ResponseReader) -> Result<Response<Body>, Status> {
+async fn unary_response(mut responses: ResponseReader, is_packed: bool) -> Result<Response<Body>, Status> {
     let message = responses.next_message().await?.ok_or_else(|| Status::internal("the call ended without a response"))?;
     // The status follows the message, in the trailers.
     responses.next_message().await?;
+    // Only a store that is ordered per key has larger messages, whose conversions must take turns.
+    if is_packed && message.len() < HUGE_MESSAGE_BYTES {
+        return packed_range::whole_response(&responses.output, message);
+    }
     Ok(text_response(StatusCode::OK, JSON, message_to_json(&responses.output, message).await?))
 }
 

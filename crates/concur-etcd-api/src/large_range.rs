@@ -67,6 +67,16 @@ impl LargeRange {
         Ok(tonic::body::Body::new(ChunkedBody::new::<JsonEncoding>(prefix.into(), self.range, suffix.into(), None)))
     }
 
+    /// Encodes the keys behind a prefix, which `encode_fields` makes of the response's other fields.
+    pub(crate) fn into_body<E: Encoding>(
+        self,
+        encode_fields: impl FnOnce(RangeResponse) -> Result<Vec<u8>, Status>,
+    ) -> Result<tonic::body::Body, Status> {
+        let (head, tail) = self.head_and_tail();
+        let prefix = encode_fields(RangeResponse { header: head.header, ..tail })?;
+        Ok(tonic::body::Body::new(ChunkedBody::new::<E>(prefix, self.range, Vec::new(), None)))
+    }
+
     /// The fields before the keys, and those after them.
     fn head_and_tail(&self) -> (RangeResponse, RangeResponse) {
         let head = RangeResponse { header: self.header, ..RangeResponse::default() };
