@@ -9,7 +9,7 @@ use crate::fault::Fault;
 use crate::search_space::SearchSpace;
 use crate::text::to_ms;
 use crate::zones::ZONES_PER_REGION;
-use concur::{Execution, Fanout, Freshness, Objective, Order, Quorums, Workload};
+use concur::{Execution, Fanout, Freshness, Objective, Order, Quorums};
 use concur_core::{CommitPath, Ordering, Phase, ReplicaId};
 
 /// The weight of the mean in a quantile's closed form. It breaks the ties between candidates that serve that one client alike.
@@ -18,6 +18,8 @@ const TIE_BREAK_WEIGHT: f64 = 0.01;
 const COST_SHARE_PER_MS: f64 = 1e-4;
 /// A replica whose read index is faster asks no quorum itself.
 const QUORUM_READ_INDEX_MIN_MS: f64 = 10.0;
+/// The same with direct votes.
+const DIRECT_QUORUM_READ_INDEX_MIN_MS: f64 = 2.0;
 
 impl SearchSpace<'_> {
     /// Whether a candidate meets the constraints: the goals, and a quorum after every configured loss.
@@ -450,15 +452,15 @@ impl ReplicaRtts {
         });
         (
             route.access_ms + write_detour_ms + self.write_ms(space, candidate, committer),
-            route.access_ms + self.read_ms(space, delay, entry_replica, read_detour_ms),
+            route.access_ms + self.read_ms(space, candidate, entry_replica, read_detour_ms),
         )
     }
 
     /// The mean latency of an operation at the client's replica, without the client's round trip.
     fn operation_ms(&self, space: &SearchSpace<'_>, candidate: &Candidate, entry_replica: usize) -> f64 {
-        let (delay, workload) = (candidate.strategy.0.traits.delay, &space.workload);
+        let workload = &space.workload;
         let write = if workload.reads < 1.0 { self.write_ms(space, candidate, entry_replica) } else { 0.0 };
-        let read = if workload.reads > 0.0 { self.read_ms(space, delay, entry_replica, 0.0) } else { 0.0 };
+        let read = if workload.reads > 0.0 { self.read_ms(space, candidate, entry_replica, 0.0) } else { 0.0 };
         (1.0 - workload.reads) * write + workload.reads * read
     }
 
@@ -527,18 +529,22 @@ impl ReplicaRtts {
     }
 
     /// A strong read under a leader: the faster of its read index and a quorum read. The latter also waits until the last write that the
-    /// quorum has voted for is committed, so its mean depends on the rate of writes, which arrive at random.
-    fn leader_read_ms(&self, workload: &Workload, replica: usize) -> f64 {
+    /// quorum has voted for is committed, so its mean depends on the rate of writes, which arrive at random. With direct votes, the
+    /// reader learns of that commit as it would of its own write.
+    fn leader_read_ms(&self, space: &SearchSpace<'_>, has_direct_votes: bool, replica: usize) -> f64 {
         let (index_ms, quorum_ms) = (self.via_leader_ms(replica), self.quorum_ms(Phase::Prepare, replica));
-        if index_ms <= quorum_ms.max(QUORUM_READ_INDEX_MIN_MS) {
+        let index_min_ms = if has_direct_votes { DIRECT_QUORUM_READ_INDEX_MIN_MS } else { QUORUM_READ_INDEX_MIN_MS };
+        if index_ms <= quorum_ms.max(index_min_ms) {
             return index_ms;
         }
 
         let (from_leader, from_reader) = (&self.rtts_between[self.leader], &self.rtts_between[replica]);
         let quorum = (0..self.replica_count).filter(|&voter| from_reader[voter] <= quorum_ms);
-        let commit_notice_ms = |voter: usize| index_ms - (from_leader[replica] + from_leader[voter] - from_reader[voter]) / 2.0;
-        let wait_max_ms = quorum.map(commit_notice_ms).fold(quorum_ms, f64::max).min(index_ms) - quorum_ms;
+        let write_ms = if has_direct_votes { self.direct_commit_ms(space, replica) } else { index_ms };
+        let commit_ms = |voter: usize| write_ms - (from_leader[replica] + from_leader[voter] - from_reader[voter]) / 2.0;
+        let wait_max_ms = quorum.map(commit_ms).fold(quorum_ms, f64::max).min(index_ms) - quorum_ms;
 
+        let workload = &space.workload;
         let operations_per_ms = workload.rate.map_or(workload.clients.saturating_sub(1) as f64 / index_ms, |rate| rate / 1e3);
         let writes_per_ms = operations_per_ms * (1.0 - workload.reads);
         if writes_per_ms > 0.0 { quorum_ms + wait_max_ms + (-writes_per_ms * wait_max_ms).exp_m1() / writes_per_ms } else { quorum_ms }
@@ -563,10 +569,10 @@ impl ReplicaRtts {
         }
     }
 
-    fn read_ms(&self, space: &SearchSpace<'_>, delay: CommitPath, entry_replica: usize, detour_ms: f64) -> f64 {
+    fn read_ms(&self, space: &SearchSpace<'_>, candidate: &Candidate, entry_replica: usize, detour_ms: f64) -> f64 {
         let strong_ms = detour_ms
-            + match delay {
-                CommitPath::Leader => self.leader_read_ms(&space.workload, entry_replica),
+            + match candidate.strategy.0.traits.delay {
+                CommitPath::Leader => self.leader_read_ms(space, candidate.strategy.0.has_direct_votes(), entry_replica),
                 _ => self.quorum_ms(Phase::Prepare, entry_replica),
             };
         match space.workload.read_level() {

@@ -23,6 +23,8 @@ const ROUNDS_MAX: usize = 256;
 const READS_MAX: usize = 1024;
 /// A leader that responds to a forwarded read within this time is near.
 const NEAR_LATENCY_MAX: Duration = Duration::from_millis(10);
+/// The same with direct votes, which are chosen to save round trips at the cost of messages.
+const DIRECT_NEAR_LATENCY_MAX: Duration = Duration::from_millis(2);
 /// The number of slow responses in a row after which a near leader counts as distant. Fewer are taken for load.
 const SLOW_RESPONSES_MAX: u8 = 8;
 
@@ -73,7 +75,7 @@ struct ReadRound<D> {
 pub(crate) struct ForwardedReads {
     /// Oldest first.
     pending: VecDeque<(ReadId, Time)>,
-    /// The read whose response is being timed, even if a quorum has granted it since.
+    /// The read whose response is being timed, even if a quorum has granted it since, and when a near leader will have responded.
     timed_read: Option<(ReadId, Time)>,
     slow_responses_left: u8,
 }
@@ -84,18 +86,18 @@ impl ForwardedReads {
         self.slow_responses_left > 0
     }
 
-    fn push(&mut self, id: ReadId, now: Time) {
-        if self.timed_read.take_if(|(_, sent_at)| now.since(*sent_at) > NEAR_LATENCY_MAX).is_some() {
+    fn push(&mut self, id: ReadId, now: Time, near_latency_max: Duration) {
+        if self.timed_read.take_if(|(_, due_at)| now > *due_at).is_some() {
             self.slow_responses_left = self.slow_responses_left.saturating_sub(1);
         }
-        self.timed_read.get_or_insert((id, now));
+        self.timed_read.get_or_insert((id, now + near_latency_max));
         self.pending.push_back((id, now));
     }
 
     /// Removes a read after a response; returns false if it is no longer pending. The response may be to an earlier request, even from an
     /// earlier leader: that leader confirmed its leadership after the read arrived, so the response is valid.
     pub(crate) fn record_response(&mut self, id: ReadId, now: Time) -> bool {
-        if self.timed_read.take_if(|(timed_id, sent_at)| *timed_id == id && now.since(*sent_at) <= NEAR_LATENCY_MAX).is_some() {
+        if self.timed_read.take_if(|(timed_id, due_at)| *timed_id == id && now <= *due_at).is_some() {
             self.slow_responses_left = SLOW_RESPONSES_MAX;
         }
         self.remove(id)
@@ -153,7 +155,8 @@ pub(crate) trait ReadIndex: Protocol {
         if forwarded_reads.pending.is_empty() {
             cx.arm(Self::RETRY_TIMER, cx.config.heartbeat * 2);
         }
-        forwarded_reads.push(id, now);
+        let near_latency_max = if cx.shortcuts >= Shortcuts::DirectVotes { DIRECT_NEAR_LATENCY_MAX } else { NEAR_LATENCY_MAX };
+        forwarded_reads.push(id, now, near_latency_max);
         cx.note(READ_FORWARDED, None);
         // A request makes no promise, so it waits for no record.
         cx.send_after(Ticket(0), ReplicaSet::one(leader), Self::read_request(id));

@@ -71,6 +71,34 @@ fn leader_reads_from_a_prepare_quorum_that_is_smaller_than_its_accept_quorum() {
 }
 
 #[test]
+fn reader_gets_the_votes_for_other_members_writes() {
+    fn check<P: TestProtocol>() {
+        let mut world = established_world::<P>(setup(5, Shortcuts::DirectVotes));
+        // The leader hears nothing, so it sends no commit notice and no read index.
+        let deliver_to_followers = |world: &mut World<P>| world.deliver_all_except(|_, to, _| to == replica_id(0));
+        world.submit(0, 1);
+        deliver_to_followers(&mut world);
+        let applied_count = world.nodes[2].applied_count();
+
+        let id = world.read(2, 0);
+        deliver_to_followers(&mut world);
+        assert_eq!(world.nodes[2].granted_reads, [(id, applied_count + 1)], "the write preceded the read");
+
+        world.submit(0, 2);
+        deliver_to_followers(&mut world);
+        assert_eq!([1, 2].map(|voter| world.nodes[voter].applied_count() - applied_count), [0, 2], "only the reader gets votes");
+
+        world.now = world.now + Duration::from_secs(10);
+        world.submit(0, 3);
+        deliver_to_followers(&mut world);
+        assert_eq!(world.nodes[2].applied_count(), applied_count + 2, "the votes stop when the reads have");
+    }
+    check::<Raft>();
+    check::<MultiPaxos>();
+    check::<Zab>();
+}
+
+#[test]
 fn raft_origin_does_not_decide_a_deposed_leaders_entry() {
     let mut world = established_world::<Raft>(setup(5, Shortcuts::DirectVotes));
     world.isolate(&[0, 1]);

@@ -26,7 +26,7 @@ pub enum Shortcut {
         /// The sender has no vote or decision from this slot on.
         vote_end: u64,
     },
-    /// The sender has durably accepted a prefix of a leader's log, which includes a batch of the receiver.
+    /// The sender has durably accepted a prefix of a leader's log, which includes a batch that the receiver waits for.
     Vote {
         /// The leader's ballot, term or epoch.
         ballot: u64,
@@ -69,7 +69,7 @@ pub(crate) fn receive<P: LeaderLog>(protocol: &mut P, from: ReplicaId, message: 
 pub(crate) fn advance<P: LeaderLog>(protocol: &mut P, cx: &mut Context<P>) {
     if cx.shortcuts >= Shortcuts::DirectVotes {
         if let Some(accepted) = protocol.accepted_prefix() {
-            votes::send_to_origins(protocol, accepted, cx);
+            votes::send(protocol, accepted, cx);
             votes::count(protocol, accepted, cx);
         }
         protocol.confirm_reads(cx);

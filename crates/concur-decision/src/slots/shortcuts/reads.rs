@@ -10,9 +10,10 @@
 //! entry first, and then asks again in the new epoch.
 //!
 //! **The race.** The bound may include a deposed leader's proposals, which are never decided. So the quorum grants a read only once this
-//! replica has decided every slot below the bound. If the read index arrives earlier, it grants the read as usual.
+//! replica has decided every slot below the bound. If the read index arrives earlier, it grants the read as usual. With direct
+//! votes, the reader decides those slots by itself, and need not wait for the leader's commit notice.
 
-use super::{LeaderLog, Shortcut};
+use super::{LeaderLog, Shortcut, votes};
 use crate::slots::QuorumReads;
 use concur_core::{Config, Context, Frontier, Phase, ReadId, ReplicaId, ReplicaSet, Shortcuts, Ticket};
 use std::collections::BTreeSet;
@@ -56,6 +57,7 @@ pub(crate) fn read<P: LeaderLog>(protocol: &mut P, id: ReadId, cx: &mut Context<
         reads.collect_bound(&cx.config);
         // A request makes no promise, so it waits for no record.
         cx.send_after(Ticket(0), cx.config.others(), P::shortcut_message(Shortcut::ReadRequest { id }));
+        votes::record_reader(protocol, cx.config.me, cx);
     }
 }
 
@@ -67,7 +69,9 @@ fn may_quorum_win<P: LeaderLog>(protocol: &mut P, config: &Config) -> bool {
     !P::PREPARES_MEET && config.quorums.size(Phase::Prepare) < config.quorums.size(Phase::Accept)
 }
 
-pub(super) fn handle_request<P: LeaderLog>(protocol: &P, from: ReplicaId, id: ReadId, cx: &mut Context<P>) {
+pub(super) fn handle_request<P: LeaderLog>(protocol: &mut P, from: ReplicaId, id: ReadId, cx: &mut Context<P>) {
+    votes::record_reader(protocol, from, cx);
+
     let response = Shortcut::ReadResponse { id, vote_end: protocol.vote_end() };
     // A restart may lose some of these votes, but a bound that is too high is harmless.
     cx.send_after(Ticket(0), ReplicaSet::one(from), P::shortcut_message(response));

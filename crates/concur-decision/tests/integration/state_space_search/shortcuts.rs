@@ -1,10 +1,11 @@
 //! State-space search for quorum reads and direct votes together, under each protocol with a leader. r0 leads first, and r1 is the origin of
-//! every write.
+//! every write that the leader has not made itself.
 
 use super::explorer::{SearchCase, write_submission};
 use concur_core::{Protocol, QuorumRule, ReplicaId, ReplicaSet, Shortcuts, Urgent, Value};
 
 const DIRECT_DECISION: (u8, &str) = (1, "decided by direct votes");
+const READER_DECISION: (u8, &str) = (2, "decided by direct votes");
 const QUORUM_READ: (u8, &str) = (2, "read served by a quorum's votes");
 const INDEX_READ: (u8, &str) = (0, "read served by index");
 const SUCCESSION: (u8, &str) = (2, "elected");
@@ -73,6 +74,22 @@ fn search_votes<P: Protocol>() {
         .check_reaching("two leaders", &[DIRECT_DECISION, SUCCESSION]);
 }
 
+/// The write is the leader's own, and the leader hears nothing, so only a reader can decide it.
+fn leaders_write<P: Protocol>() -> SearchCase<P> {
+    let is_irrelevant = |message: &P::Message| message.is_notice() || message.urgent();
+    SearchCase { submissions: vec![write_submission(0, 0)], readers: only(2), is_irrelevant, ..deaf_leader() }
+}
+
+fn search_readers_votes<P: Protocol>() {
+    leaders_write::<P>().check_reaching("a reader decides", &[READER_DECISION, QUORUM_READ]);
+}
+
+fn search_readers_votes_under_faults<P: Protocol>() {
+    SearchCase::<P> { readers: only(1).union(only(2)), ..leaders_write() }
+        .check_reaching("both followers read", &[DIRECT_DECISION, READER_DECISION, QUORUM_READ]);
+    SearchCase::<P> { crashes_max: 1, ..leaders_write() }.check_reaching("a reader, and a crash", &[READER_DECISION, QUORUM_READ]);
+}
+
 fn search_reads_anywhere<P: Protocol>() {
     let readers = ReplicaSet::first(3);
     SearchCase::<P> { readers, ..one_write() }.check_reaching("any voter reads", &[DIRECT_DECISION, QUORUM_READ, INDEX_READ]);
@@ -93,6 +110,17 @@ macro_rules! searches {
             #[test]
             fn origin_decides_only_chosen_values() {
                 super::search_votes::<$protocol>();
+            }
+
+            #[test]
+            fn reader_decides_only_chosen_values() {
+                super::search_readers_votes::<$protocol>();
+            }
+
+            #[test]
+            #[ignore = "cargo xtask full search"]
+            fn exhaustive_votes_for_readers() {
+                super::search_readers_votes_under_faults::<$protocol>();
             }
 
             #[test]
