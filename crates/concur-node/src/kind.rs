@@ -13,6 +13,7 @@ use crate::groups::serving_gate::ServingGate;
 use crate::handle::{Handle, InFlightBudget};
 use crate::peers::LocalIdentity;
 use crate::random::random;
+use crate::round_trips::RoundTrips;
 use bytes::Bytes;
 use concur_core::{Corrupt, Rng, StateMachine};
 use concur_directory::{CopyPosition, Seed};
@@ -114,6 +115,7 @@ pub struct GroupContext {
     pub(crate) lineage: Arc<LineageStore>,
     pub(crate) gate: Arc<ServingGate>,
     pub(crate) cluster_level: ClusterLevel,
+    pub(crate) round_trips: Arc<RoundTrips>,
     pub(crate) skip_file: Arc<SkipFile>,
     pub(crate) budget: Arc<InFlightBudget>,
 }
@@ -294,6 +296,7 @@ impl<K: Kind> AnyKind for K {
         let mut local = LocalReplica::new(&options, &context.local_identity, &context.config, context.gate.for_group(options.id), replica);
         local.cluster_level = context.cluster_level.clone();
         local.share_cluster_level();
+        local.round_trips = context.round_trips.clone();
         local.skip_file = context.skip_file.clone();
         local.replica.recover_skip(context.skip_file.recovered.get(&options.id).copied());
         let requests_max = context.config.pending_commands_max.max(REQUEST_QUEUE_MIN);

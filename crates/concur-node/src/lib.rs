@@ -38,6 +38,7 @@ mod queries;
 pub mod random;
 mod records;
 pub mod requests;
+mod round_trips;
 mod seeding;
 mod snapshot_namespace;
 #[cfg(feature = "serve")]

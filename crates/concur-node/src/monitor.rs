@@ -59,6 +59,7 @@ impl Monitor {
     pub(crate) fn new(directory: DirectoryHandle) -> Self {
         let node = &directory.0.node;
         let monitor = Self::for_groups(directory.0.groups.clone(), node.config.request_timeout);
+        monitor.resources().published_round_trips.get_or_init(|| node.round_trips.clone());
         Self { budget: node.budget.clone(), region: node.config.region().into(), directory: Some(directory), ..monitor }
     }
 

@@ -59,11 +59,11 @@ pub struct Settings {
     pub fanout: Fanout,
     /// The boot count of this process. It is unique among this member's runs, even across disks.
     pub boot_count: BootCount,
-    /// The maximum number of uncommitted batches from this replica's clients. At low commit latency only one is in flight.
+    /// The maximum number of uncommitted batches from this replica's clients. Without network delay only one is in flight.
     /// The commands of [`Priority::High`] may use as many again.
     pub batches_in_flight_max: usize,
     /// The minimum interval between two pipelined batches. If the commit latency is at most twice this interval, the next batch waits for
-    /// the commit instead.
+    /// the commit instead. Batches follow sooner while the [round trips](crate::Replica::offer_round_trips) explain the latency.
     pub batch_spacing: Duration,
     /// The number of commands that another member's last two batches must contain for a busy leader to wait for its next batch. The leader
     /// then proposes that batch and its own as one *bundle*, which shares one sync. The wait is at most twice [`Settings::batch_spacing`].

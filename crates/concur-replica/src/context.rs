@@ -2,6 +2,7 @@
 
 use crate::api::{Divergence, MemberState, OutgoingMessage, Output, RelayRoute, Settings};
 use crate::lifecycle::Lifecycle;
+use crate::network_delay::NetworkDelay;
 use crate::residency::Residency;
 use concur_core::{BatchId, Epoch, Inspection, LinkDelays, ReconfigEntry, ReplicaId, ReplicaSet, Rng, Time, Wire};
 use concur_network::{Body, Envelope};
@@ -30,6 +31,7 @@ pub(crate) struct Context {
     pub(crate) rng: Rng,
     /// The queueing delays of saturated links.
     pub(crate) link_delays: LinkDelays,
+    pub(crate) network_delay: NetworkDelay,
     /// The length of this process's recurring pauses. Every delay that it measures includes some of them.
     pub(crate) process_pause: Duration,
     /// The members to which the driver has no connection.

@@ -32,6 +32,7 @@
 //! | `peers` | tracks the other members' liveness and progress |
 //! | `sleep` | pauses the protocol of an idle group |
 //! | `congestion` | tracks the queueing delays of the members' links |
+//! | `network_delay` | tells whether distance, rather than the members' work, explains a latency |
 //! | `full_disks` | tracks which members have run out of disk space |
 //! | `slow_members` | finds the voters whose disk, links or processor are much slower than the others' |
 //! | `relay` | reaches the leader through another voter |
@@ -69,6 +70,7 @@ mod lifecycle;
 mod lock_waiters;
 mod log_replay;
 mod membership;
+mod network_delay;
 mod peers;
 mod proposer;
 mod reads;

@@ -14,6 +14,7 @@ use crate::handle::{Answer, ConfirmedResult, ReadCallback, ReplyBudget, Snapshot
 use crate::ids::Identity;
 use crate::peers::{Attributes, GroupListing, LocalIdentity};
 use crate::requests::RequestLog;
+use crate::round_trips::RoundTrips;
 use bytes::Bytes;
 use concur_core::{
     Confirmation, Epoch, Footprint, Freshness, GroupId, Ordering, Position, ReadToken, ReplicaId, ReplicaSet, Span, StateMachine,
@@ -76,6 +77,7 @@ pub struct LocalReplica<M> {
     pub(crate) is_stopping: bool,
     gate: GroupGate,
     pub(crate) cluster_level: ClusterLevel,
+    pub(crate) round_trips: Arc<RoundTrips>,
     pub(crate) skip_file: Arc<SkipFile>,
     /// The kinds and strategies that this node announces.
     pub(super) extensions: Arc<BTreeSet<String>>,
@@ -207,6 +209,7 @@ impl<M: StateMachine> LocalReplica<M> {
             is_stopping: false,
             gate,
             cluster_level: ClusterLevel::default(),
+            round_trips: Arc::default(),
             skip_file: Arc::default(),
             extensions: identity.extensions.clone(),
             held_requests: Vec::new(),
@@ -300,6 +303,10 @@ impl<M: StateMachine> LocalReplica<M> {
         } else {
             self.replica.set_cluster_level(self.cluster_level.get());
         }
+    }
+
+    pub(super) fn offer_round_trips(&mut self) {
+        self.replica.offer_round_trips(|member| self.round_trips.to(self.member_ids.node_id(member)));
     }
 
     pub(super) fn is_holding(&self) -> bool {

@@ -157,6 +157,7 @@ impl<M: StateMachine> Group for ReplicaGroup<M> {
             self.local.check_gate(clock.instant_of(started_at));
             (self.local.has_new_events, self.has_effects, self.needs_tick) = (false, true, true);
             self.local.share_cluster_level();
+            self.local.offer_round_trips();
             self.local.replica.set_process_pause(process_pause);
             self.local.replica.step(started_at, clock.wall_clock_ms(), &mut self.output);
             let duration = clock.now().since(started_at);

@@ -1,8 +1,9 @@
 //! The recorders in which a node keeps its recent [measurements](concur_measure): one for each group, and one for its disk, links and threads.
 
+use crate::round_trips::RoundTrips;
 use concur_measure::{History, Latencies, Merge, Recorder, RoundTrip, SampleBudget, WINDOW_MAX, Window, Write};
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, LazyLock, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::runtime::{Handle as RuntimeHandle, RuntimeFlavor};
 
@@ -10,6 +11,8 @@ use tokio::runtime::{Handle as RuntimeHandle, RuntimeFlavor};
 const ROUND_TRIP_WINDOW_MIN: Duration = Duration::from_secs(15);
 /// The most round trips that are kept for a peer: fifteen minutes of pings.
 const ROUND_TRIPS_MAX: usize = 225;
+/// The groups are told the shortest of this many pings, which span two minutes.
+const PUBLISHED_PING_COUNT: usize = 30;
 
 static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
 /// Nodes that share a process also share its processors.
@@ -59,6 +62,8 @@ impl RequestRecorder {
 pub(crate) struct ResourceRecorder {
     /// The time and the duration of each ping, by node id, oldest first.
     round_trips: Mutex<BTreeMap<u64, VecDeque<(Duration, Duration)>>>,
+    /// The table from which the node's groups read their round trips.
+    pub(crate) published_round_trips: OnceLock<Arc<RoundTrips>>,
     syncs: Mutex<History<Latencies>>,
     threads: Mutex<History<ThreadTimes>>,
 }
@@ -85,6 +90,11 @@ impl ResourceRecorder {
         let pings = round_trips.entry(node).or_default();
         pings.drain(..pings.len().saturating_sub(ROUND_TRIPS_MAX - 1));
         pings.push_back((now, round_trip));
+
+        let shortest = pings.iter().rev().take(PUBLISHED_PING_COUNT).map(|(_, round_trip)| *round_trip).min();
+        if let Some(published) = self.published_round_trips.get() {
+            published.set_measured(node, shortest.unwrap_or(round_trip));
+        }
     }
 
     pub(crate) fn record_sync(&self, elapsed: Duration) {

@@ -16,6 +16,7 @@ use crate::ids::{Identity, member_id, public_cluster_id, public_member_id};
 use crate::kind::{GroupContext, Kinds};
 use crate::peers::{LocalIdentity, PeerTransport};
 use crate::random::{random, random_id};
+use crate::round_trips::RoundTrips;
 use bytes::Bytes;
 use concur_core::{BootCount, GroupId};
 use concur_peers::{Configuration, DiskReport, FEATURE_LEVEL};
@@ -87,6 +88,7 @@ pub(crate) fn open_storage(mut config: NodeConfig, kinds: Kinds, transport: &Pee
     let (cluster_id, budget) =
         (config.mix_in_addresses(cluster_identity.link_cluster_id), Arc::new(InFlightBudget::new(config.in_flight_bytes_max)));
     let gate = Arc::new(ServingGate::new(!matches!(transport, PeerTransport::InProcess(_))));
+    let round_trips = Arc::new(RoundTrips::new(local_identity.link_cluster_id, &config.emulated_rtts));
     let context = Arc::new(GroupContext {
         config,
         last_alive_ms,
@@ -96,6 +98,7 @@ pub(crate) fn open_storage(mut config: NodeConfig, kinds: Kinds, transport: &Pee
         lineage,
         gate,
         cluster_level: Default::default(),
+        round_trips,
         skip_file: crate::data_dir::skip_file::SkipFile::load(data_dir.root()),
         budget,
     });

@@ -1,10 +1,10 @@
 //! `Proposer` collects commands into batches and submits them to the protocol, or forwards them to the leader. It retries lost batches
 //! under the same id.
 //!
-//! Commands that arrive while a batch is uncommitted accumulate for the next batch. At high commit latency, batches are pipelined: as many
-//! are in flight as the latency warrants ([`PipelinePacer`]), and [`batch_order`] preserves their order. At low latency one batch is in
-//! flight at a time, because smaller batches would cost more and gain nothing. A busy leader proposes its own batch together with batches
-//! that are about to be forwarded ([`BatchBundler`]).
+//! Commands that arrive while a batch is uncommitted accumulate for the next batch. While the network is the wait, batches are pipelined:
+//! as many are in flight as the latency warrants ([`PipelinePacer`]), and [`batch_order`] preserves their order. While processors or disks
+//! are, one batch is in flight at a time, because smaller batches would cost more and gain nothing. A busy leader proposes its own batch
+//! together with batches that are about to be forwarded ([`BatchBundler`]).
 //!
 //! Under overload, [`SlowStart`] and then [`CongestionWindow`] limit the bytes in flight, and [`LoadShedder`] keeps the queue short.
 //! Time ticks and lease renewals have a [`Lane`] of their own. Otherwise the leader's
@@ -193,10 +193,17 @@ impl Proposer {
         }
         let has_room = || self.spare_capacity(lane, cx.now).is_none_or(|(commands, bytes)| commands > 0 && bytes > 0);
         let is_batch_full = self.window_batch_bytes(lane, cx).is_some_and(|bytes| self.queues[lane as usize].bytes() >= bytes);
-        // Pauses raise the latency as distance does, but more batches would only use more processor time.
-        let spacing = cx.settings.batch_spacing.max(if lane == Lane::Normal { cx.pause_allowance() } else { Duration::ZERO });
-        let at = if is_batch_full { Some(cx.now) } else { self.pacer.next_batch_at(lane, spacing, limit) };
+        let at = if is_batch_full { Some(cx.now) } else { self.paced_batch_at(lane, in_flight_count, limit, cx) };
         at.filter(|_| has_room()).map(|at| if lane == Lane::Normal { at.max(self.window.paced_until()) } else { at })
+    }
+
+    /// The earliest time at which the pacer lets another batch join those in flight.
+    fn paced_batch_at(&self, lane: Lane, in_flight_count: usize, limit: usize, cx: &Context) -> Option<Time> {
+        // Pauses raise the latency as distance does, but more batches would only use more processor time.
+        let pause_allowance = if lane == Lane::Normal { cx.pause_allowance() } else { Duration::ZERO };
+        let regular_at = self.pacer.next_batch_at(lane, cx.settings.batch_spacing.max(pause_allowance), limit);
+        let network_bound_at = self.pacer.network_bound_batch_at(lane, in_flight_count, limit, &cx.network_delay);
+        regular_at.into_iter().chain(network_bound_at.filter(|_| pause_allowance.is_zero())).min()
     }
 
     /// The size of a lane's batches, if the congestion window limits it.

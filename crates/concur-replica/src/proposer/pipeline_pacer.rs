@@ -2,17 +2,23 @@
 
 use super::lane::Lane;
 use super::windowed_min::WindowedMin;
+use crate::network_delay::NetworkDelay;
 use concur_core::{Epoch, ReplicaId, Time};
 use std::time::Duration;
 
+/// A new sample has a weight of one in this many in the mean latency.
+const MEAN_SAMPLE_COUNT: u32 = 8;
+
 /// The time of each lane's last proposal, and the recent commit latency.
 ///
-/// It uses the minimum latency, because more batches would not help against busy members or disks.
+/// More batches would not help against busy members or disks. So a batch follows closely only while the [network delay](NetworkDelay)
+/// explains the mean latency. Otherwise it follows at a fixed interval, and only if even the minimum latency is long.
 #[derive(Debug, Default)]
 pub(crate) struct PipelinePacer {
     proposed_at: [Time; Lane::ALL.len()],
     /// From proposing a batch to applying it.
     min_latency: WindowedMin,
+    mean_latency: Duration,
     /// The epoch and the leader under which the latency was measured.
     measured_under: (Epoch, Option<ReplicaId>),
 }
@@ -31,6 +37,7 @@ impl PipelinePacer {
     /// Records the time from a batch's proposal to its application.
     pub(crate) fn record_latency(&mut self, latency: Duration, now: Time) {
         self.min_latency.record(latency, now);
+        self.mean_latency = self.mean_latency - self.mean_latency / MEAN_SAMPLE_COUNT + latency / MEAN_SAMPLE_COUNT;
     }
 
     /// Sets the epoch and the leader, and returns whether either has changed, which clears the latency samples.
@@ -39,6 +46,7 @@ impl PipelinePacer {
         if has_changed {
             self.measured_under = (epoch, leader);
             self.min_latency.clear();
+            self.mean_latency = Duration::ZERO;
         }
         has_changed
     }
@@ -52,6 +60,15 @@ impl PipelinePacer {
         // A zero interval disables pacing.
         let interval = if interval_min.is_zero() { interval_min } else { interval_min.max(latency_per_batch) };
         (latency >= interval_min * 2).then(|| self.proposed_at[lane as usize] + interval)
+    }
+
+    /// When the next batch may be proposed because the network is the wait; `None` if it is not.
+    pub(crate) fn network_bound_batch_at(&self, lane: Lane, in_flight_count: usize, limit: usize, delay: &NetworkDelay) -> Option<Time> {
+        let spacing = delay.spacing(self.mean_latency)?;
+        let latency_per_batch = self.min_latency.get() / u32::try_from(limit).unwrap_or(u32::MAX).max(1);
+        // A second batch leaves at once, because a timer could be late by a good part of the round trip.
+        let is_second_of_many = in_flight_count == 1 && limit > 2;
+        Some(self.proposed_at[lane as usize] + if is_second_of_many { Duration::ZERO } else { spacing.max(latency_per_batch) })
     }
 }
 

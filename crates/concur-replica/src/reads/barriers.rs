@@ -71,9 +71,11 @@ impl Reads {
         }
 
         let (oldest, newest) = (self.rounds.values().next()?, self.rounds.values().next_back()?);
+        let span = newest.sent_at.since(oldest.sent_at);
+        let network_spacing = cx.network_delay.spacing(span).unwrap_or(Duration::MAX);
         // Pauses raise the latency as distance does, but more barriers would only use more processor time.
-        let spacing_min = cx.settings.batch_spacing.max(cx.pause_allowance());
-        let spacing = spacing_min.max(newest.sent_at.since(oldest.sent_at) / BARRIERS_PER_ROUND_TRIP);
+        let spacing_min = cx.settings.batch_spacing.min(network_spacing).max(cx.pause_allowance());
+        let spacing = spacing_min.max(span / BARRIERS_PER_ROUND_TRIP);
         (self.rounds.len() < BARRIERS_IN_FLIGHT_MAX && !newest.was_rejected).then(|| newest.sent_at + spacing)
     }
 

@@ -150,6 +150,15 @@ impl<M: StateMachine> Replica<M> {
         self.cx.process_pause = pause;
     }
 
+    /// Offers the round trips to the other members, without queues and pauses; zero stands for an unknown one. A driver calls this before
+    /// each step, and the replica asks about once a second. Otherwise it pipelines only at long commit latencies.
+    pub fn offer_round_trips(&mut self, round_trip_to: impl Fn(concur_core::ReplicaId) -> std::time::Duration) {
+        if self.cx.network_delay.is_update_due(self.cx.now) {
+            let leader = self.cx.inspect().leader;
+            self.cx.network_delay.update(round_trip_to, leader, &self.cx.settings.config, self.cx.now);
+        }
+    }
+
     /// Updates the feature level that every node of the cluster supports.
     pub fn set_cluster_level(&mut self, level: Option<u32>) {
         self.cx.settings.cluster_level = level;

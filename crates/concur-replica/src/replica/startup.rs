@@ -106,6 +106,7 @@ impl<M: StateMachine> Replica<M> {
             is_stopping: false,
             rng: Rng::new(rng.clone().next_u64()),
             link_delays: LinkDelays::default(),
+            network_delay: Default::default(),
             process_pause: Default::default(),
             disconnected_members: ReplicaSet::EMPTY,
             is_evicted: false,

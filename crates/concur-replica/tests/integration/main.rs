@@ -29,6 +29,7 @@ mod log_replay;
 mod long_commands;
 mod malformed_input;
 mod nearest_source;
+mod overlapping_requests;
 mod overload;
 mod preferred_leader;
 mod read_levels;

@@ -429,6 +429,7 @@ impl TestCluster {
         let replica = self.nodes[index].replica.as_mut().expect("the replica is running");
         let mut out = Output::default();
         let may_defer = self.setup.ack_before_apply || self.trace_notes.contains("long command suspended");
+        replica.offer_round_trips(|_| self.setup.one_way_delay * 2);
         replica.step(now, wall_ms, &mut out);
         // A replica that acknowledges before it applies, or completes a long batch, does the rest in the next step.
         if replica.is_applying() || (may_defer && replica.wake_at() <= now) {

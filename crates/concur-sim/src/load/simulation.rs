@@ -27,6 +27,8 @@ pub(super) struct Simulation<'a> {
     pub(super) queue: Queue<Event>,
     pub(super) rng: Rng,
     pub(super) nodes: Vec<Node>,
+    /// The place of each member.
+    pub(super) places: Vec<usize>,
     pub(super) machines: Vec<Machine>,
     /// The arrival time of the last message between each pair of replicas, indexed by from × to.
     pub(super) last_arrival: Vec<Time>,
@@ -100,6 +102,7 @@ impl<'a> Simulation<'a> {
             measurement_end: measurement_start + load.lasts,
             completed_count: 0,
             result: LoadResult { bytes: vec![vec![0; place_count]; place_count], ..LoadResult::default() },
+            places,
         })
     }
 
@@ -212,9 +215,13 @@ impl<'a> Simulation<'a> {
         }
         let jitter = self.load.jitter.as_nanos() as u64;
         let jitter_sample_ns = if jitter == 0 { 0 } else { self.rng.below(jitter) };
+        Some(self.current_round_trips()[from][to] / 2 + Duration::from_nanos(jitter_sample_ns))
+    }
+
+    /// The table of round trips between places that applies now.
+    pub(super) fn current_round_trips(&self) -> &'a [Vec<Duration>] {
         let change = self.load.round_trip_changes.iter().rfind(|(at, _)| self.now >= self.clients_start_at + *at);
-        let round_trips = change.map_or(&self.load.round_trips, |(_, round_trips)| round_trips);
-        Some(round_trips[from][to] / 2 + Duration::from_nanos(jitter_sample_ns))
+        change.map_or(&self.load.round_trips, |(_, round_trips)| round_trips)
     }
 
     /// Queues bytes on the link between two places at `at`, and returns when the last of them has left.

@@ -120,8 +120,10 @@ impl Simulation<'_> {
 
     fn step(&mut self, index: usize) {
         let slowdown = self.slowdown_factors(index).0;
-        let Node { process, machine, boot_count, .. } = &mut self.nodes[index];
+        let (round_trips, places) = (self.current_round_trips(), &self.places);
+        let Node { process, machine, boot_count, place, .. } = &mut self.nodes[index];
         let process = process.as_mut().expect("only a running replica steps");
+        process.replica.offer_round_trips(|id| round_trips[*place][places[usize::from(id.0)]]);
         process.take_requests();
         let Process { replica, output, input, cpu_state, has_input, requests, .. } = process;
         output.clear();
