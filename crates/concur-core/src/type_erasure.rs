@@ -4,11 +4,10 @@
 //! decodes incoming ones, and manages the protocol's timers. The replica is therefore written once, against `dyn AnyProtocol`. Each record
 //! starts with the epoch in which it was written, and recovery skips the obsolete records of earlier epochs.
 
-use crate::wire::encode_to_bytes;
 use crate::{
     BatchId, Boot, BootCount, Config, Context, Corrupt, Effect, Epoch, Footprint, Frontier, Health, Input, Inspection, Instance,
-    LinkDelays, Mark, Phase, ProposalRouting, Protocol, QuorumSystem, ReadId, Reader, Refusal, ReplicaId, ReplicaSet, Rng, Run, Shortcuts,
-    Ticket, Time, Traits, Urgent, Value, Wire,
+    LinkDelays, Mark, Phase, Pieces, ProposalRouting, Protocol, QuorumSystem, ReadId, Reader, Refusal, ReplicaId, ReplicaSet, Rng, Run,
+    Shortcuts, Tail, Ticket, Time, Traits, Urgent, Value, Wire,
 };
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
@@ -197,6 +196,34 @@ pub enum AnyEffect {
     },
 }
 
+/// An [`AnyEffect`] whose record or message is in [`Pieces`].
+#[derive(Debug, Clone, PartialEq)]
+pub struct SplitEffect {
+    /// The effect, with the first piece of its record or message.
+    pub effect: AnyEffect,
+    /// The other pieces.
+    pub tail: Tail,
+}
+
+impl SplitEffect {
+    /// The effect with its whole record or message.
+    pub fn join(self) -> AnyEffect {
+        let Self { mut effect, tail } = self;
+        if let AnyEffect::Persist(bytes) | AnyEffect::Send { message: bytes, .. } | AnyEffect::Solicit { message: bytes, .. } = &mut effect
+        {
+            *bytes = Pieces { head: std::mem::take(bytes), tail }.into_bytes();
+        }
+        effect
+    }
+}
+
+impl From<AnyEffect> for SplitEffect {
+    #[inline]
+    fn from(effect: AnyEffect) -> Self {
+        Self { effect, tail: Tail::default() }
+    }
+}
+
 /// An iterator that encodes records lazily.
 pub type Records = Box<dyn Iterator<Item = Bytes>>;
 
@@ -204,6 +231,12 @@ pub type Records = Box<dyn Iterator<Item = Bytes>>;
 pub trait AnyProtocol {
     /// Handles one input and appends the effects.
     fn step(&mut self, now: Time, input: AnyInput, out: &mut Vec<AnyEffect>);
+    /// Like [`step`](Self::step), but records and messages share their large payloads.
+    fn step_in_pieces(&mut self, now: Time, input: AnyInput, out: &mut Vec<SplitEffect>) {
+        let mut effects = Vec::new();
+        self.step(now, input, &mut effects);
+        out.extend(effects.into_iter().map(SplitEffect::from));
+    }
     /// The deadline for the next [`AnyInput::Tick`].
     fn wake_at(&self) -> Option<Time>;
     /// The records that recovery still needs.
@@ -211,6 +244,10 @@ pub trait AnyProtocol {
     /// Like [`checkpoint`](Self::checkpoint), but encodes the records lazily.
     fn checkpoint_lazily(&self) -> Records {
         Box::new(self.checkpoint().into_iter())
+    }
+    /// Like [`checkpoint_lazily`](Self::checkpoint_lazily), but the records share their large payloads.
+    fn checkpoint_in_pieces(&self) -> Box<dyn Iterator<Item = Pieces>> {
+        Box::new(self.checkpoint_lazily().map(Pieces::from))
     }
     /// See [`Urgent::is_notice`].
     fn is_notice(&self, _message: &Bytes) -> bool {
@@ -277,7 +314,7 @@ fn recover<P: Protocol>(boot: AnyBoot, start: StartContext, out: &mut Vec<AnyEff
     let protocol = P::recover(boot, &mut context)?;
     let timers = Timers { by_deadline: BTreeSet::new(), deadlines: BTreeMap::new() };
     let mut erased_protocol = ErasedProtocol { protocol, context, timers, effects: Vec::new() };
-    erased_protocol.drain_effects(out);
+    append_joined(out, |effects| erased_protocol.drain_effects(effects));
     Ok(Box::new(erased_protocol))
 }
 
@@ -289,10 +326,10 @@ fn describe<P: Protocol>(message: &Bytes) -> String {
 }
 
 /// Encodes a record, prefixed with its epoch.
-fn encode_record(epoch: Epoch, record: &impl Wire) -> Bytes {
-    encode_to_bytes(|out| {
-        epoch.put(out);
-        record.put(out);
+fn encode_record(epoch: Epoch, record: &impl Wire) -> Pieces {
+    Pieces::encode(|sink| {
+        epoch.put_pieces(sink);
+        record.put_pieces(sink);
     })
 }
 
@@ -302,12 +339,12 @@ fn decode_mark<P: Protocol>(mark: &Mark<Bytes>) -> Result<Mark<P::Order>, Corrup
 }
 
 impl<P: Protocol> ErasedProtocol<P> {
-    fn handle_input(&mut self, input: Input<P>, out: &mut Vec<AnyEffect>) {
+    fn handle_input(&mut self, input: Input<P>, out: &mut Vec<SplitEffect>) {
         self.protocol.step(input, &mut self.context);
         self.drain_effects(out);
     }
 
-    fn fire_timers(&mut self, out: &mut Vec<AnyEffect>) {
+    fn fire_timers(&mut self, out: &mut Vec<SplitEffect>) {
         while let Some(&(due, timer)) = self.timers.by_deadline.first() {
             if due > self.context.now {
                 return;
@@ -325,7 +362,7 @@ impl<P: Protocol> ErasedProtocol<P> {
         }
     }
 
-    fn drain_effects(&mut self, out: &mut Vec<AnyEffect>) {
+    fn drain_effects(&mut self, out: &mut Vec<SplitEffect>) {
         let mut effects = std::mem::take(&mut self.effects);
         self.context.swap_effects(&mut effects);
         for effect in effects.drain(..) {
@@ -338,25 +375,39 @@ impl<P: Protocol> ErasedProtocol<P> {
                     self.timers.disarm(timer);
                     continue;
                 }
-                Effect::Persist(record) => AnyEffect::Persist(encode_record(self.context.config.epoch, &record)),
-                Effect::Send { to, message, after } => AnyEffect::Send { to, urgent: message.urgent(), message: message.to_bytes(), after },
+                Effect::Persist(record) => {
+                    let Pieces { head, tail } = encode_record(self.context.config.epoch, &record);
+                    SplitEffect { effect: AnyEffect::Persist(head), tail }
+                }
+                Effect::Send { to, message, after } => {
+                    let Pieces { head, tail } = Pieces::encode(|sink| message.put_pieces(sink));
+                    SplitEffect { effect: AnyEffect::Send { to, urgent: message.urgent(), message: head, after }, tail }
+                }
                 Effect::Solicit { phase, attempt, message, after } => {
-                    AnyEffect::Solicit { phase, attempt, urgent: message.urgent(), message: message.to_bytes(), after }
+                    let Pieces { head, tail } = Pieces::encode(|sink| message.put_pieces(sink));
+                    SplitEffect { effect: AnyEffect::Solicit { phase, attempt, urgent: message.urgent(), message: head, after }, tail }
                 }
                 Effect::Decide { run, value, order } => {
                     use crate::Order;
                     let dependencies = order.dependencies().map(<[u64]>::to_vec);
-                    AnyEffect::Decide { run, value, order: order.to_bytes(), dependencies }
+                    AnyEffect::Decide { run, value, order: order.to_bytes(), dependencies }.into()
                 }
-                Effect::ReadAt { id, frontier } => AnyEffect::ReadAt { id, frontier },
-                Effect::Refuse { id, reason } => AnyEffect::Refuse { id, reason },
-                Effect::RefuseRead { id, reason } => AnyEffect::RefuseRead { id, reason },
-                Effect::Fetch { from, frontier } => AnyEffect::Fetch { from, frontier },
-                Effect::Note { name, instance } => AnyEffect::Note { name, instance },
+                Effect::ReadAt { id, frontier } => AnyEffect::ReadAt { id, frontier }.into(),
+                Effect::Refuse { id, reason } => AnyEffect::Refuse { id, reason }.into(),
+                Effect::RefuseRead { id, reason } => AnyEffect::RefuseRead { id, reason }.into(),
+                Effect::Fetch { from, frontier } => AnyEffect::Fetch { from, frontier }.into(),
+                Effect::Note { name, instance } => AnyEffect::Note { name, instance }.into(),
             });
         }
         self.effects = effects;
     }
+}
+
+/// Appends the effects of `produce`, each with its whole record or message.
+fn append_joined(out: &mut Vec<AnyEffect>, produce: impl FnOnce(&mut Vec<SplitEffect>)) {
+    let mut effects = Vec::new();
+    produce(&mut effects);
+    out.extend(effects.into_iter().map(SplitEffect::join));
 }
 
 impl<P: Protocol> AnyProtocol for ErasedProtocol<P> {
@@ -366,19 +417,23 @@ impl<P: Protocol> AnyProtocol for ErasedProtocol<P> {
     }
 
     fn step(&mut self, now: Time, input: AnyInput, out: &mut Vec<AnyEffect>) {
+        append_joined(out, |effects| self.step_in_pieces(now, input, effects));
+    }
+
+    fn step_in_pieces(&mut self, now: Time, input: AnyInput, out: &mut Vec<SplitEffect>) {
         self.context.now = now;
         let input = match input {
             AnyInput::Tick => return self.fire_timers(out),
             AnyInput::Submit(value) => Input::Submit(value),
             AnyInput::Receive { from, message } => match P::Message::from_bytes(&message) {
                 Ok(message) => Input::Receive { from, message },
-                Err(error) => return out.push(AnyEffect::Dropped { why: error.what }),
+                Err(error) => return out.push(AnyEffect::Dropped { why: error.what }.into()),
             },
             AnyInput::Wanted(instance) => Input::Wanted(instance),
             AnyInput::Read { id, footprint } => Input::Read { id, footprint },
             AnyInput::Installed(mark) => match decode_mark::<P>(&mark) {
                 Ok(mark) => Input::Installed(mark),
-                Err(_) => return out.push(AnyEffect::Dropped { why: "mark" }),
+                Err(_) => return out.push(AnyEffect::Dropped { why: "mark" }.into()),
             },
             AnyInput::Floor(frontier) => Input::Floor(frontier),
             AnyInput::Peer(id, health) => Input::Peer(id, health),
@@ -396,6 +451,10 @@ impl<P: Protocol> AnyProtocol for ErasedProtocol<P> {
     }
 
     fn checkpoint_lazily(&self) -> Records {
+        Box::new(self.checkpoint_in_pieces().map(Pieces::into_bytes))
+    }
+
+    fn checkpoint_in_pieces(&self) -> Box<dyn Iterator<Item = Pieces>> {
         let epoch = self.context.config.epoch;
         Box::new(self.protocol.checkpoint().into_iter().map(move |record| encode_record(epoch, &record)))
     }
@@ -410,7 +469,7 @@ impl<P: Protocol> AnyProtocol for ErasedProtocol<P> {
 
     fn force_decisions(&mut self, out: &mut Vec<AnyEffect>) {
         self.protocol.force_decisions(&mut self.context);
-        self.drain_effects(out);
+        append_joined(out, |effects| self.drain_effects(effects));
     }
 
     fn set_retained_bytes_max(&mut self, bytes_max: usize) -> bool {

@@ -9,6 +9,7 @@
 //!
 //! A serialisation library would copy payloads, or add a dependency to the crate on which all others depend.
 
+use crate::PieceSink;
 use bytes::Bytes;
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -44,6 +45,13 @@ pub trait Wire: Sized {
     ///
     /// [`Malformed`] if the input is truncated or invalid.
     fn get(r: &mut Reader) -> Result<Self, Malformed>;
+
+    /// Appends the same bytes as [`put`](Self::put), but shares large payloads instead of copying them: see [`Pieces`](crate::Pieces).
+    /// The default copies everything. The macros implement this method, and so should a hand-written type that contains a large payload.
+    #[inline]
+    fn put_pieces(&self, sink: &mut PieceSink<'_>) {
+        self.put(sink.buffer());
+    }
 
     /// Encodes the value into a new buffer.
     fn to_bytes(&self) -> Bytes {
@@ -325,6 +333,11 @@ impl Wire for Bytes {
         out.extend_from_slice(self);
     }
     #[inline]
+    fn put_pieces(&self, sink: &mut PieceSink<'_>) {
+        put_varint(self.len() as u64, sink.buffer());
+        sink.append(self);
+    }
+    #[inline]
     fn get(r: &mut Reader) -> Result<Self, Malformed> {
         let n = r.count(1)?;
         r.slice(n)
@@ -346,6 +359,10 @@ impl<T: Wire> Wire for Box<T> {
     fn put(&self, out: &mut Vec<u8>) {
         (**self).put(out);
     }
+    #[inline]
+    fn put_pieces(&self, sink: &mut PieceSink<'_>) {
+        (**self).put_pieces(sink);
+    }
 
     fn get(r: &mut Reader) -> Result<Self, Malformed> {
         T::get(r).map(Self::new)
@@ -359,6 +376,13 @@ impl<T: Wire> Wire for Option<T> {
             value.put(out);
         }
     }
+    #[inline]
+    fn put_pieces(&self, sink: &mut PieceSink<'_>) {
+        sink.buffer().push(u8::from(self.is_some()));
+        if let Some(value) = self {
+            value.put_pieces(sink);
+        }
+    }
     fn get(r: &mut Reader) -> Result<Self, Malformed> {
         Ok(if bool::get(r)? { Some(T::get(r)?) } else { None })
     }
@@ -369,6 +393,13 @@ impl<T: Wire> Wire for Vec<T> {
         put_varint(self.len() as u64, out);
         for value in self {
             value.put(out);
+        }
+    }
+    #[inline]
+    fn put_pieces(&self, sink: &mut PieceSink<'_>) {
+        put_varint(self.len() as u64, sink.buffer());
+        for value in self {
+            value.put_pieces(sink);
         }
     }
     fn get(r: &mut Reader) -> Result<Self, Malformed> {
@@ -403,6 +434,14 @@ impl<K: Wire + Ord, V: Wire> Wire for BTreeMap<K, V> {
             value.put(out);
         }
     }
+    #[inline]
+    fn put_pieces(&self, sink: &mut PieceSink<'_>) {
+        put_varint(self.len() as u64, sink.buffer());
+        for (key, value) in self {
+            key.put_pieces(sink);
+            value.put_pieces(sink);
+        }
+    }
     fn get(r: &mut Reader) -> Result<Self, Malformed> {
         let n = r.count(1)?;
         (0..n).map(|_| Ok((K::get(r)?, V::get(r)?))).collect()
@@ -414,6 +453,11 @@ impl<A: Wire, B: Wire> Wire for (A, B) {
         self.0.put(out);
         self.1.put(out);
     }
+    #[inline]
+    fn put_pieces(&self, sink: &mut PieceSink<'_>) {
+        self.0.put_pieces(sink);
+        self.1.put_pieces(sink);
+    }
     fn get(r: &mut Reader) -> Result<Self, Malformed> {
         Ok((A::get(r)?, B::get(r)?))
     }
@@ -424,6 +468,12 @@ impl<A: Wire, B: Wire, C: Wire> Wire for (A, B, C) {
         self.0.put(out);
         self.1.put(out);
         self.2.put(out);
+    }
+    #[inline]
+    fn put_pieces(&self, sink: &mut PieceSink<'_>) {
+        self.0.put_pieces(sink);
+        self.1.put_pieces(sink);
+        self.2.put_pieces(sink);
     }
     fn get(r: &mut Reader) -> Result<Self, Malformed> {
         Ok((A::get(r)?, B::get(r)?, C::get(r)?))
@@ -438,6 +488,11 @@ macro_rules! wire_struct {
             fn put(&self, out: &mut Vec<u8>) {
                 let _ = &out;
                 $($crate::Wire::put(&self.$field, out);)*
+            }
+            #[inline]
+            fn put_pieces(&self, sink: &mut $crate::PieceSink<'_>) {
+                let _ = &sink;
+                $($crate::Wire::put_pieces(&self.$field, sink);)*
             }
             fn get(r: &mut $crate::Reader) -> Result<Self, $crate::Malformed> {
                 let _ = &r;
@@ -454,6 +509,10 @@ macro_rules! wire_newtype {
         impl $crate::Wire for $name {
             fn put(&self, out: &mut Vec<u8>) {
                 $crate::Wire::put(&self.0, out);
+            }
+            #[inline]
+            fn put_pieces(&self, sink: &mut $crate::PieceSink<'_>) {
+                $crate::Wire::put_pieces(&self.0, sink);
             }
             fn get(r: &mut $crate::Reader) -> Result<Self, $crate::Malformed> {
                 Ok(Self($crate::Wire::get(r)?))
@@ -474,6 +533,16 @@ macro_rules! wire_enum {
                         out.push($tag);
                         $($($crate::Wire::put($field, out);)*)?
                         $($($crate::Wire::put($inner, out);)*)?
+                    })*
+                }
+            }
+            #[inline]
+            fn put_pieces(&self, sink: &mut $crate::PieceSink<'_>) {
+                match self {
+                    $(Self::$variant $({ $($field),* })? $(( $($inner),* ))? => {
+                        sink.buffer().push($tag);
+                        $($($crate::Wire::put_pieces($field, sink);)*)?
+                        $($($crate::Wire::put_pieces($inner, sink);)*)?
                     })*
                 }
             }

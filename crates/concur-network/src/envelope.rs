@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use concur_core::wire::encode_with_capacity;
 use concur_core::{
-    BatchId, BootCount, EncodedEntries, Epoch, Footprint, Frontier, GroupId, Instance, Malformed, ReadId, Reader, Run, Value, Wire,
-    wire_enum, wire_struct,
+    BatchId, BootCount, EncodedEntries, Epoch, Footprint, Frontier, GroupId, Instance, Malformed, PieceSink, Pieces, ReadId, Reader, Run,
+    Value, Wire, wire_enum, wire_struct,
 };
 
 /// The encoding version; a receiver rejects any other.
@@ -336,6 +336,29 @@ impl Envelope {
         })
     }
 
+    /// Like [`encode`](Self::encode), but shares large payloads.
+    pub fn encode_in_pieces(&self) -> Pieces {
+        if self.body.size_bytes() < Pieces::SHARED_BYTES_MIN {
+            return self.encode().into();
+        }
+        Pieces::encode(|sink| {
+            put_header(self.group, self.epoch, sink);
+            self.body.put_pieces(sink);
+        })
+    }
+
+    /// Encodes an envelope whose body is [`Body::Protocol`] with this message.
+    pub fn encode_protocol_message(group: GroupId, epoch: Epoch, message: Pieces) -> Pieces {
+        if message.tail.is_empty() {
+            return Self { group, epoch, body: Body::Protocol(message.head) }.encode_in_pieces();
+        }
+        Pieces::encode(|sink| {
+            put_header(group, epoch, sink);
+            sink.buffer().push(Body::PROTOCOL_TAG);
+            sink.append_nested(&message);
+        })
+    }
+
     /// Decodes an envelope that must fill `bytes`; payloads are slices of `bytes`.
     pub fn decode(bytes: &Bytes) -> Result<Self, Malformed> {
         let mut r = Reader::new(bytes.clone());
@@ -361,7 +384,14 @@ impl Envelope {
     }
 }
 
+fn put_header(group: GroupId, epoch: Epoch, sink: &mut PieceSink<'_>) {
+    (VERSION, group, epoch).put(sink.buffer());
+}
+
 impl Body {
+    /// The wire tag of [`Body::Protocol`].
+    const PROTOCOL_TAG: u8 = 0;
+
     /// Whether the message may contain keys or values.
     pub fn is_payload(&self) -> bool {
         match self {
@@ -510,6 +540,21 @@ mod tests {
         let bytes = Envelope { group: GroupId(1), epoch: Epoch(2), body: Body::SnapshotChunk(chunk.clone()) }.encode();
         assert_eq!(EncodedChunk::from(chunk.clone()).encode(GroupId(1), Epoch(2)), bytes);
         assert_eq!([1, 2].map(|group| EncodedChunk::decode(&bytes, GroupId(group))), [Some(chunk.into()), None]);
+    }
+
+    #[test]
+    fn envelope_in_pieces_has_the_same_bytes_and_shares_a_large_payload() {
+        let (group, epoch) = (GroupId(300), Epoch(2));
+        for length in [0, 100, Pieces::SHARED_BYTES_MIN, 100_000] {
+            let message = (7u64, Bytes::from(vec![1; length]), 9u8);
+            let envelope = Envelope { group, epoch, body: Body::Protocol(message.to_bytes()) };
+            assert!(envelope.encode_in_pieces().into_bytes() == envelope.encode(), "{length}");
+
+            let pieces = Envelope::encode_protocol_message(group, epoch, Pieces::encode(|sink| message.put_pieces(sink)));
+            let is_shared = pieces.iter().any(|piece| piece.as_ptr() == message.1.as_ptr());
+            assert_eq!(is_shared, length >= Pieces::SHARED_BYTES_MIN, "{length}");
+            assert!(pieces.into_bytes() == envelope.encode(), "{length}");
+        }
     }
 
     #[test]

@@ -7,7 +7,7 @@
 
 use crate::Envelope;
 use bytes::Bytes;
-use concur_core::Time;
+use concur_core::{Pieces, Tail, Time};
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -76,7 +76,7 @@ pub struct SendQueue {
 #[derive(Debug, Default)]
 struct ClassQueue {
     /// The unsent bytes of each envelope, and the link's blocked time when it was queued.
-    envelopes: VecDeque<(Bytes, Duration)>,
+    envelopes: VecDeque<(Pieces, Duration)>,
     bytes: usize,
     is_partly_sent: bool,
 }
@@ -84,10 +84,15 @@ struct ClassQueue {
 impl SendQueue {
     /// Queues an encoded envelope.
     pub fn push(&mut self, is_urgent: bool, envelope: Bytes, now: Time) {
+        self.push_pieces(is_urgent, envelope.into(), now);
+    }
+
+    /// Like [`push`](Self::push), for an envelope whose first piece contains its header.
+    pub fn push_pieces(&mut self, is_urgent: bool, envelope: Pieces, now: Time) {
         let blocked_time = self.blocked_time(now);
         let queue = match is_urgent {
             true => &mut self.urgent,
-            false if Envelope::is_snapshot_chunk(&envelope) => &mut self.snapshot,
+            false if Envelope::is_snapshot_chunk(&envelope.head) => &mut self.snapshot,
             false => &mut self.data,
         };
         queue.push(envelope, blocked_time);
@@ -104,18 +109,24 @@ impl SendQueue {
 
     /// Takes the next bytes to send. An envelope above `fragment_bytes` is split, unless it is urgent.
     pub fn pop(&mut self, fragment_bytes: usize, now: Time) -> Option<Fragment> {
+        let (fragment, tail) = self.pop_pieces(fragment_bytes, now)?;
+        Some(Fragment { bytes: Pieces { head: fragment.bytes, tail }.into_bytes(), ..fragment })
+    }
+
+    /// Like [`pop`](Self::pop), without a copy: the fragment has the first piece, and the tail has the others.
+    pub fn pop_pieces(&mut self, fragment_bytes: usize, now: Time) -> Option<(Fragment, Tail)> {
         let is_snapshot_due = !self.snapshot.envelopes.is_empty() && (self.data.envelopes.is_empty() || self.data_credit_bytes == 0);
         let fragment = if !self.urgent.envelopes.is_empty() {
             self.urgent.pop(MessageClass::Urgent, usize::MAX)?
         } else if is_snapshot_due {
-            let fragment = self.snapshot.pop(MessageClass::Snapshot, fragment_bytes)?;
-            self.data_credit_bytes = fragment.bytes.len() * DATA_PER_SNAPSHOT_BYTE;
-            fragment
+            let (fragment, tail) = self.snapshot.pop(MessageClass::Snapshot, fragment_bytes)?;
+            self.data_credit_bytes = (fragment.bytes.len() + tail.size_bytes()) * DATA_PER_SNAPSHOT_BYTE;
+            (fragment, tail)
         } else {
             self.peak_delay = self.peak_delay.max(self.data.delay(self.blocked_time(now)));
-            let fragment = self.data.pop(MessageClass::Data, fragment_bytes)?;
-            self.data_credit_bytes = self.data_credit_bytes.saturating_sub(fragment.bytes.len());
-            fragment
+            let (fragment, tail) = self.data.pop(MessageClass::Data, fragment_bytes)?;
+            self.data_credit_bytes = self.data_credit_bytes.saturating_sub(fragment.bytes.len() + tail.size_bytes());
+            (fragment, tail)
         };
         self.last_sent_at = now;
         Some(fragment)
@@ -152,7 +163,7 @@ impl SendQueue {
 }
 
 impl ClassQueue {
-    fn push(&mut self, envelope: Bytes, blocked_time: Duration) {
+    fn push(&mut self, envelope: Pieces, blocked_time: Duration) {
         self.bytes += envelope.len();
         self.envelopes.push_back((envelope, blocked_time));
         let oldest = usize::from(self.is_partly_sent);
@@ -162,12 +173,13 @@ impl ClassQueue {
         }
     }
 
-    fn pop(&mut self, class: MessageClass, bytes_max: usize) -> Option<Fragment> {
+    fn pop(&mut self, class: MessageClass, bytes_max: usize) -> Option<(Fragment, Tail)> {
         let (unsent, _) = self.envelopes.front_mut()?;
         let is_last = unsent.len() <= bytes_max;
-        let bytes = if is_last { self.envelopes.pop_front()?.0 } else { unsent.split_to(bytes_max) };
-        self.bytes -= bytes.len();
-        Some(Fragment { class, is_first: !std::mem::replace(&mut self.is_partly_sent, !is_last), is_last, bytes })
+        let pieces = if is_last { self.envelopes.pop_front()?.0 } else { unsent.split_to(bytes_max) };
+        self.bytes -= pieces.len();
+        let is_first = !std::mem::replace(&mut self.is_partly_sent, !is_last);
+        Some((Fragment { class, is_first, is_last, bytes: pieces.head }, pieces.tail))
     }
 
     fn delay(&self, blocked_time: Duration) -> Duration {
@@ -205,6 +217,24 @@ mod tests {
         use MessageClass::{Data, Urgent};
         assert_eq!(rest, [(Urgent, true, true, 40), (Data, false, false, 10), (Data, false, true, 5), (Data, true, true, 3)]);
         assert_eq!((queue.len(), queue.bytes()), (0, 0));
+    }
+
+    #[test]
+    fn envelope_in_pieces_is_sent_in_the_same_fragments() {
+        let chunk = SnapshotChunk { transfer_id: 1, chunk_index: 0, is_last: true, entries: vec![("key".into(), data(50_000)); 2] };
+        let envelopes = [Body::Protocol(vec![1; 100_000].into()), Body::SnapshotChunk(chunk), Body::Protocol(vec![2; 9_000].into())];
+        let mut whole = SendQueue::default();
+        let mut in_pieces = SendQueue::default();
+        for body in envelopes {
+            let envelope = Envelope { group: GroupId(1), epoch: Epoch(1), body };
+            whole.push(false, envelope.encode(), Time(0));
+            in_pieces.push_pieces(false, envelope.encode_in_pieces(), Time(0));
+        }
+        while !whole.is_empty() {
+            assert_eq!(in_pieces.bytes(), whole.bytes());
+            assert!(in_pieces.pop(FRAGMENT_BYTES, Time(0)) == whole.pop(FRAGMENT_BYTES, Time(0)));
+        }
+        assert!(in_pieces.is_empty());
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use concur_core::{
     BatchId, BootCount, Change, Config, EncodedEntries, EntriesEncoder, Epoch, Footprint, Frontier, Health, Inspection, Instance, Mark,
-    Ordering, ReplicaId, ReplicaSet, Run, SessionId, Strategy, Ticket, Value,
+    Ordering, ReplicaId, ReplicaSet, Run, SessionId, Strategy, Tail, Ticket, Value,
 };
 use concur_execution::{Consistency, SessionPosition, Stamp};
 use concur_network::{Fanout, LinkLoad};
@@ -562,14 +562,19 @@ pub struct Output {
     /// The configuration, if it changed in this step. It gives the members' addresses, and the peers whose connection changes the driver
     /// must report.
     pub configuration: Option<Arc<Configuration>>,
+    /// Set by a driver that uses [`drain_records`](Self::drain_records) and [`drain_sends`](Self::drain_sends). Large payloads are then
+    /// shared instead of copied, and `records` and `sends` have only the first of their [`Pieces`](concur_core::Pieces).
+    pub accepts_pieces: bool,
+    /// The other pieces of records, by their ascending indices in `records`.
+    pub record_tails: Vec<(usize, Tail)>,
+    /// The other pieces of envelopes, by their ascending indices in `sends`.
+    pub send_tails: Vec<(usize, Tail)>,
 }
 
 impl Output {
     /// Empties all lists and keeps their memory.
     pub fn clear(&mut self) {
-        self.records.clear();
-        self.sends.clear();
-        self.deferrable_sends.clear();
+        self.discard_records_and_sends();
         self.replies.clear();
         self.unconfirmed_members.clear();
         self.write_batch = None;

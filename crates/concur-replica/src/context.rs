@@ -1,10 +1,10 @@
 //! `Context` holds the state that every component of a replica reads: its settings, its lifecycle state and the time of the current step.
 
-use crate::api::{Divergence, MemberState, OutgoingMessage, Output, RelayRoute, Settings};
+use crate::api::{Divergence, MemberState, Output, RelayRoute, Settings};
 use crate::lifecycle::Lifecycle;
 use crate::network_delay::NetworkDelay;
 use crate::residency::Residency;
-use concur_core::{BatchId, Epoch, Inspection, LinkDelays, ReconfigEntry, ReplicaId, ReplicaSet, Rng, Time, Wire};
+use concur_core::{BatchId, Epoch, Inspection, LinkDelays, Pieces, ReconfigEntry, ReplicaId, ReplicaSet, Rng, Time, Wire};
 use concur_network::{Body, Envelope};
 use concur_peers::{Configuration, Role};
 use std::time::Duration;
@@ -158,8 +158,15 @@ impl Context {
             return;
         }
         let config = &self.settings.config;
-        let bytes = Envelope { group: config.group, epoch: config.epoch, body }.encode();
-        out.sends.extend(to.iter().map(|to| OutgoingMessage { to, is_urgent, bytes: bytes.clone() }));
+        out.push_sends(to, is_urgent, Envelope { group: config.group, epoch: config.epoch, body }.encode_in_pieces());
+    }
+
+    /// Like [`send_body`](Self::send_body), for a message of the protocol.
+    pub(crate) fn send_protocol_message(&self, to: ReplicaSet, is_urgent: bool, message: Pieces, out: &mut Output) {
+        let to = self.payload_recipients(to);
+        if !to.is_empty() {
+            out.push_sends(to, is_urgent, Envelope::encode_protocol_message(self.settings.config.group, self.epoch(), message));
+        }
     }
 }
 

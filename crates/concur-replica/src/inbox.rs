@@ -68,8 +68,7 @@ impl Inbox {
     /// The group has moved to a feature level that this release does not support. Rejects requests so that clients try another member, and
     /// writes nothing to disk.
     pub(crate) fn reject_all_requests(&mut self, out: &mut Output) {
-        out.records.clear();
-        out.sends.clear();
+        out.discard_records_and_sends();
         for event in self.events.drain(..) {
             if let Event::Request { request_id, .. } | Event::Command { request_id, .. } = event {
                 out.replies.push((request_id, Err(Refused::Stopping)));

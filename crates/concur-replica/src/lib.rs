@@ -71,6 +71,7 @@ mod lock_waiters;
 mod log_replay;
 mod membership;
 mod network_delay;
+mod output_pieces;
 mod peers;
 mod proposer;
 mod reads;

@@ -11,7 +11,7 @@
 //! ```
 
 use bytes::Bytes;
-use concur_core::{AnyProtocol, Mark, Records, Time};
+use concur_core::{AnyProtocol, Mark, Pieces, Time};
 
 /// The lifecycle state of a replica.
 pub(crate) enum Lifecycle {
@@ -79,14 +79,17 @@ impl Lifecycle {
     }
 
     /// The protocol records that the log must retain.
-    pub(crate) fn records(&self) -> Records {
+    pub(crate) fn records(&self) -> Box<dyn Iterator<Item = Pieces>> {
         let protocol = match self {
             Self::Voter(protocol) => Some(protocol),
             Self::ChangingEpoch(change) => change.old_protocol.as_ref(),
             Self::Outdated(protocol) => protocol.as_ref(),
             Self::Empty | Self::Learner | Self::Removed => None,
         };
-        protocol.map_or_else(|| Box::new(std::iter::empty()) as Records, |protocol| protocol.checkpoint_lazily())
+        match protocol {
+            Some(protocol) => protocol.checkpoint_in_pieces(),
+            None => Box::new(std::iter::empty()),
+        }
     }
 
     /// The state of a replica that has data but does not vote.

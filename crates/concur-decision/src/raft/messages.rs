@@ -1,7 +1,7 @@
 //! Raft's messages, records and timers.
 
 use crate::slots::Shortcut;
-use concur_core::{Malformed, Order, ReadId, Reader, ReplicaId, Urgent, Value, Wire, wire_enum, wire_newtype, wire_struct};
+use concur_core::{Malformed, Order, PieceSink, ReadId, Reader, ReplicaId, Urgent, Value, Wire, wire_enum, wire_newtype, wire_struct};
 use std::sync::Arc;
 
 /// A term: a period with at most one leader. Term 0 has none.
@@ -239,6 +239,10 @@ impl Wire for Entry {
     fn put(&self, out: &mut Vec<u8>) {
         self.term.put(out);
         self.value.put(out);
+    }
+    fn put_pieces(&self, sink: &mut PieceSink<'_>) {
+        self.term.put_pieces(sink);
+        self.value.put_pieces(sink);
     }
     fn get(r: &mut Reader) -> Result<Self, Malformed> {
         Ok(Self { term: Wire::get(r)?, value: Arc::new(Wire::get(r)?) })

@@ -1,7 +1,7 @@
 //! ZAB's messages, records and timers.
 
 use crate::slots::Shortcut;
-use concur_core::{Malformed, Order, ReadId, Reader, ReplicaId, Urgent, Value, Wire, wire_enum, wire_newtype, wire_struct};
+use concur_core::{Malformed, Order, PieceSink, ReadId, Reader, ReplicaId, Urgent, Value, Wire, wire_enum, wire_newtype, wire_struct};
 use std::sync::Arc;
 
 /// An epoch of ZAB: a period with at most one leader. Epoch 0 has none.
@@ -297,6 +297,10 @@ impl Wire for Entry {
     fn put(&self, out: &mut Vec<u8>) {
         self.epoch.put(out);
         self.value.put(out);
+    }
+    fn put_pieces(&self, sink: &mut PieceSink<'_>) {
+        self.epoch.put_pieces(sink);
+        self.value.put_pieces(sink);
     }
     fn get(r: &mut Reader) -> Result<Self, Malformed> {
         Ok(Self { epoch: Wire::get(r)?, value: Arc::new(Wire::get(r)?) })

@@ -7,7 +7,7 @@ use crate::group_time::MeasuredSkip;
 use crate::storage::truncation::needed_retention;
 use crate::stored_state::MachineStoredState;
 use bytes::Bytes;
-use concur_core::{Change, Inspection, Loader, Mark, Records, ReplicaSet, StateMachine, StoredState, Wire};
+use concur_core::{Change, Inspection, Loader, Mark, Pieces, Records, ReplicaSet, StateMachine, StoredState, Wire};
 use concur_execution::{Level, Stamp};
 use std::sync::Arc;
 
@@ -210,6 +210,11 @@ impl<M: StateMachine> Replica<M> {
 
     /// Like [`checkpoint`](Self::checkpoint), but encodes the records lazily.
     pub fn checkpoint_lazily(&self) -> Records {
+        Box::new(self.checkpoint_in_pieces().map(Pieces::into_bytes))
+    }
+
+    /// Like [`checkpoint_lazily`](Self::checkpoint_lazily), but the records share their large payloads.
+    pub fn checkpoint_in_pieces(&self) -> Box<dyn Iterator<Item = Pieces>> {
         self.cx.lifecycle.records()
     }
 

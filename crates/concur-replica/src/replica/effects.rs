@@ -3,7 +3,7 @@
 use super::Replica;
 use crate::api::{Decision, Output};
 use crate::replication::{HeldMessage, Route};
-use concur_core::{AnyEffect, AnyInput, Refusal, ReplicaSet, StateMachine};
+use concur_core::{AnyEffect, AnyInput, Pieces, Refusal, ReplicaSet, SplitEffect, StateMachine};
 
 impl<M: StateMachine> Replica<M> {
     /// Passes all queued inputs to the protocol and performs the effects. Returns whether there was any input.
@@ -31,16 +31,20 @@ impl<M: StateMachine> Replica<M> {
         let mut effects = self.replication.take_effects();
         // The members whose clients wait for the decisions among these effects, if there are any.
         let mut waiting_members: Option<ReplicaSet> = None;
-        for effect in effects.drain(..) {
+        for SplitEffect { effect, tail } in effects.drain(..) {
             match effect {
-                AnyEffect::Persist(record) => out.records.push(record),
+                AnyEffect::Persist(head) => out.push_record(Pieces { head, tail }),
                 AnyEffect::Send { to, message, urgent: is_urgent, after } if self.replication.thrifty.is_enabled() => {
+                    // A thrifty replica coalesces whole messages.
+                    let message = Pieces { head: message, tail }.into_bytes();
                     let route = if is_urgent { Route::default() } else { self.replication.thrifty.route_send(to, &message, &self.cx) };
-                    self.replication.send_when_durable(after, HeldMessage { to, message, is_urgent, route }, &self.cx, out);
+                    let held_message = HeldMessage { to, message: message.into(), is_urgent, route };
+                    self.replication.send_when_durable(after, held_message, &self.cx, out);
                 }
                 AnyEffect::Send { to, message, urgent: is_urgent, after } => {
-                    let waiting_members =
-                        waiting_members.filter(|_| self.cx.lifecycle.protocol().is_some_and(|protocol| protocol.is_notice(&message)));
+                    let waiting_members = waiting_members
+                        .filter(|_| tail.is_empty() && self.cx.lifecycle.protocol().is_some_and(|protocol| protocol.is_notice(&message)));
+                    let message = Pieces { head: message, tail };
                     let first_index = out.sends.len();
                     let held_message = HeldMessage { to, message, is_urgent, route: Route::default() };
                     self.replication.send_when_durable(after, held_message, &self.cx, out);
@@ -54,6 +58,7 @@ impl<M: StateMachine> Replica<M> {
                     let is_narrow = self.replication.thrifty.is_enabled() && attempt == 0 && !is_urgent;
                     let route = if is_narrow { self.replication.thrifty.route_request(phase, &self.cx) } else { Route::default() };
                     let to = self.cx.settings.config.voters();
+                    let message = Pieces { head: message, tail };
                     self.replication.send_when_durable(after, HeldMessage { to, message, is_urgent, route }, &self.cx, out);
                 }
                 AnyEffect::Decide { run: instances, value, order, dependencies } => {

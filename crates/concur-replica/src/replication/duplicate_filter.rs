@@ -3,8 +3,7 @@
 //! Timers allow for saturated links, but an urgent request can be repeated, and its large response would then be queued again each time.
 
 use crate::context::Context;
-use bytes::Bytes;
-use concur_core::{ReplicaId, ReplicaSet, Time};
+use concur_core::{Pieces, ReplicaId, ReplicaSet, Time};
 use std::collections::VecDeque;
 
 /// Smaller messages are cheaper to send again than to compare.
@@ -15,12 +14,12 @@ const MESSAGES_MAX: usize = 64;
 #[derive(Debug, Default)]
 pub(super) struct DuplicateFilter {
     /// The large messages that were sent to backlogged peers and may still be queued, oldest first.
-    queued_messages: VecDeque<(ReplicaId, Time, Bytes)>,
+    queued_messages: VecDeque<(ReplicaId, Time, Pieces)>,
 }
 
 impl DuplicateFilter {
     /// The receivers for which no copy of this message is queued.
-    pub(super) fn filter(&mut self, to: ReplicaSet, message: &Bytes, cx: &Context) -> ReplicaSet {
+    pub(super) fn filter(&mut self, to: ReplicaSet, message: &Pieces, cx: &Context) -> ReplicaSet {
         let delays = &cx.link_delays;
         self.queued_messages
             .retain(|&(peer, sent_at, _)| delays.backlogged_peers.contains(peer) && cx.now.since(sent_at) <= delays.allowance_for(peer));

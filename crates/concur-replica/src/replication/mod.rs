@@ -9,9 +9,7 @@ mod thrifty;
 use crate::api::Output;
 use crate::context::Context;
 use crate::lifecycle::Lifecycle;
-use bytes::Bytes;
-use concur_core::{AnyBoot, AnyEffect, AnyInput, Corrupt, Instance, ReplicaSet, Rng, StartContext, Ticket, Time};
-use concur_network::Body;
+use concur_core::{AnyBoot, AnyEffect, AnyInput, Corrupt, Instance, Pieces, ReplicaSet, Rng, SplitEffect, StartContext, Ticket, Time};
 use deferred_send::DeferredSendState;
 use duplicate_filter::DuplicateFilter;
 use protocol_retry::ProtocolRetry;
@@ -25,7 +23,7 @@ pub(crate) struct Replication {
     /// Inputs that the protocol has not handled yet.
     inputs: VecDeque<AnyInput>,
     /// Effects that the replica has not performed yet.
-    effects: Vec<AnyEffect>,
+    effects: Vec<SplitEffect>,
     /// Messages that wait until records are durable.
     held_messages: BTreeMap<Ticket, Vec<HeldMessage>>,
     durable_ticket: Ticket,
@@ -41,7 +39,7 @@ pub(crate) struct Replication {
 #[derive(Debug)]
 pub(crate) struct HeldMessage {
     pub(crate) to: ReplicaSet,
-    pub(crate) message: Bytes,
+    pub(crate) message: Pieces,
     pub(crate) is_urgent: bool,
     pub(crate) route: Route,
 }
@@ -50,7 +48,9 @@ impl Replication {
     /// Starts the protocol of the current epoch. Its initial effects are queued.
     pub(crate) fn start_protocol(&mut self, boot: AnyBoot, rng: Rng, cx: &mut Context) -> Result<(), Corrupt> {
         let start = StartContext { now: cx.protocol_now(), rng, config: cx.settings.config.clone() };
-        let mut protocol = (cx.settings.strategy.recover)(boot, start, &mut self.effects)?;
+        let mut effects = Vec::new();
+        let mut protocol = (cx.settings.strategy.recover)(boot, start, &mut effects)?;
+        self.effects.extend(effects.into_iter().map(SplitEffect::from));
         protocol.set_shortcuts(cx.settings.shortcuts());
         cx.lifecycle = Lifecycle::Voter(protocol);
         self.thrifty.begin_epoch(cx);
@@ -100,25 +100,28 @@ impl Replication {
         }
         let now = cx.protocol_now();
         if let Some(protocol) = cx.lifecycle.protocol_mut() {
-            protocol.step(now, input, &mut self.effects);
+            protocol.step_in_pieces(now, input, &mut self.effects);
         }
     }
 
     /// See [`concur_core::Protocol::force_decisions`]. Returns the instances in the order of their decisions.
     pub(crate) fn force_decisions(&mut self, cx: &mut Context) -> Vec<Instance> {
         if let Some(protocol) = cx.lifecycle.protocol_mut() {
-            protocol.force_decisions(&mut self.effects);
+            let mut effects = Vec::new();
+            protocol.force_decisions(&mut effects);
+            self.effects.extend(effects.into_iter().map(SplitEffect::from));
         }
-        self.effects.iter().filter_map(|effect| if let AnyEffect::Decide { run, .. } = effect { Some(run.first) } else { None }).collect()
+        let effects = self.effects.iter().map(|split| &split.effect);
+        effects.filter_map(|effect| if let AnyEffect::Decide { run, .. } = effect { Some(run.first) } else { None }).collect()
     }
 
     /// Takes the queued effects.
-    pub(crate) fn take_effects(&mut self) -> Vec<AnyEffect> {
+    pub(crate) fn take_effects(&mut self) -> Vec<SplitEffect> {
         std::mem::take(&mut self.effects)
     }
 
     /// Keeps the drained buffer of [`take_effects`](Self::take_effects) for reuse.
-    pub(crate) fn recycle_effects(&mut self, buffer: Vec<AnyEffect>) {
+    pub(crate) fn recycle_effects(&mut self, buffer: Vec<SplitEffect>) {
         self.effects = buffer;
     }
 
@@ -195,13 +198,13 @@ impl Replication {
     fn release_message(&mut self, mut held_message: HeldMessage, cx: &Context, out: &mut Output) {
         let me = cx.me();
         if held_message.to.contains(me) {
-            self.push_input(AnyInput::Receive { from: me, message: held_message.message.clone() });
+            self.push_input(AnyInput::Receive { from: me, message: held_message.message.clone().into_bytes() });
         }
         held_message.to = self.duplicate_filter.filter(held_message.to, &held_message.message, cx);
         if self.thrifty.is_enabled() {
             return self.thrifty.send(held_message, cx, out);
         }
         let HeldMessage { to, message, is_urgent, .. } = held_message;
-        cx.send_body(to.without(me), is_urgent, Body::Protocol(message), out);
+        cx.send_protocol_message(to.without(me), is_urgent, message, out);
     }
 }

@@ -21,10 +21,10 @@ mod link;
 mod round_trip;
 
 use super::HeldMessage;
-use crate::api::{OutgoingMessage, Output};
+use crate::api::Output;
 use crate::context::Context;
 use bytes::Bytes;
-use concur_core::{AnyInput, BatchId, CommitPath, Health, Phase, ProposalRouting, ReplicaId, ReplicaSet, Ticket, Time, Value};
+use concur_core::{AnyInput, BatchId, CommitPath, Health, Phase, Pieces, ProposalRouting, ReplicaId, ReplicaSet, Ticket, Time, Value};
 use concur_network::{Body, Envelope, Fanout, NearestQuorum, check_thrifty};
 use link::{Link, Priority};
 use round_trip::{RoundTripEstimator, TIMEOUT_MARGIN};
@@ -220,6 +220,7 @@ impl Thrifty {
     /// Queues a message whose records are durable. An urgent message is sent in its own lane, after the queue.
     pub(super) fn send(&mut self, held_message: HeldMessage, cx: &Context, out: &mut Output) {
         let HeldMessage { to, message, is_urgent, route } = held_message;
+        let message = message.into_bytes();
         let mut to = to.without(cx.me());
         let mut delayed = if cx.now < self.broadcast_until { ReplicaSet::EMPTY } else { route.delayed.intersection(to) };
         if let Some(id) = route.withheld_for {
@@ -268,7 +269,7 @@ impl Thrifty {
         self.widen_if_overdue(cx, out);
         self.links.values_mut().for_each(|link| link.answer_probes(persisted_ticket, durable_ticket));
         for (to, message) in std::mem::take(&mut self.released_requests) {
-            self.send(HeldMessage { to, message, is_urgent: false, route: Route::default() }, cx, out);
+            self.send(HeldMessage { to, message: message.into(), is_urgent: false, route: Route::default() }, cx, out);
         }
         self.send_due_queues(cx, out);
     }
@@ -297,16 +298,19 @@ impl Thrifty {
 }
 
 /// Sends a link's queue if it is due. Voters that get the same body share the encoding in `last_encoded`.
-fn send_due_queue(to: ReplicaId, link: &mut Link, last_encoded: &mut Option<(Envelope, Bytes)>, cx: &Context, out: &mut Output) {
+fn send_due_queue(to: ReplicaId, link: &mut Link, last_encoded: &mut Option<(Envelope, Pieces)>, cx: &Context, out: &mut Output) {
     let Some((body, is_deferrable)) = link.take_due(cx.now) else { return };
     if cx.payload_recipients(ReplicaSet::one(to)).is_empty() {
         return;
     }
     let envelope = Envelope { group: cx.settings.config.group, epoch: cx.epoch(), body };
-    let bytes = last_encoded.take().filter(|(last, _)| *last == envelope).map_or_else(|| envelope.encode(), |(_, bytes)| bytes);
+    let pieces = match last_encoded.take() {
+        Some((last, pieces)) if last == envelope => pieces,
+        _ => out.adapt_to_driver(envelope.encode_in_pieces()),
+    };
     out.deferrable_sends.extend(is_deferrable.then_some(out.sends.len()));
-    out.sends.push(OutgoingMessage { to, is_urgent: false, bytes: bytes.clone() });
-    *last_encoded = Some((envelope, bytes));
+    out.push_sends(ReplicaSet::one(to), false, pieces.clone());
+    *last_encoded = Some((envelope, pieces));
 }
 
 /// The voters through which a batch's clients learn its decision. A non-voter may follow the feed of any voter.
