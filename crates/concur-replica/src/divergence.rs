@@ -9,6 +9,7 @@
 //!
 //! Both items conflict with every command, because a partial order has no other common position. A round follows one interval after a
 //! state has changed or was loaded, so an idle group logs nothing. Sessions are not compared: their cached replies may differ legitimately.
+//! A group that is about to [sleep](crate::sleep) compares early, so that the round need not wake it. Rounds stay an interval apart.
 //!
 //! A member that differs from a majority of the voters is *diverged*. Its log is intact, so it votes and feeds other members as before. It
 //! serves no client, sends no snapshot and gives up its leadership. Once [`Change::Rebuild`](concur_peers::Change::Rebuild) has demoted it,
@@ -34,6 +35,10 @@ const RETRY_ELECTIONS: u32 = 8;
 pub(crate) struct DivergenceDetector {
     /// When the state first changed after the last round.
     changed_at: Option<Time>,
+    /// When the last round began, or the loaded state's first interval did.
+    interval_started_at: Option<Time>,
+    /// The pending round does not wait for its interval.
+    is_expedited: bool,
     /// The earliest time to propose a round again.
     round_retry_at: Time,
     /// The last proposed report, and the time to propose it again.
@@ -51,6 +56,14 @@ impl DivergenceDetector {
     /// Postpones a pending round by a whole interval.
     pub(crate) fn restart_interval(&mut self, now: Time) {
         self.changed_at = self.changed_at.and(Some(now));
+        self.interval_started_at = self.changed_at;
+    }
+
+    /// Makes a pending round due now, unless the last one was less than an interval ago.
+    pub(crate) fn expedite_round(&mut self, cx: &Context) {
+        let Some(interval) = cx.settings.digest_interval else { return };
+        let is_spaced = self.interval_started_at.is_none_or(|started_at| cx.now >= started_at + interval);
+        self.is_expedited |= is_spaced && self.changed_at.is_some();
     }
 
     /// Proposes a round if one is due. The members stagger their proposals.
@@ -65,7 +78,8 @@ impl DivergenceDetector {
         let Some((changed_at, interval)) = self.changed_at.zip(cx.settings.digest_interval) else { return };
         // A last round ends the dispute of machines that have opted out since.
         let is_wanted = state.machine.digest_version().is_some() || !cx.divergence.disputed_members.is_empty();
-        if is_wanted && can_propose(cx) && cx.now >= self.round_retry_at.max(changed_at + interval + peers.stagger_delay(cx)) {
+        let is_due = self.is_expedited || cx.now >= changed_at + interval + peers.stagger_delay(cx);
+        if is_wanted && is_due && can_propose(cx) && cx.now >= self.round_retry_at {
             self.round_retry_at = propose(Item::ComputeDigest, proposer, cx, out);
         }
     }
@@ -82,6 +96,8 @@ impl DivergenceDetector {
     /// Applies the item that starts a round.
     pub(crate) fn begin_round<M: StateMachine>(&mut self, round: BatchId, state: &mut AppliedState<M>, cx: &Context) {
         (self.changed_at, self.round_retry_at) = (None, cx.now);
+        self.interval_started_at = Some(cx.now);
+        self.is_expedited = false;
         let digest = state.machine.digest_version().map(|version| Digest { version, hash: state.machine.digest() });
         let comparison = state.applied_table.digest_comparison_mut();
         *comparison = Some(DigestComparison::begin_round(comparison.take(), history(cx), round, digest));

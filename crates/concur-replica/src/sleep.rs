@@ -130,6 +130,11 @@ impl Sleep {
         }
     }
 
+    /// Whether this replica will propose to sleep, unless a request arrives. Work that starts now saves a later wake.
+    pub(crate) fn is_about_to_propose(&self, cx: &Context) -> bool {
+        cx.settings.sleep_after.is_some_and(|idle_time| self.is_idle_initiator(idle_time / 4, cx))
+    }
+
     /// Proposes to sleep if that is due, abandons an overdue proposal, and repeats a wake. Call it once per heartbeat interval.
     pub(crate) fn run_timers(&mut self, caught_up_members: ReplicaSet, cx: &Context, out: &mut Output) {
         let (config, members) = (&cx.settings.config, self.participants(cx));
@@ -142,8 +147,7 @@ impl Sleep {
         if !cx.settings.strategy.traits.has_leader && !config.voters().is_subset(members) {
             idle_time += config.election * TAKEOVER_ELECTIONS;
         }
-        let initiator = position.leader.or(members.intersection(config.voters()).iter().next());
-        let is_due = self.is_awake() && cx.lifecycle.is_voter() && initiator == Some(cx.me()) && cx.now.since(self.active_at) >= idle_time;
+        let is_due = self.is_idle_initiator(idle_time, cx);
         let is_settled = members.is_subset(caught_up_members.minus(self.sleeping_members)) && self.has_quorum(cx);
 
         if is_due && is_settled {
@@ -180,6 +184,13 @@ impl Sleep {
             self.sleeping_members = cx.other_members();
             send(self.participants(cx).without(cx.me()), SleepMessage::Awake { is_response: false }, cx, out);
         }
+    }
+
+    /// Whether this replica is the initiator of an awake group, and has been idle for this long.
+    fn is_idle_initiator(&self, idle_time: Duration, cx: &Context) -> bool {
+        let Some(position) = &self.position else { return false };
+        let initiator = position.leader.or(self.participants(cx).intersection(cx.settings.config.voters()).iter().next());
+        self.is_awake() && cx.lifecycle.is_voter() && initiator == Some(cx.me()) && cx.now.since(self.active_at) >= idle_time
     }
 
     fn can_accept(&self, proposed: &IdlePosition, members: ReplicaSet, cx: &Context) -> bool {

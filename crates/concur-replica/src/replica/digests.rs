@@ -13,6 +13,9 @@ impl<M: StateMachine> Replica<M> {
         }
         self.divergence_detector.propose_report_if_due(&self.state.applied_table, &mut self.proposer, &self.cx, out);
         let awaits_reconciliation = self.state.applied_table.is_diverged() && self.storage.reports_full_state();
+        if self.sleep.is_about_to_propose(&self.cx) {
+            self.divergence_detector.expedite_round(&self.cx);
+        }
         // A full disk keeps its last log segments for deletions and lease renewals.
         if !awaits_reconciliation && self.full_disks.members(&self.cx).is_empty() {
             self.divergence_detector.propose_round_if_due(&self.state, &self.peers, &mut self.proposer, &self.cx, out);

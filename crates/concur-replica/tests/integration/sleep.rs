@@ -53,6 +53,32 @@ fn idle_group_sends_nothing_and_wakes_without_an_extra_round_trip() {
 }
 
 #[test]
+fn group_compares_digests_before_it_sleeps_but_at_most_once_per_interval() {
+    let comparison_count = |cluster: &TestCluster| cluster.replica(0).status().digest_comparison_count;
+    for setup in setups() {
+        println!("{}", setup.strategy.traits.name);
+        let mut cluster = TestCluster::new(Setup { digest_version: Some(1), ..setup });
+        report_responsive(&mut cluster, ReplicaSet::first(3));
+        let write_and_sleep = |cluster: &mut TestCluster| {
+            time_write(cluster, 1);
+            cluster.run_until("all sleep", |cluster| sleeper_count(cluster) == 3);
+        };
+
+        write_and_sleep(&mut cluster);
+        assert_eq!(comparison_count(&cluster), 1);
+        cluster.captured_messages = Some(Vec::new());
+        cluster.run_for(ELECTION_TIMEOUT * 40);
+        assert_eq!(cluster.captured_messages.take(), Some(Vec::new()), "no comparison wakes the group");
+
+        write_and_sleep(&mut cluster);
+        write_and_sleep(&mut cluster);
+        assert_eq!(comparison_count(&cluster), 2, "the last write waits for the interval");
+        cluster.run_for(ELECTION_TIMEOUT * 40);
+        assert_eq!(comparison_count(&cluster), 3);
+    }
+}
+
+#[test]
 fn group_of_an_earlier_level_stays_awake() {
     assert!(setups().all(|setup| sleeper_count(&idle_cluster(Setup { feature_level: SLEEP_LEVEL - 1, ..setup })) == 0));
 }
