@@ -14,8 +14,7 @@ mod peer_info;
 #[cfg(feature = "serve")]
 mod streams;
 
-use bytes::Bytes;
-use concur_core::Health;
+use concur_core::{Health, Pieces};
 use concur_network::LinkLoad;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
@@ -76,10 +75,10 @@ pub(crate) trait Links: Debug {
     fn set_peers(&mut self, peers: BTreeMap<u64, Peer>, groups: Vec<GroupListing>) -> Vec<u64>;
 
     /// Queues an envelope for a peer.
-    fn send(&mut self, to: u64, is_urgent: bool, bytes: Bytes);
+    fn send(&mut self, to: u64, is_urgent: bool, bytes: Pieces);
 
     /// Queues an envelope that may be delayed briefly and coalesced with the next.
-    fn send_deferred(&mut self, to: u64, bytes: Bytes) {
+    fn send_deferred(&mut self, to: u64, bytes: Pieces) {
         self.send(to, false, bytes);
     }
 
@@ -184,12 +183,12 @@ impl Peers {
     }
 
     /// See [`Links::send`].
-    pub(crate) fn send(&mut self, to: u64, is_urgent: bool, bytes: Bytes) {
+    pub(crate) fn send(&mut self, to: u64, is_urgent: bool, bytes: Pieces) {
         self.links.send(to, is_urgent, bytes);
     }
 
     /// See [`Links::send_deferred`].
-    pub(crate) fn send_deferred(&mut self, to: u64, bytes: Bytes) {
+    pub(crate) fn send_deferred(&mut self, to: u64, bytes: Pieces) {
         self.links.send_deferred(to, bytes);
     }
 

@@ -64,6 +64,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 
 use bytes::Bytes;
+use concur_core::Pieces;
 
 use crate::files::is_out_of_space;
 pub use concur_core::GroupId;
@@ -149,9 +150,9 @@ struct PendingCheckpoint {
     group: GroupId,
     start: u64,
     /// The checkpoint's records that are not yet buffered.
-    remaining_records: Box<dyn Iterator<Item = Bytes>>,
+    remaining_records: Box<dyn Iterator<Item = Pieces>>,
     /// Records appended for the group since the checkpoint began, which are not yet copied into it.
-    appended_records: VecDeque<Bytes>,
+    appended_records: VecDeque<Pieces>,
     /// How many bytes were appended for the group since the last step.
     appended_bytes: usize,
     /// The size of the checkpoint so far.
@@ -226,10 +227,23 @@ impl<D: Disk> Log<D> {
     /// Adds a record to the next [`write`](Log::write).
     pub fn append(&mut self, group: GroupId, record: &[u8]) {
         self.retain_group(group);
-        self.buffer_record(group, RecordKind::Record, record);
+        self.buffer_record(group, RecordKind::Record, record, &[]);
+        self.repeat_in_checkpoint(group, || Bytes::copy_from_slice(record).into());
+    }
+
+    /// Like [`append`](Log::append), for a record in pieces.
+    pub fn append_pieces(&mut self, group: GroupId, record: Pieces) {
+        self.retain_group(group);
+        self.buffer_record(group, RecordKind::Record, &record.head, record.tail.as_slice());
+        self.repeat_in_checkpoint(group, || record);
+    }
+
+    /// Queues an appended record for the group's pending checkpoint, if it has one.
+    fn repeat_in_checkpoint(&mut self, group: GroupId, record: impl FnOnce() -> Pieces) {
         if let Some(checkpoint) = self.pending_checkpoint.as_mut().filter(|checkpoint| checkpoint.group == group) {
-            checkpoint.appended_records.push_back(Bytes::copy_from_slice(record));
+            let record = record();
             checkpoint.appended_bytes += record.len();
+            checkpoint.appended_records.push_back(record);
         }
     }
 
@@ -242,9 +256,14 @@ impl<D: Disk> Log<D> {
 
     /// Like [`checkpoint`](Log::checkpoint), but produces the records on demand.
     pub fn checkpoint_lazily(&mut self, group: GroupId, records: impl Iterator<Item = Bytes> + 'static) {
+        self.checkpoint_in_pieces(group, records.map(Pieces::from));
+    }
+
+    /// Like [`checkpoint_lazily`](Log::checkpoint_lazily), for records in pieces.
+    pub fn checkpoint_in_pieces(&mut self, group: GroupId, records: impl Iterator<Item = Pieces> + 'static) {
         self.continue_checkpoint(usize::MAX);
         self.retain_group(group);
-        self.buffer_record(group, RecordKind::CheckpointBegin, &[]);
+        self.buffer_record(group, RecordKind::CheckpointBegin, &[], &[]);
         let (remaining_records, appended_records) = (Box::new(records), VecDeque::new());
         self.pending_checkpoint =
             Some(PendingCheckpoint { group, start: self.tail_position, remaining_records, appended_records, appended_bytes: 0, bytes: 0 });
@@ -268,7 +287,7 @@ impl<D: Disk> Log<D> {
         let mut bytes = 0;
         while bytes < step_bytes {
             let Some(record) = checkpoint.remaining_records.next().or_else(|| checkpoint.appended_records.pop_front()) else { break };
-            self.buffer_record(group, RecordKind::CheckpointRecord, &record);
+            self.buffer_record(group, RecordKind::CheckpointRecord, &record.head, record.tail.as_slice());
             bytes += record.len();
         }
         checkpoint.bytes += bytes as u64;
@@ -277,14 +296,14 @@ impl<D: Disk> Log<D> {
             return;
         }
         self.completed_checkpoint = Some((group, checkpoint.bytes));
-        self.buffer_record(group, RecordKind::CheckpointEnd, &[]);
+        self.buffer_record(group, RecordKind::CheckpointEnd, &[], &[]);
         self.pending_truncations.push(TruncationPoint { group, start: checkpoint.start, is_removed: false });
     }
 
     /// Records that a group was removed, so none of its records are needed any more.
     pub fn remove_group(&mut self, group: GroupId) {
         self.pending_checkpoint.take_if(|checkpoint| checkpoint.group == group);
-        self.buffer_record(group, RecordKind::RemoveGroup, &[]);
+        self.buffer_record(group, RecordKind::RemoveGroup, &[], &[]);
         self.pending_truncations.push(TruncationPoint { group, start: self.tail_position, is_removed: true });
     }
 
@@ -441,15 +460,19 @@ impl<D: Disk> Log<D> {
         }
     }
 
-    fn buffer_record(&mut self, group: GroupId, kind: RecordKind, content: &[u8]) {
+    fn buffer_record(&mut self, group: GroupId, kind: RecordKind, head: &[u8], tail: &[Bytes]) {
         if self.failure.is_some() {
             return;
         }
         if self.pending_frame.is_empty() {
             self.pending_frame.resize(FRAME_HEADER_BYTES);
         }
-        self.pending_frame.extend_from_slice(&record_header(group, kind.code(), content.len()));
-        self.pending_frame.extend_from_slice(content);
+        let content_bytes = head.len() + tail.iter().map(Bytes::len).sum::<usize>();
+        self.pending_frame.extend_from_slice(&record_header(group, kind.code(), content_bytes));
+        self.pending_frame.extend_from_slice(head);
+        for piece in tail {
+            self.pending_frame.extend_from_slice(piece);
+        }
     }
 
     /// Writes one frame with all buffered records, or as many as fit into the segment.

@@ -12,7 +12,7 @@ use super::views::{ViewEvent, Views};
 use super::write_behind::SharedWriteBehind;
 use crate::data_dir::engine::catch_state_read_error;
 use crate::error::NodeError;
-use concur_core::{GroupId, Time};
+use concur_core::{GroupId, Pieces, Time};
 use std::collections::BTreeSet;
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
@@ -256,7 +256,7 @@ impl Driver {
         let Some(mut group) = self.groups.remove(id) else { return };
         self.awake_groups.remove(&id);
         group.close(&mut self.resources.group_io());
-        let records = group.checkpoint().collect();
+        let records = group.checkpoint().map(Pieces::into_bytes).collect();
         drop(group);
         self.resources.views.close_group(id);
         self.resources.host.report(Report::GroupStopped(id, records));

@@ -1,13 +1,13 @@
 //! `Group` is the driver's interface to a group of any kind. Dispatch is dynamic, once per group and phase of an iteration.
 
 use super::clock::{Clock, ConnectedNodes};
-use super::reports::{GroupRegistration, ReportSink};
+use super::reports::{CheckpointRecords, GroupRegistration, ReportSink};
 use super::views::Views;
 use super::write_behind::SharedWriteBehind;
 use crate::error::NodeError;
 use crate::peers::{Attributes, PeerInfo};
 use bytes::Bytes;
-use concur_core::{Frontier, GroupId, Health, Records, Ticket, Time};
+use concur_core::{Frontier, GroupId, Health, Ticket, Time};
 use concur_directory::NamespaceSettings;
 use concur_directory::finding::Finding;
 use concur_peers::Configuration;
@@ -64,7 +64,7 @@ pub(crate) trait Group {
     /// Passes all applied changes to the engine, and abandons an incoming snapshot. No step may follow.
     fn close(&mut self, io: &mut GroupIo<'_>);
     /// The records from which, together with the stored state, the replica can be started again.
-    fn checkpoint(&mut self) -> Records;
+    fn checkpoint(&mut self) -> CheckpointRecords;
 }
 
 /// The resources through which a group performs its effects.

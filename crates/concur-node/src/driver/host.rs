@@ -124,7 +124,7 @@ impl Host {
             Report::Send { to, is_urgent, bytes } => self.resources.peers.send(to, is_urgent, bytes),
             Report::SendDeferred { to, bytes } => self.resources.peers.send_deferred(to, bytes),
             Report::AppendRecord(..) | Report::LastTicket(..) if self.is_disk_lost() => {}
-            Report::AppendRecord(group, record) => self.append_record(group, &record),
+            Report::AppendRecord(group, record) => self.append_record(group, record),
             Report::LastTicket(group, ticket) => self.after_sync(SyncWaiter::Ticket(group, ticket)),
             Report::SyncAwaited => self.request_log_sync(),
             Report::Checkpoint(group, records) => self.checkpoint(group, records.into_iter()),
@@ -265,7 +265,7 @@ impl Host {
             let supports_sleep =
                 |node: &u64| self.peer_info.get(node).is_some_and(|peer| peer.feature_level >= concur_replica::SLEEP_LEVEL);
             for to in Vec::from_iter(self.connected_nodes.iter().copied().filter(supports_sleep)) {
-                self.handle_report(Report::Send { to, is_urgent: true, bytes: Bytes::from_static(PULSE) });
+                self.handle_report(Report::Send { to, is_urgent: true, bytes: Bytes::from_static(PULSE).into() });
             }
             self.flush_links();
         }

@@ -3,9 +3,9 @@
 use super::host::Host;
 use super::notices::Notice;
 use super::proxy::Proxy;
-use super::reports::{Report, ReportSink};
+use super::reports::{CheckpointRecords, Report, ReportSink};
 use crate::error::NodeError;
-use concur_core::{GroupId, Records};
+use concur_core::GroupId;
 use std::task::Context;
 use std::time::Instant;
 
@@ -79,7 +79,7 @@ impl ReportSink for HostLink {
         }
     }
 
-    fn report_checkpoint(&mut self, group: GroupId, records: Records) {
+    fn report_checkpoint(&mut self, group: GroupId, records: CheckpointRecords) {
         match self {
             Self::Direct(host) => host.checkpoint(group, records),
             // A protocol's records cross threads only as bytes.

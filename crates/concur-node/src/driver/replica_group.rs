@@ -7,14 +7,14 @@ use super::clock::{Clock, ConnectedNodes};
 use super::group::{Group, GroupIo, GroupNotice, NodeLoad, StorageStatus, TICK_INTERVAL, next_tick};
 use super::group_tasks::{GroupTasks, Urgency};
 use super::local_replica::{LocalReplica, Waiter, timeout_of};
-use super::reports::{EngineRequest, GroupCondition, Report};
+use super::reports::{CheckpointRecords, EngineRequest, GroupCondition, Report};
 use super::write_behind::WriteBehindQueue;
 use crate::groups::memory_budget::MemoryShare;
 use crate::handle::token::TokenWaiter;
 use crate::handle::{GroupRequest, TokenRequest};
 use crate::peers::PeerInfo;
 use bytes::Bytes;
-use concur_core::{Records, StateMachine, Time, Wire};
+use concur_core::{Pieces, StateMachine, Time, Wire};
 use concur_peers::{ChangeError, Outcome};
 use concur_replica::{ClientId, Event, MemberState, Output, Refused, Reply, Request, ResourceLoad, ViewChunk, ViewRequest};
 use concur_store::engine::EngineError;
@@ -116,7 +116,7 @@ impl<M: StateMachine> Group for ReplicaGroup<M> {
             GroupNotice::WriteCheckpoint => {
                 // The next checkpoint waits until the engine has stored more.
                 self.write_deadline = local.now;
-                io.host.report_checkpoint(local.id, local.replica.checkpoint_lazily());
+                io.host.report_checkpoint(local.id, local.replica.checkpoint_in_pieces());
             }
             GroupNotice::Flush => self.is_flush_requested = true,
             GroupNotice::OpenView(view) => self.open_view(view, io),
@@ -183,20 +183,21 @@ impl<M: StateMachine> Group for ReplicaGroup<M> {
 
     fn send_messages(&mut self, io: &mut GroupIo<'_>) {
         if self.local.is_superseded() {
-            self.output.sends.clear();
-            self.output.deferrable_sends.clear();
+            self.output.drain_sends().for_each(drop);
         }
-        if !self.output.records.is_empty() || self.output.sends.iter().any(|send| send.bytes.len() >= DATA_MESSAGE_BYTES_MIN) {
+        if !self.output.records.is_empty() {
             self.used_resources_at = Some(self.local.now);
         }
-        let mut deferrable_indexes = self.output.deferrable_sends.drain(..).peekable();
-        for (index, send) in self.output.sends.drain(..).enumerate() {
-            let (to, bytes) = (self.local.member_ids.node_id(send.to), send.bytes);
+        for (send, tail, is_deferrable) in self.output.drain_sends() {
+            let (to, bytes) = (self.local.member_ids.node_id(send.to), Pieces { head: send.bytes, tail });
+            if bytes.len() >= DATA_MESSAGE_BYTES_MIN {
+                self.used_resources_at = Some(self.local.now);
+            }
             self.local.cached_status.sent_message_count += 1;
             self.local.cached_status.sent_bytes += bytes.len() as u64;
-            io.host.report(match deferrable_indexes.next_if_eq(&index) {
-                Some(_) => Report::SendDeferred { to, bytes },
-                None => Report::Send { to, is_urgent: send.is_urgent, bytes },
+            io.host.report(match is_deferrable {
+                true => Report::SendDeferred { to, bytes },
+                false => Report::Send { to, is_urgent: send.is_urgent, bytes },
             });
         }
     }
@@ -207,7 +208,7 @@ impl<M: StateMachine> Group for ReplicaGroup<M> {
         self.local.send_replies(&mut self.output);
         self.deliver_task_responses();
         if !self.output.records.is_empty() {
-            self.output.records.drain(..).for_each(|record| io.host.report(Report::AppendRecord(id, record)));
+            self.output.drain_records().for_each(|record| io.host.report(Report::AppendRecord(id, record)));
             io.host.report(Report::LastTicket(id, self.output.last_ticket));
         }
         let awaited_ticket = self.local.replica.awaited_ticket();
@@ -331,8 +332,8 @@ impl<M: StateMachine> Group for ReplicaGroup<M> {
         });
     }
 
-    fn checkpoint(&mut self) -> Records {
-        self.local.replica.checkpoint_lazily()
+    fn checkpoint(&mut self) -> CheckpointRecords {
+        self.local.replica.checkpoint_in_pieces()
     }
 }
 
@@ -355,7 +356,7 @@ impl<M: StateMachine> ReplicaGroup<M> {
             requests,
             request_buffer: Vec::new(),
             held_commands: Vec::new(),
-            output,
+            output: Output { accepts_pieces: true, ..output },
             awaited_ticket: None,
             has_effects: true,
             has_changed: true,

@@ -6,17 +6,20 @@ use crate::groups::group_table::GroupEntry;
 use crate::handle::{DefragmentError, SnapshotSource};
 use crate::peers::GroupListing;
 use bytes::Bytes;
-use concur_core::{GroupId, Records, ReplicaSet, Ticket};
+use concur_core::{GroupId, Pieces, ReplicaSet, Ticket};
 use concur_peers::Configuration;
 use concur_store::engine::EngineError;
 use std::sync::Arc;
 use tokio::sync::oneshot;
 
+/// A checkpoint's records, which are encoded on demand.
+pub(crate) type CheckpointRecords = Box<dyn Iterator<Item = Pieces>>;
+
 /// Receives a driver's reports.
 pub(crate) trait ReportSink {
     fn report(&mut self, report: Report);
     /// Reports a checkpoint, whose records are produced lazily if the host is on the same thread.
-    fn report_checkpoint(&mut self, group: GroupId, records: Records);
+    fn report_checkpoint(&mut self, group: GroupId, records: CheckpointRecords);
 }
 
 /// The host's description of a started group.
@@ -31,17 +34,17 @@ pub(crate) struct GroupRegistration {
 /// A message from a driver to the host.
 pub(crate) enum Report {
     /// An envelope to send to a node.
-    Send { to: u64, is_urgent: bool, bytes: Bytes },
+    Send { to: u64, is_urgent: bool, bytes: Pieces },
     /// An envelope that may be delayed briefly and coalesced with the next.
-    SendDeferred { to: u64, bytes: Bytes },
+    SendDeferred { to: u64, bytes: Pieces },
     /// A record for the log.
-    AppendRecord(GroupId, Bytes),
+    AppendRecord(GroupId, Pieces),
     /// The ticket of the group's last record. The host responds with a `LogDurable` notice.
     LastTicket(GroupId, Ticket),
     /// A message waits until the reported records are durable.
     SyncAwaited,
     /// Records that replace all earlier ones of the group.
-    Checkpoint(GroupId, Vec<Bytes>),
+    Checkpoint(GroupId, Vec<Pieces>),
     /// The group's configuration changed.
     ConfigurationChanged(GroupId, Arc<Configuration>),
     /// The group's condition changed.

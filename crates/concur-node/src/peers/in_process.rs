@@ -5,7 +5,7 @@ use super::peer_info::{
 };
 use super::{Links, Peers};
 use bytes::Bytes;
-use concur_core::{GroupId, Health};
+use concur_core::{GroupId, Health, Pieces};
 use concur_peers::{Configuration, DiskRecord, FEATURE_LEVEL};
 use concur_replica::PeerIdentity;
 use std::collections::BTreeMap;
@@ -143,9 +143,9 @@ impl Links for InProcessLinks {
         Vec::new()
     }
 
-    fn send(&mut self, to: u64, _: bool, bytes: Bytes) {
+    fn send(&mut self, to: u64, _: bool, bytes: Pieces) {
         if let Some(frames) = self.frames.get_mut(&to) {
-            frames.push(bytes);
+            frames.push(bytes.into_bytes());
         }
     }
 

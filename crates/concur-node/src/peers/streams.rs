@@ -52,7 +52,7 @@ use crate::data_dir::lineage::LineageStore;
 use crate::metrics::PeerMetrics;
 use acceptor::InboundHandler;
 pub(crate) use attributes::AttributeStore;
-use bytes::Bytes;
+use concur_core::Pieces;
 use concur_directory::Directory;
 use concur_network::LinkLoad;
 use concur_tls::Dialer;
@@ -161,13 +161,13 @@ impl Links for Streams {
         closed_nodes
     }
 
-    fn send(&mut self, to: u64, is_urgent: bool, bytes: Bytes) {
+    fn send(&mut self, to: u64, is_urgent: bool, bytes: Pieces) {
         if let Some((_, outbox)) = self.outboxes.get(&to) {
             outbox.push(is_urgent, bytes);
         }
     }
 
-    fn send_deferred(&mut self, to: u64, bytes: Bytes) {
+    fn send_deferred(&mut self, to: u64, bytes: Pieces) {
         if let Some((_, outbox)) = self.outboxes.get(&to) {
             outbox.push_deferred(bytes);
         }

@@ -5,6 +5,7 @@ mod scrub;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use concur_core::Wire;
 
 use super::format::{ChecksumSeed, FRAME_HEADER_BYTES, FrameHeader, SegmentHeader, segment_header_crc};
 use super::*;
@@ -580,6 +581,24 @@ fn checkpoints_free_segments_for_reuse() {
     assert!(log.disk().used_bytes() <= 7 * SEGMENT_BYTES);
     let (_, recovered) = open(log.into_disk());
     assert_eq!(records(&recovered), [196, 197, 198, 199].map(|i: u32| i.to_le_bytes().to_vec()));
+}
+
+#[test]
+fn records_in_pieces_are_recovered_whole() {
+    let value = |fill: u8| (fill, Bytes::from(vec![fill; 2 * Pieces::SHARED_BYTES_MIN]), fill);
+    let pieces = move |fill| Pieces::encode(|sink| value(fill).put_pieces(sink));
+    let (mut log, _) = open(MemDisk::default());
+    log.checkpoint_in_pieces(GROUP, [1, 2].into_iter().map(pieces));
+    log.append_pieces(GROUP, pieces(3));
+    while log.is_checkpointing() {
+        log.write().expect("the write succeeds");
+    }
+    log.append_pieces(GROUP, pieces(4));
+    log.write().expect("the write succeeds");
+    log.sync().expect("the sync succeeds");
+
+    let (_, recovered) = open(log.into_disk());
+    assert!(records(&recovered) == [1, 2, 3, 4].map(|fill| value(fill).to_bytes().to_vec()));
 }
 
 #[test]

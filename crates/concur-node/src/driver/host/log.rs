@@ -17,7 +17,7 @@ use crate::driver::log_writer::BatchTimes;
 use crate::error::NodeError;
 use crate::groups::control::StopReply;
 use bytes::Bytes;
-use concur_core::{GroupId, Ticket};
+use concur_core::{GroupId, Pieces, Ticket};
 use concur_store::log::{BLOCK_BYTES, LogError};
 use std::future::poll_fn;
 use std::task::Context;
@@ -76,9 +76,9 @@ impl LogState {
 }
 
 impl Host {
-    pub(super) fn append_record(&mut self, group: GroupId, record: &[u8]) {
+    pub(super) fn append_record(&mut self, group: GroupId, record: Pieces) {
         self.hosted_group_mut(group).logged_bytes += record.len() as u64;
-        self.resources.log_writer.log.append(group, record);
+        self.resources.log_writer.log.append_pieces(group, record);
     }
 
     pub(super) fn after_sync(&mut self, waiter: SyncWaiter) {
@@ -304,9 +304,9 @@ impl Host {
     }
 
     /// Starts replacing a group's records. The log writes the checkpoint incrementally, along with new records.
-    pub(crate) fn checkpoint(&mut self, id: GroupId, records: impl Iterator<Item = Bytes> + 'static) {
+    pub(crate) fn checkpoint(&mut self, id: GroupId, records: impl Iterator<Item = Pieces> + 'static) {
         self.awaited_checkpoint = None;
-        self.resources.log_writer.log.checkpoint_lazily(id, records);
+        self.resources.log_writer.log.checkpoint_in_pieces(id, records);
         let group = self.hosted_group_mut(id);
         (group.logged_bytes, group.stored_position_at_checkpoint) = (0, group.condition.stored_position);
     }

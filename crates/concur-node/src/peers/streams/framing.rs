@@ -12,6 +12,7 @@
 
 use super::fragments::limit_unsent_bytes;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use concur_core::Pieces;
 use concur_tls::Stream;
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -26,7 +27,7 @@ const PREFACE: &[u8; 24] = b"\xc0concur peer frames1\r\n\r\n";
 const HELLO_BYTES_MAX: usize = 1 << 20;
 const HEADER_BYTES: usize = 5;
 const BUFFER_BYTES: usize = 64 << 10;
-/// The maximum number of headers and bodies in one system call.
+/// A system call takes no further frame once it has this many headers and pieces.
 const SLICES_MAX: usize = 128;
 
 /// The type of a frame.
@@ -71,16 +72,16 @@ pub(super) async fn starts_with_preface(stream: &mut Stream) -> io::Result<bool>
 /// Sends the preface, and the hello if one is given. Fails at the first received byte that does not match the preface.
 pub(super) async fn open(mut stream: Stream, hello: Option<&[u8]>) -> io::Result<(Reader, Writer)> {
     limit_unsent_bytes(&stream);
-    let initial_bytes = hello.map_or(PREFACE.to_vec(), |hello| [PREFACE.as_slice(), &header(Tag::HELLO, hello), hello].concat());
+    let initial_bytes = hello.map_or(PREFACE.to_vec(), |hello| [PREFACE.as_slice(), &header(Tag::HELLO, hello.len()), hello].concat());
     stream.write_all(&initial_bytes).await?;
     stream.flush().await?;
     let (read_half, write_half) = tokio::io::split(stream);
     Ok((Reader::open(read_half).await?, Writer { socket: write_half, frames: VecDeque::new(), written_bytes: 0 }))
 }
 
-fn header(tag: Tag, body: &[u8]) -> [u8; HEADER_BYTES] {
+fn header(tag: Tag, body_bytes: usize) -> [u8; HEADER_BYTES] {
     // A length that overflows `u32` exceeds every reader's limit, which closes the connection.
-    let [a, b, c, d] = u32::try_from(body.len()).unwrap_or(u32::MAX).to_le_bytes();
+    let [a, b, c, d] = u32::try_from(body_bytes).unwrap_or(u32::MAX).to_le_bytes();
     [tag.0, a, b, c, d]
 }
 
@@ -154,7 +155,7 @@ impl<S: AsyncRead + Unpin> Reader<S> {
 #[derive(Debug)]
 pub(super) struct Writer {
     socket: WriteHalf<Stream>,
-    frames: VecDeque<([u8; HEADER_BYTES], Bytes)>,
+    frames: VecDeque<([u8; HEADER_BYTES], Pieces)>,
     /// The bytes of the first frame that have been written to the socket.
     written_bytes: usize,
 }
@@ -162,13 +163,13 @@ pub(super) struct Writer {
 impl Writer {
     /// Writes one frame, and waits until the socket has accepted it.
     pub(super) async fn send(&mut self, tag: Tag, body: Bytes) -> io::Result<()> {
-        self.push(tag, body);
+        self.push(tag, body.into());
         poll_fn(|cx| self.poll_write(cx)).await
     }
 
     /// Queues a frame. The caller bounds the queue.
-    pub(super) fn push(&mut self, tag: Tag, body: Bytes) {
-        self.frames.push_back((header(tag, &body), body));
+    pub(super) fn push(&mut self, tag: Tag, body: Pieces) {
+        self.frames.push_back((header(tag, body.len()), body));
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -178,8 +179,16 @@ impl Writer {
     /// Ready once all queued frames have been written to the socket.
     pub(super) fn poll_write(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         while !self.frames.is_empty() {
-            let buffers = self.frames.iter().flat_map(|(header, body)| [&header[..], &body[..]]);
-            let mut slices = &mut buffers.take(SLICES_MAX).map(IoSlice::new).collect::<Vec<_>>()[..];
+            // The first frame is always included whole, because `written_bytes` may lie in any of its pieces.
+            let mut slices = Vec::with_capacity(SLICES_MAX.min(2 * self.frames.len()));
+            for (header, body) in &self.frames {
+                slices.push(IoSlice::new(header));
+                slices.extend(body.iter().map(|piece| IoSlice::new(piece)));
+                if slices.len() >= SLICES_MAX {
+                    break;
+                }
+            }
+            let mut slices = &mut slices[..];
             IoSlice::advance_slices(&mut slices, self.written_bytes);
             match ready!(Pin::new(&mut self.socket).poll_write_vectored(cx, slices))? {
                 0 => return Poll::Ready(Err(ErrorKind::WriteZero.into())),

@@ -8,7 +8,7 @@
 
 use super::framing::{Tag, Writer};
 use bytes::Bytes;
-use concur_core::Time;
+use concur_core::{Pieces, Time};
 use concur_network::{FRAGMENT_BYTES, Fragment, LinkLoad, MessageClass, SendQueue};
 use concur_proto::concur::peer::v1::{self as pb, Frames};
 use prometheus_client::metrics::counter::Counter;
@@ -80,13 +80,20 @@ struct FramedSender {
     sent_bytes: Counter,
 }
 
+/// A fragment that is not a whole envelope.
+struct PartialEnvelope {
+    is_snapshot: bool,
+    is_last: bool,
+    data: Pieces,
+}
+
 impl Outbox {
     fn queues(&self) -> MutexGuard<'_, Queues> {
         self.queues.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Queues a message, unless the peer is unreachable.
-    pub(super) fn push(&self, is_urgent: bool, bytes: Bytes) {
+    pub(super) fn push(&self, is_urgent: bool, bytes: Pieces) {
         let mut queues = self.queues();
         if queues.is_unreachable {
             return;
@@ -96,7 +103,7 @@ impl Outbox {
             queues.is_followed = true;
             queues.short_gap_count = if deferred_at.elapsed() < BUSY_GAP_MAX { queues.short_gap_count.saturating_add(1) } else { 0 };
         }
-        queues.envelopes.push(is_urgent, bytes, now());
+        queues.envelopes.push_pieces(is_urgent, bytes, now());
     }
 
     /// Measures how long data has waited since the last call.
@@ -105,7 +112,7 @@ impl Outbox {
     }
 
     /// Queues a message that may be delayed and coalesced with the next.
-    pub(super) fn push_deferred(&self, bytes: Bytes) {
+    pub(super) fn push_deferred(&self, bytes: Pieces) {
         let had_pending_flush = self.queues().needs_flush;
         self.push(false, bytes);
         let (queues, now) = (&mut *self.queues(), Instant::now());
@@ -260,7 +267,9 @@ impl Stream for OutgoingStream {
         }
         let is_connected = queues.active_stream == *sequence_number;
         let mut frames = Vec::new();
-        let (bytes, fragment) = if is_connected { queues.take_message(|envelope| frames.push(envelope)) } else { (0, None) };
+        let (bytes, fragment) = if is_connected { queues.take_message(|envelope| frames.push(envelope.into_bytes())) } else { (0, None) };
+        let fragment =
+            fragment.map(|PartialEnvelope { is_snapshot, is_last, data }| pb::Fragment { is_snapshot, is_last, data: data.into_bytes() });
         let log_durable = if is_connected && queues.durable_position != *reported_durable_position { queues.durable_position } else { 0 };
         let ping = queues.pending_ping.take();
         // The transport asks for the next message only once it has room.
@@ -302,7 +311,7 @@ impl Queues {
 
     /// Moves the frames of one write to the connection. Returns the size of the envelopes.
     fn fill_writer(&mut self, sender: &mut FramedSender) -> usize {
-        let number = |number: u64| Bytes::copy_from_slice(&number.to_le_bytes());
+        let number = |number: u64| Pieces::from(Bytes::copy_from_slice(&number.to_le_bytes()));
         if let Some(ping) = self.pending_ping.take() {
             sender.writer.push(Tag::PING, number(ping));
         }
@@ -311,7 +320,7 @@ impl Queues {
             sender.writer.push(Tag::DURABLE_POSITION, number(sender.reported_durable_position));
         }
         let (bytes, fragment) = self.take_message(|envelope| sender.writer.push(Tag::ENVELOPE, envelope));
-        if let Some(pb::Fragment { is_snapshot, is_last, data }) = fragment {
+        if let Some(PartialEnvelope { is_snapshot, is_last, data }) = fragment {
             sender.writer.push(Tag::fragment(is_snapshot, is_last), data);
         }
         sender.sent_bytes.inc_by(bytes as u64);
@@ -319,16 +328,17 @@ impl Queues {
     }
 
     /// Dequeues about [`FRAGMENT_BYTES`]: whole envelopes, followed by at most one fragment. Returns their total size, and the fragment.
-    fn take_message(&mut self, mut visit_envelope: impl FnMut(Bytes)) -> (usize, Option<pb::Fragment>) {
+    fn take_message(&mut self, mut visit_envelope: impl FnMut(Pieces)) -> (usize, Option<PartialEnvelope>) {
         let (fragment_bytes, now, mut total_bytes) = (if self.accepts_fragments { FRAGMENT_BYTES } else { usize::MAX }, now(), 0);
         while total_bytes < FRAGMENT_BYTES
-            && let Some(Fragment { class, is_first, is_last, bytes }) = self.envelopes.pop(fragment_bytes, now)
+            && let Some((Fragment { class, is_first, is_last, bytes }, tail)) = self.envelopes.pop_pieces(fragment_bytes, now)
         {
-            total_bytes += bytes.len();
+            let data = Pieces { head: bytes, tail };
+            total_bytes += data.len();
             if !(is_first && is_last) {
-                return (total_bytes, Some(pb::Fragment { is_snapshot: class == MessageClass::Snapshot, is_last, data: bytes }));
+                return (total_bytes, Some(PartialEnvelope { is_snapshot: class == MessageClass::Snapshot, is_last, data }));
             }
-            visit_envelope(bytes);
+            visit_envelope(data);
         }
         (total_bytes, None)
     }
@@ -344,9 +354,10 @@ fn now() -> Time {
 mod tests {
     use super::super::framing::{Reader, open};
     use super::*;
+    use concur_core::Wire;
 
-    fn frame(n: usize) -> Bytes {
-        Bytes::from(vec![0; n])
+    fn frame(n: usize) -> Pieces {
+        Bytes::from(vec![0; n]).into()
     }
 
     /// Returns an outbox with its task, and the other end of its connection. Pauses the clock.
@@ -392,7 +403,10 @@ mod tests {
         assert!((4..=6).contains(&longest_queue), "{longest_queue} were queued");
         tokio::time::resume();
         for _ in 0..40 {
-            assert_eq!(tokio::time::timeout(Duration::from_secs(60), reader.next()).await.unwrap().unwrap(), (Tag::ENVELOPE, frame(1)));
+            assert_eq!(
+                tokio::time::timeout(Duration::from_secs(60), reader.next()).await.unwrap().unwrap(),
+                (Tag::ENVELOPE, frame(1).head)
+            );
         }
     }
 
@@ -406,6 +420,27 @@ mod tests {
         outbox.flush();
         assert!(outbox.queues().envelopes.is_empty());
         assert_eq!(queue_length_after(2 * BUSY_TIMEOUT, &outbox).await, 0, "the link is no longer busy");
+    }
+
+    #[tokio::test]
+    async fn envelope_in_pieces_arrives_whole() {
+        let (outbox, mut reader) = connected_outbox().await;
+        tokio::time::resume();
+        let payloads: Vec<_> = (0..100).map(|fill| Bytes::from(vec![fill; Pieces::SHARED_BYTES_MIN + 1])).collect();
+        // An urgent envelope is one frame, whatever the number of its pieces.
+        for is_urgent in [true, false] {
+            outbox.push(is_urgent, Pieces::encode(|sink| payloads.put_pieces(sink)));
+            outbox.flush();
+            let mut received = Vec::new();
+            loop {
+                let (tag, body) = tokio::time::timeout(Duration::from_secs(60), reader.next()).await.unwrap().unwrap();
+                received.extend_from_slice(&body);
+                if tag.fragment_flags().is_none_or(|(_, is_last)| is_last) {
+                    break;
+                }
+            }
+            assert!(received == payloads.to_bytes());
+        }
     }
 
     #[test]
