@@ -93,7 +93,8 @@ class Range:
         return encode_range(self.key, self.end, self.prefix) | options | ({"sort_order": "DESCEND"} if self.reverse else {})
 
     def decode(self, message: Json) -> RangeResult:
-        items = [decode_key_value(item) for item in message.get("kvs", ())]
+        # The keys of a packed response are already decoded.
+        items = message.get("items") or [decode_key_value(item) for item in message.get("kvs", ())]
         return RangeResult(items, int(message.get("count", 0)), message.get("more", False), decode_revision(message))
 
 

@@ -12,6 +12,7 @@ from functools import partial
 
 from .errors import NamespaceReplaced, Rejected, Unavailable
 from .messages import decode_revision
+from .packed_range import ACCEPT_PACKED_RANGE
 from .parallel import in_parallel
 from .router import REQUIRE_LEADER, Effect, Reply, Request, Router
 from .runtime import PerProcess, now
@@ -76,6 +77,8 @@ class TokenTracker:
         is_local = level != "strong"
         headers = "\r\nconcur-token: ".join([f"concur-level: {level}", *({*sent, self._first_token} - {""})])
         headers += "\r\n" if is_local else f"\r\n{REQUIRE_LEADER}"
+        if path == "kv/range" and "range_end" in message:
+            headers += ACCEPT_PACKED_RANGE
         reply = await self._router.call(Request(path, message, effect, headers, is_local), deadline)
         if token := reply.response.metadata(b"token"):
             self._first_token = self._first_token or token

@@ -16,6 +16,7 @@ from .._error import ConcurError
 from .errors import Closed, NamespaceReplaced, OutcomeUnknown, Overloaded, PermissionDenied, Unavailable
 from .http import Address, Connection, ConnectionPool, Response
 from .messages import encode_data
+from .packed_range import is_packed_range, parse_packed_range
 from .runtime import PerProcess, Runtime, Signal, TransportError, TransportTimeout, now
 from .status import Code, Failure, Json, parse_object, parse_stream_line, with_cause
 
@@ -221,7 +222,8 @@ class Router:
             data = await connection.read_body(deadline)
             outcome: Reply | Failure
             if status == 200:
-                outcome = Reply(parse_object(data), connection.response, connection.sent_at, connection)
+                parse = parse_packed_range if is_packed_range(connection.response) else parse_object
+                outcome = Reply(parse(data), connection.response, connection.sent_at, connection)
             else:
                 outcome = Failure.from_response(status, connection.response)
                 # Other refusals may have left the request unread, and the server then closes the connection.
