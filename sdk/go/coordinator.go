@@ -48,6 +48,8 @@ type coordinator struct {
 	isLegacy bool
 	// isFunction makes a conflict or a false condition end in errHasTurn, instead of another attempt.
 	isFunction bool
+	// startsInQueue skips the first attempt, which would conflict.
+	startsInQueue bool
 
 	id             string
 	retryCount     int
@@ -90,6 +92,9 @@ func (c *coordinator) run() *partFailure {
 }
 
 func (c *coordinator) attempt() *partFailure {
+	if c.startsInQueue && c.retryCount == 0 {
+		return &partFailure{c.home, ErrConflict}
+	}
 	isSnapshot := c.isSnapshot()
 	ticket, err := c.ticket(c.home, !isSnapshot)
 	if err != nil {

@@ -52,6 +52,7 @@ type namespaceRouter struct {
 	firstToken atomic.Pointer[string]
 	// ticket is nil until a transaction begins, and after a failed call.
 	ticket atomic.Pointer[ticket]
+	claims writeClaims
 
 	// wake asks follow for a lookup.
 	wake       chan struct{}

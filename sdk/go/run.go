@@ -66,6 +66,9 @@ type functionRunner struct {
 	isPlainWrite bool
 	// leaseHome is the store that has refused to be a participant, because of a leased key.
 	leaseHome *clientv3.Client
+	claim     *writeClaim
+	// hasLocalTurn is true once the function has waited for the earlier claims.
+	hasLocalTurn bool
 }
 
 func runFunction(ctx context.Context, target Tx, function func(*Tx) error) error {
@@ -74,7 +77,12 @@ func runFunction(ctx context.Context, target Tx, function func(*Tx) error) error
 }
 
 func (r *functionRunner) run(ctx context.Context, target Tx, function func(*Tx) error) error {
-	defer r.releaseExcept(ctx, nil)
+	defer func() {
+		r.releaseExcept(ctx, nil)
+		if r.claim != nil {
+			r.claim.release()
+		}
+	}()
 
 	for selfConflictCount := 0; ctx.Err() == nil; {
 		target.run = &trackedRun{ctx: ctx, outer: r.outer, reserved: r.reserved, parts: map[string]*trackedPart{}}
@@ -180,14 +188,23 @@ func (r *functionRunner) commit(ctx context.Context, parts []*partState, lockSto
 	}
 	r.releaseExcept(ctx, parts)
 
+	earlier := r.claimWrites(parts)
+	if len(earlier) > 0 && r.claim.claims.awaitRelease(ctx, earlier) {
+		r.hasLocalTurn = true
+		return true, nil
+	}
+
 	for mayChangeHome := lockStore == nil; ctx.Err() == nil; mayChangeHome = false {
 		c := newCoordinator(ctx, parts, chooseHome(parts, cmp.Or(lockStore, r.leaseHome)), r.age)
-		c.isFunction = true
+		c.isFunction, c.startsInQueue = true, len(earlier) > 0
 		if len(r.reserved) > 0 {
 			c.reserved = slices.Clone(parts)
 		}
 		failure := c.run()
 		r.reserved = c.reserved
+		if r.hasLocalTurn && len(r.reserved) > 0 {
+			r.claim.claims.noteRival()
+		}
 
 		switch {
 		case failure == nil || failure.err == errHasTurn:
@@ -203,6 +220,18 @@ func (r *functionRunner) commit(ctx context.Context, parts []*partState, lockSto
 		return false, reportFailure(ctx, parts, failure)
 	}
 	return false, unsentError(ctx, errInterrupted)
+}
+
+// claimWrites returns the earlier claims on the function's reads.
+//
+// A function with several stores claims nothing, because it would spread the outage of one. Neither
+// does one that others may be waiting for, because it has a turn or runs inside another.
+func (r *functionRunner) claimWrites(parts []*partState) (earlier []*writeClaim) {
+	isFirstCommit := r.claim == nil && len(r.reserved) == 0
+	if isFirstCommit && r.outer == nil && len(parts) == 1 && !isReadOnly(parts) {
+		r.claim, earlier = parts[0].router.claims.claim(parts[0])
+	}
+	return earlier
 }
 
 // chooseHome prefers the store with a lock or a leased key, and then that of the first write.

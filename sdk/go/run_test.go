@@ -239,3 +239,94 @@ func TestAbandonedSnapshotLetsWritersContinueOnARealCluster(t *testing.T) {
 		check(t, errorOf(store.Put(ctx, "report", "")))
 	}
 }
+
+// A callCounter counts calls by their method.
+type callCounter struct {
+	mutex  sync.Mutex
+	counts map[string]int
+}
+
+func countCalls(ctx context.Context, hook func(method string) error) (context.Context, *callCounter) {
+	counter := &callCounter{counts: map[string]int{}}
+	return withHook(ctx, func(method string) error {
+		counter.mutex.Lock()
+		if method == "Txn" || method == "Range" || method == "Lock" || method == "Commit" || method == "Reserve" {
+			counter.counts[method]++
+		}
+		counter.mutex.Unlock()
+		return hook(method)
+	}), counter
+}
+
+func TestGetManyBatchesItsReadsOnARealCluster(t *testing.T) {
+	ctx, eu, _, asia, _ := openBank(t)
+	for _, test := range []struct {
+		store      *clientv3.Client
+		keyCount   int
+		batchError error
+		expected   string
+	}{
+		{eu, 100, nil, "map[Txn:1]"},
+		{eu, 130, nil, "map[Lock:1 Txn:2]"},
+		{asia, 100, nil, "map[Txn:1]"},
+		{asia, 2, nil, "map[Lock:1 Range:2]"},
+		{eu, 3, status.Error(codes.OutOfRange, "too large"), "map[Lock:1 Range:3 Txn:1]"},
+		{eu, 3, status.Error(codes.Unavailable, "lost"), "map[Lock:1 Range:3 Txn:1]"},
+	} {
+		check(t, errorOf(test.store.Put(ctx, "many/1", "one")))
+		var keys []string
+		for number := range test.keyCount {
+			keys = append(keys, fmt.Sprint("many/", number))
+		}
+
+		counted, counter := countCalls(ctx, func(method string) error {
+			if method == "Txn" {
+				return test.batchError
+			}
+			return nil
+		})
+		var values map[string]string
+		check(t, concur.Run(counted, test.store, func(tx *concur.Tx) (err error) {
+			values, err = tx.GetMany(keys...)
+			return err
+		}))
+		if fmt.Sprint(values) != "map[many/1:one]" || fmt.Sprint(counter.counts) != test.expected {
+			t.Error(values, counter.counts, "instead of", test.expected)
+		}
+	}
+}
+
+func TestFunctionsOfOneClientTakeTurnsWithoutWastedCommandsOnARealCluster(t *testing.T) {
+	const functionCount = 3
+	ctx, _, _, _, store := openBank(t)
+
+	// All functions read one value, so only a stall between their first commits wastes a command.
+	for ctx.Err() == nil {
+		check(t, errorOf(store.Delete(ctx, "turns")))
+		counted, counter := countCalls(ctx, func(string) error { return nil })
+		var firstReads, functions sync.WaitGroup
+		firstReads.Add(functionCount)
+		for range functionCount {
+			awaitOthers := sync.OnceFunc(func() { firstReads.Done(); firstReads.Wait() })
+			functions.Go(func() {
+				err := concur.Run(counted, store, func(tx *concur.Tx) error {
+					tally, _, _ := tx.Get("turns")
+					awaitOthers()
+					return tx.Put("turns", tally+"|")
+				})
+				if err != nil {
+					t.Error(err)
+				}
+			})
+		}
+		functions.Wait()
+
+		if tally, err := store.Get(ctx, "turns"); err != nil || len(tally.Kvs[0].Value) != functionCount {
+			t.Fatal(tally, err)
+		}
+		if counter.counts["Commit"] == functionCount && counter.counts["Reserve"] == 0 {
+			return
+		}
+	}
+	t.Error("every round has wasted a command")
+}

@@ -37,7 +37,7 @@ func (t *sharedTransport) call(ctx context.Context, method string, request, repl
 	if !isLogin {
 		ctx = t.withToken(ctx)
 	}
-	isRepeatable := slices.Contains(repeatedReads, method) || isIdempotent(method)
+	isRepeatable := slices.Contains(repeatedReads, method) || isIdempotent(method) || ctx.Value(repeatableKey{}) != nil
 	needsLeader := !isWeak && (isLogin || strings.HasPrefix(method, "/etcdserverpb.KV/") || strings.HasPrefix(method, "/etcdserverpb.Lease/"))
 
 	voterCount := t.router.location.Load().voterCount

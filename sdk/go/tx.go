@@ -9,12 +9,9 @@ import (
 	"sync/atomic"
 	"time"
 
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc/codes"
 )
-
-const parallelReadsMax = 64
 
 // A Tx reads and writes for one run of the function of [Run], and fails afterwards. It is safe for concurrent use.
 //
@@ -38,7 +35,7 @@ func (tx *Tx) Get(key string) (value string, exists bool, err error) {
 	return value, exists, err
 }
 
-// GetMany reads keys in parallel, and returns those that exist.
+// GetMany reads keys, and returns those that exist. It makes one request for up to 128 keys of one store.
 func (tx *Tx) GetMany(keys ...string) (map[string]string, error) {
 	var spans []span
 	for _, key := range slices.Compact(slices.Sorted(slices.Values(keys))) {
@@ -123,22 +120,22 @@ func (tx *Tx) readRange(start, end string, limit uint, isKeysOnly bool) ([]Lease
 func (tx *Tx) read(spans []span, options readOptions) ([]LeasedEntry, error) {
 	var visible []LeasedEntry
 	err := tx.access(spans, func(targets []partSpan) error {
-		responses := make([]*pb.RangeResponse, len(targets))
-		err := forEach(tx.run.ctx, len(targets), parallelReadsMax, func(ctx context.Context, index int) (err error) {
-			if target := targets[index]; !target.part.knows(target.span) {
-				responses[index], err = target.part.read(ctx, target.part.query(target.span, options))
+		reads := make([]pendingRead, len(targets))
+		var unknown []*pendingRead
+		for index, target := range targets {
+			if !target.part.knows(target.span) {
+				reads[index] = pendingRead{part: target.part, query: target.part.query(target.span, options)}
+				unknown = append(unknown, &reads[index])
 			}
-			return err
-		})
+		}
+		requestCount, err := readAll(tx.run.ctx, unknown)
 		if err != nil {
 			return err
 		}
 
+		tx.run.requestCount += requestCount
 		for index, target := range targets {
-			if responses[index] != nil {
-				tx.run.requestCount++
-			}
-			visible = append(visible, target.part.record(target.span, responses[index])...)
+			visible = append(visible, target.part.record(target.span, reads[index].response)...)
 		}
 		return nil
 	})

@@ -86,6 +86,8 @@ class Coordinator:
         self._indexes = range(len(parts))
         self.is_cancelled, self._retry_count, self._renews_at_ms = False, 0, 0
         self._has_awaited_turn = False
+        # Skips the first attempt, which would conflict.
+        self.starts_in_queue = False
 
         # The stores that may hold a reservation. If any remain at the end, the function has its turn.
         self.reserved = set(self._indexes if has_turn else ())
@@ -103,7 +105,8 @@ class Coordinator:
     def _run(self) -> Steps[None]:
         while True:
             yield NewAttempt()
-            self.result = Answer(Outcome.CONFLICT, self.home) if self.is_cancelled else (yield from self._attempt())
+            skips_attempt = self.is_cancelled or (self.starts_in_queue and self._retry_count == 0)
+            self.result = Answer(Outcome.CONFLICT, self.home) if skips_attempt else (yield from self._attempt())
             if self._is_late() or not (self.result.outcome is Outcome.UNAVAILABLE or self._should_queue(self.result)):
                 break
 

@@ -11,9 +11,10 @@ from .coordinator import Outcome
 from .errors import Conflict, Rejected
 from .function_scope import check_nested_function
 from .lock import Lock
-from .messages import Range, RangeResult, Span
+from .messages import RangeResult, Span
 from .parallel import in_parallel
 from .participant import Participant
+from .read_batch import PARALLEL_READS_MAX, Read, read_all
 from .router import Context
 from .runtime import now
 from .status import Code
@@ -21,8 +22,6 @@ from .tracked_part import TrackedPart
 from .txn_driver import STORES_MAX, Driver, Part
 
 Split = dict[Participant, Span]
-
-_PARALLEL_READS_MAX = 32
 
 
 class Source(Protocol):
@@ -67,16 +66,17 @@ class FunctionRun:
                 self.parts.setdefault(store, TrackedPart(ticket))
         return splits
 
-    async def read(self, reads: list[tuple[Participant, Range]]) -> list[RangeResult]:
-        with self.recording():
-            self._read_count += len(reads)
+    async def read(self, reads: list[Read]) -> list[RangeResult]:
+        per_key_stores = {store for store, _ in reads if self.parts[store].is_per_key}
         with self._operation():
-            results = await in_parallel(self._driver.context, lambda read: Participant.read(*read), reads, _PARALLEL_READS_MAX)
-        return list(results.values())
+            results, request_count = await read_all(self._driver.context, reads, per_key_stores)
+        with self.recording():
+            self._read_count += request_count
+        return results
 
     async def read_ttls(self, leases: set[tuple[Participant, int]]) -> dict[tuple[Participant, int], int]:
         with self._operation():
-            return await in_parallel(self._driver.context, lambda lease: Participant.read_ttl(*lease), leases, _PARALLEL_READS_MAX)
+            return await in_parallel(self._driver.context, lambda lease: Participant.read_ttl(*lease), leases, PARALLEL_READS_MAX)
 
     def require(self, lock: Lock) -> None:
         with self.recording():
@@ -132,6 +132,9 @@ class FunctionRun:
             raise RuntimeError("a forked child cannot commit its parent's transaction")
         for part in parts:
             check_nested_function(part.store, part.txn)
+        if await self._driver.await_local_turn(parts):
+            return False
+
         stores = [part.store for part in parts]
         preferred_homes = (lock_store, self.leased_store, self.first_written)
         home = next((store for store in preferred_homes if store and store in stores), stores[0])

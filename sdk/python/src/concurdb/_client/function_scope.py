@@ -82,6 +82,10 @@ def check_nested_commit(store: Participant, txn: Txn) -> None:
         raise _nesting_error()
 
 
+def is_inside_function() -> bool:
+    return bool(_own_scopes())
+
+
 def _nesting_error() -> Rejected:
     return Rejected(
         "a transaction inside a transaction function uses that function's keys, and would wait for it; "

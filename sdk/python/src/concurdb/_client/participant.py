@@ -7,11 +7,12 @@ from .._error import ConcurError
 from .coordinator import Answer, Call, Outcome
 from .errors import NamespaceReplaced, OutcomeUnknown, Rejected, Unavailable
 from .location import MemberRouter
-from .messages import Range, RangeResult, select_span
+from .messages import Range, RangeResult, Txn, select_span
 from .read_tokens import TokenTracker, decode_history
 from .router import Effect
-from .runtime import now
+from .runtime import PerProcess, now
 from .status import Code, Json
+from .write_claims import WriteClaims
 
 _SNAPSHOT_LEVEL = 6
 _TICKET_REUSE_SECONDS = 10
@@ -35,6 +36,7 @@ class Participant:
     def __init__(self, router: MemberRouter, tokens: TokenTracker) -> None:
         self.name, self.id, self.router, self.tokens = router.namespace, router.namespace_id, router, tokens
         self.ticket: Ticket | None = None
+        self.claims = PerProcess(lambda: WriteClaims(router.context.runtime))
 
     def cached_ticket(self, is_home: bool, is_function: bool) -> Ticket | None:
         """Only a home needs a recent ticket. A store without snapshots may have been upgraded."""
@@ -77,9 +79,15 @@ class Participant:
     async def read(self, query: Range, level: str = "strong") -> RangeResult:
         return query.decode(await self.read_message(query.encode(), level))
 
-    async def read_message(self, request: Json, level: str = "strong") -> Json:
+    async def read_batch(self, queries: list[Range]) -> list[RangeResult]:
+        """Makes strong reads at one instant."""
+        message = await self.read_message(Txn(success=queries).encode(), path="kv/txn")
+        responses = zip(queries, message["responses"], strict=True)
+        return [query.decode(response["response_range"]) for query, response in responses]
+
+    async def read_message(self, request: Json, level: str = "strong", path: str = "kv/range") -> Json:
         """Fails in another history than that of the earlier calls, because revisions repeat there."""
-        reply = await self.tokens.call("kv/range", request, Effect.NONE, level)
+        reply = await self.tokens.call(path, request, Effect.NONE, level)
         if decode_history(reply) not in (None, self.tokens.history):
             self.router.is_replaced = True
             raise NamespaceReplaced(f"the namespace {self.name!r} was restored; read the keys again", Code.NOT_FOUND, "NAMESPACE_REPLACED")

@@ -28,6 +28,7 @@ class TrackedPart:
     def __init__(self, ticket: Ticket) -> None:
         """The ticket must be from before the first read."""
         self._ticket = ticket
+        self.is_per_key = ticket.is_per_key
         self.conditions: list[Compare] = []
         self._counts: list[Json] = []
         # None deletes the key.
@@ -56,7 +57,7 @@ class TrackedPart:
             span = Span(span.key, result.items[-1].key + b"\0")
 
         condition = Compare.mod_revision(span.key, "<", result.revision + 1)
-        if self._ticket.is_per_key:
+        if self.is_per_key:
             # Revisions of different keys do not compare. The range's own condition is always true, and only carries the count.
             self.conditions += [Compare.mod_revision(item.key, "==", item.mod_revision) for item in result]
             condition = Compare.version(span.key, ">", -1)

@@ -10,7 +10,7 @@ from typing import NamedTuple, Self
 from .._error import ConcurError
 from .coordinator import Answer, Call, Coordinator, Mode, NewAttempt, Outcome
 from .errors import Closed, Conflict, OutcomeUnknown, Rejected, Unavailable
-from .function_scope import check_nested_commit, record_writes
+from .function_scope import check_nested_commit, is_inside_function, record_writes
 from .messages import Put, Txn
 from .parallel import in_parallel
 from .participant import Participant, Ticket
@@ -18,6 +18,7 @@ from .read_tokens import TRANSACTIONS_MAX
 from .router import LOGINS_MAX, Context, Effect
 from .runtime import Semaphore, Signal, SpawnError, now
 from .status import Code, Json
+from .write_claims import WriteClaim
 
 STORES_MAX = 256
 # The conditions, and likewise the operations, of a plain transaction, and of a part below the feature level.
@@ -48,12 +49,17 @@ class Driver:
         self.age = {"started_ms": max(int(time.time() * 1000), 1), "nonce": str(secrets.randbits(64))}
         self.reserved: dict[Participant, Part] = {}
         self._slots: dict[Participant, Semaphore] = {}
+        self._claim: WriteClaim | None = None
+        self._has_local_turn = False
+        self._starts_in_queue = False
 
     async def __aenter__(self) -> Self:
         return self
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
         self._return_slots()
+        if self._claim:
+            self._claim.release()
         if self.reserved and kind is not GeneratorExit:
             await self.context.runtime.shield(self._release(self.reserved))
 
@@ -65,6 +71,23 @@ class Driver:
             width = LOGINS_MAX if any(store.router.needs_login() for store in missing) else STORES_MAX
             tickets |= await in_parallel(self.context, lambda store: store.begin(self._is_function, deadline), missing, width)
         return tickets
+
+    async def await_local_turn(self, parts: Sequence[Part]) -> bool:
+        """Claims a function's writes. Returns True if it has waited for earlier claims, and must run again.
+
+        A function with several stores claims nothing, because it would spread the outage of one. Neither
+        does one that others may be waiting for, because it has a turn or runs inside another.
+        """
+        is_first_commit = not self._claim and not self.reserved
+        if not is_first_commit or len(parts) > 1 or not parts[0].txn.success or is_inside_function():
+            return False
+
+        self._claim = WriteClaim(parts[0].store.claims.get(), parts[0].txn)
+        self._claim.take()
+        if self._claim.earlier:
+            self._has_local_turn = await self._claim.await_earlier(self.deadline)
+            self._starts_in_queue = not self._has_local_turn
+        return self._has_local_turn
 
     async def commit(self, parts: Sequence[Part], home: Participant) -> "Commit":
         for part in parts:
@@ -78,12 +101,15 @@ class Driver:
 
         timeout_ms = int((self.deadline - now()) * 1000)
         coordinator = Coordinator([part.txn for part in parts], stores.index(home), mode, timeout_ms, has_turn=bool(self.reserved))
+        coordinator.starts_in_queue, self._starts_in_queue = self._starts_in_queue, False
         commit = Commit(self, parts, coordinator)
         try:
             await commit.run()
         finally:
             self.reserved = {stores[index]: parts[index] for index in coordinator.reserved}
 
+        if self._claim and self._has_local_turn and self.reserved:
+            self._claim.note_rival()
         if coordinator.result.outcome is Outcome.REFUSED:
             for store in stores:
                 store.ticket = None

@@ -32,7 +32,7 @@ class Transaction:
         return (await self.get_many([key]))[0]
 
     async def get_many(self, keys: Iterable[Data]) -> list[bytes | None]:
-        """Reads several keys in parallel."""
+        """Reads several keys, with one request for up to 128 keys of one store."""
         if isinstance(keys, Data):
             raise TypeError(f"keys must be a list, such as [{keys!r}]")
         listed = [select_span(key, None, None).key for key in keys]
