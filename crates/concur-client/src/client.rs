@@ -15,7 +15,7 @@ use crate::retry::RetryBudget;
 use crate::scope::Scope;
 use crate::session::{SequenceGuard, SessionManager};
 use crate::token_tracker::TokenTracker;
-use crate::transaction::Ticket;
+use crate::transaction::{Ticket, WriteClaims};
 use bytes::Bytes;
 use concur_core::{Confirmation, Freshness, HistoryMismatch, Level, ReadToken};
 use concur_proto::concur::v1 as pb;
@@ -100,6 +100,7 @@ pub(crate) struct ClientInner {
     in_flight_permits: Semaphore,
     /// The latest ticket for transactions.
     pub(crate) ticket: Mutex<Option<Ticket>>,
+    pub(crate) write_claims: WriteClaims,
 }
 
 impl ClientInner {
@@ -153,6 +154,7 @@ impl Client {
             is_default_level_weak: AtomicBool::new(false),
             needs_built_in_kind: AtomicBool::new(false),
             ticket: Mutex::default(),
+            write_claims: WriteClaims::default(),
             sessions: SessionManager::new(),
             token_tracker: TokenTracker::default(),
             retry_budget: RetryBudget::new(options.retries_max),

@@ -74,6 +74,11 @@ pub(crate) fn waits_for_function(namespace: &str, part: &Txn) -> bool {
     current_runs().any(|run| run.reserved.get(namespace).is_some_and(|keys| keys.interferes(&part.footprint())))
 }
 
+/// Whether this task is running a function.
+pub(crate) fn is_inside_function() -> bool {
+    current_runs().next().is_some()
+}
+
 /// The innermost run comes first.
 fn current_runs() -> impl Iterator<Item = Arc<FunctionRun>> {
     std::iter::successors(CURRENT.try_with(Arc::clone).ok(), |run| run.outer.clone())

@@ -5,14 +5,17 @@ mod driver;
 mod entries;
 mod function;
 mod history;
+mod read_batch;
 mod reservations;
 mod ticket;
 mod view;
+mod write_claims;
 
 pub use entries::TransactionEntry;
 pub(crate) use history::read_in_pages;
 pub(crate) use ticket::Ticket;
 pub use view::TransactionView;
+pub(crate) use write_claims::WriteClaims;
 
 use crate::call_failure::CallFailure;
 use crate::client::Client;

@@ -6,8 +6,9 @@ use super::driver::{Completion, Driver, nesting_error, new_age};
 use super::reservations::Reservations;
 use super::ticket::Ticket;
 use super::view::{RequiredLocks, RunRecord, Source, TransactionView};
+use super::write_claims::WriteClaim;
 use crate::call_failure::CallFailure;
-use crate::function_run::{FunctionRun, invalidates_function};
+use crate::function_run::{FunctionRun, invalidates_function, is_inside_function};
 use crate::keyspace::router::refused;
 use crate::legacy::texts::{LOCK_LOST, OWN_WRITE_CONFLICT};
 use crate::{Client, ClientError, ErrorCause, Keyspace, Store};
@@ -108,7 +109,7 @@ async fn run<T, E, F>(
 where
     F: Future<Output = Result<T, E>>,
 {
-    let mut runner = Runner { age: new_age(), deadline, turn: None, leased_store: None };
+    let mut runner = Runner { age: new_age(), deadline, turn: None, leased_store: None, claim: None, has_local_turn: false };
     let mut own_write_count = 0;
     loop {
         let run = FunctionRun::new(runner.turn.as_ref().map(Reservations::keys).unwrap_or_default());
@@ -146,6 +147,9 @@ struct Runner {
     turn: Option<Reservations>,
     /// A store that must be the home, because its part has touched leased keys.
     leased_store: Option<StoreId>,
+    claim: Option<WriteClaim>,
+    /// Whether the function has waited for the earlier claims.
+    has_local_turn: bool,
 }
 
 struct Part {
@@ -198,13 +202,26 @@ impl Runner {
             client.check_level(*ticket, txn, guard, self.deadline).await?;
         }
 
-        let mut completion = self.coordinate(&parts, 0).await?;
+        let deadline = self.deadline;
+        let mut starts_in_queue = false;
+        if let Some(claim) = self.claim_writes(&parts).filter(|claim| claim.has_earlier()) {
+            if claim.await_earlier(deadline).await {
+                self.has_local_turn = true;
+                return Ok(false);
+            }
+            starts_in_queue = true;
+        }
+
+        let mut completion = self.coordinate(&parts, 0, starts_in_queue).await?;
         if let Some(part) = completion.leased_part() {
             self.leased_store = Some(parts[part].ticket.id.home);
-            completion = self.coordinate(&parts, part).await?;
+            completion = self.coordinate(&parts, part, false).await?;
         }
 
         self.turn = completion.turn;
+        if let Some(claim) = self.claim.as_ref().filter(|_| self.has_local_turn && self.turn.is_some()) {
+            claim.note_rival();
+        }
         match completion.result {
             Ok(TransactionOutcome::Committed { .. }) => Ok(true),
             // The time is up, but the caller may have a better explanation.
@@ -219,12 +236,24 @@ impl Runner {
         }
     }
 
-    async fn coordinate(&mut self, parts: &[Part], home: usize) -> Result<Completion, ClientError> {
+    /// A function with several stores claims nothing, because it would spread the outage of one. Neither
+    /// does one that others may be waiting for, because it has a turn or runs inside another.
+    fn claim_writes(&mut self, parts: &[Part]) -> Option<&mut WriteClaim> {
+        let [part] = parts else { return None };
+        let is_first_commit = self.claim.is_none() && self.turn.is_none();
+        if !is_first_commit || part.txn.is_read_only() || is_inside_function() {
+            return None;
+        }
+        Some(self.claim.insert(part.client.inner.write_claims.claim(&part.txn)))
+    }
+
+    async fn coordinate(&mut self, parts: &[Part], home: usize, starts_in_queue: bool) -> Result<Completion, ClientError> {
         let age_max = if parts.iter().all(|part| part.txn.is_read_only()) { Duration::MAX } else { TICKET_REUSE_TIME };
         let ticket = parts[home].client.ticket(age_max, true, self.deadline).await?;
         let driver = Driver::new(parts.iter().map(|part| part.client.clone()).collect(), self.age, self.deadline);
         let (txns, guards) = parts.iter().map(|part| (part.txn.clone(), part.guard.clone())).unzip();
         let coordinator = driver.coordinator(txns, home, ticket)?.with_guards(self.age, guards).for_function(self.turn.is_some());
+        let coordinator = if starts_in_queue { coordinator.starting_in_queue() } else { coordinator };
 
         // The coordinator takes over the reservations in its own stores.
         if let Some(mut turn) = self.turn.take() {

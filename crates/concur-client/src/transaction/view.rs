@@ -8,7 +8,7 @@ use crate::{Client, ClientError, Level, Lock, Store};
 use bytes::Bytes;
 use concur_kv::cross_txn::{StoreId, TrackedPart, TrackedValue};
 use concur_kv::keyspace::KeyspaceMap;
-use concur_kv::{LEASE_TTL_MAX_S, LeaseId, Put, RangeQuery, Txn};
+use concur_kv::{LEASE_TTL_MAX_S, LeaseId, Put, RangeAnswer, RangeQuery, Txn};
 use futures_util::future::try_join_all;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -72,14 +72,19 @@ impl TransactionView {
         Ok(self.range(key, Bytes::new(), 0).await?.into_values().next())
     }
 
-    /// Reads several values in parallel.
+    /// Reads several values, with one request for up to 128 keys of one store.
     ///
     /// # Errors
     ///
     /// As for [`get`](Self::get).
     pub async fn get_many(&self, keys: impl IntoIterator<Item = impl Into<Bytes>>) -> Result<Vec<Option<Bytes>>, ClientError> {
-        let reads = Vec::from_iter(keys.into_iter().map(|key| self.get(key.into())));
-        try_join_all(reads).await
+        let keys = Vec::from_iter(keys.into_iter().map(Into::<Bytes>::into));
+        match Box::pin(self.prefetch(&keys)).await {
+            // The single reads fetch the routes again.
+            Err(error) if error.is_unknown_namespace() => {}
+            result => self.note_error(result)?,
+        }
+        try_join_all(Vec::from_iter(keys.into_iter().map(|key| self.get(key)))).await
     }
 
     /// Reads all keys with a prefix.
@@ -218,7 +223,7 @@ impl TransactionView {
         Ok(entries.into_iter().flatten().collect())
     }
 
-    async fn read(&self, client: Client, range: RangeQuery) -> Result<Found, ClientError> {
+    pub(super) async fn read(&self, client: Client, range: RangeQuery) -> Result<Found, ClientError> {
         let RangeQuery { key, range_end, limit, keys_only, .. } = range;
         let (client, ticket) = self.enlist(client).await?;
         if range_end.is_empty()
@@ -232,13 +237,22 @@ impl TransactionView {
         let query = RangeQuery { keys_only, ..self.with_part(&client, ticket, |part| part.query(key, range_end, limit as u32))? };
         let answer = Store::of(client.clone()).range(Level::Strong, query.clone()).await.map_err(|error| client.with_name(error))?;
         self.with_record(|record| record.read_count += 1)?;
-        let (visible, keys) =
-            self.with_part(&client, ticket, |part| (part.record_with_leases(&query, answer.value), part.latest_read()))?;
+        self.record_answer(&client, ticket, &query, answer.value)
+    }
+
+    pub(super) fn record_answer(
+        &self,
+        client: &Client,
+        ticket: Ticket,
+        query: &RangeQuery,
+        answer: RangeAnswer,
+    ) -> Result<Found, ClientError> {
+        let (visible, keys) = self.with_part(client, ticket, |part| (part.record_with_leases(query, answer), part.latest_read()))?;
         self.run.record_read(client.namespace(), keys);
         Ok(visible.into_iter().map(|(key, tracked)| (key, (client.clone(), tracked))).collect())
     }
 
-    async fn enlist(&self, client: Client) -> Result<(Client, Ticket), ClientError> {
+    pub(super) async fn enlist(&self, client: Client) -> Result<(Client, Ticket), ClientError> {
         let ticket = Box::pin(client.ticket(Duration::MAX, true, self.deadline)).await.map_err(|error| client.with_name(error))?;
         if !ticket.has_snapshots {
             *client.cached_ticket() = None;
@@ -247,7 +261,12 @@ impl TransactionView {
         Ok((client, ticket))
     }
 
-    fn with_part<T>(&self, client: &Client, ticket: Ticket, access: impl FnOnce(&mut TrackedPart) -> T) -> Result<T, ClientError> {
+    pub(super) fn with_part<T>(
+        &self,
+        client: &Client,
+        ticket: Ticket,
+        access: impl FnOnce(&mut TrackedPart) -> T,
+    ) -> Result<T, ClientError> {
         self.with_record(|record| {
             let new_part = || (client.clone(), ticket, TrackedPart::new(ticket.id.home, ticket.ordering));
             let (first_client, _, part) = record.parts.entry(client.namespace().into()).or_insert_with(new_part);
@@ -259,7 +278,7 @@ impl TransactionView {
         })?
     }
 
-    fn with_record<T>(&self, access: impl FnOnce(&mut RunRecord) -> T) -> Result<T, ClientError> {
+    pub(super) fn with_record<T>(&self, access: impl FnOnce(&mut RunRecord) -> T) -> Result<T, ClientError> {
         self.lock().as_mut().map(access).ok_or_else(|| refused("the transaction's function has returned; use its view only within it"))
     }
 

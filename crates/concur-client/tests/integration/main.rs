@@ -9,6 +9,7 @@ mod cache;
 mod cluster;
 mod conflicting_metadata;
 mod embedded;
+mod functions;
 mod in_process_queries;
 mod json_routes;
 mod member_clients;
