@@ -29,18 +29,25 @@ var ctx, stop = context.WithCancel(context.Background())
 type transfer func(from, to string) error
 
 func main() {
-	method := flag.String("method", "run", "stm, run, run-shards or loop-shards")
-	clientCount := flag.Int("clients", 1, "the number of clients, which share their connections")
+	method := flag.String("method", "run", "stm, run, run-separate, run-shards or loop-shards")
+	clientCount := flag.Int("clients", 1, "the number of clients, which share their connections, except in run-separate")
 	duration := flag.Duration("duration", time.Second, "the duration of the measurement")
 	flag.Parse()
-	move := connect(*method, clientv3.Config{Endpoints: flag.Args(), Logger: zap.NewNop()})
-	check(move(keys[0], keys[1]))
-	check(move(keys[2], keys[3]))
+	config := clientv3.Config{Endpoints: flag.Args(), Logger: zap.NewNop()}
+	moves := []transfer{connect(*method, config)}
+	for *method == "run-separate" && len(moves) < *clientCount {
+		moves = append(moves, connect(*method, config))
+	}
+	for _, move := range moves {
+		check(move(keys[0], keys[1]))
+		check(move(keys[2], keys[3]))
+	}
 
 	time.AfterFunc(*duration, stop)
 	commits := make([]int, *clientCount)
 	var clients sync.WaitGroup
 	for client := range commits {
+		move := moves[client%len(moves)]
 		clients.Go(func() {
 			for ; ; commits[client]++ {
 				order := rand.Perm(len(keys))
@@ -53,14 +60,14 @@ func main() {
 		})
 	}
 	clients.Wait()
-	check(json.NewEncoder(os.Stdout).Encode(map[string]any{"commits": commits, "untimed_commits": 2}))
+	check(json.NewEncoder(os.Stdout).Encode(map[string]any{"commits": commits, "untimed_commits": 2 * len(moves)}))
 }
 
 func connect(method string, config clientv3.Config) transfer {
 	switch method {
 	case "stm":
 		return withSTM(must(clientv3.New(config)))
-	case "run":
+	case "run", "run-separate":
 		store := must(must(concur.Connect(ctx, config)).Namespace(ctx, "default"))
 		return func(from, to string) error { return concur.Run(ctx, store, function(from, to)) }
 	}

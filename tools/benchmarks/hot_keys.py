@@ -53,7 +53,7 @@ def measure_all(options: argparse.Namespace) -> Iterator[Json]:
         cluster.start()
         cluster.retry("keyspace create bank")
         cluster.retry("keyspace add-route bank hot/ --shards 4")
-        for method in ["run", "run-shards", "loop-shards", "stm"] * options.rounds:
+        for method in ["run", "run-separate", "run-shards", "loop-shards", "stm"] * options.rounds:
             yield from measure(generator, "Concur", list(cluster.nodes.values()), method, options.seconds)
         cluster.stop()
 

@@ -253,7 +253,13 @@ def render_hot_keys(_: Page, report: Json) -> Iterator[str]:
     if report["note"]:
         yield report["note"]
 
-    methods = {"run": "`Run`, one store", "run-shards": "`Run`, four shards", "loop-shards": "hand-written loop, four shards", "stm": "STM, one store"}
+    methods = {
+        "run": "`Run`, one store",
+        "run-separate": "`Run`, one store, a `Cluster` for each client",
+        "run-shards": "`Run`, four shards",
+        "loop-shards": "hand-written loop, four shards",
+        "stm": "STM, one store",
+    }
     cases: dict[str, dict[int, list[Json]]] = {}
     for run in report["runs"]:
         cases.setdefault(f"{run['system']}: {methods[run['method']]}", {}).setdefault(run["clients"], []).append(run)
