@@ -59,6 +59,7 @@ mod recovery;
 mod scrub;
 #[cfg(test)]
 mod tests;
+mod write_sizes;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;

@@ -8,7 +8,8 @@
 //! caller that times the sync still measures the latency of durability.
 //!
 //! Writing tens of megabytes of zeros is slow. So a background thread prepares segments under temporary names, and the log waits only if it
-//! runs out of spares. Opening removes temporary files left by a crash.
+//! runs out of spares. Opening removes temporary files left by a crash. During a bulk load the zeros would halve the log's bandwidth, and
+//! a metadata update adds little to a large write, so the blocks of new segments are then only allocated.
 //!
 //! The newest segment is recorded by an empty marker file in another directory, `newest-0123456789abcdef`, which is renamed for each new
 //! segment. That costs one sync and no space.
@@ -28,6 +29,7 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use super::disk::{AlignedBuffer, BLOCK_BYTES, Disk};
+use super::write_sizes::WriteSizes;
 use crate::files::sync_directory;
 
 /// The step size for zeroing a segment. Each step is synced and followed by a pause as long as the step took, so that other syncs on the
@@ -48,8 +50,9 @@ pub struct FileDisk {
     prepare_threads: BTreeMap<u64, JoinHandle<io::Result<File>>>,
     /// Frees the blocks of the segment that was removed last.
     free_thread: Option<JoinHandle<()>>,
-    /// Signals cancellation or urgency to the preparing threads.
+    /// Signals cancellation, urgency or a bulk load to the preparing threads.
     flags: Arc<PrepareFlags>,
+    write_sizes: WriteSizes,
     /// A bounce buffer for callers whose own buffer is not aligned.
     bounce_buffer: AlignedBuffer,
     /// The directory of the marker file, and the segment that it records.
@@ -91,6 +94,7 @@ impl DsyncState {
 struct PrepareFlags {
     is_cancelled: AtomicBool,
     is_urgent: AtomicBool,
+    is_bulk_load: AtomicBool,
 }
 
 /// The prefix of the marker file that records the newest segment.
@@ -141,6 +145,7 @@ impl FileDisk {
             prepare_threads: BTreeMap::new(),
             free_thread: None,
             flags: Arc::default(),
+            write_sizes: WriteSizes::default(),
             bounce_buffer: AlignedBuffer::default(),
             newest_marker: None,
             dsync: None,
@@ -305,6 +310,8 @@ impl Disk for FileDisk {
 
     fn write(&mut self, id: u64, offset: u64, bytes: &[u8]) -> io::Result<()> {
         self.flush_deferred()?;
+        self.write_sizes.record_write(bytes.len());
+        self.flags.is_bulk_load.store(self.write_sizes.is_bulk_load(), Ordering::Relaxed);
         if let Some(dsync) = &mut self.dsync {
             dsync.deferred_bytes.resize(0);
             dsync.deferred_bytes.extend_from_slice(bytes);
@@ -380,6 +387,10 @@ fn write_zeros(path: &Path, bytes: u64, is_direct: bool, flags: &PrepareFlags) -
         if flags.is_cancelled.load(Ordering::Relaxed) {
             return Err(ErrorKind::Interrupted.into());
         }
+        // If the file system cannot allocate the blocks, writing them either works or reports the cause.
+        if flags.is_bulk_load.load(Ordering::Relaxed) && allocate_blocks(&file, offset, bytes - offset).is_ok() {
+            break;
+        }
         let len = ZERO_STEP_BYTES.min(bytes - offset);
         // With `O_DIRECT`, the write takes most of the time.
         let started_at = Instant::now();
@@ -395,6 +406,17 @@ fn write_zeros(path: &Path, bytes: u64, is_direct: bool, flags: &PrepareFlags) -
     }
     file.sync_all()?;
     Ok(file)
+}
+
+/// Extends a file with reserved blocks that read as zeros.
+#[cfg(target_os = "linux")]
+fn allocate_blocks(file: &File, offset: u64, bytes: u64) -> io::Result<()> {
+    Ok(rustix::fs::fallocate(file, rustix::fs::FallocateFlags::empty(), offset, bytes)?)
+}
+
+#[cfg(not(target_os = "linux"))]
+fn allocate_blocks(_: &File, _offset: u64, _bytes: u64) -> io::Result<()> {
+    Err(ErrorKind::Unsupported.into())
 }
 
 /// Replaces a copy-on-write segment, from an earlier release or a copied directory, with one that is overwritten in place. Without space
@@ -453,4 +475,24 @@ fn supports_direct_io(path: &Path) -> bool {
 
 fn is_aligned(bytes: &[u8]) -> bool {
     (bytes.as_ptr() as usize).is_multiple_of(BLOCK_BYTES)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn segment_of_a_bulk_load_reads_as_zeros_and_keeps_its_writes() {
+        const SEGMENT_BYTES: usize = 4 * BLOCK_BYTES;
+        let directory = tempfile::tempdir().expect("a temporary directory is created");
+        let mut disk = FileDisk::open(directory.path()).expect("the directory opens");
+        disk.flags.is_bulk_load.store(true, Ordering::Relaxed);
+        disk.create(1, SEGMENT_BYTES as u64).expect("the segment is created");
+        disk.write(1, BLOCK_BYTES as u64, &[7; BLOCK_BYTES]).expect("the write succeeds");
+        disk.sync(1).expect("the sync succeeds");
+
+        let mut expected = vec![0; SEGMENT_BYTES];
+        expected[BLOCK_BYTES..2 * BLOCK_BYTES].fill(7);
+        assert!(fs::read(disk.path(1)).expect("the segment is readable") == expected);
+    }
 }
