@@ -111,7 +111,7 @@ enum Readiness {
 
 /// A connection's error advises to repeat the command, which this wait does already.
 fn describe_outage(error: &Error) -> String {
-    error.to_string().replace(&format!(". {STARTING_REMEDY}"), "")
+    error.to_string().replace(&format!(". {STARTING_REMEDY}"), "").replace(&format!("\n{STARTING_REMEDY}"), "")
 }
 
 fn describe_low_level(view: &ClusterView) -> String {
@@ -146,4 +146,21 @@ fn find_missing_nodes<'a>(desired: &'a System, view: &'a ClusterView) -> Vec<&'a
         }
     }
     names.into_iter().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::admin::connect_errors::no_connection_error;
+    use concur_tls::{ConnectCause, ConnectFailure};
+
+    #[test]
+    fn wait_does_not_advise_repeating_the_command() {
+        let endpoints = ["a:1".to_owned(), "b:1".to_owned()];
+        for other_cause in [ConnectCause::Starting, ConnectCause::Refused] {
+            let failures = [ConnectCause::Starting, other_cause].map(|cause| ConnectFailure::new(cause, "no answer"));
+            let error = no_connection_error(&endpoints, &endpoints.iter().cloned().zip(failures).collect());
+            assert!(error.to_string().contains(STARTING_REMEDY) && describe_outage(&error).ends_with("no answer"), "{error}");
+        }
+    }
 }
