@@ -173,3 +173,13 @@ fn moving_namespaces_are_never_proposed_for_recovery() {
         }
     });
 }
+
+#[test]
+fn restore_of_a_node_lists_primary_namespace_waits_for_its_voters() {
+    let lines = ["node list --settled", "put key saved", "backup save monday"];
+    let cluster = start(cluster("restore-voters", 3).with_start_mode(StartMode::NodeList), &lines);
+    wait_for_voters(&cluster, "default", &["n0", "n1", "n2"]);
+
+    let report: Value = serde_json::from_str(&cluster.cli().run("namespace restore default --from monday --yes -o json")).unwrap();
+    assert_eq!(report["restored"][0]["voters"].as_array().unwrap().len(), 3, "{report}");
+}

@@ -259,7 +259,7 @@ impl Admin {
 
         Box::pin(self.record_undone_erasures(plan, report)).await;
         let id = self.upload(plan, target, &receivers).await?;
-        let namespace = self.await_restore(name, id, options.wait_time).await?;
+        let namespace = self.await_restore(plan, id, options.wait_time).await?;
         Box::pin(self.record_copy(plan, namespace.id, report)).await;
         // A member's probe returns once it serves. The restore has succeeded even if this client reaches none.
         let _ = self.connector.within(Scope::of(name), Purpose::Data).anonymous().connect().await;

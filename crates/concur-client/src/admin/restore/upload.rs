@@ -6,7 +6,7 @@ use crate::admin::error::{Error, Result};
 use crate::admin::handle::Admin;
 use crate::admin::snapshot::files::io_failure;
 use crate::admin::snapshot::transfer;
-use crate::directory::{DirectoryRequest, NamespaceView};
+use crate::directory::{DirectoryRequest, NamespaceView, NodeState};
 use concur_directory::keyspace_of_shard;
 use concur_proto::concur::admin::v1::admin_client::AdminClient;
 use concur_proto::concur::admin::v1::{GetRestoreRequest, RestoreNamespaceRequest, RestoreTarget};
@@ -25,6 +25,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const SHARD_QUIET_TIME: Duration = Duration::from_secs(5);
 /// How long nodes may refuse to report progress, as they do while the primary namespace is being replaced.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(30);
+/// The cluster may choose fewer voters than a namespace had, but not fewer than this.
+const AWAITED_VOTERS_MAX: usize = 3;
 
 impl Admin {
     pub(super) async fn find_receivers(&self, target: &RestoreTarget) -> Result<Vec<String>> {
@@ -79,10 +81,11 @@ impl Admin {
     }
 
     /// Waits until the namespace serves, and its reachable voters have joined.
-    pub(super) async fn await_restore(&self, name: &str, id: u64, wait_time: Option<Duration>) -> Result<NamespaceView> {
+    pub(super) async fn await_restore(&self, plan: &RestorePlan<'_>, id: u64, wait_time: Option<Duration>) -> Result<NamespaceView> {
+        let name = plan.name;
         let (started_at, mut reported_at, mut last_message) = (Instant::now(), Instant::now(), String::new());
         loop {
-            let result = self.restore_progress(name, id).await.inspect(|_| reported_at = Instant::now());
+            let result = self.restore_progress(plan, id).await.inspect(|_| reported_at = Instant::now());
             let message = match result {
                 Ok(ControlFlow::Break(namespace)) => return Ok(namespace),
                 Ok(ControlFlow::Continue(message)) => message,
@@ -102,16 +105,23 @@ impl Admin {
         }
     }
 
-    async fn restore_progress(&self, name: &str, id: u64) -> Result<ControlFlow<NamespaceView, String>> {
+    async fn restore_progress(&self, plan: &RestorePlan<'_>, id: u64) -> Result<ControlFlow<NamespaceView, String>> {
         let progress =
             self.call(false, GetRestoreRequest { id }, |mut admin, request| async move { admin.get_restore(request).await }).await?;
         if !progress.done {
             return Ok(ControlFlow::Continue(progress.waiting));
         }
         let view = self.send(DirectoryRequest::list()).await?;
-        let namespace = view.namespace(name).filter(|namespace| namespace.id.0 == id);
+        let namespace = view.namespace(plan.name).filter(|namespace| namespace.id.0 == id);
         let namespace = namespace.ok_or_else(|| Error::unreachable("the directory does not list it yet"))?;
         let is_joining = |node: &&String| !namespace.voters.contains(node) && view.node(node).is_some_and(|node| node.is_reachable);
+        // A namespace that is on every node has no target. Its leader adds the other nodes, and then lets them vote.
+        let is_active = |node: &&String| view.node(node).is_some_and(|node| node.is_reachable && node.state == NodeState::Active);
+        let former_voter_count = plan.replaced.iter().flat_map(|replaced| &replaced.voters).filter(is_active).count();
+        if namespace.is_on_every_node && namespace.voters.len() < former_voter_count.min(AWAITED_VOTERS_MAX) {
+            return Ok(ControlFlow::Continue("it serves the restored data, and is copying it to the other nodes".into()));
+        }
+
         Ok(match namespace.target.iter().find(is_joining) {
             Some(node) => ControlFlow::Continue(format!("it serves the restored data, and is copying it to {node}")),
             None => ControlFlow::Break(namespace.clone()),
