@@ -59,6 +59,10 @@ SECTIONS = {
     "strategies": Section(100, f"concur bench compare --strategy {STRATEGIES} --against CONCUR -c 64 {CLOSED_LOOP}"),
     "transports": Section(50, f"concur bench compare --concur-arg=--peer-transport=grpc --against CONCUR {PUTS_AND_GETS} -c 256 {CLOSED_LOOP}"),
     "regions": Section(130, "concur bench regions --strategy raft,raft-direct --against ETCD --reads {30|1}"),
+    "distances": Section(
+        190,
+        "concur bench distances --strategy raft,raft-direct --against ETCD --round-trips {1ms,5ms,|}20ms,100ms --voters 3{,5|} -d {4s|300ms} --warm-up {1s|0s}",
+    ),
     "overload": Section(60, "concur bench flood --against ETCD --limit link --phase {3s|1s} --recovery-max {10s|1s}"),
     "scale": Section(
         55, "concur bench scale --against ETCD --clients {1000|10} --watchers {10000|100} --leases {10000|50} --lease-ttl {10s|3s} --keys 10 -d {2s|300ms}"

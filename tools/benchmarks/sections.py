@@ -2,13 +2,16 @@
 
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
+from itertools import product
 from statistics import mean, median
 
-from charts import bar_chart, line_chart
-from tables import CONCUR, PREVIOUS, Json, Metric, comparison_table, number, table
+from charts import Ranges, bar_chart, line_chart, range_chart
+from tables import ADVANTAGE_MIN, CONCUR, PREVIOUS, Json, Metric, comparison_table, number, table
 
 # Each system's load reports for one case, in round order.
 Runs = dict[str, list[Json]]
+# For each floor and system, the median and the p99. All are in milliseconds.
+Latencies = dict[float, dict[str, tuple[float, float]]]
 
 RATE, P50, P99, CPU, MEMORY = "operations/s", "median latency, ms", "p99 latency, ms", "server CPU per operation, µs", "memory per member, MiB"
 # A quantity's name in a sentence, and its value in a load report.
@@ -294,6 +297,70 @@ def render_regions(_: Page, report: Json) -> Iterator[str]:
     yield table(["all three clients at once, ms", "system", *names], rows)
 
 
+def distance_system(case: Json) -> str:
+    """The strategy of a case, or the name of its baseline."""
+    name: str = case["system"]["name"]
+    return name.removeprefix("Concur (").removesuffix(")") if name.startswith(CONCUR) else system_name(case["system"])
+
+
+def read_distances(report: Json) -> dict[int, dict[str, Latencies]]:
+    """The latencies of `concur bench distances`, by the number of voters and the operation."""
+    clusters: dict[int, dict[str, Latencies]] = {}
+    for case in report["cases"]:
+        operations = clusters.setdefault(case["voters"], {})
+        for member, operation in product(("leader", "follower"), ("put", "read")):
+            latency = case[member][operation]
+            systems = operations.setdefault(f"{member}'s {operation}", {}).setdefault(case["round_trip_ms"], {})
+            systems[distance_system(case)] = latency["p50_us"] / 1000, latency["p99_us"] / 1000
+    return clusters
+
+
+def floor_multiples(latencies: Latencies) -> Ranges:
+    return {f"{floor:g}": {system: (p50 / floor, p99 / floor) for system, (p50, p99) in systems.items()} for floor, systems in latencies.items()}
+
+
+def distance_table(voters: int, operations: dict[str, Latencies]) -> str:
+    floors = list(next(iter(operations.values())))
+    rows = []
+    for operation, latencies in operations.items():
+        for system in latencies[floors[0]]:
+            cells = [" / ".join(map(number, latencies[floor][system])) for floor in floors]
+            rows.append([operation, system, *cells])
+    return table([f"{voters} voters: median / p99, ms", "system", *(f"floor {floor:g} ms" for floor in floors)], rows)
+
+
+def describe_distance_losses(cells: Sequence[dict[str, tuple[float, float]]]) -> str:
+    """How often each strategy is clearly slower than the baseline, which is the last system."""
+    *strategies, baseline = cells[0]
+    sentences = []
+    for strategy in strategies:
+        medians, tails = (sum(cell[strategy][index] >= ADVANTAGE_MIN * cell[baseline][index] for cell in cells) for index in (0, 1))
+        sentences.append(
+            f"`{strategy}` is slower than {baseline}, by a factor of at least {ADVANTAGE_MIN}, "
+            f"in {medians} of {len(cells)} medians and in {tails} of {len(cells)} p99s."
+        )
+    return "\n".join(sentences)
+
+
+def render_distances(page: Page, report: Json) -> Iterator[str]:
+    clusters = read_distances(report)
+    rows = []
+    for voters, operations in clusters.items():
+        rows.append({f"{voters} voters: {operation}": floor_multiples(latencies) for operation, latencies in operations.items()})
+    chart = range_chart("Latency as a multiple of the floor: the dot is the median, and the line ends at the p99", rows, "round trip, ms")
+    yield page.add_chart("distances", "Median and p99 latency at each distance, against the floor", chart)
+
+    for voters, operations in clusters.items():
+        yield distance_table(voters, operations)
+    cells = [cell for operations in clusters.values() for latencies in operations.values() for cell in latencies.values()]
+    yield describe_distance_losses(cells)
+
+    cases = {f"{distance_system(case)}: {case['voters']} voters, {case['round_trip_ms']:g} ms": case for case in report["cases"]}
+    yield from note_failures({label: case["leader"]["failures"] + case["follower"]["failures"] for label, case in cases.items()})
+    if changes := [label for label, case in cases.items() if case["has_leader_changed"]]:
+        yield f"The leader changed during these measurements, so they mix both roles: {'; '.join(changes)}."
+
+
 RENDERERS: dict[str, Callable[[Page, Json], Iterator[str]]] = {
     "etcd": render_etcd,
     "open-loop": render_open_loop,
@@ -312,4 +379,5 @@ RENDERERS: dict[str, Callable[[Page, Json], Iterator[str]]] = {
     "strategies": render_strategies,
     "transports": render_transports,
     "regions": render_regions,
+    "distances": render_distances,
 }
