@@ -31,6 +31,7 @@ mod replica_group;
 mod reports;
 mod scheduler;
 mod threads;
+mod tick_pace;
 mod views;
 mod write_behind;
 

@@ -118,11 +118,24 @@ impl DirectoryHandle {
         if self.subscribe().wait_for(Option::is_some).await.is_err() {
             return;
         }
+        // For each group, the last record that matched its state, and its stored position at that time.
+        let mut matches = BTreeMap::new();
         while let Some((snapshot, directory)) = self.0.control.snapshot().await.ok().zip(self.local_copy()) {
+            matches.retain(|id, _| snapshot.groups.contains_key(id));
             for (id, namespace) in directory.live_namespaces() {
                 let Some(group) = snapshot.groups.get(&id).filter(|group| group.is_leader) else { continue };
+                // A change of access is stored at once, so a sleeping group at the same position need not be asked again.
+                let record = (namespace.is_protected, group.stored_position);
+                if group.entry.sleeps_with_quorum() && matches.get(&id) == Some(&record) {
+                    continue;
+                }
+                let applied = applied_protection(&group.entry).await;
+                if applied == Some(namespace.is_protected) {
+                    matches.insert(id, record);
+                }
+
                 // A deposed leader may have old state, so a difference is confirmed by a quorum.
-                if applied_protection(&group.entry).await == Some(!namespace.is_protected)
+                if applied == Some(!namespace.is_protected)
                     && let Some(ProtectionReport { is_protected, .. }) = report(&group.entry, Level::Strong).await
                     && self.0.execute(Command::ReportProtection { id, is_protected }, None).await.is_err()
                 {

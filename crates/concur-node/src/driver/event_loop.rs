@@ -235,6 +235,8 @@ impl Driver {
                     // The acting leader of a leaderless group depends on this set.
                     self.resources.connected_nodes.node_ids = connected;
                     self.groups.activate_all();
+                    let notice = GroupNotice::ConnectionsChanged;
+                    self.groups.for_each_active(|group| group.handle_notice(notice.clone(), &mut self.resources.group_io()));
                 }
                 Notice::StartGroup(launch, missed_notices) => self.start_group(*launch, missed_notices),
                 Notice::RemoveGroup(id) => self.remove_group(id),

@@ -92,6 +92,8 @@ pub(crate) struct StartedGroup {
 pub(crate) enum GroupNotice {
     /// An envelope from a node.
     Envelope { from: u64, bytes: Bytes },
+    /// The set of connected nodes has changed.
+    ConnectionsChanged,
     /// The group's records are durable through this ticket.
     LogDurable(Ticket),
     /// The engine has durably stored the group's state up to this frontier.

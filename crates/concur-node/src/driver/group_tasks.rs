@@ -37,6 +37,7 @@ pub trait GroupTasks<M> {
     /// Called after the state or the known leader has changed.
     fn after_step(&mut self, local: &mut LocalReplica<M>);
     /// Called every 100 ms while the group is busy or [`needs_ticks`](Self::needs_ticks) holds, and otherwise at least once per second.
+    /// While the group sleeps without events, up to five seconds pass between calls.
     fn tick(&mut self, local: &mut LocalReplica<M>, wall_ms: u64);
     /// Whether the tasks have timers that need a tick every 100 ms.
     fn needs_ticks(&self, local: &LocalReplica<M>) -> bool;

@@ -4,10 +4,11 @@
 use super::access_barrier::AccessBarrier;
 use super::change_support::{KnownPeers, missing_upgrade};
 use super::clock::{Clock, ConnectedNodes};
-use super::group::{Group, GroupIo, GroupNotice, NodeLoad, StorageStatus, TICK_INTERVAL, next_tick};
+use super::group::{Group, GroupIo, GroupNotice, NodeLoad, StorageStatus, next_tick};
 use super::group_tasks::{GroupTasks, Urgency};
 use super::local_replica::{LocalReplica, Waiter, timeout_of};
 use super::reports::{CheckpointRecords, EngineRequest, GroupCondition, Report};
+use super::tick_pace::TickPace;
 use super::write_behind::WriteBehindQueue;
 use crate::groups::memory_budget::MemoryShare;
 use crate::handle::token::TokenWaiter;
@@ -27,8 +28,6 @@ use tokio::sync::mpsc;
 const REQUESTS_PER_POLL_MAX: usize = 4096;
 /// The age at which a visit refreshes the cached status.
 const STATUS_AGE_MAX: Duration = Duration::from_millis(50);
-/// The tick interval of a group that has not stepped since its last tick and has no background work.
-const IDLE_TICK_INTERVAL: Duration = Duration::from_secs(1);
 /// A group uses the disk and the links for this long after it has logged a record or sent a message of this size.
 const RESOURCE_USE_TIME: Duration = Duration::from_secs(5);
 const DATA_MESSAGE_BYTES_MIN: usize = 512;
@@ -55,7 +54,7 @@ pub(crate) struct ReplicaGroup<M: StateMachine> {
     has_changed: bool,
     status_refreshed_at: Option<Instant>,
     reported_condition: GroupCondition,
-    /// Any visit from this time on is a tick. The group requests such a visit only if `needs_tick` is set.
+    /// The driver's first tick after the group's last one. Unless `needs_tick` is set, the group's [`TickPace`] postpones its own.
     next_tick_at: Time,
     needs_tick: bool,
     storage_status: StorageStatus,
@@ -105,6 +104,7 @@ impl<M: StateMachine> Group for ReplicaGroup<M> {
     }
 
     fn handle_notice(&mut self, notice: GroupNotice, io: &mut GroupIo<'_>) {
+        self.needs_tick = true;
         let local = &mut self.local;
         match notice {
             GroupNotice::Envelope { from, bytes } => local.offer_event_from(from, |from| Event::Message { from, bytes }),
@@ -132,10 +132,9 @@ impl<M: StateMachine> Group for ReplicaGroup<M> {
             GroupNotice::Attributes(node, attributes) => drop(local.attributes.insert(node, *attributes)),
             GroupNotice::StorageStatus(status) => self.handle_storage_status(*status),
             GroupNotice::NodeLoad(load) => self.handle_node_load(&load),
-            GroupNotice::Settings(settings) => {
-                local.configure(*settings);
-                self.needs_tick = true;
-            }
+            GroupNotice::Settings(settings) => local.configure(*settings),
+            // The tick refreshes the status.
+            GroupNotice::ConnectionsChanged => {}
             GroupNotice::RedirectClients => self.is_redirecting_clients = true,
             GroupNotice::BeginShutdown => self.handle_begin_shutdown(),
             GroupNotice::CloseStreams => self.is_closing = true,
@@ -155,7 +154,8 @@ impl<M: StateMachine> Group for ReplicaGroup<M> {
             self.output.clear();
             let started_at = clock.now();
             self.local.check_gate(clock.instant_of(started_at));
-            (self.local.has_new_events, self.has_effects, self.needs_tick) = (false, true, true);
+            self.needs_tick |= self.local.has_new_events || !self.is_asleep();
+            (self.local.has_new_events, self.has_effects) = (false, true);
             self.local.share_cluster_level();
             self.local.offer_round_trips();
             self.local.replica.set_process_pause(process_pause);
@@ -166,6 +166,7 @@ impl<M: StateMachine> Group for ReplicaGroup<M> {
                 tracing::warn!(namespace = self.local.name, ?duration, "one step delayed the heartbeats by an election timeout: {cause}");
             }
             self.has_changed |= self.output.has_state_changed;
+            self.needs_tick |= !self.is_asleep();
             self.check_quorum_space();
             // Trace notes about a single instance are not logged: there is one for every command.
             for (note, _) in self.output.trace_notes.iter().filter(|(_, instance)| instance.is_none()) {
@@ -248,13 +249,15 @@ impl<M: StateMachine> Group for ReplicaGroup<M> {
         }
         self.deliver_task_responses();
         let time = clock.time_of(now);
-        let is_tick_due = time >= self.next_tick_at;
+        let pace = self.tick_pace();
+        let is_tick_due = time >= pace.earliest(self.next_tick_at);
         if is_tick_due {
             self.next_tick_at = next_tick(time);
             self.tick(clock, io);
         }
-        let is_refresh_due = is_tick_due
-            || self.status_refreshed_at.is_none_or(|refreshed_at| now.saturating_duration_since(refreshed_at) >= STATUS_AGE_MAX);
+        let is_status_old =
+            self.status_refreshed_at.is_none_or(|refreshed_at| now.saturating_duration_since(refreshed_at) >= STATUS_AGE_MAX);
+        let is_refresh_due = is_tick_due || (is_status_old && pace != TickPace::Dormant);
         if is_refresh_due {
             self.status_refreshed_at = Some(now);
             self.local.refresh_status(io.connected_nodes);
@@ -287,10 +290,7 @@ impl<M: StateMachine> Group for ReplicaGroup<M> {
         if self.has_effects || self.local.has_new_events || has_task_work || self.has_engine_requests() || self.can_flush() {
             return Time(0);
         }
-        // A sleeping replica's housekeeping makes one visit enough for both.
-        let idle_interval = if self.is_asleep() { IDLE_TICK_INTERVAL * 2 } else { IDLE_TICK_INTERVAL };
-        let tick_at = if self.needs_tick { self.next_tick_at } else { self.next_tick_at + (idle_interval - TICK_INTERVAL) };
-        tick_at.min(self.local.replica.wake_at())
+        self.tick_pace().latest(self.next_tick_at).min(self.local.replica.wake_at())
     }
 
     fn is_asleep(&self) -> bool {
@@ -611,6 +611,18 @@ impl<M: StateMachine> ReplicaGroup<M> {
     /// Whether a requested flush is possible. Until the engine holds the start of an epoch, checkpoints have the old epoch's records.
     fn can_flush(&self) -> bool {
         self.is_flush_requested && !self.local.replica.is_applying() && self.local.replica.member_state() != MemberState::ChangingEpoch
+    }
+
+    fn tick_pace(&self) -> TickPace {
+        if self.needs_tick {
+            TickPace::Busy
+        } else if !self.is_asleep() {
+            TickPace::Idle
+        } else if self.awaits_wake() || self.local.replica.measured_skip().is_some() {
+            TickPace::Asleep
+        } else {
+            TickPace::Dormant
+        }
     }
 
     fn tick(&mut self, clock: &Clock, io: &mut GroupIo<'_>) {

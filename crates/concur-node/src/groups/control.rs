@@ -113,6 +113,8 @@ pub(crate) struct LocalGroup {
     pub(crate) is_removed: bool,
     /// The members whose disks are full or have failed.
     pub(crate) out_of_space: ReplicaSet,
+    /// The epoch and the number of instances that the engine has stored.
+    pub(crate) stored_position: (u64, u64),
 }
 
 impl NodeSnapshot {

@@ -17,6 +17,8 @@ const UNITS_PER_SHARE: u64 = 1024;
 /// All write volumes are halved when their sum exceeds this.
 const RECENT_BYTES_MAX: u64 = 32 << 20;
 const REBALANCE_INTERVAL: Duration = Duration::from_millis(100);
+/// A group without writes rebalances this rarely, to hand out the shares of stopped groups.
+const IDLE_REBALANCE_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
 pub(crate) struct MemoryBudget {
@@ -56,9 +58,9 @@ impl MemoryBudget {
         share
     }
 
-    fn rebalance_if_due(&self, now: Instant) {
+    fn rebalance_if_due(&self, interval: Duration, now: Instant) {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        if state.rebalanced_at.is_some_and(|rebalanced_at| now < rebalanced_at + REBALANCE_INTERVAL) {
+        if state.rebalanced_at.is_some_and(|rebalanced_at| now < rebalanced_at + interval) {
             return;
         }
         state.rebalanced_at = Some(now);
@@ -88,7 +90,8 @@ impl MemoryShare {
     /// Adds to the group's write volume, and brings all limits up to date.
     pub(crate) fn update(&self, written_bytes: u64, now: Instant) {
         self.recent_bytes.fetch_add(written_bytes, Relaxed);
-        self.budget.rebalance_if_due(now);
+        let interval = if written_bytes > 0 { REBALANCE_INTERVAL } else { IDLE_REBALANCE_INTERVAL };
+        self.budget.rebalance_if_due(interval, now);
     }
 
     pub(crate) fn retained_bytes_max(&self) -> usize {
@@ -101,6 +104,20 @@ mod tests {
     use super::*;
 
     const CACHE_BYTES: usize = 32 << 20;
+
+    #[test]
+    fn idle_groups_take_over_the_shares_of_stopped_ones_at_the_longer_interval() {
+        let budget = Arc::new(MemoryBudget { full_cache_bytes: CACHE_BYTES, full_retained_bytes: CACHE_BYTES, state: Mutex::default() });
+        let mut shares: Vec<_> = (0..8).map(|_| budget.add_share(Arc::default())).collect();
+        let started_at = Instant::now();
+        shares[0].update(0, started_at);
+        shares.truncate(1);
+
+        shares[0].update(0, started_at + REBALANCE_INTERVAL);
+        assert_eq!(shares[0].retained_bytes_max(), CACHE_BYTES / 2);
+        shares[0].update(0, started_at + IDLE_REBALANCE_INTERVAL);
+        assert_eq!(shares[0].retained_bytes_max(), CACHE_BYTES);
+    }
 
     #[test]
     fn shares_follow_the_writes_and_fill_the_budget() {

@@ -60,9 +60,10 @@ impl Host {
     fn snapshot(&self) -> NodeSnapshot {
         let local_group = |listing: &GroupListing| {
             let HostedGroup { entry, condition, .. } = self.groups.get(&listing.id)?;
-            let (configuration, is_per_key, GroupCondition { is_leader, is_removed, out_of_space, .. }) =
+            let (configuration, is_per_key, GroupCondition { is_leader, is_removed, out_of_space, stored_position, .. }) =
                 (listing.configuration.clone(), listing.is_per_key, *condition);
-            Some((listing.id, LocalGroup { entry: entry.clone(), configuration, is_per_key, is_leader, is_removed, out_of_space }))
+            let entry = entry.clone();
+            Some((listing.id, LocalGroup { entry, configuration, is_per_key, is_leader, is_removed, out_of_space, stored_position }))
         };
         NodeSnapshot {
             groups: self.membership.listings.iter().filter_map(local_group).collect(),
