@@ -25,7 +25,7 @@ pub(crate) struct CopyArgs {
     /// Make the source writable again, and fail, if its last changes take longer than this
     #[arg(long, env = "CONCUR_PAUSE_MAX", value_parser = parse_timeout, default_value = "10s", value_name = "DURATION")]
     pause_max: Duration,
-    /// Finish even if keys have leases; such keys are never copied
+    /// Finish even if keys have leases; such keys are never copied, unlike those with a TTL
     #[arg(long, env = "CONCUR_SKIP_LEASED")]
     skip_leased: bool,
     /// Stop an unfinished copy, and make its source writable

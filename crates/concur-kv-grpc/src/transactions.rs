@@ -58,9 +58,8 @@ impl TransactionStore {
             | CrossCommand::PrepareGuarded { id, .. }
             | CrossCommand::Lock { id, is_only_part: false, .. } => vec![id.home],
             CrossCommand::Commit { votes, .. } | CrossCommand::CommitGuarded { votes, .. } => votes.iter().map(|vote| vote.store).collect(),
-            CrossCommand::Reserve { .. } | CrossCommand::Lock { .. } | CrossCommand::ReadFence | CrossCommand::AdvanceFence { .. } => {
-                Vec::new()
-            }
+            CrossCommand::Reserve { .. } | CrossCommand::Lock { .. } => Vec::new(),
+            _ if command.uses_fence() => Vec::new(),
             CrossCommand::Abort { .. }
             | CrossCommand::Resolve { .. }
             | CrossCommand::Release { .. }
@@ -70,8 +69,7 @@ impl TransactionStore {
             }
             _ => return Err(kv_error_status(KvError::PermissionDenied)),
         };
-        let needs_scope =
-            level < SNAPSHOT_LEVEL || !others.is_empty() || matches!(command, CrossCommand::ReadFence | CrossCommand::AdvanceFence { .. });
+        let needs_scope = level < SNAPSHOT_LEVEL || !others.is_empty() || command.uses_fence();
         if needs_scope && self.check_scope(directory.local_copy(), &others).is_err() {
             self.check_scope(directory.newest_copy().await, &others)?;
         }

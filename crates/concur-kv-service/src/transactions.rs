@@ -18,6 +18,8 @@ const INQUIRIES_MAX: usize = 2048;
 pub struct TransactionDuties {
     /// The store's state at its last tick.
     pub status: CrossStatus,
+    /// The store's role in a keyspace's copy, at its last tick.
+    pub fence: FenceState,
     /// The questions to other stores.
     pub inquiries: Vec<Inquiry>,
 }
@@ -40,6 +42,7 @@ impl ResolverTask {
             let store = StoreId { group: local.id(), history: local.replica().settings().configuration.history };
             let level = local.replica().settings().configuration.level;
             duties.status = kv.cross_status();
+            duties.fence = kv.fence().state;
             for action in
                 self.resolver.get_or_insert_with(|| Resolver::new(options)).poll(kv, store, Time::default() + Duration::from_millis(now_ms))
             {
@@ -62,7 +65,7 @@ impl ResolverTask {
 pub(crate) fn urgency_of(command: &CrossCommand) -> Urgency {
     match command {
         CrossCommand::Commit { .. } | CrossCommand::CommitGuarded { .. } => Urgency::Normal,
-        CrossCommand::AdvanceFence { .. } if command.may_grow_store() => Urgency::Normal,
+        _ if command.uses_fence() && command.may_grow_store() => Urgency::Normal,
         CrossCommand::Abort { .. } | CrossCommand::Resolve { .. } | CrossCommand::ForceResolve { .. } => Urgency::CriticalWrite,
         _ if command.may_grow_store() => Urgency::PromptReply,
         _ => Urgency::Critical,

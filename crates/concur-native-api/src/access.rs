@@ -88,7 +88,7 @@ impl NativeFrontend {
         let decoded = TransactionStore::of(group, self.shared.request_timeout).zip(CrossCommand::decode(command));
         let (store, (_, _, command)) = decoded.ok_or_else(|| Status::invalid_argument("cannot decode the transaction's command"))?;
         concur_kv_grpc::check_shard(&self.shared.access.namespaces, group, |shard| command.check_shard(shard))?;
-        if matches!(command, CrossCommand::ReadFence | CrossCommand::AdvanceFence { .. }) {
+        if command.uses_fence() {
             self.shared.access.authorize_admin(group, credentials, AdminScope::Data).await.map_err(denial_status)?;
         }
         store.admit(&self.shared.directory, &account, &command).await

@@ -26,7 +26,7 @@ use crate::{ClientError, Keyspace};
 use bytes::Bytes;
 use concur_directory::{BackupRecord, RECEIPT_LEVEL};
 use concur_kv::cross_txn::FenceState;
-use mirror::Mirror;
+use mirror::{Mirror, Pass};
 use remaining_routes::describe_remaining_route;
 use shard::{Shard, update_all};
 use source_history::{SourceHistories, has_fingerprint};
@@ -46,7 +46,8 @@ pub struct CopyOptions {
     pub finish: bool,
     /// How long the last changes may take before the source becomes writable again, and the copy fails. The default is ten seconds.
     pub pause_max: Duration,
-    /// Whether to finish although keys have leases or TTLs. A lease cannot leave its shard, so such keys are never copied.
+    /// Whether to finish although keys have leases. A lease cannot leave its shard, so such keys are never copied. A key with a
+    /// TTL is copied with what is left of that.
     pub skip_leased: bool,
     /// Whether to check only that the copy can start, and report nothing.
     pub dry_run: bool,
@@ -76,7 +77,7 @@ pub struct CopyReport {
 
 impl Admin {
     /// Copies the keys and users of `from` to the empty routes with the same prefixes in `to`, while clients write, and verifies them. Clients cannot
-    /// write to those routes until a call with [`CopyOptions::finish`]. A repeated call writes only the keys that differ.
+    /// write to those routes until a call with [`CopyOptions::finish`]. A repeated call writes only the keys that differ or have a TTL.
     ///
     /// The data passes through this process. If the future is dropped during the pause, the source stays read-only until the next call, or
     /// [`cancel_keyspace_copy`](Self::cancel_keyspace_copy).
@@ -188,7 +189,6 @@ impl Admin {
                 return run.check_source_closed(from, to).map(|()| CopyReport::default());
             }
             Box::pin(self.repair_and_open(run, view, from, to)).await?;
-            Box::pin(self.record_sources(run, view, from, to)).await;
             // The run leaves out the routes with a copy of their own.
             let (copied, mut routes) = (select_routes(view, from, options.route.as_ref())?, select_routes(view, to, None)?);
             routes.retain(|route| copied.iter().any(|source| source.prefix == route.prefix));
@@ -211,8 +211,8 @@ impl Admin {
         if options.dry_run {
             return Ok(CopyReport::default());
         }
+        Box::pin(self.record_sources(run, view, to)).await;
         run.claim(&histories).await?;
-        Box::pin(self.record_sources(run, view, from, to)).await;
         let (source, target) = (self.keyspace_admin(from).await?, self.keyspace_admin(to).await?);
         let copy_users = || Box::pin(target.copy_users_from(&source, options.route.as_ref()));
         copy_users().await?;
@@ -231,7 +231,9 @@ impl Admin {
     }
 
     /// Lets the receipts of each keyspace list the other. One shard stands for its route.
-    async fn record_sources(&self, run: &Run, view: &ClusterView, from: &str, to: &str) {
+    ///
+    /// After a failure, a node records the copy once it sees the fence. It cannot tell when the copy began, so more receipts list it.
+    async fn record_sources(&self, run: &Run, view: &ClusterView, to: &str) {
         if view.feature_level < RECEIPT_LEVEL {
             return;
         }
@@ -240,10 +242,7 @@ impl Admin {
         for route in &run.routes {
             let target = view.keyspace(to).and_then(|keyspace| keyspace.route(&route.prefix));
             let Some((id, source)) = target.and_then(first_id).zip(first_id(route)) else { continue };
-            if let Err(error) = self.send(DirectoryRequest::record_about_backups(BackupRecord::Copy { id, source })).await {
-                let warning = format!("the receipts of {to} will not list {from} until an `admin` repeats the copy: {error}");
-                return self.connector.warn(&warning);
-            }
+            let _ = self.send(DirectoryRequest::record_about_backups(BackupRecord::Copy { id, source })).await;
         }
     }
 
@@ -253,8 +252,8 @@ impl Admin {
         for route in &run.routes {
             let label = &if route.prefix.is_empty() { String::new() } else { format!("route `{}`: ", route.prefix.escape_ascii()) };
             let report = |verb: &'static str| move |count| self.connector.note(&format!("{label}{verb} {count} keys"));
-            if mirror.reconcile(&route.prefix, &mut run.targets, report("copied")).await? > 0
-                && let count @ 1.. = mirror.reconcile(&route.prefix, &mut run.targets, report("verified")).await?
+            if mirror.reconcile(&route.prefix, Pass::Copy, &mut run.targets, report("copied")).await? > 0
+                && let count @ 1.. = mirror.reconcile(&route.prefix, Pass::Verify, &mut run.targets, report("verified")).await?
             {
                 return Err(Error::failed(format!(
                     "the verification found and corrected {count} wrong keys in the target; run the copy again"
@@ -374,9 +373,8 @@ impl Run {
     async fn finish(&mut self, mirror: &mut Mirror, options: &CopyOptions) -> Result<Duration> {
         let check_leases = |mirror: &Mirror| match mirror.leased_count() {
             count @ 1.. if !options.skip_leased => Err(Error::failed(format!(
-                "keys with a lease or a TTL cannot be copied, and the source has {count}; stop the owners of the leases, and let the \
-                 keys with a TTL expire or write them without one. Or pass --skip-leased, which leaves all those keys out of the \
-                 target, so that a held lock can get a second holder"
+                "keys with a lease cannot be copied, and the source has {count}; stop the owners of the leases. Or pass --skip-leased, \
+                 which leaves those keys out of the target, so that a held lock can get a second holder"
             ))),
             _ => Ok(()),
         };

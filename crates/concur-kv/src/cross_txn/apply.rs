@@ -101,7 +101,12 @@ impl Kv {
                 return Ok(if is_reserved { CrossReply::Status(self.cross_status()) } else { CrossReply::Conflict });
             }
             CrossCommand::ReadFence => return Ok(CrossReply::Fence(self.read_fence(call)?)),
-            CrossCommand::AdvanceFence { expected, token, state, part } => return self.advance_fence(expected, token, state, &part, call),
+            CrossCommand::AdvanceFence { expected, token, state, part } => {
+                return self.advance_fence(expected, token, state, &part, &Guard::default(), call);
+            }
+            CrossCommand::AdvanceFenceWithTtls { expected, token, part, ttls } => {
+                return self.advance_fence(expected, token, None, &part, &Guard { ttls, ..Guard::default() }, call);
+            }
             CrossCommand::Release { age } => {
                 self.check_reservation_owner(age, call)?;
                 self.cross.reservations.remove(&age);
@@ -181,6 +186,7 @@ impl Kv {
         token: u64,
         state: Option<FenceState>,
         part: &Txn,
+        guard: &Guard,
         call: &Call,
     ) -> Result<CrossReply, CrossError> {
         let mut fence = self.read_fence(call)?;
@@ -190,10 +196,10 @@ impl Kv {
             if self.cross.is_locked(&part.footprint()) {
                 return Ok(CrossReply::Conflict);
             }
-            if !self.evaluate_part(part, &Guard::default())? {
+            if !self.evaluate_part(part, guard)? {
                 return Ok(CrossReply::ConditionFailed);
             }
-            self.write_part(part, &BTreeMap::new(), call);
+            self.write_part(part, &guard.ttls, call);
             fence = Fence { token, state: state.unwrap_or(fence.state) };
             self.cross.fence.insert((), &fence);
         }

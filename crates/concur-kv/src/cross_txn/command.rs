@@ -8,6 +8,7 @@ use crate::{Account, Txn};
 use bytes::Bytes;
 use concur_core::wire::encode_to_bytes;
 use concur_core::{Epoch, Footprint, GroupId, Malformed, Wire, wire_enum, wire_struct};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
@@ -197,6 +198,17 @@ pub enum CrossCommand {
         /// Whether the pause starts.
         is_paused: bool,
     },
+    /// `AdvanceFence` for puts with TTLs, which leaves the fence's state. It needs [`LARGE_PART_LEVEL`].
+    AdvanceFenceWithTtls {
+        /// The current token.
+        expected: u64,
+        /// The next token.
+        token: u64,
+        /// Conditions and writes.
+        part: Txn,
+        /// The [TTLs](Guard::ttls) of its puts.
+        ttls: BTreeMap<u32, i64>,
+    },
 }
 
 /// One history of a store. A recovery or a restore gives the store another id.
@@ -295,6 +307,7 @@ impl CrossCommand {
     fn has_ttls(&self) -> bool {
         match self {
             Self::PrepareGuarded { guard, .. } | Self::CommitGuarded { guard, .. } | Self::Lock { guard, .. } => !guard.ttls.is_empty(),
+            Self::AdvanceFenceWithTtls { .. } => true,
             _ => false,
         }
     }
@@ -322,9 +335,15 @@ impl CrossCommand {
             | Self::Lock { part, .. }
             | Self::Reserve { part, .. }
             | Self::AwaitTurn { part, .. }
-            | Self::AdvanceFence { part, .. } => Some(part),
+            | Self::AdvanceFence { part, .. }
+            | Self::AdvanceFenceWithTtls { part, .. } => Some(part),
             _ => None,
         }
+    }
+
+    /// Whether the command reads or changes the fence, as only a keyspace's copy does.
+    pub fn uses_fence(&self) -> bool {
+        matches!(self, Self::ReadFence | Self::AdvanceFence { .. } | Self::AdvanceFenceWithTtls { .. })
     }
 
     /// Reverses [`encode`](Self::encode).
@@ -391,6 +410,7 @@ wire_enum!(CrossCommand {
     16 => PrepareGuarded { id, age, part, guard }, 17 => CommitGuarded { id, age, part, guard, votes },
     18 => Lock { id, age, part, guard, is_only_part }, 19 => Unlock { id, vote },
     20 => AwaitTurn { age, part, wait_ms, checks_conditions }, 21 => PauseReader { user, is_paused },
+    22 => AdvanceFenceWithTtls { expected, token, part, ttls },
 });
 wire_enum!(PartState { 0 => Prepared, 1 => Overdue, 2 => InDoubt });
 wire_struct!(StoreId { group, history });

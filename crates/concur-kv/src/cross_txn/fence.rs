@@ -46,6 +46,12 @@ impl FenceState {
         matches!(self, Self::Frozen(_) | Self::Importing(_) | Self::Moved(_))
     }
 
+    /// The keyspace from which a target gets its keys, or has got them.
+    pub fn copied_from(&self) -> Option<&str> {
+        let (Self::Importing(copy) | Self::Imported(copy)) = self else { return None };
+        copy.split(' ').next()
+    }
+
     /// A copy's text starts with its source and its target.
     pub(super) fn moved_to(&self) -> Option<CopyTarget> {
         let Self::Moved(copy) = self else { return None };

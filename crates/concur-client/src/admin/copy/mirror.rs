@@ -3,13 +3,13 @@
 //! A watch names the keys that change, and the mirror reads them again, because an event does not show a lease. It compares the other
 //! keys window by window, and catches up after each. It therefore needs only seconds of history, however large the source is.
 
-use super::shard::{BATCH_KEYS_MIN, OUTAGE_TIME_MAX, Shard, retry, update_all};
+use super::shard::{BATCH_KEYS_MIN, OUTAGE_TIME_MAX, Shard, Writes, has_same_value, is_copied, retry, update_all};
 use crate::keyspace::router::{refused, try_join_all};
 use crate::watch::prefix_range;
 use crate::{ClientError, Keyspace, KeyspaceWatcher, Level, ShardChange, Watch};
 use bytes::Bytes;
 use concur_kv::keyspace::KeyspaceMap;
-use concur_kv::{KeyValue, LeaseId, RangeAnswer, RangeQuery};
+use concur_kv::{KeyValue, RangeAnswer, RangeQuery};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -18,18 +18,29 @@ use std::time::{Duration, Instant};
 const BATCH_KEYS_MAX: usize = 8192;
 const BATCH_BYTES_MAX: usize = 16 << 20;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+const ROUTES_CHANGED: &str = "the routes have changed during the copy; run it again";
 
-/// The new value of each key; `None` deletes it.
-pub(super) type Writes = BTreeMap<Bytes, Option<Bytes>>;
+/// The source's entry of each key; `None` if the target must lose the key.
+type Entries = BTreeMap<Bytes, Option<KeyValue>>;
+
+/// The two comparisons of a route.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Pass {
+    /// It writes every key with a TTL, because the same value may have been put again since an earlier run.
+    Copy,
+    /// It does not count a missing key with a TTL, which may just have expired in the target.
+    Verify,
+}
 
 pub(super) struct Mirror {
     source: Keyspace,
     target: Keyspace,
+    source_map: Arc<KeyspaceMap>,
     target_map: Arc<KeyspaceMap>,
     sources: Vec<Shard>,
     watcher: KeyspaceWatcher,
     /// The differences in the current window that no change has explained so far.
-    differences: Writes,
+    differences: Entries,
     leased_keys: BTreeSet<Vec<u8>>,
 }
 
@@ -37,7 +48,8 @@ impl Mirror {
     pub(super) async fn open(source: Keyspace, target: Keyspace, prefix: Bytes, sources: Vec<Shard>) -> Result<Self, ClientError> {
         let (watcher, target_map) =
             (retry(|| source.watch(Watch::prefix(prefix.clone()))).await?, retry(|| target.router.refresh()).await?);
-        Ok(Self { source, target, target_map, sources, watcher, differences: Writes::new(), leased_keys: BTreeSet::new() })
+        let source_map = retry(|| source.router.refresh()).await?;
+        Ok(Self { source, target, source_map, target_map, sources, watcher, differences: Entries::new(), leased_keys: BTreeSet::new() })
     }
 
     pub(super) fn leased_count(&self) -> u64 {
@@ -48,6 +60,7 @@ impl Mirror {
     pub(super) async fn reconcile(
         &mut self,
         prefix: &Bytes,
+        pass: Pass,
         targets: &mut Vec<Shard>,
         report: impl Fn(usize),
     ) -> Result<usize, ClientError> {
@@ -70,14 +83,17 @@ impl Mirror {
             let mut wanted = self.without_leased(source.kvs);
             key_count += wanted.len();
             for entry in target.kvs {
-                if *wanted.entry(entry.key.clone()).or_default() == Some(entry.value) {
+                let is_equal = wanted.entry(entry.key.clone()).or_default().as_ref().is_some_and(|source| has_same_value(source, &entry));
+                if is_equal && (pass == Pass::Verify || !entry.lease.is_private()) {
                     wanted.remove(&entry.key);
                 }
             }
             self.differences = wanted;
             self.catch_up(targets).await?;
-            correction_count += self.differences.len();
-            write(&self.target_map, targets, std::mem::take(&mut self.differences)).await?;
+            let corrections = std::mem::take(&mut self.differences);
+            let has_ttl = |entry: &Option<KeyValue>| entry.as_ref().is_some_and(|entry| entry.lease.is_private());
+            correction_count += corrections.values().filter(|entry| pass == Pass::Copy || !has_ttl(entry)).count();
+            self.write_entries(corrections, targets).await?;
             if last_key.is_none() || reported_at.elapsed() >= PROGRESS_INTERVAL {
                 report(key_count);
                 reported_at = Instant::now();
@@ -115,7 +131,7 @@ impl Mirror {
 
     /// Copies the current state of these keys, each of which comes with its source shard.
     async fn copy_keys(&mut self, keys: BTreeMap<Bytes, String>, targets: &mut Vec<Shard>) -> Result<(), ClientError> {
-        let (mut writes, mut by_shard) = (Writes::new(), BTreeMap::<_, Vec<_>>::new());
+        let (mut writes, mut by_shard) = (Entries::new(), BTreeMap::<_, Vec<_>>::new());
         for (key, shard) in keys {
             self.differences.remove(&key);
             self.leased_keys.remove(&key[..]);
@@ -126,13 +142,32 @@ impl Mirror {
         for entries in try_join_all(reads).await? {
             writes.extend(self.without_leased(entries));
         }
+        self.write_entries(writes, targets).await
+    }
+
+    async fn write_entries(&self, entries: Entries, targets: &mut Vec<Shard>) -> Result<(), ClientError> {
+        let mut writes = Writes::new();
+        let mut by_shard = BTreeMap::from_iter(self.sources.iter().map(|shard| (shard.name.as_str(), Vec::new())));
+        for (key, entry) in entries {
+            let Some(entry) = entry else {
+                writes.insert(key, None);
+                continue;
+            };
+            let batch = self.source_map.shard_of(&key).and_then(|shard| by_shard.get_mut(shard));
+            batch.ok_or_else(|| refused(ROUTES_CHANGED))?.push(entry);
+        }
+
+        let reads = self.sources.iter().map(|shard| shard.clone().writes_for(by_shard.remove(shard.name.as_str()).unwrap_or_default()));
+        for shard_writes in try_join_all(reads.collect()).await? {
+            writes.extend(shard_writes);
+        }
         write(&self.target_map, targets, writes).await
     }
 
-    fn without_leased(&mut self, entries: Vec<KeyValue>) -> Writes {
-        let (plain, leased): (Vec<_>, Vec<_>) = entries.into_iter().partition(|entry| entry.lease == LeaseId::NONE);
+    fn without_leased(&mut self, entries: Vec<KeyValue>) -> Entries {
+        let (copied, leased): (Vec<_>, Vec<_>) = entries.into_iter().partition(is_copied);
         self.leased_keys.extend(leased.iter().map(|entry| entry.key.to_vec()));
-        plain.into_iter().map(|entry| (entry.key, Some(entry.value))).collect()
+        copied.into_iter().map(|entry| (entry.key.clone(), Some(entry))).collect()
     }
 }
 
@@ -150,7 +185,7 @@ pub(super) async fn write(map: &KeyspaceMap, targets: &mut Vec<Shard>, writes: W
     let mut by_shard = BTreeMap::from_iter(targets.iter().map(|shard| (shard.name.clone(), Vec::new())));
     for (key, value) in writes {
         let batch = map.shard_of(&key).and_then(|shard| by_shard.get_mut(shard));
-        batch.ok_or_else(|| refused("the routes have changed during the copy; run it again"))?.push((key, value));
+        batch.ok_or_else(|| refused(ROUTES_CHANGED))?.push((key, value));
     }
     update_all(targets, |shard| {
         let batch = by_shard.remove(&shard.name).unwrap_or_default();

@@ -11,10 +11,12 @@ use concur_core::Epoch;
 use concur_directory::RouteOrigin;
 use concur_kv::cross_txn::{CrossCommand, CrossReply, Fence, FenceState};
 use concur_kv::{
-    Answer, Compare, DeleteRange, KeyValue, KvError, Op, OpReply, Put, Query, RangeAnswer, RangeQuery, Relation, Revision, TXN_OPS_MAX,
-    Target, Txn,
+    Answer, Compare, DeleteRange, KeyValue, KvError, LeaseId, Op, OpReply, Put, Query, RangeAnswer, RangeQuery, Relation, Revision,
+    TXN_OPS_MAX, Target, Txn,
 };
-use std::time::{Duration, Instant};
+use futures_util::{StreamExt, TryStreamExt, stream};
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant, UNIX_EPOCH};
 use tokio::task::JoinSet;
 
 pub(super) const NOT_EMPTY: &str = "the target already has keys that may not come from this source; copy to empty routes. If no \
@@ -25,10 +27,21 @@ pub(super) const BATCH_KEYS_MIN: usize = 16;
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The size of a command with more than one write.
 const WRITE_BYTES_MAX: usize = 256 << 10;
+/// The number of a shard's TTLs that are read at once.
+const TTL_READS_MAX: usize = 64;
 /// A run claims, freezes and may thaw its source.
 const SOURCE_TOKENS_PER_RUN: u64 = 3;
 /// The counter of a source that was fenced again after a recovery. No run counts this far.
 const LATE_FENCE_COUNTER: u64 = RouteOrigin::COUNTER_MASK;
+
+/// The new entry of each key; `None` deletes it.
+pub(super) type Writes = BTreeMap<Bytes, Option<CopiedValue>>;
+
+/// What a target gets of a source's key.
+pub(super) struct CopiedValue {
+    value: Bytes,
+    ttl_s: Option<i64>,
+}
 
 /// A shard, and its fence as this run last saw it.
 #[derive(Clone)]
@@ -129,21 +142,53 @@ impl Shard {
         if let Answer::Range(answer) = answer { Ok(answer) } else { Err(MISMATCHED_REPLY) }
     }
 
+    /// The writes that copy some of this shard's entries. A key with a TTL gets what is left of that now.
+    pub(super) async fn writes_for(self, entries: Vec<KeyValue>) -> Result<Writes, ClientError> {
+        let (expiring, plain): (Vec<_>, Vec<_>) = entries.into_iter().partition(|entry| entry.lease.is_private());
+        let reads = Vec::from_iter(expiring.iter().map(|entry| self.clone().remaining_seconds(entry.lease)));
+        let ttls_s: Vec<i64> = stream::iter(reads).buffered(TTL_READS_MAX).try_collect().await?;
+
+        let plain = plain.into_iter().map(|entry| (entry, None));
+        let entries = plain.chain(expiring.into_iter().zip(ttls_s.into_iter().map(Some)));
+        Ok(entries.map(|(KeyValue { key, value, .. }, ttl_s)| (key, Some(CopiedValue { value, ttl_s }))).collect())
+    }
+
+    /// Rounds up, so that a copy never expires first. A lease that has just ended gets one second, and the mirror sees its key change.
+    async fn remaining_seconds(self, id: LeaseId) -> Result<i64, ClientError> {
+        let now_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
+        let Answer::Lease(lease) = self.query(Query::LeaseTimeToLive { id, keys: false, now_ms }).await? else {
+            return Err(MISMATCHED_REPLY);
+        };
+        Ok(lease.ttl_s.saturating_add(1).min(lease.granted_ttl_s).max(1))
+    }
+
     /// Writes the keys, and deletes those without a value.
-    pub(super) async fn write(mut self, mut writes: Vec<(Bytes, Option<Bytes>)>) -> Result<Self, ClientError> {
+    pub(super) async fn write(mut self, mut writes: Vec<(Bytes, Option<CopiedValue>)>) -> Result<Self, ClientError> {
         self.write_count += writes.len() as u64;
         while !writes.is_empty() {
             let (mut success, mut size_bytes) = (Vec::new(), 0);
-            while let Some((key, value)) = writes.pop_if(|(key, value)| {
-                size_bytes += key.len() + value.as_ref().map_or(0, Bytes::len);
+            let mut ttls = BTreeMap::new();
+            while let Some((key, copied)) = writes.pop_if(|(key, copied)| {
+                size_bytes += key.len() + copied.as_ref().map_or(0, |copied| copied.value.len());
                 success.is_empty() || (success.len() < TXN_OPS_MAX && size_bytes <= WRITE_BYTES_MAX)
             }) {
-                success.push(match value {
-                    Some(value) => Op::Put(Put { key, value, ..Put::default() }),
+                let operation = match copied {
+                    Some(CopiedValue { value, ttl_s }) => {
+                        ttls.extend(ttl_s.map(|ttl_s| (success.len() as u32, ttl_s)));
+                        Op::Put(Put { key, value, ..Put::default() })
+                    }
                     None => Op::DeleteRange(DeleteRange { key, ..DeleteRange::default() }),
-                });
+                };
+                success.push(operation);
             }
-            self = self.advance(self.next_token(), None, Txn { success, ..Txn::default() }).await?;
+
+            let (token, part) = (self.next_token(), Txn { success, ..Txn::default() });
+            self = if ttls.is_empty() {
+                self.advance(token, None, part).await?
+            } else {
+                let command = CrossCommand::AdvanceFenceWithTtls { expected: self.fence.token, token, part, ttls };
+                self.with_fence(self.send(command).await?, token)?
+            };
         }
         Ok(self)
     }
@@ -261,6 +306,16 @@ impl Shard {
         }
         Ok(())
     }
+}
+
+/// Whether a copy includes an entry. An ordinary lease cannot leave its shard, because its owner renews it there.
+pub(super) fn is_copied(entry: &KeyValue) -> bool {
+    entry.lease == LeaseId::NONE || entry.lease.is_private()
+}
+
+/// Whether a target's entry has a source's value, and expires if that does. The two TTLs may differ.
+pub(super) fn has_same_value(source: &KeyValue, target: &KeyValue) -> bool {
+    source.value == target.value && source.lease.is_private() == target.lease.is_private()
 }
 
 /// Updates all shards in parallel.

@@ -3,8 +3,8 @@
 //! The other shards already accept writes, so the source must stay fenced. The repair reads it at an explicit revision.
 //! If one of its shards has lost its fence too, that shard may be older than the target, and supplies only the keys that are missing.
 
-use super::mirror::{Writes, next_window, write};
-use super::shard::{BATCH_KEYS_MIN, Shard, count_keys, retry, update_all};
+use super::mirror::{next_window, write};
+use super::shard::{BATCH_KEYS_MIN, Shard, count_keys, has_same_value, is_copied, retry, update_all};
 use super::{Run, check_route, select_routes};
 use crate::ClientError;
 use crate::admin::copy_fences::{is_original, may_be_restored};
@@ -17,7 +17,8 @@ use crate::retry::random_nonzero;
 use crate::watch::prefix_range;
 use concur_kv::cross_txn::FenceState;
 use concur_kv::keyspace::KeyspaceMap;
-use concur_kv::{KeyValue, LeaseId, RangeQuery};
+use concur_kv::{KeyValue, RangeQuery};
+use std::collections::BTreeMap;
 
 /// Set in the tokens of a repair, so that the next run repeats an interrupted one. The next bit is clear, unlike in an origin.
 const REPAIR_TOKEN_BIT: u64 = 1 << 63;
@@ -140,23 +141,22 @@ async fn copy_keys(source: &Shard, target_map: &KeyspaceMap, targets: &mut Vec<S
         let Some(last) = entries.last() else { return Ok(key_count) };
         window = next_window(window, &last.key, entries.iter().map(|entry| entry.key.len() + entry.value.len()).sum());
 
-        let mut writes = Writes::new();
+        let mut differing = Vec::new();
         for target in targets.iter() {
             let belongs = |entry: &&KeyValue| is_copied(entry) && target_map.shard_of(&entry.key) == Some(&target.name);
-            let mut wanted = Writes::from_iter(entries.iter().filter(belongs).map(|entry| (entry.key.clone(), Some(entry.value.clone()))));
+            let mut wanted = BTreeMap::from_iter(entries.iter().filter(belongs).map(|entry| (entry.key.clone(), entry)));
             key_count += wanted.len() as u64;
 
             for present in target.clone().read(wanted.keys().cloned().collect()).await? {
-                if source.has_missed_cutover() || wanted.get(&present.key) == Some(&Some(present.value)) {
+                // An earlier TTL of the same value may be shorter.
+                let is_current =
+                    !present.lease.is_private() && wanted.get(&present.key).is_some_and(|entry| has_same_value(entry, &present));
+                if source.has_missed_cutover() || is_current {
                     wanted.remove(&present.key);
                 }
             }
-            writes.extend(wanted);
+            differing.extend(wanted.into_values().cloned());
         }
-        write(target_map, targets, writes).await?;
+        write(target_map, targets, source.clone().writes_for(differing).await?).await?;
     }
-}
-
-fn is_copied(entry: &KeyValue) -> bool {
-    entry.lease == LeaseId::NONE
 }

@@ -122,3 +122,23 @@ fn invalid_ttl_is_refused() {
     }
     assert_eq!(store.prepare_with_ttl(write("k"), 0, i64::MAX), refused(KvError::LeaseTtlTooLarge));
 }
+
+#[test]
+fn copier_writes_a_key_with_a_ttl_behind_the_fence_once() {
+    let mut store = ScopedStore::new(PARTICIPANT);
+    store.0.0.elapse(0);
+    let state = FenceState::Importing("old new".into());
+    store.send(AdvanceFence { expected: 0, token: 1, state: Some(state.clone()), part: Txn::default() });
+
+    let command = CrossCommand::AdvanceFenceWithTtls { expected: 1, token: 2, part: write("k"), ttls: [(0, 60)].into() };
+    assert!(command.needs_large_part_level());
+    for _ in 0..2 {
+        assert_eq!(store.send(command.clone()), CrossReply::Fence(Fence { token: 2, state: state.clone() }));
+        store.0.0.elapse(30_000);
+        assert!(store.expire());
+    }
+
+    store.reload();
+    store.0.0.elapse(1000);
+    assert!(!store.expire());
+}
