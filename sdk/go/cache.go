@@ -44,6 +44,8 @@ type Cache struct {
 	// The cache has the keys that begin with root+prefix, and presents them without root.
 	root, prefix string
 	options      CacheOptions
+	// With mayPoll, the cache polls a store that is ordered per key, instead of failing.
+	mayPoll, isPolling bool
 	// lifetime has the cache's final error as its cause.
 	lifetime context.Context
 	stop     context.CancelCauseFunc
@@ -65,10 +67,11 @@ type cacheState struct {
 // NewCache loads a prefix, and keeps it current until the cache or its client is closed.
 // The context limits only this call. A store that is ordered per key has no watches, and so no cache.
 func NewCache(ctx context.Context, store *clientv3.Client, prefix string, options CacheOptions) (*Cache, error) {
-	return openCache(ctx, store, "", prefix, options)
+	return openCache(ctx, &Cache{store: store, prefix: prefix}, options)
 }
 
-func openCache(ctx context.Context, store *clientv3.Client, root, prefix string, options CacheOptions) (*Cache, error) {
+// openCache starts a cache that has only its store and its keys so far.
+func openCache(ctx context.Context, c *Cache, options CacheOptions) (*Cache, error) {
 	options.StalenessMax = cmp.Or(options.StalenessMax, 5*time.Second)
 	options.BytesMax = cmp.Or(options.BytesMax, 64<<20)
 	if options.StalenessMax < time.Millisecond || options.BytesMax < 0 {
@@ -76,11 +79,11 @@ func openCache(ctx context.Context, store *clientv3.Client, root, prefix string,
 		return nil, rejectf(codes.InvalidArgument, message, options)
 	}
 
-	c := &Cache{store: store, root: root, prefix: prefix, options: options}
+	c.options = options
 	c.changed, c.advanced = make(chan struct{}), make(chan struct{})
 	// The histories make each read fail after a restore, which reuses revisions.
 	c.lifetime, c.stop = context.WithCancelCause(new(shardHistories).attach(context.Background()))
-	detachStore := context.AfterFunc(store.Ctx(), c.Close)
+	detachStore := context.AfterFunc(c.store.Ctx(), c.Close)
 	context.AfterFunc(c.lifetime, func() {
 		detachStore()
 		c.release()
@@ -95,7 +98,11 @@ func openCache(ctx context.Context, store *clientv3.Client, root, prefix string,
 		c.Close()
 		return nil, err
 	}
-	go c.keepCurrent(watch)
+	if c.isPolling = watch == nil; c.isPolling {
+		go c.poll()
+	} else {
+		go c.keepCurrent(watch)
+	}
 	return c, nil
 }
 
@@ -135,6 +142,9 @@ func (c *Cache) Changed() <-chan struct{} {
 
 // WaitFor waits until the cache has reached a revision, such as that of the caller's own write.
 func (c *Cache) WaitFor(ctx context.Context, revision int64) error {
+	if c.isPolling {
+		return rejectf(codes.InvalidArgument, "concur: a store that is ordered per key has no revision to wait for; use Changed")
+	}
 	return c.await(ctx, func(state *cacheState) bool { return state.revision >= revision })
 }
 

@@ -44,28 +44,51 @@ func (c *Cache) keepCurrent(watch *cacheWatch) {
 			attempt, err = 0, c.follow(watch)
 		}
 	}
+	c.fail(err)
+}
+
+// poll replaces keepCurrent in a store that is ordered per key, which has no watches.
+func (c *Cache) poll() {
+	for sleep(c.lifetime, min(retryInterval, c.options.StalenessMax/confirmationsPerBound)) {
+		if _, err := c.reload(); err != nil && !isTransient(c.store, err) {
+			c.fail(err)
+		}
+	}
+}
+
+func (c *Cache) fail(err error) {
 	if c.store.Ctx().Err() != nil {
 		err = ErrCacheClosed
 	}
 	c.stop(err)
 }
 
-func (c *Cache) loadAndWatch() (*cacheWatch, error) {
+// reload replaces the entries, and returns their revision, which is 0 in a store that is ordered per key.
+func (c *Cache) reload() (int64, error) {
 	loaded, err := c.load()
 	if err != nil {
-		return nil, err
+		return 0, err
 	}
 	c.update(func(state *cacheState) bool {
 		isSame := maps.Equal(state.entries, loaded.entries)
 		*state = loaded
 		return !isSame
 	})
+	return loaded.revision, nil
+}
+
+// loadAndWatch returns no watch if the cache must poll.
+func (c *Cache) loadAndWatch() (*cacheWatch, error) {
+	revision, err := c.reload()
+	if err != nil || (revision == 0 && c.mayPoll) {
+		return nil, err
+	}
 
 	w := new(cacheWatch)
 	w.ctx, w.stop = context.WithCancelCause(c.lifetime)
 	defer time.AfterFunc(callTimeMax+c.options.StalenessMax, func() { w.stop(errWatchEnded) }).Stop()
 	w.responses = c.store.Watch(w.ctx, c.root+c.prefix,
-		clientv3.WithPrefix(), clientv3.WithRev(loaded.revision+1), clientv3.WithCreatedNotify())
+		clientv3.WithPrefix(), clientv3.WithRev(revision+1), clientv3.WithCreatedNotify())
 	if created := <-w.responses; created.Err() != nil || !created.Created {
 		w.stop(cmp.Or(watchError(created), errWatchEnded))
 		return nil, context.Cause(w.ctx)

@@ -309,6 +309,20 @@ func TestRecipesReportPermanentFailures(t *testing.T) {
 	expectMessage(t, errorOf(concur.NewCache(ctx, perKey, "", concur.CacheOptions{})), "per key")
 	expectMessage(t, concur.Lead(ctx, perKey, concur.Election{Name: "billing"}, neverCalled), "per key")
 
+	service := concur.NewService(perKey, "search")
+	instances, err := service.Discover(ctx, concur.CacheOptions{})
+	check(t, err)
+	expectMessage(t, instances.WaitFor(ctx, 1), "per key")
+	registration, err := service.Register(ctx, "host", "address", time.Minute)
+	check(t, err)
+	isListed := func() bool {
+		_, exists, err := instances.Get("host")
+		return exists && err == nil
+	}
+	await(t, "the polled instance", isListed)
+	check(t, registration.Close())
+	await(t, "the polled instance's removal", func() bool { return !isListed() })
+
 	store, err := cluster.Namespace(ctx, "default")
 	check(t, err)
 	cache, err := concur.NewCache(ctx, store, "", concur.CacheOptions{StalenessMax: time.Second})

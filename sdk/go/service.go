@@ -27,8 +27,10 @@ func NewService(store *clientv3.Client, name string) Service {
 }
 
 // Discover is like [NewCache], for the instances' values. The cache's keys are their IDs.
+//
+// In a store that is ordered per key, it polls five times a second, and [Cache.WaitFor] fails.
 func (s Service) Discover(ctx context.Context, options CacheOptions) (*Cache, error) {
-	return openCache(ctx, s.store, s.prefix, "", options)
+	return openCache(ctx, &Cache{store: s.store, root: s.prefix, mayPoll: true}, options)
 }
 
 // Register lists an instance until the registration is closed, or for the TTL after its client
