@@ -36,7 +36,7 @@ VARIANTS = {
         extraVolumeMounts[0].name=scratch,extraVolumeMounts[0].mountPath=/scratch,serviceAccount.create=true,serviceAccount.annotations.role=db,
         affinity.podAntiAffinity.requiredDuringSchedulingIgnoredDuringExecution[0].topologyKey=rack,clusterDomain=corp.test,
         service.type=LoadBalancer,service.annotations.internal=yes,service.loadBalancerSourceRanges={10.0.0.0/8},
-        backup.claim=backups,backup.schedule=@daily,backup.keep=2,backup.deadlineSeconds=60,backup.resources.limits.memory=1Gi""",
+        backup.claim=backups,backup.schedule=@daily,backup.keep=2,backup.maxAge=30d,backup.deadlineSeconds=60,backup.resources.limits.memory=1Gi""",
     "bucket": """tls.mode=none,backup.url=s3://b,backup.recipients={age1a},backup.credentialsSecret=bucket,
         restore.url=s3://b/old,restore.credentialsSecret=bucket,restore.identitySecret=identity,backup.nodeSelector.area=eu""",
     "private-bucket": """tls.mode=none,backup.url=s3://b,backup.unencrypted=true,backup.caSecret=ca,backup.podLabels.team=b,podLabels.team=a,
@@ -118,6 +118,7 @@ def test_lint_passes(variant):
         ("backup.claim=,backup.url=s3://b", "either recipients or"),
         ("backup.recipients={AGE-SECRET-KEY-1}", "private key"),
         ("backup.keep=0", "at least 1"),
+        ("backup.maxAge=30", "maxAge"),
         ("restore.url=s3://b/old", "credentialsSecret"),
         ("restore.url=gs://b/old,restore.instanceCredentials=true,restore.caSecret=ca", "only to s3://"),
         ("restore.url=s3://b/latest", "same backup"),
@@ -132,6 +133,11 @@ def test_lint_passes(variant):
 def test_unusable_values_are_refused(settings, reason):
     result = helm("template db", [*VARIANTS["plain"], settings])
     assert result.returncode != 0 and reason in result.stderr, result.stderr
+
+
+def test_age_limit_may_replace_the_count_of_backups():
+    (pod,) = backup_pods(render([*VARIANTS["plain"], "backup.keep=0,backup.maxAge=30d"]))
+    assert [flag for flag in pod["containers"][0]["args"] if flag.startswith(("--keep", "--max-age"))] == ["--max-age=30d"]
 
 
 def test_destinations_override_the_common_settings():

@@ -129,8 +129,10 @@ backup:
   # How long the nodes keep that cut, up to 1h. The Jobs must start within half of it. Default: 10min.
   cutTtl: ""
   schedule: "0 2 * * *"
-  # With 0, nothing is removed from a bucket, so permission to write is enough.
+  # With 0 and no maxAge, nothing is removed from a bucket, so permission to write is enough.
   keep: 7
+  # Removes backups of this age, such as 30d, even if `keep` would keep them. It bounds how long backups have erased keys.
+  maxAge: ""
   # The region of the storage, from `concur region list`. A single Job fails if a namespace may not be stored there.
   region: ""
   # These two replace the nodes' settings. The account must exist, and may have a workload identity.

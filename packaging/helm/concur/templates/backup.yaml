@@ -44,6 +44,9 @@ spec:
                 {{- with $backup.keep }}
                 - --keep={{ int . }}
                 {{- end }}
+                {{- with $backup.maxAge }}
+                - {{ print "--max-age=" . | quote }}
+                {{- end }}
                 {{- if eq (len $backups) 1 }}
                 - --fail-on-skip
                 {{- else }}

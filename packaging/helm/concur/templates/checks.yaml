@@ -49,8 +49,8 @@
 {{- fail (printf "%s needs either recipients or unencrypted=true" $cronJob) }}
 {{- else if regexMatch "SECRET-KEY|PRIVATE KEY" (print .recipients) }}
 {{- fail (printf "a recipient of %s is a private key; `age-keygen -y` prints its public key" $cronJob) }}
-{{- else if and .claim (not .keep) }}
-{{- fail "with backup.claim, backup.keep must be at least 1" }}
+{{- else if and .claim (not .keep) (not .maxAge) }}
+{{- fail "with backup.claim, backup.keep must be at least 1, unless backup.maxAge is set" }}
 {{- else if and $cronJobs (not .cutsUrl) }}
 {{- fail "several backup.destinations need backup.cutsUrl, to save one cut" }}
 {{- end }}
