@@ -5,7 +5,7 @@
 //! ones are ignored with a warning, and unknown ones are rejected (`flags`). Flags that cannot be ignored safely, such as discovery through
 //! another etcd, are rejected with an alternative.
 //!
-//! `--strategy`, `--peer-transport` and `--private-metrics` are Concur extensions, which `CONCUR_*` variables can also set. Logs are JSON lines in etcd's format
+//! `--strategy`, `--peer-transport`, `--private-metrics` and `--audit-log` are Concur extensions, which `CONCUR_*` variables can also set. Logs are JSON lines in etcd's format
 //! (`logs`). As in etcd, a non-loopback listener without TLS causes only a warning.
 //!
 //! `etcd gateway` and `etcd grpc-proxy` are not implemented.

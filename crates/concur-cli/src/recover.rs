@@ -12,8 +12,8 @@ use concur_client::admin::{self, ErrorKind, NamespaceAction, NamespaceRecovery, 
 use serde_json::json;
 use std::time::Duration;
 
-const OFFLINE_FIELDS: [&str; 6] =
-    ["data_dir", "ignore_quorum", "accept_divergence", "root_password", "root_password_stdin", "root_password_file"];
+const OFFLINE_FIELDS: [&str; 7] =
+    ["data_dir", "audit_log", "ignore_quorum", "accept_divergence", "root_password", "root_password_stdin", "root_password_file"];
 
 /// Bring a cluster back after it has lost nodes
 ///
@@ -57,6 +57,11 @@ impl RecoverArgs {
     pub(crate) fn run(self) -> CliResult {
         if self.offline.force_new_cluster {
             return self.offline.run(self.yes, &self.output);
+        }
+        if self.offline.dry_run {
+            let message = "nothing was changed: without --force-new-cluster, this command has no dry run, and prints its plan until you \
+                           pass --lost. Remove --dry-run, or unset CONCUR_DRY_RUN";
+            return Err(Failure::new(ExitStatus::UsageError, message));
         }
         // A node's own environment may set these.
         if let Some(field) = OFFLINE_FIELDS.into_iter().find(|field| self.sources.is_from_command_line(field)) {

@@ -170,6 +170,12 @@ pub(crate) struct OfflineRecoveryArgs {
     /// Recover even if this node's state has diverged from the other members'
     #[arg(long, env = "CONCUR_ACCEPT_DIVERGENCE")]
     accept_divergence: bool,
+    /// An exported audit log, in which to look for erasures that this node has missed
+    #[arg(long, env = "CONCUR_AUDIT_LOG", value_name = "FILE")]
+    audit_log: Option<PathBuf>,
+    /// Recover nothing, but show the namespaces that it would lose, and the erasures that it would undo
+    #[arg(long, env = "CONCUR_DRY_RUN")]
+    pub(crate) dry_run: bool,
     #[command(flatten)]
     password_args: RootPasswordArgs,
 }
@@ -311,21 +317,30 @@ run this on a copy of each, and use the one with the highest epoch, then the hig
 impl OfflineRecoveryArgs {
     pub(crate) fn run(self, yes: bool, output: &OutputArgs) -> CliResult {
         let data_dir = self.data_dir.ok_or_else(|| Failure::new(ExitStatus::UsageError, "--force-new-cluster needs --data-dir"))?;
-        if !yes {
-            let message = format!("nothing was changed, because --yes is missing: {DATA_LOSS_WARNING}. Then add --yes");
+        if !yes && !self.dry_run {
+            let next_step = "--dry-run lists the erasures that it would undo. Then add --yes";
+            let message = format!("nothing was changed, because --yes is missing: {DATA_LOSS_WARNING}.\n{next_step}");
             return Err(Failure::new(ExitStatus::UsageError, message));
         }
         print_message(MessageKind::Note, DATA_LOSS_WARNING);
         let mut options = RecoveryOptions::default();
         options.accept_divergence = self.accept_divergence;
+        options.audit_log = self.audit_log;
+        options.dry_run = self.dry_run;
         (options.ignore_quorum, options.root_password) = (self.ignore_quorum, self.password_args.read()?.map(RootPassword::new));
         let report = crate::program_registry::get().recover(&data_dir, &options).map_err(offline_failure)?;
         let recovered = report.groups;
         let residency_warnings = recovered.iter().filter_map(|recovered| summary::residency_warning(&data_dir, recovered));
-        for warning in residency_warnings.chain(report.warnings) {
+        for warning in residency_warnings.chain(report.warnings.iter().cloned()) {
             print_message(MessageKind::Warning, &warning);
         }
-        print_message(MessageKind::Note, "any erasures that only the lost nodes had recorded are unknown, and their keys return");
+        let undated_note = "any erasures that only the lost nodes had recorded are unknown, and their keys return";
+        print_message(MessageKind::Note, report.unknown_erasures.as_deref().unwrap_or(undated_note));
+        if self.dry_run {
+            let value = json!({ "data_dir": data_dir.display().to_string(), "dry_run": true, "warnings": report.warnings });
+            return output.print(&value, |_| "dry run; nothing was recovered\n".into());
+        }
+
         let value = json!({
             "data_dir": data_dir.display().to_string(),
             "namespaces": recovered.iter().map(|recovered| recovery_json(&data_dir, recovered)).collect::<Vec<_>>(),

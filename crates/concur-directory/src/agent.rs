@@ -57,6 +57,8 @@ pub struct LocalNode {
     pub running_jobs: BTreeSet<JobId>,
     /// Its wall clock, in milliseconds since 1970.
     pub wall_ms: u64,
+    /// The time on that clock until which it keeps a backup's cut, which a scrub would end.
+    pub cut_until_ms: u64,
 }
 
 /// The result of a pass.

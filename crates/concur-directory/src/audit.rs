@@ -11,6 +11,7 @@ mod history;
 mod log;
 mod recorder;
 mod route_copies;
+mod sources;
 mod trace;
 mod undone;
 mod verdict;
@@ -52,14 +53,6 @@ pub struct AuditEntry {
     /// What happened.
     #[cfg_attr(feature = "audit-file", serde(flatten))]
     pub event: AuditEvent,
-}
-
-impl AuditEntry {
-    /// An entry without an operator.
-    #[doc(hidden)]
-    pub fn for_tests(time_ms: u64, namespace: &str, namespace_id: u64, event: AuditEvent) -> Self {
-        Self { time_ms, operator: String::new(), namespace: namespace.into(), namespace_id, event }
-    }
 }
 
 /// What an [`AuditEntry`] records.
@@ -138,9 +131,9 @@ pub enum AuditEvent {
         backup: u64,
         is_statement: bool,
     },
-    /// The namespace was restored from a backup of another namespace, which has this id. That one has another name, or was removed.
-    /// If they are shards of different routes, `concur keyspace copy` has instead begun to copy that route to this one. With its own id,
-    /// it is no copy, and the entry only says that its restore has looked for undone erasures.
+    /// The namespace was restored from a backup of the namespace with this id. If they are shards of different routes,
+    /// `concur keyspace copy` has instead begun to copy that route to this one. With 0, an operator states that it has no other
+    /// namespace's keys. With its own id, the entry only says that its restore has looked for undone erasures.
     NamespaceCopied {
         #[cfg_attr(feature = "audit-file", serde(with = "file::hex_id"))]
         source: u64,
@@ -154,12 +147,13 @@ pub enum AuditEvent {
     },
     /// A restore or a recovery may bring back keys, up to this revision, whose erasure after this time is in no audit log.
     ErasuresUnknown { since_ms: u64, revision: u64 },
-    /// The namespace has a revived erasure's deletion again.
+    /// The namespace has a revived erasure's deletion again. With `is_statement`, an operator says that its keys are absent.
     ErasureRepeated {
         #[cfg_attr(feature = "audit-file", serde(with = "file::hex_id"))]
         erasure: u64,
+        is_statement: bool,
     },
-    /// An operator has accepted the namespace's revived and unknown erasures, or else has removed the namespace.
+    /// An operator has accepted the namespace's gap, which leaves its revived erasures open, or else has removed the namespace.
     ErasureGapClosed { is_accepted: bool },
     /// The namespace was recovered or restored in the running cluster, and took its name from the group with this id.
     NamespaceReplaced {
@@ -193,6 +187,8 @@ pub enum AuditEvent {
         #[cfg_attr(feature = "audit-file", serde(with = "file::hex_id"))]
         scrub: u64,
     },
+    /// Other namespaces may have this one's keys, and this part of the log omits them. It ends a tenant's part, and is never stored.
+    CopiesOmitted,
 }
 
 impl AuditEvent {
@@ -209,6 +205,7 @@ impl AuditEvent {
             | Self::ErasuresUnknown { .. }
             | Self::ErasureRepeated { .. }
             | Self::ErasureGapClosed { .. }
+            | Self::CopiesOmitted
             | Self::ErasureQueued { .. }
             | Self::ErasuresPurged { .. } => 7,
             Self::DirectoryRecovered { .. }
@@ -281,8 +278,9 @@ wire_enum!(AuditEvent {
     93 => NamespaceCopied { source },
     94 => ErasureRevived { erasure, revision, is_history_only },
     95 => ErasuresUnknown { since_ms, revision },
-    96 => ErasureRepeated { erasure },
+    96 => ErasureRepeated { erasure, is_statement },
     97 => ErasureGapClosed { is_accepted },
+    98 => CopiesOmitted,
     100 => ErasureQueued { erasure, key_count, revision, deadline_ms, history_only, repeats, spared_count },
     101 => ErasuresPurged { erasure, scrub },
 });

@@ -83,7 +83,10 @@ impl Directory {
             }
         }
         match unknown.first() {
-            Some(&id) => Err(NotFound(format!("the audit log has no backup {}; see `concur backup list`", format_backup_id(id)))),
+            Some(&id) => Err(NotFound(format!(
+                "the audit log has no backup {}; see `concur backup list` or `concur audit receipt`",
+                format_backup_id(id)
+            ))),
             None => Ok(ids),
         }
     }

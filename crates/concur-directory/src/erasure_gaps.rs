@@ -40,6 +40,7 @@ impl Directory {
     /// Adds to a namespace's gap. The receipts of an earlier restore stay open.
     pub(crate) fn add_undone_erasures(&mut self, namespace: &str, added: UndoneErasures, author: &Author) {
         let mut gap = self.take_erasure_gap(namespace).unwrap_or_default();
+        gap.is_accepted = false;
         let mut events = Vec::new();
 
         for (id, erasure) in added.receipts {
@@ -79,7 +80,7 @@ impl Directory {
         author: &Author,
     ) {
         // A restored store reports the erasures that it has queued, so its state had this deletion after all.
-        self.close_receipt(namespace, erasure, author);
+        self.close_receipt(namespace, erasure, false, author);
 
         let Some(mut gap) = self.take_erasure_gap(namespace) else { return };
         match gap.receipts.get(&repeats) {
@@ -102,23 +103,35 @@ impl Directory {
         let has_found_key = outcomes.iter().any(|(_, outcome)| *outcome == Some(true));
         if is_repeated_everywhere && has_found_key {
             for (name, _) in outcomes {
-                self.close_receipt(&name, repeats, author);
+                self.close_receipt(&name, repeats, false, author);
             }
         }
     }
 
-    /// Drops a namespace's gap, because an operator has accepted it or has removed the namespace.
-    pub(crate) fn close_erasure_gap(&mut self, namespace: &str, is_accepted: bool, author: &Author) {
+    /// Drops the gap of a namespace that was removed.
+    pub(crate) fn close_erasure_gap(&mut self, namespace: &str, author: &Author) {
         if self.take_erasure_gap(namespace).is_some() {
-            self.record_by_name(namespace, AuditEvent::ErasureGapClosed { is_accepted }, author);
+            self.record_by_name(namespace, AuditEvent::ErasureGapClosed { is_accepted: false }, author);
         }
     }
 
-    fn close_receipt(&mut self, namespace: &str, id: u64, author: &Author) {
+    /// Ends the warning of a namespace's gap. Accepting deletes no key, so the receipts stay open, and can still be repeated.
+    pub(crate) fn accept_erasure_gap(&mut self, namespace: &str, author: &Author) {
+        let Some(mut gap) = self.take_erasure_gap(namespace) else { return };
+        if !gap.is_accepted {
+            self.record_by_name(namespace, AuditEvent::ErasureGapClosed { is_accepted: true }, author);
+        }
+
+        gap.is_accepted = true;
+        gap.unknown = None;
+        self.put_erasure_gap(namespace, gap);
+    }
+
+    pub(crate) fn close_receipt(&mut self, namespace: &str, id: u64, is_statement: bool, author: &Author) {
         let Some(mut gap) = self.take_erasure_gap(namespace) else { return };
         gap.repetitions.remove(&id);
         if gap.receipts.remove(&id).is_some() {
-            self.record_by_name(namespace, AuditEvent::ErasureRepeated { erasure: id }, author);
+            self.record_by_name(namespace, AuditEvent::ErasureRepeated { erasure: id, is_statement }, author);
         }
         self.put_erasure_gap(namespace, gap);
     }

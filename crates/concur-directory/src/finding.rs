@@ -122,6 +122,7 @@ causes! {
     FormerCopies = "former_copies", Warning;
     CopySealed = "copy_sealed", Warning;
     RestoreIncomplete = "restore_incomplete", Warning;
+    ErasuresUnknown = "erasures_unknown", Warning;
     ListOutdated = "list_outdated", Warning;
     DataSetAside = "data_set_aside", Warning;
     AccessRecordLost = "access_record_lost", Warning;

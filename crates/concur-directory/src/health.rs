@@ -31,7 +31,7 @@ pub fn assess_health(status: &mut StatusResponse, directory: Option<&ClusterView
 
     // A client's view of the directory lacks the gaps of restores, so it keeps the node's findings.
     let mut restores = std::mem::take(&mut status.findings);
-    restores.retain(|finding| finding.known_cause() == Some(Cause::RestoreIncomplete));
+    restores.retain(|finding| matches!(finding.known_cause(), Some(Cause::RestoreIncomplete | Cause::ErasuresUnknown)));
 
     let known_namespaces = std::mem::take(&mut status.namespaces);
     let assessed = namespaces::assess(&status.nodes, known_namespaces, directory, status.strict_access());

@@ -161,9 +161,12 @@ impl Directory {
         });
     }
 
-    /// When a node must scrub for an erasure or an order.
-    pub(crate) fn scrub_at_ms(&self, group: GroupId, id: u64, node: &str) -> u64 {
-        self.purge_order(group, id).and_then(|order| order.scrub_at_ms.get(node).copied()).unwrap_or(0)
+    /// When a node must scrub for an erasure or an order. A backup's cut may take half of the time that is then left.
+    pub(crate) fn scrub_at_ms(&self, group: GroupId, id: u64, node: &str, cut_until_ms: u64) -> u64 {
+        let Some(order) = self.purge_order(group, id) else { return 0 };
+        // The orders of a store that has ended are due at once.
+        let Some(due_ms @ 1..) = order.scrub_at_ms.get(node).copied() else { return 0 };
+        cut_until_ms.min(due_ms.midpoint(order.deadline_ms)).max(due_ms)
     }
 
     fn purge_order(&self, group: GroupId, id: u64) -> Option<&PurgeOrder> {

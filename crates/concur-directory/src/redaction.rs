@@ -1,6 +1,6 @@
 //! Removes from an [`AdminReply`] what its recipient may not see.
 
-use crate::{AdminReply, AuditEvent, BACKUP_ID_MIN, Lifecycle};
+use crate::{AdminReply, AuditEntry, AuditEvent, BACKUP_ID_MIN, History, Lifecycle};
 use concur_core::GroupId;
 
 impl AdminReply {
@@ -40,8 +40,13 @@ impl AdminReply {
                 _ => entry.namespace_id == id.0,
             })
             .for_each(|entry| log.push(entry));
-        (*audit, directory.audit) = (log.page(audit_index.unwrap_or(0)), log);
         let name = directory.namespaces.get(&id).map(|namespace| namespace.name.clone()).unwrap_or_default();
+        if audit_index.is_some() && History::replay(directory.audit.entries_from(0)).has_copies_outside(id) {
+            let time_ms = log.entries_from(log.len().saturating_sub(1)).next().map_or(0, |last| last.time_ms);
+            let event = AuditEvent::CopiesOmitted;
+            log.push(AuditEntry { time_ms, operator: String::new(), namespace: name.clone(), namespace_id: id.0, event });
+        }
+        (*audit, directory.audit) = (log.page(audit_index.unwrap_or(0)), log);
         directory.successions.replaced_ids = directory.former_groups(&name).map(|(former, _)| former).collect();
         directory.successions.pending.retain(|_, succession| succession.predecessor == Some(id));
         directory.namespaces.retain(|other, _| *other == id || directory.successions.replaced_ids.contains(other));

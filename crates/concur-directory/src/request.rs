@@ -198,6 +198,12 @@ impl DirectoryRequest {
         Self::new(AdminRequest::ChangeRestoreGaps(crate::RestoreGapChange::Record(restored, gaps)))
     }
 
+    /// Closes reopened receipts in a namespace, because the user states that their keys are absent.
+    #[doc(hidden)]
+    pub fn declare_keys_absent(namespace: impl Into<String>, receipts: Vec<u64>) -> Self {
+        Self::new(AdminRequest::ChangeRestoreGaps(crate::RestoreGapChange::DeclareAbsent(namespace.into(), receipts)))
+    }
+
     /// Records in the audit log what this client has done with backups.
     #[doc(hidden)]
     pub fn record_about_backups(record: crate::BackupRecord) -> Self {

@@ -42,8 +42,10 @@ pub enum RestoreGapChange {
     Adopt(Vec<RestoreGap>),
     /// Drops the earlier gaps of these restored namespaces, and then adds gaps.
     Record(Vec<String>, Vec<RestoreGap>),
-    /// Drops the gaps of this namespace or keyspace, or all.
+    /// Drops the gaps of this namespace or keyspace, or all. The receipts of undone erasures stay open.
     Accept(Option<String>),
+    /// Closes these receipts in a namespace, because an operator states that their keys are absent. It needs feature level 7.
+    DeclareAbsent(String, Vec<u64>),
 }
 
 /// The directory's record of gaps.
@@ -90,4 +92,4 @@ impl RestoreGap {
 wire_struct!(RestoreGap { namespace, kind, message });
 wire_struct!(RestoreGaps { has_adopted, open });
 wire_enum!(RestoreGapKind { 0 => Missing(id), 1 => Pending(id), 2 => Placement(placement), 3 => Manual, 4 => Erasures(erasures) });
-wire_enum!(RestoreGapChange { 0 => Adopt(gaps), 1 => Record(restored, gaps), 2 => Accept(name) });
+wire_enum!(RestoreGapChange { 0 => Adopt(gaps), 1 => Record(restored, gaps), 2 => Accept(name), 3 => DeclareAbsent(name, receipts) });

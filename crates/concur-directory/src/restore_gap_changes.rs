@@ -13,7 +13,7 @@ const GAPS_MAX: usize = 2 * NAMESPACES_MAX;
 const OPEN_RECEIPTS_MAX: usize = 1 << 18;
 
 impl Directory {
-    /// What restores have not brought back, and no operator has accepted.
+    /// What restores have not brought back, and no operator has accepted. Undone erasures stay even then.
     pub fn restore_gaps(&self) -> &[RestoreGap] {
         &self.restore_gaps.open
     }
@@ -50,8 +50,10 @@ impl Directory {
                 Err(NotReady(format!("recording undone erasures needs feature level {RECEIPT_LEVEL}; upgrade and start every node")))
             }
             RestoreGapChange::Record(_, gaps) if count_receipts(gaps) + count_receipts(self.restore_gaps()) > OPEN_RECEIPTS_MAX => {
-                Err(Invalid(format!("the directory records at most {OPEN_RECEIPTS_MAX} undone erasures; repeat or accept the open ones")))
+                Err(Invalid(format!("the directory records at most {OPEN_RECEIPTS_MAX} undone erasures; repeat the open ones")))
             }
+            // Below feature level 7, no namespace has such a gap.
+            RestoreGapChange::DeclareAbsent(namespace, _) if self.undone_erasures(namespace).is_none() => Ok(None),
             _ => Ok(Some(Command::ChangeRestoreGaps(change))),
         }
     }
@@ -76,9 +78,14 @@ impl Directory {
                 };
                 let erasure_gaps = state.open.iter().filter(|gap| is_accepted(gap) && gap.erasures().is_some());
                 for namespace in Vec::from_iter(erasure_gaps.map(|gap| gap.namespace.clone())) {
-                    self.close_erasure_gap(&namespace, true, author);
+                    self.accept_erasure_gap(&namespace, author);
                 }
-                self.restore_gaps.open.retain(|gap| !is_accepted(gap));
+                self.restore_gaps.open.retain(|gap| !is_accepted(gap) || gap.erasures().is_some());
+            }
+            RestoreGapChange::DeclareAbsent(namespace, receipts) => {
+                for id in receipts {
+                    self.close_receipt(&namespace, id, true, author);
+                }
             }
         }
     }

@@ -38,7 +38,7 @@ impl Directory {
             .erasures
             .iter()
             .filter(|(_, erasure)| erasure.awaited.contains_key(name) && is_ready(erasure) && !has_former_copy(erasure));
-        let is_due = ready.clone().any(|(&id, erasure)| self.scrub_at_ms(erasure.group, id, name) <= local.wall_ms);
+        let is_due = ready.clone().any(|(&id, erasure)| self.scrub_at_ms(erasure.group, id, name, local.cut_until_ms) <= local.wall_ms);
         let erasures: Vec<u64> = ready.map(|(&id, _)| id).collect();
         (is_due || self.has_copy_to_scrub(node)).then(|| {
             vec![Operation::Scrub, Operation::execute(Command::ConfirmScrub { node: name.clone(), version: self.version, erasures })]

@@ -24,6 +24,8 @@ pub struct UndoneErasures {
     pub unknown: Option<UnknownErasures>,
     /// The receipts that were repeated here and are still open, each with whether the repetition found a key.
     pub(crate) repetitions: BTreeMap<u64, bool>,
+    /// Whether an operator has accepted the gap. `concur status` then omits it, but its receipts stay open.
+    pub(crate) is_accepted: bool,
 }
 
 /// How to repeat one erasure.
@@ -115,6 +117,6 @@ fn join_ids(ids: &[u64]) -> String {
     Vec::from_iter(ids.iter().map(|id| format!("{id:x}"))).join(", ")
 }
 
-wire_struct!(UndoneErasures { receipts, unknown, repetitions });
+wire_struct!(UndoneErasures { receipts, unknown, repetitions, is_accepted });
 wire_struct!(UndoneErasure { revision, is_history_only });
 wire_struct!(UnknownErasures { since_ms, revision });

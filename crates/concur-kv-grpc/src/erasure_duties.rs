@@ -3,6 +3,7 @@
 //!
 //! Each step follows from the replicated queue and the directory alone, so a new leader continues wherever the old one stopped.
 
+use crate::copy_records::CopyRecorder;
 use crate::rejection_status;
 use concur_access::AccessControl;
 use concur_core::{Epoch, GroupId, Wire};
@@ -28,6 +29,7 @@ pub async fn maintain_erasures(access: &AccessControl) {
     let mut changes = directory.subscribe();
     let mut tasks = JoinSet::new();
     let mut running = BTreeMap::<GroupId, AbortHandle>::new();
+    let mut copy_recorder = CopyRecorder::default();
     loop {
         while tasks.try_join_next().is_some() {}
         running.retain(|_, task| !task.is_finished());
@@ -37,6 +39,9 @@ pub async fn maintain_erasures(access: &AccessControl) {
             let is_due = group.service().is_some_and(|store| has_duties(group.id, store, copy.as_deref()));
             if is_due && let Some(store) = ErasureStore::of(&group, directory, access.timeout) {
                 running.entry(group.id).or_insert_with(|| tasks.spawn(store.perform_duties()));
+            }
+            if let Some(copy) = &copy {
+                copy_recorder.check(&group, directory, copy);
             }
         }
         if let Ok(Err(_)) = tokio::time::timeout(PASS_INTERVAL, changes.changed()).await {
@@ -94,6 +99,18 @@ impl ErasureStore {
     pub async fn execute(&self, command: &ErasureCommand) -> Result<ErasureReply, Status> {
         let result = self.handle.execute(ClientId::default(), command.encode(), Instant::now() + self.timeout).await;
         ErasureReply::from_bytes(&result.map_err(rejection_status)?.0).map_err(|_| Status::internal("cannot decode the erasure's reply"))
+    }
+
+    /// Keeps a purge from ending a backup's cut within `ttl`, as far as the erasures' deadlines allow.
+    pub async fn postpone_purge(&self, ttl: Duration) -> Result<(), Status> {
+        let duration_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
+        let purge_at_ms = self.handle.serving_state().erasure_status().purge_at_ms;
+        let is_due_earlier = purge_at_ms.is_some_and(|time_ms| time_ms < wall_ms().saturating_add(duration_ms));
+
+        if duration_ms > 0 && is_due_earlier && self.feature_level() >= PURGE_LEVEL {
+            self.execute(&ErasureCommand::Postpone(duration_ms)).await?;
+        }
+        Ok(())
     }
 
     /// Reads the store, and returns the epoch of the read too. A strong read follows every erasure, but not every write of a key.

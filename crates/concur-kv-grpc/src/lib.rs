@@ -6,6 +6,7 @@
 mod backup_metadata;
 pub mod chunked_body;
 mod command_trace;
+mod copy_records;
 mod credentials;
 mod denials;
 mod erasure_duties;

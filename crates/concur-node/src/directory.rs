@@ -98,6 +98,8 @@ pub(crate) struct DirectoryContext {
     /// The quota of the namespaces that set none.
     pub(crate) default_quota_bytes: Option<u64>,
     pub(crate) backup_times: BackupTimes,
+    /// The wall-clock time until which this node keeps a backup's cut.
+    pub(crate) cut_until_ms: std::sync::atomic::AtomicU64,
     pub(crate) access_lease: watch::Sender<AccessLease>,
     /// Held while the node receives a snapshot for a restore.
     pub(crate) upload_lock: Arc<tokio::sync::Mutex<()>>,

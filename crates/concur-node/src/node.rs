@@ -106,6 +106,7 @@ impl Node {
             local_copy,
             availability,
             missed_orders: watch::Sender::default(),
+            cut_until_ms: Default::default(),
             other_kinds,
             custom_default_kind,
             default_quota_bytes,

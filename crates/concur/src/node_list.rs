@@ -28,6 +28,8 @@ pub struct NodeList {
     pub backups: Vec<PathBuf>,
     /// Whether the snapshots of a transaction scope in those backups may be from different cuts.
     pub allow_mixed_cuts: bool,
+    /// A later audit log, in which to look for the erasures that those backups lack. All nodes need the same one.
+    pub audit_log: Option<PathBuf>,
 }
 
 impl NodeList {

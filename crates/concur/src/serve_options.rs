@@ -26,6 +26,8 @@ pub struct ServeOptions {
     /// Whether to remove all other members from the stored configuration first, as [`crate::offline::force_new_cluster`] does. Acknowledged
     /// writes may be lost.
     pub force_new_cluster: bool,
+    /// With `force_new_cluster`, an exported audit log in which to look for the erasures that this node has missed.
+    pub recovery_audit_log: Option<PathBuf>,
     /// Whether to join a running cluster, whose members the system lists. A node that has data continues with its own cluster either way.
     pub joins: bool,
     /// The hosts among which the node finds its cluster. The system's only member is then this node, and `joins` forbids a bootstrap.

@@ -130,7 +130,7 @@ impl System {
 
         // A node that cannot bind its addresses keeps its members.
         if options.force_new_cluster {
-            force_new_cluster(&config, &options.registry)?;
+            force_new_cluster(&config, options)?;
         }
         self.server_plan(config, options, listeners)
     }
@@ -281,9 +281,16 @@ fn listen_addresses(member: &NodeMember, options: &ServeOptions) -> ListenAddres
 }
 
 /// Removes all other members from the stored configurations.
-fn force_new_cluster(config: &NodeConfig, registry: &Registry) -> Result<(), RunError> {
-    let kinds = registry.kinds(Kinds::default(), &config.data_dir);
-    for group in concur_backup::force_new_cluster_with_kinds(&config.data_dir, config.find_strategy, &kinds)? {
+fn force_new_cluster(config: &NodeConfig, options: &ServeOptions) -> Result<(), RunError> {
+    let kinds = options.registry.kinds(Kinds::default(), &config.data_dir);
+    let mut recovery = concur_backup::RecoveryOptions::default();
+    recovery.audit_log.clone_from(&options.recovery_audit_log);
+
+    let report = concur_backup::force_new_cluster_and_report(&config.data_dir, config.find_strategy, &recovery, &kinds)?;
+    for warning in report.warnings.iter().chain(&report.unknown_erasures) {
+        tracing::warn!("{warning}");
+    }
+    for group in report.groups {
         let members = group.before.members.len();
         let revision = group.revision;
         tracing::warn!(members, revision, "forced a new single-member cluster: writes that this member never received are lost");

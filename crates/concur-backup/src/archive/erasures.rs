@@ -61,7 +61,7 @@ impl<'a> AuditLogs<'a> {
         Ok(logs)
     }
 
-    /// The erasures that a snapshot may lack. The unknown ones count only where keys have been erased before.
+    /// The erasures that a snapshot may lack.
     pub(super) fn undone_erasures(&self, backup: &SavedBackup, entry: &ManifestEntry) -> UndoneErasures {
         let state = SavedState {
             name: &entry.name,
@@ -81,7 +81,7 @@ impl<'a> AuditLogs<'a> {
             unknown_periods.extend(found.unknown);
         }
 
-        if self.all().any(|log| log.history.has_erased_in(&entry.name)) {
+        if entry.supports_erasure() {
             let revision = state.revision.unwrap_or(0);
             unknown_periods.extend(self.unknown_since_ms(backup).map(|since_ms| UnknownErasures::new(since_ms, revision)));
         }

@@ -302,6 +302,11 @@ fn checksum(mut value: Value) -> String {
 }
 
 impl ManifestEntry {
+    /// A custom state machine has no erasures.
+    pub(super) fn supports_erasure(&self) -> bool {
+        matches!(self.kind.as_str(), "" | "store" | concur_tree::KIND)
+    }
+
     /// The entry of a namespace whose snapshot is in the file `file_name`.
     pub fn new(cluster: &ClusterView, namespace: &NamespaceView, file_name: &str, summary: &Summary, size_bytes: u64) -> Self {
         let mut placement = PlacementEntry { voters: namespace.voters.clone(), ..PlacementEntry::default() };

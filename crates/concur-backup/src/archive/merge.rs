@@ -222,7 +222,7 @@ impl<'a> MergedBackup<'a> {
     pub fn unknown_erasures_note(&self, audit_file: Option<&Path>) -> Result<Option<String>> {
         let logs = AuditLogs::read(&self.backups, audit_file, &self.running_logs)?;
         let since_ms = self.snapshots().filter_map(|(backup, _)| logs.unknown_since_ms(backup)).min();
-        Ok(since_ms.map(|since_ms| format!("any erasures after {} are unknown, and their keys return", format_utc(since_ms))))
+        Ok(since_ms.map(unknown_erasures_note))
     }
 
     fn undone_erasures(&self, audit_file: Option<&Path>) -> Result<Vec<RestoreGap>> {
@@ -247,8 +247,8 @@ impl<'a> MergedBackup<'a> {
     }
 }
 
-/// The warnings of a gap. `backup verify` prints them too, for which the unknown erasures would only say that time has passed.
-fn known_warnings(gap: &RestoreGap) -> Vec<(&str, String)> {
+/// The warnings of a gap. The unknown erasures get one [note](unknown_erasures_note) instead, which `backup verify` omits.
+pub(crate) fn known_warnings(gap: &RestoreGap) -> Vec<(&str, String)> {
     let warnings = match gap.erasures().cloned() {
         Some(mut erasures) => {
             erasures.unknown = None;
@@ -257,6 +257,11 @@ fn known_warnings(gap: &RestoreGap) -> Vec<(&str, String)> {
         None => gap.warnings(),
     };
     warnings.into_iter().map(|warning| (gap.namespace.as_str(), warning)).collect()
+}
+
+/// One line for all namespaces.
+pub(crate) fn unknown_erasures_note(since_ms: u64) -> String {
+    format!("any erasures after {} are unknown, and their keys return", format_utc(since_ms))
 }
 
 fn candidates<'a>(backups: &[&'a SavedBackup]) -> impl Iterator<Item = Candidate<'a>> {

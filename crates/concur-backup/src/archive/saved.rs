@@ -175,7 +175,7 @@ impl SavedBackup {
 }
 
 /// Verifies an audit file line by line, and returns the number of its entries.
-pub(super) fn read_audit_file(path: &Path, mut visit: impl FnMut(AuditEntry)) -> Result<u64> {
+pub(crate) fn read_audit_file(path: &Path, mut visit: impl FnMut(AuditEntry)) -> Result<u64> {
     let (mut reader, mut chain, mut line) = (BufReader::new(File::open(path)?), AuditChain::default(), String::new());
     while reader.by_ref().take(AUDIT_LINE_BYTES_MAX).read_line(&mut line)? > 0 {
         if !line.trim().is_empty() {

@@ -10,6 +10,7 @@
 //! Every group is checked before the first is rewritten. From then until the end, a marker file keeps the node from starting, and each step
 //! may be repeated.
 
+use crate::archive::{known_warnings, read_audit_file, unknown_erasures_note};
 use crate::restore::engine_sink::EngineSink;
 use crate::restore::inspection::{CUSTOM_KIND, kind_name};
 use crate::restore::ownership::OwnerGuard;
@@ -17,7 +18,7 @@ use crate::restore::root_password::{RootPassword, check_no_references};
 use crate::restore::{CACHE_BYTES, OfflineError, begin_history, group_id, namespace_name, state_summary};
 use bytes::Bytes;
 use concur_core::{BootCount, Config, Corrupt, Epoch, GroupId, Ordering, ReplicaId, StateMachine, Strategy};
-use concur_directory::{History, UnknownErasures};
+use concur_directory::{AuditEntry, History, UndoneErasures, UnknownErasures};
 use concur_kv::{Kv, Revision};
 use concur_kv_service::{RootState, replace_root_reference};
 use concur_node::join::{JoinRecord, added_namespaces, find_running_quorums};
@@ -37,7 +38,7 @@ use concur_store::log::Log;
 use concur_tree::Tree;
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -83,7 +84,7 @@ pub struct RecoveredGroup {
 /// Returns [`OfflineError::Nothing`] if the directory has no applied state, and [`OfflineError::Node`] if it cannot be opened, its data
 /// is corrupt, or a `root` needs a [new password](RecoveryOptions::root_password).
 pub fn recover_as_sole_member(data_dir: &Path, find_strategy: fn(&str) -> Option<Strategy>) -> Result<Vec<RecoveredGroup>, OfflineError> {
-    recover_groups(data_dir, find_strategy, Mode::Unconditional, false, None, None).map(|report| report.groups)
+    recover_groups(data_dir, find_strategy, Mode::Unconditional, &RecoveryOptions::default(), None).map(|report| report.groups)
 }
 
 /// Options of [`recover`].
@@ -96,6 +97,10 @@ pub struct RecoveryOptions {
     pub accept_divergence: bool,
     /// Replaces references to the operator's password. They need it unless the node also has the protected primary namespace.
     pub root_password: Option<RootPassword>,
+    /// An exported audit log of the cluster, in which to look for the erasures that the node has missed.
+    pub audit_log: Option<PathBuf>,
+    /// Whether to only report the warnings, and recover no group.
+    pub dry_run: bool,
 }
 
 /// The result of [`recover_and_report`].
@@ -107,6 +112,8 @@ pub struct RecoveryReport {
     /// One message for each store on which the [new password](RecoveryOptions::root_password) has no effect, and for each tenant that is
     /// lost, or left with one voter.
     pub warnings: Vec<String>,
+    /// A note on the time after which no audit log has the erasures, if the cluster has such a log.
+    pub unknown_erasures: Option<String>,
 }
 
 /// Like [`recover_as_sole_member`], but first contacts the other members. The recovery would stop those that run, and lose their writes.
@@ -170,15 +177,8 @@ fn recover_with_options(
     options: &RecoveryOptions,
     custom_replay: Option<&CustomReplay<'_>>,
 ) -> Result<RecoveryReport, OfflineError> {
-    let root_hash = options.root_password.as_ref().map(|password| password.hash(random_id())).transpose()?;
-    recover_groups(
-        data_dir,
-        find_strategy,
-        if options.ignore_quorum { Mode::Unconditional } else { Mode::RequireQuorumLoss },
-        options.accept_divergence,
-        root_hash,
-        custom_replay,
-    )
+    let mode = if options.ignore_quorum { Mode::Unconditional } else { Mode::RequireQuorumLoss };
+    recover_groups(data_dir, find_strategy, mode, options, custom_replay)
 }
 
 /// Like [`recover_as_sole_member`], for a start with etcd's `--force-new-cluster`. That flag may remain set across many starts, so this
@@ -198,12 +198,21 @@ pub fn force_new_cluster_with_kinds(
     find_strategy: fn(&str) -> Option<Strategy>,
     kinds: &Kinds,
 ) -> Result<Vec<RecoveredGroup>, OfflineError> {
+    force_new_cluster_and_report(data_dir, find_strategy, &RecoveryOptions::default(), kinds).map(|report| report.groups)
+}
+
+/// Like [`force_new_cluster_with_kinds`], and also returns warnings.
+#[doc(hidden)]
+pub fn force_new_cluster_and_report(
+    data_dir: &Path,
+    find_strategy: fn(&str) -> Option<Strategy>,
+    options: &RecoveryOptions,
+    kinds: &Kinds,
+) -> Result<RecoveryReport, OfflineError> {
     if DataDir::peek_identity(data_dir)?.is_none() {
-        Ok(Vec::new())
-    } else {
-        recover_groups(data_dir, find_strategy, Mode::SkipSoleVoter, false, None, Some(&CustomReplay::of(kinds)))
-            .map(|report| report.groups)
+        return Ok(RecoveryReport::default());
     }
+    recover_groups(data_dir, find_strategy, Mode::SkipSoleVoter, options, Some(&CustomReplay::of(kinds)))
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -217,10 +226,10 @@ fn recover_groups(
     data_dir: &Path,
     find_strategy: fn(&str) -> Option<Strategy>,
     mode: Mode,
-    accepts_divergence: bool,
-    root_hash: Option<Bytes>,
+    options: &RecoveryOptions,
     custom_replay: Option<&CustomReplay<'_>>,
 ) -> Result<RecoveryReport, OfflineError> {
+    let root_hash = options.root_password.as_ref().map(|password| password.hash(random_id())).transpose()?;
     let skip_if_sole_voter = mode == Mode::SkipSoleVoter;
     let _owner = DataDir::peek_identity(data_dir)?.and_then(|_| OwnerGuard::new(data_dir));
     let last_alive_ms = last_alive_ms(data_dir);
@@ -242,12 +251,14 @@ fn recover_groups(
         drop(last_replayed.take());
         match node.replay_group(group, custom_replay)? {
             Some(replayed) => {
-                if !accepts_divergence && is_diverged(&replayed.entries).map_err(|error| node.corruption_error(group, error))? {
+                if !options.accept_divergence && is_diverged(&replayed.entries).map_err(|error| node.corruption_error(group, error))? {
                     return Err(divergence_error(&namespace_name(data_dir, group)).into());
                 }
                 kept_groups.insert(group, replayed.configuration.clone());
                 stored_configurations.insert(group, replayed.result.before.clone());
-                revisions.insert(group, replayed.result.revision.cast_unsigned());
+                if matches!(kind_name(&replayed.configuration.kind), "store" | concur_tree::KIND) {
+                    revisions.insert(group, replayed.result.revision.cast_unsigned());
+                }
                 let mut root = RootState::default();
                 for (key, value) in &replayed.entries {
                     if let Some(key) = machine_key(key) {
@@ -274,7 +285,15 @@ fn recover_groups(
         return Ok(RecoveryReport::default());
     }
     let mut gaps = node.find_gaps(&stored_configurations);
-    gaps.extend(node.find_undone_erasures(&revisions)?);
+    gaps.extend(node.find_undone_erasures(&revisions, options.audit_log.as_deref())?);
+    let unknown_erasures = gaps.iter().filter_map(|gap| Some(gap.erasures()?.unknown?.since_ms)).min().map(unknown_erasures_note);
+    let primary_group = kept_groups.iter().find(|(_, configuration)| !configuration.directory_founders.is_empty()).map(|(id, _)| *id);
+    if primary_group.is_none() {
+        // No directory will record the gaps, so the warnings are the only notice of the erasures.
+        gaps.retain(|gap| gap.erasures().is_some());
+    }
+    warnings.extend(gaps.iter().flat_map(known_warnings).map(|(_, warning)| warning));
+
     if mode == Mode::RequireQuorumLoss {
         check_quorum_loss(&dir, stored_configurations, find_strategy)?;
     }
@@ -284,6 +303,10 @@ fn recover_groups(
             &referring_namespaces,
             "Run `concur recover` with a new password, in --root-password or --root-password-stdin",
         )?;
+    }
+
+    if options.dry_run {
+        return Ok(RecoveryReport { groups: Vec::new(), warnings, unknown_erasures });
     }
 
     // If the recovery does not begin, the old directory turns the setting on again, and a repetition warns again.
@@ -296,14 +319,10 @@ fn recover_groups(
     begin_recovery(&dir)?;
     record_forced_recovery(&dir, kept_groups.keys().chain(&dropped_groups).copied())?;
     // Operators need a directory. Only the primary namespace lists its founders, and only until it is rewritten.
-    if let Some((&primary_group, _)) = kept_groups.iter().find(|(_, configuration)| !configuration.directory_founders.is_empty()) {
+    if let Some(primary_group) = primary_group {
         PendingPlacements::request_directory(data_dir, primary_group)?;
         add_pending_gaps(data_dir, &gaps)?;
-    } else {
-        // No directory will record the gaps, so this is the only notice of the erasures.
-        gaps.retain(|gap| gap.erasures().is_some());
     }
-    warnings.extend(gaps.iter().flat_map(RestoreGap::warnings));
     let mut recovered_groups = Vec::new();
     // The last group comes first, because its state is still in memory.
     for (&group, configuration) in kept_groups.iter().rev() {
@@ -333,7 +352,7 @@ fn recover_groups(
         without_directory(node.hosted, &dropped_groups).write(data_dir)?;
     }
     finish_recovery(&dir)?;
-    Ok(RecoveryReport { groups: recovered_groups, warnings })
+    Ok(RecoveryReport { groups: recovered_groups, warnings, unknown_erasures })
 }
 
 fn check_quorum_loss(
@@ -475,23 +494,41 @@ impl<'a> StoppedNode<'a> {
     }
 
     /// The erasures that the groups, which continue at these revisions, may lack. The lost nodes may have recorded further ones.
-    fn find_undone_erasures(&self, revisions: &BTreeMap<GroupId, u64>) -> Result<Vec<RestoreGap>, OfflineError> {
-        let history = History::replay(self.stored_directory().unwrap_or_default().audit.entries_from(0));
+    fn find_undone_erasures(&self, revisions: &BTreeMap<GroupId, u64>, audit_file: Option<&Path>) -> Result<Vec<RestoreGap>, OfflineError> {
+        let histories = self.read_histories(audit_file)?;
+        // A cluster without a directory has never erased keys.
+        let Some(latest) = histories.iter().max_by_key(|history| history.last_entry_ms) else { return Ok(Vec::new()) };
+        let survivors = std::slice::from_ref(&self.dir.identity().name);
+
         let mut gaps = Vec::new();
         for (&id, &revision) in revisions {
-            let name = namespace_name(self.dir.root(), id);
             let revision = (self.recorded_ordering(id)? == concur_kv::Ordering::Total).then_some(revision);
+            let mut erasures = UndoneErasures::default();
+            for (receipt, erasure) in histories.iter().flat_map(|history| history.undone_by_recovery(id, survivors, revision).receipts) {
+                erasures.add(receipt, erasure);
+            }
 
-            let mut erasures = history.undone_by_recovery(id, std::slice::from_ref(&self.dir.identity().name), revision);
-            if history.has_erased_in(&name) {
-                let since_ms = erasures.unknown.map_or(history.last_entry_ms, |unknown| unknown.since_ms);
-                erasures.unknown = Some(UnknownErasures::new(since_ms, revision.unwrap_or(0)));
-            }
-            if !erasures.is_empty() {
-                gaps.push(RestoreGap::of_erasures(&name, erasures));
-            }
+            let added_ms = latest.namespaces.get(&id.0).map_or(u64::MAX, |namespace| namespace.added_ms);
+            let since_ms = latest.first_lost_period_after(added_ms).unwrap_or(latest.last_entry_ms);
+            erasures.unknown = Some(UnknownErasures::new(since_ms, revision.unwrap_or(0)));
+            gaps.push(RestoreGap::of_erasures(&namespace_name(self.dir.root(), id), erasures));
         }
         Ok(gaps)
+    }
+
+    /// Replays the node's copy of the audit log and the exported one, unless they are empty.
+    fn read_histories(&self, audit_file: Option<&Path>) -> Result<Vec<History>, OfflineError> {
+        let stored: Vec<AuditEntry> = self.stored_directory().unwrap_or_default().audit.entries_from(0).collect();
+        let mut exported = Vec::new();
+        if let Some(path) = audit_file {
+            let failure = |error| concur_node::io(format!("nothing was changed: cannot use {}", path.display()))(error);
+            read_audit_file(path, |entry| exported.push(entry)).map_err(failure)?;
+
+            if stored.first().is_some_and(|first| exported.first() != Some(first)) {
+                return Err(failure(std::io::Error::other("it is not the audit log of this node's cluster")).into());
+            }
+        }
+        Ok([stored, exported].into_iter().filter(|entries| !entries.is_empty()).map(History::replay).collect())
     }
 
     /// The directory as the engine holds it, which may lack the latest changes.

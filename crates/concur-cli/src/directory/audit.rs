@@ -2,7 +2,7 @@
 
 use super::audit_receipt::{parse_receipt_id, print_receipt};
 use super::audit_report;
-use super::evidence::{date, findings, sorted_namespaces};
+use super::evidence::{date, findings, join, sorted_namespaces};
 use super::holders::select_namespaces;
 use crate::connection::{ConnectArgs, block_on};
 use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
@@ -31,6 +31,14 @@ pub(crate) enum AuditCommand {
     /// Lists nodes that have not scrubbed, lost disks, former and restored copies, and the backups from before the purge. Exits with 5 while
     /// there is any.
     Receipt(ReceiptArgs),
+    /// State from which namespace's backup an earlier release has restored a namespace
+    ///
+    /// Until then, the receipts of other namespaces list it as an `unknown source`, because it may have their keys.
+    Source(SourceArgs),
+    /// State that a restore or a recovery has left none of the keys of these receipts
+    ///
+    /// This closes receipts that `concur erase --from` cannot close, such as those of a tree. The statement stays in their notes.
+    Absent(AbsentArgs),
     /// Write an HTML page that shows where each namespace has been
     Report(ReportArgs),
 }
@@ -100,6 +108,32 @@ pub(crate) struct ReceiptArgs {
 }
 
 #[derive(Debug, Args)]
+pub(crate) struct SourceArgs {
+    /// The restored namespace
+    namespace: String,
+    /// The namespace that the backup was saved from. For its own backup, or another cluster's, repeat its name
+    source: String,
+    #[command(flatten)]
+    output: OutputArgs,
+    #[command(flatten)]
+    connect_args: ConnectArgs,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct AbsentArgs {
+    /// Ids of the receipts whose keys you have checked
+    #[arg(required = true, value_parser = parse_receipt_id, value_name = "ID")]
+    ids: Vec<u64>,
+    /// The only namespace or keyspace that you have checked [default: all in which the receipts are open]
+    #[arg(long, short = 'n', env = "CONCUR_NAMESPACE", value_name = "NAME")]
+    namespace: Option<String>,
+    #[command(flatten)]
+    output: OutputArgs,
+    #[command(flatten)]
+    connect_args: ConnectArgs,
+}
+
+#[derive(Debug, Args)]
 struct AnchorArgs {
     /// Hash that you kept from an export or a receipt; the log must contain its entry
     #[arg(long, visible_alias = "last-hash", env = "CONCUR_SINCE", value_parser = parse_hash, value_name = "HASH")]
@@ -113,6 +147,8 @@ impl AuditCommand {
             Self::Export(args) => block_on(args.run()),
             Self::Verify(args) => args.run(),
             Self::Receipt(args) => block_on(args.run()),
+            Self::Source(args) => block_on(args.run()),
+            Self::Absent(args) => block_on(args.run()),
             Self::Report(args) => block_on(args.run()),
         }
     }
@@ -197,6 +233,35 @@ impl ReceiptArgs {
             None => History::replay(self.connect_args.admin_for(self.namespace.as_deref()).await?.audit_entries().await?.0),
         };
         print_receipt(&history, self.id, &self.output)
+    }
+}
+
+impl SourceArgs {
+    async fn run(self) -> CliResult {
+        let Self { namespace, source, .. } = &self;
+        self.connect_args.admin()?.declare_source(namespace, source).await?;
+
+        let text = if source == namespace {
+            format!("recorded that {namespace} has no other namespace's keys\n")
+        } else {
+            format!("recorded that {namespace} is a copy of {source}, whose receipts list it until it is removed\n")
+        };
+        self.output.print(&json!({ "namespace": namespace, "source": source }), |_| text)
+    }
+}
+
+impl AbsentArgs {
+    async fn run(self) -> CliResult {
+        let ids = self.ids.iter().copied().collect();
+        let closed = self.connect_args.admin()?.declare_keys_absent(&ids, self.namespace.as_deref()).await?;
+
+        let to_json = |(id, namespaces): (&u64, _)| json!({ "receipt": format!("{id:x}"), "namespaces": namespaces });
+        self.output.print(&json!({ "absent": Value::from_iter(closed.iter().map(to_json)) }), |_| {
+            closed
+                .iter()
+                .map(|(id, namespaces)| format!("recorded that the keys of {id:x} are absent from {}\n", join(namespaces)))
+                .collect()
+        })
     }
 }
 

@@ -68,11 +68,13 @@ fn describe_copy(history: &History, copy: &KnownCopy) -> String {
         CopyKind::FormerCopy => "has a copy of a replaced or removed namespace; see `concur namespace release`".into(),
         CopyKind::LostDisk => "its disk left the cluster without a scrub".into(),
         CopyKind::RestoredCopy if history.revivals.contains_key(&copy.name) => {
-            "restored or recovered from an earlier state; see `concur erase --from`".into()
+            "restored or recovered from an earlier state, so the keys may be live; see `concur erase --from`".into()
         }
         CopyKind::RestoredCopy => "restored or recovered from an earlier state; remove that namespace".into(),
         CopyKind::UncheckedRestore => "restored without a check for this receipt; save a backup of it, and restore that".into(),
         CopyKind::KeyspaceCopy => "the source or the target of a `concur keyspace copy`; remove it once it is unused".into(),
+        CopyKind::UnknownSource => "restored from an unrecorded namespace's backup; name that with `concur audit source`".into(),
+        CopyKind::Omitted => "other shards, restores or copies may have its keys; follow the receipt as an operator".into(),
         CopyKind::Backup => describe_backup(history, copy),
         _ => String::new(),
     }
@@ -86,7 +88,8 @@ fn describe_backup(history: &History, copy: &KnownCopy) -> String {
 
     let verb = if backup.is_saved { "saved" } else { "begun" };
     let region = if backup.region.is_empty() { String::new() } else { format!(" in {}", backup.region) };
-    format!("{verb} on {}{region} by {}", date(backup.time_ms), backup.operator)
+    let hint = if backup.is_saved { "" } else { "; if that run has failed and left no files, see `concur backup remove --gone`" };
+    format!("{verb} on {}{region} by {}{hint}", date(backup.time_ms), backup.operator)
 }
 
 /// What the audit log cannot vouch for.
@@ -96,8 +99,11 @@ fn describe_limits(history: &History, trace: &ErasureTrace) -> Vec<String> {
         let ids = Vec::from_iter(trace.stated_removals.iter().copied().map(format_backup_id));
         limits.push(format!("an operator has stated that these backups are gone: {}", ids.join(", ")));
     }
-    if !trace.accepted_in.is_empty() {
-        limits.push(format!("an operator has accepted, without a repetition, that it may be undone in {}", join(&trace.accepted_in)));
+    if !trace.stated_absent_in.is_empty() {
+        limits.push(format!(
+            "an operator has stated that a restore or a recovery has left none of its keys in {}",
+            join(&trace.stated_absent_in)
+        ));
     }
     if let Some(time_ms) = trace.unknown_before_ms {
         limits.push(format!("the log does not know the holders and backups from before {}", date(time_ms)));

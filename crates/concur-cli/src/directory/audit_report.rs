@@ -1,6 +1,6 @@
 //! The page that `concur audit report` writes, for readers who are not engineers.
 
-use super::evidence::{backups_text, date, findings, holder_text, join, rule_text};
+use super::evidence::{backups_text, date, findings, holder_text, join, rule_text, unreached_backups};
 use concur_client::directory::{CopyState, ErasureReceipt, History, HoldingPeriod, NamespaceHistory, Origin, RegionRule, VerifiedLog};
 use concur_core::internal::pluralise;
 use concur_viz::{Page, Presence, Residency, ResidencySite};
@@ -77,7 +77,7 @@ pub(crate) fn residency(history: &History, namespace: &NamespaceHistory, has_map
     let label = |is_violation| if is_violation { "Violation" } else { "Note" }.to_owned();
     picture.facts =
         findings(history, namespace).into_iter().map(|finding| (label(finding.is_violation), sentence(&finding.text))).collect();
-    picture.facts.extend(timeline(namespace));
+    picture.facts.extend(timeline(history, namespace));
     picture
 }
 
@@ -94,7 +94,7 @@ fn summary(namespace: &NamespaceHistory) -> String {
 }
 
 /// The namespace's life, as dated sentences in order.
-fn timeline(namespace: &NamespaceHistory) -> Vec<(String, String)> {
+fn timeline(history: &History, namespace: &NamespaceHistory) -> Vec<(String, String)> {
     let beginning = match namespace.origin {
         Origin::Created => "It was created.",
         Origin::Restored => "It was restored or recovered, and this log began to cover it.",
@@ -108,7 +108,9 @@ fn timeline(namespace: &NamespaceHistory) -> Vec<(String, String)> {
         events.push((period.added_ms, format!("Node {} became a holder.", holder_text(period))));
         events.extend(ending(period).map(|text| (period.changed_ms, text)));
     }
-    events.extend(namespace.erasures.iter().flat_map(erasure_events));
+    events.extend(
+        namespace.erasures.iter().flat_map(|erasure| erasure_events(erasure, unreached_backups(history, namespace, erasure).len())),
+    );
     events.sort_by_key(|(time_ms, _)| *time_ms);
     let mut rows: Vec<(String, String)> = Vec::new();
     for (time_ms, text) in events {
@@ -133,8 +135,8 @@ fn ending(period: &HoldingPeriod) -> Option<String> {
 }
 
 /// The order of an erasure, and each node's scrub at its own time.
-fn erasure_events(erasure: &ErasureReceipt) -> impl Iterator<Item = (u64, String)> {
-    let ErasureReceipt { id, operator, key_count, awaited, lost, earlier_backup_count, .. } = erasure;
+fn erasure_events(erasure: &ErasureReceipt, backup_count: usize) -> impl Iterator<Item = (u64, String)> {
+    let ErasureReceipt { id, operator, key_count, awaited, lost, .. } = erasure;
     let mut order = format!(
         "Receipt {id:x}: {operator} ordered the erasure of {}, with all earlier versions.",
         pluralise(*key_count as usize, "record")
@@ -147,8 +149,8 @@ fn erasure_events(erasure: &ErasureReceipt) -> impl Iterator<Item = (u64, String
     if erasure.is_undone {
         order += " Undone: a recovery or a restore may have brought the records back.";
     }
-    if *earlier_backup_count > 0 {
-        order += &format!(" Not reached: {}.", pluralise(*earlier_backup_count, "earlier backup"));
+    if backup_count > 0 {
+        order += &format!(" Not reached: {}.", pluralise(backup_count, "earlier backup"));
     }
     let scrubs =
         erasure.scrubbed.iter().map(move |(node, time_ms)| (*time_ms, format!("Node {node} scrubbed its files for receipt {id:x}.")));

@@ -2,8 +2,8 @@
 
 use super::args::ProgressArgs;
 use super::erase_from::{RepetitionArgs, RepetitionContext};
-use super::erase_within::{erase_within, parse_within};
-use super::evidence::{backups_text, erasure_json, join, timestamp};
+use super::erase_within::{erase_within, parse_within, warn_of_no_match};
+use super::evidence::{backups_text, erasure_json, join, timestamp, unreached_backups};
 use crate::confirmation::confirm_at_terminal;
 use crate::connection::block_on;
 use crate::exit::{CliResult, ExitStatus, Failure};
@@ -89,9 +89,16 @@ impl EraseArgs {
             if let Some(name) = &self.keyspace {
                 let keyspace = request.admin()?.keyspace_admin(name).await?;
                 let results = keyspace.erase(&key, &range_end, &options).await?;
+                if results.check().is_ok() && results.succeeded.values().all(|erasure| erasure.key_count == 0) {
+                    warn_of_no_match(name, &range_end, true);
+                }
                 return self.follow_shards(name, &results, &keyspace.shards_left_out(&results)).await;
             }
-            let Erasure { id, namespace: name, key_count, view, admin, .. } = request.admin()?.erase(key, range_end, &options).await?;
+            let Erasure { id, namespace: name, key_count, view, admin, .. } =
+                request.admin()?.erase(key, range_end.clone(), &options).await?;
+            if key_count == 0 {
+                warn_of_no_match(&name, &range_end, options.namespace.is_some());
+            }
             if request.dry_run {
                 let nodes = view.erasures.iter().find(|erasure| erasure.id == id).map_or(&[][..], |erasure| &erasure.awaited);
                 let text = format!(
@@ -144,7 +151,7 @@ impl EraseArgs {
             let (namespace, receipt) = current.find(*id)?;
             receipts.push(current.receipt_json(namespace, receipt));
             rows.add_row([shard.clone(), format!("{id:x}"), receipt.key_count.to_string(), or_dash(&join(receipt.scrubbed.keys()))]);
-            let caveats = caveats(namespace, receipt, &current.view).into_iter();
+            let caveats = caveats(&current, namespace, receipt).into_iter();
             notes.extend(caveats.map(|(label, text)| (shard.as_str(), format!("{label}  {shard}: {text}"))));
             if receipt.completed_ms.is_none() && self.progress.waits() {
                 outcome = outcome.and(Err(Failure::without_message(ExitStatus::Unhealthy)));
@@ -165,7 +172,7 @@ impl EraseArgs {
     async fn print_receipt(&self, admin: &Admin, id: u64) -> CliResult<bool> {
         let log = ReceiptLog::read(admin).await?;
         let (namespace, receipt) = log.find(id)?;
-        let text = receipt_text(namespace, receipt, &log.view, log.chain.as_ref());
+        let text = receipt_text(&log, namespace, receipt);
         self.progress.request.output.print(&log.receipt_json(namespace, receipt), |_| text)?;
         Ok(receipt.completed_ms.is_some())
     }
@@ -194,7 +201,7 @@ impl ReceiptLog {
     }
 
     fn receipt_json(&self, namespace: &NamespaceHistory, receipt: &ErasureReceipt) -> serde_json::Value {
-        let mut value = erasure_json(receipt);
+        let mut value = erasure_json(&self.history, namespace, receipt);
         (value["namespace"], value["audit_hash"]) = (namespace.name.as_str().into(), self.chain.as_ref().map(AuditChain::last_hash).into());
         value
     }
@@ -204,9 +211,9 @@ fn is_tree(view: &ClusterView, name: &str) -> bool {
     view.namespace(name).is_some_and(|namespace| namespace.kind == concur_tree::KIND)
 }
 
-fn receipt_text(namespace: &NamespaceHistory, receipt: &ErasureReceipt, view: &ClusterView, chain: Option<&AuditChain>) -> String {
+fn receipt_text(log: &ReceiptLog, namespace: &NamespaceHistory, receipt: &ErasureReceipt) -> String {
     let (noun, extent) = match receipt.revision {
-        zxid if is_tree(view, &namespace.name) => ("node", format!(" up to zxid {zxid:#x}")),
+        zxid if is_tree(&log.view, &namespace.name) => ("node", format!(" up to zxid {zxid:#x}")),
         // A namespace that is ordered per key has no revision.
         0 => ("key", String::new()),
         revision => ("key", format!(" up to revision {revision}")),
@@ -216,19 +223,19 @@ fn receipt_text(namespace: &NamespaceHistory, receipt: &ErasureReceipt, view: &C
     add_row("receipt", format!("{:x}   {}   by {}", receipt.id, timestamp(receipt.time_ms).unwrap_or_default(), receipt.operator));
     add_row("erased", format!("{} of {}, and all history{extent}", pluralise(receipt.key_count as usize, noun), namespace.name));
     add_row("scrubbed", or_dash(&join(receipt.scrubbed.keys())));
-    caveats(namespace, receipt, view).into_iter().for_each(|(label, text)| add_row(label, text));
-    if let Some(chain) = chain {
+    caveats(log, namespace, receipt).into_iter().for_each(|(label, text)| add_row(label, text));
+    if let Some(chain) = &log.chain {
         add_row("audit hash", format!("{} (entry {})", chain.last_hash(), chain.count()));
     }
     table.render()
 }
 
 /// The copies that an erasure has not reached, each with a label.
-fn caveats(namespace: &NamespaceHistory, receipt: &ErasureReceipt, view: &ClusterView) -> Vec<(&'static str, String)> {
+fn caveats(log: &ReceiptLog, namespace: &NamespaceHistory, receipt: &ErasureReceipt) -> Vec<(&'static str, String)> {
     let mut rows = Vec::new();
     let mut add_row = |label, text: String| rows.push((label, text));
     for node in &receipt.awaited {
-        let reason = view.scrub_obstacle(node).unwrap_or_else(|| format!("{node} has not finished"));
+        let reason = log.view.scrub_obstacle(node).unwrap_or_else(|| format!("{node} has not finished"));
         add_row("NOT YET", format!("{reason}; its order stays until it has scrubbed, or is removed"));
     }
     if receipt.is_undone {
@@ -237,8 +244,9 @@ fn caveats(namespace: &NamespaceHistory, receipt: &ErasureReceipt, view: &Cluste
     if !receipt.lost.is_empty() {
         add_row("NOT REACHED", format!("disks that left the cluster without a scrub: {}", join(&receipt.lost)));
     }
-    if let Some(backups) = namespace.backups.get(..receipt.earlier_backup_count).filter(|backups| !backups.is_empty()) {
-        add_row("NOT REACHED", format!("earlier backups: {}, and copies restored from them", backups_text(backups)));
+    let backups = Vec::from_iter(unreached_backups(&log.history, namespace, receipt).into_iter().cloned());
+    if !backups.is_empty() {
+        add_row("NOT REACHED", format!("earlier backups: {}, and copies restored from them", backups_text(&backups)));
     }
     if namespace.origin != concur_client::directory::Origin::Created {
         add_row(

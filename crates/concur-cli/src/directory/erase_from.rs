@@ -36,6 +36,9 @@ pub(super) struct RepetitionArgs {
     /// Also delete the keys that were written after the restore
     #[arg(long, env = "CONCUR_ERASE_UNCONDITIONAL", requires = "from", conflicts_with = "key")]
     unconditional: bool,
+    /// State that the file has every key and prefix that these people have had, so that a line that finds no key closes its receipt
+    #[arg(long, env = "CONCUR_ERASE_COMPLETE", requires = "from", conflicts_with = "key")]
+    complete: bool,
 }
 
 /// The flags of `concur erase` that apply to a file.
@@ -64,6 +67,7 @@ impl RepetitionArgs {
         options.scope = context.scope;
         options.includes_unlisted = self.unlisted;
         options.is_unconditional = self.unconditional;
+        options.is_complete = self.complete;
         options.dry_run = context.request.dry_run;
         if !context.is_confirmed && !options.dry_run {
             confirm_at_terminal(&format!("This erases the keys in {} again, where a restore has brought them back", file.display()))?;
@@ -90,7 +94,7 @@ fn print_report(entries: &[Entry], report: &RepetitionReport, is_dry_run: bool, 
     let ignored_count = entries.len() - attempted.len();
     let key_count: u64 = attempted.iter().map(|(_, repetition)| repetition.key_count).sum();
 
-    let describe_open = |(id, namespaces): (&u64, &BTreeSet<String>)| json!({ "receipt": format!("{id:x}"), "namespaces": namespaces });
+    let describe_open = |(id, namespaces): (&u64, &BTreeSet<String>)| json!({ "receipt": format!("{id:x}"), "namespaces": namespaces, "history_only": report.history_only_receipts.contains(id) });
     let value = json!({
         "repeated": attempted.iter().map(|(entry, repetition)| repetition_json(entry, repetition)).collect::<Value>(),
         "ignored": ignored_count,
@@ -114,17 +118,21 @@ fn print_report(entries: &[Entry], report: &RepetitionReport, is_dry_run: bool, 
 /// A table of the receipts that need the operator; empty if there are none.
 fn render_problems(attempted: &[(&Entry, &Repetition)], report: &RepetitionReport) -> String {
     let mut rows = Vec::new();
+    let mut next_steps = BTreeSet::new();
     let mut without_line = report.open_receipts.clone();
     for (entry, repetition) in attempted {
         let receipt = entry.keys.receipt;
         without_line.remove(&receipt);
 
         let problem = if let Some((namespace, error)) = repetition.failed.first_key_value() {
+            next_steps.insert("repeat the command once the failure is fixed");
             format!("it failed in {namespace}: {error}")
         } else if repetition.spared_count > 0 {
+            next_steps.insert("erase a skipped key if it is that person's, and then run `concur audit absent RECEIPT`");
             let names = Vec::from_iter(repetition.spared_keys.iter().take(NAMED_KEYS_MAX).map(|key| escape_bytes(key)));
             format!("skipped {} written after the restore: {}", pluralise(repetition.spared_count as usize, "key"), names.join(", "))
         } else if let Some(namespaces) = report.open_receipts.get(&receipt) {
+            next_steps.insert("if the file has every prefix that these people have had, repeat the command with --complete");
             format!("no key was found in {}; the person may have had other keys then", join(namespaces))
         } else {
             continue;
@@ -132,7 +140,9 @@ fn render_problems(attempted: &[(&Entry, &Repetition)], report: &RepetitionRepor
         rows.push([format!("{receipt:x}"), entry.line_number.to_string(), problem]);
     }
     for (receipt, namespaces) in without_line {
-        rows.push([format!("{receipt:x}"), "-".into(), format!("no line was repeated for it in {}", join(&namespaces))]);
+        next_steps.insert("add a line for each receipt that has none, and repeat the command");
+        let consequence = if report.history_only_receipts.contains(&receipt) { "it only purged history" } else { "ITS KEYS MAY BE LIVE" };
+        rows.push([format!("{receipt:x}"), "-".into(), format!("no line was repeated for it in {}; {consequence}", join(&namespaces))]);
     }
     if rows.is_empty() {
         return String::new();
@@ -142,8 +152,8 @@ fn render_problems(attempted: &[(&Entry, &Repetition)], report: &RepetitionRepor
     for row in rows {
         table.add_row(row);
     }
-    let next = "next: add the missing keys to the file, or check them and run `concur namespace restore NAME --accept-gaps`";
-    format!("\n{}\n{next}\n", table.render())
+    let next: String = next_steps.iter().map(|step| format!("next: {step}\n")).collect();
+    format!("\n{}\n{next}", table.render())
 }
 
 fn repetition_json(entry: &Entry, repetition: &Repetition) -> Value {

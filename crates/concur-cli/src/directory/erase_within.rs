@@ -3,7 +3,7 @@
 use super::args::ProgressArgs;
 use super::evidence::timestamp;
 use crate::connection::parse_days;
-use crate::exit::{CliResult, ExitStatus, Failure};
+use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::output::Table;
 use concur_client::admin::{EraseWithinOptions, QueuedErasure};
 use concur_core::internal::pluralise;
@@ -42,6 +42,9 @@ pub(super) async fn erase_within(
         Some(name) => format!("{} of {name}", pluralise(erasures.len(), "shard")),
         None => first.namespace.clone(),
     };
+    if key_count == 0 && !options.history_only {
+        warn_of_no_match(&place, range_end, keyspace.is_some() || options.namespace.is_some());
+    }
     let keys = if options.history_only { "no live key".into() } else { pluralise(key_count as usize, "key") };
     let mut value = json!({
         "keyspace": keyspace,
@@ -75,6 +78,14 @@ pub(super) async fn erase_within(
     value["deadline"] = deadline.into();
     value["complete"] = is_complete.into();
     progress.request.output.print(&value, |_| table.render()).and(outcome)
+}
+
+/// A mistake in the selection would otherwise end with a receipt for nothing.
+pub(super) fn warn_of_no_match(place: &str, range_end: &[u8], has_target: bool) {
+    let flags = [(range_end.is_empty(), "--prefix"), (!has_target, "--keyspace or --namespace")];
+    let missing = Vec::from_iter(flags.into_iter().filter(|(is_missing, _)| *is_missing).map(|(_, flag)| flag));
+    let hint = if missing.is_empty() { "check the selection".into() } else { format!("you may need {}", missing.join(", and ")) };
+    print_message(MessageKind::Warning, &format!("no live key matches in {place}. Unless the keys were deleted before, {hint}"));
 }
 
 async fn wait_for_scrubs(erasures: &[QueuedErasure], wait_time: Duration) -> CliResult {

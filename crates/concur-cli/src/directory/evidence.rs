@@ -84,6 +84,12 @@ pub(crate) fn backups_text(backups: &[Backup]) -> String {
     join(&backups_by_region(backups).into_iter().map(describe).collect::<Vec<_>>())
 }
 
+/// The backups from before an erasure's purge that have not been removed.
+pub(crate) fn unreached_backups<'a>(history: &History, namespace: &'a NamespaceHistory, erasure: &ErasureReceipt) -> Vec<&'a Backup> {
+    let earlier = namespace.backups.iter().take(erasure.earlier_backup_count);
+    earlier.filter(|backup| !history.removed_backups.contains_key(&backup.id)).collect()
+}
+
 /// A rule, as the object of "may be in".
 pub(crate) fn rule_text(rule: &RegionRule) -> String {
     match rule {
@@ -126,12 +132,12 @@ pub(crate) fn namespace_json(history: &History, id: u64, namespace: &NamespaceHi
         "removed": namespace.removed_ms.map(timestamp),
         "holders": namespace.stays.iter().map(holder).collect::<Value>(),
         "backups": namespace.backups.iter().map(backup).collect::<Value>(),
-        "erasures": namespace.erasures.iter().map(erasure_json).collect::<Value>(),
+        "erasures": namespace.erasures.iter().map(|erasure| erasure_json(history, namespace, erasure)).collect::<Value>(),
         "findings": findings(history, namespace).into_iter().map(finding).collect::<Value>(),
     })
 }
 
-pub(crate) fn erasure_json(erasure: &ErasureReceipt) -> Value {
+pub(crate) fn erasure_json(history: &History, namespace: &NamespaceHistory, erasure: &ErasureReceipt) -> Value {
     json!({
         "id": format!("{:x}", erasure.id),
         "time": timestamp(erasure.time_ms),
@@ -143,7 +149,7 @@ pub(crate) fn erasure_json(erasure: &ErasureReceipt) -> Value {
         "scrubbed": Vec::from_iter(erasure.scrubbed.keys()),
         "awaited": erasure.awaited,
         "lost_disks": erasure.lost,
-        "earlier_backups": erasure.earlier_backup_count,
+        "earlier_backups": unreached_backups(history, namespace, erasure).len(),
         "deadline": erasure.deadline_ms.and_then(timestamp),
         "purged": erasure.purged_ms.and_then(timestamp),
         "history_only": erasure.is_history_only,

@@ -82,8 +82,19 @@ impl NamespaceRestoreArgs {
 
     async fn accept(self) -> CliResult {
         let name = self.name.or(self.keyspace).filter(|_| !self.all);
-        self.connect_args.admin()?.send(DirectoryRequest::accept_restore_gaps(name.clone())).await?;
-        self.output.print(&json!({ "accepted": name }), |_| format!("accepted the gaps of {}\n", name.as_deref().unwrap_or("all restores")))
+        let admin = self.connect_args.admin()?;
+        admin.send(DirectoryRequest::accept_restore_gaps(name.clone())).await?;
+
+        let open_receipts = Vec::from_iter(admin.reopened_receipts(name.as_deref()).await?.keys().map(|id| format!("{id:x}")));
+        if !open_receipts.is_empty() {
+            let warning = format!(
+                "erased keys may be live, so these receipts stay open until `concur erase --from` repeats them: {}",
+                open_receipts.join(", ")
+            );
+            print_message(MessageKind::Warning, &warning);
+        }
+        let value = json!({ "accepted": name, "open_receipts": open_receipts });
+        self.output.print(&value, |_| format!("accepted the gaps of {}\n", name.as_deref().unwrap_or("all restores")))
     }
 
     async fn restore(self, backups: Vec<SavedBackup>) -> CliResult {

@@ -58,6 +58,7 @@ pub(super) const FLAGS: &[Flag] = &[
     supported("strategy", ""),
     supported("peer-transport", "tcp"),
     supported_bool("private-metrics", "false"),
+    supported("audit-log", ""),
     // Member.
     supported("name", "default"),
     supported("data-dir", ""),
@@ -214,8 +215,12 @@ pub(super) const FLAGS: &[Flag] = &[
 const ENV_PREFIX: &str = "ETCD_";
 
 /// Concur's own flags, with the variables that also set them for `concur serve`. They apply even if a configuration file is given.
-const EXTENSIONS: [(&str, &str); 3] =
-    [("strategy", "CONCUR_STRATEGY"), ("peer-transport", "CONCUR_PEER_TRANSPORT"), ("private-metrics", "CONCUR_PRIVATE_METRICS")];
+const EXTENSIONS: [(&str, &str); 4] = [
+    ("strategy", "CONCUR_STRATEGY"),
+    ("peer-transport", "CONCUR_PEER_TRANSPORT"),
+    ("private-metrics", "CONCUR_PRIVATE_METRICS"),
+    ("audit-log", "CONCUR_AUDIT_LOG"),
+];
 
 /// Whether an environment variable configures this binary.
 pub(super) fn is_config_variable(name: &str) -> bool {

@@ -61,6 +61,7 @@ pub(super) fn node_spec(settings: &Settings) -> Result<NodeSpec, String> {
         advertise_client,
         display_name,
         force_new_cluster: settings.is_enabled("force-new-cluster"),
+        recovery_audit_log: Some(settings.text("audit-log")).filter(|path| !path.is_empty()).map(Into::into),
         joins,
         described_once: true,
         retention,

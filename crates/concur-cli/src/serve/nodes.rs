@@ -23,6 +23,9 @@ pub(super) struct NodeListArgs {
     /// With --restore, accept snapshots from different cuts, which may have partial transactions or make both keyspaces of a copy writable
     #[arg(long, env = "CONCUR_ALLOW_MIXED_CUTS")]
     allow_mixed_cuts: bool,
+    /// With --restore, a later audit log in which to look for erasures that it undoes; pass the same one to every node
+    #[arg(long, env = "CONCUR_AUDIT_LOG", value_name = "FILE")]
+    audit_log: Option<PathBuf>,
 }
 
 impl NodeListArgs {
@@ -48,6 +51,7 @@ impl NodeListArgs {
             strict_access: self.strict_access,
             backups: self.restore.clone(),
             allow_mixed_cuts: self.allow_mixed_cuts,
+            audit_log: self.audit_log.clone(),
         })
     }
 }

@@ -26,6 +26,8 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 
 /// How long the members keep a backup's own cut after its last renewal.
 const OWN_CUT_TTL: Duration = Duration::from_secs(120);
+/// How often a backup starts again because it has lost one of its own cuts.
+const OWN_CUT_RESTARTS_MAX: u32 = 2;
 /// The pause between two listings while the directory lacks a namespace.
 const LISTING_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -247,16 +249,23 @@ struct Listing {
 impl BackupWriter<'_> {
     async fn run(self) -> Result<UnconfirmedBackup> {
         let mut options = self.options.clone();
+        let mut restart_count = 0;
         loop {
-            match (BackupWriter { options: &options, identity: self.identity.clone(), ..self }).attempt().await? {
+            let writer = BackupWriter { options: &options, identity: self.identity.clone(), ..self };
+            match writer.attempt(restart_count < OWN_CUT_RESTARTS_MAX).await? {
                 ControlFlow::Break(backup) => return Ok(backup),
+                ControlFlow::Continue(lost_cuts) if lost_cuts.is_empty() => {
+                    self.connector
+                        .note("a namespace of the cut has failed, as it does after an urgent erasure, so the backup starts again");
+                    restart_count += 1;
+                }
                 ControlFlow::Continue(lost_cuts) => options.cuts.retain(|cut| !lost_cuts.contains(cut)),
             }
         }
     }
 
-    /// If some of the given cuts must be replaced, it returns those, and leaves no files.
-    async fn attempt(self) -> Result<ControlFlow<UnconfirmedBackup, Vec<CutId>>> {
+    /// If some of the given cuts must be replaced, it returns those, and leaves no files. If only its own must be, it returns none.
+    async fn attempt(self, may_replace_own_cuts: bool) -> Result<ControlFlow<UnconfirmedBackup, Vec<CutId>>> {
         let mut listing = self.await_whole_listing().await?;
         self.select_shards(&listing.cluster, &mut listing.sources)?;
         let Listing { cluster, sources, .. } = &listing;
@@ -294,6 +303,11 @@ impl BackupWriter<'_> {
         let lost_cuts = Vec::from_iter(lost.map(|(_, cut)| cut.clone()));
         if self.options.replace_lost_cuts && !lost_cuts.is_empty() {
             return Ok(ControlFlow::Continue(lost_cuts));
+        }
+
+        let has_lost_own_cut = cuts.iter().any(|(name, cut)| !self.options.cuts.contains(cut) && has_failed(name));
+        if may_replace_own_cuts && has_lost_own_cut {
+            return Ok(ControlFlow::Continue(Vec::new()));
         }
 
         if result.is_err() {

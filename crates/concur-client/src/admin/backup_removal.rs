@@ -1,11 +1,12 @@
 //! Removes backups, and records that in the audit log, so that erasures' receipts no longer count them.
 
 use super::backup::run_blocking;
-use super::error::Result;
+use super::error::{Error, Result};
 use super::handle::Admin;
 use crate::directory::{DirectoryRequest, History};
 use concur::offline::BackupSeries;
 use concur_backup::{Manifest, RemovableBackup};
+use concur_core::GroupId;
 use concur_directory::{BackupRecord, RECEIPT_LEVEL, REMOVED_BACKUPS_MAX, format_backup_id};
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -45,7 +46,7 @@ impl Admin {
     ///
     /// # Errors
     ///
-    /// Fails, and deletes nothing, if the audit log cannot be read. After a later failure the backup is unusable: open it again, and
+    /// Fails, and deletes nothing, if the audit log cannot be read, or cannot record a removal yet. After a later failure the backup is unusable: open it again, and
     /// repeat the call.
     ///
     /// # Examples
@@ -56,6 +57,13 @@ impl Admin {
     /// # Ok(()) }
     /// ```
     pub async fn remove_backup(&self, BackupToRemove(backup): BackupToRemove) -> Result<BTreeSet<u64>> {
+        let view = self.list().await.map_err(|error| error.with_context("nothing was removed"))?;
+        if view.has_directory && view.feature_level < RECEIPT_LEVEL {
+            return Err(Error::failed(format!(
+                "nothing was removed: recording the removal of a backup needs feature level {RECEIPT_LEVEL}; upgrade and start every node"
+            )));
+        }
+
         let ids = self.find_backup_ids(std::slice::from_ref(&backup)).await.map_err(|error| error.with_context("nothing was removed"))?;
         // An operator who may not record the removal must not begin it.
         for request in removal_requests(&ids, false) {
@@ -78,6 +86,32 @@ impl Admin {
     /// As for [`send`](Self::send), and if the audit log has no backup with one of the ids.
     pub async fn declare_backups_gone(&self, ids: &BTreeSet<u64>) -> Result {
         self.record_removal(ids, true).await
+    }
+
+    /// Records the user's statement that a namespace was restored from a backup of `source`, which may have been removed since. With its
+    /// own name, it has no other namespace's keys. An earlier release's restore has not recorded that, so receipts list its namespace.
+    ///
+    /// # Errors
+    ///
+    /// As for [`send`](Self::send), and if the audit log lacks one of the namespaces, or already has the source.
+    pub async fn declare_source(&self, namespace: &str, source: &str) -> Result {
+        let (entries, view) = self.audit_entries().await?;
+        let history = History::replay(entries);
+
+        let not_found = || Error::invalid(format!("there is no namespace `{}`", namespace.escape_debug()));
+        let id = view.namespace(namespace).ok_or_else(not_found)?.id;
+        let Some(restored_ms) = history.unknown_source_ms(id) else {
+            return Err(Error::invalid(format!("the source of {namespace} is not in doubt, so nothing was recorded")));
+        };
+
+        // A name may have been used several times. The group that had it at the restore, or before, is the source.
+        let earlier = history.namespaces.iter().filter(|(_, group)| group.name == source && group.added_ms <= restored_ms);
+        let source_id = match earlier.max_by_key(|(_, group)| group.added_ms) {
+            _ if source == namespace => 0,
+            Some((&source_id, _)) => source_id,
+            None => return Err(Error::invalid(format!("no namespace `{}` preceded the restore of {namespace}", source.escape_debug()))),
+        };
+        self.send(DirectoryRequest::record_about_backups(BackupRecord::Copy { id, source: GroupId(source_id) })).await.map(drop)
     }
 
     /// Records that the data of these backups is deleted, and then deletes their marks.

@@ -6,16 +6,21 @@
 use super::erasure_within::EraseWithinOptions;
 use super::error::{Error, Result};
 use super::handle::Admin;
-use crate::directory::{ClusterView, History, Origin};
+use crate::directory::{ClusterView, DirectoryRequest, History, Origin};
 use bytes::Bytes;
 use concur_directory::keyspace_of_shard;
 use concur_kv::keyspace::KeyspaceMap;
 use futures_util::{StreamExt, stream};
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// The number of repetitions that run at once.
 const CONCURRENT_REPETITIONS_MAX: usize = 8;
+/// The maximum number of receipts in one statement.
+const STATED_RECEIPTS_MAX: usize = 16_384;
+/// How long and how often repetitions without a deadline look for their purges.
+const PURGE_WAIT_MAX: Duration = Duration::from_secs(60);
+const PURGE_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The keys that an application has kept with a receipt.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -36,6 +41,7 @@ pub struct ErasedKeys {
 #[non_exhaustive]
 pub struct RepetitionOptions {
     /// The deadline of the purge and the scrubs; by default, ten minutes. If the call takes less than a quarter of it, one scrub serves all.
+    /// With zero, the call waits until the keys have left the history, so that a later backup lacks them.
     pub within: Duration,
     /// The only namespace or keyspace in which to repeat them; `None` for all.
     pub scope: Option<String>,
@@ -45,6 +51,9 @@ pub struct RepetitionOptions {
     pub includes_unlisted: bool,
     /// Whether to also delete the keys that were written after the restore. A store that is ordered per key cannot tell them apart.
     pub is_unconditional: bool,
+    /// Whether the user states that the requests have every key that these people have ever had. A receipt then closes even if its
+    /// repetition finds no key. It stays open if it has no request, or spares a key.
+    pub is_complete: bool,
     /// Whether to only count the keys.
     pub dry_run: bool,
 }
@@ -58,6 +67,8 @@ pub struct RepetitionReport {
     pub repetitions: Vec<Repetition>,
     /// The receipts that are open afterwards, each with its namespaces. After a dry run, those that would stay open.
     pub open_receipts: BTreeMap<u64, BTreeSet<String>>,
+    /// Those of them whose erasures have deleted no key, and only purged history.
+    pub history_only_receipts: BTreeSet<u64>,
 }
 
 /// The outcome of repeating one erasure.
@@ -84,6 +95,8 @@ struct Part {
     key: Bytes,
     range_end: Bytes,
     options: EraseWithinOptions,
+    /// Whether the shard cannot have the request's keys, so that the part only tells the directory that.
+    is_foreign: bool,
 }
 
 /// What a repetition may delete in one namespace.
@@ -102,7 +115,14 @@ impl ErasedKeys {
 
 impl Default for RepetitionOptions {
     fn default() -> Self {
-        Self { within: Duration::from_secs(600), scope: None, includes_unlisted: false, is_unconditional: false, dry_run: false }
+        Self {
+            within: Duration::from_secs(600),
+            scope: None,
+            includes_unlisted: false,
+            is_unconditional: false,
+            is_complete: false,
+            dry_run: false,
+        }
     }
 }
 
@@ -132,6 +152,7 @@ impl Admin {
         let calls = Vec::from_iter(parts.iter().map(run));
         let results: Vec<_> = stream::iter(calls).buffered(CONCURRENT_REPETITIONS_MAX).collect().await;
 
+        let queued_ids = BTreeSet::from_iter(results.iter().flatten().map(|erasure| erasure.id));
         let mut repetitions = vec![Repetition::default(); requests.len()];
         for (part, result) in parts.iter().zip(results) {
             let repetition = &mut repetitions[part.request_index];
@@ -139,7 +160,7 @@ impl Admin {
             match result {
                 Ok(erasure) => {
                     repetition.namespaces.push(namespace);
-                    repetition.is_history_only = part.options.history_only;
+                    repetition.is_history_only |= part.options.history_only && !part.is_foreign;
                     repetition.key_count += erasure.key_count;
                     repetition.spared_count += erasure.spared_count;
                     repetition.spared_keys.extend(erasure.spared_keys);
@@ -148,14 +169,82 @@ impl Admin {
             }
         }
 
-        let open_receipts = if options.dry_run {
-            let mut open = find_open_receipts(&history, options);
-            remove_closing_receipts(&mut open, requests, &repetitions);
-            open
-        } else {
-            find_open_receipts(&History::replay(self.audit_entries().await?.0), options)
-        };
-        Ok(RepetitionReport { repetitions, open_receipts })
+        let history = if options.dry_run { history } else { self.history_after(&queued_ids, options).await? };
+        let mut open_receipts = find_open_receipts(&history, options);
+        if options.dry_run {
+            take_settled_receipts(&mut open_receipts, requests, &repetitions, options);
+        } else if options.is_complete {
+            self.record_absence(&take_settled_receipts(&mut open_receipts, requests, &repetitions, options)).await?;
+        }
+
+        let is_history_only = |id: &u64, name: &String| history.revivals[name][id].undone.is_history_only;
+        let history_only = open_receipts.iter().filter(|(id, names)| names.iter().all(|name| is_history_only(id, name)));
+        let history_only_receipts = history_only.map(|(id, _)| *id).collect();
+        Ok(RepetitionReport { repetitions, open_receipts, history_only_receipts })
+    }
+
+    /// The receipts that restores and recoveries have reopened, each with its namespaces. `scope` selects a namespace or a keyspace.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the audit log cannot be read.
+    pub async fn reopened_receipts(&self, scope: Option<&str>) -> Result<BTreeMap<u64, BTreeSet<String>>> {
+        let options = RepetitionOptions { scope: scope.map(String::from), ..RepetitionOptions::default() };
+        Ok(find_open_receipts(&History::replay(self.audit_entries().await?.0), &options))
+    }
+
+    /// Records the user's statement that the keys of these [reopened receipts](Self::reopened_receipts) are absent, which closes them.
+    /// Returns the namespaces of each.
+    ///
+    /// # Errors
+    ///
+    /// As for [`send`](Self::send). Fails, and records nothing, if one of them is not open in `scope`.
+    pub async fn declare_keys_absent(&self, receipts: &BTreeSet<u64>, scope: Option<&str>) -> Result<BTreeMap<u64, BTreeSet<String>>> {
+        let mut open = self.reopened_receipts(scope).await?;
+        if let Some(id) = receipts.iter().find(|id| !open.contains_key(id)) {
+            return Err(Error::invalid(format!(
+                "nothing was recorded: the receipt {id:x} awaits no repetition; see `concur audit receipt`"
+            )));
+        }
+
+        open.retain(|id, _| receipts.contains(id));
+        self.record_absence(&open).await?;
+        Ok(open)
+    }
+
+    /// Reads the audit log after these erasures, and after their purges if those are due at once.
+    async fn history_after(&self, ids: &BTreeSet<u64>, options: &RepetitionOptions) -> Result<History> {
+        let started_at = Instant::now();
+        loop {
+            let history = History::replay(self.audit_entries().await?.0);
+            let mut receipts = history.namespaces.values().flat_map(|namespace| &namespace.erasures);
+            let awaits_purge = options.within.is_zero() && receipts.any(|receipt| ids.contains(&receipt.id) && receipt.purged_ms.is_none());
+            if !awaits_purge {
+                return Ok(history);
+            }
+
+            if started_at.elapsed() > PURGE_WAIT_MAX {
+                self.connector.warn("the keys are deleted, but still in the history, so a new backup has them; see `concur status`");
+                return Ok(history);
+            }
+            tokio::time::sleep(PURGE_POLL_INTERVAL).await;
+        }
+    }
+
+    async fn record_absence(&self, receipts: &BTreeMap<u64, BTreeSet<String>>) -> Result {
+        let mut by_namespace = BTreeMap::<&str, Vec<u64>>::new();
+        for (&id, namespaces) in receipts {
+            for namespace in namespaces {
+                by_namespace.entry(namespace).or_default().push(id);
+            }
+        }
+
+        for (namespace, ids) in by_namespace {
+            for chunk in ids.chunks(STATED_RECEIPTS_MAX) {
+                self.send(DirectoryRequest::declare_keys_absent(namespace, chunk.to_vec())).await?;
+            }
+        }
+        Ok(())
     }
 
     async fn plan_repetitions(
@@ -175,15 +264,28 @@ impl Admin {
         let listed_receipts = BTreeSet::from_iter(erased.chain(history.revivals.values().flat_map(BTreeMap::keys).copied()));
 
         let mut parts = Vec::new();
+        let mut foreign_parts = BTreeMap::new();
         for (request_index, request) in requests.iter().enumerate() {
             let is_unlisted = options.includes_unlisted && !listed_receipts.contains(&request.receipt);
             for target in restored.iter().filter_map(|name| find_target(history, name, request.receipt, is_unlisted)) {
                 let map = keyspace_of_shard(target.namespace).and_then(|keyspace| maps.get(keyspace));
                 for (key, range_end) in clip_to_namespace(request, target.namespace, map) {
-                    parts.push(Part { request_index, key, range_end, options: target.to_options(request, options) });
+                    parts.push(Part { request_index, key, range_end, options: target.to_options(request, options), is_foreign: false });
+                }
+
+                // The receipt of a keyspace's copy is open in every shard of the source's route, whichever has the keys.
+                if let Some((key, range_end)) = map.filter(|_| !is_unlisted).and_then(|map| keyless_range(request, target.namespace, map)) {
+                    let options = Target { is_history_only: true, ..target }.to_options(request, options);
+                    let part = Part { request_index, key, range_end, options, is_foreign: true };
+                    foreign_parts.insert((Some(request.receipt), Some(target.namespace.to_owned())), part);
                 }
             }
         }
+
+        for part in &parts {
+            foreign_parts.remove(&(part.options.repeats, part.options.namespace.clone()));
+        }
+        parts.extend(foreign_parts.into_values());
         Ok(parts)
     }
 }
@@ -246,6 +348,13 @@ fn clip_to_namespace(request: &ErasedKeys, namespace: &str, map: Option<&Keyspac
     ranges.filter(|range| range.shard == namespace).map(|range| (range.key, range.range_end)).collect()
 }
 
+/// A range that reveals nothing about a request to a shard; `None` unless the request has keys in that shard's route.
+fn keyless_range(request: &ErasedKeys, shard: &str, map: &KeyspaceMap) -> Option<(Bytes, Bytes)> {
+    let route = map.routes().iter().find(|route| route.shards.iter().any(|name| name == shard))?;
+    route.clip(&request.key, &request.range_end)?;
+    Some(([&route.prefix[..], &[0]].concat().into(), [&route.prefix[..], &[0, 0]].concat().into()))
+}
+
 fn find_open_receipts(history: &History, options: &RepetitionOptions) -> BTreeMap<u64, BTreeSet<String>> {
     let mut open = BTreeMap::<_, BTreeSet<_>>::new();
     for (name, revivals) in history.revivals.iter().filter(|(name, _)| is_in_scope(name, options)) {
@@ -256,13 +365,24 @@ fn find_open_receipts(history: &History, options: &RepetitionOptions) -> BTreeMa
     open
 }
 
-/// Predicts which receipts the repetitions of a dry run would close.
-fn remove_closing_receipts(open: &mut BTreeMap<u64, BTreeSet<String>>, requests: &[ErasedKeys], repetitions: &[Repetition]) {
-    for (request, repetition) in requests.iter().zip(repetitions) {
-        let has_found_key = repetition.key_count > 0 || repetition.is_history_only;
-        if has_found_key && repetition.spared_count == 0 && repetition.failed.is_empty() {
-            open.entry(request.receipt).or_default().retain(|name| !repetition.namespaces.contains(name));
+/// Takes the open receipts that the repetitions settle, each with those namespaces.
+fn take_settled_receipts(
+    open: &mut BTreeMap<u64, BTreeSet<String>>,
+    requests: &[ErasedKeys],
+    repetitions: &[Repetition],
+    options: &RepetitionOptions,
+) -> BTreeMap<u64, BTreeSet<String>> {
+    let outcomes = || requests.iter().map(|request| request.receipt).zip(repetitions);
+    let has_problem = |repetition: &Repetition| repetition.spared_count > 0 || !repetition.failed.is_empty();
+    let doubtful = BTreeSet::from_iter(outcomes().filter(|(_, repetition)| has_problem(repetition)).map(|(id, _)| id));
+
+    let mut settled = BTreeMap::<_, BTreeSet<_>>::new();
+    for (id, repetition) in outcomes().filter(|(id, _)| !doubtful.contains(id)) {
+        let Some(namespaces) = open.get_mut(&id) else { continue };
+        if repetition.key_count > 0 || repetition.is_history_only || options.is_complete {
+            settled.entry(id).or_default().extend(repetition.namespaces.iter().filter_map(|name| namespaces.take(name)));
         }
     }
     open.retain(|_, namespaces| !namespaces.is_empty());
+    settled
 }

@@ -62,7 +62,7 @@ async fn start_protected_nodes(directory: &TempDir) -> [RunningMember<Kv>; 3] {
     tokio::try_join!(start("n1"), start("n2"), start("n3")).unwrap().into()
 }
 
-async fn wait_until(what: &str, mut is_done: impl AsyncFnMut() -> bool) {
+pub(crate) async fn wait_until(what: &str, mut is_done: impl AsyncFnMut() -> bool) {
     let poll = async {
         while !is_done().await {
             tokio::time::sleep(POLL_INTERVAL).await;

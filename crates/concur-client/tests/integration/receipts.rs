@@ -1,24 +1,74 @@
 //! A receipt from its erasure to its last backup, and through the restores that undo it.
 
 use crate::admin::{create_keyspace, start_sole_member};
-use concur::offline::RecoveryOptions;
-use concur::{Member, PeerManagement, ServeOptions, System};
+use crate::member_clients::wait_until;
+use concur::offline::{RecoveryOptions, RecoveryReport};
+use concur::{Builder, Footprint, Member, NodeList, OneMember, PeerManagement, ServeOptions, System};
 use concur_client::admin::{
     Admin, BackupDestination, BackupJob, BackupToRemove, CopyOptions, EraseWithinOptions, ErasedKeys, Goal, RepetitionOptions,
     RestoreOptions, RestoreReport, SavedBackup, StoreClient,
 };
 use concur_client::directory::{CopyKind, DirectoryRequest, History, KeyspaceChange, NewRoute, Placement, Survival, parse_backup_id};
-use concur_client::kv::{DeleteRange, Revision};
-use concur_client::{Level, Options, Store};
+use concur_client::kv::cross_txn::{CrossCommand, FenceState, StoreId};
+use concur_client::kv::{Account, DeleteRange, Kv, Revision};
+use concur_client::{Keyspace, Level, Options, Store};
 use concur_testkit::{TIMEOUT, TempDir, free_address};
 use std::collections::BTreeSet;
 use std::path::Path;
+use std::task::Poll;
 use std::time::Duration;
 
 const HOUR: Duration = Duration::from_secs(3600);
 
 fn store_at(endpoint: &str, namespace: &str) -> Store {
     Store::open(Options { timeout: TIMEOUT, namespace: namespace.into(), ..Options::new([endpoint]) }).unwrap()
+}
+
+fn keyspace_at(endpoint: &str, name: &str) -> Keyspace {
+    Keyspace::open(name, Options { timeout: TIMEOUT, ..Options::new([endpoint]) }).unwrap()
+}
+
+/// The only member of a cluster, which keeps its data and its addresses between starts.
+struct DurableNode {
+    root: TempDir,
+    endpoint: String,
+    system: System,
+}
+
+impl DurableNode {
+    fn new() -> Self {
+        let (root, endpoint) = (TempDir::new("receipts"), free_address());
+        let members = vec![Member::new("n1", free_address(), endpoint.clone())];
+        let system =
+            System { quorum_size: 1, members, data_dir: root.to_path_buf(), peer_management: PeerManagement::Dynamic, ..System::default() };
+        Self { root, endpoint, system }
+    }
+
+    fn builder(&self, options: ServeOptions) -> Builder<OneMember> {
+        self.system.member("n1").options(options)
+    }
+
+    fn admin(&self) -> Admin {
+        Admin::open(Options { timeout: TIMEOUT, ..Options::new([self.endpoint.clone()]) }).unwrap()
+    }
+}
+
+/// Creates a keyspace with one route, and returns its shards.
+async fn create_shards(admin: &Admin, keyspace: &str, count: u32) -> Vec<String> {
+    let mut route = NewRoute::new("", count);
+    route.placement = Placement::Planned { replicas: 1, survive: Survival::Node };
+    admin.send(DirectoryRequest::change_keyspace(keyspace, KeyspaceChange::Create)).await.unwrap();
+    let view = admin.send(DirectoryRequest::change_keyspace(keyspace, KeyspaceChange::AddRoute(route))).await.unwrap();
+
+    let view = admin.wait_for(Goal::KeyspaceReady(keyspace), view, Some(TIMEOUT)).await.unwrap();
+    view.keyspace(keyspace).unwrap().routes[0].shards.clone()
+}
+
+/// Erases one key within an hour, and returns the receipt.
+async fn erase_in_keyspace(admin: &Admin, keyspace: &str, key: &str) -> u64 {
+    let keyspace = admin.keyspace_admin(keyspace).await.unwrap();
+    let erasures = keyspace.erase_within(key.as_bytes(), b"", &EraseWithinOptions::new(HOUR)).await.unwrap();
+    erasures.succeeded.values().next().unwrap().id
 }
 
 /// Starts a cluster with a directory and these keys, and also returns its endpoint.
@@ -177,16 +227,14 @@ async fn keyspace_closes_a_receipt_once_one_shard_has_found_a_key() {
 
 #[tokio::test]
 async fn new_cluster_and_forced_recovery_keep_the_receipts_and_name_the_unknown_period() {
-    let (root, endpoint) = (TempDir::new("receipts"), free_address());
-    let members = vec![Member::new("n1", free_address(), "")];
-    let system =
-        System { quorum_size: 1, members, data_dir: root.to_path_buf(), peer_management: PeerManagement::Dynamic, ..System::default() };
-    let builder = system.member("n1").options(ServeOptions { listen_client: vec![endpoint.clone()], ..ServeOptions::default() });
-    let connect = || Admin::open(Options { timeout: TIMEOUT, ..Options::new([endpoint.clone()]) }).unwrap();
+    let node = DurableNode::new();
+    let DurableNode { root, endpoint, system } = &node;
+    let builder = node.builder(ServeOptions::default());
+    let connect = || node.admin();
 
     let member = builder.clone().start().await.unwrap();
     for key in ["ada/name", "bob/name"] {
-        store_at(&endpoint, "default").put(key, "value").await.unwrap();
+        store_at(endpoint, "default").put(key, "value").await.unwrap();
     }
     connect().send(DirectoryRequest::bootstrap()).await.unwrap();
     save(&connect(), &root.join("monday")).await;
@@ -208,15 +256,16 @@ async fn new_cluster_and_forced_recovery_keep_the_receipts_and_name_the_unknown_
     assert!(history(&connect()).await.revivals["default"].contains_key(&listed.receipt));
     member.stop().await.unwrap();
 
-    let warnings = builder.recover(&RecoveryOptions::default()).unwrap().warnings.concat();
-    assert!(warnings.contains(&format!("{:x}", listed.receipt)) && warnings.contains("are unknown"), "{warnings}");
+    let report = builder.recover(&RecoveryOptions::default()).unwrap();
+    assert!(report.warnings.concat().contains(&format!("{:x}", listed.receipt)), "{report:?}");
+    assert!(report.unknown_erasures.is_some());
 
     let member = builder.start().await.unwrap();
     let (admin, requests) = (connect(), [listed, unlisted]);
     admin.send(DirectoryRequest::bootstrap()).await.unwrap();
     let mut options = RepetitionOptions::default();
     assert!(admin.repeat_erasures(&requests, &options).await.unwrap().open_receipts.is_empty());
-    assert_eq!(keys_of(&endpoint, "default").await, ["bob/name"]);
+    assert_eq!(keys_of(endpoint, "default").await, ["bob/name"]);
 
     options.scope = Some("default".into());
     options.includes_unlisted = true;
@@ -225,20 +274,223 @@ async fn new_cluster_and_forced_recovery_keep_the_receipts_and_name_the_unknown_
 }
 
 #[tokio::test]
+async fn first_erasure_after_the_last_backup_is_unknown_or_found_in_a_later_log() {
+    for has_later_log in [false, true] {
+        let node = DurableNode::new();
+        let member = node.builder(ServeOptions::default()).start().await.unwrap();
+        store_at(&node.endpoint, "default").put("ada/name", "value").await.unwrap();
+        node.admin().send(DirectoryRequest::bootstrap()).await.unwrap();
+        save(&node.admin(), &node.root.join("monday")).await;
+        let requests = [erase(&node.admin(), "ada/", &EraseWithinOptions::new(HOUR)).await];
+        save(&node.admin(), &node.root.join("tuesday")).await;
+        member.stop().await.unwrap();
+
+        std::fs::remove_dir_all(node.root.join("n1")).unwrap();
+        let list = NodeList {
+            nodes: [("n1".to_owned(), node.system.members[0].peer.clone())].into(),
+            backups: vec![node.root.join("monday")],
+            audit_log: has_later_log.then(|| node.root.join("tuesday/audit.jsonl")),
+            ..NodeList::default()
+        };
+        let member = node.builder(ServeOptions { node_list: Some(list), ..ServeOptions::default() }).start().await.unwrap();
+        let admin = node.admin();
+        admin.send(DirectoryRequest::bootstrap()).await.unwrap();
+        let expected_cause = if has_later_log { "restore_incomplete" } else { "erasures_unknown" };
+        wait_until("the finding", async || admin.health().await.unwrap().findings.iter().any(|it| it.cause == expected_cause)).await;
+        wait_until("the gap", async || history(&admin).await.unknown_erasures.contains_key("default")).await;
+
+        store_at(&node.endpoint, "default").put("ada/later", "value").await.unwrap();
+        let mut options = RepetitionOptions::default();
+        options.scope = Some("default".into());
+        options.includes_unlisted = !has_later_log;
+        assert_eq!(admin.repeat_erasures(&requests, &options).await.unwrap().repetitions[0].key_count, 1);
+        assert_eq!(keys_of(&node.endpoint, "default").await, ["ada/later"]);
+        member.stop().await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn forced_recovery_lists_the_receipts_of_a_later_log_before_it_begins() {
+    let node = DurableNode::new();
+    let builder = node.builder(ServeOptions::default());
+    let member = builder.clone().start().await.unwrap();
+    store_at(&node.endpoint, "default").put("ada/name", "value").await.unwrap();
+    node.admin().send(DirectoryRequest::bootstrap()).await.unwrap();
+    member.stop().await.unwrap();
+
+    // The copy stands for a survivor that has missed the erasure.
+    let (data_dir, survivor) = (node.root.join("n1"), node.root.join("survivor"));
+    assert!(std::process::Command::new("cp").arg("-R").args([&data_dir, &survivor]).status().unwrap().success());
+    let member = builder.clone().start().await.unwrap();
+    let receipt = erase(&node.admin(), "ada/", &EraseWithinOptions::new(HOUR)).await.receipt;
+    save(&node.admin(), &node.root.join("later")).await;
+    member.stop().await.unwrap();
+    std::fs::remove_dir_all(&data_dir).unwrap();
+    std::fs::rename(&survivor, &data_dir).unwrap();
+
+    let mut options = RecoveryOptions::default();
+    options.dry_run = true;
+    let names_receipt = |report: &RecoveryReport| report.warnings.concat().contains(&format!("{receipt:x}"));
+    let preview = builder.recover(&options).unwrap();
+    assert!(!names_receipt(&preview) && preview.unknown_erasures.is_some(), "{preview:?}");
+
+    options.audit_log = Some(node.root.join("later/audit.jsonl"));
+    let preview = builder.recover(&options).unwrap();
+    assert!(names_receipt(&preview) && preview.groups.is_empty(), "{preview:?}");
+
+    options.dry_run = false;
+    assert!(names_receipt(&builder.recover(&options).unwrap()));
+}
+
+#[tokio::test]
 async fn receipt_lists_the_source_of_a_copied_keyspace() {
     let (cluster, admin, _) = start_with_keys(&[]).await;
-    create_keyspace(&admin).await;
-    let mut route = NewRoute::new("", 1);
-    route.placement = Placement::Planned { replicas: 1, survive: Survival::Node };
-    admin.send(DirectoryRequest::change_keyspace("copy", KeyspaceChange::Create)).await.unwrap();
-    let view = admin.send(DirectoryRequest::change_keyspace("copy", KeyspaceChange::AddRoute(route))).await.unwrap();
-    admin.wait_for(Goal::KeyspaceReady("copy"), view, Some(TIMEOUT)).await.unwrap();
-    admin.copy_keyspace("players", "copy", &CopyOptions { finish: true, ..CopyOptions::default() }).await.unwrap();
+    create_shards(&admin, "old", 1).await;
+    create_shards(&admin, "new", 1).await;
+    admin.copy_keyspace("old", "new", &CopyOptions { finish: true, ..CopyOptions::default() }).await.unwrap();
 
-    let keyspace = admin.keyspace_admin("copy").await.unwrap();
-    let erasures = keyspace.erase_within(b"ada/", b"ada0", &EraseWithinOptions::new(HOUR)).await.unwrap();
-    let receipt = erasures.succeeded.values().next().unwrap().id;
-    assert_eq!(remaining(&admin, receipt, CopyKind::KeyspaceCopy).await, ["players".into()].into());
+    let receipt = erase_in_keyspace(&admin, "new", "ada/name").await;
+    assert_eq!(remaining(&admin, receipt, CopyKind::KeyspaceCopy).await, ["old".into()].into());
+    cluster.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn node_records_a_copy_that_only_its_fence_shows() {
+    let (cluster, admin, endpoint) = start_with_keys(&[]).await;
+    create_shards(&admin, "old", 1).await;
+    let target = create_shards(&admin, "new", 1).await.remove(0);
+    let receipt = erase_in_keyspace(&admin, "new", "ada/name").await;
+
+    // This is all that an earlier release's copy leaves.
+    let state = Some(FenceState::Imported("old new".into()));
+    let command = CrossCommand::AdvanceFence { expected: 0, token: 1, state, part: Default::default() };
+    let store_id = StoreId { group: Default::default(), history: Default::default() };
+    store_at(&endpoint, &target).client().execute(command.encode(&Account::Nobody, store_id)).await.unwrap();
+
+    wait_until("the record", async || remaining(&admin, receipt, CopyKind::KeyspaceCopy).await == ["old".into()].into()).await;
+    cluster.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn repetition_of_one_key_closes_its_receipt_in_every_shard_of_a_restored_source() {
+    let (cluster, admin, endpoint) = start_with_keys(&[]).await;
+    let root = TempDir::new("receipts");
+    create_shards(&admin, "old", 2).await;
+    create_shards(&admin, "new", 1).await;
+    keyspace_at(&endpoint, "old").put("ada/name", "value").await.unwrap();
+    save(&admin, &root.join("monday")).await;
+    admin.copy_keyspace("old", "new", &CopyOptions { finish: true, ..CopyOptions::default() }).await.unwrap();
+    let receipt = erase_in_keyspace(&admin, "new", "ada/name").await;
+
+    let options = RestoreOptions { keyspace: Some("old".into()), allow_mixed_cuts: true, ..RestoreOptions::default() };
+    assert_eq!(restore(&admin, &root.join("monday"), options).await.undone_erasures.len(), 2);
+
+    let report = admin.repeat_erasures(&[ErasedKeys::new(receipt, "ada/name", "")], &RepetitionOptions::default()).await.unwrap();
+    assert_eq!(report.repetitions[0].key_count, 1, "{report:?}");
+    assert!(!report.repetitions[0].is_history_only);
+    assert!(report.open_receipts.is_empty(), "{report:?}");
+    cluster.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn copy_keeps_what_is_left_of_a_ttl_even_if_only_that_has_changed() {
+    let (cluster, admin, endpoint) = start_with_keys(&[]).await;
+    create_shards(&admin, "old", 1).await;
+    create_shards(&admin, "new", 2).await;
+    let (old, new) = (keyspace_at(&endpoint, "old"), keyspace_at(&endpoint, "new"));
+    let put_session = async |ttl| old.put_with_ttl("session", "ada", ttl).await.unwrap();
+
+    put_session(HOUR).await;
+    old.put("plain", "value").await.unwrap();
+    assert_eq!(admin.copy_keyspace("old", "new", &CopyOptions::default()).await.unwrap().key_count, 2);
+
+    put_session(2 * HOUR).await;
+    let report = admin.copy_keyspace("old", "new", &CopyOptions { finish: true, ..CopyOptions::default() }).await.unwrap();
+    assert_eq!([report.key_count, report.write_count, report.leased_count], [2, 1, 0]);
+
+    let ttl_of = async |key: &'static str| new.run(|txn| async move { txn.entry(key).await }).await.unwrap().unwrap().ttl;
+    assert!(ttl_of("session").await.is_some_and(|ttl| (2 * HOUR - TIMEOUT..=2 * HOUR).contains(&ttl)));
+    assert_eq!(ttl_of("plain").await, None);
+    cluster.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn accepted_gap_leaves_receipts_open_and_a_complete_file_closes_only_its_own() {
+    let (cluster, admin, endpoint) = start_with_keys(&["ada/name", "bob/name", "cy/name"]).await;
+    let root = TempDir::new("receipts");
+    save(&admin, &root.join("monday")).await;
+    let mut requests = Vec::new();
+    for prefix in ["ada/", "absent/", "cy/", "bob/"] {
+        requests.push(erase(&admin, prefix, &EraseWithinOptions::new(HOUR)).await);
+    }
+    let [ada, _, cy, bob] = [0, 1, 2, 3].map(|index| requests[index].receipt);
+
+    restore(&admin, &root.join("monday"), RestoreOptions::default()).await;
+    store_at(&endpoint, "default").put("cy/name", "written again").await.unwrap();
+    admin.send(DirectoryRequest::accept_restore_gaps(None)).await.unwrap();
+    assert_eq!(remaining(&admin, ada, CopyKind::RestoredCopy).await, ["default".into()].into());
+
+    // The file lacks Bob, and Cy's key is spared.
+    let mut options = RepetitionOptions::default();
+    options.is_complete = true;
+    options.within = Duration::ZERO;
+    for dry_run in [true, false] {
+        options.dry_run = dry_run;
+        let report = admin.repeat_erasures(&requests[..3], &options).await.unwrap();
+        assert_eq!(BTreeSet::from_iter(report.open_receipts.into_keys()), [cy, bob].into());
+    }
+    assert!(remaining(&admin, ada, CopyKind::History).await.is_empty(), "the call has waited for the purge");
+
+    assert!(admin.declare_keys_absent(&[ada, cy].into(), None).await.is_err());
+    admin.declare_keys_absent(&[cy].into(), None).await.unwrap();
+    assert_eq!(Vec::from_iter(admin.reopened_receipts(None).await.unwrap().into_keys()), [bob]);
+    cluster.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn open_cut_postpones_a_purge() {
+    let (cluster, admin, _) = start_with_keys(&[]).await;
+    let shard = create_shards(&admin, "shop", 1).await.remove(0);
+    let handle = cluster.members()[0].handle(&shard).unwrap();
+    let purge_at_ms = async || {
+        let read = |kv: &Kv| kv.erasure_queue().status().purge_at_ms.unwrap();
+        handle.read_with(Level::Strong, Footprint::Everything, TIMEOUT, read).await.unwrap().0
+    };
+
+    erase_in_keyspace(&admin, "shop", "ada/name").await;
+    let halfway_ms = purge_at_ms().await;
+    admin.cut_backup(None, HOUR).await.unwrap();
+    assert_eq!(Duration::from_millis(purge_at_ms().await - halfway_ms), HOUR / 4);
+    cluster.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn backup_makes_a_new_cut_after_an_urgent_erasure() {
+    fn has_snapshot(path: &Path) -> bool {
+        let mut entries = path.read_dir().into_iter().flatten().flatten();
+        path.extension().is_some_and(|extension| extension == "snapshot") || entries.any(|entry| has_snapshot(&entry.path()))
+    }
+
+    let (cluster, admin, _) = start_with_keys(&[]).await;
+    let mut options = EraseWithinOptions::new(Duration::ZERO);
+    options.namespace = create_shards(&admin, "shop", 1).await.pop();
+    let root = TempDir::new("receipts");
+
+    // The backup rests after its cut, because it saves `default` before the shard.
+    let backup_options = Default::default();
+    let mut backup = Box::pin(admin.save_backup(root.join("monday"), &backup_options));
+    std::future::poll_fn(|context| {
+        assert!(backup.as_mut().poll(context).is_pending());
+        if has_snapshot(&root) { Poll::Ready(()) } else { Poll::Pending }
+    })
+    .await;
+    admin.erase_within("ada/name", "", &options).await.unwrap().wait().await.unwrap();
+
+    let manifest = backup.await.unwrap();
+    assert!(manifest.namespaces[1].cut.is_some());
+    let history = history(&admin).await;
+    let default = history.namespaces.values().find(|namespace| namespace.name == "default").unwrap();
+    assert_eq!(default.backups.len(), 2, "the backup has started again");
     cluster.stop().await.unwrap();
 }
 

@@ -2,10 +2,9 @@
 //!
 //! It needs only the entries, so it gives the same answer for a running cluster and for an exported file.
 
-use super::route_copies::route_of_shard;
 use super::{AuditEntry, AuditEvent, HolderCause, Origin};
-use crate::RegionRule;
 use crate::undone_erasures::{UndoneErasure, UnknownErasures};
+use crate::{RegionRule, keyspace_of_shard};
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,10 +31,12 @@ pub struct History {
     pub unknown_erasures: BTreeMap<String, UnknownErasures>,
     /// The time of the last entry.
     pub last_entry_ms: u64,
-    /// When `concur keyspace copy` began to copy a route, by the [routes](route_of_shard) of its target and its source.
+    /// When `concur keyspace copy` began to copy a route, by the [routes](super::route_copies::route_of_shard) of its target and its source.
     pub(super) route_copies_ms: BTreeMap<(String, String), u64>,
     /// The time of the last entry before each of `gaps_ms`.
     pub(super) gap_starts_ms: Vec<u64>,
+    /// Whether it is a tenant's part of a log, which omits other namespaces that may have the tenant's keys.
+    pub(super) omits_copies: bool,
     entry_count: u64,
 }
 
@@ -57,10 +58,10 @@ pub struct Revival {
     pub time_ms: u64,
     /// How to repeat the erasure.
     pub undone: UndoneErasure,
-    /// When it was repeated or accepted, or the namespace was removed.
+    /// When it was repeated, its keys were stated to be absent, or the namespace was removed.
     pub closed_ms: Option<u64>,
-    /// Whether an operator has accepted it.
-    pub is_accepted: bool,
+    /// Whether an operator's statement has closed it.
+    pub is_statement: bool,
 }
 
 /// A change of a region's declared jurisdictions.
@@ -105,6 +106,8 @@ pub struct NamespaceHistory {
     pub copied_from: Option<u64>,
     /// When it was restored, if the client has not recorded that it compared the snapshot with this log. An earlier release does not.
     pub(super) uncompared_restore_ms: Option<u64>,
+    /// Whether it was restored into the running cluster, and nobody has recorded from which namespace. An earlier release does not.
+    pub(super) has_unknown_source: bool,
     /// The positions in `erasures` of those that wait for their purge, by id.
     queued_positions: BTreeMap<u64, usize>,
     /// The positions of the purged ones that have not completed, by the id with which the events of their scrubs refer to them.
@@ -254,7 +257,8 @@ impl History {
             | AuditEvent::ErasureGapClosed { .. } => self.apply_gap_change(name, &event, time_ms),
             // A recovery is compared by the directory, and continues whatever its predecessor had.
             AuditEvent::NamespaceRecovered if self.namespaces.contains_key(&namespace_id) => self.record_recovery(namespace_id, time_ms),
-            AuditEvent::NamespaceCopied { source } => self.record_copy(namespace_id, &name, source, time_ms),
+            AuditEvent::NamespaceCopied { source } => self.record_copy(namespace_id, source, time_ms, &operator),
+            AuditEvent::CopiesOmitted => self.omits_copies = true,
             AuditEvent::NamespaceReplaced { predecessor } => {
                 let former = self.namespaces.get(&predecessor).map(|former| (former.predecessors.clone(), former.backups.clone()));
                 let copied_from = self.namespaces.get(&predecessor).and_then(|former| former.copied_from);
@@ -287,19 +291,6 @@ impl History {
         }
     }
 
-    /// A restored shard keeps its name, so a source in another route is that of a keyspace's copy.
-    fn record_copy(&mut self, id: u64, name: &str, source: u64, time_ms: u64) {
-        let source_route = self.namespaces.get(&source).and_then(|source| route_of_shard(&source.name));
-        if let Some((target, source)) = route_of_shard(name).zip(source_route).filter(|(target, source)| target != source) {
-            self.route_copies_ms.entry((target.into(), source.into())).or_insert(time_ms);
-        } else if let Some(namespace) = self.namespaces.get_mut(&id) {
-            namespace.uncompared_restore_ms = None;
-            if source != id {
-                namespace.copied_from = Some(source);
-            }
-        }
-    }
-
     fn record_recovery(&mut self, id: u64, time_ms: u64) {
         let predecessor = self.namespaces.get(&id).and_then(|namespace| self.namespaces.get(namespace.predecessors.last()?));
         let inherited_ms = predecessor.and_then(|predecessor| predecessor.uncompared_restore_ms);
@@ -308,6 +299,7 @@ impl History {
         // A successor is added and recovered by one command.
         if namespace.added_ms == time_ms {
             namespace.uncompared_restore_ms = inherited_ms;
+            namespace.has_unknown_source = false;
         }
         namespace.recoveries_ms.push(time_ms);
     }
@@ -318,22 +310,22 @@ impl History {
                 let revivals = self.revivals.entry(name).or_default();
                 let time_ms = revivals.get(&erasure).map_or(time_ms, |earlier| earlier.time_ms);
                 let undone = UndoneErasure { revision, is_history_only };
-                revivals.insert(erasure, Revival { time_ms, undone, closed_ms: None, is_accepted: false });
+                revivals.insert(erasure, Revival { time_ms, undone, closed_ms: None, is_statement: false });
             }
             AuditEvent::ErasuresUnknown { since_ms, revision } => {
                 self.unknown_erasures.insert(name, UnknownErasures { since_ms, revision });
             }
-            AuditEvent::ErasureRepeated { erasure } => {
+            AuditEvent::ErasureRepeated { erasure, is_statement } => {
                 if let Some(revival) = self.revivals.get_mut(&name).and_then(|revivals| revivals.get_mut(&erasure)) {
                     revival.closed_ms = Some(time_ms);
+                    revival.is_statement = is_statement;
                 }
             }
             AuditEvent::ErasureGapClosed { is_accepted } => {
                 self.unknown_erasures.remove(&name);
                 let revivals = self.revivals.get_mut(&name).into_iter().flat_map(BTreeMap::values_mut);
-                for revival in revivals.filter(|revival| revival.closed_ms.is_none()) {
+                for revival in revivals.filter(|revival| !is_accepted && revival.closed_ms.is_none()) {
                     revival.closed_ms = Some(time_ms);
-                    revival.is_accepted = is_accepted;
                 }
             }
             _ => {}
@@ -356,6 +348,8 @@ impl NamespaceHistory {
 
     fn new(name: String, origin: Origin, added_ms: u64) -> Self {
         let (rules, (stays, backups, erasures, recoveries_ms)) = (vec![(added_ms, RegionRule::Anywhere)], Default::default());
+        // A shard accepts only its own snapshots.
+        let has_unknown_source = origin == Origin::Restored && keyspace_of_shard(&name).is_none();
         Self {
             name,
             origin,
@@ -369,6 +363,7 @@ impl NamespaceHistory {
             predecessors: Vec::new(),
             copied_from: None,
             uncompared_restore_ms: (origin == Origin::Restored).then_some(added_ms),
+            has_unknown_source,
             queued_positions: BTreeMap::new(),
             scrub_positions: BTreeMap::new(),
         }
@@ -376,7 +371,7 @@ impl NamespaceHistory {
 
     fn apply(&mut self, event: AuditEvent, number: u64, time_ms: u64, operator: String, is_outside: bool) {
         match event {
-            AuditEvent::RegionSet { .. } | AuditEvent::NamespaceAdded { .. } => {}
+            AuditEvent::RegionSet { .. } | AuditEvent::NamespaceAdded { .. } | AuditEvent::CopiesOmitted => {}
             AuditEvent::OperatorSet { .. }
             | AuditEvent::OperatorRemoved { .. }
             | AuditEvent::DirectoryRecovered { .. }
@@ -401,6 +396,9 @@ impl NamespaceHistory {
                 self.rules.push((time_ms, rule));
             }
             AuditEvent::HolderAdded { node, region, cause } => {
+                // A namespace that was restored offline comes from another log, whose namespaces have kept their names.
+                self.has_unknown_source &= cause != HolderCause::Existing;
+
                 let breaks_rule = is_outside && cause == HolderCause::Placed;
                 self.stays.push(HoldingPeriod {
                     node,

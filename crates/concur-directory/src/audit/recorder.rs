@@ -58,7 +58,7 @@ impl Directory {
             for event in self.namespace_events(namespace, audited) {
                 self.record(author, id, &name, event.clone());
                 if event == AuditEvent::NamespaceRemoved && !self.live_namespaces().any(|(_, other)| other.name == name) {
-                    self.close_erasure_gap(&name, false, author);
+                    self.close_erasure_gap(&name, author);
                 }
                 if let AuditEvent::HolderAdded { node, .. } = event {
                     self.extend_erasures(id, &node, reported_epoch, author);

@@ -23,10 +23,12 @@ pub struct ErasureTrace {
     pub last_removal_ms: u64,
     /// The backups whose removal rests on an operator's statement.
     pub stated_removals: BTreeSet<u64>,
-    /// The restored namespaces in which an operator has accepted the receipt without a repetition.
-    pub accepted_in: BTreeSet<String>,
+    /// The restored namespaces in which an operator has stated that the keys are absent.
+    pub stated_absent_in: BTreeSet<String>,
     /// The start of the log for a namespace that is older than it, and so may have further copies.
     pub unknown_before_ms: Option<u64>,
+    /// When the first backup with the keys was begun, even if it is gone.
+    first_backup_ms: Option<u64>,
 }
 
 /// A place that may have erased keys.
@@ -61,6 +63,10 @@ pub enum CopyKind {
     KeyspaceCopy,
     /// A backup that was begun before the purge.
     Backup,
+    /// A namespace that was restored from an unknown namespace's backup. It may have the keys, or its source may.
+    UnknownSource,
+    /// The other namespaces that may have the keys, which a tenant's part of the log omits.
+    Omitted,
 }
 
 impl History {
@@ -86,6 +92,13 @@ impl History {
             if let Some(revival) = revivals.get(&id) {
                 is_known = true;
                 trace.add_revival(self, id, name, revival);
+            }
+        }
+
+        trace.add_unknown_sources(self);
+        if self.omits_copies {
+            for name in trace.namespaces.clone() {
+                trace.add(CopyKind::Omitted, &name, &name);
             }
         }
         is_known.then_some(trace)
@@ -132,16 +145,54 @@ impl ErasureTrace {
             self.add_backup(history, backup, source.map_or(name, |source| &source.name));
         }
 
-        // A later copy has the keys only if its restore has undone the erasure, which is a revival.
+        // A later copy has the keys only if its restore has undone the erasure. That is a revival, if the restore has looked for one.
         let mut sources = vec![group];
         let mut visited = BTreeSet::new();
         while let Some(source) = sources.pop() {
             for (&id, copy) in &history.namespaces {
                 let is_copy = copy.copied_from.is_some_and(|from| source.is_related_to(GroupId(from)));
-                let is_earlier = source != group || (since_ms..=receipt.time_ms).contains(&history.first_group(copy).added_ms);
-                if is_copy && is_earlier && visited.insert(id) {
+                let first = history.first_group(copy);
+                let is_earlier = source != group || (since_ms..=receipt.time_ms).contains(&first.added_ms);
+                let is_uncompared = first.uncompared_restore_ms.or(copy.uncompared_restore_ms).is_some_and(|time_ms| time_ms >= since_ms);
+                if is_copy && (is_earlier || is_uncompared) && visited.insert(id) {
                     self.add_whole_copy(history, copy);
                     sources.push(GroupId(id));
+                }
+            }
+        }
+    }
+
+    /// Adds the namespaces whose restores may have connected them with the erased keys, without a record of that.
+    fn add_unknown_sources(&mut self, history: &History) {
+        let first_backup_ms = self.unknown_before_ms.map(|_| 0).or(self.first_backup_ms);
+        let mut pending = Vec::new();
+
+        for (&id, namespace) in &history.namespaces {
+            let Some(restored_ms) = history.unknown_source_ms(GroupId(id)) else { continue };
+            if self.namespaces.contains(&namespace.name) {
+                let mut other_backups = history.namespaces.values().filter(|other| other.name != namespace.name).flat_map(|it| &it.backups);
+                let may_have_keys = |backup: &Backup| backup.time_ms <= restored_ms && !history.removed_backups.contains_key(&backup.id);
+                if namespace.removed_ms.is_none() && other_backups.any(may_have_keys) {
+                    self.add(CopyKind::UnknownSource, &namespace.name, &namespace.name);
+                }
+            } else if first_backup_ms.is_some_and(|backup_ms| backup_ms <= restored_ms) {
+                pending.push((id, namespace));
+            }
+        }
+
+        let mut visited = BTreeSet::from_iter(pending.iter().map(|(id, _)| *id));
+        while let Some((id, namespace)) = pending.pop() {
+            if namespace.removed_ms.is_none() && history.unknown_source_ms(GroupId(id)).is_some() {
+                // Its backups are listed once its source is known, or it is removed.
+                self.add(CopyKind::UnknownSource, &namespace.name, &namespace.name);
+            } else {
+                self.add_whole_copy(history, namespace);
+            }
+
+            for (&copy_id, copy) in &history.namespaces {
+                let is_copy = copy.copied_from.is_some_and(|source| GroupId(id).is_related_to(GroupId(source)));
+                if is_copy && !self.namespaces.contains(&copy.name) && visited.insert(copy_id) {
+                    pending.push((copy_id, copy));
                 }
             }
         }
@@ -219,8 +270,8 @@ impl ErasureTrace {
             None => self.add(CopyKind::RestoredCopy, name, name),
             Some(closed_ms) => self.last_removal_ms = self.last_removal_ms.max(closed_ms),
         }
-        if revival.is_accepted {
-            self.accepted_in.insert(name.clone());
+        if revival.is_statement {
+            self.stated_absent_in.insert(name.clone());
         }
 
         let period = revival.time_ms..=revival.closed_ms.unwrap_or(u64::MAX);
@@ -266,6 +317,8 @@ impl ErasureTrace {
     }
 
     fn add_backup(&mut self, history: &History, backup: &Backup, namespace: &str) {
+        self.first_backup_ms = self.first_backup_ms.into_iter().chain([backup.time_ms]).min();
+
         let Some(removal) = history.removed_backups.get(&backup.id) else {
             return self.add(CopyKind::Backup, &format_backup_id(backup.id), namespace);
         };
@@ -290,7 +343,7 @@ impl ErasureTrace {
 
 impl History {
     /// The group with which a namespace began, before any recovery or restore replaced it.
-    fn first_group<'a>(&'a self, namespace: &'a NamespaceHistory) -> &'a NamespaceHistory {
+    pub(super) fn first_group<'a>(&'a self, namespace: &'a NamespaceHistory) -> &'a NamespaceHistory {
         namespace.predecessors.first().and_then(|id| self.namespaces.get(id)).unwrap_or(namespace)
     }
 
@@ -320,6 +373,8 @@ impl CopyKind {
             Self::UncheckedRestore => "unchecked_restore",
             Self::KeyspaceCopy => "keyspace_copy",
             Self::Backup => "backup",
+            Self::UnknownSource => "unknown_source",
+            Self::Omitted => "omitted",
         }
     }
 }

@@ -10,8 +10,7 @@ use std::collections::BTreeSet;
 pub enum BackupRecord {
     /// These backups no longer exist. With `is_statement`, an operator says so; otherwise the client has deleted them.
     Removal { ids: BTreeSet<u64>, is_statement: bool },
-    /// The group `id` was restored from a backup of the unrelated group `source`. If they are shards of different routes, the route of
-    /// `source` is instead being copied to the route of `id`. If they are equal, the restore of `id` has only looked for undone erasures.
+    /// Where the keys of the group `id` come from, as in [`AuditEvent::NamespaceCopied`](crate::AuditEvent::NamespaceCopied).
     Copy { id: GroupId, source: GroupId },
 }
 

@@ -9,12 +9,14 @@ use std::collections::BTreeSet;
 pub fn restore_findings(reply: &AdminReply) -> Vec<Finding> {
     let mut patterns = BTreeSet::new();
     let mut findings = Vec::new();
-    for gap in reply.directory.restore_gaps() {
+    for gap in reply.directory.restore_gaps().iter().filter(|gap| gap.erasures().is_none_or(|erasures| !erasures.is_accepted)) {
         let keyspace = keyspace_of_shard(&gap.namespace);
         let message = gap.description();
         if keyspace.is_none() || patterns.insert((keyspace, message.replace(&gap.namespace, ""))) {
             let remedy = placement_remedy(gap, reply).unwrap_or_else(|| acceptance(gap));
-            findings.push(Finding::new(Cause::RestoreIncomplete, &message).in_namespace(&gap.namespace).with_remedy(remedy));
+            let has_only_unknown_erasures = gap.erasures().is_some_and(|erasures| erasures.receipts.is_empty());
+            let cause = if has_only_unknown_erasures { Cause::ErasuresUnknown } else { Cause::RestoreIncomplete };
+            findings.push(Finding::new(cause, &message).in_namespace(&gap.namespace).with_remedy(remedy));
         }
     }
     findings
@@ -51,7 +53,7 @@ fn acceptance(gap: &RestoreGap) -> Remedy {
             .only_if("there were none, or you have repeated them")
             .as_alternative_to("repeat them from your own records with `concur erase --from FILE --unlisted`"),
         RestoreGapKind::Erasures(_) => {
-            accept.only_if("you have checked that their keys are absent").as_alternative_to("repeat them with `concur erase --from FILE`")
+            accept.only_if("their receipts may stay open").as_alternative_to("repeat them with `concur erase --from FILE`")
         }
         RestoreGapKind::Manual => accept.only_if("you have repaired that, or accept it"),
     }

@@ -39,6 +39,7 @@ impl From<AuditEntry> for pb::AuditEntry {
             AuditEvent::CopyLost { node } => Self { node: Some(node), ..base(Event::CopyLost) },
             AuditEvent::NamespaceReplaced { predecessor } => Self { predecessor_id: Some(predecessor), ..base(Event::NamespaceReplaced) },
             AuditEvent::FormerCopiesReleased => base(Event::FormerCopiesReleased),
+            AuditEvent::CopiesOmitted => base(Event::CopiesOmitted),
             AuditEvent::NamespaceRecovered => base(Event::NamespaceRecovered),
             AuditEvent::NamespaceRemoved => base(Event::NamespaceRemoved),
             AuditEvent::BackupStarted { region } => Self { region: Some(region), ..base(Event::BackupStarted) },
@@ -58,7 +59,9 @@ impl From<AuditEntry> for pb::AuditEntry {
             AuditEvent::ErasuresUnknown { since_ms, revision } => {
                 Self { since_ms: Some(since_ms), revision: Some(revision), ..base(Event::ErasuresUnknown) }
             }
-            AuditEvent::ErasureRepeated { erasure } => Self { erasure_id: Some(erasure), ..base(Event::ErasureRepeated) },
+            AuditEvent::ErasureRepeated { erasure, is_statement } => {
+                Self { erasure_id: Some(erasure), is_statement: Some(is_statement), ..base(Event::ErasureRepeated) }
+            }
             AuditEvent::ErasureGapClosed { is_accepted } => Self { is_accepted: Some(is_accepted), ..base(Event::ErasureGapClosed) },
             AuditEvent::BackupSaved { region } => Self { region: Some(region), ..base(Event::BackupSaved) },
             AuditEvent::KeysErased { erasure, key_count, revision } => {
@@ -140,6 +143,7 @@ fn event_from_proto(entry: pb::AuditEntry) -> Option<AuditEvent> {
         Event::CopyLost => AuditEvent::CopyLost { node: entry.node? },
         Event::NamespaceReplaced => AuditEvent::NamespaceReplaced { predecessor: entry.predecessor_id? },
         Event::FormerCopiesReleased => AuditEvent::FormerCopiesReleased,
+        Event::CopiesOmitted => AuditEvent::CopiesOmitted,
         Event::NamespaceRecovered => AuditEvent::NamespaceRecovered,
         Event::NamespaceRemoved => AuditEvent::NamespaceRemoved,
         Event::BackupStarted => AuditEvent::BackupStarted { region: entry.region? },
@@ -150,7 +154,7 @@ fn event_from_proto(entry: pb::AuditEntry) -> Option<AuditEvent> {
             AuditEvent::ErasureRevived { erasure: entry.erasure_id?, revision: entry.revision?, is_history_only: entry.history_only? }
         }
         Event::ErasuresUnknown => AuditEvent::ErasuresUnknown { since_ms: entry.since_ms?, revision: entry.revision? },
-        Event::ErasureRepeated => AuditEvent::ErasureRepeated { erasure: entry.erasure_id? },
+        Event::ErasureRepeated => AuditEvent::ErasureRepeated { erasure: entry.erasure_id?, is_statement: entry.is_statement? },
         Event::ErasureGapClosed => AuditEvent::ErasureGapClosed { is_accepted: entry.is_accepted? },
         Event::BackupSaved => AuditEvent::BackupSaved { region: entry.region? },
         Event::KeysErased => AuditEvent::KeysErased { erasure: entry.erasure_id?, key_count: entry.key_count?, revision: entry.revision? },

@@ -1,7 +1,7 @@
 //! What written audit logs say about receipts, after restores and copies that a directory's model cannot make.
 
-use concur_core::GroupId;
-use concur_directory::{AuditEntry, AuditEvent, CopyKind, History, Origin, SavedState};
+use concur_core::{GroupId, Wire};
+use concur_directory::{AuditEntry, AuditEvent, CopyKind, History, HolderCause, Origin, SavedState};
 
 const RECEIPT: u64 = 0xe1;
 const APP: Group = Group { id: 0x1111_1111_1111_1111, name: "app" };
@@ -19,7 +19,14 @@ struct Log(Vec<AuditEntry>);
 
 impl Log {
     fn add(&mut self, group: Group, event: AuditEvent) {
-        self.0.push(AuditEntry::for_tests(self.0.len() as u64 + 1, group.name, group.id, event));
+        self.add_by("admin", group, event);
+    }
+
+    /// Only a directory makes entries, so this one is decoded from its fields.
+    fn add_by(&mut self, operator: &str, group: Group, event: AuditEvent) {
+        let author = (self.0.len() as u64 + 1, operator.to_owned());
+        let fields = (author, (group.name.to_owned(), group.id), event);
+        self.0.push(AuditEntry::from_bytes(&fields.to_bytes()).unwrap());
     }
 
     fn create(&mut self, group: Group) {
@@ -54,7 +61,7 @@ impl Log {
 
     fn repeat(&mut self, group: Group) {
         self.erase(group, RECEIPT + 1, 1_000_000, RECEIPT);
-        self.add(group, AuditEvent::ErasureRepeated { erasure: RECEIPT });
+        self.add(group, AuditEvent::ErasureRepeated { erasure: RECEIPT, is_statement: false });
     }
 
     fn save(&mut self, group: Group, revision: u64) -> SavedState<'static> {
@@ -96,6 +103,7 @@ fn repetition_does_not_reopen_a_receipt_for_a_backup_that_follows_the_erasure() 
             log.revive(DRILL, 2);
             log.add(DRILL, AuditEvent::NamespaceAdded { origin: Origin::Restored });
             log.add(DRILL, AuditEvent::NamespaceCopied { source: APP.id });
+            log.add(DRILL, AuditEvent::NamespaceCopied { source: DRILL.id });
             DRILL
         } else {
             log.revive(APP, 2);
@@ -176,6 +184,76 @@ fn receipt_lists_a_later_restore_that_has_not_looked_for_it() {
     log.repeat(repaired);
     assert!(log.remaining(CopyKind::UncheckedRestore).is_empty());
     assert_eq!(log.remaining(CopyKind::Backup), [state.time_ms.to_string()]);
+}
+
+#[test]
+fn restore_without_a_recorded_source_keeps_a_receipt_open_until_the_source_is_stated() {
+    for is_restored_first in [true, false] {
+        for (stated_source, expected_copies) in [(APP.id, vec!["drill"]), (0, vec![])] {
+            let mut log = Log::default();
+            log.create(APP);
+            log.save(APP, 2);
+            if !is_restored_first {
+                log.erase(APP, RECEIPT, 4, 0);
+            }
+            log.add(DRILL, AuditEvent::NamespaceAdded { origin: Origin::Restored });
+            if is_restored_first {
+                log.erase(APP, RECEIPT, 4, 0);
+            }
+            assert_eq!(log.remaining(CopyKind::UnknownSource), ["drill"]);
+
+            // A restore of its own backup does not reveal where its keys came from.
+            let successor = log.replace(DRILL);
+            log.add(successor, AuditEvent::NamespaceCopied { source: successor.id });
+            assert_eq!(log.remaining(CopyKind::UnknownSource), ["drill"]);
+
+            log.add(successor, AuditEvent::NamespaceCopied { source: stated_source });
+            assert!(log.remaining(CopyKind::UnknownSource).is_empty());
+            assert_eq!(log.remaining(CopyKind::RestoredCopy), expected_copies);
+        }
+    }
+}
+
+#[test]
+fn erasure_in_a_restore_without_a_recorded_source_waits_for_the_backups_that_it_may_come_from() {
+    let mut log = Log::default();
+    log.create(APP);
+    let backup = log.save(APP, 2).time_ms;
+    log.add(DRILL, AuditEvent::NamespaceAdded { origin: Origin::Restored });
+    log.erase(DRILL, RECEIPT, 4, 0);
+    assert_eq!(log.remaining(CopyKind::UnknownSource), ["drill"]);
+
+    log.add(APP, AuditEvent::BackupRemoved { backup, is_statement: false });
+    assert!(log.remaining(CopyKind::UnknownSource).is_empty());
+}
+
+#[test]
+fn receipt_ignores_the_restores_that_cannot_have_its_keys() {
+    let adopted = Group { id: 0x3333_3333_3333_3333, name: "adopted" };
+    let shard = Group { id: 0x4444_4444_4444_4444, name: "k0.0000000a.000" };
+    let mut log = Log::default();
+    log.create(APP);
+    log.add(DRILL, AuditEvent::NamespaceAdded { origin: Origin::Restored });
+    log.save(APP, 2);
+
+    log.add(shard, AuditEvent::NamespaceAdded { origin: Origin::Restored });
+    log.add(adopted, AuditEvent::NamespaceAdded { origin: Origin::Restored });
+    log.add(adopted, AuditEvent::HolderAdded { node: "n1".into(), region: String::new(), cause: HolderCause::Existing });
+    log.erase(APP, RECEIPT, 4, 0);
+    assert!(log.remaining(CopyKind::UnknownSource).is_empty());
+}
+
+#[test]
+fn copy_that_a_node_has_found_counts_for_earlier_erasures() {
+    let source = Group { id: 0x5555_5555_5555_5555, name: "k1.0000000b.000" };
+    let target = Group { id: 0x6666_6666_6666_6666, name: "k2.0000000c.000" };
+    let mut log = Log::default();
+    log.create(source);
+    log.create(target);
+    log.erase(target, RECEIPT, 4, 0);
+
+    log.add_by("", target, AuditEvent::NamespaceCopied { source: source.id });
+    assert_eq!(log.remaining(CopyKind::KeyspaceCopy), ["k1"]);
 }
 
 /// A search through all receipts for each entry would take minutes.

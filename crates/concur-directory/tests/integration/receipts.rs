@@ -92,7 +92,7 @@ fn recovery_reopens_a_receipt_unless_its_survivor_has_scrubbed() {
 }
 
 #[test]
-fn reopened_receipt_survives_a_restart_and_a_backup_until_it_is_accepted() {
+fn reopened_receipt_survives_a_restart_and_a_backup_and_an_accepted_gap() {
     let (mut model, _) = start();
     erase(&mut model);
     recover(&mut model, "n1");
@@ -110,8 +110,13 @@ fn reopened_receipt_survives_a_restart_and_a_backup_until_it_is_accepted() {
 
     model.send(DirectoryRequest::accept_restore_gaps(Some("app".into()))).unwrap();
     assert!(findings(&model).is_empty());
+    assert!(history(&model).undone_by_restore(&later_state).receipts.contains_key(&RECEIPT));
+    assert_eq!(remaining(&model, CopyKind::RestoredCopy), ["app"]);
+
+    model.send(DirectoryRequest::declare_keys_absent("app", vec![RECEIPT])).unwrap();
     assert!(history(&model).undone_by_restore(&later_state).is_empty());
-    assert_eq!(Vec::from_iter(history(&model).trace_erasure(RECEIPT).unwrap().accepted_in), ["app"]);
+    assert_eq!(Vec::from_iter(history(&model).trace_erasure(RECEIPT).unwrap().stated_absent_in), ["app"]);
+    assert_eq!(model.directory.undone_erasures("app"), None);
 }
 
 #[test]
@@ -168,4 +173,21 @@ fn new_events_reach_only_the_clients_that_know_them() {
     let log = &model.directory.audit;
     assert_eq!(log.page_for_level(6, 0).entries.len(), log.len() - 4);
     assert_eq!(log.page_for_level(7, 0), log.page(0));
+}
+
+#[test]
+fn tenants_receipt_stays_open_while_another_namespace_may_have_its_keys() {
+    let (mut model, id) = start();
+    let other = model.create("other", |new| new.members = names(&["n0"])).unwrap();
+    erase(&mut model);
+    let is_omitted = |model: &Model| {
+        let mut reply = AdminReply::new(model.directory.clone(), Default::default(), Default::default());
+        reply.restrict_to(id, Some(0));
+        assert!(reply.audit.entries.iter().all(|entry| entry.namespace != "other"));
+        History::replay(reply.audit.entries).trace_erasure(RECEIPT).unwrap().remaining.iter().any(|copy| copy.kind == CopyKind::Omitted)
+    };
+    assert!(!is_omitted(&model));
+
+    model.send(DirectoryRequest::record_about_backups(BackupRecord::Copy { id: other, source: id })).unwrap();
+    assert!(is_omitted(&model));
 }

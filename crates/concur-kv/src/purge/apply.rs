@@ -56,6 +56,10 @@ impl Kv {
                 self.erasure_queue.release(number);
                 return self.finish_erasure_command(&ErasureReply::Done);
             }
+            ErasureCommand::Postpone(duration_ms) => {
+                self.erasure_queue.postpone(time_ms.saturating_add(duration_ms));
+                return self.finish_erasure_command(&ErasureReply::Done);
+            }
         };
         self.erasure_job = Some(Box::new(job));
         ApplyStep::Pending

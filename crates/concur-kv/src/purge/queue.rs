@@ -19,6 +19,8 @@ const RANGES_BYTES_MAX: usize = 16 << 20;
 pub struct ErasureQueue {
     erasures: BTreeMap<u64, QueuedErasure>,
     status: QueueStatus,
+    /// The time until which a backup's cut keeps purges back.
+    postponed_ms: u64,
     /// The numbers of the entries that differ from the stored state.
     changed_numbers: BTreeSet<u64>,
 }
@@ -64,8 +66,8 @@ impl QueuedErasure {
         self.after_quarters(3)
     }
 
-    fn purge_at_ms(&self) -> u64 {
-        self.after_quarters(2)
+    fn purge_at_ms(&self, postponed_ms: u64) -> u64 {
+        postponed_ms.clamp(self.after_quarters(2), self.scrub_at_ms())
     }
 
     fn after_quarters(&self, quarters: u64) -> u64 {
@@ -115,10 +117,11 @@ impl ErasureQueue {
     }
 
     fn insert(&mut self, erasure: QueuedErasure) {
+        let purge_at_ms = erasure.purge_at_ms(self.postponed_ms);
         if erasure.number <= self.status.purged_number {
             self.status.has_purged = true;
-        } else if self.status.purge_at_ms.is_none_or(|time_ms| erasure.purge_at_ms() < time_ms) {
-            self.status.purge_at_ms = Some(erasure.purge_at_ms());
+        } else if self.status.purge_at_ms.is_none_or(|time_ms| purge_at_ms < time_ms) {
+            self.status.purge_at_ms = Some(purge_at_ms);
         }
         self.erasures.insert(erasure.number, erasure);
     }
@@ -133,8 +136,21 @@ impl ErasureQueue {
             self.status.purged_number = erasure.number;
             self.status.has_purged = true;
         }
-        self.status.purge_at_ms = self.unpurged().map(QueuedErasure::purge_at_ms).min();
+        self.schedule_purge();
         ranges
+    }
+
+    pub(super) fn postpone(&mut self, until_ms: u64) {
+        let Some(waiting_number) = self.unpurged().next().map(|erasure| erasure.number) else { return };
+
+        self.postponed_ms = self.postponed_ms.max(until_ms);
+        self.schedule_purge();
+        // The counters are stored together with any changed erasure.
+        self.changed_numbers.insert(waiting_number);
+    }
+
+    fn schedule_purge(&mut self) {
+        self.status.purge_at_ms = self.unpurged().map(|erasure| erasure.purge_at_ms(self.postponed_ms)).min();
     }
 
     pub(super) fn release(&mut self, number: u64) {
@@ -163,13 +179,13 @@ impl ErasureQueue {
 
     fn counters_entry(&self) -> Option<(Bytes, Bytes)> {
         let QueueStatus { last_number, purged_number, .. } = self.status;
-        (last_number > 0).then(|| (Bytes::from_static(&[QUEUE_PREFIX]), (last_number, purged_number).to_bytes()))
+        (last_number > 0).then(|| (Bytes::from_static(&[QUEUE_PREFIX]), (last_number, purged_number, self.postponed_ms).to_bytes()))
     }
 
     /// Loads the next state entry.
     pub(crate) fn load_entry(&mut self, key: &[u8], value: &Bytes) -> Result<(), Corrupt> {
         if key == [QUEUE_PREFIX] {
-            (self.status.last_number, self.status.purged_number) = Wire::from_bytes(value)?;
+            (self.status.last_number, self.status.purged_number, self.postponed_ms) = Wire::from_bytes(value)?;
             return Ok(());
         }
         let erasure = QueuedErasure::from_bytes(value)?;

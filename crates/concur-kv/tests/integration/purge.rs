@@ -180,3 +180,22 @@ fn erasure_is_malformed_below_the_level_of_transactions() {
     let ApplyStep::Done { client_reply, .. } = step else { panic!("the command is not refused at once") };
     assert_eq!(Reply::from_bytes(&client_reply).unwrap(), Reply::Refused(KvError::Malformed));
 }
+
+#[test]
+fn cut_postpones_a_purge_until_its_scrubs_are_due_at_most() {
+    let (mut store, engine) = (TestStore::new(), Arc::new(TestEngine::default()));
+    queue(&mut store.0, request(1, "a", ""), 0);
+    restart(&mut store.0, &engine);
+    assert_eq!(store.0.erasure_queue().due_purge(12 * HOUR_MS), Some(1));
+
+    apply(&mut store.0, &ErasureCommand::Postpone(2 * HOUR_MS), 11 * HOUR_MS);
+    restart(&mut store.0, &engine);
+    assert_eq!(store.0.erasure_queue().due_purge(13 * HOUR_MS - 1), None);
+    assert_eq!(store.0.erasure_queue().due_purge(13 * HOUR_MS), Some(1));
+
+    apply(&mut store.0, &ErasureCommand::Postpone(u64::MAX), 12 * HOUR_MS);
+    assert_eq!(store.0.erasure_queue().status().purge_at_ms, Some(18 * HOUR_MS));
+
+    queue(&mut store.0, ErasureRequest { within_ms: 0, ..request(2, "b", "") }, 12 * HOUR_MS);
+    assert_eq!(store.0.erasure_queue().due_purge(12 * HOUR_MS), Some(2));
+}

@@ -9,7 +9,7 @@ use concur_core::GroupId;
 use concur_directory::AuditEvent;
 use concur_kv::KvError;
 use concur_kv::cross_txn::{Age, CrossCommand, CrossReply, all_keys_exclusively};
-use concur_kv_grpc::{TransactionStore, check_namespace_id, denial_status, kv_error_status, namespace_response, rejection};
+use concur_kv_grpc::{ErasureStore, TransactionStore, check_namespace_id, denial_status, kv_error_status, namespace_response, rejection};
 use concur_node::handle::Level;
 use concur_node::{DirectoryHandle, GroupEntry};
 use concur_proto::cause::ErrorCause;
@@ -49,16 +49,26 @@ impl NativeFrontend {
             Step::Reserve => execute(CrossCommand::ReserveKeys { nonce: id.into(), keys: all_keys_exclusively() }).await?,
             Step::Release => execute(CrossCommand::Release { age: Age::oldest(id.into()) }).await?,
             Step::Pin => {
+                self.postpone_erasures(&group, ttl).await;
                 self.pin_view(group.clone(), view_id, ttl).await?;
                 CrossReply::Status(store.status(Level::Eventual).await?)
             }
             Step::Renew => {
                 self.shared.pinned_views.renew(view_id, ttl);
+                self.postpone_erasures(&group, ttl).await;
                 return Ok(namespace_response(group.id, Default::default()));
             }
         };
         let (version, part_count) = if let CrossReply::Status(status) = &reply { (status.version, status.part_count) } else { (0, 0) };
         Ok(namespace_response(group.id, pb::CutBackupResponse { version, part_count, is_blocked: reply == CrossReply::Conflict }))
+    }
+
+    /// Keeps purges and scrubs from ending a cut. A failure is ignored, because the cut is valid until one of them does.
+    async fn postpone_erasures(&self, group: &GroupEntry, ttl: Duration) {
+        self.shared.directory.postpone_scrubs(ttl);
+        if let Some(store) = ErasureStore::of(group, &self.shared.directory, self.shared.request_timeout) {
+            let _ = store.postpone_purge(ttl).await;
+        }
     }
 
     async fn pin_view(&self, group: Arc<GroupEntry>, id: ViewId, ttl: Duration) -> Result<(), Status> {

@@ -156,6 +156,7 @@ impl Agent {
             regions,
             running_jobs: self.running_jobs.clone(),
             wall_ms: self.context.node.clock.wall_clock_ms(),
+            cut_until_ms: self.context.cut_until_ms.load(std::sync::atomic::Ordering::Relaxed),
         }
     }
 

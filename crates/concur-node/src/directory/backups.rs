@@ -17,6 +17,13 @@ pub struct SnapshotLabel {
 }
 
 impl DirectoryHandle {
+    /// Keeps this node's scrubs from ending a backup's cut within `ttl`, as far as the erasures' deadlines allow.
+    pub fn postpone_scrubs(&self, ttl: std::time::Duration) {
+        let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
+        let until_ms = self.0.node.clock.wall_clock_ms().saturating_add(ttl_ms);
+        self.0.cut_until_ms.fetch_max(until_ms, std::sync::atomic::Ordering::Relaxed);
+    }
+
     /// Checks that a client in `region` may save a snapshot of a group, and records its start in the audit log. An empty region is
     /// undeclared. Without a directory, it does nothing.
     ///

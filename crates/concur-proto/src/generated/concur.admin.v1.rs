@@ -1649,7 +1649,7 @@ pub struct AuditEntry {
     /// Whether the member had no quorum.
     #[prost(bool, optional, tag = "91")]
     pub is_stale: ::core::option::Option<bool>,
-    /// Whether an operator has stated the removal. Otherwise Concur has deleted the backup.
+    /// Whether it rests on an operator's statement. Otherwise Concur has deleted the backup, or the keys.
     #[prost(bool, optional, tag = "92")]
     pub is_statement: ::core::option::Option<bool>,
     #[prost(uint64, optional, tag = "93")]
@@ -1732,15 +1732,18 @@ pub mod audit_entry {
         BackupIdentified = 91,
         /// backup_id, is_statement. An id below 2^63 is the number of a BACKUP_STARTED entry, counted from 1.
         BackupRemoved = 92,
-        /// source_id: it was restored from a backup of that namespace, which has another name or was removed.
+        /// source_id: the namespace whose keys it has got, by a restore or, if both are shards, by a copy of their routes. With 0, an operator
+        /// states that it has no other namespace's keys. With its own id, its restore has looked for undone erasures.
         NamespaceCopied = 93,
+        /// Only in a tenant's part of the log, which omits other namespaces that may have its keys.
+        CopiesOmitted = 98,
         /// erasure_id, revision, history_only: a restore or a recovery may bring its keys back. A repetition spares keys above the revision.
         ErasureRevived = 94,
         /// since_ms, revision: the same for the erasures after that time, which are in no audit log.
         ErasuresUnknown = 95,
-        /// erasure_id: a revived erasure is in effect again.
+        /// erasure_id, is_statement: a revived erasure is in effect again, or an operator states that its keys are absent.
         ErasureRepeated = 96,
-        /// is_accepted: an operator has accepted the revived and unknown erasures, or else has removed the namespace.
+        /// is_accepted: an operator has accepted the gap, which leaves its revived erasures open, or else has removed the namespace.
         ErasureGapClosed = 97,
         /// predecessor_id: the id that the namespace had before it was recovered or restored.
         NamespaceReplaced = 70,
@@ -1786,6 +1789,7 @@ pub mod audit_entry {
                 Self::BackupIdentified => "BACKUP_IDENTIFIED",
                 Self::BackupRemoved => "BACKUP_REMOVED",
                 Self::NamespaceCopied => "NAMESPACE_COPIED",
+                Self::CopiesOmitted => "COPIES_OMITTED",
                 Self::ErasureRevived => "ERASURE_REVIVED",
                 Self::ErasuresUnknown => "ERASURES_UNKNOWN",
                 Self::ErasureRepeated => "ERASURE_REPEATED",
@@ -1825,6 +1829,7 @@ pub mod audit_entry {
                 "BACKUP_IDENTIFIED" => Some(Self::BackupIdentified),
                 "BACKUP_REMOVED" => Some(Self::BackupRemoved),
                 "NAMESPACE_COPIED" => Some(Self::NamespaceCopied),
+                "COPIES_OMITTED" => Some(Self::CopiesOmitted),
                 "ERASURE_REVIVED" => Some(Self::ErasureRevived),
                 "ERASURES_UNKNOWN" => Some(Self::ErasuresUnknown),
                 "ERASURE_REPEATED" => Some(Self::ErasureRepeated),

@@ -27,13 +27,15 @@ struct Model {
     directory: Directory,
     /// The times of each running node's scrubs.
     scrubs_ms: BTreeMap<&'static str, Vec<u64>>,
+    /// The time until which `n1` keeps a backup's cut.
+    cut_until_ms: u64,
 }
 
 impl Model {
     fn new(shard_count: u64) -> Self {
         let shards = (1..=shard_count).map(|id| (GroupId(id), Kv::new(Config::default()))).collect();
         let scrubs_ms = NODES.map(|name| (name, Vec::new())).into();
-        let mut model = Self { now_ms: 0, shards, history: Epoch(0), directory: Directory::default(), scrubs_ms };
+        let mut model = Self { now_ms: 0, shards, history: Epoch(0), directory: Directory::default(), scrubs_ms, cut_until_ms: 0 };
 
         let configuration = Configuration::of_voters(Epoch(0), "raft", (0..3).map(ReplicaId).collect());
         let groups = Vec::from_iter(model.shards.keys().map(|&id| group_report(id, configuration.clone())));
@@ -103,6 +105,7 @@ impl Model {
             is_removed: false,
         };
         let mut node = LocalNode { identity: identity(name), incarnation: 1, wall_ms: self.now_ms, ..LocalNode::default() };
+        node.cut_until_ms = if name == "n1" { self.cut_until_ms } else { 0 };
         node.groups.extend(self.directory.live_namespaces().map(|(id, shard)| (id, running(&shard.name, shard.configuration.clone()))));
         node.groups.insert(DIRECTORY_ID, running(DIRECTORY_NAME, Configuration::initial("raft", Vec::new())));
 
@@ -200,4 +203,17 @@ fn erasure_that_a_forced_recovery_loses_is_undone() {
     model.advance(DAY_MS);
     let outcomes = Vec::from_iter(model.receipts().iter().map(|receipt| (receipt.id, receipt.is_undone, receipt.completed_ms.is_some())));
     assert_eq!(outcomes, [(7, true, false), (8, false, true)]);
+}
+
+#[test]
+fn cut_postpones_its_nodes_scrub_by_half_of_the_remaining_time_at_most() {
+    for (cut_until_ms, expected_ms) in [(19 * HOUR_MS, 19 * HOUR_MS), (u64::MAX, 21 * HOUR_MS)] {
+        let mut model = Model::new(1);
+        model.erase(GroupId(1), 7);
+        model.cut_until_ms = cut_until_ms;
+        model.advance(DAY_MS);
+
+        assert_eq!(model.scrubs_ms["n1"], [expected_ms]);
+        assert_eq!(model.scrubs_ms["n2"], [18 * HOUR_MS]);
+    }
 }

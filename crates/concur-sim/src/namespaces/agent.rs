@@ -451,6 +451,7 @@ impl World<'_> {
             out_of_space: Default::default(),
             missing_extensions: Default::default(),
             wall_ms: 0,
+            cut_until_ms: 0,
             running_jobs: jobs.keys().filter_map(|key| if let JobKey::Agent(id) = key { Some(*id) } else { None }).collect(),
             regions: regions.map(|(region, jurisdiction)| (region.into(), [jurisdiction.into()].into())).collect(),
         }

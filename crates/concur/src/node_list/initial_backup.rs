@@ -30,6 +30,10 @@ impl InitialData for InitialBackup<'_> {
         let needs_same_regions = config.declared_cluster.is_none() || !self.files.is_empty();
         let regions = format!("{:?}", if needs_same_regions { self.system.regions.clone() } else { BTreeMap::new() });
         let mut hash = manifests.iter().chain([&regions]).fold(seed, |hash, text| hash_field(hash, text.as_bytes()));
+        // The directory adopts the gaps of only one node.
+        if let Some(path) = self.list.audit_log.as_ref().filter(|_| !self.files.is_empty()) {
+            hash = hash_field(hash, &std::fs::read(path).map_err(io("cannot use --audit-log"))?);
+        }
         if let Some(grace) = self.list.strict_access {
             if self.list.root_password_file.is_none() && !self.backup.is_protected {
                 return Err(refusal("cannot use --strict-access", "it needs --root-password-file, or a protected backup".into()).into());
@@ -79,11 +83,13 @@ impl<'a> InitialBackup<'a> {
             if !self.list.allow_mixed_cuts {
                 merged.check_cuts()?;
             }
-            merged.warnings(None)?.iter().for_each(|warning| tracing::warn!("{}", warning.replace(char::is_control, " ")));
-            if let Some(note) = merged.unknown_erasures_note(None)? {
+            let audit_log = self.list.audit_log.as_deref();
+            merged.warnings(audit_log)?.iter().for_each(|warning| tracing::warn!("{}", warning.replace(char::is_control, " ")));
+            if let Some(note) = merged.unknown_erasures_note(audit_log)? {
                 tracing::warn!("{note}");
             }
             self.backup = merged.to_backup();
+            self.backup.gaps = merged.gaps(audit_log)?;
         }
         Ok(())
     }

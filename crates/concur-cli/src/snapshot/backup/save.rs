@@ -189,7 +189,8 @@ impl BackupSaveArgs {
 fn parse_age(text: &str) -> Result<Duration, String> {
     // An age of months is more likely than one of minutes.
     let age = crate::connection::parse_days(text).or_else(|| concur::parse_duration(text).filter(|_| !text.trim().ends_with(['m', 'M'])));
-    age.filter(|age| !age.is_zero()).ok_or_else(|| "expected a duration above zero with the unit d, h, min or s, such as 30d".into())
+    age.filter(|age| !age.is_zero())
+        .ok_or_else(|| "expected a duration above zero with the unit d, h, min or s, such as 30d; m could be mistaken for months".into())
 }
 
 /// Names the newest few backups for each reason, because a series may hold years of archived ones.

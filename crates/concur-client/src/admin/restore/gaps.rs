@@ -44,16 +44,18 @@ impl Admin {
         }
     }
 
-    /// Lets the receipts of a backup's namespace list the copy that was restored from it. Any other restore names itself as its source,
-    /// because receipts list a later restore that has no such record.
+    /// Lets the receipts of a backup's namespace list the copy that was restored from it. Every restore then names itself as a source,
+    /// because receipts list a restore that has no such record.
     pub(super) async fn record_copy(&self, plan: &RestorePlan<'_>, id: GroupId, report: &mut RestoreReport) {
-        if plan.cluster.feature_level < RECEIPT_LEVEL || (plan.copied_from.is_none() && !plan.has_receipts) {
+        if plan.cluster.feature_level < RECEIPT_LEVEL {
             return;
         }
 
-        let source = plan.copied_from.unwrap_or(id);
-        if let Err(error) = self.send(DirectoryRequest::record_about_backups(BackupRecord::Copy { id, source })).await {
-            report.warn(self, &format!("receipts cannot follow the restore of {}, because it was not recorded: {error}", plan.name));
+        for source in plan.copied_from.into_iter().chain([id]) {
+            if let Err(error) = self.send(DirectoryRequest::record_about_backups(BackupRecord::Copy { id, source })).await {
+                let warning = format!("receipts may list {} until `concur audit source` records where it comes from: {error}", plan.name);
+                return report.warn(self, &warning);
+            }
         }
     }
 

@@ -24,8 +24,6 @@ pub(super) struct RestorePlan<'a> {
     pub(super) is_rollback: bool,
     /// The namespace of this cluster from whose backup it comes, unless it is a rollback.
     pub(super) copied_from: Option<GroupId>,
-    /// Whether keys were ever erased under its name.
-    pub(super) has_receipts: bool,
     /// Whether it comes from a protected cluster, so that it is open only by choice.
     pub(super) keeps_open: bool,
     pub(super) cluster: &'a ClusterView,
