@@ -11,6 +11,7 @@ import json
 import secrets
 from dataclasses import asdict, dataclass, field
 from datetime import timedelta
+from typing import Any
 
 import concurdb
 from concurdb import Transaction
@@ -20,8 +21,8 @@ WELCOME_CREDIT = 100
 SESSION_SECONDS = 30 * 60
 RETRY_SECONDS = 24 * 60 * 60
 
-# A receipt's id with its `key` or `prefix`, as `concur erase --from` reads it.
-ErasureOrder = dict[str, str]
+# A receipt's id with its `key` or `prefix`, and perhaps `history_only`, as `concur erase --from` reads it.
+ErasureOrder = dict[str, Any]
 
 
 class ShopError(Exception):
@@ -92,8 +93,8 @@ class Shop:
 
         self.keys.run(pay)
 
-    def move(self, customer: str, region: str) -> list[concurdb.Erasure]:
-        """Moves a customer's data, and purges its traces elsewhere. After an error, repeat it."""
+    def move(self, customer: str, region: str) -> list[ErasureOrder]:
+        """Moves a customer's data, and returns the orders that purge its traces. After an error, repeat it."""
         check_region(region)
 
         def relocate(txn: Transaction) -> Account:
@@ -106,7 +107,7 @@ class Shop:
 
         account = self.keys.run(relocate)
         former_homes = [prefix(former, customer) for former in set(account.regions) - {region}]
-        return [self.keys.erase(prefix=home, within=self.erase_within, history_only=True) for home in former_homes]
+        return [{"receipt": concurdb.new_receipt(), "prefix": home, "history_only": True} for home in former_homes]
 
     def export(self, customer: str) -> dict[str, str]:
         """Returns a customer's data at one instant, without the sessions' secrets."""
@@ -135,11 +136,13 @@ class Shop:
         return self.keys.run(close)
 
     def erase(self, orders: list[ErasureOrder]) -> list[concurdb.Erasure]:
-        """Carries out the orders of `close_account`. After an error, repeat it."""
+        """Carries out the orders of `move` and `close_account`, as an `admin`. After an error, repeat it."""
         erasures = []
         for order in orders:
             key, home, receipt = order.get("key"), order.get("prefix"), order["receipt"]
-            erasures.append(self.keys.erase(key, prefix=home, receipt=receipt, within=self.erase_within))
+            history_only = order.get("history_only", False)
+            erasure = self.keys.erase(key, prefix=home, receipt=receipt, within=self.erase_within, history_only=history_only)
+            erasures.append(erasure)
         return erasures
 
 

@@ -127,7 +127,7 @@ def check_erasure(deployment: Deployment) -> None:
     stopped = threading.Event()
     deployment.callback(stopped.set)
     exports = in_background(export_repeatedly, other_client, other, stopped)
-    shop.move(customer, "eu")
+    shop.erase(shop.move(customer, "eu"))
     for folder in ("nodes", "backups"):
         assert all(deployment.files_with(folder, trace) for trace in traces), f"the search misses data in {folder}"
 

@@ -62,6 +62,15 @@ def test_sessions_move_along_and_still_expire(shop):
     assert shop.is_logged_in(bob, long)
 
 
+def test_purge_after_a_move_spares_a_customer_who_has_moved_back(shop):
+    bob = shop.sign_up("bob", "us")
+    orders = shop.move(bob, "eu")
+    shop.move(bob, "us")
+
+    assert len(shop.erase(orders)) == 1
+    assert shop.export(bob)["balance"] == "100"
+
+
 def test_closed_account_takes_no_writes(shop):
     ada, bob = shop.sign_up("ada", "eu"), shop.sign_up("bob", "us")
     assert shop.close_account(bob) == shop.close_account(bob)
