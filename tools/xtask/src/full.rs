@@ -430,6 +430,8 @@ fn run_upgrade_tests(options: &Options) -> Result<()> {
     script("tests/released/direct_votes.py").arg(released::build_binary("769740c5")?).arg(&current_binary).run()?;
     // Release c1b169fd is the last that cannot apply a file.
     script("tests/released/apply.py").arg(released::build_binary("c1b169fd")?).arg(&current_binary).run()?;
+    // Release c1b169fd is the last without deadlines, TTLs and large parts.
+    script("tests/released/personal_data.py").arg(released::build_binary("c1b169fd")?).arg(&current_binary).run()?;
     // Release 87b69355 expands all ACLs of a multi at once.
     script("tests/released/large_multi.py").arg(released::build_binary("87b69355")?).arg(&current_binary).run()?;
     // Release 0458f46 builds every response in memory, without a size limit.
