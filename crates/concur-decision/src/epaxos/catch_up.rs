@@ -2,6 +2,7 @@
 
 use super::messages::{Decision, InstanceRange, InstanceStatus, Message, Payload};
 use super::state::{EPaxos, Peer, WatchedInstance, voted_value};
+use crate::saturation::transit_allowance;
 use concur_core::{Context, Frontier, Instance, LaneId, ReplicaId, ReplicaSet, Ticket, Value};
 
 /// The maximum number of instances per lane in one catch-up request.
@@ -71,8 +72,9 @@ impl EPaxos {
         }
         let (mut decisions, mut remaining_range, mut bytes) = (Vec::new(), None, 0);
         let mut examined_count = 0;
+        let allowance = transit_allowance(&cx.link_delays);
         let mut is_admitted = |lane_ranges: &&[InstanceRange]| {
-            self.peers.get_mut(&to).is_none_or(|peer| peer.catch_up_gate.admit(lane_ranges[0].first, &cx.link_delays, cx.now))
+            self.peers.get_mut(&to).is_none_or(|peer| peer.catch_up_gate.admit(lane_ranges[0].first, allowance, cx.now))
         };
         let admitted_ranges: Vec<_> = ranges.chunk_by(|a, b| a.first.lane == b.first.lane).filter(&mut is_admitted).flatten().collect();
         for range in admitted_ranges {

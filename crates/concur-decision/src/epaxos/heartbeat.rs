@@ -4,6 +4,7 @@
 use super::BALLOT_ZERO;
 use super::messages::{Message, Payload};
 use super::state::{EPaxos, Peer, Stage, voted_value};
+use crate::saturation::is_retransmit_due;
 use concur_core::{Context, Instance, ReplicaId, ReplicaSet, Ticket};
 
 /// The maximum number of concurrent recoveries at one replica.
@@ -80,18 +81,18 @@ impl EPaxos {
                 && driven_instance.stage != Stage::AwaitingDurability
             {
                 abandoned_instances.push(instance);
-            } else if driven_instance.elapsed_ticks >= 2
-                && (driven_instance.elapsed_ticks.is_power_of_two() || driven_instance.elapsed_ticks.is_multiple_of(16))
-            {
-                due_instances.push(instance);
+            } else if is_retransmit_due(driven_instance.elapsed_ticks, 0) {
+                due_instances.push((instance, driven_instance.elapsed_ticks));
             }
         }
         for instance in abandoned_instances {
             self.stop_driving(instance, cx);
         }
         let mut bytes = 0;
-        for instance in due_instances {
-            if bytes <= cx.config.message_bytes_max {
+        for (instance, elapsed_ticks) in due_instances {
+            let command = self.vote(instance).and_then(|vote| vote.command.as_ref());
+            let is_due = is_retransmit_due(elapsed_ticks, command.map_or(0, |command| command.size_bytes()));
+            if is_due && bytes <= cx.config.message_bytes_max {
                 bytes += self.retransmit_instance(instance, cx);
             }
         }

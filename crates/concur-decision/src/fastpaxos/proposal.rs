@@ -8,6 +8,7 @@
 use super::messages::Message;
 use super::state::{FastPaxos, LocalProposal, Role};
 use super::{BACKLOG_MAX, FAST_DECISION, VALUE_REPROPOSED};
+use crate::saturation::is_retransmit_due;
 use concur_core::{Ballot, BatchId, Context, Instance, Phase, REPLICAS_MAX, Refusal, ReplicaId, ReplicaSet, Ticket, Value};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -147,8 +148,7 @@ impl FastPaxos {
         let (mut due_ids, mut bytes) = (Vec::new(), 0);
         for (&id, proposal) in self.proposals.iter_mut().filter(|(_, proposal)| proposal.ballot.is_some()) {
             proposal.elapsed_ticks = proposal.elapsed_ticks.saturating_add(1);
-            let is_due =
-                proposal.elapsed_ticks >= 2 && (proposal.elapsed_ticks.is_power_of_two() || proposal.elapsed_ticks.is_multiple_of(16));
+            let is_due = is_retransmit_due(proposal.elapsed_ticks, proposal.value.size_bytes());
             if is_due && bytes <= cx.config.message_bytes_max && proposal.slot.is_some_and(|slot| slot >= first_fast_slot) {
                 bytes += proposal.value.size_bytes() * cx.config.voters().minus(proposal.accepted_by).len();
                 due_ids.push(id);

@@ -1,6 +1,7 @@
 //! Catch-up: requesting individual slots that block progress, ranges of slots when lagging, and a snapshot when the slots are compacted.
 
 use super::{LEARNED_BY_CATCH_UP, Mencius, Message, SlotRange};
+use crate::saturation::response_allowance;
 use crate::slots::CatchUp;
 use concur_core::{Context, Frontier, Instance, LaneId, Refusal, ReplicaId, ReplicaSet, Ticket};
 use std::cmp::Ordering;
@@ -19,10 +20,17 @@ impl Mencius {
             self.observe_used_below(span.end, cx);
         }
         // Queued data may hold the decisions. If not, the peer asks again.
-        if !cx.link_delays.backlogged_peers.contains(from) {
-            let has_values = self.peers.admit_owner_request(from, owner, span.from, cx);
-            self.send_decisions_with(from, owner, span, has_values, cx);
+        if cx.link_delays.backlogged_peers.contains(from) {
+            return;
         }
+
+        let (mut slot_values, is_truncated) = self.collect_decisions(owner, span, cx);
+        let value_bytes = slot_values.values.iter().map(|(_, value)| value.size_bytes()).sum();
+        let allowance = response_allowance(value_bytes, is_truncated, cx);
+        if !self.peers.admit_owner_request(from, owner, span.from, allowance, cx.now) {
+            slot_values.values.clear();
+        }
+        self.send_slot_values(from, span, slot_values, cx);
     }
 
     /// Handles a catch-up message. Slots in the peer's decided prefix need no skip from this replica.

@@ -124,35 +124,40 @@ impl Mencius {
         self.first_undecided[index as usize] = undecided_slot;
     }
 
-    /// Sends a peer as many decisions in an owner's slots as fit in one message. This replica's own skips may not be durable yet, so the
-    /// message waits for pending records.
+    /// Sends a peer as many decisions in an owner's slots as fit in one message.
     pub(super) fn send_decisions(&self, to: ReplicaId, owner: ReplicaId, span: SlotRange, cx: &mut Context<Self>) {
-        self.send_decisions_with(to, owner, span, true, cx);
+        let (slot_values, _) = self.collect_decisions(owner, span, cx);
+        self.send_slot_values(to, span, slot_values, cx);
     }
 
-    /// Like [`send_decisions`](Self::send_decisions), but with only the no-ops unless `has_values`.
-    pub(super) fn send_decisions_with(&self, to: ReplicaId, owner: ReplicaId, span: SlotRange, has_values: bool, cx: &mut Context<Self>) {
+    /// Sends decisions from a requested span. This replica's own skips may not be durable yet, so the message waits for pending records.
+    pub(super) fn send_slot_values(&self, to: ReplicaId, span: SlotRange, slot_values: SlotValues, cx: &mut Context<Self>) {
         if span.from < self.slots.base() {
             self.send_compacted(to, cx);
         }
+        if !slot_values.is_empty() {
+            cx.send(ReplicaSet::one(to), Message::Decisions { slot_values });
+        }
+    }
+
+    /// Returns as many decisions in an owner's slots as fit in one message, and whether a value did not fit.
+    pub(super) fn collect_decisions(&self, owner: ReplicaId, span: SlotRange, cx: &Context<Self>) -> (SlotValues, bool) {
         let (index, mut slot_values, mut bytes) = (self.index_of(owner), SlotValues::new(owner), 0);
         let from = span.from.max(self.slots.base());
         let end = span.end.min(from.saturating_add(RESPONSE_SLOTS_MAX.saturating_mul(self.stride())));
         for slot in self.slots_of(index, SlotRange { from, end }) {
             let value = match self.slots.get(slot) {
-                Some(Slot::Decided(value)) if has_values || value.is_noop() => value,
+                Some(Slot::Decided(value)) => value,
                 // A skip that is not durable yet.
                 Some(Slot::Open { vote: Some((super::BALLOT_ZERO, value)), .. }) if value.is_noop() => value,
                 _ => continue,
             };
             bytes += if value.is_noop() { 0 } else { value.size_bytes() };
             if bytes > cx.config.message_bytes_max && !slot_values.values.is_empty() {
-                break;
+                return (slot_values, true);
             }
             slot_values.push(slot, value, self.stride());
         }
-        if !slot_values.is_empty() {
-            cx.send(ReplicaSet::one(to), Message::Decisions { slot_values });
-        }
+        (slot_values, false)
     }
 }

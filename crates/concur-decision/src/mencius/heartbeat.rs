@@ -3,6 +3,7 @@
 
 use super::revocation::Stage;
 use super::{BALLOT_ZERO, Mencius, Message, OwnerProgress, Proposal, REVOCATION_LOOKAHEAD, SlotRange, Timer};
+use crate::saturation::is_retransmit_due;
 use crate::slots::CatchUp;
 use concur_core::{Context, ReplicaId, ReplicaSet, Ticket, Value};
 
@@ -68,7 +69,7 @@ impl Mencius {
         for (&slot, proposal) in &mut self.proposals {
             proposal.elapsed_ticks = proposal.elapsed_ticks.saturating_add(1);
             // An owner that has promised a higher ballot for its slot no longer proposes there.
-            if is_retransmit_due(proposal.elapsed_ticks) && self.slots.promised_ballot(slot) == BALLOT_ZERO {
+            if is_retransmit_due(proposal.elapsed_ticks, proposal.value.size_bytes()) && self.slots.promised_ballot(slot) == BALLOT_ZERO {
                 if bytes > cx.config.message_bytes_max {
                     proposal.elapsed_ticks -= 1; // Keep it due for the next tick.
                     continue;
@@ -85,7 +86,7 @@ impl Mencius {
             revocation.elapsed_ticks = revocation.elapsed_ticks.saturating_add(1);
             let (owner, span, ballot) = (self.voters[index as usize], revocation.span, revocation.ballot);
             match &revocation.stage {
-                _ if !is_retransmit_due(revocation.elapsed_ticks) => {}
+                _ if !is_retransmit_due(revocation.elapsed_ticks, 0) => {}
                 Stage::Prepare { responses } => {
                     let missing_voters = voters.minus(responses.keys().copied().collect()).without(me);
                     cx.send(missing_voters, Message::Prepare { owner, span, ballot });
@@ -218,7 +219,7 @@ impl Mencius {
         let to = match self.owner_progress[owner_index].elapsed_ticks {
             _ if can_continue => ReplicaSet::EMPTY,
             1 if owner != self.me && !self.peers.is_down(owner) => ReplicaSet::one(owner),
-            ticks if ticks == 1 || is_retransmit_due(ticks) => cx.config.others(),
+            ticks if ticks == 1 || is_retransmit_due(ticks, 0) => cx.config.others(),
             _ => ReplicaSet::EMPTY,
         };
         cx.send_after(Ticket(0), to, Message::SlotRequest { owner, span }); // A request makes no promise.
@@ -233,9 +234,4 @@ impl Mencius {
             }
         }
     }
-}
-
-/// Whether to retransmit a request whose last response was `ticks` ago.
-fn is_retransmit_due(ticks: u32) -> bool {
-    ticks >= 2 && (ticks.is_power_of_two() || ticks.is_multiple_of(16))
 }

@@ -4,6 +4,7 @@
 use super::accept::accept_messages;
 use super::messages::{Message, push_slot, split_into_messages};
 use super::{Paxos, Stage, Timer};
+use crate::saturation::is_retransmit_due;
 use crate::slots::CatchUp;
 use concur_core::{Context, ReplicaId, ReplicaSet, Ticket};
 use std::collections::BTreeMap;
@@ -59,11 +60,13 @@ impl Paxos {
         let (mut preempted_slots, mut due_slots) = (Vec::new(), Vec::new());
         for (&slot, driven_slot) in &mut self.driven_slots {
             driven_slot.elapsed_ticks = driven_slot.elapsed_ticks.saturating_add(1);
+            let value_bytes = match &driven_slot.stage {
+                Stage::Prepare { .. } => 0,
+                Stage::Accept { value, .. } => value.size_bytes(),
+            };
             if driven_slot.elapsed_ticks >= 2 && !driven_slot.rejected_by.is_empty() {
                 preempted_slots.push(slot);
-            } else if driven_slot.elapsed_ticks >= 2
-                && (driven_slot.elapsed_ticks.is_power_of_two() || driven_slot.elapsed_ticks.is_multiple_of(16))
-            {
+            } else if is_retransmit_due(driven_slot.elapsed_ticks, value_bytes) {
                 due_slots.push(slot);
             }
         }

@@ -2,10 +2,11 @@
 //! has compacted them.
 
 use super::log::Slots;
-use crate::saturation::CatchUpGate;
-use concur_core::{Context, Instance, LaneId, Protocol, ReplicaId, ReplicaSet, Value, wire_enum};
+use crate::saturation::{CatchUpGate, response_allowance};
+use concur_core::{Context, Instance, LaneId, Protocol, ReplicaId, ReplicaSet, Time, Value, wire_enum};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The catch-up messages. They state only permanent facts, since a quorum holds each decision durably, so none of them waits for a record.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -135,9 +136,9 @@ impl PeerTracker {
     }
 
     /// Records a peer's request for an owner's slots from `slot` on. Returns whether their values can no longer be in transit.
-    pub(crate) fn admit_owner_request<P: Protocol>(&mut self, from: ReplicaId, owner: ReplicaId, slot: u64, cx: &Context<P>) -> bool {
+    pub(crate) fn admit_owner_request(&mut self, from: ReplicaId, owner: ReplicaId, slot: u64, allowance: Duration, now: Time) -> bool {
         let first = Instance { lane: LaneId(owner.0), number: slot };
-        self.peers.get_mut(&from).is_none_or(|peer| peer.owner_gate.admit(first, &cx.link_delays, cx.now))
+        self.peers.get_mut(&from).is_none_or(|peer| peer.owner_gate.admit(first, allowance, now))
     }
 
     /// Handles a catch-up message from a peer.
@@ -158,8 +159,9 @@ impl PeerTracker {
         if let Some(peer) = self.peers.get_mut(&from) {
             peer.decided_below = peer.decided_below.max(peer_decided_below);
         }
-        let mut may_be_in_transit =
-            |slot| self.peers.get_mut(&from).is_some_and(|peer| !peer.catch_up_gate.admit(Instance::slot(slot), &cx.link_delays, cx.now));
+        let mut may_be_in_transit = |slot, allowance| {
+            self.peers.get_mut(&from).is_some_and(|peer| !peer.catch_up_gate.admit(Instance::slot(slot), allowance, cx.now))
+        };
         match message {
             CatchUp::Summary { decided_below, known_below } => {
                 slots.observe_slots_below(known_below);
@@ -169,10 +171,12 @@ impl PeerTracker {
             }
             CatchUp::Request { from } if from < slots.base() => outcome.response = Some(CatchUp::Compacted { below: slots.base() }),
             // The queued data may hold the decisions. If not, the peer asks again.
-            CatchUp::Request { from } if is_backlogged || may_be_in_transit(from) => {}
+            CatchUp::Request { .. } if is_backlogged => {}
             CatchUp::Request { from } => {
                 let values = slots.decisions_from(from, bytes_max);
-                if !values.is_empty() {
+                let is_truncated = from.saturating_add(values.len() as u64) < slots.decided_below();
+                let allowance = response_allowance(values.iter().map(Value::size_bytes).sum(), is_truncated, cx);
+                if !may_be_in_transit(from, allowance) && !values.is_empty() {
                     outcome.response = Some(CatchUp::Decisions { first: from, values, decided_below: slots.decided_below() });
                 }
             }
