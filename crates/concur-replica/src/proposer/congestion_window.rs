@@ -56,6 +56,8 @@ pub(super) struct CongestionWindow {
     paced_until: Time,
     /// The part of a commit's latency that the process's pauses explain.
     pause_allowance: Duration,
+    /// If members take turns, the longest recent wait of any member's data on its links. Every commit includes that wait.
+    turn_delay: Duration,
 }
 
 #[derive(Debug)]
@@ -105,6 +107,10 @@ impl CongestionWindow {
         self.pause_allowance = pause_allowance;
     }
 
+    pub(super) fn set_turn_delay(&mut self, turn_delay: Duration) {
+        self.turn_delay = turn_delay;
+    }
+
     pub(super) fn record_proposal(&mut self, bytes: usize, now: Time) {
         if let Some(limit) = &self.limit {
             let window_time = self.smoothed_latency.min(BASE_LATENCY_MAX) * PACING_PERCENT / 100;
@@ -121,7 +127,7 @@ impl CongestionWindow {
         }
         let base_latency = self.base_latency().min(sample.min_latency);
         let [late_latency, overdue_latency] = [LATE_MARGIN, OVERDUE_MARGIN].map(|margin| self.latency_threshold(base_latency, margin));
-        let (is_late, is_overdue) = (latency > late_latency, latency > overdue_latency);
+        let (is_late, is_overdue) = (self.is_late(latency, base_latency), latency > overdue_latency);
         let has_spare_capacity = unsaturated_for >= FAST_GROWTH_DELAY
             && latency < base_latency + self.pause_allowance + FAST_GROWTH_MARGIN.max(base_latency / 2);
         let bytes = match &self.limit {
@@ -145,7 +151,7 @@ impl CongestionWindow {
     pub(super) fn record_uncommitted(&mut self, proposed_at: Time, bytes_in_flight: usize, now: Time) {
         let base_latency = self.base_latency();
         let (latency, late_latency) = (now.since(proposed_at), self.latency_threshold(base_latency, LATE_MARGIN));
-        if self.limit.is_none() && latency > late_latency && self.unsaturated_for(now) < FUTILE_TIME {
+        if self.limit.is_none() && self.is_late(latency, base_latency) && self.unsaturated_for(now) < FUTILE_TIME {
             self.limit = Some(Limit { bytes: shrink_to_fit(bytes_in_flight, late_latency, latency), base_latency, changed_at: now });
         }
     }
@@ -157,6 +163,16 @@ impl CongestionWindow {
 
     fn unsaturated_for(&self, now: Time) -> Duration {
         self.saturated_at.map_or(Duration::MAX, |saturated_at| now.since(saturated_at))
+    }
+
+    /// Whether a commit is late. While turns are delayed, the margin alone applies. Between regions, the member whose links are full could
+    /// otherwise stay below twice its base latency, while those that wait for its turns exceed theirs and yield to it.
+    fn is_late(&self, latency: Duration, base_latency: Duration) -> bool {
+        if self.turn_delay >= LATE_MARGIN {
+            latency > base_latency + LATE_MARGIN + self.pause_allowance
+        } else {
+            latency > self.latency_threshold(base_latency, LATE_MARGIN)
+        }
     }
 
     /// The latency that, without pauses, exceeds the base by the margin and is at least twice as high.
@@ -245,6 +261,20 @@ mod tests {
         window.record_uncommitted(at(1000), 1 << 20, at(1208));
         assert_eq!(window.bytes_max(), Some(1 << 18));
         assert_eq!([1, 4, 64].map(|batches_max| window.batch_bytes(batches_max, 100)), [1 << 18, 1 << 16, 1 << 14].map(Some));
+    }
+
+    #[test]
+    fn distant_batch_is_late_sooner_while_turns_are_delayed() {
+        let (mut window, at) = (CongestionWindow::default(), Time::from_millis);
+        let sample = CommitSample { proposed_at: at(0), bytes_in_flight: 400_000, min_latency: Duration::from_millis(100) };
+        window.record_commit(sample, 1, at(100));
+        window.record_saturation(Some(at(1000)));
+        window.record_commit(CommitSample { proposed_at: at(1000), ..sample }, 1, at(1180));
+        assert_eq!(window.bytes_max(), None, "the latency is below twice the base");
+
+        window.set_turn_delay(LATE_MARGIN);
+        window.record_commit(CommitSample { proposed_at: at(1010), ..sample }, 1, at(1190));
+        assert_eq!(window.bytes_max(), Some(320_000));
     }
 
     #[test]

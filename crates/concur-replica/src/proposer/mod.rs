@@ -32,7 +32,7 @@ use crate::replication::Replication;
 use batch_order::BATCH_ORDER_LEVEL;
 use bundler::BatchBundler;
 use command_queue::{CommandQueue, QueuedCommand};
-use concur_core::{AnyInput, BatchId, Frontier, Ordering, ReconfigEntry, ReplicaId, StateMachine, Time, Value, Wire};
+use concur_core::{AnyInput, BatchId, CommitPath, Frontier, Ordering, ReconfigEntry, ReplicaId, StateMachine, Time, Value, Wire};
 use concur_execution::{AppliedTable, Level, Sequencer};
 use concur_peers::{ChangeError, Configuration, Outcome};
 use congestion_window::{CommitSample, CongestionWindow};
@@ -163,6 +163,8 @@ impl Proposer {
         }
         replication.push_inputs(self.bundler.take_ready(cx.now).into_iter().map(AnyInput::Submit));
         self.window.set_pause_allowance(cx.pause_allowance());
+        let takes_turns = cx.settings.strategy.traits.delay == CommitPath::Turns;
+        self.window.set_turn_delay(if takes_turns { cx.link_delays.group } else { Duration::ZERO });
         if let Some((_, oldest)) = self.inflight.batches(Lane::Normal).next() {
             self.window.record_uncommitted(oldest.proposed_at, oldest.bytes_in_flight, cx.now);
         }

@@ -37,6 +37,7 @@ mod round_trips;
 mod scenarios;
 mod seed_search;
 mod simulator;
+mod slow_links;
 mod stored_index;
 mod thrifty;
 mod transactions;
