@@ -66,7 +66,16 @@ type cacheState struct {
 
 // NewCache loads a prefix, and keeps it current until the cache or its client is closed.
 // The context limits only this call. A store that is ordered per key has no watches, and so no cache.
+//
+// In a [Keyspace.Shard], it rejects a prefix of which other shards may have keys.
 func NewCache(ctx context.Context, store *clientv3.Client, prefix string, options CacheOptions) (*Cache, error) {
+	if router := routerOf(store); router != nil {
+		keys := span{cmp.Or(prefix, unbounded), clientv3.GetPrefixRangeEnd(prefix)}
+		if routes := router.shardRoutes.Load(); routes != nil && !routes.isWithinShard(keys, router.name) {
+			return nil, rejectf(codes.InvalidArgument, "concur: other shards may have keys with this prefix, so the cache "+
+				"would miss them; cache a prefix that includes this shard's route and {tag}")
+		}
+	}
 	return openCache(ctx, &Cache{store: store, prefix: prefix}, options)
 }
 

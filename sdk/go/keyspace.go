@@ -216,6 +216,7 @@ func (k *Keyspace) open(ctx context.Context, name string) (*clientv3.Client, err
 		if err != nil {
 			return nil, unsentError(ctx, err)
 		}
+		routerOf(client).shardRoutes.Store(k.routes.Load())
 		slot.client.Store(client)
 	}
 	return slot.client.Load(), nil

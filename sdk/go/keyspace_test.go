@@ -42,6 +42,19 @@ func TestKeyspaceOnARealCluster(t *testing.T) {
 	check(t, err)
 	all := clientv3.WithPrefix()
 
+	t.Run("a shard's cache needs a prefix within that shard", func(t *testing.T) {
+		shard, err := players.Shard(ctx, "eu/{x}/")
+		check(t, err)
+		cache, err := concur.NewCache(ctx, shard, "eu/{x}/", concur.CacheOptions{})
+		check(t, err)
+		cache.Close()
+		for _, prefix := range []string{"", "eu/", "us/{x}/"} {
+			if _, err := concur.NewCache(ctx, shard, prefix, concur.CacheOptions{}); !strings.Contains(fmt.Sprint(err), "other shards") {
+				t.Error(prefix, err)
+			}
+		}
+	})
+
 	t.Run("a closed shard is opened again", func(t *testing.T) {
 		shard, err := players.Shard(ctx, "eu/1")
 		check(t, err)

@@ -53,6 +53,8 @@ type namespaceRouter struct {
 	// ticket is nil until a transaction begins, and after a failed call.
 	ticket atomic.Pointer[ticket]
 	claims writeClaims
+	// shardRoutes is set if a Keyspace has opened the namespace.
+	shardRoutes atomic.Pointer[versionedRoutes]
 
 	// wake asks follow for a lookup.
 	wake       chan struct{}

@@ -57,6 +57,11 @@ func (m routeMap) covers(whole span) bool {
 	return false
 }
 
+func (m routeMap) isWithinShard(whole span, name string) bool {
+	spans := m.split(whole)
+	return len(spans) == 1 && spans[name] == whole
+}
+
 func (m routeMap) hasShard(name string) bool {
 	for _, shards := range m {
 		if slices.Contains(shards, name) {

@@ -89,19 +89,35 @@ impl Store {
     ///
     /// # Errors
     ///
-    /// [`ClientError::Options`] if `staleness_max` or `bytes_max` is zero, or the prefix exceeds `bytes_max`. Otherwise any error of
+    /// [`ClientError::Options`] if `staleness_max` or `bytes_max` is zero, or the prefix exceeds `bytes_max`.
+    /// [`ClientError::Refused`] in a [shard](crate::Keyspace::shard), if others may have keys with the prefix. Otherwise any error of
     /// [`Store::range`] or [`Store::watch`].
     pub async fn cache(&self, prefix: impl Into<Bytes>, options: CacheOptions) -> Result<Cache, ClientError> {
         if options.staleness_max.is_zero() || options.bytes_max == 0 {
             return Err(ClientError::Options("`staleness_max` and `bytes_max` must be greater than zero".into()));
         }
         let (prefix, client_options) = (prefix.into(), &self.client().inner.options);
+        self.check_whole_prefix(&prefix)?;
         let (sender, state) = watch::channel(CacheState::default());
         // With a shared token, the caller's `Client::reset_token` would hide a restore from the cache.
         let updater = CacheUpdater { store: self.open_sibling()?, range: prefix_range(&prefix), options: options.clone(), state: sender };
         updater.load_prefix().await?;
         let watcher = updater.open_watch().await?;
         Ok(Cache { prefix, options, timeout: client_options.timeout, state, updater: tokio::spawn(updater.run(watcher)) })
+    }
+
+    fn check_whole_prefix(&self, prefix: &Bytes) -> Result<(), ClientError> {
+        let Some(map) = self.client().inner.shard_map.get() else { return Ok(()) };
+        let RangeQuery { key, range_end, .. } = prefix_range(prefix);
+        let is_only_shard = matches!(&map.split(&key, &range_end)[..], [only] if only.shard == self.client().namespace());
+        if is_only_shard && map.covers(&key, &range_end) {
+            return Ok(());
+        }
+        Err(ClientError::Refused(
+            "other shards may have keys with this prefix, so the cache would miss them; \
+             cache a prefix that includes this shard's route and `{tag}`"
+                .into(),
+        ))
     }
 }
 

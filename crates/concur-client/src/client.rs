@@ -18,9 +18,10 @@ use crate::token_tracker::TokenTracker;
 use crate::transaction::{Ticket, WriteClaims};
 use bytes::Bytes;
 use concur_core::{Confirmation, Freshness, HistoryMismatch, Level, ReadToken};
+use concur_kv::keyspace::KeyspaceMap;
 use concur_proto::concur::v1 as pb;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Instant;
 use tokio::sync::Semaphore;
 use tonic::Request;
@@ -101,6 +102,8 @@ pub(crate) struct ClientInner {
     /// The latest ticket for transactions.
     pub(crate) ticket: Mutex<Option<Ticket>>,
     pub(crate) write_claims: WriteClaims,
+    /// Set if a keyspace has opened this client for one of its shards.
+    pub(crate) shard_map: OnceLock<Arc<KeyspaceMap>>,
 }
 
 impl ClientInner {
@@ -155,6 +158,7 @@ impl Client {
             needs_built_in_kind: AtomicBool::new(false),
             ticket: Mutex::default(),
             write_claims: WriteClaims::default(),
+            shard_map: OnceLock::new(),
             sessions: SessionManager::new(),
             token_tracker: TokenTracker::default(),
             retry_budget: RetryBudget::new(options.retries_max),

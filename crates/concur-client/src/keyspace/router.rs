@@ -168,6 +168,7 @@ impl Router {
         let (options, auth) = (Options { namespace: shard.into(), ..self.options.clone() }, AuthState::new(&self.options.token)?);
         let client = Client::open_in(Scope::of(shard), self.locator.inner.members.check.clone(), options, auth.into())?;
         client.inner.members.set_members(cache.members.get(shard).map_or(&[], Vec::as_slice), &self.options);
+        client.inner.shard_map.get_or_init(|| cache.map.clone());
         cache.clients.insert(shard.into(), client.clone());
         Ok(client)
     }

@@ -175,3 +175,22 @@ async fn cache_rejects_oversized_prefixes_and_per_key_namespaces() {
     assert!(matches!(orders.cache("p/", STRICT_OPTIONS).await, Err(ClientError::Refused(_))));
     cluster.stop().await.unwrap();
 }
+
+#[tokio::test]
+async fn cache_of_a_shard_needs_a_prefix_within_that_shard() {
+    let (cluster, admin) = crate::admin::start_sole_member().await;
+    admin.send(concur_client::directory::DirectoryRequest::bootstrap()).await.unwrap();
+    crate::admin::create_keyspace(&admin).await;
+    let endpoint = cluster.members()[0].client_addresses()[0].to_string();
+    let options = Options { timeout: concur_testkit::TIMEOUT, ..Options::new([endpoint]) };
+    let shard = concur_client::Keyspace::open("players", options).unwrap().shard("{x}/").await.unwrap();
+
+    shard.put("{x}/name", "Ada").await.unwrap();
+    let cache = shard.cache("{x}/", LENIENT_OPTIONS).await.unwrap();
+    assert_eq!(cache.get("{x}/name").unwrap().value.unwrap(), "Ada");
+    for prefix in ["", "{x", "eu/"] {
+        let error = shard.cache(prefix, LENIENT_OPTIONS).await.unwrap_err();
+        assert!(error.to_string().contains("other shards"), "{prefix}: {error}");
+    }
+    cluster.stop().await.unwrap();
+}

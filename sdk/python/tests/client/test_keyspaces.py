@@ -206,6 +206,18 @@ def test_copied_keyspace_is_read_only(copied):
             read()
 
 
+def test_cache_of_a_shard_needs_a_prefix_within_that_shard(players):
+    players.put("eu/{x}/name", "Ada")
+    shard = players.shard("eu/{x}/")
+    with shard.cache("eu/{x}/") as cache:
+        assert cache.get("eu/{x}/name") == b"Ada"
+
+    foreign = next(prefix for tag in "abcdef" if players.shard(prefix := f"eu/{{{tag}}}/").name != shard.name)
+    for prefix in ("", "eu/", "eu/{x", foreign):
+        with pytest.raises(concurdb.Rejected, match="other shards"):
+            shard.cache(prefix)
+
+
 def test_go_keyspaces(writer, copied, node):
     writer.delete_range(prefix="")
     environment = {**os.environ, "CGO_ENABLED": "0", "CONCUR_TEST_KEYSPACE": node.address}

@@ -33,6 +33,9 @@ class RouteMap:
         """Whether the span is within one route, so that no new route can matter."""
         return any(_clip(span, prefix) == span for prefix in self._routes)
 
+    def is_within_shard(self, span: Span, shard: str) -> bool:
+        return self.covers(span) and self.split(span).keys() == {shard}
+
 
 class Position(NamedTuple):
     """The next revision that a watch needs from a shard, and how many of its events have been delivered."""

@@ -70,7 +70,7 @@ class Shards:
         if not (store := self._current_store(name)):
             router = await self._locate(name, deadline)
             with self._mutex.get():
-                store = self._stores[name] = self._current_store(name) or Store(router)
+                store = self._stores[name] = self._current_store(name) or Store(router, self.routes)
         if store._router.needs_login():
             await store._router.log_in(0, deadline)
         return store

@@ -10,6 +10,7 @@ from typing import TypeVar
 from .cache import Cache
 from .discovery import Discovery, Registration, service_prefix
 from .erasure import Erasure, encode_options, erase, select_erased_span
+from .errors import Rejected
 from .expiring_put import put_with_ttl
 from .function_run import Split
 from .function_scope import record_txn, record_writes
@@ -34,6 +35,7 @@ from .messages import (
     encode_data,
     encode_name,
     encode_range,
+    select_span,
     step_span,
     to_bytes,
 )
@@ -42,7 +44,8 @@ from .range_merge import PAGE_KEYS, Pages, check_page_keys
 from .raw_fields import warn_of_text
 from .read_tokens import TokenTracker
 from .router import Effect, Request
-from .status import Json
+from .routes import RouteMap
+from .status import Code, Json
 from .streams import Event, Leader, LeaderObserver, Stream, Watch, decode_leader
 from .tracked_part import check_ttl
 from .txn_function import Transaction, run_function
@@ -53,10 +56,12 @@ T = TypeVar("T")
 class Store:
     """A key-value namespace, for any number of tasks. Text is stored as UTF-8, results are bytes, and times are seconds."""
 
-    def __init__(self, router: MemberRouter) -> None:
+    def __init__(self, router: MemberRouter, routes: RouteMap | None = None) -> None:
         self.name, self.id = router.namespace, router.namespace_id
         self._router, self._tokens = router, TokenTracker(router)
         self._context, self._participant = router.context, Participant(router, self._tokens)
+        # Present if the store is a shard of a keyspace.
+        self._routes = routes
 
     async def get(self, key: Data, *, level: str = "strong") -> KeyValue | None:
         """Reads a key. The level is `strong`, `bounded=2s`, `causal`, `monotonic`, `read-your-writes` or `eventual`."""
@@ -184,7 +189,17 @@ class Store:
                 raises `Stale`. Choose at least three times the latency of a strong read.
             degrade: Lets a stale cache serve its last keys. `is_stale` and `age` still tell.
             bytes_max: The limit for the keys, the values, and 128 bytes per key. A cache evicts nothing.
+
+        Raises:
+            Rejected: This is a keyspace's shard, and other shards may have keys with the prefix.
         """
+        if self._routes and not self._routes.is_within_shard(select_span(None, None, prefix), self.name):
+            raise Rejected(
+                "other shards may have keys with this prefix, so the cache would miss them; "
+                "cache a prefix that includes this shard's route and `{tag}`",
+                Code.INVALID_ARGUMENT,
+            )
+
         # With its own read tokens, the cache notices a restore whatever this store does meanwhile.
         sibling = Store(self._router)._participant
         return await Cache._open(sibling, to_bytes(prefix), staleness_max, degrade, bytes_max)
