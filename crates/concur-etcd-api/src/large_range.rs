@@ -67,13 +67,13 @@ impl LargeRange {
         Ok(tonic::body::Body::new(ChunkedBody::new::<JsonEncoding>(prefix.into(), self.range, suffix.into(), None)))
     }
 
-    /// Encodes the keys behind a prefix, which `encode_fields` makes of the response's other fields.
+    /// Encodes the keys behind a prefix, which `encode_fields` makes of the other fields and the number of keys.
     pub(crate) fn into_body<E: Encoding>(
         self,
-        encode_fields: impl FnOnce(RangeResponse) -> Result<Vec<u8>, Status>,
+        encode_fields: impl FnOnce(RangeResponse, usize) -> Result<Vec<u8>, Status>,
     ) -> Result<tonic::body::Body, Status> {
         let (head, tail) = self.head_and_tail();
-        let prefix = encode_fields(RangeResponse { header: head.header, ..tail })?;
+        let prefix = encode_fields(RangeResponse { header: head.header, ..tail }, self.range.answer.kvs.len())?;
         Ok(tonic::body::Body::new(ChunkedBody::new::<E>(prefix, self.range, Vec::new(), None)))
     }
 

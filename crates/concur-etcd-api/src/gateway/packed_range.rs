@@ -1,6 +1,7 @@
 //! The *packed* form of a range response, for clients in which parsing JSON and base64 costs more than the rest of the call.
 //!
-//! The first line is the usual JSON object without `kvs`. Each key follows as little-endian numbers, and then its key and its value.
+//! The first line is the usual JSON object without `kvs`. The number of keys follows in 8 bytes, so that a client notices a body that
+//! a proxy has cut between two keys. Each key follows as little-endian numbers, and then its key and its value.
 //! The numbers are the two lengths, of 4 bytes each, and `version`, `create_revision`, `mod_revision` and `lease`, of 8 bytes each.
 
 use super::json;
@@ -30,7 +31,7 @@ pub(super) fn whole_response(descriptor: &MessageDescriptor, message: Bytes) -> 
     let mut range = RangeResponse::decode(message).map_err(|_| Status::internal("the call's response is not a range"))?;
     let kvs = std::mem::take(&mut range.kvs);
 
-    let mut body = first_line(descriptor, &range)?;
+    let mut body = encode_head(descriptor, &range, kvs.len())?;
     for kv in kvs {
         write_all_but_value(&kv, &mut body);
         body.extend_from_slice(&kv.value);
@@ -39,16 +40,15 @@ pub(super) fn whole_response(descriptor: &MessageDescriptor, message: Bytes) -> 
 }
 
 pub(super) fn large_response(descriptor: &MessageDescriptor, range: LargeRange) -> Result<Response<Body>, Status> {
-    let body = range.into_body::<PackedEncoding>(|fields| first_line(descriptor, &fields))?;
+    let body = range.into_body::<PackedEncoding>(|fields, key_count| encode_head(descriptor, &fields, key_count))?;
     let mut response = Response::new(body);
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(MEDIA_TYPE));
     Ok(response)
 }
 
-fn first_line(descriptor: &MessageDescriptor, fields: &RangeResponse) -> Result<Vec<u8>, Status> {
-    let mut line = json::to_json(descriptor, fields.encode_to_vec().into())?;
-    line.push('\n');
-    Ok(line.into_bytes())
+fn encode_head(descriptor: &MessageDescriptor, fields: &RangeResponse, key_count: usize) -> Result<Vec<u8>, Status> {
+    let line = json::to_json(descriptor, fields.encode_to_vec().into())?;
+    Ok([line.as_bytes(), b"\n", &(key_count as u64).to_le_bytes()].concat())
 }
 
 fn write_all_but_value(kv: &mvccpb::KeyValue, out: &mut Vec<u8>) {
