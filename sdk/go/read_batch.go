@@ -5,15 +5,19 @@ package concur
 import (
 	"context"
 	"slices"
+	"strconv"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc/metadata"
 )
 
 const (
 	parallelReadsMax = 64
 	// A store that is ordered per key logs a read of several keys, which costs more than a few reads.
 	perKeyBatchMin = 8
+	// Larger values are better read singly, because a member streams those answers.
+	batchBytesMax = 1 << 20
 )
 
 // A pendingRead is a query, and later its response.
@@ -69,7 +73,8 @@ func batchByStore(reads []*pendingRead) (batches [][]*pendingRead) {
 
 	for part, reads := range byPart {
 		size := partOpsMax
-		if part.firstTicket.isPerKey && len(reads) < perKeyBatchMin {
+		// Members below that level would ignore the limit of the answer.
+		if ticket := part.firstTicket; ticket.featureLevel < largePartLevel || ticket.isPerKey && len(reads) < perKeyBatchMin {
 			size = 1
 		}
 		batches = slices.AppendSeq(batches, slices.Chunk(reads, size))
@@ -86,6 +91,7 @@ func readBatch(ctx context.Context, batch []*pendingRead) {
 
 	part := batch[0].part
 	ctx = context.WithValue(WithLevel(ctx, Strong), repeatableKey{}, true)
+	ctx = metadata.AppendToOutgoingContext(ctx, "concur-response-bytes-max", strconv.Itoa(batchBytesMax))
 	response, err := clientv3.RetryKVClient(part.Store).Txn(ctx, request, part.options...)
 	if err != nil || len(response.Responses) != len(batch) {
 		return

@@ -270,7 +270,6 @@ func TestGetManyBatchesItsReadsOnARealCluster(t *testing.T) {
 		{eu, 130, nil, "map[Lock:1 Txn:2]"},
 		{asia, 100, nil, "map[Txn:1]"},
 		{asia, 2, nil, "map[Lock:1 Range:2]"},
-		{eu, 3, status.Error(codes.OutOfRange, "too large"), "map[Lock:1 Range:3 Txn:1]"},
 		{eu, 3, status.Error(codes.Unavailable, "lost"), "map[Lock:1 Range:3 Txn:1]"},
 	} {
 		check(t, errorOf(test.store.Put(ctx, "many/1", "one")))
@@ -293,6 +292,24 @@ func TestGetManyBatchesItsReadsOnARealCluster(t *testing.T) {
 		if fmt.Sprint(values) != "map[many/1:one]" || fmt.Sprint(counter.counts) != test.expected {
 			t.Error(values, counter.counts, "instead of", test.expected)
 		}
+	}
+}
+
+func TestGetManyReadsLargeValuesSinglyOnARealCluster(t *testing.T) {
+	ctx, eu, _, _, _ := openBank(t)
+	large := strings.Repeat("v", 600_000)
+	check(t, errorOf(eu.Txn(ctx).Then(clientv3.OpPut("large/1", large), clientv3.OpPut("large/2", large)).Commit()))
+
+	counted, counter := countCalls(ctx, func(string) error { return nil })
+	check(t, concur.Run(counted, eu, func(tx *concur.Tx) error {
+		values, err := tx.GetMany("large/1", "large/2")
+		if values["large/1"] != large || values["large/2"] != large {
+			t.Error("the values are wrong")
+		}
+		return err
+	}))
+	if fmt.Sprint(counter.counts) != "map[Lock:1 Range:2 Txn:1]" {
+		t.Error(counter.counts)
 	}
 }
 

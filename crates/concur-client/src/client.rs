@@ -292,6 +292,18 @@ impl Client {
         cost: QueryCost,
         deadline: Instant,
     ) -> Result<(Stamped<Bytes>, Freshness), CallFailure> {
+        self.read_within(options, query, cost, None, deadline).await
+    }
+
+    /// From feature level 7, the member refuses an answer above `bytes_max`.
+    pub(crate) async fn read_within(
+        &self,
+        options: ReadOptions,
+        query: Bytes,
+        cost: QueryCost,
+        bytes_max: Option<usize>,
+        deadline: Instant,
+    ) -> Result<(Stamped<Bytes>, Freshness), CallFailure> {
         let level = options.level.unwrap_or(Freshness::Strong);
         let mut plan = RetryPlan::read(deadline);
         if level != Freshness::Strong || (options.level.is_none() && self.inner.is_default_level_weak.load(Ordering::Relaxed)) {
@@ -301,7 +313,14 @@ impl Client {
         let query = &query;
         let read = |attempt: Attempt| async move {
             let deadline_ms = attempt.deadline_ms()?;
-            attempt.send(&self.inner, cost, || self.read_request(options, query, deadline_ms)).await
+            let request = || {
+                let mut request = self.read_request(options, query, deadline_ms);
+                if let Some(bytes_max) = bytes_max {
+                    request.metadata_mut().insert("concur-response-bytes-max", bytes_max.into());
+                }
+                request
+            };
+            attempt.send(&self.inner, cost, request).await
         };
         let reply = self.inner.run_attempts(plan, read).await?;
 

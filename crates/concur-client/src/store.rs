@@ -144,7 +144,7 @@ impl Store {
     ///
     /// As for [`query`](Self::query).
     pub async fn range_with(&self, options: ReadOptions, range: RangeQuery) -> Result<(Stamped<RangeAnswer>, Freshness), ClientError> {
-        let (Stamped { value, stamp }, level) = self.query_with(options, Query::Range(range)).await?;
+        let (Stamped { value, stamp }, level) = self.query_with(options, Query::Range(range), None).await?;
         match value {
             Answer::Range(value) => Ok((Stamped { value, stamp }, level)),
             _ => Err(MISMATCHED_REPLY),
@@ -311,13 +311,19 @@ impl Store {
     ///
     /// [`ClientError::Store`] if the store rejects the query, or any error of [`Client::read_with`].
     pub async fn query(&self, level: impl Into<Freshness>, query: Query) -> Result<Stamped<Answer>, ClientError> {
-        Ok(self.query_with(ReadOptions { level: Some(level.into()), degrade: false }, query).await?.0)
+        Ok(self.query_with(ReadOptions { level: Some(level.into()), degrade: false }, query, None).await?.0)
     }
 
-    async fn query_with(&self, options: ReadOptions, query: Query) -> Result<(Stamped<Answer>, Freshness), ClientError> {
+    pub(crate) async fn query_with(
+        &self,
+        options: ReadOptions,
+        query: Query,
+        bytes_max: Option<usize>,
+    ) -> Result<(Stamped<Answer>, Freshness), ClientError> {
         let (query, deadline) = (query.to_bytes(), self.client.deadline());
         let read = || async {
-            let (Stamped { value, stamp }, level) = self.client.read_until(options, query.clone(), QueryCost::Bounded, deadline).await?;
+            let (Stamped { value, stamp }, level) =
+                self.client.read_within(options, query.clone(), QueryCost::Bounded, bytes_max, deadline).await?;
             Ok((Stamped { value: decode_answer(&value)?, stamp }, level))
         };
         Ok(self.client.inner.with_login(deadline, read).await?)

@@ -64,7 +64,7 @@ pub(crate) fn key_value_bytes(kvs: &[KeyValue]) -> usize {
     kvs.iter().map(|kv| size_of_val(kv) + kv.key.len() + kv.value.len()).sum()
 }
 
-fn answer_bytes(answer: &Answer) -> usize {
+pub(crate) fn answer_bytes(answer: &Answer) -> usize {
     match answer {
         Answer::Range(range) => key_value_bytes(&range.kvs),
         Answer::Txn(txn) => txn_bytes(txn),

@@ -5,7 +5,7 @@ use super::{
     Etcd, LargeRange, RangeReader, RequestContext, convert, full_read_footprint, kv_error_status, paced, per_key, split_txn,
     unexpected_reply,
 };
-use crate::answer_budget::key_value_bytes;
+use crate::answer_budget::{answer_bytes, key_value_bytes};
 use crate::call_meter::response_bytes;
 use crate::metrics::Call;
 use concur_access::user_name;
@@ -14,7 +14,7 @@ use concur_http::ResponseCharge;
 use concur_http::overload::unread_responses_status;
 use concur_http::scheduling::{admit_in_order, bulk_task, mark_bulk, response_budget};
 use concur_kv::{Account, Answer, Command, LazyRange, Query, RangeAnswer, RangeQuery, Reply, Revision, SortTarget};
-use concur_kv_grpc::{ReadSummary, WriteSummary, measure_error, range_fingerprint};
+use concur_kv_grpc::{ReadSummary, ResponseLimit, WriteSummary, measure_error, range_fingerprint};
 use concur_node::handle::Level;
 use concur_node::requests::{RequestMeter, annotate};
 use concur_proto::etcdserverpb as pb;
@@ -299,7 +299,10 @@ impl Etcd {
         let (txn, split_lists) = split_txn::split(txn).map_err(kv_error_status)?;
         let reply = if txn.is_read_only() {
             let level = read_level(is_serializable);
-            let result = self.query(Query::Txn(txn), level, context).await;
+            let result = match ResponseLimit::from_metadata(head.metadata())? {
+                Some(limit) => Box::pin(self.query_limited(Query::Txn(txn), limit, level, context)).await,
+                None => self.query(Query::Txn(txn), level, context).await,
+            };
             match &result {
                 Ok(_) => ReadSummary::default().measure(meter, head.metadata().as_ref(), level.into(), || 0),
                 Err(status) => measure_error(&self.request_log, status),
@@ -319,6 +322,14 @@ impl Etcd {
             per_key::set_txn_revision(&mut response);
         }
         Ok(response)
+    }
+
+    async fn query_limited(&self, query: Query, limit: ResponseLimit, level: Level, context: &RequestContext) -> Result<Answer, Status> {
+        match self.query_within(query, limit.bytes(), level, context).await? {
+            // A store that is ordered per key builds its answer without regard to the limit.
+            Ok(answer) if !self.is_per_key() || answer_bytes(&answer) <= limit.bytes() => Ok(answer),
+            _ => Err(limit.exceeded_status()),
+        }
     }
 
     async fn handle_compact(&self, request: Request<pb::CompactionRequest>) -> Result<Response<pb::CompactionResponse>, Status> {

@@ -15,6 +15,7 @@ mod metadata;
 mod metering;
 mod range_budget;
 mod range_reader;
+mod response_limit;
 mod revocable_call;
 mod routing;
 mod service_macro;
@@ -33,6 +34,7 @@ pub use metadata::{
 };
 pub use metering::{ReadSummary, WriteSummary, describe_status, measure_error, range_bytes, range_fingerprint, start_meter};
 pub use range_reader::RangeReader;
+pub use response_limit::ResponseLimit;
 pub use revocable_call::guard_call;
 pub use routing::{locate_response, planned_members_message, primary_redirection, redirection};
 pub use status::{auth_status, kv_error_status, oversized_status, paced, rejection_status, token_rejection_status};

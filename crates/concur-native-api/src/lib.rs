@@ -60,8 +60,8 @@ use concur_access::{AdminScope, MachineRequest, Protection};
 use concur_http::overload::{OverloadCause, overload_status};
 use concur_http::scheduling::{admit_in_order, connection_id, is_overdue, record_success};
 use concur_kv_grpc::{
-    check_namespace_id, denial_status, describe_status, measure_error, namespace_response, paced, planned_members_message, start_meter,
-    token_rejection_status,
+    ResponseLimit, check_namespace_id, denial_status, describe_status, measure_error, namespace_response, paced, planned_members_message,
+    start_meter, token_rejection_status,
 };
 use concur_proto::cause::ErrorCause;
 
@@ -437,6 +437,7 @@ impl NativeFrontend {
             Err(_) => return Err(Status::invalid_argument("unknown read level")),
         };
         let level = requested_level(metadata, level);
+        let response_limit = ResponseLimit::from_metadata(metadata)?;
         let uses_default_level = level.is_none();
         let timeout = self.timeout(request.deadline_ms);
         if is_overdue(timeout) {
@@ -461,6 +462,9 @@ impl NativeFrontend {
             return Err(concur_kv_grpc::cross_error_status(error));
         }
         let store = store_of(group).filter(|_| Oversized::from_reply(&reply.body).is_some());
+        if let Some(limit) = response_limit.filter(|limit| store.is_some() || reply.body.len() > limit.bytes()) {
+            return Err(limit.exceeded_status());
+        }
         if store.is_some() && context.is_pipelined {
             return Ok(None);
         }

@@ -3,14 +3,18 @@
 use super::ticket::Ticket;
 use super::view::{Source, TransactionView};
 use crate::store::MISMATCHED_REPLY;
-use crate::{Client, ClientError, Store};
+use crate::{Client, ClientError, Freshness, ReadOptions, Store};
 use bytes::Bytes;
-use concur_kv::{Op, OpReply, Ordering, RangeQuery, TXN_OPS_MAX, Txn};
+use concur_kv::{Answer, Op, OpReply, Ordering, Query, RangeQuery, TXN_OPS_MAX, Txn};
 use futures_util::future::try_join_all;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A store that is ordered per key logs a read of several keys, which costs more than a few reads.
 const PER_KEY_BATCH_MIN: usize = 8;
+/// Larger values are better read singly, because a member streams those answers.
+const ANSWER_BYTES_MAX: usize = 1 << 20;
+/// A batch of longer keys might exceed the size of a message, which looks like overload.
+const KEY_BYTES_MAX: usize = 2 << 10;
 
 impl TransactionView {
     /// Reads keys in batches, so that the parts know them. It leaves out the keys of a refused batch.
@@ -42,7 +46,7 @@ impl TransactionView {
         let (client, ticket) = self.enlist(client).await?;
         let unknown = self.with_part(&client, ticket, |part| Vec::from_iter(keys.into_iter().filter(|key| part.get(key).is_none())))?;
 
-        let size = if ticket.ordering == Ordering::PerKey && unknown.len() < PER_KEY_BATCH_MIN { 1 } else { TXN_OPS_MAX };
+        let size = batch_size(ticket, &unknown);
         try_join_all(Vec::from_iter(unknown.chunks(size).map(|batch| self.read_batch(&client, ticket, batch)))).await?;
         Ok(())
     }
@@ -54,8 +58,11 @@ impl TransactionView {
         }
 
         let txn = Txn { success: queries.iter().cloned().map(Op::Range).collect(), ..Txn::default() };
-        let replies = match Store::of(client.clone()).txn(txn).await {
-            Ok(reply) => reply.value.replies,
+        let strong = ReadOptions { level: Some(Freshness::Strong), degrade: false };
+        let result = Store::of(client.clone()).query_with(strong, Query::Txn(txn), Some(ANSWER_BYTES_MAX)).await;
+        let replies = match result.map(|(answer, _)| answer.value) {
+            Ok(Answer::Txn(reply)) => reply.replies,
+            Ok(_) => return Err(MISMATCHED_REPLY),
             Err(error) if error.is_transient() => return Err(client.with_name(error)),
             // The limits of a transaction do not apply to single reads.
             Err(_) => return Ok(()),
@@ -68,4 +75,12 @@ impl TransactionView {
         }
         Ok(())
     }
+}
+
+fn batch_size(ticket: Ticket, keys: &[Bytes]) -> usize {
+    // Members below feature level 7 would ignore the limit of the answer.
+    let limits_answers = ticket.has_large_parts;
+    let is_worth_logging = ticket.ordering != Ordering::PerKey || keys.len() >= PER_KEY_BATCH_MIN;
+    let has_short_keys = keys.iter().all(|key| key.len() <= KEY_BYTES_MAX);
+    if limits_answers && is_worth_logging && has_short_keys { TXN_OPS_MAX } else { 1 }
 }

@@ -5,7 +5,6 @@ use concur_client::kv::KvError;
 use concur_client::{ClientError, Level, Options, Store, TransactionView};
 use concur_testkit::{TIMEOUT, http};
 use futures_util::future::try_join_all;
-use std::cell::Cell;
 use tokio::sync::Barrier;
 
 fn open_store(endpoint: &str) -> Store {
@@ -43,13 +42,17 @@ async fn get_many_reads_a_batch_in_one_request() {
     let read_empty_key = |txn: TransactionView| async move { txn.get_many(["1", "2", ""]).await };
     assert_eq!(store.run(read_empty_key).await, Err(ClientError::Store(KvError::EmptyKey)));
 
-    // Together these keys exceed the size of a request.
-    let long_keys = &Vec::from_iter((0..3).map(|byte| vec![byte; 700_000]));
-    store.put(long_keys[1].clone(), "long").await.unwrap();
-    let values = &Cell::new(Vec::new());
-    let read_long_keys = |txn: TransactionView| async move { txn.get_many(long_keys.clone()).await.map(|read| values.set(read)) };
-    let _validation_is_too_large = store.run(read_long_keys).await;
-    assert_eq!(values.take(), [None, Some("long".into()), None]);
+    for (key_bytes, value_bytes) in [(3_000, 1), (1, 600_000)] {
+        let (keys, value) = (&[vec![b'a'; key_bytes], vec![b'b'; key_bytes]], vec![0; value_bytes]);
+        for key in keys {
+            store.put(key.clone(), value.clone()).await.unwrap();
+        }
+
+        let earlier_count = count_commands(&endpoint).await;
+        let values = store.run(|txn| async move { txn.get_many(keys.clone()).await }).await.unwrap();
+        assert!(values == vec![Some(bytes::Bytes::from(value)); 2]);
+        assert_eq!(count_commands(&endpoint).await - earlier_count, 1, "long keys and large values are read singly");
+    }
     cluster.stop().await.unwrap();
 }
 

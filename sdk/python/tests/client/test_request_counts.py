@@ -1,12 +1,15 @@
 """Batched reads, turns within one client, and packed ranges."""
 
 
+import struct
 import threading
 
 import concurdb
 import pytest
-from client_support import error_response, in_background, run_function
+from client_support import in_background, run_function
 from concurdb import Put
+from concurdb._client.packed_range import parse_packed_range
+from concurdb._client.runtime import TransportError
 
 KEYS = [f"p/{number:03}" for number in range(130)]
 
@@ -47,14 +50,19 @@ def test_get_many_makes_one_request_for_each_batch_of_each_store(layout, node, s
         assert count(node, "kv/txn", "kv/range", "txn/lock") == counts
 
 
-def test_refused_batch_is_read_singly_and_validated(node, store, direct):
-    fill(direct, KEYS[:3])
-    too_large = error_response(400, 11, "concur: the response is too large")
-    node.on_request = lambda request: too_large if b"kv/txn" in request else None
+@pytest.mark.parametrize("namespace", ["default", "per-key"])
+def test_large_values_are_read_singly_and_validated(layout, node, namespace):
+    value = bytes(140_000)
+    with concurdb.connect(node.address, timeout=60) as cluster:
+        store = cluster.namespace(namespace)
+        store.txn(success=[Put(key, value) for key in KEYS[:8]])
+        node.reset()
 
-    assert run_function(store, lambda txn: txn.get_many(KEYS[:3])) == [key.encode() for key in KEYS[:3]]
-    assert count(node, "kv/txn", "kv/range", "txn/lock") == [1, 3, 1]
-    node.reset()
+        assert store.run(lambda txn: txn.get_many(KEYS[:8])) == [value] * 8
+        assert count(node, "kv/txn", "kv/range", "txn/lock") == [1, 8, 1]
+
+
+def test_refused_batch_reports_the_error_of_its_key(store):
     with pytest.raises(concurdb.Rejected, match="key is not provided"):
         run_function(store, lambda txn: txn.get_many(["a", ""]))
 
@@ -128,3 +136,12 @@ def test_packed_range_equals_its_json(node, store, direct, value_bytes):
         replies.clear()
         assert store.range(prefix="", **options) == query.decode(direct.call("kv/range", **query.encode()))
         assert b"content-type: application/vnd.concur.packed-range" in b"".join(replies)
+
+
+def test_packed_range_that_is_cut_anywhere_is_refused():
+    record = struct.pack("<IIqqqq", 1, 1, 1, 2, 2, 0) + b"kv"
+    body = bytearray(b"{}\n" + struct.pack("<Q", 2) + record * 2)
+    assert parse_packed_range(body)["items"] == [concurdb.KeyValue(b"k", b"v", 1, 2, 2, 0)] * 2
+    for length in range(len(body)):
+        with pytest.raises(TransportError):
+            parse_packed_range(body[:length])

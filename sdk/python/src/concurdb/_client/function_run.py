@@ -67,9 +67,9 @@ class FunctionRun:
         return splits
 
     async def read(self, reads: list[Read]) -> list[RangeResult]:
-        per_key_stores = {store for store, _ in reads if self.parts[store].is_per_key}
+        tickets = {store: self.parts[store].ticket for store, _ in reads}
         with self._operation():
-            results, request_count = await read_all(self._driver.context, reads, per_key_stores)
+            results, request_count = await read_all(self._driver.context, reads, tickets)
         with self.recording():
             self._read_count += request_count
         return results

@@ -9,12 +9,14 @@ from .errors import NamespaceReplaced, OutcomeUnknown, Rejected, Unavailable
 from .location import MemberRouter
 from .messages import Range, RangeResult, Txn, select_span
 from .read_tokens import TokenTracker, decode_history
-from .router import Effect
+from .router import Effect, Reply
 from .runtime import PerProcess, now
 from .status import Code, Json
 from .write_claims import WriteClaims
 
-_SNAPSHOT_LEVEL = 6
+_SNAPSHOT_LEVEL, _RESPONSE_LIMIT_LEVEL = 6, 7
+# Larger values are better read singly, because a member streams those answers.
+_BATCH_LIMIT_HEADER = f"grpc-metadata-concur-response-bytes-max: {1 << 20}\r\n"
 _TICKET_REUSE_SECONDS = 10
 _FIRST_PAGE_KEYS, _PAGE_KEYS_MAX, _PAGE_GROWTH_MAX, _PAGE_BYTES = 16, 10_000, 4, 1 << 20
 
@@ -30,6 +32,10 @@ class Ticket:
     @property
     def has_snapshots(self) -> bool:
         return self.feature_level >= _SNAPSHOT_LEVEL
+
+    @property
+    def has_response_limits(self) -> bool:
+        return self.feature_level >= _RESPONSE_LIMIT_LEVEL
 
 
 class Participant:
@@ -80,14 +86,16 @@ class Participant:
         return query.decode(await self.read_message(query.encode(), level))
 
     async def read_batch(self, queries: list[Range]) -> list[RangeResult]:
-        """Makes strong reads at one instant."""
-        message = await self.read_message(Txn(success=queries).encode(), path="kv/txn")
-        responses = zip(queries, message["responses"], strict=True)
+        """Makes strong reads at one instant. Raises `Rejected` if their answer is large."""
+        reply = await self.tokens.call("kv/txn", Txn(success=queries).encode(), Effect.NONE, headers=_BATCH_LIMIT_HEADER)
+        responses = zip(queries, self._check_history(reply)["responses"], strict=True)
         return [query.decode(response["response_range"]) for query, response in responses]
 
-    async def read_message(self, request: Json, level: str = "strong", path: str = "kv/range") -> Json:
+    async def read_message(self, request: Json, level: str = "strong") -> Json:
+        return self._check_history(await self.tokens.call("kv/range", request, Effect.NONE, level))
+
+    def _check_history(self, reply: Reply) -> Json:
         """Fails in another history than that of the earlier calls, because revisions repeat there."""
-        reply = await self.tokens.call(path, request, Effect.NONE, level)
         if decode_history(reply) not in (None, self.tokens.history):
             self.router.is_replaced = True
             raise NamespaceReplaced(f"the namespace {self.name!r} was restored; read the keys again", Code.NOT_FOUND, "NAMESPACE_REPLACED")

@@ -2,12 +2,12 @@
 
 import contextlib
 from collections import defaultdict
-from collections.abc import Collection
+from collections.abc import Mapping
 
 from .errors import Rejected
 from .messages import Range, RangeResult
 from .parallel import in_parallel
-from .participant import Participant
+from .participant import Participant, Ticket
 from .router import Context
 from .txn_driver import PLAIN_OPERATIONS_MAX
 
@@ -20,7 +20,7 @@ _PER_KEY_BATCH_MIN = 8
 
 
 async def read_all(
-    context: Context, reads: list[Read], per_key_stores: Collection[Participant]
+    context: Context, reads: list[Read], tickets: Mapping[Participant, Ticket]
 ) -> tuple[list[RangeResult], int]:
     """Returns each read's result, and the number of answered requests."""
     results: dict[Read, RangeResult] = {}
@@ -34,7 +34,7 @@ async def read_all(
         with contextlib.suppress(Rejected):
             results.update(zip(batch, await store.read_batch(queries), strict=True))
 
-    batches = _batch_by_store(reads, per_key_stores)
+    batches = _batch_by_store(reads, tickets)
     await in_parallel(context, send, batches, PARALLEL_READS_MAX)
     answered_count = sum(batch[0] in results for batch in batches)
 
@@ -43,13 +43,14 @@ async def read_all(
     return [results[read] for read in reads], answered_count + len(singles)
 
 
-def _batch_by_store(reads: list[Read], per_key_stores: Collection[Participant]) -> list[_Batch]:
+def _batch_by_store(reads: list[Read], tickets: Mapping[Participant, Ticket]) -> list[_Batch]:
     by_store = defaultdict[Participant, list[Read]](list)
     for store, query in reads:
         by_store[store].append((store, query))
 
     batches = []
     for store, share in by_store.items():
-        size = 1 if store in per_key_stores and len(share) < _PER_KEY_BATCH_MIN else PLAIN_OPERATIONS_MAX
+        is_worth_logging = not tickets[store].is_per_key or len(share) >= _PER_KEY_BATCH_MIN
+        size = PLAIN_OPERATIONS_MAX if tickets[store].has_response_limits and is_worth_logging else 1
         batches += [tuple(share[start : start + size]) for start in range(0, len(share), size)]
     return batches

@@ -41,7 +41,9 @@ class TokenTracker:
         # The result of the last fold, which covers the calls that had ended at its start.
         self._folded, self._fold_started_at = "", -math.inf
 
-    async def call(self, path: str, message: Json, effect: Effect, level: str = "strong", other_token: str = "") -> Reply:
+    async def call(
+        self, path: str, message: Json, effect: Effect, level: str = "strong", other_token: str = "", headers: str = ""
+    ) -> Reply:
         if not _LEVEL.fullmatch(level):
             raise ValueError(f"the level is {level!r}, but must be strong, bounded=DURATION, causal, monotonic, read-your-writes or eventual")
         slots, timeout = self._slots.get(), self._router.context.timeout
@@ -50,11 +52,13 @@ class TokenTracker:
         if not await slots.acquire(timeout * 0.75):
             raise Unavailable(f"the request timed out behind {_CALLS_MAX} concurrent calls of this store; make fewer at once")
         try:
-            return await self.send(path, message, effect, deadline, level, other_token)
+            return await self.send(path, message, effect, deadline, level, other_token, headers)
         finally:
             slots.release()
 
-    async def send(self, path: str, message: Json, effect: Effect, deadline: float, level: str = "strong", other_token: str = "") -> Reply:
+    async def send(
+        self, path: str, message: Json, effect: Effect, deadline: float, level: str = "strong", other_token: str = "", headers: str = ""
+    ) -> Reply:
         """For a caller that holds a slot."""
         tokens, started_at = self._tokens.copy(), now()
         batch_size = _batch_size({*tokens, other_token})
@@ -65,17 +69,19 @@ class TokenTracker:
             try:
                 if batch_size == 0:
                     # Two such tokens could never be merged, so the calls take turns.
-                    return await self._send_with({await self._fold(deadline), other_token}, path, message, effect, deadline, level)
+                    return await self._send_with({await self._fold(deadline), other_token}, path, message, effect, deadline, level, headers)
                 if self._fold_started_at <= started_at:
                     self._fold_started_at, self._folded = now(), await self._fold(deadline)
                 tokens = {self._folded}
             finally:
                 mutex.release()
-        return await self._send_with({*tokens, other_token}, path, message, effect, deadline, level)
+        return await self._send_with({*tokens, other_token}, path, message, effect, deadline, level, headers)
 
-    async def _send_with(self, sent: set[str], path: str, message: Json, effect: Effect, deadline: float, level: str) -> Reply:
+    async def _send_with(
+        self, sent: set[str], path: str, message: Json, effect: Effect, deadline: float, level: str, headers: str = ""
+    ) -> Reply:
         is_local = level != "strong"
-        headers = "\r\nconcur-token: ".join([f"concur-level: {level}", *({*sent, self._first_token} - {""})])
+        headers += "\r\nconcur-token: ".join([f"concur-level: {level}", *({*sent, self._first_token} - {""})])
         headers += "\r\n" if is_local else f"\r\n{REQUIRE_LEADER}"
         if path == "kv/range" and "range_end" in message:
             headers += ACCEPT_PACKED_RANGE

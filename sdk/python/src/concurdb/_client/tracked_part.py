@@ -27,8 +27,7 @@ class Entry:
 class TrackedPart:
     def __init__(self, ticket: Ticket) -> None:
         """The ticket must be from before the first read."""
-        self._ticket = ticket
-        self.is_per_key = ticket.is_per_key
+        self.ticket = ticket
         self.conditions: list[Compare] = []
         self._counts: list[Json] = []
         # None deletes the key.
@@ -57,7 +56,7 @@ class TrackedPart:
             span = Span(span.key, result.items[-1].key + b"\0")
 
         condition = Compare.mod_revision(span.key, "<", result.revision + 1)
-        if self.is_per_key:
+        if self.ticket.is_per_key:
             # Revisions of different keys do not compare. The range's own condition is always true, and only carries the count.
             self.conditions += [Compare.mod_revision(item.key, "==", item.mod_revision) for item in result]
             condition = Compare.version(span.key, ">", -1)
@@ -75,7 +74,7 @@ class TrackedPart:
         written = enumerate(self.writes.values())
         ttls = [{"operation": index, "ttl_s": entry.ttl} for index, entry in written if entry and entry.ttl]
         # Earlier releases do not know the field.
-        return {"ticket": self._ticket.text, "counts": self._counts} | ({"ttls": ttls} if ttls else {})
+        return {"ticket": self.ticket.text, "counts": self._counts} | ({"ttls": ttls} if ttls else {})
 
     def _written_in(self, span: Span) -> dict[bytes, Entry | None]:
         return {key: entry for key, entry in self.writes.items() if span.contains(key)}
