@@ -7,6 +7,7 @@
 //!   releases its output. Batches therefore form naturally, and a busy replica saturates.
 //! - A replica waits for its disk, which performs one sync at a time. Input that arrives meanwhile forms the next batch.
 //! - A network card sends one message at a time.
+//! - On a link of limited bandwidth, messages wait in the node's real send queue, and the replica adapts to their delay.
 //!
 //! ```
 //! use concur_sim::load::{Load, run};
@@ -28,6 +29,7 @@
 //! store.
 
 mod clients;
+mod connections;
 mod fitted_cost;
 mod machine;
 mod model;

@@ -1,11 +1,12 @@
 //! `Egress` is a machine's network interface, which its links to all peers share.
 //!
-//! Each link has the node's real [`SendQueue`], followed by a small socket buffer in which no message overtakes another. The interface
+//! Each link has the node's real send queue, followed by a small socket buffer in which no message overtakes another. The interface
 //! takes packets from the links in turn.
 
+use crate::cluster::fragment_queue::FragmentQueue;
 use bytes::Bytes;
 use concur_core::{ReplicaId, Time};
-use concur_network::{FRAGMENT_BYTES, Fragment, LinkLoad, SendQueue};
+use concur_network::{FRAGMENT_BYTES, LinkLoad};
 use concur_replica::OutgoingMessage;
 use std::collections::{BTreeMap, VecDeque};
 
@@ -35,18 +36,16 @@ pub(crate) struct Packet {
 
 #[derive(Debug, Default)]
 struct Link {
-    queue: SendQueue,
+    queue: FragmentQueue,
     /// The unsent size of each fragment in the socket buffer, and the envelope that it ends.
     socket_buffer: VecDeque<(usize, Option<Bytes>)>,
     buffered_bytes: usize,
-    /// The earlier fragments of each class's current envelope.
-    partial_envelopes: [Vec<u8>; 3],
 }
 
 impl Egress {
     pub(crate) fn push(&mut self, outgoing: OutgoingMessage, now: Time) {
         let link = self.links.entry(outgoing.to).or_default();
-        link.queue.push(outgoing.is_urgent, outgoing.bytes, now);
+        link.queue.push(outgoing, now);
         if !self.is_paused {
             link.fill_socket_buffer(now);
         }
@@ -101,19 +100,12 @@ impl Link {
 
     fn fill_socket_buffer(&mut self, now: Time) {
         while self.buffered_bytes < SOCKET_BUFFER_BYTES
-            && let Some(Fragment { class, is_first, is_last, bytes }) = self.queue.pop(FRAGMENT_BYTES, now)
+            && let Some((size_bytes, envelope)) = self.queue.pop(FRAGMENT_BYTES, now)
         {
-            let (size_bytes, partial_envelope) = (bytes.len(), &mut self.partial_envelopes[class as usize]);
-            let envelope = if is_first && is_last {
-                Some(bytes)
-            } else {
-                partial_envelope.extend_from_slice(&bytes);
-                is_last.then(|| std::mem::take(partial_envelope).into())
-            };
             self.buffered_bytes += size_bytes;
             self.socket_buffer.push_back((size_bytes, envelope));
         }
-        self.queue.set_blocked(!self.queue.is_empty(), || now);
+        self.queue.update_blocked(now);
     }
 }
 

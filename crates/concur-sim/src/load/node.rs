@@ -1,5 +1,7 @@
 //! A replica on its machine: its durable state and its process.
 
+use crate::cluster::resource_monitor::ResourceMonitor;
+use crate::load::connections::Connection;
 use crate::load::model::{Cost, Load};
 use crate::load::store::CountingStore;
 use bytes::Bytes;
@@ -54,6 +56,10 @@ pub(super) struct Process {
     /// The ticket of the last record that was appended.
     pub(super) last_appended: Ticket,
     pub(super) wake_at: Option<Time>,
+    /// Its connections on links of limited bandwidth, by peer.
+    pub(super) connections: BTreeMap<usize, Connection>,
+    pub(super) resource_monitor: ResourceMonitor,
+    pub(super) is_link_report_scheduled: bool,
     flushed_at: Time,
     checkpoint_position: u64,
     views: BTreeMap<u64, VecDeque<(Bytes, Bytes)>>,
@@ -137,6 +143,9 @@ impl Node {
             disk_state: ResourceState::Idle,
             last_appended: Ticket(0),
             wake_at: None,
+            connections: BTreeMap::new(),
+            resource_monitor: ResourceMonitor::default(),
+            is_link_report_scheduled: false,
             flushed_at: now,
             views: BTreeMap::new(),
             snapshot_chunks: SnapshotCollector::default(),

@@ -68,6 +68,10 @@ pub(super) enum Event {
     Synced { node: usize, boot: u64 },
     /// A timer may be due.
     Wake { node: usize, boot: u64 },
+    /// A link has room for another fragment of a blocked connection.
+    Writable { node: usize, boot: u64, to: usize },
+    /// A node measures the queueing delays of its connections.
+    LinkReport { node: usize, boot: u64 },
     /// A fault's replicas lose or regain power.
     Power { fault_index: usize, is_on: bool },
 }
@@ -174,7 +178,9 @@ impl<'a> Simulation<'a> {
             Event::StepDone { node, boot } if self.is_running(node, boot) => self.finish_step(node),
             Event::Synced { node, boot } if self.is_running(node, boot) => self.handle_synced(node),
             Event::Wake { node, boot } if self.is_running(node, boot) => self.handle_wake(node),
-            Event::StepDone { .. } | Event::Synced { .. } | Event::Wake { .. } => {}
+            Event::Writable { node, boot, to } if self.is_running(node, boot) => self.handle_writable(node, to),
+            Event::LinkReport { node, boot } if self.is_running(node, boot) => self.report_link_loads(node),
+            Event::StepDone { .. } | Event::Synced { .. } | Event::Wake { .. } | Event::Writable { .. } | Event::LinkReport { .. } => {}
             Event::Power { fault_index, is_on } => self.set_power(fault_index, is_on),
         }
     }
@@ -226,11 +232,21 @@ impl<'a> Simulation<'a> {
 
     /// Queues bytes on the link between two places at `at`, and returns when the last of them has left.
     pub(super) fn transmit(&mut self, from: usize, to: usize, bytes: usize, at: Time) -> Time {
-        let bandwidth = self.load.bandwidths.get(from).and_then(|row| row.get(to));
-        let Some(&bandwidth) = bandwidth.filter(|bandwidth| **bandwidth > 0) else { return at };
+        let Some(bandwidth) = self.bandwidth(from, to) else { return at };
         let free_at = &mut self.link_free_at[from * self.load.round_trips.len() + to];
         *free_at = (*free_at).max(at) + Duration::from_secs_f64(bytes as f64 / bandwidth as f64);
         *free_at
+    }
+
+    /// The bytes per second from one place to another, if they are limited.
+    pub(super) fn bandwidth(&self, from: usize, to: usize) -> Option<u64> {
+        let bandwidth = *self.load.bandwidths.get(from)?.get(to)?;
+        (bandwidth > 0).then_some(bandwidth)
+    }
+
+    /// The time that the link between two places needs for its queue.
+    pub(super) fn link_backlog(&self, from: usize, to: usize) -> Duration {
+        self.link_free_at[from * self.load.round_trips.len() + to].since(self.now)
     }
 
     pub(super) fn is_cut(&self, a: usize, b: usize) -> bool {

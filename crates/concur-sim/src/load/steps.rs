@@ -6,7 +6,7 @@ use crate::load::simulation::{Event, Simulation};
 use bytes::Bytes;
 use concur_core::{ReplicaId, Time};
 use concur_network::{Body, Envelope};
-use concur_replica::{Event as ReplicaEvent, OutgoingMessage, Output, ViewRequest};
+use concur_replica::{Event as ReplicaEvent, Output, ViewRequest};
 use std::time::Duration;
 
 impl Simulation<'_> {
@@ -233,15 +233,14 @@ impl Simulation<'_> {
         self.request_cpu(index);
     }
 
-    /// Sends a message to a replica.
-    fn send_message(&mut self, from: usize, outgoing: OutgoingMessage) {
-        let OutgoingMessage { to, bytes, .. } = outgoing;
-        let to = usize::from(to.0);
-        let sent_at = self.transmit_on_network_card(from, bytes.len());
+    /// Puts bytes for a replica on the network, and delivers the envelope that they end.
+    pub(super) fn transmit_fragment(&mut self, from: usize, to: usize, size_bytes: usize, envelope: Option<Bytes>) {
+        let sent_at = self.transmit_on_network_card(from, size_bytes);
         let places = (self.nodes[from].place, self.nodes[to].place);
-        self.count_bytes(places.0, places.1, bytes.len());
+        self.count_bytes(places.0, places.1, size_bytes);
         let Some(delay) = self.one_way_delay(places.0, places.1) else { return };
-        let transmitted_at = self.transmit(places.0, places.1, bytes.len(), sent_at);
+        let transmitted_at = self.transmit(places.0, places.1, size_bytes, sent_at);
+        let Some(bytes) = envelope else { return };
         // A connection preserves message order.
         let last_arrival = &mut self.last_arrival[from * self.nodes.len() + to];
         let arrived_at = (transmitted_at + delay).max(*last_arrival);
