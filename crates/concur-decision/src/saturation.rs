@@ -11,7 +11,7 @@ use concur_core::{Context, Instance, LaneId, LinkDelays, Protocol, Time};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// From this size, waiting for the first copy is cheaper than sending another.
+/// From this total size of a message's values, waiting for the first copy is cheaper than sending another.
 const LARGE_BYTES_MIN: usize = 2 << 10;
 /// The further heartbeat intervals for which large values may be in transit.
 const LARGE_TRANSIT_TICKS: u32 = 2;
@@ -52,8 +52,11 @@ pub(crate) fn is_retransmit_due(ticks: u32, value_bytes: usize) -> bool {
 pub(crate) fn response_allowance<P: Protocol>(value_bytes: usize, is_truncated: bool, cx: &Context<P>) -> Duration {
     // A leader's follower requests values only after a gap in their stream, and a peer that lacks more than a message is far behind.
     let may_be_duplicate = !P::TRAITS.has_leader && !is_truncated;
-    let transit_ticks = if may_be_duplicate && value_bytes >= LARGE_BYTES_MIN { LARGE_TRANSIT_TICKS } else { 0 };
-    transit_allowance(&cx.link_delays).max(cx.config.heartbeat * transit_ticks)
+    let is_large = value_bytes >= LARGE_BYTES_MIN;
+    // Requests are repeated at ticks. Without half an interval of slack, jitter would decide whether a repetition is answered.
+    let large_allowance = cx.config.heartbeat * LARGE_TRANSIT_TICKS - cx.config.heartbeat / 2;
+    let allowance_min = if may_be_duplicate && is_large { large_allowance } else { Duration::ZERO };
+    transit_allowance(&cx.link_delays).max(allowance_min)
 }
 
 /// Whether any link is known to be saturated.
