@@ -249,7 +249,7 @@ impl Command {
 
 /// Runs `concur` with the arguments of this process.
 pub fn concur() -> ExitCode {
-    let matches = serve::without_huge_pages(|| syntax::parse(std::env::args_os()));
+    let matches = syntax::parse(std::env::args_os());
     let check_variables =
         |matches| flag_sources::refuse_ignored_dry_run(matches).and_then(|()| flag_sources::warn_of_risky_variables(matches));
     if let Ok(Err(failure)) = matches.as_ref().map(check_variables) {

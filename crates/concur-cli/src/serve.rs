@@ -31,7 +31,7 @@ use std::time::Duration;
 
 pub(crate) use addresses::{is_unix_socket, parse_addresses};
 pub(crate) use failure::run_failure;
-pub(crate) use process::{become_service, without_huge_pages};
+pub(crate) use process::become_service;
 pub(crate) use transport::TransportArg;
 
 /// Run a cluster node

@@ -70,16 +70,6 @@ pub(super) fn configure_allocators() {
     }
 }
 
-/// Parses a command line without touching a huge page. It may turn out to start a node, which would keep those pages partly unused.
-pub(crate) fn without_huge_pages<T>(parse: impl FnOnce() -> T) -> T {
-    let were_allowed = allow_huge_pages(false);
-    let arguments = parse();
-    if were_allowed {
-        allow_huge_pages(true);
-    }
-    arguments
-}
-
 /// Allows or forbids transparent huge pages for this process. Returns whether the setting has changed.
 #[cfg(target_os = "linux")]
 fn allow_huge_pages(is_allowed: bool) -> bool {
