@@ -224,7 +224,7 @@ mod tests {
         for seed in 0..300 {
             let mut addresses = Vec::new();
             let node = random_node(3, &mut Rng::new(seed), &mut addresses);
-            let (pieces, bytes) = (Pieces::encode(|sink| node.put_pieces(sink)), node.to_bytes());
+            let (pieces, bytes) = (node.to_pieces(), node.to_bytes());
             let nested = Pieces::encode(|sink| sink.append_nested(&pieces));
             for (pieces, expected) in [(nested, bytes.to_bytes()), (pieces, bytes)] {
                 let shared: Vec<_> = pieces.iter().map(|piece| piece.as_ptr()).filter(|address| addresses.contains(address)).collect();

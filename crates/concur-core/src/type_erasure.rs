@@ -380,11 +380,11 @@ impl<P: Protocol> ErasedProtocol<P> {
                     SplitEffect { effect: AnyEffect::Persist(head), tail }
                 }
                 Effect::Send { to, message, after } => {
-                    let Pieces { head, tail } = Pieces::encode(|sink| message.put_pieces(sink));
+                    let Pieces { head, tail } = message.to_pieces();
                     SplitEffect { effect: AnyEffect::Send { to, urgent: message.urgent(), message: head, after }, tail }
                 }
                 Effect::Solicit { phase, attempt, message, after } => {
-                    let Pieces { head, tail } = Pieces::encode(|sink| message.put_pieces(sink));
+                    let Pieces { head, tail } = message.to_pieces();
                     SplitEffect { effect: AnyEffect::Solicit { phase, attempt, urgent: message.urgent(), message: head, after }, tail }
                 }
                 Effect::Decide { run, value, order } => {
@@ -504,5 +504,117 @@ impl<T: Copy + Ord> Timers<T> {
         let deadline = self.deadlines.remove(&timer)?;
         self.by_deadline.remove(&(deadline.scheduled, timer));
         Some(deadline)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{CommitPath, Family, Floor, GroupId, Malformed, Ordering};
+
+    /// A message that has its own format when it stands alone.
+    #[derive(Debug, Clone, Hash)]
+    struct Ping;
+
+    impl Urgent for Ping {}
+
+    impl Wire for Ping {
+        fn put(&self, _: &mut Vec<u8>) {}
+        fn get(_: &mut Reader) -> Result<Self, Malformed> {
+            Ok(Self)
+        }
+        fn to_bytes(&self) -> Bytes {
+            Bytes::from_static(b"ping")
+        }
+        fn from_bytes(bytes: &Bytes) -> Result<Self, Malformed> {
+            if bytes == "ping" { Ok(Self) } else { Err(Malformed { what: "ping" }) }
+        }
+    }
+
+    /// Persists each submitted value, and sends a ping.
+    #[derive(Debug, Clone, Hash)]
+    struct Pinger;
+
+    impl Protocol for Pinger {
+        type Message = Ping;
+        type Record = Value;
+        type Timer = ();
+        type Order = ();
+
+        const TRAITS: Traits = Traits {
+            name: "pinger",
+            title: "Pinger",
+            paper: "none",
+            family: Family::Classic,
+            order: Ordering::Total,
+            floor: Floor::Local,
+            has_leader: false,
+            one_ballot: false,
+            delay: CommitPath::Turns,
+            delays: "0",
+            quorums: "none",
+            reads: "none",
+            choose: "in tests",
+            avoid: "elsewhere",
+            transitions: &[],
+        };
+
+        fn recover(_: Boot<Self>, _: &mut Context<Self>) -> Result<Self, Corrupt> {
+            Ok(Self)
+        }
+
+        fn step(&mut self, input: Input<Self>, cx: &mut Context<Self>) {
+            if let Input::Submit(value) = input {
+                cx.persist(value);
+                cx.send(ReplicaSet::first(1), Ping);
+            }
+        }
+
+        fn checkpoint(&self) -> Vec<Value> {
+            Vec::new()
+        }
+
+        fn inspect(&self) -> Inspection {
+            Inspection::default()
+        }
+    }
+
+    fn start_pinger() -> Box<dyn AnyProtocol> {
+        let config = Config {
+            group: GroupId(1),
+            epoch: Epoch(0),
+            me: ReplicaId(0),
+            quorums: QuorumSystem::majority(ReplicaSet::first(1)),
+            heartbeat: Duration::from_millis(100),
+            election: Duration::from_secs(1),
+            window_max: 1,
+            message_bytes_max: 1 << 20,
+            retained_bytes_max: 1 << 20,
+        };
+        let boot = AnyBoot { records: Vec::new(), mark: Mark::start(Epoch(0)), first: None, fresh: true, boot: BootCount(1) };
+        let start = StartContext { now: Time(0), rng: Rng::new(1), config: Arc::new(config) };
+        recover::<Pinger>(boot, start, &mut Vec::new()).expect("the protocol starts")
+    }
+
+    #[test]
+    fn message_is_sent_in_the_format_of_its_own_to_bytes() {
+        let mut effects = Vec::new();
+        start_pinger().step(Time(0), AnyInput::Submit(Value::Noop), &mut effects);
+        assert!(matches!(&effects[1], AnyEffect::Send { message, .. } if message == "ping"), "{effects:?}");
+    }
+
+    #[test]
+    fn large_record_is_shared_in_pieces_and_whole_otherwise() {
+        let commands = Bytes::from(vec![7; 100_000]);
+        let id = BatchId { origin: ReplicaId(0), boot: BootCount(1), number: 0 };
+        let value = Value::Batch(crate::Batch { id, logged_ms: 0, footprint: Footprint::Everything, commands: commands.clone() });
+
+        let mut split_effects = Vec::new();
+        start_pinger().step_in_pieces(Time(0), AnyInput::Submit(value.clone()), &mut split_effects);
+        assert_eq!(split_effects[0].tail.as_slice()[0].as_ptr(), commands.as_ptr());
+
+        let mut effects = Vec::new();
+        start_pinger().step(Time(0), AnyInput::Submit(value.clone()), &mut effects);
+        assert!(effects[0] == AnyEffect::Persist((Epoch(0), value).to_bytes()));
     }
 }

@@ -9,7 +9,7 @@
 //!
 //! A serialisation library would copy payloads, or add a dependency to the crate on which all others depend.
 
-use crate::PieceSink;
+use crate::{PieceSink, Pieces};
 use bytes::Bytes;
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -46,7 +46,7 @@ pub trait Wire: Sized {
     /// [`Malformed`] if the input is truncated or invalid.
     fn get(r: &mut Reader) -> Result<Self, Malformed>;
 
-    /// Appends the same bytes as [`put`](Self::put), but shares large payloads instead of copying them: see [`Pieces`](crate::Pieces).
+    /// Appends the same bytes as [`put`](Self::put), but shares large payloads instead of copying them: see [`Pieces`].
     /// The default copies everything. The macros implement this method, and so should a hand-written type that contains a large payload.
     #[inline]
     fn put_pieces(&self, sink: &mut PieceSink<'_>) {
@@ -56,6 +56,12 @@ pub trait Wire: Sized {
     /// Encodes the value into a new buffer.
     fn to_bytes(&self) -> Bytes {
         encode_to_bytes(|out| self.put(out))
+    }
+
+    /// The same bytes as [`to_bytes`](Self::to_bytes), in pieces. The default is one piece, because a type may override that method and
+    /// [`from_bytes`](Self::from_bytes) with another format. The macros use [`put_pieces`](Self::put_pieces).
+    fn to_pieces(&self) -> Pieces {
+        self.to_bytes().into()
     }
 
     /// Decodes a value that must fill `bytes` exactly.
@@ -494,6 +500,10 @@ macro_rules! wire_struct {
                 let _ = &sink;
                 $($crate::Wire::put_pieces(&self.$field, sink);)*
             }
+            #[inline]
+            fn to_pieces(&self) -> $crate::Pieces {
+                $crate::Pieces::encode(|sink| $crate::Wire::put_pieces(self, sink))
+            }
             fn get(r: &mut $crate::Reader) -> Result<Self, $crate::Malformed> {
                 let _ = &r;
                 Ok(Self { $($field: $crate::Wire::get(r)?),* })
@@ -513,6 +523,10 @@ macro_rules! wire_newtype {
             #[inline]
             fn put_pieces(&self, sink: &mut $crate::PieceSink<'_>) {
                 $crate::Wire::put_pieces(&self.0, sink);
+            }
+            #[inline]
+            fn to_pieces(&self) -> $crate::Pieces {
+                $crate::Pieces::encode(|sink| $crate::Wire::put_pieces(self, sink))
             }
             fn get(r: &mut $crate::Reader) -> Result<Self, $crate::Malformed> {
                 Ok(Self($crate::Wire::get(r)?))
@@ -545,6 +559,10 @@ macro_rules! wire_enum {
                         $($($crate::Wire::put_pieces($inner, sink);)*)?
                     })*
                 }
+            }
+            #[inline]
+            fn to_pieces(&self) -> $crate::Pieces {
+                $crate::Pieces::encode(|sink| $crate::Wire::put_pieces(self, sink))
             }
             fn get(r: &mut $crate::Reader) -> Result<Self, $crate::Malformed> {
                 match r.byte()? {
