@@ -62,8 +62,9 @@ NEW_CALLS = {
 }
 
 with Cluster(new) as cluster:
-    cluster.launch("n3", program=old)
-    cluster.start("n1", "n2")
+    cluster.start(program=old)
+    for name in ("n1", "n2"):
+        cluster.restart(name, program=new)
     cluster.retry("namespace create app")
     for key in ("ada", "bob"):
         cluster.retry(f"put {key} v -n app")
@@ -81,7 +82,8 @@ with Cluster(new) as cluster:
 
     cluster.run("namespace restore app --from saved --as drill", program=old)
     for keyspace in ("source", "target"):
-        cluster.run(f"keyspace create {keyspace} --shards 1", program=old)
+        cluster.run(f"keyspace create {keyspace}", program=old)
+        cluster.run(f"keyspace add-route {keyspace} '' --shards 1", program=old)
     cluster.run("keyspace copy source target --finish", program=old)
 
     cluster.restart("n3", program=new)
