@@ -174,7 +174,7 @@ pub(crate) struct OfflineRecoveryArgs {
     #[arg(long, env = "CONCUR_AUDIT_LOG", value_name = "FILE")]
     audit_log: Option<PathBuf>,
     /// Recover nothing, but show the namespaces that it would lose, and the erasures that it would undo
-    #[arg(long, env = "CONCUR_DRY_RUN")]
+    #[arg(long, env = "CONCUR_DRY_RUN", value_parser = clap::builder::FalseyValueParser::new())]
     pub(crate) dry_run: bool,
     #[command(flatten)]
     password_args: RootPasswordArgs,

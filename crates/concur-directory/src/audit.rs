@@ -132,12 +132,15 @@ pub enum AuditEvent {
         is_statement: bool,
     },
     /// The namespace was restored from a backup of the namespace with this id. If they are shards of different routes,
-    /// `concur keyspace copy` has instead begun to copy that route to this one. With 0, an operator states that it has no other
-    /// namespace's keys. With its own id, the entry only says that its restore has looked for undone erasures.
+    /// `concur keyspace copy` has instead begun to copy that route to this one. With its own id, it has no other namespace's
+    /// keys. With `is_statement`, an operator says so, and may say otherwise later.
     NamespaceCopied {
         #[cfg_attr(feature = "audit-file", serde(with = "file::hex_id"))]
         source: u64,
+        is_statement: bool,
     },
+    /// The namespace's restore has looked for undone erasures, and recorded all of them.
+    RestoreCompared,
     /// A restore or a recovery may bring an erasure's keys back. See [`UndoneErasure`](crate::UndoneErasure) for the other fields.
     ErasureRevived {
         #[cfg_attr(feature = "audit-file", serde(with = "file::hex_id"))]
@@ -206,6 +209,7 @@ impl AuditEvent {
             | Self::ErasureRepeated { .. }
             | Self::ErasureGapClosed { .. }
             | Self::CopiesOmitted
+            | Self::RestoreCompared
             | Self::ErasureQueued { .. }
             | Self::ErasuresPurged { .. } => 7,
             Self::DirectoryRecovered { .. }
@@ -275,12 +279,13 @@ wire_enum!(AuditEvent {
     90 => BackupStarted { region },
     91 => BackupIdentified { backup, is_stale },
     92 => BackupRemoved { backup, is_statement },
-    93 => NamespaceCopied { source },
+    93 => NamespaceCopied { source, is_statement },
     94 => ErasureRevived { erasure, revision, is_history_only },
     95 => ErasuresUnknown { since_ms, revision },
     96 => ErasureRepeated { erasure, is_statement },
     97 => ErasureGapClosed { is_accepted },
     98 => CopiesOmitted,
+    99 => RestoreCompared,
     100 => ErasureQueued { erasure, key_count, revision, deadline_ms, history_only, repeats, spared_count },
     101 => ErasuresPurged { erasure, scrub },
 });

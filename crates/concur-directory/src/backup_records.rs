@@ -37,7 +37,9 @@ impl Directory {
 
         let record = match record {
             BackupRecord::Removal { ids, is_statement } => BackupRecord::Removal { ids: self.existing_backups(ids)?, is_statement },
-            BackupRecord::Copy { id, .. } if !self.namespaces.contains_key(&id) => {
+            BackupRecord::Copy { id, .. } | BackupRecord::StatedCopy { id, .. } | BackupRecord::Comparison { id }
+                if !self.namespaces.contains_key(&id) =>
+            {
                 return Err(NotFound("the namespace is no longer listed".into()));
             }
             BackupRecord::Copy { id, source } if self.has_recorded_copy(id, source) => return Ok(None),
@@ -48,23 +50,27 @@ impl Directory {
     }
 
     pub(crate) fn apply_backup_record(&mut self, record: BackupRecord, author: &Author) -> Result<(), DirectoryError> {
-        match record {
+        let (id, event) = match record {
             BackupRecord::Removal { ids, is_statement } => {
                 for backup in ids {
                     self.record(author, GroupId(0), "", AuditEvent::BackupRemoved { backup, is_statement });
                 }
+                return Ok(());
             }
-            BackupRecord::Copy { id, source } => {
-                let name = self.namespaces.get(&id).ok_or(Conflict)?.name.clone();
-                self.record(author, id, &name, AuditEvent::NamespaceCopied { source: source.0 });
-            }
-        }
+            BackupRecord::Copy { id, source } => (id, AuditEvent::NamespaceCopied { source: source.0, is_statement: false }),
+            BackupRecord::StatedCopy { id, source } => (id, AuditEvent::NamespaceCopied { source: source.0, is_statement: true }),
+            BackupRecord::Comparison { id } => (id, AuditEvent::RestoreCompared),
+        };
+
+        let name = self.namespaces.get(&id).ok_or(Conflict)?.name.clone();
+        self.record(author, id, &name, event);
         Ok(())
     }
 
+    /// Looks only at recent entries, because a second record is harmless.
     fn has_recorded_copy(&self, id: GroupId, source: GroupId) -> bool {
-        let event = AuditEvent::NamespaceCopied { source: source.0 };
-        self.audit.entries_from(0).any(|entry| entry.namespace_id == id.0 && entry.event == event)
+        let event = AuditEvent::NamespaceCopied { source: source.0, is_statement: false };
+        self.audit.recent_events(id.0, 0).any(|recent| recent == event)
     }
 
     /// Checks that the audit log has each of these backups, and leaves out those that it already shows as removed.

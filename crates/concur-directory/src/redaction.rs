@@ -41,7 +41,8 @@ impl AdminReply {
             })
             .for_each(|entry| log.push(entry));
         let name = directory.namespaces.get(&id).map(|namespace| namespace.name.clone()).unwrap_or_default();
-        if audit_index.is_some() && History::replay(directory.audit.entries_from(0)).has_copies_outside(id) {
+        let is_last_page = audit_index.is_some_and(|index| index.saturating_add(log.page(index).entries.len() as u64) >= log.len() as u64);
+        if is_last_page && History::replay(directory.audit.entries_from(0)).has_copies_outside(id) {
             let time_ms = log.entries_from(log.len().saturating_sub(1)).next().map_or(0, |last| last.time_ms);
             let event = AuditEvent::CopiesOmitted;
             log.push(AuditEntry { time_ms, operator: String::new(), namespace: name.clone(), namespace_id: id.0, event });

@@ -55,12 +55,13 @@ impl PinnedViews {
         });
     }
 
-    /// Keeps a view for `ttl` from now.
-    pub(crate) fn renew(&self, id: ViewId, ttl: Duration) {
-        self.retain(id, |pinned| {
+    /// Keeps a view for `ttl` from now. Fails if it has ended, unless `ttl` is zero.
+    pub(crate) fn renew(&self, id: ViewId, ttl: Duration) -> Result<(), Status> {
+        let is_kept = self.retain(id, |pinned| {
             pinned.expires_at = Instant::now() + ttl;
-            !ttl.is_zero()
+            pinned.is_valid()
         });
+        if is_kept || ttl.is_zero() { Ok(()) } else { Err(missing_cut()) }
     }
 
     /// The view that a snapshot's metadata names. The error's code makes a client try the other members.
@@ -70,9 +71,7 @@ impl PinnedViews {
         };
         let id = cut.split_once('-').and_then(parse).filter(|id| self.retain(*id, PinnedView::is_valid));
         let view = self.lock().iter().find(|pinned| Some(pinned.id) == id).map(|pinned| pinned.view.clone());
-        view.ok_or_else(|| {
-            Status::unavailable("the member lacks the cut, which ends with its --ttl, a restart, an erasure or a full disk; make a new cut")
-        })
+        view.ok_or_else(missing_cut)
     }
 
     /// Drops a view unless `keep` holds, and returns whether it remains.
@@ -85,4 +84,8 @@ impl PinnedViews {
     fn lock(&self) -> MutexGuard<'_, Vec<PinnedView>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+fn missing_cut() -> Status {
+    Status::unavailable("the member lacks the cut, which ends with its --ttl, a restart, an erasure or a full disk; make a new cut")
 }

@@ -779,9 +779,11 @@ const (
 	AuditEntry_BACKUP_IDENTIFIED AuditEntry_Event = 91
 	// backup_id, is_statement. An id below 2^63 is the number of a BACKUP_STARTED entry, counted from 1.
 	AuditEntry_BACKUP_REMOVED AuditEntry_Event = 92
-	// source_id: the namespace whose keys it has got, by a restore or, if both are shards, by a copy of their routes. With 0, an operator
-	// states that it has no other namespace's keys. With its own id, its restore has looked for undone erasures.
+	// source_id, is_statement: the namespace whose keys it has got, by a restore or, if both are shards, by a copy of their routes. With
+	// its own id, it has no other namespace's keys.
 	AuditEntry_NAMESPACE_COPIED AuditEntry_Event = 93
+	// Its restore has looked for undone erasures, and recorded all of them.
+	AuditEntry_RESTORE_COMPARED AuditEntry_Event = 99
 	// Only in a tenant's part of the log, which omits other namespaces that may have its keys.
 	AuditEntry_COPIES_OMITTED AuditEntry_Event = 98
 	// erasure_id, revision, history_only: a restore or a recovery may bring its keys back. A repetition spares keys above the revision.
@@ -833,6 +835,7 @@ var (
 		91:  "BACKUP_IDENTIFIED",
 		92:  "BACKUP_REMOVED",
 		93:  "NAMESPACE_COPIED",
+		99:  "RESTORE_COMPARED",
 		98:  "COPIES_OMITTED",
 		94:  "ERASURE_REVIVED",
 		95:  "ERASURES_UNKNOWN",
@@ -870,6 +873,7 @@ var (
 		"BACKUP_IDENTIFIED":      91,
 		"BACKUP_REMOVED":         92,
 		"NAMESPACE_COPIED":       93,
+		"RESTORE_COMPARED":       99,
 		"COPIES_OMITTED":         98,
 		"ERASURE_REVIVED":        94,
 		"ERASURES_UNKNOWN":       95,
@@ -6981,7 +6985,7 @@ type AuditEntry struct {
 	BackupId     *uint64 `protobuf:"varint,90,opt,name=backup_id,json=backupId,proto3,oneof" json:"backup_id,omitempty"`
 	// Whether the member had no quorum.
 	IsStale *bool `protobuf:"varint,91,opt,name=is_stale,json=isStale,proto3,oneof" json:"is_stale,omitempty"`
-	// Whether it rests on an operator's statement. Otherwise Concur has deleted the backup, or the keys.
+	// Whether it rests on an operator's statement.
 	IsStatement   *bool   `protobuf:"varint,92,opt,name=is_statement,json=isStatement,proto3,oneof" json:"is_statement,omitempty"`
 	SourceId      *uint64 `protobuf:"varint,93,opt,name=source_id,json=sourceId,proto3,oneof" json:"source_id,omitempty"`
 	SinceMs       *uint64 `protobuf:"varint,94,opt,name=since_ms,json=sinceMs,proto3,oneof" json:"since_ms,omitempty"`
@@ -11380,7 +11384,7 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\vtotal_count\x18\x02 \x01(\x04R\n" +
 	"totalCount\x12\x19\n" +
 	"\bis_stale\x18\x03 \x01(\bR\aisStale\x122\n" +
-	"\acluster\x18\x04 \x01(\v2\x18.concur.admin.v1.ClusterR\acluster\"\xef\x11\n" +
+	"\acluster\x18\x04 \x01(\v2\x18.concur.admin.v1.ClusterR\acluster\"\x85\x12\n" +
 	"\n" +
 	"AuditEntry\x12\x17\n" +
 	"\atime_ms\x18\x01 \x01(\x04R\x06timeMs\x12\x1a\n" +
@@ -11416,7 +11420,7 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\fhistory_only\x18e \x01(\bH\x12R\vhistoryOnly\x88\x01\x01\x12\x1d\n" +
 	"\arepeats\x18f \x01(\x04H\x13R\arepeats\x88\x01\x01\x12&\n" +
 	"\fspared_count\x18g \x01(\x04H\x14R\vsparedCount\x88\x01\x01\x12\x1e\n" +
-	"\bscrub_id\x18h \x01(\x04H\x15R\ascrubId\x88\x01\x01\"\xcf\x05\n" +
+	"\bscrub_id\x18h \x01(\x04H\x15R\ascrubId\x88\x01\x01\"\xe5\x05\n" +
 	"\x05Event\x12\x0f\n" +
 	"\vUNSPECIFIED\x10\x00\x12\x0e\n" +
 	"\n" +
@@ -11444,7 +11448,8 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\x0eBACKUP_STARTED\x10\x14\x12\x15\n" +
 	"\x11BACKUP_IDENTIFIED\x10[\x12\x12\n" +
 	"\x0eBACKUP_REMOVED\x10\\\x12\x14\n" +
-	"\x10NAMESPACE_COPIED\x10]\x12\x12\n" +
+	"\x10NAMESPACE_COPIED\x10]\x12\x14\n" +
+	"\x10RESTORE_COMPARED\x10c\x12\x12\n" +
 	"\x0eCOPIES_OMITTED\x10b\x12\x13\n" +
 	"\x0fERASURE_REVIVED\x10^\x12\x14\n" +
 	"\x10ERASURES_UNKNOWN\x10_\x12\x14\n" +

@@ -105,6 +105,9 @@ fn describe_limits(history: &History, trace: &ErasureTrace) -> Vec<String> {
             join(&trace.stated_absent_in)
         ));
     }
+    if !trace.stated_sources.is_empty() {
+        limits.push(format!("an operator has stated from which backups these namespaces were restored: {}", join(&trace.stated_sources)));
+    }
     if let Some(time_ms) = trace.unknown_before_ms {
         limits.push(format!("the log does not know the holders and backups from before {}", date(time_ms)));
     }

@@ -45,7 +45,7 @@ fn dry_run_variable_stops_a_destructive_command_without_a_dry_run() {
     let dir = TempDir::new("dry-run");
     for line in [
         "namespace restore orders --from saved --yes",
-        "recover --force-new-cluster --yes --data-dir data",
+        "recover --lost n2 --yes",
         "backup save series --keep 1",
         "member remove n1",
         "del key",
@@ -53,9 +53,14 @@ fn dry_run_variable_stops_a_destructive_command_without_a_dry_run() {
     ] {
         command(&dir, line).env("CONCUR_DRY_RUN", "true").assert_fails_with(64, &["has no dry run"]);
     }
-    for (line, value) in
-        [("namespace remove orders", "true"), ("member list", "true"), ("backup save monday", "true"), ("del key", "false")]
-    {
+    for (line, value) in [
+        ("namespace remove orders", "true"),
+        ("member list", "true"),
+        ("backup save monday", "true"),
+        ("del key", "false"),
+        ("recover", "0"),
+        ("recover", ""),
+    ] {
         command(&dir, line).env("CONCUR_DRY_RUN", value).assert_fails_with(2, &[]);
     }
 }

@@ -256,7 +256,7 @@ impl BackupWriter<'_> {
                 ControlFlow::Break(backup) => return Ok(backup),
                 ControlFlow::Continue(lost_cuts) if lost_cuts.is_empty() => {
                     self.connector
-                        .note("a namespace of the cut has failed, as it does after an urgent erasure, so the backup starts again");
+                        .note("a member has lost the cut, by a restart, an urgent erasure or a full disk, so the backup starts again");
                     restart_count += 1;
                 }
                 ControlFlow::Continue(lost_cuts) => options.cuts.retain(|cut| !lost_cuts.contains(cut)),
@@ -294,19 +294,23 @@ impl BackupWriter<'_> {
             result = staged.save_all(&listing, &cuts) => result,
             never = keep_pinned(&mut own_cuts) => match never {},
         };
+
+        let has_failed = |name: &String| result.as_ref().map_or(true, |backup| backup.manifest.failed.contains_key(name));
+        let mut has_lost_own_cut = false;
         for cut in &mut own_cuts {
+            if may_replace_own_cuts && cuts.keys().any(has_failed) {
+                has_lost_own_cut |= cut.find_lost(OWN_CUT_TTL).await.iter().any(has_failed);
+            }
             cut.renew(Duration::ZERO).await;
         }
 
-        let has_failed = |name| result.as_ref().map_or(true, |backup| backup.manifest.failed.contains_key(name));
         let lost = cuts.iter().filter(|&(name, cut)| self.options.cuts.contains(cut) && has_failed(name));
         let lost_cuts = Vec::from_iter(lost.map(|(_, cut)| cut.clone()));
         if self.options.replace_lost_cuts && !lost_cuts.is_empty() {
             return Ok(ControlFlow::Continue(lost_cuts));
         }
 
-        let has_lost_own_cut = cuts.iter().any(|(name, cut)| !self.options.cuts.contains(cut) && has_failed(name));
-        if may_replace_own_cuts && has_lost_own_cut {
+        if has_lost_own_cut {
             return Ok(ControlFlow::Continue(Vec::new()));
         }
 

@@ -90,28 +90,29 @@ impl Admin {
 
     /// Records the user's statement that a namespace was restored from a backup of `source`, which may have been removed since. With its
     /// own name, it has no other namespace's keys. An earlier release's restore has not recorded that, so receipts list its namespace.
+    /// A later statement overrides it.
     ///
     /// # Errors
     ///
-    /// As for [`send`](Self::send), and if the audit log lacks one of the namespaces, or already has the source.
+    /// As for [`send`](Self::send), and if the audit log lacks one of the namespaces, or the restore has recorded the source.
     pub async fn declare_source(&self, namespace: &str, source: &str) -> Result {
         let (entries, view) = self.audit_entries().await?;
         let history = History::replay(entries);
 
         let not_found = || Error::invalid(format!("there is no namespace `{}`", namespace.escape_debug()));
         let id = view.namespace(namespace).ok_or_else(not_found)?.id;
-        let Some(restored_ms) = history.unknown_source_ms(id) else {
+        let Some(restored_ms) = history.unrecorded_source_ms(id) else {
             return Err(Error::invalid(format!("the source of {namespace} is not in doubt, so nothing was recorded")));
         };
 
         // A name may have been used several times. The group that had it at the restore, or before, is the source.
         let earlier = history.namespaces.iter().filter(|(_, group)| group.name == source && group.added_ms <= restored_ms);
         let source_id = match earlier.max_by_key(|(_, group)| group.added_ms) {
-            _ if source == namespace => 0,
+            _ if source == namespace => id.0,
             Some((&source_id, _)) => source_id,
             None => return Err(Error::invalid(format!("no namespace `{}` preceded the restore of {namespace}", source.escape_debug()))),
         };
-        self.send(DirectoryRequest::record_about_backups(BackupRecord::Copy { id, source: GroupId(source_id) })).await.map(drop)
+        self.send(DirectoryRequest::record_about_backups(BackupRecord::StatedCopy { id, source: GroupId(source_id) })).await.map(drop)
     }
 
     /// Records that the data of these backups is deleted, and then deletes their marks.

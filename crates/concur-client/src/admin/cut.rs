@@ -89,6 +89,13 @@ impl PinnedCut {
         self.send(Step::Renew, ttl).await;
     }
 
+    /// Renews the cut, and returns the namespaces whose members no longer have it, or do not respond.
+    pub(super) async fn find_lost(&mut self, ttl: Duration) -> Vec<String> {
+        let replies = self.send(Step::Renew, ttl).await;
+        let lost = self.members.iter().zip(replies).filter(|(_, reply)| !matches!(reply, Some(CrossReply::Status(_))));
+        lost.map(|(member, _)| member.namespace.clone()).collect()
+    }
+
     async fn send(&mut self, step: Step, ttl: Duration) -> Vec<Option<CrossReply>> {
         let (mut calls, ttl_s) = (JoinSet::new(), u32::try_from(ttl.as_millis().div_ceil(1000)).unwrap_or(u32::MAX));
         for (index, mut member) in self.members.clone().into_iter().enumerate() {

@@ -18,9 +18,9 @@ use std::time::{Duration, Instant};
 const CONCURRENT_REPETITIONS_MAX: usize = 8;
 /// The maximum number of receipts in one statement.
 const STATED_RECEIPTS_MAX: usize = 16_384;
-/// How long and how often repetitions without a deadline look for their purges.
+/// How long repetitions without a deadline wait for their purges. The delay doubles, because each look reads the whole audit log.
 const PURGE_WAIT_MAX: Duration = Duration::from_secs(60);
-const PURGE_POLL_INTERVAL: Duration = Duration::from_millis(200);
+const PURGE_DELAY_MIN: Duration = Duration::from_secs(1);
 
 /// The keys that an application has kept with a receipt.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -95,8 +95,6 @@ struct Part {
     key: Bytes,
     range_end: Bytes,
     options: EraseWithinOptions,
-    /// Whether the shard cannot have the request's keys, so that the part only tells the directory that.
-    is_foreign: bool,
 }
 
 /// What a repetition may delete in one namespace.
@@ -160,7 +158,7 @@ impl Admin {
             match result {
                 Ok(erasure) => {
                     repetition.namespaces.push(namespace);
-                    repetition.is_history_only |= part.options.history_only && !part.is_foreign;
+                    repetition.is_history_only = part.options.history_only;
                     repetition.key_count += erasure.key_count;
                     repetition.spared_count += erasure.spared_count;
                     repetition.spared_keys.extend(erasure.spared_keys);
@@ -227,7 +225,7 @@ impl Admin {
                 self.connector.warn("the keys are deleted, but still in the history, so a new backup has them; see `concur status`");
                 return Ok(history);
             }
-            tokio::time::sleep(PURGE_POLL_INTERVAL).await;
+            tokio::time::sleep(started_at.elapsed().max(PURGE_DELAY_MIN)).await;
         }
     }
 
@@ -264,28 +262,15 @@ impl Admin {
         let listed_receipts = BTreeSet::from_iter(erased.chain(history.revivals.values().flat_map(BTreeMap::keys).copied()));
 
         let mut parts = Vec::new();
-        let mut foreign_parts = BTreeMap::new();
         for (request_index, request) in requests.iter().enumerate() {
             let is_unlisted = options.includes_unlisted && !listed_receipts.contains(&request.receipt);
             for target in restored.iter().filter_map(|name| find_target(history, name, request.receipt, is_unlisted)) {
                 let map = keyspace_of_shard(target.namespace).and_then(|keyspace| maps.get(keyspace));
                 for (key, range_end) in clip_to_namespace(request, target.namespace, map) {
-                    parts.push(Part { request_index, key, range_end, options: target.to_options(request, options), is_foreign: false });
-                }
-
-                // The receipt of a keyspace's copy is open in every shard of the source's route, whichever has the keys.
-                if let Some((key, range_end)) = map.filter(|_| !is_unlisted).and_then(|map| keyless_range(request, target.namespace, map)) {
-                    let options = Target { is_history_only: true, ..target }.to_options(request, options);
-                    let part = Part { request_index, key, range_end, options, is_foreign: true };
-                    foreign_parts.insert((Some(request.receipt), Some(target.namespace.to_owned())), part);
+                    parts.push(Part { request_index, key, range_end, options: target.to_options(request, options) });
                 }
             }
         }
-
-        for part in &parts {
-            foreign_parts.remove(&(part.options.repeats, part.options.namespace.clone()));
-        }
-        parts.extend(foreign_parts.into_values());
         Ok(parts)
     }
 }
@@ -348,13 +333,6 @@ fn clip_to_namespace(request: &ErasedKeys, namespace: &str, map: Option<&Keyspac
     ranges.filter(|range| range.shard == namespace).map(|range| (range.key, range.range_end)).collect()
 }
 
-/// A range that reveals nothing about a request to a shard; `None` unless the request has keys in that shard's route.
-fn keyless_range(request: &ErasedKeys, shard: &str, map: &KeyspaceMap) -> Option<(Bytes, Bytes)> {
-    let route = map.routes().iter().find(|route| route.shards.iter().any(|name| name == shard))?;
-    route.clip(&request.key, &request.range_end)?;
-    Some(([&route.prefix[..], &[0]].concat().into(), [&route.prefix[..], &[0, 0]].concat().into()))
-}
-
 fn find_open_receipts(history: &History, options: &RepetitionOptions) -> BTreeMap<u64, BTreeSet<String>> {
     let mut open = BTreeMap::<_, BTreeSet<_>>::new();
     for (name, revivals) in history.revivals.iter().filter(|(name, _)| is_in_scope(name, options)) {
@@ -380,7 +358,15 @@ fn take_settled_receipts(
     for (id, repetition) in outcomes().filter(|(id, _)| !doubtful.contains(id)) {
         let Some(namespaces) = open.get_mut(&id) else { continue };
         if repetition.key_count > 0 || repetition.is_history_only || options.is_complete {
-            settled.entry(id).or_default().extend(repetition.namespaces.iter().filter_map(|name| namespaces.take(name)));
+            // A receipt from a keyspace's copy is open in every shard of the source, although one key is in only one.
+            let keyspaces = BTreeSet::from_iter(repetition.namespaces.iter().filter_map(|name| keyspace_of_shard(name)));
+            let is_settled = |name: &String| {
+                repetition.namespaces.contains(name)
+                    || (options.is_complete && keyspace_of_shard(name).is_some_and(|it| keyspaces.contains(it)))
+            };
+            let (taken, rest): (BTreeSet<_>, _) = std::mem::take(namespaces).into_iter().partition(is_settled);
+            *namespaces = rest;
+            settled.entry(id).or_default().extend(taken);
         }
     }
     open.retain(|_, namespaces| !namespaces.is_empty());

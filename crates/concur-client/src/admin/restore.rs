@@ -76,9 +76,9 @@ impl Admin {
             let rule = latest_rule(&history, &entry.name, is_origin, options).unwrap_or(rule);
             let is_rollback = is_own_backup && replaced.is_some_and(|namespace| entry.is_related_to(namespace.id));
             let keeps_open = source.manifest.protected;
-            // This cluster may itself have been restored from that cluster's backup.
-            let namesake = view.namespace(&entry.name).filter(|_| *name != entry.name).map(|namespace| namespace.id);
-            let copied_from = if is_own_backup { entry.group_id().filter(|_| !is_rollback) } else { namesake };
+            let copied_from = entry.group_id().filter(|_| is_own_backup && !is_rollback);
+            // Only the operator knows whether this cluster's namespace of the saved name has come from that cluster too.
+            let has_unknown_source = !is_own_backup && *name != entry.name && view.namespace(&entry.name).is_some();
             RestorePlan {
                 name,
                 entry,
@@ -87,6 +87,7 @@ impl Admin {
                 replaced,
                 is_rollback,
                 copied_from,
+                has_unknown_source,
                 keeps_open,
                 cluster: &view,
                 verified_file: Default::default(),

@@ -5,8 +5,8 @@ use crate::member_clients::wait_until;
 use concur::offline::{RecoveryOptions, RecoveryReport};
 use concur::{Builder, Footprint, Member, NodeList, OneMember, PeerManagement, ServeOptions, System};
 use concur_client::admin::{
-    Admin, BackupDestination, BackupJob, BackupToRemove, CopyOptions, EraseWithinOptions, ErasedKeys, Goal, RepetitionOptions,
-    RestoreOptions, RestoreReport, SavedBackup, StoreClient,
+    Admin, BackupDestination, BackupJob, BackupOptions, BackupToRemove, CopyOptions, EraseWithinOptions, ErasedKeys, Goal,
+    RepetitionOptions, RestoreOptions, RestoreReport, SavedBackup, StoreClient,
 };
 use concur_client::directory::{CopyKind, DirectoryRequest, History, KeyspaceChange, NewRoute, Placement, Survival, parse_backup_id};
 use concur_client::kv::cross_txn::{CrossCommand, FenceState, StoreId};
@@ -372,7 +372,7 @@ async fn node_records_a_copy_that_only_its_fence_shows() {
 }
 
 #[tokio::test]
-async fn repetition_of_one_key_closes_its_receipt_in_every_shard_of_a_restored_source() {
+async fn complete_file_with_one_key_closes_its_receipt_in_every_shard_of_a_restored_source() {
     let (cluster, admin, endpoint) = start_with_keys(&[]).await;
     let root = TempDir::new("receipts");
     create_shards(&admin, "old", 2).await;
@@ -382,13 +382,20 @@ async fn repetition_of_one_key_closes_its_receipt_in_every_shard_of_a_restored_s
     admin.copy_keyspace("old", "new", &CopyOptions { finish: true, ..CopyOptions::default() }).await.unwrap();
     let receipt = erase_in_keyspace(&admin, "new", "ada/name").await;
 
-    let options = RestoreOptions { keyspace: Some("old".into()), allow_mixed_cuts: true, ..RestoreOptions::default() };
+    let view = admin.send(DirectoryRequest::change_keyspace("new", KeyspaceChange::Remove { force: false })).await.unwrap();
+    admin.wait_for(Goal::KeyspaceRemoved("new"), view, Some(TIMEOUT)).await.unwrap();
+    let options = RestoreOptions { keyspace: Some("old".into()), ..RestoreOptions::default() };
     assert_eq!(restore(&admin, &root.join("monday"), options).await.undone_erasures.len(), 2);
 
-    let report = admin.repeat_erasures(&[ErasedKeys::new(receipt, "ada/name", "")], &RepetitionOptions::default()).await.unwrap();
-    assert_eq!(report.repetitions[0].key_count, 1, "{report:?}");
-    assert!(!report.repetitions[0].is_history_only);
-    assert!(report.open_receipts.is_empty(), "{report:?}");
+    // Only the operator knows that the erasure had no keys in the other shard.
+    let requests = [ErasedKeys::new(receipt, "ada/name", "")];
+    let mut options = RepetitionOptions::default();
+    let report = admin.repeat_erasures(&requests, &options).await.unwrap();
+    assert_eq!((report.repetitions[0].key_count, report.open_receipts.len()), (1, 1), "{report:?}");
+
+    options.is_complete = true;
+    assert!(admin.repeat_erasures(&requests, &options).await.unwrap().open_receipts.is_empty());
+    assert!(admin.reopened_receipts(None).await.unwrap().is_empty());
     cluster.stop().await.unwrap();
 }
 
@@ -444,6 +451,38 @@ async fn accepted_gap_leaves_receipts_open_and_a_complete_file_closes_only_its_o
     assert!(admin.declare_keys_absent(&[ada, cy].into(), None).await.is_err());
     admin.declare_keys_absent(&[cy].into(), None).await.unwrap();
     assert_eq!(Vec::from_iter(admin.reopened_receipts(None).await.unwrap().into_keys()), [bob]);
+    cluster.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn copy_from_another_clusters_backup_waits_for_a_statement_of_its_source() {
+    let (foreign, foreign_admin, _) = start_with_keys(&["ada/name"]).await;
+    let (cluster, admin, _) = start_with_keys(&["ada/name"]).await;
+    let root = TempDir::new("receipts");
+    save(&foreign_admin, &root.join("foreign")).await;
+    let options = RestoreOptions { namespace: Some("default".into()), new_name: Some("imported".into()), ..RestoreOptions::default() };
+    restore(&admin, &root.join("foreign"), options).await;
+
+    let receipt = erase(&admin, "ada/", &EraseWithinOptions::new(HOUR)).await.receipt;
+    assert_eq!(remaining(&admin, receipt, CopyKind::UnknownSource).await, ["imported".into()].into());
+    for (source, copy_count) in [("default", 1), ("imported", 0)] {
+        admin.declare_source("imported", source).await.unwrap();
+        assert_eq!(remaining(&admin, receipt, CopyKind::RestoredCopy).await.len(), copy_count);
+    }
+    foreign.stop().await.unwrap();
+    cluster.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn backup_does_not_start_again_after_a_failure_that_leaves_its_cut() {
+    let (cluster, admin, endpoint) = start_with_keys(&[]).await;
+    create_shards(&admin, "shop", 1).await;
+    keyspace_at(&endpoint, "shop").put("large", vec![1; 100_000]).await.unwrap();
+
+    let options = BackupOptions { spool_bytes_max: Some(50_000), ..BackupOptions::default() };
+    admin.save_backup_archive(std::io::sink(), &options).await.unwrap_err();
+    let history = history(&admin).await;
+    assert!(history.namespaces.values().all(|namespace| namespace.backups.len() == 1), "{history:?}");
     cluster.stop().await.unwrap();
 }
 

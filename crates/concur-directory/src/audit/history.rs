@@ -2,6 +2,7 @@
 //!
 //! It needs only the entries, so it gives the same answer for a running cluster and for an exported file.
 
+use super::sources::SourceRecord;
 use super::{AuditEntry, AuditEvent, HolderCause, Origin};
 use crate::undone_erasures::{UndoneErasure, UnknownErasures};
 use crate::{RegionRule, keyspace_of_shard};
@@ -106,8 +107,8 @@ pub struct NamespaceHistory {
     pub copied_from: Option<u64>,
     /// When it was restored, if the client has not recorded that it compared the snapshot with this log. An earlier release does not.
     pub(super) uncompared_restore_ms: Option<u64>,
-    /// Whether it was restored into the running cluster, and nobody has recorded from which namespace. An earlier release does not.
-    pub(super) has_unknown_source: bool,
+    /// How the log knows `copied_from`, or that there is no such namespace.
+    pub(super) source_record: SourceRecord,
     /// The positions in `erasures` of those that wait for their purge, by id.
     queued_positions: BTreeMap<u64, usize>,
     /// The positions of the purged ones that have not completed, by the id with which the events of their scrubs refer to them.
@@ -257,7 +258,8 @@ impl History {
             | AuditEvent::ErasureGapClosed { .. } => self.apply_gap_change(name, &event, time_ms),
             // A recovery is compared by the directory, and continues whatever its predecessor had.
             AuditEvent::NamespaceRecovered if self.namespaces.contains_key(&namespace_id) => self.record_recovery(namespace_id, time_ms),
-            AuditEvent::NamespaceCopied { source } => self.record_copy(namespace_id, source, time_ms, &operator),
+            AuditEvent::NamespaceCopied { source, is_statement: true } => self.state_source(namespace_id, source),
+            AuditEvent::NamespaceCopied { source, .. } => self.record_copy(namespace_id, source, time_ms, &operator),
             AuditEvent::CopiesOmitted => self.omits_copies = true,
             AuditEvent::NamespaceReplaced { predecessor } => {
                 let former = self.namespaces.get(&predecessor).map(|former| (former.predecessors.clone(), former.backups.clone()));
@@ -299,7 +301,7 @@ impl History {
         // A successor is added and recovered by one command.
         if namespace.added_ms == time_ms {
             namespace.uncompared_restore_ms = inherited_ms;
-            namespace.has_unknown_source = false;
+            namespace.source_record = SourceRecord::Recorded;
         }
         namespace.recoveries_ms.push(time_ms);
     }
@@ -363,7 +365,7 @@ impl NamespaceHistory {
             predecessors: Vec::new(),
             copied_from: None,
             uncompared_restore_ms: (origin == Origin::Restored).then_some(added_ms),
-            has_unknown_source,
+            source_record: if has_unknown_source { SourceRecord::Unknown } else { SourceRecord::Recorded },
             queued_positions: BTreeMap::new(),
             scrub_positions: BTreeMap::new(),
         }
@@ -388,6 +390,7 @@ impl NamespaceHistory {
                     started.is_stale = is_stale;
                 }
             }
+            AuditEvent::RestoreCompared => self.uncompared_restore_ms = None,
             AuditEvent::RuleSet { rule } => {
                 // The first rule directly follows the namespace's first entry.
                 if self.stays.is_empty() {
@@ -397,7 +400,9 @@ impl NamespaceHistory {
             }
             AuditEvent::HolderAdded { node, region, cause } => {
                 // A namespace that was restored offline comes from another log, whose namespaces have kept their names.
-                self.has_unknown_source &= cause != HolderCause::Existing;
+                if cause == HolderCause::Existing {
+                    self.source_record = SourceRecord::Recorded;
+                }
 
                 let breaks_rule = is_outside && cause == HolderCause::Placed;
                 self.stays.push(HoldingPeriod {

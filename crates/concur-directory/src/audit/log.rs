@@ -90,7 +90,7 @@ impl AuditLog {
         self.recent_events(namespace_id, time_ms).filter(|event| matches!(event, AuditEvent::ErasureQueued { .. })).count()
     }
 
-    fn recent_events(&self, namespace_id: u64, time_ms: u64) -> impl Iterator<Item = AuditEvent> {
+    pub(crate) fn recent_events(&self, namespace_id: u64, time_ms: u64) -> impl Iterator<Item = AuditEvent> {
         let recent = self.entries_from(self.len().saturating_sub(REPETITION_WINDOW));
         recent.filter(move |entry| entry.time_ms >= time_ms && entry.namespace_id == namespace_id).map(|entry| entry.event)
     }

@@ -5,36 +5,63 @@ use super::{CopyState, History, NamespaceHistory};
 use concur_core::GroupId;
 use std::collections::BTreeSet;
 
+/// How the log knows from which namespace a group has its keys.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum SourceRecord {
+    /// It was not restored into the running cluster, or its restore has recorded the source.
+    Recorded,
+    /// Its restore has not recorded the source. That of an earlier release does not.
+    Unknown,
+    /// An operator has since stated the source.
+    Stated,
+}
+
 impl History {
-    /// When a group, or one that it has replaced, was last restored from a backup of a namespace that the log does not name.
-    pub fn unknown_source_ms(&self, id: GroupId) -> Option<u64> {
-        let namespace = self.namespaces.get(&id.0)?;
-        let predecessors = namespace.predecessors.iter().filter_map(|id| self.namespaces.get(id));
-        predecessors.chain([namespace]).filter(|group| group.has_unknown_source).map(|group| group.added_ms).max()
+    /// When a group, or one that it has replaced, was last restored without a record of the source, even if that was stated since.
+    pub fn unrecorded_source_ms(&self, id: GroupId) -> Option<u64> {
+        let unrecorded = self.lineage(id.0).filter(|group| group.source_record != SourceRecord::Recorded);
+        unrecorded.map(|group| group.added_ms).max()
     }
 
-    /// Applies [`AuditEvent::NamespaceCopied`](super::AuditEvent::NamespaceCopied).
+    pub(super) fn has_unknown_source(&self, id: u64) -> bool {
+        self.lineage(id).any(|group| group.source_record == SourceRecord::Unknown)
+    }
+
+    /// Applies the record of a restore or a keyspace's copy.
     pub(super) fn record_copy(&mut self, id: u64, source: u64, time_ms: u64, operator: &str) {
         if self.record_route_copy(id, source, time_ms, operator) {
             return;
         }
 
         let Some(namespace) = self.namespaces.get_mut(&id) else { return };
-        if source == id {
-            namespace.uncompared_restore_ms = None;
-            namespace.has_unknown_source = false;
-            return;
+        namespace.source_record = SourceRecord::Recorded;
+        if source != id {
+            namespace.copied_from = Some(source);
         }
+    }
 
-        let mut group_ids = namespace.predecessors.clone();
-        group_ids.push(id);
-        for group_id in group_ids {
+    /// Applies an operator's statement to the restores in a group's lineage that lack a record, and to the groups that continue them.
+    pub(super) fn state_source(&mut self, id: u64, source: u64) {
+        let predecessors = self.namespaces.get(&id).map(|namespace| namespace.predecessors.clone()).unwrap_or_default();
+        let mut replaced_source = None;
+
+        for group_id in predecessors.into_iter().chain([id]) {
             let Some(group) = self.namespaces.get_mut(&group_id) else { continue };
-            let was_unknown = std::mem::take(&mut group.has_unknown_source);
-            if source != 0 && (was_unknown || group_id == id) {
-                group.copied_from = Some(source);
+            if group.source_record != SourceRecord::Recorded {
+                group.source_record = SourceRecord::Stated;
+                replaced_source = Some(group.copied_from);
+            }
+            if replaced_source == Some(group.copied_from) {
+                group.copied_from = (source != id).then_some(source);
             }
         }
+    }
+
+    /// The groups that a group has replaced, and that group.
+    fn lineage(&self, id: u64) -> impl Iterator<Item = &NamespaceHistory> {
+        let namespace = self.namespaces.get(&id);
+        let predecessors = namespace.into_iter().flat_map(|namespace| &namespace.predecessors);
+        predecessors.filter_map(|id| self.namespaces.get(id)).chain(namespace)
     }
 
     /// Whether the entries of one group are too few to follow its receipts, because another group may still have its keys.
@@ -60,7 +87,8 @@ impl History {
             let namespace = &self.namespaces[&id];
             let routes = self.routes_sharing_keys(&namespace.name, u64::MAX);
             let is_source_of = |source: u64, copy: &NamespaceHistory| {
-                copy.has_unknown_source || copy.copied_from.is_some_and(|from| GroupId(from).is_related_to(GroupId(source)))
+                copy.source_record == SourceRecord::Unknown
+                    || copy.copied_from.is_some_and(|from| GroupId(from).is_related_to(GroupId(source)))
             };
 
             for (&other_id, other) in &self.namespaces {

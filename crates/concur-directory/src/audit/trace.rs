@@ -25,6 +25,8 @@ pub struct ErasureTrace {
     pub stated_removals: BTreeSet<u64>,
     /// The restored namespaces in which an operator has stated that the keys are absent.
     pub stated_absent_in: BTreeSet<String>,
+    /// The restored namespaces that might have the keys, and whose sources rest on an operator's statement.
+    pub stated_sources: BTreeSet<String>,
     /// The start of the log for a namespace that is older than it, and so may have further copies.
     pub unknown_before_ms: Option<u64>,
     /// When the first backup with the keys was begun, even if it is gone.
@@ -168,21 +170,27 @@ impl ErasureTrace {
         let mut pending = Vec::new();
 
         for (&id, namespace) in &history.namespaces {
-            let Some(restored_ms) = history.unknown_source_ms(GroupId(id)) else { continue };
-            if self.namespaces.contains(&namespace.name) {
+            let Some(restored_ms) = history.unrecorded_source_ms(GroupId(id)) else { continue };
+            let is_erased = self.namespaces.contains(&namespace.name);
+            let is_in_doubt = if is_erased {
                 let mut other_backups = history.namespaces.values().filter(|other| other.name != namespace.name).flat_map(|it| &it.backups);
                 let may_have_keys = |backup: &Backup| backup.time_ms <= restored_ms && !history.removed_backups.contains_key(&backup.id);
-                if namespace.removed_ms.is_none() && other_backups.any(may_have_keys) {
-                    self.add(CopyKind::UnknownSource, &namespace.name, &namespace.name);
-                }
-            } else if first_backup_ms.is_some_and(|backup_ms| backup_ms <= restored_ms) {
-                pending.push((id, namespace));
+                namespace.removed_ms.is_none() && other_backups.any(may_have_keys)
+            } else {
+                first_backup_ms.is_some_and(|backup_ms| backup_ms <= restored_ms)
+            };
+
+            match (is_in_doubt, history.has_unknown_source(id)) {
+                (false, _) => {}
+                (true, false) => _ = self.stated_sources.insert(namespace.name.clone()),
+                (true, true) if is_erased => self.add(CopyKind::UnknownSource, &namespace.name, &namespace.name),
+                (true, true) => pending.push((id, namespace)),
             }
         }
 
         let mut visited = BTreeSet::from_iter(pending.iter().map(|(id, _)| *id));
         while let Some((id, namespace)) = pending.pop() {
-            if namespace.removed_ms.is_none() && history.unknown_source_ms(GroupId(id)).is_some() {
+            if namespace.removed_ms.is_none() && history.has_unknown_source(id) {
                 // Its backups are listed once its source is known, or it is removed.
                 self.add(CopyKind::UnknownSource, &namespace.name, &namespace.name);
             } else {

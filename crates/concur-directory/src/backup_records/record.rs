@@ -12,6 +12,10 @@ pub enum BackupRecord {
     Removal { ids: BTreeSet<u64>, is_statement: bool },
     /// Where the keys of the group `id` come from, as in [`AuditEvent::NamespaceCopied`](crate::AuditEvent::NamespaceCopied).
     Copy { id: GroupId, source: GroupId },
+    /// The same as an operator's statement, for a restore that has not recorded it.
+    StatedCopy { id: GroupId, source: GroupId },
+    /// The restore of the group `id` has recorded all the erasures that it undoes.
+    Comparison { id: GroupId },
 }
 
-wire_enum!(BackupRecord { 0 => Removal { ids, is_statement }, 1 => Copy { id, source } });
+wire_enum!(BackupRecord { 0 => Removal { ids, is_statement }, 1 => Copy { id, source }, 2 => StatedCopy { id, source }, 3 => Comparison { id } });

@@ -49,7 +49,10 @@ impl From<AuditEntry> for pb::AuditEntry {
             AuditEvent::BackupRemoved { backup, is_statement } => {
                 Self { backup_id: Some(backup), is_statement: Some(is_statement), ..base(Event::BackupRemoved) }
             }
-            AuditEvent::NamespaceCopied { source } => Self { source_id: Some(source), ..base(Event::NamespaceCopied) },
+            AuditEvent::RestoreCompared => base(Event::RestoreCompared),
+            AuditEvent::NamespaceCopied { source, is_statement } => {
+                Self { source_id: Some(source), is_statement: Some(is_statement), ..base(Event::NamespaceCopied) }
+            }
             AuditEvent::ErasureRevived { erasure, revision, is_history_only } => Self {
                 erasure_id: Some(erasure),
                 revision: Some(revision),
@@ -149,7 +152,8 @@ fn event_from_proto(entry: pb::AuditEntry) -> Option<AuditEvent> {
         Event::BackupStarted => AuditEvent::BackupStarted { region: entry.region? },
         Event::BackupIdentified => AuditEvent::BackupIdentified { backup: entry.backup_id?, is_stale: entry.is_stale? },
         Event::BackupRemoved => AuditEvent::BackupRemoved { backup: entry.backup_id?, is_statement: entry.is_statement? },
-        Event::NamespaceCopied => AuditEvent::NamespaceCopied { source: entry.source_id? },
+        Event::NamespaceCopied => AuditEvent::NamespaceCopied { source: entry.source_id?, is_statement: entry.is_statement? },
+        Event::RestoreCompared => AuditEvent::RestoreCompared,
         Event::ErasureRevived => {
             AuditEvent::ErasureRevived { erasure: entry.erasure_id?, revision: entry.revision?, is_history_only: entry.history_only? }
         }

@@ -4,13 +4,18 @@ use concur_core::{GroupId, Wire};
 use concur_directory::{AuditEntry, AuditEvent, CopyKind, History, HolderCause, Origin, SavedState};
 
 const RECEIPT: u64 = 0xe1;
-const APP: Group = Group { id: 0x1111_1111_1111_1111, name: "app" };
+/// The primary namespace has this id.
+const APP: Group = Group { id: 0, name: "app" };
 const DRILL: Group = Group { id: 0x2222_2222_2222_2222, name: "drill" };
 
 #[derive(Clone, Copy)]
 struct Group {
     id: u64,
     name: &'static str,
+}
+
+fn copied_from(source: Group) -> AuditEvent {
+    AuditEvent::NamespaceCopied { source: source.id, is_statement: false }
 }
 
 /// A log in which each entry takes one millisecond.
@@ -102,8 +107,8 @@ fn repetition_does_not_reopen_a_receipt_for_a_backup_that_follows_the_erasure() 
         let restored = if is_drill {
             log.revive(DRILL, 2);
             log.add(DRILL, AuditEvent::NamespaceAdded { origin: Origin::Restored });
-            log.add(DRILL, AuditEvent::NamespaceCopied { source: APP.id });
-            log.add(DRILL, AuditEvent::NamespaceCopied { source: DRILL.id });
+            log.add(DRILL, copied_from(APP));
+            log.add(DRILL, AuditEvent::RestoreCompared);
             DRILL
         } else {
             log.revive(APP, 2);
@@ -146,12 +151,12 @@ fn receipt_follows_a_keyspace_back_through_its_copies() {
     }
 
     let earlier_state = log.save(sibling, 7);
-    log.add(source, AuditEvent::NamespaceCopied { source: oldest.id });
-    log.add(target, AuditEvent::NamespaceCopied { source: source.id });
+    log.add(source, copied_from(oldest));
+    log.add(target, copied_from(source));
     log.add(oldest, AuditEvent::NamespaceRemoved);
     log.add(sibling, AuditEvent::NamespaceRemoved);
     log.erase(target, RECEIPT, 4, 0);
-    log.add(later, AuditEvent::NamespaceCopied { source: target.id });
+    log.add(later, copied_from(target));
 
     assert_eq!(log.remaining(CopyKind::KeyspaceCopy), ["k1"]);
     assert_eq!(log.remaining(CopyKind::Backup), [earlier_state.time_ms.to_string()]);
@@ -170,7 +175,8 @@ fn receipt_lists_a_later_restore_that_has_not_looked_for_it() {
     log.erase(APP, RECEIPT, 4, 0);
 
     let checked = log.replace(APP);
-    log.add(checked, AuditEvent::NamespaceCopied { source: checked.id });
+    log.add(checked, copied_from(checked));
+    log.add(checked, AuditEvent::RestoreCompared);
     assert!(log.history().trace_erasure(RECEIPT).unwrap().remaining.is_empty());
 
     let unchecked = log.replace(checked);
@@ -189,29 +195,43 @@ fn receipt_lists_a_later_restore_that_has_not_looked_for_it() {
 #[test]
 fn restore_without_a_recorded_source_keeps_a_receipt_open_until_the_source_is_stated() {
     for is_restored_first in [true, false] {
-        for (stated_source, expected_copies) in [(APP.id, vec!["drill"]), (0, vec![])] {
-            let mut log = Log::default();
-            log.create(APP);
-            log.save(APP, 2);
-            if !is_restored_first {
-                log.erase(APP, RECEIPT, 4, 0);
-            }
-            log.add(DRILL, AuditEvent::NamespaceAdded { origin: Origin::Restored });
-            if is_restored_first {
-                log.erase(APP, RECEIPT, 4, 0);
-            }
-            assert_eq!(log.remaining(CopyKind::UnknownSource), ["drill"]);
+        let mut log = Log::default();
+        log.create(APP);
+        log.save(APP, 2);
+        if !is_restored_first {
+            log.erase(APP, RECEIPT, 4, 0);
+        }
+        log.add(DRILL, AuditEvent::NamespaceAdded { origin: Origin::Restored });
+        if is_restored_first {
+            log.erase(APP, RECEIPT, 4, 0);
+        }
+        assert_eq!(log.remaining(CopyKind::UnknownSource), ["drill"]);
 
-            // A restore of its own backup does not reveal where its keys came from.
-            let successor = log.replace(DRILL);
-            log.add(successor, AuditEvent::NamespaceCopied { source: successor.id });
-            assert_eq!(log.remaining(CopyKind::UnknownSource), ["drill"]);
+        // A restore of its own backup does not reveal where its keys came from.
+        let successor = log.replace(DRILL);
+        log.add(successor, copied_from(successor));
+        log.add(successor, AuditEvent::RestoreCompared);
+        assert_eq!(log.remaining(CopyKind::UnknownSource), ["drill"]);
 
-            log.add(successor, AuditEvent::NamespaceCopied { source: stated_source });
+        // Each statement overrides the one before.
+        for (source, expected_copies) in [(successor, vec![]), (APP, vec!["drill"]), (successor, vec![])] {
+            log.add(successor, AuditEvent::NamespaceCopied { source: source.id, is_statement: true });
             assert!(log.remaining(CopyKind::UnknownSource).is_empty());
             assert_eq!(log.remaining(CopyKind::RestoredCopy), expected_copies);
+            assert_eq!(Vec::from_iter(log.history().trace_erasure(RECEIPT).unwrap().stated_sources), ["drill"]);
         }
     }
+}
+
+#[test]
+fn receipt_lists_an_earlier_copy_of_the_primary_namespace() {
+    let mut log = Log::default();
+    log.create(APP);
+    log.add(DRILL, AuditEvent::NamespaceAdded { origin: Origin::Restored });
+    log.add(DRILL, copied_from(APP));
+    log.add(DRILL, AuditEvent::RestoreCompared);
+    log.erase(APP, RECEIPT, 4, 0);
+    assert_eq!(log.remaining(CopyKind::RestoredCopy), ["drill"]);
 }
 
 #[test]
@@ -252,7 +272,7 @@ fn copy_that_a_node_has_found_counts_for_earlier_erasures() {
     log.create(target);
     log.erase(target, RECEIPT, 4, 0);
 
-    log.add_by("", target, AuditEvent::NamespaceCopied { source: source.id });
+    log.add_by("", target, copied_from(source));
     assert_eq!(log.remaining(CopyKind::KeyspaceCopy), ["k1"]);
 }
 

@@ -54,7 +54,7 @@ impl NativeFrontend {
                 CrossReply::Status(store.status(Level::Eventual).await?)
             }
             Step::Renew => {
-                self.shared.pinned_views.renew(view_id, ttl);
+                self.shared.pinned_views.renew(view_id, ttl)?;
                 self.postpone_erasures(&group, ttl).await;
                 return Ok(namespace_response(group.id, Default::default()));
             }

@@ -1649,7 +1649,7 @@ pub struct AuditEntry {
     /// Whether the member had no quorum.
     #[prost(bool, optional, tag = "91")]
     pub is_stale: ::core::option::Option<bool>,
-    /// Whether it rests on an operator's statement. Otherwise Concur has deleted the backup, or the keys.
+    /// Whether it rests on an operator's statement.
     #[prost(bool, optional, tag = "92")]
     pub is_statement: ::core::option::Option<bool>,
     #[prost(uint64, optional, tag = "93")]
@@ -1732,9 +1732,11 @@ pub mod audit_entry {
         BackupIdentified = 91,
         /// backup_id, is_statement. An id below 2^63 is the number of a BACKUP_STARTED entry, counted from 1.
         BackupRemoved = 92,
-        /// source_id: the namespace whose keys it has got, by a restore or, if both are shards, by a copy of their routes. With 0, an operator
-        /// states that it has no other namespace's keys. With its own id, its restore has looked for undone erasures.
+        /// source_id, is_statement: the namespace whose keys it has got, by a restore or, if both are shards, by a copy of their routes. With
+        /// its own id, it has no other namespace's keys.
         NamespaceCopied = 93,
+        /// Its restore has looked for undone erasures, and recorded all of them.
+        RestoreCompared = 99,
         /// Only in a tenant's part of the log, which omits other namespaces that may have its keys.
         CopiesOmitted = 98,
         /// erasure_id, revision, history_only: a restore or a recovery may bring its keys back. A repetition spares keys above the revision.
@@ -1789,6 +1791,7 @@ pub mod audit_entry {
                 Self::BackupIdentified => "BACKUP_IDENTIFIED",
                 Self::BackupRemoved => "BACKUP_REMOVED",
                 Self::NamespaceCopied => "NAMESPACE_COPIED",
+                Self::RestoreCompared => "RESTORE_COMPARED",
                 Self::CopiesOmitted => "COPIES_OMITTED",
                 Self::ErasureRevived => "ERASURE_REVIVED",
                 Self::ErasuresUnknown => "ERASURES_UNKNOWN",
@@ -1829,6 +1832,7 @@ pub mod audit_entry {
                 "BACKUP_IDENTIFIED" => Some(Self::BackupIdentified),
                 "BACKUP_REMOVED" => Some(Self::BackupRemoved),
                 "NAMESPACE_COPIED" => Some(Self::NamespaceCopied),
+                "RESTORE_COMPARED" => Some(Self::RestoreCompared),
                 "COPIES_OMITTED" => Some(Self::CopiesOmitted),
                 "ERASURE_REVIVED" => Some(Self::ErasureRevived),
                 "ERASURES_UNKNOWN" => Some(Self::ErasuresUnknown),

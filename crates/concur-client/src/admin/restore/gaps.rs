@@ -44,31 +44,59 @@ impl Admin {
         }
     }
 
-    /// Lets the receipts of a backup's namespace list the copy that was restored from it. Every restore then names itself as a source,
-    /// because receipts list a restore that has no such record.
+    /// Records where a restored namespace's keys come from, and that its receipts are reopened. Receipts list it until both are known.
     pub(super) async fn record_copy(&self, plan: &RestorePlan<'_>, id: GroupId, report: &mut RestoreReport) {
         if plan.cluster.feature_level < RECEIPT_LEVEL {
             return;
         }
 
-        for source in plan.copied_from.into_iter().chain([id]) {
-            if let Err(error) = self.send(DirectoryRequest::record_about_backups(BackupRecord::Copy { id, source })).await {
-                let warning = format!("receipts may list {} until `concur audit source` records where it comes from: {error}", plan.name);
-                return report.warn(self, &warning);
-            }
+        let (name, saved_name) = (plan.name, &plan.entry.name);
+        if plan.has_unknown_source {
+            let question = format!("if {saved_name} here has the same people, `concur audit source {name} {saved_name}`");
+            report.warn(
+                self,
+                &format!("receipts list {name} until you state its source: {question}, or else `concur audit source {name} {name}`"),
+            );
+        } else {
+            self.record_about_restore(name, BackupRecord::Copy { id, source: plan.copied_from.unwrap_or(id) }, report).await;
+        }
+        if !has_unrecorded_erasures(report, name) {
+            self.record_about_restore(name, BackupRecord::Comparison { id }, report).await;
         }
     }
 
     /// Records the report's gaps, if the restore has changed anything.
     pub(super) async fn record_gaps(&self, report: &mut RestoreReport) {
-        let restored = Vec::from_iter(report.restored.iter().map(|namespace| namespace.name.clone()));
-        if !restored.is_empty()
-            && let Err(error) = self.send(DirectoryRequest::record_restore_gaps(restored, report.gaps.clone())).await
-            && !report.gaps.is_empty()
-        {
-            report.warn(self, &format!("`concur status` will not repeat these warnings: {error}"));
+        let restored = Vec::from_iter(report.restored.iter().map(|namespace| (namespace.name.clone(), namespace.id)));
+        if restored.is_empty() {
+            return;
+        }
+
+        let names = restored.iter().map(|(name, _)| name.clone()).collect();
+        if let Err(error) = self.send(DirectoryRequest::record_restore_gaps(names, report.gaps.clone())).await {
+            if !report.gaps.is_empty() {
+                report.warn(self, &format!("`concur status` will not repeat these warnings: {error}"));
+            }
+            return;
+        }
+
+        for (name, id) in restored {
+            if has_unrecorded_erasures(report, &name) {
+                self.record_about_restore(&name, BackupRecord::Comparison { id }, report).await;
+            }
         }
     }
+
+    async fn record_about_restore(&self, name: &str, record: BackupRecord, report: &mut RestoreReport) {
+        if let Err(error) = self.send(DirectoryRequest::record_about_backups(record)).await {
+            report.warn(self, &format!("receipts may list {name}, because its restore was not recorded: {error}"));
+        }
+    }
+}
+
+/// Whether the directory has refused some of a namespace's undone erasures before its upload.
+fn has_unrecorded_erasures(report: &RestoreReport, name: &str) -> bool {
+    report.gaps.iter().any(|gap| gap.namespace == name && gap.erasures().is_some())
 }
 
 fn split_erasures(erasures: &UndoneErasures) -> Vec<UndoneErasures> {

@@ -24,6 +24,8 @@ pub(super) struct RestorePlan<'a> {
     pub(super) is_rollback: bool,
     /// The namespace of this cluster from whose backup it comes, unless it is a rollback.
     pub(super) copied_from: Option<GroupId>,
+    /// Whether it may be a copy of one of this cluster's namespaces, although the backup does not show that.
+    pub(super) has_unknown_source: bool,
     /// Whether it comes from a protected cluster, so that it is open only by choice.
     pub(super) keeps_open: bool,
     pub(super) cluster: &'a ClusterView,
