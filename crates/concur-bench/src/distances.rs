@@ -13,10 +13,10 @@ use serde::Serialize;
 
 use crate::cluster::{Cluster, SystemUnderTest};
 use crate::comparison::{baseline_systems, durable_filesystem, strategy_systems, with_scratch_dir};
-use crate::load::{self, LoadPlan, StopCondition};
+use crate::load::{self, CONNECTIONS_PER_ENDPOINT, LoadPlan, StopCondition};
 use crate::load_client::ClientProtocol;
 use crate::workload::{OperationKind, Workload, WorkloadSpec};
-use crate::{BenchError, CONNECTIONS_PER_ENDPOINT, DistancesArgs, Endpoint, Latency, MachineInfo, SystemInfo, bulk_load};
+use crate::{BenchError, DistancesArgs, Endpoint, Latency, MachineInfo, SystemInfo, bulk_load};
 
 const KEY_PREFIX: &str = "bench/";
 const KEY_COUNT: u64 = 1000;

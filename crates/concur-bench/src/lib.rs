@@ -65,9 +65,6 @@ pub use sync_trace::SyncCount;
 pub use workload::Workload;
 pub use zookeeper_connection::ZooKeeperConnection;
 
-/// The default number of shared connections per endpoint.
-const CONNECTIONS_PER_ENDPOINT: usize = 3;
-
 /// Runs the benchmark that `args` selects, writing the report to stdout and progress to stderr.
 ///
 /// Returns the process exit code: 0 on success, 1 if the measurement failed, 2 if a server was unreachable, and 3 for invalid arguments.
@@ -222,7 +219,7 @@ fn build_plan(args: &LoadArgs) -> Result<load::LoadPlan, BenchError> {
     } else if args.native || args.client_profile.is_some() {
         (ClientProtocol::Native, args.threads)
     } else {
-        (ClientProtocol::Etcd, args.connections.unwrap_or(CONNECTIONS_PER_ENDPOINT * args.endpoints.len()))
+        (ClientProtocol::Etcd, args.connections.unwrap_or(load::CONNECTIONS_PER_ENDPOINT * args.endpoints.len()))
     };
     let profile_options = args.client_profile.as_deref().map(load_profile).transpose()?;
     let endpoints = match &profile_options {

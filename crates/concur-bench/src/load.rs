@@ -30,6 +30,8 @@ use crate::workload::{OperationGenerator, OperationKind, Workload, WorkloadSpec}
 const FAILURE_BACKOFF: Duration = Duration::from_millis(5);
 /// The interval between updates of the progress line.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
+/// The default number of shared connections per endpoint.
+pub(crate) const CONNECTIONS_PER_ENDPOINT: usize = 3;
 
 /// The condition that ends a run.
 #[derive(Debug, Clone, Copy, PartialEq)]

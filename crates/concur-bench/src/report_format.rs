@@ -316,7 +316,9 @@ fn format_region_table(machine: &MachineInfo, system: &SystemInfo, regions: &[cr
 
 /// Formats a row for each cluster, with its latencies as multiples of the floor.
 pub(crate) fn format_distances(report: &DistancesReport) -> String {
-    let setup = report.cases.first().map(|ours| format_setup(&report.machine, "durable nodes behind relays", &ours.system, None));
+    // The rows name the strategies.
+    let ours = report.cases.first().map(|case| SystemInfo { name: "Concur".into(), version: case.system.version.clone() });
+    let setup = ours.map(|ours| format_setup(&report.machine, "durable nodes behind relays", &ours, None));
     let mut text = setup.unwrap_or_default();
     _ = writeln!(text, "The leader and one follower each get {} operations per second, of which half are puts.", report.rate);
     _ = writeln!(text, "Each cell has the median and the p99, as multiples of the floor, which is one round trip.\n");

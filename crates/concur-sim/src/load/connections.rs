@@ -3,7 +3,7 @@
 //! As on a node, messages wait in a [`SendQueue`](concur_network::SendQueue), where urgent ones overtake data, and the replica is told how
 //! long they wait. Its congestion window and its retransmission timeouts depend on those reports.
 
-use crate::cluster::fragment_queue::FragmentQueue;
+use crate::load::node::Connection;
 use crate::load::simulation::{Event, Simulation};
 use concur_core::ReplicaId;
 use concur_network::FRAGMENT_BYTES;
@@ -17,14 +17,6 @@ const BUFFER_DELAY: Duration = Duration::from_millis(25);
 const FRAGMENTS_PER_SECOND: u64 = 100;
 /// Smaller fragments would only multiply the events.
 const FRAGMENT_BYTES_MIN: u64 = 4 << 10;
-
-/// A replica's connection to one peer.
-#[derive(Debug, Default)]
-pub(super) struct Connection {
-    queue: FragmentQueue,
-    /// Whether an [`Event::Writable`] is scheduled.
-    is_blocked: bool,
-}
 
 impl Simulation<'_> {
     /// Sends a message to a replica, through the connection's queue if the link's bandwidth is limited.

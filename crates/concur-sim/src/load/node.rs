@@ -1,7 +1,7 @@
 //! A replica on its machine: its durable state and its process.
 
+use crate::cluster::fragment_queue::FragmentQueue;
 use crate::cluster::resource_monitor::ResourceMonitor;
-use crate::load::connections::Connection;
 use crate::load::model::{Cost, Load};
 use crate::load::store::CountingStore;
 use bytes::Bytes;
@@ -64,6 +64,14 @@ pub(super) struct Process {
     checkpoint_position: u64,
     views: BTreeMap<u64, VecDeque<(Bytes, Bytes)>>,
     snapshot_chunks: SnapshotCollector,
+}
+
+/// A replica's connection to one peer.
+#[derive(Debug, Default)]
+pub(super) struct Connection {
+    pub(super) queue: FragmentQueue,
+    /// Whether it waits until its link has room again.
+    pub(super) is_blocked: bool,
 }
 
 /// A replica's state in the queue of a CPU or a disk.
