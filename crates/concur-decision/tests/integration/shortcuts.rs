@@ -98,6 +98,32 @@ fn reader_gets_the_votes_for_other_members_writes() {
     check::<Zab>();
 }
 
+/// The state-space search cannot show this, because its records are durable at the end of each step.
+#[test]
+fn reader_waits_until_both_votes_are_durable() {
+    fn check<P: TestProtocol>(slow_voter: usize) {
+        let mut world = established_world::<P>(setup(3, Shortcuts::DirectVotes));
+        let applied_count = world.nodes[2].applied_count();
+        world.isolate(&[1]);
+        world.nodes[slow_voter].has_instant_sync = false;
+        world.submit(0, 1);
+        world.deliver_all();
+
+        let id = world.read(2, 0);
+        world.deliver_all();
+        assert_eq!(world.nodes[2].applied_count(), applied_count, "r{slow_voter} has not synced");
+
+        world.sync(slow_voter);
+        world.deliver_all_except(|_, to, _| to == replica_id(0));
+        assert_eq!(world.nodes[2].granted_reads, [(id, applied_count + 1)]);
+    }
+    for slow_voter in [0, 2] {
+        check::<Raft>(slow_voter);
+        check::<MultiPaxos>(slow_voter);
+        check::<Zab>(slow_voter);
+    }
+}
+
 #[test]
 fn raft_origin_does_not_decide_a_deposed_leaders_entry() {
     let mut world = established_world::<Raft>(setup(5, Shortcuts::DirectVotes));

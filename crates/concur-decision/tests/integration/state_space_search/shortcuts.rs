@@ -82,12 +82,14 @@ fn leaders_write<P: Protocol>() -> SearchCase<P> {
 
 fn search_readers_votes<P: Protocol>() {
     leaders_write::<P>().check_reaching("a reader decides", &[READER_DECISION, QUORUM_READ]);
-}
-
-fn search_readers_votes_under_faults<P: Protocol>() {
     SearchCase::<P> { readers: only(1).union(only(2)), ..leaders_write() }
-        .check_reaching("both followers read", &[DIRECT_DECISION, READER_DECISION, QUORUM_READ]);
+        .check_reaching("either follower reads", &[DIRECT_DECISION, READER_DECISION, QUORUM_READ]);
     SearchCase::<P> { crashes_max: 1, ..leaders_write() }.check_reaching("a reader, and a crash", &[READER_DECISION, QUORUM_READ]);
+
+    // r1 reads while r2 may succeed the leader.
+    let submissions = vec![write_submission(0, 0), write_submission(2, 1)];
+    SearchCase::<P> { submissions, readers: only(1), ..two_leaders() }
+        .check_reaching("a reader, and two leaders", &[DIRECT_DECISION, SUCCESSION]);
 }
 
 fn search_reads_anywhere<P: Protocol>() {
@@ -115,12 +117,6 @@ macro_rules! searches {
             #[test]
             fn reader_decides_only_chosen_values() {
                 super::search_readers_votes::<$protocol>();
-            }
-
-            #[test]
-            #[ignore = "cargo xtask full search"]
-            fn exhaustive_votes_for_readers() {
-                super::search_readers_votes_under_faults::<$protocol>();
             }
 
             #[test]
