@@ -96,18 +96,24 @@ fn verdict_fits_one_screen_and_wide_output_has_the_rest() {
 
 #[test]
 fn lab_keeps_defaults_that_the_file_states() {
-    let search = "[clients]\nvirginia = 1\n[candidates]\nregions = ['virginia', 'ohio', 'ireland']\n\
-                  replicas = 5\nstrategies = \"paxos\"\n[[failure]]\nlose = \"ireland\"\n\
-                  [workload]\nclients = 3\nvalue_bytes = 100000\n[[link]]\nbandwidth = \"20 Mbit/s\"\n";
-    let outcome = |settings: &str| {
-        let dir = write_scenario("stated", &format!("{search}{settings}"));
-        let (code, text) = code_and_output(&concur(&dir, &["lab", "shop.toml", "--seeds", "1"]));
-        assert_eq!(code, Some(0), "{text}");
-        let results = std::fs::read_to_string(dir.join("lab/results.csv")).expect("the results exist");
-        (results.contains(",thrifty,"), results.contains(",2 4,"))
-    };
-    assert_eq!(outcome(""), (true, true));
-    assert_eq!(outcome("[network]\nvolume = \"broadcast\"\n[quorums]\nby = \"majority\"\n"), (false, false));
+    let search = "[clients]\nvirginia = 1\n[candidates]\nregions = ['virginia', 'ohio', 'ireland']\nreplicas = 5\n";
+    let cases = [
+        ("strategies = 'paxos'\n[[failure]]\nlose = 'ireland'\n", ",2 4,", "[quorums]\nby = 'majority'\n"),
+        (
+            "strategies = 'epaxos'\nobjective = 'cost'\n[workload]\nrate = 20\nvalue_bytes = 100000\n",
+            ",thrifty,",
+            "[network]\nvolume = 'broadcast'\n",
+        ),
+    ];
+    for (scenario, departure, stated_default) in cases {
+        let has_departure = |settings: &str| {
+            let dir = write_scenario("stated", &format!("{search}{scenario}{settings}"));
+            let (code, text) = code_and_output(&concur(&dir, &["lab", "shop.toml", "--seeds", "1"]));
+            assert_eq!(code, Some(0), "{text}");
+            std::fs::read_to_string(dir.join("lab/results.csv")).expect("the results exist").contains(departure)
+        };
+        assert_eq!([has_departure(""), has_departure(stated_default)], [true, false], "{departure}");
+    }
 }
 
 #[test]

@@ -2,13 +2,13 @@
 
 use crate::verdicts::{assert_verdict_contains, parse_restricted};
 use concur::{Execution, Fanout, Network, Quorums, Scenario, System};
-use concur_core::CommitPath;
+use concur_core::Ordering;
 use concur_lab::{Comparison, Conditions, Search, SearchResult, SearchSpace, build_load, rank_candidates};
 
 const THREE_REGIONS: &str = "clients = { virginia = 3, ohio = 2, ireland = 1 }\n";
 const FIVE_REGIONS: &str = "clients = { virginia = 5, ohio = 4, montreal = 3, oregon = 2, ireland = 1 }\n";
-/// Few clients write large values over slow links.
-const SLOW_LINKS: &str = "link = [{ bandwidth = \"20 Mbit/s\" }]\nworkload = { clients = 3, value_bytes = 100000 }\n";
+/// Traffic between regions is much of the cost.
+const LARGE_VALUES: &str = "workload = { rate = 20, value_bytes = 100000 }\n";
 
 /// A scenario whose candidates have the first strategy with a leader.
 fn with_leader(replicas: usize, text: &str) -> Scenario {
@@ -170,13 +170,13 @@ fn thrifty_is_recommended_only_for_a_measured_gain() {
     assert_eq!(volume_of(&search(&scenario).run().unwrap().system()), Fanout::Broadcast);
 
     let namespace = "namespace = [{ name = \"revocations\", execution = \"everywhere\" }]";
-    // With two rounds, the decision repeats the value, so thrifty fan-out also saves bytes.
-    let strategy = concur::strategies().iter().find(|strategy| strategy.traits.delay == CommitPath::TwoRounds).unwrap().traits.name;
-    let candidates = format!("candidates = {{ strategies = \"{strategy}\", replicas = 5 }}\n");
+    // In a partial order, the decision repeats the value, so thrifty fan-out saves bytes.
+    let strategy = concur::strategies().iter().find(|strategy| strategy.traits.order == Ordering::Partial).unwrap().traits.name;
+    let candidates = format!("candidates = {{ strategies = \"{strategy}\", replicas = 5, objective = \"cost\" }}\n");
     let regions = "clients = { virginia = 1 }\nregions = { ohio = {}, ireland = {} }\n";
-    let scenario = parse_restricted(&format!("{regions}{candidates}{SLOW_LINKS}{namespace}"));
+    let scenario = parse_restricted(&format!("{regions}{candidates}{LARGE_VALUES}{namespace}"));
     let (result, system) = outputs(&search(&scenario).run().unwrap());
-    assert_verdict_contains(&result, "(`thrifty`), which lowers the mean latency");
+    assert_verdict_contains(&result, "(`thrifty`), which lowers the monthly cost");
     assert_eq!((volume_of(&system), system.namespaces[0].volume), (Fanout::Thrifty, Some(Fanout::Broadcast)));
     let (broadcast, system) = outputs(&search(&scenario).keep_volume().run().unwrap());
     assert_eq!(volume_of(&system), Fanout::Broadcast);
