@@ -166,7 +166,9 @@ impl Proposer {
         let takes_turns = cx.settings.strategy.traits.delay == CommitPath::Turns;
         self.window.set_turn_delay(if takes_turns { cx.link_delays.group } else { Duration::ZERO });
         if let Some((_, oldest)) = self.inflight.batches(Lane::Normal).next() {
-            self.window.record_uncommitted(oldest.proposed_at, oldest.bytes_in_flight, cx.now);
+            // A burst's first batch may be tiny, and then stands for the first round of slow start that has joined it.
+            let first_round_bytes = self.inflight.bytes(Lane::Normal).min(slow_start::INITIAL_BYTES);
+            self.window.record_uncommitted(oldest.proposed_at, oldest.bytes_in_flight.max(first_round_bytes), cx.now);
         }
         for lane in Lane::ALL {
             while self.next_batch_at(lane, cx).is_some_and(|at| at <= cx.now) {
@@ -205,7 +207,9 @@ impl Proposer {
         let pause_allowance = if lane == Lane::Normal { cx.pause_allowance() } else { Duration::ZERO };
         let regular_at = self.pacer.next_batch_at(lane, cx.settings.batch_spacing.max(pause_allowance), limit);
         let network_bound_at = self.pacer.network_bound_batch_at(lane, in_flight_count, limit, &cx.network_delay);
-        regular_at.into_iter().chain(network_bound_at.filter(|_| pause_allowance.is_zero())).min()
+        // A queue that exceeds the window waits for bandwidth. The remainder of the window would be a tiny batch, and delay the next one.
+        let fits_window = || self.spare_capacity(lane, cx.now).is_none_or(|(_, bytes)| self.queues[lane as usize].bytes() <= bytes);
+        regular_at.into_iter().chain(network_bound_at.filter(|_| pause_allowance.is_zero() && fits_window())).min()
     }
 
     /// The size of a lane's batches, if the congestion window limits it.

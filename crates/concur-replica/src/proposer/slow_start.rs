@@ -11,7 +11,7 @@ use concur_core::Time;
 use std::time::Duration;
 
 /// The first limit. A larger command is proposed alone.
-const INITIAL_BYTES: usize = 64 << 10;
+pub(super) const INITIAL_BYTES: usize = 64 << 10;
 /// A peak is retained for between one and two periods of this length.
 const PERIOD: Duration = Duration::from_secs(1);
 /// Below this commit latency, starting again costs little, and nothing is kept.

@@ -112,6 +112,20 @@ fn closed_loop_is_not_rejected_by_a_slow_disk_or_link() {
     }
 }
 
+/// A burst's first batches are pipelined, and small. They must not determine the congestion window.
+#[test]
+fn closed_loop_is_not_rejected_between_zones() {
+    for (one_way_delay_ms, seed) in [(1, 2), (5, 1)] {
+        run_all(strategies().take(1), |strategy| {
+            let mut schedule = OverloadSchedule::new(strategy, 3, Duration::from_secs(4), seed);
+            (schedule.disk_bytes_per_s, schedule.link_bytes_per_s) = (100_000_000, 20 * MBIT_BYTES);
+            schedule.closed_loop = Some(ClosedLoop::new(256, 4_000));
+            schedule.set_one_way_delay(Duration::from_millis(one_way_delay_ms));
+            schedule
+        });
+    }
+}
+
 #[test]
 fn lease_survives_behind_the_long_queue_of_a_closed_loop() {
     run_all(strategies().take(1), |strategy| {
