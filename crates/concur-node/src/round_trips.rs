@@ -1,5 +1,6 @@
 //! `RoundTrips` tells a node's groups how far away the other nodes are.
 
+#[cfg(feature = "serve")]
 use crate::ids::member_id;
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -14,6 +15,7 @@ pub(crate) struct RoundTrips {
 }
 
 impl RoundTrips {
+    #[cfg(feature = "serve")]
     pub(crate) fn new(link_cluster_id: u64, emulated_by_name: &BTreeMap<String, Duration>) -> Self {
         let emulated = emulated_by_name.iter().map(|(name, round_trip)| (member_id(link_cluster_id, name), *round_trip)).collect();
         Self { measured: Mutex::default(), emulated }

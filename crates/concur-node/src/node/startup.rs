@@ -88,7 +88,10 @@ pub(crate) fn open_storage(mut config: NodeConfig, kinds: Kinds, transport: &Pee
     let (cluster_id, budget) =
         (config.mix_in_addresses(cluster_identity.link_cluster_id), Arc::new(InFlightBudget::new(config.in_flight_bytes_max)));
     let gate = Arc::new(ServingGate::new(!matches!(transport, PeerTransport::InProcess(_))));
+    #[cfg(feature = "serve")]
     let round_trips = Arc::new(RoundTrips::new(local_identity.link_cluster_id, &config.emulated_rtts));
+    #[cfg(not(feature = "serve"))]
+    let round_trips = Arc::<RoundTrips>::default();
     let context = Arc::new(GroupContext {
         config,
         last_alive_ms,
