@@ -224,8 +224,9 @@ func (r *functionRunner) commit(ctx context.Context, parts []*partState, lockSto
 
 // claimWrites returns the earlier claims on the function's reads.
 //
-// A function with several stores claims nothing, because it would spread the outage of one. Neither
-// does one that others may be waiting for, because it has a turn or runs inside another.
+// A function that uses several stores claims nothing, because one store's outage would then delay
+// the others' functions. A nested function, or one with reserved keys, claims nothing either,
+// because other functions may already be waiting for it.
 func (r *functionRunner) claimWrites(parts []*partState) (earlier []*writeClaim) {
 	isFirstCommit := r.claim == nil && len(r.reserved) == 0
 	if isFirstCommit && r.outer == nil && len(parts) == 1 && !isReadOnly(parts) {

@@ -236,8 +236,9 @@ impl Runner {
         }
     }
 
-    /// A function with several stores claims nothing, because it would spread the outage of one. Neither
-    /// does one that others may be waiting for, because it has a turn or runs inside another.
+    /// A function that uses several stores claims nothing, because one store's outage would then delay
+    /// the others' functions. A nested function, or one with reserved keys, claims nothing either,
+    /// because other functions may already be waiting for it.
     fn claim_writes(&mut self, parts: &[Part]) -> Option<&mut WriteClaim> {
         let [part] = parts else { return None };
         let is_first_commit = self.claim.is_none() && self.turn.is_none();

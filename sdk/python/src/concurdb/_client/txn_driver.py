@@ -75,8 +75,9 @@ class Driver:
     async def await_local_turn(self, parts: Sequence[Part]) -> bool:
         """Claims a function's writes. Returns True if it has waited for earlier claims, and must run again.
 
-        A function with several stores claims nothing, because it would spread the outage of one. Neither
-        does one that others may be waiting for, because it has a turn or runs inside another.
+        A function that uses several stores claims nothing, because one store's outage would then delay
+        the others' functions. A nested function, or one with reserved keys, claims nothing either,
+        because other functions may already be waiting for it.
         """
         is_first_commit = not self._claim and not self.reserved
         if not is_first_commit or len(parts) > 1 or not parts[0].txn.success or is_inside_function():
