@@ -55,9 +55,24 @@ def set_names(addresses_and_names):
 
 
 def manual_blocks(page):
-    """The console blocks of a page of the manual, without prompts."""
+    """The commands of each console block of a page of the manual, without their prompts and their output."""
     blocks = re.findall(r"```console\n(.*?)```", (REPOSITORY / "docs" / page).read_text(), re.DOTALL)
-    return [re.sub(r"(?m)^\$ ", "", block) for block in blocks]
+    return [extract_commands(block) for block in blocks]
+
+
+def extract_commands(block):
+    commands = ""
+    for line in block.splitlines(keepends=True):
+        if line.startswith("$ "):
+            commands += line.removeprefix("$ ")
+        elif is_unfinished(commands):
+            commands += line
+    return commands
+
+
+def is_unfinished(commands):
+    """Whether the shell would read another line. Bash complains about an open loop, quotation or here-document."""
+    return commands.endswith("\\\n") or bool(subprocess.run(["bash", "-n"], input=commands, text=True, capture_output=True).stderr)
 
 
 def print_logs():
