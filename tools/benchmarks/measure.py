@@ -25,7 +25,6 @@ TIMEOUT_SECONDS = 600
 # By the name that stands for the path in a command.
 PROGRAMS = {
     "CONCUR": "the concur program that packaging/build ships",
-    "PREVIOUS": "the previous release of concur, built with the profile dist",
     "ETCD": "the current etcd",
     "OLD_ETCD": "etcd 3.5.1",
     "ZOOKEEPER": "the directory into which tests/compat/zookeeper/run.sh has installed ZooKeeper",
@@ -45,12 +44,12 @@ PUTS_AND_GETS = "--workloads put,get --keys {10000|100}"
 ZOOKEEPER = "python3 tests/compat/zookeeper/compare.py CONCUR ZOOKEEPER --only"
 STRATEGIES = "raft,{multipaxos,zab,fastpaxos,mencius,paxos,|}epaxos"
 SECTIONS = {
-    "etcd": Section(235, f"concur bench compare --against OLD_ETCD,ETCD,PREVIOUS {PUTS_AND_GETS} -c 256,1 {CLOSED_LOOP}"),
-    "native": Section(50, f"concur bench compare --native --against PREVIOUS {PUTS_AND_GETS} -c 256 {CLOSED_LOOP}"),
-    "values": Section(60, f"concur bench compare --against OLD_ETCD,ETCD,PREVIOUS --value-bytes 100000 --keys 100 -c 16 {CLOSED_LOOP}"),
+    "etcd": Section(160, f"concur bench compare --against OLD_ETCD,ETCD {PUTS_AND_GETS} -c 256,1 {CLOSED_LOOP}"),
+    "native": Section(50, f"concur bench compare --native --against ETCD {PUTS_AND_GETS} -c 256 {CLOSED_LOOP}"),
+    "values": Section(40, f"concur bench compare --against OLD_ETCD,ETCD --value-bytes 100000 --keys 100 -c 16 {CLOSED_LOOP}"),
     # The window must include one of the checkpoints that Concur writes once a minute.
-    "leases": Section(215, "concur bench leases --against ETCD,PREVIOUS --leases {50000|100} --warm-up {3s|0s} -d {60s|1s}"),
-    "list": Section(30, "concur bench paging --against ETCD,PREVIOUS --keys {100000|1000}"),
+    "leases": Section(145, "concur bench leases --against ETCD --leases {50000|100} --warm-up {3s|0s} -d {60s|1s}"),
+    "list": Section(30, "concur bench paging --against ETCD --keys {100000|1000}"),
     "long-list": Section(25, "concur bench paging --alone --keys {1000000|10000}"),
     "open-loop": Section(95, f"concur bench compare --against OLD_ETCD,ETCD -c 256 {PAIRED}"),
     "hot-keys": Section(250, "python3 tools/benchmarks/hot_keys.py CONCUR ETCD --rounds {3|1} --seconds {3|0.2}"),

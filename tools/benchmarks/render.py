@@ -9,7 +9,7 @@ from pathlib import Path
 from string import Template
 
 from sections import RENDERERS, Page
-from tables import ADVANTAGE_MIN, PREVIOUS, table
+from tables import ADVANTAGE_MIN
 
 HERE = Path(__file__).resolve().parent
 REPOSITORY, DATA_DIR = HERE.parents[1], Path("docs/reference/benchmarks")
@@ -41,8 +41,6 @@ def render_files(root: Path) -> dict[Path, str]:
             blocks = [f"This run did not include `cargo xtask benchmarks {name}`."]
             print(f"warning: the section {name} has no data", file=sys.stderr)
         fields[name.replace("-", "_")] = "\n\n".join(blocks)
-    rows = ([label, metric.value_cell(PREVIOUS), metric.ratio_cell(PREVIOUS)] for label, metric in page.against_previous.items())
-    fields["previous"] = table(["", PREVIOUS, "ratio of this build to it"], rows)
     headlines = "".join(f"- {line}\n" for line in [*page.headlines, *describe_shortfalls(page)])
     readme, marker_count = HEADLINES.subn(lambda _: f"\n{headlines}\n", (REPOSITORY / "README.md").read_text())
     if not marker_count:

@@ -6,7 +6,7 @@ from itertools import product
 from statistics import mean, median
 
 from charts import Ranges, bar_chart, line_chart, range_chart
-from tables import ADVANTAGE_MIN, CONCUR, PREVIOUS, Json, Metric, comparison_table, number, table
+from tables import ADVANTAGE_MIN, BASELINE, CONCUR, Json, Metric, comparison_table, number, table
 
 # Each system's load reports for one case, in round order.
 Runs = dict[str, list[Json]]
@@ -30,7 +30,6 @@ class Page:
 
     data: dict[str, Json]
     against_rivals: list[Metric] = field(default_factory=list)
-    against_previous: dict[str, Metric] = field(default_factory=dict)
     headlines: list[str] = field(default_factory=list)
     charts: dict[str, str] = field(default_factory=dict)
 
@@ -44,7 +43,7 @@ class Page:
 
 
 def system_name(system: Json) -> str:
-    return {"Concur": CONCUR, "Concur (baseline)": PREVIOUS}.get(system["name"], f"{system['name']} {system['version']}")
+    return {"Concur": CONCUR, "Concur (baseline)": BASELINE}.get(system["name"], f"{system['name']} {system['version']}")
 
 
 def both_systems(report: Json) -> dict[str, Json]:
@@ -91,8 +90,6 @@ def render_etcd(page: Page, report: Json) -> Iterator[str]:
         yield page.compare(quantity, metrics)
     yield page.compare(MEMORY, [load_metric(cases["put, 256 clients"], MEMORY, "under load", "put, 256 clients")])
     yield from note_load_failures(cases)
-    for label, quantity in ("put, 256 clients", CPU), ("get, 256 clients", CPU), ("put, 1 client at the leader", P50), ("put, 256 clients", MEMORY):
-        page.against_previous[label + ": " + quantity] = load_metric(cases[label], quantity)
     puts, gets = rates["put, 256 clients"], rates["get, 256 clients"]
     put_ratio, get_ratio = (median(rate.ratios(rate.best_rival) or [float("inf")]) for rate in (puts, gets))
     page.headlines.append(
@@ -116,14 +113,12 @@ def render_native(page: Page, report: Json) -> Iterator[str]:
     cases, quantities = read_cases(report), [RATE, P50, P99, CPU]
     yield table(["", *quantities], ([label, *(load_metric(runs, quantity).value_cell() for quantity in quantities)] for label, runs in cases.items()))
     yield from note_load_failures(cases)
-    page.against_previous |= {f"native {label}: {RATE}": load_metric(runs, RATE) for label, runs in cases.items()}
 
 
 def render_values(page: Page, report: Json) -> Iterator[str]:
     [(label, runs)], size = read_cases(report).items(), f"{report['value_bytes'] // 1000} kB"
     yield page.compare(f"{size} {label}", [load_metric(runs, quantity, f"{size} values") for quantity in QUANTITIES])
     yield from note_load_failures({label: runs})
-    page.against_previous[f"{size} {label}: {CPU}"] = load_metric(runs, CPU)
 
 
 def render_leases(page: Page, report: Json) -> Iterator[str]:
@@ -133,14 +128,12 @@ def render_leases(page: Page, report: Json) -> Iterator[str]:
         single_metric("disk writes of all members, KiB/s", "disk writes: idle leases", results, "written_kib_per_second"),
     ]
     yield page.compare(title, [*rates, single_metric("memory of the largest member, MiB", "memory: idle leases", results, "resident_mib")])
-    page.against_previous |= {f"{title}: {rate.label}": rate for rate in rates}
 
 
 def render_list(page: Page, report: Json) -> Iterator[str]:
     results = {system_name(result["system"]): result for result in report["listings"]}
     title, duration = f"{results[CONCUR]['keys']:,} keys in pages of {report['page_keys']}", single_metric("duration, s", "duration: lists", results, "seconds")
     yield page.compare(title, [duration, single_metric("server CPU per key, µs", "CPU time: lists", results, "cpu_us_per_key")])
-    page.against_previous[f"{title}: {duration.label}"] = duration
 
 
 def render_long_list(page: Page, report: Json) -> Iterator[str]:
@@ -190,7 +183,7 @@ def render_strategies(page: Page, report: Json) -> Iterator[str]:
 
 
 def render_transports(_: Page, report: Json) -> Iterator[str]:
-    cases = {label: {CONCUR: runs[CONCUR], "framed TCP": runs[PREVIOUS]} for label, runs in read_cases(report).items()}
+    cases = {label: {CONCUR: runs[CONCUR], "framed TCP": runs[BASELINE]} for label, runs in read_cases(report).items()}
     rows = ([label, *(load_metric(runs, quantity).ratio_cell("framed TCP") for quantity in (RATE, P50, CPU))] for label, runs in cases.items())
     yield table(["ratio of gRPC to framed TCP", "throughput", "median latency", "CPU time"], rows)
     yield from note_load_failures(cases)

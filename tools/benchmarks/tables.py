@@ -8,7 +8,9 @@ from typing import Any
 
 Json = dict[str, Any]
 
-CONCUR, PREVIOUS = "Concur", "previous release"
+CONCUR = "Concur"
+# Concur with its default settings, where a section measures another setting.
+BASELINE = "baseline"
 # A smaller advantage is within the noise of these short runs.
 ADVANTAGE_MIN = 1.1
 
@@ -39,7 +41,7 @@ class Metric:
 
     @property
     def rivals(self) -> list[str]:
-        return sorted(set(self.rounds) - {CONCUR, PREVIOUS})
+        return sorted(set(self.rounds) - {CONCUR, BASELINE})
 
     @property
     def best_rival(self) -> str:

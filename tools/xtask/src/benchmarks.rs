@@ -1,17 +1,15 @@
 //! `cargo xtask benchmarks`: builds or installs each program that the arguments do not name, and runs `tools/benchmarks/measure.py`.
 
 use crate::shell::{CommandExt, command, script, target_path};
-use crate::{released, tools};
+use crate::tools;
 use anyhow::Result;
 use std::path::PathBuf;
 
 /// A flag of the script, and the function that provides its default.
 type Program = (&'static str, fn() -> Result<PathBuf>);
 
-const PROGRAMS: [Program; 5] = [
+const PROGRAMS: [Program; 4] = [
     ("--concur", || script("packaging/build").env("CONCUR_PROFILE", "dist").run().map(|()| target_path("dist/container/concur"))),
-    // The page's template names this commit too.
-    ("--previous", || released::build_dist_binary("87b69355")),
     ("--etcd", || Ok(tools::current_etcd()?.join("etcd"))),
     ("--old-etcd", install_old_etcd),
     ("--zookeeper", install_zookeeper),

@@ -123,16 +123,7 @@ pub(crate) fn build_all() -> Result<()> {
 pub(crate) fn build_binary(commit: &str) -> Result<PathBuf> {
     install_once(&format!("concur-{commit}"), "concur", |dir| {
         build_in(&fresh_checkout(commit)?, "--bin concur")?;
-        copy_program("debug", "concur", dir)
-    })
-}
-
-/// Like [`build_binary`], with the commit's own `dist` profile.
-pub(crate) fn build_dist_binary(commit: &str) -> Result<PathBuf> {
-    install_once(&format!("concur-dist-{commit}"), "concur", |dir| {
-        let mut build = command_line("cargo build --locked -q --profile dist --bin concur --target-dir");
-        build.arg(build_dir()).current_dir(fresh_checkout(commit)?).run()?;
-        copy_program("dist", "concur", dir)
+        copy_program("concur", dir)
     })
 }
 
@@ -144,13 +135,13 @@ pub(crate) fn build_lock_client() -> Result<PathBuf> {
         let tree = fresh_checkout(LOCK_CLIENT_COMMIT)?;
         write_if_changed(&tree.join("crates/concur-client/src/bin/lock_client.rs"), &std::fs::read(source)?)?;
         build_in(&tree, "--package concur-client --bin lock_client")?;
-        copy_program("debug", "lock_client", dir)
+        copy_program("lock_client", dir)
     })
 }
 
-fn copy_program(profile_dir: &str, name: &str, dir: &Path) -> Result<()> {
+fn copy_program(name: &str, dir: &Path) -> Result<()> {
     std::fs::create_dir_all(dir)?;
-    std::fs::copy(build_dir().join(profile_dir).join(name), dir.join(name))?;
+    std::fs::copy(build_dir().join("debug").join(name), dir.join(name))?;
     Ok(())
 }
 
