@@ -3,8 +3,9 @@
 use super::hosts;
 use crate::Error;
 use crate::protected_system::{SERVICE_BUNDLE_DIR, SERVICE_DATA_DIR, TLS_KEYS, host_of, is_loopback_host};
-use concur::{Document, Member, System};
+use concur::{Document, Member, RoundTrips, System, Timeouts};
 use std::collections::BTreeMap;
+use std::time::Duration;
 use toml_edit::{Array, ArrayOfTables, DocumentMut, Item, Table, TableLike, Value, value};
 
 const HEADER: &str = "\
@@ -91,6 +92,10 @@ fn edit(document: &mut DocumentMut, system: &System, members: &[Member]) -> Opti
         }
     }
 
+    if !document.contains_key("timeouts") {
+        write_timeouts(document, longest_round_trip(system, members))?;
+    }
+
     let security = sub_table(document.as_table_mut(), "security")?;
     security.remove("insecure");
     for (table, key, file) in TLS_KEYS {
@@ -99,6 +104,33 @@ fn edit(document: &mut DocumentMut, system: &System, members: &[Member]) -> Opti
         set(tls, key, format!("{SERVICE_BUNDLE_DIR}/{file}"));
     }
     set(sub_table(security, "peer")?, "client_cert_auth", true);
+    Some(())
+}
+
+/// The longest known round trip between the members' regions.
+fn longest_round_trip(system: &System, members: &[Member]) -> Duration {
+    let round_trips = RoundTrips::new(&system.links);
+    let pairs = members.iter().flat_map(|from| members.iter().map(move |to| (&from.region, &to.region)));
+    pairs.filter_map(|(from, to)| round_trips.between(from, to)).map(|round_trip| round_trip.time).max().unwrap_or_default()
+}
+
+/// Raises the timeouts if the default election timeout is shorter than the ten round trips that the manual recommends.
+fn write_timeouts(document: &mut DocumentMut, round_trip: Duration) -> Option<()> {
+    let defaults = Timeouts::default();
+    let election_ms = (round_trip.as_millis() * 10).next_multiple_of(100);
+    if election_ms <= defaults.election.as_millis() {
+        return Some(());
+    }
+
+    let timeouts = sub_table(document.as_table_mut(), "timeouts")?;
+    set(timeouts, "heartbeat", format!("{} ms", election_ms / 10));
+    set(timeouts, "election", format!("{election_ms} ms"));
+
+    // A request must outlast an election, which begins after up to two election timeouts.
+    let request_ms = election_ms * 3;
+    if request_ms > defaults.request.as_millis() {
+        set(timeouts, "request", format!("{request_ms} ms"));
+    }
     Some(())
 }
 

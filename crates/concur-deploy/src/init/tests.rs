@@ -64,6 +64,22 @@ fn hosts_give_names_regions_and_ports() {
 }
 
 #[test]
+fn distant_regions_get_longer_timeouts_unless_the_file_has_its_own() {
+    let deployed = |hosts: &str, file: Option<&str>| {
+        let text = system_file::build(file, &options(hosts, file).hosts).unwrap();
+        protected_system::parse(&text, &text).unwrap()
+    };
+    let distant_hosts = "virginia=a.test,ireland=b.test,tokyo=c.test";
+
+    let distant = deployed(distant_hosts, None);
+    assert_eq!(distant.timeouts.election.as_millis(), 2100);
+    assert_eq!(distant.timeouts.heartbeat.as_millis(), 210);
+
+    assert_eq!(deployed("virginia=a.test,ohio=b.test,basement=c.test", None).timeouts, concur::Timeouts::default());
+    assert_eq!(deployed(distant_hosts, Some("[timeouts]\nelection = '1.5 s'")).timeouts.election.as_millis(), 1500);
+}
+
+#[test]
 fn file_keeps_its_real_addresses_in_any_notation() {
     let inline = "\u{feff}system = { node_list = true }\r\nmembers = [{ peer = \"db1.test\" }, { peer = \"db2.test\" }]\r\n";
     assert_eq!(members("", Some(inline)), ["db1  db1.test:2380", "db2  db2.test:2380"]);
