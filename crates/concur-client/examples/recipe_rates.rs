@@ -1,4 +1,4 @@
-//! Measures the rate of each recipe, and prints the table of `docs/build/recipes.md#rates`.
+//! Measures the rate of each recipe of `docs/build/recipes.md`, and prints a table.
 //!
 //! `cargo run --release --example recipe_rates [ENDPOINT...]`
 //!
