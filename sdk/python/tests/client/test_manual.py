@@ -14,29 +14,41 @@ from client_support import BINARY, ROOT, run, running_cluster
 
 from testkit import TIMEOUT_SECONDS
 
-PAGES = ["build/clients.md", "reference/clients.md", "concepts/consistency.md", "build/locks.md"]
-GO_PROGRAM = """package main
-import ("concur"; "concur/adminpb"; "context"; "fmt"; "os"; "time"; clientv3 "go.etcd.io/etcd/client/v3"; "go.etcd.io/etcd/client/v3/concurrency")
-func check(err error) { if err != nil { panic(err) } }
-func main() {
-ctx, endpoints := context.Background(), os.Args[1:]
-%s}
-"""
+# The examples of these pages continue the program of each language's own page. A Rust test covers the recipes for Rust.
+LATER_PAGES = {
+    "rust": ["concepts/consistency.md", "build/locks.md"],
+    "python": ["reference/clients.md", "concepts/consistency.md", "build/locks.md", "build/recipes.md"],
+    "go": ["reference/clients.md", "concepts/consistency.md", "build/locks.md", "build/recipes.md"],
+}
+DOCUMENTED_ENDPOINT = '"127.0.0.1:2379"'
+GO_PLACEHOLDER = "// The examples go here."
 
 
-def read_program(language):
-    pages = [page for page in PAGES if (page, language) != ("reference/clients.md", "rust")]
-    # Another test runs the recipes for Rust.
-    if language != "rust":
-        pages.append("build/recipes.md")
-    blocks = [re.findall(rf"(?ms)^```{language}\n(.*?)^```", (ROOT / "docs" / page).read_text()) for page in pages]
-    assert all(blocks), f"a page has no example in {language}"
-    return "\n".join(block for page in blocks for block in page)
+def read_blocks(page, language):
+    blocks = re.findall(rf"(?ms)^```{language}\n(.*?)^```", (ROOT / "docs" / page).read_text())
+    assert blocks, f"{page} has no example in {language}"
+    return blocks
 
 
-def check_output(program, *command):
+def read_examples(language):
+    pages = [f"build/{language}.md", *LATER_PAGES[language]]
+    return [block for page in pages for block in read_blocks(page, language)]
+
+
+def with_endpoints(program, endpoints):
+    assert DOCUMENTED_ENDPOINT in program
+    return program.replace(DOCUMENTED_ENDPOINT, ", ".join(map(json.dumps, endpoints)))
+
+
+def write_profile(folder, endpoints):
+    (folder / "prod").mkdir()
+    urls = [f"http://{endpoint}" for endpoint in endpoints]
+    (folder / "prod/client.toml").write_text(f"endpoints = {json.dumps(urls)}\n")
+
+
+def check_output(program, *command, **options):
     expected = re.findall(r"(?im)print.* (?:#|//) (.*)$", program)
-    assert expected and run(*command, timeout=TIMEOUT_SECONDS).splitlines() == expected
+    assert expected and run(*command, timeout=TIMEOUT_SECONDS, **options).splitlines() == expected
 
 
 @pytest.fixture
@@ -46,20 +58,21 @@ def endpoints():
 
 
 def test_rust_examples_print_their_results():
-    program = read_program("rust")
-    assert textwrap.indent(program, "    ") in (ROOT / "crates/concur-client/examples/manual.rs").read_text()
+    source = (ROOT / "crates/concur-client/examples/manual.rs").read_text()
+    header, *statements = read_examples("rust")
+    quotations = [header, *(textwrap.indent(block, "    ") for block in statements)]
+    for quotation in quotations:
+        assert quotation in source
+
+    # The pages may explain the program's parts in another order.
+    program = "".join(sorted(quotations, key=source.index))
     check_output(program, BINARY.parent / "examples/manual")
 
 
-def test_python_examples_print_their_results(endpoints):
-    program = read_program("python")
-    check_output(program, sys.executable, "-c", f"endpoints = {endpoints}\n{program}")
-
-
-def read_tutorial(language):
-    blocks = re.findall(rf"(?ms)^```{language}\n(.*?)^```", (ROOT / "docs/build/shop.md").read_text())
-    assert blocks
-    return blocks
+def test_python_examples_print_their_results(endpoints, tmp_path):
+    write_profile(tmp_path, endpoints)
+    program = with_endpoints("\n".join(read_examples("python")), endpoints)
+    check_output(program, sys.executable, "-c", program, cwd=tmp_path)
 
 
 def test_tutorial_quotes_the_shop():
@@ -67,7 +80,7 @@ def test_tutorial_quotes_the_shop():
         return "\n".join(line.strip() for line in text.splitlines())
 
     source = "".join(path.read_text() for path in (ROOT / "examples/shop").rglob("*.py"))
-    for block in read_tutorial("python"):
+    for block in read_blocks("build/shop.md", "python"):
         assert unindent(block) in unindent(source)
 
 
@@ -76,19 +89,30 @@ def test_tutorial_session_prints_its_results(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.syspath_prepend(ROOT / "examples/shop")
     with concurdb.testing.TemporaryCluster(ROOT / "examples/shop/system.toml") as servers:
-        session = "\n".join(read_tutorial("pycon")).replace("127.0.0.1:2379", servers.endpoints[0])
+        session = "\n".join(read_blocks("build/shop.md", "pycon")).replace("127.0.0.1:2379", servers.endpoints[0])
         test = doctest.DocTestParser().get_doctest(session, {}, "shop.md", None, 0)
         results = doctest.DocTestRunner().run(test, clear_globs=False)
         test.globs["cluster"].close()
     assert not results.failed
 
 
-def test_go_examples_print_their_results(tmp_path, request):
-    program = read_program("go")
-    (tmp_path / "main.go").write_text(GO_PROGRAM % program)
-    for arguments in (["mod", "init", "manual"], ["mod", "edit", "-require=concur@v0.0.0", f"-replace=concur={ROOT}/sdk/go"], ["mod", "tidy"], ["build"]):
-        run("go", *arguments, cwd=tmp_path, env={**os.environ, "CGO_ENABLED": "0"})
-    check_output(program, tmp_path / "manual", *request.getfixturevalue("endpoints"))
+def test_go_examples_print_their_results(endpoints, tmp_path):
+    blocks = read_examples("go")
+    skeleton, unit_test = [block for block in blocks if block.startswith("package main")]
+    statements = "\n".join(block for block in blocks if block not in (skeleton, unit_test))
+    # Only the reference uses this package.
+    skeleton = skeleton.replace("import (", 'import (\n"concur/adminpb"')
+    program = with_endpoints(skeleton.replace(GO_PLACEHOLDER, statements), endpoints)
+
+    (tmp_path / "main.go").write_text(program)
+    (tmp_path / "main_test.go").write_text(unit_test)
+    write_profile(tmp_path, endpoints)
+
+    environment = {**os.environ, "CGO_ENABLED": "0", "CONCUR_BINARY": str(BINARY)}
+    add_dependency = ["mod", "edit", "-require=concur@v0.0.0", f"-replace=concur={ROOT}/sdk/go"]
+    for arguments in (["mod", "init", "manual"], add_dependency, ["mod", "tidy"], ["build"], ["test", "-vet=off"]):
+        run("go", *arguments, cwd=tmp_path, env=environment)
+    check_output(program, tmp_path / "manual", cwd=tmp_path)
 
 
 def shorten(actual, shown):
