@@ -11,6 +11,7 @@
 
 mod consent;
 mod creation;
+mod decline;
 mod differences;
 mod immutable;
 mod layout;

@@ -1,6 +1,7 @@
 //! [`plan_changes`] compares each region, namespace and route, and rehearses its change.
 
 use super::consent::{residency_risks, setting_risks};
+use super::decline::Decline;
 use super::differences::{UNSET, changed_settings, describe_names, group_differences, new_values, setting_values};
 use super::immutable::{check_immutable_fields, check_kind_of_voters};
 use super::model::Model;
@@ -8,7 +9,7 @@ use super::nodes::compare_nodes;
 use super::path::{Path, Rehearsal, best_path, placement_action, placement_key};
 use super::pending::{describe_disruption, describe_unrestored, describe_wait, has_unfinished_order, is_moving, is_stuck};
 use super::spec::{ClusterSpec, DesiredGroup, DesiredKeyspace, DesiredNamespace, DesiredRoute, is_live};
-use super::{Action, ChangePlan, Consent, Difference, FindStrategy, PlanError, PlannedChange, Risk, Subject, Tolerance};
+use super::{Action, ChangePlan, Consent, Difference, FindStrategy, PlanError, PlannedChange, Risk, Subject};
 use crate::{ClusterView, DirectoryError, Goal, NamespaceSettings, NamespaceView, Progress, RouteView};
 use concur_core::GroupId;
 use std::collections::{BTreeMap, BTreeSet};
@@ -387,20 +388,15 @@ fn record_path(change: &mut PlannedChange, path: Path, goal: &DesiredGroup) -> O
 
     if let Some((before, after)) = path.first_decline() {
         let name = change.subject.name();
-        let reason = describe_decline(name, before, after, weakest.model.tolerance(weakest.id));
+        let at_start = change.before.as_ref().map_or(before, |layout| layout.tolerance);
+        let decline = Decline { at_start, before, after, at_end: weakest.model.tolerance(weakest.id) };
+        let reason = decline.describe(name);
         change.risks.push(Risk { consent: Consent::Tolerance(name.into()), reason });
     }
     for action in &path.actions {
         change.steps.push(change.subject.step(action.clone()));
     }
     Some(weakest.id)
-}
-
-fn describe_decline(name: &str, before: Tolerance, after: Tolerance, at_end: Tolerance) -> String {
-    match at_end.covers(before) {
-        true => format!("while its members change, {name} survives the loss of {after}, instead of {before}"),
-        false => format!("{name} will survive the loss of {at_end}, instead of {before}"),
-    }
 }
 
 /// The key at which a refused creation is reported.
