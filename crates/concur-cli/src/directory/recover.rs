@@ -76,7 +76,8 @@ impl RecoverArgs {
         if recovered.is_some() && concur::shard_names::keyspace_of_shard(&name).is_some() {
             admin.restore_copy_fences(&view).await;
         }
-        let text = recovered.map_or(format!("{name} is being recovered"), |namespace| {
+        let verb = if progress.request.dry_run { "would be" } else { "is being" };
+        let text = recovered.map_or(format!("{name} {verb} recovered"), |namespace| {
             format!(
                 "{name} is recovered from {}   epoch {}   voters {}\nits former copies stay on {} until `concur namespace release {name}`",
                 namespace.source_node.as_deref().unwrap_or_default(),
