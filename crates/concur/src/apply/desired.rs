@@ -75,7 +75,7 @@ pub(super) fn weight_differences(system: &System, view: &ClusterView) -> Vec<Str
         let current = default.weights.get(name).copied().unwrap_or(1);
         if current != *weight {
             differences.push(format!(
-                "{name} has the weight {current} in the cluster and {weight} in the file; a weight cannot change, so correct the file"
+                "{name} has the weight {current} in the cluster and {weight} in the file; correct the file, or run `concur member weigh`"
             ));
         }
     }
