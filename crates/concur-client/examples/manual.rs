@@ -1,4 +1,4 @@
-//! The Rust examples of `docs/build/clients.md`, `docs/concepts/consistency.md` and `docs/build/locks.md`.
+//! The Rust examples of `docs/build/rust.md`, `docs/concepts/consistency.md` and `docs/build/locks.md`.
 //!
 //! `cargo run --example manual`
 //!
