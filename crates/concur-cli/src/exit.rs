@@ -131,12 +131,19 @@ pub(crate) enum MessageKind {
 pub(crate) fn print_message(kind: MessageKind, message: &str) {
     let use_colour = std::io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
     let message = if std::io::stderr().is_terminal() { crate::output::escape_controls(message) } else { message.into() };
-    crate::log_writer::write_stderr(match (kind, use_colour) {
-        (MessageKind::Error, true) => format!("\x1b[1;31merror:\x1b[0m {message}\n"),
-        (MessageKind::Error, false) => format!("error: {message}\n"),
-        (MessageKind::Warning, _) => format!("warning: {message}\n"),
-        (MessageKind::Note, _) => format!("{message}\n"),
-    });
+    crate::log_writer::write_stderr(format_message(kind, &message, use_colour));
+}
+
+fn format_message(kind: MessageKind, message: &str, use_colour: bool) -> String {
+    match kind {
+        MessageKind::Error => {
+            // An error with a code, such as `error[C060]: …`, brings its own label.
+            let (label, text) = message.split_once(": ").filter(|(label, _)| label.starts_with("error[")).unwrap_or(("error", message));
+            if use_colour { format!("\x1b[1;31m{label}:\x1b[0m {text}\n") } else { format!("{label}: {text}\n") }
+        }
+        MessageKind::Warning => format!("warning: {message}\n"),
+        MessageKind::Note => format!("{message}\n"),
+    }
 }
 
 /// Writes an operation's notice to standard error. Only a terminal gets the progress of a transfer.
@@ -150,5 +157,17 @@ pub(crate) fn print_notice(notice: Notice<'_>) {
         }
         Notice::TransferEnd if std::io::stderr().is_terminal() => eprintln!(),
         _ => {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn error_has_one_label() {
+        let format = |message| format_message(MessageKind::Error, message, false);
+        assert_eq!(format("n1: no such member"), "error: n1: no such member\n");
+        assert_eq!(format("error[C060]: no encryption"), "error[C060]: no encryption\n");
     }
 }
