@@ -270,6 +270,8 @@ fn observer_is_listed_serves_local_reads_and_leaves() {
     let fleet = Fleet::start("auditor-observer", 3, US);
     fleet.run("namespace create orders --members n0,n1");
     fleet.assert_success(fleet.command("txn -n orders").args(["--then", "put key MARK-kept-value"]));
+    let output = fleet.command("namespace set orders --observers n1").output().unwrap();
+    assert!(String::from_utf8_lossy(&output.stderr).contains("warning: n1 is a voter of orders"), "{output:?}");
     assert_eq!(names(&fleet.json("namespace set orders --observers n2")["learners"]), ["n2"]);
     let read = format!("get key --level eventual -n orders --endpoints {} -o wide", fleet.cluster.client_address(2));
     fleet.cluster.wait_for(&read, || fleet.retry(&read).contains("served by n2").then_some(()));

@@ -516,6 +516,12 @@ async fn apply_update(progress: &ProgressArgs, admin: &Admin, name: &str, update
     let goal = if changes_placement { Goal::NamespacePlaced { name, placement_id } } else { Goal::NamespaceListed(name) };
     let view = progress.follow(admin, view, goal).await?;
     follow_settings(progress, admin, name, &update.settings).await;
+    if let Some(namespace) = view.namespace(name).filter(|namespace| namespace.target.is_empty()) {
+        for node in update.observers.iter().flatten().filter(|node| namespace.voters.contains(node)) {
+            let message = format!("{node} is a voter of {name}, and --observers does not take its vote; change the voters first");
+            print_message(MessageKind::Warning, &message);
+        }
+    }
     print_result(progress, &view, name)
 }
 
