@@ -486,7 +486,7 @@ impl<'a> StoppedNode<'a> {
             if replicas > 1 && configuration.directory_founders.is_empty() {
                 let name = namespace_name(self.dir.root(), id);
                 let placement = Placement::Planned { replicas, survive: Survival::Node };
-                let message = format!("the recovery has pinned {name} to one voter, in place of {replicas}");
+                let message = format!("the recovery leaves {name} pinned to one voter, in place of {replicas}");
                 gaps.push(RestoreGap::new(&name, RestoreGapKind::Placement(placement), &message));
             }
         }
