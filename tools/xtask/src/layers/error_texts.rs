@@ -10,7 +10,7 @@ const TEXTS: [&str; 6] = ["message()", "message", "reason()", "reason", "error.t
 const MATCHERS: [&str; 7] = [".contains(", ".starts_with(", ".ends_with(", ".strip_prefix(", ".strip_suffix(", ".split_once(", "==\""];
 
 /// The files and functions that may read a text.
-const EXCEPTIONS: [(&str, &str); 6] = [
+const EXCEPTIONS: [(&str, &str); 7] = [
     // The released errors hold only a text, so their accessors parse it.
     ("concur-client/src/error.rs", "error_cause"),
     ("concur-client/src/error.rs", "is_read_only"),
@@ -19,6 +19,8 @@ const EXCEPTIONS: [(&str, &str); 6] = [
     ("concur-client/src/admin/error.rs", "error_cause"),
     // It omits its advice about a flag if the message already names that flag.
     ("concur-cli/src/exit.rs", "from"),
+    // It omits the label `error:` if the message begins with its own.
+    ("concur-cli/src/exit.rs", "format_message"),
 ];
 
 /// The names of the functions that read an error's text.
