@@ -154,6 +154,11 @@ impl Admin {
             && Duration::from_millis(time_ms.abs_diff(last.time_ms)) < ttl / 2
             && last.identity.as_ref().zip(identity.as_ref()).is_some_and(|(other, own)| own.is_same_cluster(other))
         {
+            if !last.cuts.is_empty() {
+                let age_s = time_ms.saturating_sub(last.time_ms) / 1000;
+                connector
+                    .note(&format!("joining the cut that another run made {age_s} s ago; its namespaces are saved without later writes"));
+            }
             return last.cuts.iter().map(|id| id.parse()).collect();
         }
 

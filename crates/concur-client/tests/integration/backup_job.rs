@@ -2,10 +2,10 @@
 
 use crate::admin::{create_keyspace, start_sole_member};
 use concur::offline::{BackupSeries, BackupUpload, LocalStorage};
-use concur_client::admin::{BackupDestination, BackupJob, BackupProblem, ErrorKind};
+use concur_client::admin::{BackupDestination, BackupJob, BackupProblem, ErrorKind, Notice};
 use std::num::NonZeroUsize;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
 
 fn series_at(path: &Path) -> BackupSeries {
     BackupSeries::new(path.to_str().unwrap(), Arc::new(LocalStorage::new(path)))
@@ -39,6 +39,27 @@ async fn good_backup_replaces_the_older_one_of_its_series() {
         assert_eq!(admin.run_backup(outside_series, &job).await.unwrap_err().kind(), ErrorKind::InvalidInput);
     }
     assert!(!root.path().join("monday").exists());
+    cluster.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn job_says_when_it_joins_an_earlier_cut() {
+    let (cluster, admin) = start_sole_member().await;
+    create_keyspace(&admin).await;
+    let (sender, notes) = mpsc::channel();
+    let admin = admin.with_listener(move |notice| {
+        if let Notice::Note(message) = notice {
+            sender.send(message.to_owned()).unwrap();
+        }
+    });
+
+    let root = tempfile::tempdir().unwrap();
+    let mut job = BackupJob::default();
+    job.share_cuts = Some(series_at(&root.path().join("cuts")));
+    for (name, joins) in [("first", false), ("second", true)] {
+        admin.run_backup(BackupDestination::Directory(root.path().join(name)), &job).await.unwrap().check().unwrap();
+        assert_eq!(notes.try_iter().any(|note| note.contains("without later writes")), joins, "{name}");
+    }
     cluster.stop().await.unwrap();
 }
 
