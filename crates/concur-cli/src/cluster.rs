@@ -215,7 +215,10 @@ fn report_text(status: &ClusterStatus, is_wide: bool, is_terminal: bool) -> Stri
     let unapplied = Vec::from_iter(status.health.nodes.iter().filter(|node| node.has_unapplied_file).map(|node| node.name.as_str()));
     if shows_notes && !unapplied.is_empty() {
         let nodes = unapplied.join(", ");
-        sections.push(format!("note: the cluster differs from the configuration file of {nodes}; `concur diff FILE` shows how\n"));
+        sections.push(format!(
+            "note: the cluster differs from the file with which {nodes} started; `concur diff` with that file shows how. Apply it if it \
+             is newer, and otherwise give them the current file\n"
+        ));
     }
     if shows_notes && status.health.strict_access == Some(false) {
         let note = "note: strict access is off, so watches outlive their users' rights, cut-off nodes accept removed operators, and \
