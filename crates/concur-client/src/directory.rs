@@ -24,8 +24,8 @@ pub use concur_directory::{
 };
 
 pub use concur_directory::{
-    BackupRemoval, CopyKind, ErasureTrace, KnownCopy, Revival, UndoneErasure, UndoneErasures, UnknownErasures, format_backup_id,
-    format_utc, parse_backup_id,
+    BackupRemoval, CopyKind, ErasureTrace, KnownCopy, Revival, UNLISTED_BACKUPS_ID, UndoneErasure, UndoneErasures, UnknownErasures,
+    format_backup_id, format_utc, parse_backup_id,
 };
 
 #[doc(hidden)]

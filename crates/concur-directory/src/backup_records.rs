@@ -11,18 +11,27 @@ use std::collections::BTreeSet;
 
 /// The lowest id of a backup. The audit log identifies a snapshot without an id by the number of its entry, which is lower.
 pub const BACKUP_ID_MIN: u64 = 1 << 63;
+/// The id that stands for all backups which the audit log does not list, such as those from before the cluster was restored.
+pub const UNLISTED_BACKUPS_ID: u64 = 0;
+const UNLISTED_BACKUPS_NAME: &str = "unlisted";
 /// The maximum number of backups in one [`BackupRecord::Removal`].
 pub const REMOVED_BACKUPS_MAX: usize = 4096;
 
-/// A backup's id as commands show it: 16 hexadecimal digits, or the decimal number of its audit entry.
+/// A backup's id as commands show it: 16 hexadecimal digits, the decimal number of its audit entry, or `unlisted`.
 pub fn format_backup_id(id: u64) -> String {
-    if id >= BACKUP_ID_MIN { format!("{id:x}") } else { id.to_string() }
+    match id {
+        UNLISTED_BACKUPS_ID => UNLISTED_BACKUPS_NAME.into(),
+        BACKUP_ID_MIN.. => format!("{id:x}"),
+        _ => id.to_string(),
+    }
 }
 
 /// The reverse of [`format_backup_id`].
 pub fn parse_backup_id(text: &str) -> Option<u64> {
     let text = text.trim();
-    if text.len() == 16 {
+    if text == UNLISTED_BACKUPS_NAME {
+        Some(UNLISTED_BACKUPS_ID)
+    } else if text.len() == 16 {
         u64::from_str_radix(text, 16).ok().filter(|id| *id >= BACKUP_ID_MIN)
     } else {
         text.parse().ok().filter(|number| (1..BACKUP_ID_MIN).contains(number))
@@ -80,11 +89,13 @@ impl Directory {
         }
 
         let mut unknown = ids.clone();
+        unknown.remove(&UNLISTED_BACKUPS_ID);
         for (number, entry) in (1..).zip(self.audit.entries_from(0)) {
             match entry.event {
                 AuditEvent::BackupStarted { .. } | AuditEvent::BackupSaved { .. } => _ = unknown.remove(&number),
                 AuditEvent::BackupIdentified { backup, .. } => _ = unknown.remove(&backup),
-                AuditEvent::BackupRemoved { backup, .. } => _ = ids.remove(&backup),
+                // Each restore from an unlisted backup needs a new statement.
+                AuditEvent::BackupRemoved { backup, .. } if backup != UNLISTED_BACKUPS_ID => _ = ids.remove(&backup),
                 _ => {}
             }
         }

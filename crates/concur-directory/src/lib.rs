@@ -104,7 +104,7 @@ pub use audit::{
 };
 pub use audit::{BackupRemoval, CopyKind, ErasureTrace, KnownCopy, Revival, SavedState};
 pub use backup_records::record::BackupRecord;
-pub use backup_records::{BACKUP_ID_MIN, REMOVED_BACKUPS_MAX, format_backup_id, parse_backup_id};
+pub use backup_records::{BACKUP_ID_MIN, REMOVED_BACKUPS_MAX, UNLISTED_BACKUPS_ID, format_backup_id, parse_backup_id};
 pub use bootstrap::{Applicant, BootstrapRecord, EmptyNode, PollReplies, Presence, StartStep};
 pub use cluster_identity::ClusterIdentity;
 pub use commands::{Command, GroupReport, KeyspaceStep};

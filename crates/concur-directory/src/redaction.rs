@@ -36,7 +36,7 @@ impl AdminReply {
             .filter(|entry| match entry.event {
                 AuditEvent::RegionSet { .. } | AuditEvent::DirectoryRecovered { .. } => true,
                 // An entry's number would mean another entry in this part of the log.
-                AuditEvent::BackupRemoved { backup, .. } => backup >= BACKUP_ID_MIN,
+                AuditEvent::BackupRemoved { backup, .. } => backup >= BACKUP_ID_MIN || backup == crate::UNLISTED_BACKUPS_ID,
                 _ => entry.namespace_id == id.0,
             })
             .for_each(|entry| log.push(entry));

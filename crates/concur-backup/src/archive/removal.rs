@@ -20,6 +20,8 @@ use std::path::{Path, PathBuf};
 
 /// The name of a directory's manifest once its removal has begun.
 pub(super) const MARK_NAME: &str = "removed.json";
+/// The file with which a download records where its original is.
+pub(super) const ORIGINAL_NAME: &str = "fetched-from.txt";
 
 /// A backup that is about to be removed, or whose removal was interrupted. All methods block.
 #[derive(Debug, Clone)]
@@ -28,6 +30,8 @@ pub struct RemovableBackup {
     /// `None` in a series without the index.
     manifest: Option<Manifest>,
     place: Place,
+    /// The location of the backup of which this one is a download.
+    original: Option<String>,
 }
 
 #[derive(Debug, Clone)]
@@ -89,10 +93,20 @@ impl RemovableBackup {
         self.manifest.as_ref()
     }
 
-    /// The ids under which an audit log lists it. `log_start_ms` is the time of the log's first entry.
+    /// The location from which it was fetched, if it is only a copy.
+    pub fn original(&self) -> Option<&str> {
+        self.original.as_deref()
+    }
+
+    /// The ids under which an audit log lists it, which are none for a fetched copy.
+    /// `log_start_ms` is the time of the log's first entry.
     ///
     /// An earlier release recorded no id, so each snapshot is then identified by its entry, unless several entries fit.
     pub fn ids_in(&self, history: &History, log_start_ms: u64) -> BTreeSet<u64> {
+        if self.original.is_some() {
+            return BTreeSet::new();
+        }
+
         let mut listed = history.namespaces.values().flat_map(|namespace| &namespace.backups);
         if let Some(id) = self.id.filter(|id| listed.any(|backup| backup.id == *id)) {
             return BTreeSet::from([id]);
@@ -140,7 +154,9 @@ impl RemovableBackup {
     pub fn delete_mark(&self) -> Result<()> {
         match &self.place {
             Place::Directory(directory) => {
-                delete_file(&directory.join(MARK_NAME)).map_err(with_context(format!("cannot remove {}", self.location())))?;
+                for name in [MARK_NAME, ORIGINAL_NAME] {
+                    delete_file(&directory.join(name)).map_err(with_context(format!("cannot remove {}", self.location())))?;
+                }
                 // It may have other files, or be a mount point.
                 let _ = fs::remove_dir(directory);
                 Ok(())
@@ -151,7 +167,10 @@ impl RemovableBackup {
     }
 
     pub(super) fn in_directory(directory: &Path, manifest: Manifest) -> Self {
-        Self::new(manifest, Place::Directory(directory.into()))
+        // A file that cannot be read still shows that this is a copy.
+        let path = directory.join(ORIGINAL_NAME);
+        let original = path.exists().then(|| fs::read_to_string(&path).unwrap_or_default().trim().to_owned());
+        Self { original, ..Self::new(manifest, Place::Directory(directory.into())) }
     }
 
     pub(super) fn in_series(series: &BackupSeries, name: &str, summary: Manifest) -> Self {
@@ -160,11 +179,11 @@ impl RemovableBackup {
 
     pub(super) fn unfinished(series: &BackupSeries, name: &str, marker: &Marker) -> Self {
         let place = Place::Series { series: series.clone(), name: name.into() };
-        Self { id: marker.id.as_deref().and_then(parse_backup_id), manifest: None, place }
+        Self { id: marker.id.as_deref().and_then(parse_backup_id), manifest: None, place, original: None }
     }
 
     fn new(manifest: Manifest, place: Place) -> Self {
-        Self { id: manifest.id.as_deref().and_then(parse_backup_id), manifest: Some(manifest), place }
+        Self { id: manifest.id.as_deref().and_then(parse_backup_id), manifest: Some(manifest), place, original: None }
     }
 
     fn delete_files(&self, directory: &Path) -> Result<()> {

@@ -3,6 +3,7 @@
 use super::encryption::Cipher;
 use super::index::{HashingReader, Index};
 use super::manifest::Manifest;
+use super::removal::ORIGINAL_NAME;
 use super::residency::region_may_hold;
 use super::saved::SavedBackup;
 use super::series::BackupSeries;
@@ -12,7 +13,7 @@ use crate::restore::RuleOverrides;
 use concur_directory::keyspace_of_shard;
 use flate2::read::MultiGzDecoder;
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{self, ErrorKind, Read, Result};
+use std::io::{self, ErrorKind, Read, Result, Write};
 use std::path::{Path, PathBuf};
 
 /// A backup of a [`BackupSeries`] whose index has been read. All methods block.
@@ -116,8 +117,16 @@ impl StoredBackup {
         let pending = PendingDirectory::create(directory, Access::Private).map_err(&creation_failure)?;
         let bytes_max = options.spool_bytes_max.unwrap_or_else(|| SavedBackup::free_bytes(&pending.temporary_path()) / 2);
         let names = self.download_files(&pending.temporary_path(), options, bytes_max)?;
-        pending.commit(&Vec::from_iter(names.iter().map(String::as_str))).map_err(creation_failure)?;
+        self.record_location_in(&pending.temporary_path()).map_err(&creation_failure)?;
+        pending.commit(&Vec::from_iter([ORIGINAL_NAME].into_iter().chain(names.iter().map(String::as_str)))).map_err(creation_failure)?;
         Ok(names)
+    }
+
+    /// Marks a directory as a copy, so that its removal does not count as that of this backup.
+    fn record_location_in(&self, directory: &Path) -> Result<()> {
+        let pending = PendingFile::create(&directory.join(ORIGINAL_NAME), Access::Private)?;
+        writeln!(pending.file(), "{}", self.location())?;
+        pending.commit()
     }
 
     /// Trusts an unchanged ETag. A directory has none, and a copied bucket may have others, so then the hash decides.

@@ -3,7 +3,7 @@
 use super::evidence::{date, join, timestamp};
 use crate::exit::{CliResult, ExitStatus, Failure};
 use crate::output::{OutputArgs, Table};
-use concur_client::directory::{CopyKind, ErasureTrace, History, KnownCopy, format_backup_id};
+use concur_client::directory::{CopyKind, ErasureTrace, History, KnownCopy, UNLISTED_BACKUPS_ID, format_backup_id};
 use concur_core::internal::pluralise;
 use serde_json::{Value, json};
 
@@ -82,6 +82,10 @@ fn describe_copy(history: &History, copy: &KnownCopy) -> String {
 
 fn describe_backup(history: &History, copy: &KnownCopy) -> String {
     let id = concur_client::directory::parse_backup_id(&copy.name);
+    if id == Some(UNLISTED_BACKUPS_ID) {
+        return "the backups from before the restore; delete them, and run `concur backup remove --gone unlisted`".into();
+    }
+
     let namespaces = history.namespaces.values().filter(|namespace| namespace.name == copy.namespace);
     let mut snapshots = namespaces.flat_map(|namespace| &namespace.backups).filter(|backup| Some(backup.id) == id);
     let Some(backup) = snapshots.next_back() else { return String::new() };

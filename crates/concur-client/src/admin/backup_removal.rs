@@ -38,11 +38,16 @@ impl BackupToRemove {
     pub fn manifest(&self) -> Option<&Manifest> {
         self.0.manifest()
     }
+
+    /// The location from which it was fetched, if it is only a copy. Receipts list the backup until that original is removed.
+    pub fn original(&self) -> Option<&str> {
+        self.0.original()
+    }
 }
 
 impl Admin {
     /// Deletes a backup, and records that in the audit log. The user needs the role `backup`. Returns the
-    /// [ids](crate::directory::Backup::id) under which the log listed it, which are none for another cluster's backup.
+    /// [ids](crate::directory::Backup::id) under which the log listed it, which are none for a fetched copy, or another cluster's backup.
     ///
     /// # Errors
     ///

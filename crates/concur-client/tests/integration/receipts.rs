@@ -2,19 +2,22 @@
 
 use crate::admin::{create_keyspace, start_sole_member};
 use crate::member_clients::wait_until;
-use concur::offline::{RecoveryOptions, RecoveryReport};
+use concur::offline::{BackupSeries, BackupUpload, DownloadOptions, LocalStorage, RecoveryOptions, RecoveryReport};
 use concur::{Builder, Footprint, Member, NodeList, OneMember, PeerManagement, ServeOptions, System};
 use concur_client::admin::{
     Admin, BackupDestination, BackupJob, BackupOptions, BackupToRemove, CopyOptions, EraseWithinOptions, ErasedKeys, Goal,
     RepetitionOptions, RestoreOptions, RestoreReport, SavedBackup, StoreClient,
 };
-use concur_client::directory::{CopyKind, DirectoryRequest, History, KeyspaceChange, NewRoute, Placement, Survival, parse_backup_id};
+use concur_client::directory::{
+    CopyKind, DirectoryRequest, History, KeyspaceChange, NewRoute, Placement, Survival, UNLISTED_BACKUPS_ID, parse_backup_id,
+};
 use concur_client::kv::cross_txn::{CrossCommand, FenceState, StoreId};
 use concur_client::kv::{Account, DeleteRange, Kv, Revision};
 use concur_client::{Keyspace, Level, Options, Store};
 use concur_testkit::{TIMEOUT, TempDir, free_address};
 use std::collections::BTreeSet;
 use std::path::Path;
+use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
@@ -143,6 +146,49 @@ async fn receipt_counts_the_backups_between_deletion_and_purge_until_they_are_re
     assert_eq!([1, 2, 3, 4].map(|number| path(number).exists()), [false, false, false, true]);
     let trace = history(&admin).await.trace_erasure(receipt).unwrap();
     assert!(trace.remaining.is_empty(), "{trace:?}");
+    cluster.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn removing_a_fetched_copy_leaves_the_original_on_the_receipt() {
+    let (cluster, admin, _) = start_with_keys(&["ada/name"]).await;
+    let root = TempDir::new("receipts");
+    let (bucket, copy) = (root.join("bucket"), root.join("copy"));
+    let series = BackupSeries::new(bucket.to_str().unwrap(), Arc::new(LocalStorage::new(&bucket)));
+    let upload = BackupUpload::new(&series, "monday", &[], &[]).unwrap();
+    let name = upload.name().to_owned();
+    admin.run_backup(BackupDestination::Upload(upload), &BackupJob::default()).await.unwrap().check().unwrap();
+    let receipt = erase(&admin, "ada/", &EraseWithinOptions::new(HOUR)).await.receipt;
+
+    series.find(&name).unwrap().download_to(&copy, &DownloadOptions::default()).unwrap();
+    let fetched = BackupToRemove::open(&copy).unwrap();
+    assert_eq!(fetched.original(), Some(series.location_of(&name).as_str()));
+    admin.remove_backup(fetched).await.unwrap();
+    assert!(!copy.exists());
+    assert_eq!(remaining(&admin, receipt, CopyKind::Backup).await.len(), 1);
+
+    admin.remove_backup(BackupToRemove::open_in_series(&series, &name).unwrap()).await.unwrap();
+    assert!(remaining(&admin, receipt, CopyKind::Backup).await.is_empty());
+    cluster.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn receipt_lists_the_backups_of_the_cluster_that_the_keys_were_restored_from() {
+    let root = TempDir::new("receipts");
+    let (old_cluster, old_admin, _) = start_with_keys(&["ada/name"]).await;
+    save(&old_admin, &root.join("monday")).await;
+    old_cluster.stop().await.unwrap();
+
+    let (cluster, admin, _) = start_with_keys(&[]).await;
+    for _ in 0..2 {
+        let options = RestoreOptions { namespace: Some("default".into()), ..RestoreOptions::default() };
+        restore(&admin, &root.join("monday"), options).await;
+        let receipt = erase(&admin, "ada/", &EraseWithinOptions::new(HOUR)).await.receipt;
+        assert_eq!(remaining(&admin, receipt, CopyKind::Backup).await, ["unlisted".into()].into());
+
+        admin.declare_backups_gone(&[UNLISTED_BACKUPS_ID].into()).await.unwrap();
+        assert!(remaining(&admin, receipt, CopyKind::Backup).await.is_empty());
+    }
     cluster.stop().await.unwrap();
 }
 

@@ -5,7 +5,7 @@
 use super::sources::SourceRecord;
 use super::{AuditEntry, AuditEvent, HolderCause, Origin};
 use crate::undone_erasures::{UndoneErasure, UnknownErasures};
-use crate::{RegionRule, keyspace_of_shard};
+use crate::{RegionRule, UNLISTED_BACKUPS_ID, keyspace_of_shard};
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -248,6 +248,9 @@ impl History {
             AuditEvent::DirectoryRecovered { .. } => {
                 self.gap_starts_ms.push(previous_entry_ms);
                 self.gaps_ms.push(time_ms);
+            }
+            AuditEvent::BackupRemoved { backup: UNLISTED_BACKUPS_ID, .. } => {
+                self.removed_backups.insert(UNLISTED_BACKUPS_ID, BackupRemoval { time_ms, is_statement: true });
             }
             AuditEvent::BackupRemoved { backup, is_statement } => {
                 self.removed_backups.entry(backup).or_insert(BackupRemoval { time_ms, is_statement });

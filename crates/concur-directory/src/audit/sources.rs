@@ -1,7 +1,7 @@
 //! Keeps track of where each namespace's keys have come from, and of the namespaces for which the log does not say.
 
 use super::route_copies::route_of_shard;
-use super::{CopyState, History, NamespaceHistory};
+use super::{CopyState, History, NamespaceHistory, Origin};
 use concur_core::GroupId;
 use std::collections::BTreeSet;
 
@@ -25,6 +25,20 @@ impl History {
 
     pub(super) fn has_unknown_source(&self, id: u64) -> bool {
         self.lineage(id).any(|group| group.source_record == SourceRecord::Unknown)
+    }
+
+    /// When a namespace, or one that it was copied from, was last restored from a backup that this log does not list.
+    pub(super) fn unlisted_source_ms(&self, namespace: &NamespaceHistory) -> Option<u64> {
+        let has_unlisted_source = |group: &&NamespaceHistory| {
+            let is_restored = group.origin == Origin::Restored && !group.recoveries_ms.contains(&group.added_ms);
+            let has_own_backup = group.backups.iter().any(|backup| backup.time_ms <= group.added_ms);
+            is_restored && !has_own_backup && group.copied_from.is_none() && group.source_record != SourceRecord::Unknown
+        };
+
+        // Statements of sources can form a cycle.
+        let sources = std::iter::successors(Some(namespace), |copy| self.namespaces.get(&copy.copied_from?)).take(self.namespaces.len());
+        let groups = sources.flat_map(|source| source.predecessors.iter().filter_map(|id| self.namespaces.get(id)).chain([source]));
+        groups.filter(has_unlisted_source).map(|group| group.added_ms).max()
     }
 
     /// Applies the record of a restore or a keyspace's copy.

@@ -4,7 +4,7 @@
 
 use super::route_copies::route_of_shard;
 use super::{Backup, CopyState, ErasureReceipt, History, NamespaceHistory, Origin, Revival};
-use crate::backup_records::format_backup_id;
+use crate::backup_records::{UNLISTED_BACKUPS_ID, format_backup_id};
 use crate::keyspace_of_shard;
 use concur_core::GroupId;
 use std::collections::BTreeSet;
@@ -63,7 +63,7 @@ pub enum CopyKind {
     UncheckedRestore,
     /// The keyspace at the other end of a `concur keyspace copy`.
     KeyspaceCopy,
-    /// A backup that was begun before the purge.
+    /// A backup that was begun before the purge, or the [unlisted ones](UNLISTED_BACKUPS_ID) from which a namespace was restored.
     Backup,
     /// A namespace that was restored from an unknown namespace's backup. It may have the keys, or its source may.
     UnknownSource,
@@ -337,10 +337,20 @@ impl ErasureTrace {
         }
     }
 
+    /// Adds what a namespace has brought from before the log, or from outside it.
     fn add_log_start(&mut self, history: &History, namespace: &NamespaceHistory) {
         let first = history.first_group(namespace);
         if first.origin != Origin::Created {
             self.unknown_before_ms = self.unknown_before_ms.max(Some(first.added_ms));
+        }
+
+        let Some(restored_ms) = history.unlisted_source_ms(namespace) else { return };
+        match history.removed_backups.get(&UNLISTED_BACKUPS_ID).filter(|statement| statement.time_ms >= restored_ms) {
+            Some(statement) => {
+                self.last_removal_ms = self.last_removal_ms.max(statement.time_ms);
+                self.stated_removals.insert(UNLISTED_BACKUPS_ID);
+            }
+            None => self.add(CopyKind::Backup, &format_backup_id(UNLISTED_BACKUPS_ID), &namespace.name),
         }
     }
 

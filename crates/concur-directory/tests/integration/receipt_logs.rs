@@ -1,7 +1,7 @@
 //! What written audit logs say about receipts, after restores and copies that a directory's model cannot make.
 
 use concur_core::{GroupId, Wire};
-use concur_directory::{AuditEntry, AuditEvent, CopyKind, History, HolderCause, Origin, SavedState};
+use concur_directory::{AuditEntry, AuditEvent, CopyKind, History, HolderCause, Origin, SavedState, UNLISTED_BACKUPS_ID};
 
 const RECEIPT: u64 = 0xe1;
 /// The primary namespace has this id.
@@ -245,6 +245,39 @@ fn erasure_in_a_restore_without_a_recorded_source_waits_for_the_backups_that_it_
 
     log.add(APP, AuditEvent::BackupRemoved { backup, is_statement: false });
     assert!(log.remaining(CopyKind::UnknownSource).is_empty());
+}
+
+#[test]
+fn receipt_in_a_restored_cluster_waits_for_a_statement_about_the_earlier_backups() {
+    let statement = AuditEvent::BackupRemoved { backup: UNLISTED_BACKUPS_ID, is_statement: true };
+    let mut log = Log::default();
+    log.add(APP, AuditEvent::NamespaceAdded { origin: Origin::Restored });
+    log.add(APP, AuditEvent::HolderAdded { node: "n1".into(), region: String::new(), cause: HolderCause::Existing });
+    log.erase(APP, RECEIPT, 4, 0);
+    assert_eq!(log.remaining(CopyKind::Backup), ["unlisted"]);
+
+    log.add(APP, statement.clone());
+    assert!(log.remaining(CopyKind::Backup).is_empty());
+
+    // The statement does not cover a later restore of another cluster's backup.
+    log.add(DRILL, AuditEvent::NamespaceAdded { origin: Origin::Restored });
+    log.add(DRILL, copied_from(DRILL));
+    log.erase(DRILL, RECEIPT, 4, 0);
+    assert_eq!(log.remaining(CopyKind::Backup), ["unlisted"]);
+
+    log.add(APP, statement);
+    assert!(log.remaining(CopyKind::Backup).is_empty());
+}
+
+#[test]
+fn restore_of_a_listed_backup_needs_no_statement() {
+    let mut log = Log::default();
+    log.create(APP);
+    let backup = log.save(APP, 2).time_ms;
+    let successor = log.replace(APP);
+    log.add(successor, copied_from(successor));
+    log.erase(successor, RECEIPT, 4, 0);
+    assert_eq!(log.remaining(CopyKind::Backup), [backup.to_string()]);
 }
 
 #[test]

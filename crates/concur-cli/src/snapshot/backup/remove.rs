@@ -60,9 +60,12 @@ impl BackupRemoveArgs {
 
     async fn remove(&self, location: &BackupLocation, backup: BackupToRemove) -> CliResult {
         let own_id = backup.manifest().and_then(|manifest| manifest.id.clone());
+        let original = backup.original().map(String::from);
         let ids = self.connect_args.admin()?.remove_backup(backup).await?;
 
-        if ids.is_empty() {
+        if let Some(original) = original {
+            print_message(MessageKind::Note, &format!("this was a fetched copy; receipts list the backup until you remove {original}"));
+        } else if ids.is_empty() {
             let id = own_id.as_deref().unwrap_or("ID");
             let note = format!(
                 "nothing is recorded, because this cluster's audit log does not identify the backup. If a receipt lists it, run `concur \
@@ -99,5 +102,6 @@ fn format_ids(ids: &BTreeSet<u64>) -> Vec<String> {
 }
 
 fn parse_id(text: &str) -> Result<u64, String> {
-    parse_backup_id(text).ok_or_else(|| "expected an id from `concur backup list`: 16 hexadecimal digits, or an entry's number".into())
+    parse_backup_id(text)
+        .ok_or_else(|| "expected an id from `concur backup list`: 16 hexadecimal digits, an entry's number, or `unlisted`".into())
 }
