@@ -153,7 +153,8 @@ async fn receipt_counts_the_backups_between_deletion_and_purge_until_they_are_re
 async fn removing_a_fetched_copy_leaves_the_original_on_the_receipt() {
     let (cluster, admin, _) = start_with_keys(&["ada/name"]).await;
     let root = TempDir::new("receipts");
-    let (bucket, copy) = (root.join("bucket"), root.join("copy"));
+    let bucket = root.join("bucket");
+    let copy = root.join("copy");
     let series = BackupSeries::new(bucket.to_str().unwrap(), Arc::new(LocalStorage::new(&bucket)));
     let upload = BackupUpload::new(&series, "monday", &[], &[]).unwrap();
     let name = upload.name().to_owned();

@@ -27,7 +27,8 @@ impl History {
         self.lineage(id).any(|group| group.source_record == SourceRecord::Unknown)
     }
 
-    /// When a namespace, or one that it was copied from, was last restored from a backup that this log does not list.
+    /// Returns the time of the latest restore from a backup that is missing from this audit log, such as another cluster's.
+    /// Restores of the namespaces from which this one was copied count too.
     pub(super) fn unlisted_source_ms(&self, namespace: &NamespaceHistory) -> Option<u64> {
         let has_unlisted_source = |group: &&NamespaceHistory| {
             let is_restored = group.origin == Origin::Restored && !group.recoveries_ms.contains(&group.added_ms);
