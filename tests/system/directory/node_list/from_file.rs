@@ -3,7 +3,7 @@
 use super::{node_list, start_until_ready};
 use concur_testkit::{Cluster, CommandExt, StartMode, text};
 
-const NOTE: &str = "`concur diff FILE`";
+const NOTE: &str = "note: the cluster differs from the file";
 
 fn wait_for_note(cluster: &Cluster, is_expected: bool) {
     cluster.cli().retry_until("status", |output| output.status.success() && text(&output.stdout).contains(NOTE) == is_expected);
