@@ -2,7 +2,7 @@
 
 use super::Fleet;
 use crate::files_contain;
-use concur_testkit::CommandExt;
+use concur_testkit::{CommandExt, text};
 
 const SECTIONS: &str = r#"
 [regions.fra]
@@ -33,13 +33,14 @@ fn node_outside_the_jurisdiction_gets_no_data_until_the_rule_is_lifted() {
     fleet.command(&format!("member add {newcomer} --region fra")).assert_fails_with(1, &[refusal]);
     fleet.cluster.process(2).wait_for_log(refusal);
     assert!(fleet.run("members -n patients").contains(refusal));
+    fleet.cluster.cli().retry_until("status", |output| text(&output.stdout).contains(refusal));
     fleet.run(&format!("put other {MARK} -n patients"));
     assert!(!files_contain(&fleet.cluster.data_dir(2), MARK));
 
     fleet.cluster.kill(2);
     let relabelled_file = fleet.cluster.dir().file("relabelled.toml");
-    let text = std::fs::read_to_string(fleet.cluster.dir().join("system.toml")).unwrap();
-    std::fs::write(&relabelled_file, text.replace(r#"region = "nyc""#, r#"region = "fra""#)).unwrap();
+    let config = std::fs::read_to_string(fleet.cluster.dir().join("system.toml")).unwrap();
+    std::fs::write(&relabelled_file, config.replace(r#"region = "nyc""#, r#"region = "fra""#)).unwrap();
     let mut relabelled = fleet.cluster.command_with(2, &["--config", &relabelled_file]);
     relabelled.assert_fails_with(1, &["this node is in the region nyc, but its file or flags say fra"]);
 
@@ -59,9 +60,9 @@ fn ambiguous_names_and_leftover_variables_change_nothing() {
     fleet.command("region add mecentral1").assert_fails_with(3, &["ambiguous", "AE", "QA"]);
     fleet.command("region add london").env("CONCUR_JURISDICTION", "eu").assert_fails_with(64, &["CONCUR_JURISDICTION", "GB"]);
     let note = fleet.assert_success(&mut fleet.command("region add eu-west-1")).stderr;
-    assert!(concur_testkit::text(&note).contains("aws eu-west-1 (ireland, IE)"));
+    assert!(text(&note).contains("aws eu-west-1 (ireland, IE)"));
     let warning = fleet.assert_success(&mut fleet.command("region add EU-WEST-1 --dry-run")).stderr;
-    assert!(concur_testkit::text(&warning).contains("two regions"));
+    assert!(text(&warning).contains("two regions"));
     assert_eq!(fleet.json("region add eu-west-1 --jurisdiction uk")["jurisdictions"], serde_json::json!(["uk"]));
     fleet.command("namespace create users --jurisdiction GDPR").assert_fails_with(3, &["the suggested jurisdiction is `EEA`"]);
 

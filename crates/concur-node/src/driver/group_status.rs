@@ -141,12 +141,13 @@ impl<M: StateMachine> LocalReplica<M> {
 
     fn describe_region_fault(&self, RegionFault { member, region, is_refused }: &RegionFault) -> Finding {
         let (name, allowed_regions) = (self.member_name(*member), self.replica.settings().allowed_regions().unwrap_or_default());
-        let consequence = match is_refused {
-            true if region.is_empty() => format!("{name} gets no data: restart it with --region, or remove it"),
-            true => format!("{name} gets no data: remove it, or replace it with a member in an allowed region"),
-            false => format!("{name} keeps its copy until it is replaced or removed"),
+        let (consequence, advice) = match is_refused {
+            true if region.is_empty() => ("gets no data", "restart it with --region, or remove it"),
+            true => ("gets no data", "remove it, or replace it with a member in an allowed region"),
+            false => ("keeps its copy", "remove it, or replace it with a member in an allowed region"),
         };
-        Finding::new(Cause::MemberOutsideRule, describe_exclusion(name, region, allowed_regions)).at_node(name).with_advice(consequence)
+        let message = format!("{}; {name} {consequence}", describe_exclusion(name, region, allowed_regions));
+        Finding::new(Cause::MemberOutsideRule, message).at_node(name).with_advice(advice)
     }
 
     /// Describes the members whose states differ, with the remedy.
