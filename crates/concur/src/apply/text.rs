@@ -248,7 +248,7 @@ fn write_consents(page: &mut Page, plan: &Plan) {
     }
 
     page.blank_line();
-    page.paragraph(0, "Apply needs your consent:");
+    page.paragraph(0, "These flags give the consent that the plan needs:");
     for (consent, reasons) in reasons {
         page.verbatim(2, &format!("--allow {}", shell_word(&consent.to_string())));
         for reason in reasons {

@@ -49,10 +49,10 @@ impl Admin {
                 Err(error) => return Err(error),
             };
 
-            if reason != *last_reason {
+            if is_new_reason(&reason, last_reason) {
                 self.connector.note(&format!("waiting for the cluster: {reason}"));
-                *last_reason = reason;
             }
+            *last_reason = reason;
             timer.sleep().await;
         }
     }
@@ -109,6 +109,11 @@ enum Readiness {
     Waiting(String),
 }
 
+/// Compares only the first lines. The others describe single endpoints, and change with each node that starts.
+fn is_new_reason(reason: &str, last_reason: &str) -> bool {
+    reason.lines().next() != last_reason.lines().next()
+}
+
 /// A connection's error advises to repeat the command, which this wait does already.
 fn describe_outage(error: &Error) -> String {
     error.to_string().replace(&format!(". {STARTING_REMEDY}"), "").replace(&format!("\n{STARTING_REMEDY}"), "")
@@ -162,5 +167,13 @@ mod tests {
             let error = no_connection_error(&endpoints, &endpoints.iter().cloned().zip(failures).collect());
             assert!(error.to_string().contains(STARTING_REMEDY) && describe_outage(&error).ends_with("no answer"), "{error}");
         }
+    }
+
+    #[test]
+    fn outage_is_reported_once_while_its_endpoints_change() {
+        let refused = "cannot connect to any endpoint:\n  db1:2379: connection refused\n  db2:2379: connection refused";
+        let starting = "cannot connect to any endpoint:\n  db1:2379: it is starting\n  db2:2379: connection refused";
+        assert!(!is_new_reason(starting, refused));
+        assert!(is_new_reason("it has not finished its bootstrap", starting));
     }
 }
