@@ -141,6 +141,8 @@ pub enum AuditEvent {
     },
     /// The namespace's restore has looked for undone erasures, and recorded all of them.
     RestoreCompared,
+    /// The namespace was restored from a backup that this log lists. Without this event, backups outside the log may have its keys.
+    RestoredFromListedBackup,
     /// A restore or a recovery may bring an erasure's keys back. See [`UndoneErasure`](crate::UndoneErasure) for the other fields.
     ErasureRevived {
         #[cfg_attr(feature = "audit-file", serde(with = "file::hex_id"))]
@@ -210,6 +212,7 @@ impl AuditEvent {
             | Self::ErasureGapClosed { .. }
             | Self::CopiesOmitted
             | Self::RestoreCompared
+            | Self::RestoredFromListedBackup
             | Self::ErasureQueued { .. }
             | Self::ErasuresPurged { .. } => 7,
             Self::DirectoryRecovered { .. }
@@ -288,6 +291,7 @@ wire_enum!(AuditEvent {
     99 => RestoreCompared,
     100 => ErasureQueued { erasure, key_count, revision, deadline_ms, history_only, repeats, spared_count },
     101 => ErasuresPurged { erasure, scrub },
+    102 => RestoredFromListedBackup,
 });
 wire_enum!(Origin { 0 => Created, 1 => Adopted, 2 => Restored });
 wire_enum!(HolderCause { 0 => Placed, 1 => Existing, 2 => NewDisk });

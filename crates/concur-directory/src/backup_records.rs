@@ -46,7 +46,10 @@ impl Directory {
 
         let record = match record {
             BackupRecord::Removal { ids, is_statement } => BackupRecord::Removal { ids: self.existing_backups(ids)?, is_statement },
-            BackupRecord::Copy { id, .. } | BackupRecord::StatedCopy { id, .. } | BackupRecord::Comparison { id }
+            BackupRecord::Copy { id, .. }
+            | BackupRecord::StatedCopy { id, .. }
+            | BackupRecord::Comparison { id }
+            | BackupRecord::ListedSource { id }
                 if !self.namespaces.contains_key(&id) =>
             {
                 return Err(NotFound("the namespace is no longer listed".into()));
@@ -69,6 +72,7 @@ impl Directory {
             BackupRecord::Copy { id, source } => (id, AuditEvent::NamespaceCopied { source: source.0, is_statement: false }),
             BackupRecord::StatedCopy { id, source } => (id, AuditEvent::NamespaceCopied { source: source.0, is_statement: true }),
             BackupRecord::Comparison { id } => (id, AuditEvent::RestoreCompared),
+            BackupRecord::ListedSource { id } => (id, AuditEvent::RestoredFromListedBackup),
         };
 
         let name = self.namespaces.get(&id).ok_or(Conflict)?.name.clone();

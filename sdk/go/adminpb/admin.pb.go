@@ -784,6 +784,8 @@ const (
 	AuditEntry_NAMESPACE_COPIED AuditEntry_Event = 93
 	// Its restore has looked for undone erasures, and recorded all of them.
 	AuditEntry_RESTORE_COMPARED AuditEntry_Event = 99
+	// It was restored from a backup that this log lists. Without this entry, backups outside the log may have its keys.
+	AuditEntry_RESTORED_FROM_LISTED_BACKUP AuditEntry_Event = 102
 	// Only in a tenant's part of the log, which omits other namespaces that may have its keys.
 	AuditEntry_COPIES_OMITTED AuditEntry_Event = 98
 	// erasure_id, revision, history_only: a restore or a recovery may bring its keys back. A repetition spares keys above the revision.
@@ -836,6 +838,7 @@ var (
 		92:  "BACKUP_REMOVED",
 		93:  "NAMESPACE_COPIED",
 		99:  "RESTORE_COMPARED",
+		102: "RESTORED_FROM_LISTED_BACKUP",
 		98:  "COPIES_OMITTED",
 		94:  "ERASURE_REVIVED",
 		95:  "ERASURES_UNKNOWN",
@@ -848,42 +851,43 @@ var (
 		101: "ERASURES_PURGED",
 	}
 	AuditEntry_Event_value = map[string]int32{
-		"UNSPECIFIED":            0,
-		"REGION_SET":             1,
-		"NAMESPACE_ADDED":        2,
-		"RULE_SET":               3,
-		"HOLDER_ADDED":           4,
-		"HOLDER_LOCATED":         5,
-		"HOLDER_LEFT":            6,
-		"COPY_DELETED":           7,
-		"COPY_SCRUBBED":          8,
-		"COPY_LOST":              9,
-		"NAMESPACE_RECOVERED":    10,
-		"NAMESPACE_REMOVED":      11,
-		"BACKUP_SAVED":           12,
-		"KEYS_ERASED":            13,
-		"SCRUB_ORDERED":          14,
-		"SCRUB_CONFIRMED":        15,
-		"ERASURE_COMPLETED":      16,
-		"OPERATOR_SET":           17,
-		"OPERATOR_REMOVED":       18,
-		"DIRECTORY_RECOVERED":    80,
-		"DATA_ACCESSED":          19,
-		"BACKUP_STARTED":         20,
-		"BACKUP_IDENTIFIED":      91,
-		"BACKUP_REMOVED":         92,
-		"NAMESPACE_COPIED":       93,
-		"RESTORE_COMPARED":       99,
-		"COPIES_OMITTED":         98,
-		"ERASURE_REVIVED":        94,
-		"ERASURES_UNKNOWN":       95,
-		"ERASURE_REPEATED":       96,
-		"ERASURE_GAP_CLOSED":     97,
-		"NAMESPACE_REPLACED":     70,
-		"FORMER_COPIES_RELEASED": 71,
-		"ERASURE_UNDONE":         72,
-		"ERASURE_QUEUED":         100,
-		"ERASURES_PURGED":        101,
+		"UNSPECIFIED":                 0,
+		"REGION_SET":                  1,
+		"NAMESPACE_ADDED":             2,
+		"RULE_SET":                    3,
+		"HOLDER_ADDED":                4,
+		"HOLDER_LOCATED":              5,
+		"HOLDER_LEFT":                 6,
+		"COPY_DELETED":                7,
+		"COPY_SCRUBBED":               8,
+		"COPY_LOST":                   9,
+		"NAMESPACE_RECOVERED":         10,
+		"NAMESPACE_REMOVED":           11,
+		"BACKUP_SAVED":                12,
+		"KEYS_ERASED":                 13,
+		"SCRUB_ORDERED":               14,
+		"SCRUB_CONFIRMED":             15,
+		"ERASURE_COMPLETED":           16,
+		"OPERATOR_SET":                17,
+		"OPERATOR_REMOVED":            18,
+		"DIRECTORY_RECOVERED":         80,
+		"DATA_ACCESSED":               19,
+		"BACKUP_STARTED":              20,
+		"BACKUP_IDENTIFIED":           91,
+		"BACKUP_REMOVED":              92,
+		"NAMESPACE_COPIED":            93,
+		"RESTORE_COMPARED":            99,
+		"RESTORED_FROM_LISTED_BACKUP": 102,
+		"COPIES_OMITTED":              98,
+		"ERASURE_REVIVED":             94,
+		"ERASURES_UNKNOWN":            95,
+		"ERASURE_REPEATED":            96,
+		"ERASURE_GAP_CLOSED":          97,
+		"NAMESPACE_REPLACED":          70,
+		"FORMER_COPIES_RELEASED":      71,
+		"ERASURE_UNDONE":              72,
+		"ERASURE_QUEUED":              100,
+		"ERASURES_PURGED":             101,
 	}
 )
 
@@ -11384,7 +11388,7 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\vtotal_count\x18\x02 \x01(\x04R\n" +
 	"totalCount\x12\x19\n" +
 	"\bis_stale\x18\x03 \x01(\bR\aisStale\x122\n" +
-	"\acluster\x18\x04 \x01(\v2\x18.concur.admin.v1.ClusterR\acluster\"\x85\x12\n" +
+	"\acluster\x18\x04 \x01(\v2\x18.concur.admin.v1.ClusterR\acluster\"\xa6\x12\n" +
 	"\n" +
 	"AuditEntry\x12\x17\n" +
 	"\atime_ms\x18\x01 \x01(\x04R\x06timeMs\x12\x1a\n" +
@@ -11420,7 +11424,7 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\fhistory_only\x18e \x01(\bH\x12R\vhistoryOnly\x88\x01\x01\x12\x1d\n" +
 	"\arepeats\x18f \x01(\x04H\x13R\arepeats\x88\x01\x01\x12&\n" +
 	"\fspared_count\x18g \x01(\x04H\x14R\vsparedCount\x88\x01\x01\x12\x1e\n" +
-	"\bscrub_id\x18h \x01(\x04H\x15R\ascrubId\x88\x01\x01\"\xe5\x05\n" +
+	"\bscrub_id\x18h \x01(\x04H\x15R\ascrubId\x88\x01\x01\"\x86\x06\n" +
 	"\x05Event\x12\x0f\n" +
 	"\vUNSPECIFIED\x10\x00\x12\x0e\n" +
 	"\n" +
@@ -11449,7 +11453,8 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\x11BACKUP_IDENTIFIED\x10[\x12\x12\n" +
 	"\x0eBACKUP_REMOVED\x10\\\x12\x14\n" +
 	"\x10NAMESPACE_COPIED\x10]\x12\x14\n" +
-	"\x10RESTORE_COMPARED\x10c\x12\x12\n" +
+	"\x10RESTORE_COMPARED\x10c\x12\x1f\n" +
+	"\x1bRESTORED_FROM_LISTED_BACKUP\x10f\x12\x12\n" +
 	"\x0eCOPIES_OMITTED\x10b\x12\x13\n" +
 	"\x0fERASURE_REVIVED\x10^\x12\x14\n" +
 	"\x10ERASURES_UNKNOWN\x10_\x12\x14\n" +

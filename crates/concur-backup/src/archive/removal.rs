@@ -55,7 +55,9 @@ impl RemovableBackup {
         let target = fs::canonicalize(path).map_err(with_context(format!("cannot read {}", path.display())))?;
         let path = if path.is_symlink() { &target } else { path };
         if !path.is_dir() {
-            return Ok(Self::new(SavedBackup::open(path)?.manifest, Place::Archive(path.into())));
+            let unpacked = SavedBackup::open(path)?;
+            let original = read_original(&unpacked.directory);
+            return Ok(Self { original, ..Self::new(unpacked.manifest, Place::Archive(path.into())) });
         }
 
         let file_name = if path.join(MARK_NAME).exists() { MARK_NAME } else { Manifest::FILE_NAME };
@@ -167,10 +169,7 @@ impl RemovableBackup {
     }
 
     pub(super) fn in_directory(directory: &Path, manifest: Manifest) -> Self {
-        // A file that cannot be read still shows that this is a copy.
-        let path = directory.join(ORIGINAL_NAME);
-        let original = path.exists().then(|| fs::read_to_string(&path).unwrap_or_default().trim().to_owned());
-        Self { original, ..Self::new(manifest, Place::Directory(directory.into())) }
+        Self { original: read_original(directory), ..Self::new(manifest, Place::Directory(directory.into())) }
     }
 
     pub(super) fn in_series(series: &BackupSeries, name: &str, summary: Manifest) -> Self {
@@ -204,6 +203,12 @@ impl RemovableBackup {
             result => ignore_missing(result),
         }
     }
+}
+
+/// The location from which the backup in a directory was fetched. A file that cannot be read still shows that it is a copy.
+fn read_original(directory: &Path) -> Option<String> {
+    let path = directory.join(ORIGINAL_NAME);
+    path.exists().then(|| fs::read_to_string(&path).unwrap_or_default().trim().to_owned())
 }
 
 fn delete_file(path: &Path) -> Result<()> {

@@ -18,7 +18,7 @@ use super::shard_messages::{fold_shard_messages, join_namespaces};
 use crate::directory::{ClusterView, DirectoryRequest, History, NamespaceSettings, NamespaceUpdate, NamespaceView, RegionRule};
 use crate::scope::Scope;
 use concur_backup::{Backup, MergedBackup, SavedBackup};
-use concur_directory::{PlacementGap, RestoreGap, RestoreGapKind, keyspace_of_shard};
+use concur_directory::{PlacementGap, RestoreGap, RestoreGapKind, keyspace_of_shard, parse_backup_id};
 use concur_proto::concur::admin::v1::{OperatorRole, SavedOperator, SavedOperators};
 use copies::CopyChecker;
 use plan::{RestorePlan, latest_rule};
@@ -79,6 +79,8 @@ impl Admin {
             let copied_from = entry.group_id().filter(|_| is_own_backup && !is_rollback);
             // Only the operator knows whether this cluster's namespace of the saved name has come from that cluster too.
             let has_unknown_source = !is_own_backup && *name != entry.name && view.namespace(&entry.name).is_some();
+            let backup_id = source.manifest.id.as_deref().and_then(parse_backup_id);
+            let is_backup_listed = is_own_backup && entry.group_id().is_some_and(|group| history.lists_backup(group, backup_id));
             RestorePlan {
                 name,
                 entry,
@@ -88,6 +90,7 @@ impl Admin {
                 is_rollback,
                 copied_from,
                 has_unknown_source,
+                is_backup_listed,
                 keeps_open,
                 cluster: &view,
                 verified_file: Default::default(),

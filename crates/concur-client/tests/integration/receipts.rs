@@ -162,11 +162,18 @@ async fn removing_a_fetched_copy_leaves_the_original_on_the_receipt() {
     let receipt = erase(&admin, "ada/", &EraseWithinOptions::new(HOUR)).await.receipt;
 
     series.find(&name).unwrap().download_to(&copy, &DownloadOptions::default()).unwrap();
-    let fetched = BackupToRemove::open(&copy).unwrap();
-    assert_eq!(fetched.original(), Some(series.location_of(&name).as_str()));
-    admin.remove_backup(fetched).await.unwrap();
-    assert!(!copy.exists());
-    assert_eq!(remaining(&admin, receipt, CopyKind::Backup).await.len(), 1);
+    let archive = root.join("copy.tar");
+    let mut packer = tar::Builder::new(std::fs::File::create(&archive).unwrap());
+    packer.append_dir_all("copy", &copy).unwrap();
+    packer.into_inner().unwrap();
+
+    for path in [archive, copy] {
+        let fetched = BackupToRemove::open(&path).unwrap();
+        assert_eq!(fetched.original(), Some(series.location_of(&name).as_str()));
+        admin.remove_backup(fetched).await.unwrap();
+        assert!(!path.exists());
+        assert_eq!(remaining(&admin, receipt, CopyKind::Backup).await.len(), 1);
+    }
 
     admin.remove_backup(BackupToRemove::open_in_series(&series, &name).unwrap()).await.unwrap();
     assert!(remaining(&admin, receipt, CopyKind::Backup).await.is_empty());
@@ -180,7 +187,11 @@ async fn receipt_lists_the_backups_of_the_cluster_that_the_keys_were_restored_fr
     save(&old_admin, &root.join("monday")).await;
     old_cluster.stop().await.unwrap();
 
+    // The namespace's own backup is not the source of its keys.
     let (cluster, admin, _) = start_with_keys(&[]).await;
+    save(&admin, &root.join("own")).await;
+    admin.remove_backup(BackupToRemove::open(&root.join("own")).unwrap()).await.unwrap();
+
     for _ in 0..2 {
         let options = RestoreOptions { namespace: Some("default".into()), ..RestoreOptions::default() };
         restore(&admin, &root.join("monday"), options).await;

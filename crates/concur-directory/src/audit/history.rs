@@ -107,6 +107,8 @@ pub struct NamespaceHistory {
     pub copied_from: Option<u64>,
     /// When it was restored, if the client has not recorded that it compared the snapshot with this log. An earlier release does not.
     pub(super) uncompared_restore_ms: Option<u64>,
+    /// Whether it was restored, and nothing says that this log lists the backup.
+    pub(super) has_unlisted_source: bool,
     /// How the log knows `copied_from`, or that there is no such namespace.
     pub(super) source_record: SourceRecord,
     /// The positions in `erasures` of those that wait for their purge, by id.
@@ -304,6 +306,7 @@ impl History {
         // A successor is added and recovered by one command.
         if namespace.added_ms == time_ms {
             namespace.uncompared_restore_ms = inherited_ms;
+            namespace.has_unlisted_source = false;
             namespace.source_record = SourceRecord::Recorded;
         }
         namespace.recoveries_ms.push(time_ms);
@@ -368,6 +371,7 @@ impl NamespaceHistory {
             predecessors: Vec::new(),
             copied_from: None,
             uncompared_restore_ms: (origin == Origin::Restored).then_some(added_ms),
+            has_unlisted_source: origin == Origin::Restored,
             source_record: if has_unknown_source { SourceRecord::Unknown } else { SourceRecord::Recorded },
             queued_positions: BTreeMap::new(),
             scrub_positions: BTreeMap::new(),
@@ -394,6 +398,7 @@ impl NamespaceHistory {
                 }
             }
             AuditEvent::RestoreCompared => self.uncompared_restore_ms = None,
+            AuditEvent::RestoredFromListedBackup => self.has_unlisted_source = false,
             AuditEvent::RuleSet { rule } => {
                 // The first rule directly follows the namespace's first entry.
                 if self.stays.is_empty() {

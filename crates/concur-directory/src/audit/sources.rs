@@ -1,7 +1,8 @@
 //! Keeps track of where each namespace's keys have come from, and of the namespaces for which the log does not say.
 
 use super::route_copies::route_of_shard;
-use super::{CopyState, History, NamespaceHistory, Origin};
+use super::{CopyState, History, NamespaceHistory};
+use crate::BACKUP_ID_MIN;
 use concur_core::GroupId;
 use std::collections::BTreeSet;
 
@@ -27,19 +28,29 @@ impl History {
         self.lineage(id).any(|group| group.source_record == SourceRecord::Unknown)
     }
 
-    /// Returns the time of the latest restore from a backup that is missing from this audit log, such as another cluster's.
+    /// Whether the log lists the backup with this id as one of this group, or of a group that a restore or a recovery relates to it.
+    ///
+    /// An earlier release's backup has no id, and the log lists it by the number of its entry. A removed backup does not count: if it
+    /// can still be restored, there is a copy that the log does not know.
+    pub fn lists_backup(&self, group: GroupId, backup_id: Option<u64>) -> bool {
+        let related = self.namespaces.iter().filter(|(id, _)| group.is_related_to(GroupId(**id)));
+        let mut backups =
+            related.flat_map(|(_, namespace)| &namespace.backups).filter(|backup| !self.removed_backups.contains_key(&backup.id));
+        backups.any(|backup| backup_id.map_or(backup.id < BACKUP_ID_MIN, |id| backup.id == id))
+    }
+
+    /// Returns the time of the latest restore from a backup that may be missing from this audit log, such as another cluster's.
     /// Restores of the namespaces from which this one was copied count too.
     pub(super) fn unlisted_source_ms(&self, namespace: &NamespaceHistory) -> Option<u64> {
-        let has_unlisted_source = |group: &&NamespaceHistory| {
-            let is_restored = group.origin == Origin::Restored && !group.recoveries_ms.contains(&group.added_ms);
-            let has_own_backup = group.backups.iter().any(|backup| backup.time_ms <= group.added_ms);
-            is_restored && !has_own_backup && group.copied_from.is_none() && group.source_record != SourceRecord::Unknown
-        };
-
-        // Statements of sources can form a cycle.
-        let sources = std::iter::successors(Some(namespace), |copy| self.namespaces.get(&copy.copied_from?)).take(self.namespaces.len());
+        let sources = self.source_chain(namespace);
         let groups = sources.flat_map(|source| source.predecessors.iter().filter_map(|id| self.namespaces.get(id)).chain([source]));
-        groups.filter(has_unlisted_source).map(|group| group.added_ms).max()
+        groups.filter(|group| group.has_unlisted_source).map(|group| group.added_ms).max()
+    }
+
+    /// A namespace, the one from whose backup it was restored, that one's source, and so on.
+    pub(super) fn source_chain<'a>(&'a self, namespace: &'a NamespaceHistory) -> impl Iterator<Item = &'a NamespaceHistory> {
+        // Statements of sources can form a cycle.
+        std::iter::successors(Some(namespace), |copy| self.namespaces.get(&copy.copied_from?)).take(self.namespaces.len())
     }
 
     /// Applies the record of a restore or a keyspace's copy.

@@ -140,11 +140,12 @@ impl ErasureTrace {
             }
         }
 
-        // A restored namespace has its keys from a backup of its source.
-        let source = namespace.copied_from.and_then(|id| history.namespaces.get(&id));
-        let restored_ms = history.first_group(namespace).added_ms;
-        for backup in source.into_iter().flat_map(|source| &source.backups).filter(|it| (since_ms..=restored_ms).contains(&it.time_ms)) {
-            self.add_backup(history, backup, source.map_or(name, |source| &source.name));
+        // A restored namespace has its keys from a backup of its source, which may have been restored too.
+        for (copy, source) in history.source_chain(namespace).zip(history.source_chain(namespace).skip(1)) {
+            let period = since_ms..=history.first_group(copy).added_ms;
+            for backup in source.backups.iter().filter(|backup| period.contains(&backup.time_ms)) {
+                self.add_backup(history, backup, &source.name);
+            }
         }
 
         // A later copy has the keys only if its restore has undone the erasure. That is a revival, if the restore has looked for one.
@@ -259,6 +260,7 @@ impl ErasureTrace {
             for backup in later.backups.iter().filter(|backup| backup.time_ms >= restored_ms) {
                 self.add_backup(history, backup, &later.name);
             }
+            self.add_unlisted_sources(history, later);
         }
     }
 
@@ -298,11 +300,13 @@ impl ErasureTrace {
             }
             if self.namespaces.is_empty() {
                 self.add_log_start(history, namespace);
+            } else if period.contains(&namespace.added_ms) {
+                self.add_unlisted_sources(history, namespace);
             }
         }
     }
 
-    /// Adds a namespace that no erasure has reached, with its backups.
+    /// Adds a namespace that no erasure has reached, with its backups and the unlisted ones that it comes from.
     fn add_whole_copy(&mut self, history: &History, copy: &NamespaceHistory) {
         if copy.removed_ms.is_none() {
             self.add(CopyKind::RestoredCopy, &copy.name, &copy.name);
@@ -312,6 +316,7 @@ impl ErasureTrace {
         for backup in &copy.backups {
             self.add_backup(history, backup, &copy.name);
         }
+        self.add_unlisted_sources(history, copy);
     }
 
     fn add_holders(&mut self, removed: &NamespaceHistory) {
@@ -343,7 +348,11 @@ impl ErasureTrace {
         if first.origin != Origin::Created {
             self.unknown_before_ms = self.unknown_before_ms.max(Some(first.added_ms));
         }
+        self.add_unlisted_sources(history, namespace);
+    }
 
+    /// Adds the backups outside the log from which a namespace was restored, unless an operator has since stated that they are gone.
+    fn add_unlisted_sources(&mut self, history: &History, namespace: &NamespaceHistory) {
         let Some(restored_ms) = history.unlisted_source_ms(namespace) else { return };
         match history.removed_backups.get(&UNLISTED_BACKUPS_ID).filter(|statement| statement.time_ms >= restored_ms) {
             Some(statement) => {

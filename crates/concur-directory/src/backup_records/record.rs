@@ -16,6 +16,14 @@ pub enum BackupRecord {
     StatedCopy { id: GroupId, source: GroupId },
     /// The restore of the group `id` has recorded all the erasures that it undoes.
     Comparison { id: GroupId },
+    /// The group `id` was restored from a backup that the audit log lists.
+    ListedSource { id: GroupId },
 }
 
-wire_enum!(BackupRecord { 0 => Removal { ids, is_statement }, 1 => Copy { id, source }, 2 => StatedCopy { id, source }, 3 => Comparison { id } });
+wire_enum!(BackupRecord {
+    0 => Removal { ids, is_statement },
+    1 => Copy { id, source },
+    2 => StatedCopy { id, source },
+    3 => Comparison { id },
+    4 => ListedSource { id },
+});

@@ -50,6 +50,7 @@ impl From<AuditEntry> for pb::AuditEntry {
                 Self { backup_id: Some(backup), is_statement: Some(is_statement), ..base(Event::BackupRemoved) }
             }
             AuditEvent::RestoreCompared => base(Event::RestoreCompared),
+            AuditEvent::RestoredFromListedBackup => base(Event::RestoredFromListedBackup),
             AuditEvent::NamespaceCopied { source, is_statement } => {
                 Self { source_id: Some(source), is_statement: Some(is_statement), ..base(Event::NamespaceCopied) }
             }
@@ -154,6 +155,7 @@ fn event_from_proto(entry: pb::AuditEntry) -> Option<AuditEvent> {
         Event::BackupRemoved => AuditEvent::BackupRemoved { backup: entry.backup_id?, is_statement: entry.is_statement? },
         Event::NamespaceCopied => AuditEvent::NamespaceCopied { source: entry.source_id?, is_statement: entry.is_statement? },
         Event::RestoreCompared => AuditEvent::RestoreCompared,
+        Event::RestoredFromListedBackup => AuditEvent::RestoredFromListedBackup,
         Event::ErasureRevived => {
             AuditEvent::ErasureRevived { erasure: entry.erasure_id?, revision: entry.revision?, is_history_only: entry.history_only? }
         }

@@ -38,8 +38,14 @@ impl Log {
         self.add(group, AuditEvent::NamespaceAdded { origin: Origin::Created });
     }
 
-    /// Restores a group in place, and returns its successor.
+    /// Restores a group in place from one of its backups, and returns its successor.
     fn replace(&mut self, group: Group) -> Group {
+        let successor = self.replace_from_unlisted_backup(group);
+        self.add(successor, AuditEvent::RestoredFromListedBackup);
+        successor
+    }
+
+    fn replace_from_unlisted_backup(&mut self, group: Group) -> Group {
         let successor = Group { id: GroupId(group.id).successor(self.0.len() as u64).0, ..group };
         self.add(successor, AuditEvent::NamespaceAdded { origin: Origin::Restored });
         self.add(group, AuditEvent::NamespaceRemoved);
@@ -278,6 +284,77 @@ fn restore_of_a_listed_backup_needs_no_statement() {
     log.add(successor, copied_from(successor));
     log.erase(successor, RECEIPT, 4, 0);
     assert_eq!(log.remaining(CopyKind::Backup), [backup.to_string()]);
+}
+
+#[test]
+fn earlier_backups_of_a_namespace_do_not_hide_the_unlisted_one_that_replaced_it() {
+    // An interrupted client, or one of an earlier release, records nothing about its restore.
+    for records_source in [true, false] {
+        let mut log = Log::default();
+        log.create(APP);
+        let backup = log.save(APP, 2).time_ms;
+        log.add(APP, AuditEvent::BackupRemoved { backup, is_statement: false });
+        let foreign = log.replace_from_unlisted_backup(APP);
+        if records_source {
+            log.add(foreign, copied_from(foreign));
+        }
+
+        // A later rollback keeps the keys that came from outside.
+        let rolled_back = log.replace(foreign);
+        log.erase(rolled_back, RECEIPT, 4, 0);
+        assert_eq!(log.remaining(CopyKind::Backup), ["unlisted"]);
+    }
+}
+
+#[test]
+fn unlisted_backup_that_undoes_an_erasure_stays_on_the_receipt_after_the_repetition() {
+    let mut log = Log::default();
+    log.create(APP);
+    log.erase(APP, RECEIPT, 4, 0);
+    log.revive(APP, 2);
+    let restored = log.replace_from_unlisted_backup(APP);
+    log.repeat(restored);
+    assert_eq!(log.remaining(CopyKind::Backup), ["unlisted"]);
+}
+
+#[test]
+fn unlisted_source_of_a_copy_stays_on_the_receipt_after_that_copy_is_removed() {
+    let mut log = Log::default();
+    log.create(APP);
+    log.add(DRILL, AuditEvent::NamespaceAdded { origin: Origin::Restored });
+    log.add(DRILL, AuditEvent::NamespaceCopied { source: APP.id, is_statement: true });
+    log.erase(APP, RECEIPT, 4, 0);
+    log.add(DRILL, AuditEvent::NamespaceRemoved);
+    assert_eq!(log.remaining(CopyKind::Backup), ["unlisted"]);
+}
+
+#[test]
+fn receipt_follows_a_copy_of_a_copy_back_to_the_first_backup() {
+    let last = Group { id: 0x3333_3333_3333_3333, name: "last" };
+    let mut log = Log::default();
+    log.create(APP);
+
+    let mut backups = Vec::new();
+    for (source, copy) in [(APP, DRILL), (DRILL, last)] {
+        backups.push(log.save(source, 2).time_ms.to_string());
+        log.add(copy, AuditEvent::NamespaceAdded { origin: Origin::Restored });
+        log.add(copy, copied_from(source));
+        log.add(copy, AuditEvent::RestoredFromListedBackup);
+        log.add(source, AuditEvent::NamespaceRemoved);
+    }
+    log.erase(last, RECEIPT, 4, 0);
+    assert_eq!(log.remaining(CopyKind::Backup), backups);
+}
+
+#[test]
+fn removed_backup_is_no_longer_listed_as_a_source() {
+    let mut log = Log::default();
+    log.create(APP);
+    let backup = log.save(APP, 2).time_ms;
+    assert!(log.history().lists_backup(GroupId(APP.id), None));
+
+    log.add(APP, AuditEvent::BackupRemoved { backup, is_statement: false });
+    assert!(!log.history().lists_backup(GroupId(APP.id), None));
 }
 
 #[test]

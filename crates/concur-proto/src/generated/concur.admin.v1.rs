@@ -1737,6 +1737,8 @@ pub mod audit_entry {
         NamespaceCopied = 93,
         /// Its restore has looked for undone erasures, and recorded all of them.
         RestoreCompared = 99,
+        /// It was restored from a backup that this log lists. Without this entry, backups outside the log may have its keys.
+        RestoredFromListedBackup = 102,
         /// Only in a tenant's part of the log, which omits other namespaces that may have its keys.
         CopiesOmitted = 98,
         /// erasure_id, revision, history_only: a restore or a recovery may bring its keys back. A repetition spares keys above the revision.
@@ -1792,6 +1794,7 @@ pub mod audit_entry {
                 Self::BackupRemoved => "BACKUP_REMOVED",
                 Self::NamespaceCopied => "NAMESPACE_COPIED",
                 Self::RestoreCompared => "RESTORE_COMPARED",
+                Self::RestoredFromListedBackup => "RESTORED_FROM_LISTED_BACKUP",
                 Self::CopiesOmitted => "COPIES_OMITTED",
                 Self::ErasureRevived => "ERASURE_REVIVED",
                 Self::ErasuresUnknown => "ERASURES_UNKNOWN",
@@ -1833,6 +1836,7 @@ pub mod audit_entry {
                 "BACKUP_REMOVED" => Some(Self::BackupRemoved),
                 "NAMESPACE_COPIED" => Some(Self::NamespaceCopied),
                 "RESTORE_COMPARED" => Some(Self::RestoreCompared),
+                "RESTORED_FROM_LISTED_BACKUP" => Some(Self::RestoredFromListedBackup),
                 "COPIES_OMITTED" => Some(Self::CopiesOmitted),
                 "ERASURE_REVIVED" => Some(Self::ErasureRevived),
                 "ERASURES_UNKNOWN" => Some(Self::ErasuresUnknown),

@@ -60,6 +60,9 @@ impl Admin {
         } else {
             self.record_about_restore(name, BackupRecord::Copy { id, source: plan.copied_from.unwrap_or(id) }, report).await;
         }
+        if plan.is_backup_listed {
+            self.record_about_restore(name, BackupRecord::ListedSource { id }, report).await;
+        }
         if !has_unrecorded_erasures(report, name) {
             self.record_about_restore(name, BackupRecord::Comparison { id }, report).await;
         }

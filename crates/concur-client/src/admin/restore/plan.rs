@@ -26,6 +26,8 @@ pub(super) struct RestorePlan<'a> {
     pub(super) copied_from: Option<GroupId>,
     /// Whether it may be a copy of one of this cluster's namespaces, although the backup does not show that.
     pub(super) has_unknown_source: bool,
+    /// Whether this cluster's audit log lists its backup, so that receipts can follow that one by its id.
+    pub(super) is_backup_listed: bool,
     /// Whether it comes from a protected cluster, so that it is open only by choice.
     pub(super) keeps_open: bool,
     pub(super) cluster: &'a ClusterView,
