@@ -24,6 +24,7 @@ import (
 
 	"concur"
 	"concur/adminpb"
+	"concur/txnpb"
 )
 
 // A node serves Locate and health checks, and passes all other calls to its handler.
@@ -107,6 +108,22 @@ func TestUnmarkedFailureIsUnknownAndNeverRepeated(t *testing.T) {
 			t.Errorf("%v: %v and %v, after %d calls", code, putError, adminError, member.calls.Load())
 		}
 	}
+}
+
+func TestLostResponseIsRepeatedOnlyForAnIdempotentCall(t *testing.T) {
+	member := startNode(t, func(stream grpc.ServerStream, call int32) error {
+		if call <= 2 {
+			return status.Error(codes.Unknown, "concur: the request was executed, but its response could not be completed: etcdserver: server stopped")
+		}
+		return succeed(stream, call)
+	})
+	ctx, _, client := open(t, member)
+
+	if _, err := client.Put(ctx, "k", "v"); !concur.IsOutcomeUnknown(err) || member.calls.Load() != 1 {
+		t.Errorf("%v, after %d calls", err, member.calls.Load())
+	}
+	_, err := txnpb.NewTransactionsClient(client.ActiveConnection()).Reserve(ctx, &txnpb.ReserveRequest{})
+	check(t, err)
 }
 
 func TestLeaseAndMaintenanceWritesAreNotRepeatedAfterALostReply(t *testing.T) {

@@ -55,6 +55,12 @@ func cancellationError(reason string) error {
 	return status.Error(codes.FailedPrecondition, cmp.Or(message, reason))
 }
 
+// isLostResponse reports whether a node has executed a request, but could not respond, for example because its replica has stopped.
+// The code is UNKNOWN, so that etcd's clients do not repeat a write.
+func isLostResponse(err error) bool {
+	return status.Code(err) == codes.Unknown && strings.HasPrefix(status.Convert(err).Message(), "concur: the request was executed, but ")
+}
+
 // isTLSFault reports whether a connection has failed because of a certificate. gRPC passes on only the text of that error.
 func isTLSFault(err error) bool {
 	message := status.Convert(err).Message()

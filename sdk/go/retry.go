@@ -33,7 +33,7 @@ func (r *retryState) awaitRetry(ctx context.Context, err error) bool {
 		shouldRetry = shouldRetry || pushback > 0 || rejection.Reason == adminpb.Rejection_NOT_MEMBER
 	} else {
 		r.mayBeApplied = true
-		shouldRetry = shouldRetry && r.isIdempotent
+		shouldRetry = (shouldRetry || isLostResponse(err)) && r.isIdempotent
 	}
 	r.attempt++
 	return shouldRetry && r.attempt < r.cluster.config.MaxUnaryRetries && r.cluster.backOff(ctx, r.attempt-1, pushback)

@@ -161,7 +161,7 @@ func (c *call) invoke(ctx context.Context) error {
 
 	known := rpctypes.Error(err)
 	switch {
-	case err != nil && ctx.Err() != nil || isUnavailable(err) || CauseOf(err) == causeOverloaded:
+	case err != nil && ctx.Err() != nil || isUnavailable(err) || isLostResponse(err) || CauseOf(err) == causeOverloaded:
 		return rejectf(codes.Unavailable, "%s", status.Convert(err).Message())
 	case IsOutcomeUnknown(known):
 		return asRejection(err)

@@ -73,6 +73,14 @@ def test_lost_reply_applies_nothing_twice(node, stores, method):
     assert len(node.times(b"txn/" + method)) > 1 and versions(stores) == [1, 1, 0]
 
 
+@pytest.mark.parametrize("method", [b"begin", b"prepare", b"commit", b"resolve"])
+def test_step_is_repeated_if_its_replica_stops_before_responding(node, stores, method):
+    stopped = error_response(500, 2, "concur: the request was executed, but its response could not be completed: etcdserver: server stopped")
+    node.on_reply = lambda request, reply: stopped if b"txn/" + method in request and len(node.times(b"txn/" + method)) == 1 else reply
+    assert transact(dict.fromkeys(stores[:2], WRITE))
+    assert len(node.times(b"txn/" + method)) > 1 and versions(stores) == [1, 1, 0]
+
+
 def hide_feature_level(node):
     node.on_reply = lambda request, reply: reply.replace(b"feature_level", b"ignored_field")
 

@@ -37,6 +37,11 @@ def is_etcd_text(message: str) -> bool:
     return message.startswith("etcdserver: ")
 
 
+def is_lost_response(message: str) -> bool:
+    """Whether a node has executed a request, but could not respond. Its code is UNKNOWN, so that etcd's clients do not repeat a write."""
+    return message.startswith("concur: the request was executed, but ")
+
+
 def parse_cancel_reason(reason: str) -> tuple[str, int]:
     """Returns the message and the code of the status that a watch's `cancel_reason` quotes."""
     code, _, message = reason.removeprefix("rpc error: code = ").rpartition(" desc = ")

@@ -7,7 +7,7 @@ from typing import Any, TypeVar
 from .._error import ConcurError, Remedy
 from .errors import Compacted, NamespaceReplaced, NotFound, PermissionDenied, ReadOnly, Rejected, Unauthenticated
 from .http import Response
-from .legacy import cause_of_text, is_etcd_text, parse_cancel_reason
+from .legacy import cause_of_text, is_etcd_text, is_lost_response, parse_cancel_reason
 from .runtime import TransportError
 
 Json = dict[str, Any]
@@ -66,7 +66,7 @@ class Failure(Exception):
         self.is_replaced = reason == "NAMESPACE_REPLACED" or cause == "history_mismatch"
         self.lacks_path = code == Code.NOT_FOUND and cause == "unknown_path"
         self.needs_login = code == Code.UNAUTHENTICATED or cause in ("invalid_token", "missing_user")
-        self.is_transient = code in _TRANSIENT_CODES or self.is_misdirected or self.pushback_seconds > 0
+        self.is_transient = code in _TRANSIENT_CODES or is_lost_response(message) or self.is_misdirected or self.pushback_seconds > 0
 
         # A proxy can send any code, so only the server's own word proves a refusal.
         is_refusal = code in _REFUSAL_CODES and (cause in _REFUSAL_CAUSES or is_etcd_text(message))
