@@ -121,7 +121,11 @@ impl Translator<'_> {
         let spec = self.system.namespace_group(namespace);
         let mut group = self.group(&spec, namespace.read_level());
 
-        if namespace.machine.is_empty() {
+        if self.runs_default_machine(&spec) {
+            // It has no such settings, so the planner refuses those that the file states.
+            group.settings.quota_bytes = namespace.quota_bytes;
+            group.settings.etcd_port = namespace.etcd_port;
+        } else if namespace.machine.is_empty() {
             group.settings.quota_bytes = Some(namespace.quota_bytes.unwrap_or(self.system.limits.quota_bytes));
             group.settings.etcd_port = Some(namespace.etcd_port.unwrap_or(0));
             group.settings.zookeeper_port = Some(namespace.zookeeper_port.unwrap_or(0));
@@ -153,6 +157,13 @@ impl Translator<'_> {
         });
         group.settings = settings(spec.share, self.respell(spec.lead.as_ref().unwrap_or(&self.system.lead)), reads);
         group
+    }
+
+    /// Whether a namespace names no kind in a cluster whose default kind is a custom state machine instead of a store.
+    fn runs_default_machine(&self, spec: &GroupSpec) -> bool {
+        let Some(view) = self.view.filter(|_| spec.kind.is_empty()) else { return false };
+        let listed = view.namespace(&spec.name).or_else(|| view.namespaces.iter().find(|namespace| namespace.is_primary));
+        listed.is_some_and(|namespace| namespace.kind == CUSTOM_KIND)
     }
 
     fn named_group(&self, spec: &GroupSpec, txn_scope: &str, group: DesiredGroup) -> DesiredNamespace {

@@ -327,3 +327,16 @@ fn node_list_may_leave_tls_to_the_flags_but_does_not_start_without_it() {
         assert!(error.to_string().contains("could join the cluster"), "{error}");
     }
 }
+
+#[test]
+fn namespaces_of_a_cluster_without_stores_get_no_quota() {
+    let mut observed = cluster(SHOP);
+    for namespace in &mut observed.view.namespaces {
+        namespace.kind = "custom".into();
+        (namespace.spec.settings.quota_bytes, namespace.configured_settings.quota_bytes) = (None, None);
+    }
+    assert!(plan(&system(SHOP), &observed).unwrap().is_empty());
+
+    let with_quota = edit(SHOP, "replicas = 5", "replicas = 5\nquota_bytes = \"1 GiB\"");
+    assert!(refusal(&with_quota, &observed).to_string().contains("has no quota"));
+}
