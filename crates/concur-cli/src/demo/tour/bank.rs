@@ -80,11 +80,15 @@ impl Tour<'_> {
         Ok(())
     }
 
-    /// Audits repeatedly, until the tellers have made a phase's transfers.
+    /// Audits repeatedly, until the tellers have made a phase's transfers. On a busy machine that may take long, so only a stall fails.
     async fn audit_transfers(&mut self, bank: &Bank) -> CliResult {
-        let (target, deadline, mut totals) = (bank.transfer_count.get() + TRANSFERS_PER_PHASE, Instant::now() + STEP_TIMEOUT, Vec::new());
-        while bank.transfer_count.get() < target {
+        let mut seen_count = bank.transfer_count.get();
+        let (target, mut deadline, mut totals) = (seen_count + TRANSFERS_PER_PHASE, Instant::now() + STEP_TIMEOUT, Vec::new());
+        while seen_count < target {
             totals.push(bank.audit().await?.iter().sum::<i64>());
+            if bank.transfer_count.get() > seen_count {
+                (seen_count, deadline) = (bank.transfer_count.get(), Instant::now() + STEP_TIMEOUT);
+            }
             pause_or_time_out(deadline, "the transfers").await?;
         }
         let (count, right_count) = (bank.transfer_count.get(), totals.iter().filter(|total| **total == TOTAL).count());
