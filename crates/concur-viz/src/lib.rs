@@ -12,8 +12,7 @@
 //! };
 //! assert_eq!(picture.question(), "What latency does each region see?");
 //! println!("{}", picture.answer());
-//! std::fs::write(std::env::temp_dir().join("latencies.svg"), concur_viz::svg(&picture))?;
-//! # Ok::<(), std::io::Error>(())
+//! assert!(concur_viz::svg(&picture).contains("<svg"));
 //! ```
 //!
 //! | picture | shows |
