@@ -190,7 +190,7 @@ async fn receipt_lists_the_backups_of_the_cluster_that_the_keys_were_restored_fr
     // The namespace's own backup is not the source of its keys.
     let (cluster, admin, _) = start_with_keys(&[]).await;
     save(&admin, &root.join("own")).await;
-    admin.remove_backup(BackupToRemove::open(&root.join("own")).unwrap()).await.unwrap();
+    admin.remove_backup(BackupToRemove::open(root.join("own")).unwrap()).await.unwrap();
 
     for _ in 0..2 {
         let options = RestoreOptions { namespace: Some("default".into()), ..RestoreOptions::default() };
