@@ -79,8 +79,10 @@ impl Admin {
             let copied_from = entry.group_id().filter(|_| is_own_backup && !is_rollback);
             // Only the operator knows whether this cluster's namespace of the saved name has come from that cluster too.
             let has_unknown_source = !is_own_backup && *name != entry.name && view.namespace(&entry.name).is_some();
+            // An earlier release's backup has no id, so it might be a copy of a removed one.
             let backup_id = source.manifest.id.as_deref().and_then(parse_backup_id);
-            let is_backup_listed = is_own_backup && entry.group_id().is_some_and(|group| history.lists_backup(group, backup_id));
+            let is_backup_listed =
+                is_own_backup && entry.group_id().zip(backup_id).is_some_and(|(group, id)| history.lists_backup(group, id));
             RestorePlan {
                 name,
                 entry,

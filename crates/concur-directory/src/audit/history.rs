@@ -105,6 +105,8 @@ pub struct NamespaceHistory {
     pub predecessors: Vec<u64>,
     /// The id of the namespace from whose backup it was restored under another name.
     pub copied_from: Option<u64>,
+    /// Whether this group was itself restored from `copied_from`, instead of continuing a group that was.
+    pub(super) began_as_copy: bool,
     /// When it was restored, if the client has not recorded that it compared the snapshot with this log. An earlier release does not.
     pub(super) uncompared_restore_ms: Option<u64>,
     /// Whether it was restored, and nothing says that this log lists the backup.
@@ -370,6 +372,7 @@ impl NamespaceHistory {
             recoveries_ms,
             predecessors: Vec::new(),
             copied_from: None,
+            began_as_copy: false,
             uncompared_restore_ms: (origin == Origin::Restored).then_some(added_ms),
             has_unlisted_source: origin == Origin::Restored,
             source_record: if has_unknown_source { SourceRecord::Unknown } else { SourceRecord::Recorded },

@@ -2,7 +2,6 @@
 
 use super::route_copies::route_of_shard;
 use super::{CopyState, History, NamespaceHistory};
-use crate::BACKUP_ID_MIN;
 use concur_core::GroupId;
 use std::collections::BTreeSet;
 
@@ -30,27 +29,38 @@ impl History {
 
     /// Whether the log lists the backup with this id as one of this group, or of a group that a restore or a recovery relates to it.
     ///
-    /// An earlier release's backup has no id, and the log lists it by the number of its entry. A removed backup does not count: if it
-    /// can still be restored, there is a copy that the log does not know.
-    pub fn lists_backup(&self, group: GroupId, backup_id: Option<u64>) -> bool {
+    /// A removed backup does not count: if it can still be restored, there is a copy that the log does not know.
+    pub fn lists_backup(&self, group: GroupId, backup_id: u64) -> bool {
         let related = self.namespaces.iter().filter(|(id, _)| group.is_related_to(GroupId(**id)));
-        let mut backups =
-            related.flat_map(|(_, namespace)| &namespace.backups).filter(|backup| !self.removed_backups.contains_key(&backup.id));
-        backups.any(|backup| backup_id.map_or(backup.id < BACKUP_ID_MIN, |id| backup.id == id))
+        let mut backups = related.flat_map(|(_, namespace)| &namespace.backups);
+        !self.removed_backups.contains_key(&backup_id) && backups.any(|backup| backup.id == backup_id)
     }
 
     /// Returns the time of the latest restore from a backup that may be missing from this audit log, such as another cluster's.
     /// Restores of the namespaces from which this one was copied count too.
     pub(super) fn unlisted_source_ms(&self, namespace: &NamespaceHistory) -> Option<u64> {
-        let sources = self.source_chain(namespace);
-        let groups = sources.flat_map(|source| source.predecessors.iter().filter_map(|id| self.namespaces.get(id)).chain([source]));
+        let sources = self.sources_of(namespace).into_iter().map(|(source, _)| source);
+        let groups = sources.chain([namespace]).flat_map(|source| self.lineage_of(source));
         groups.filter(|group| group.has_unlisted_source).map(|group| group.added_ms).max()
     }
 
-    /// A namespace, the one from whose backup it was restored, that one's source, and so on.
-    pub(super) fn source_chain<'a>(&'a self, namespace: &'a NamespaceHistory) -> impl Iterator<Item = &'a NamespaceHistory> {
+    /// Returns the namespaces from whose backups this one was ever restored, their sources, and so on, each with the time of the restore.
+    pub(super) fn sources_of<'a>(&'a self, namespace: &'a NamespaceHistory) -> Vec<(&'a NamespaceHistory, u64)> {
+        let mut sources = Vec::new();
+        let mut pending = vec![namespace];
         // Statements of sources can form a cycle.
-        std::iter::successors(Some(namespace), |copy| self.namespaces.get(&copy.copied_from?)).take(self.namespaces.len())
+        let mut visited = BTreeSet::new();
+
+        while let Some(namespace) = pending.pop() {
+            for copy in self.lineage_of(namespace).filter(|group| group.began_as_copy) {
+                let Some((id, source)) = copy.copied_from.and_then(|id| self.namespaces.get_key_value(&id)) else { continue };
+                sources.push((source, copy.added_ms));
+                if visited.insert(id) {
+                    pending.push(source);
+                }
+            }
+        }
+        sources
     }
 
     /// Applies the record of a restore or a keyspace's copy.
@@ -63,6 +73,7 @@ impl History {
         namespace.source_record = SourceRecord::Recorded;
         if source != id {
             namespace.copied_from = Some(source);
+            namespace.began_as_copy = true;
         }
     }
 
@@ -75,6 +86,7 @@ impl History {
             let Some(group) = self.namespaces.get_mut(&group_id) else { continue };
             if group.source_record != SourceRecord::Recorded {
                 group.source_record = SourceRecord::Stated;
+                group.began_as_copy = source != id;
                 replaced_source = Some(group.copied_from);
             }
             if replaced_source == Some(group.copied_from) {
@@ -85,9 +97,11 @@ impl History {
 
     /// The groups that a group has replaced, and that group.
     fn lineage(&self, id: u64) -> impl Iterator<Item = &NamespaceHistory> {
-        let namespace = self.namespaces.get(&id);
-        let predecessors = namespace.into_iter().flat_map(|namespace| &namespace.predecessors);
-        predecessors.filter_map(|id| self.namespaces.get(id)).chain(namespace)
+        self.namespaces.get(&id).into_iter().flat_map(|namespace| self.lineage_of(namespace))
+    }
+
+    pub(super) fn lineage_of<'a>(&'a self, namespace: &'a NamespaceHistory) -> impl Iterator<Item = &'a NamespaceHistory> {
+        namespace.predecessors.iter().filter_map(|id| self.namespaces.get(id)).chain([namespace])
     }
 
     /// Whether the entries of one group are too few to follow its receipts, because another group may still have its keys.

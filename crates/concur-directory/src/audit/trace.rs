@@ -141,8 +141,8 @@ impl ErasureTrace {
         }
 
         // A restored namespace has its keys from a backup of its source, which may have been restored too.
-        for (copy, source) in history.source_chain(namespace).zip(history.source_chain(namespace).skip(1)) {
-            let period = since_ms..=history.first_group(copy).added_ms;
+        for (source, restored_ms) in history.sources_of(namespace) {
+            let period = since_ms..=restored_ms;
             for backup in source.backups.iter().filter(|backup| period.contains(&backup.time_ms)) {
                 self.add_backup(history, backup, &source.name);
             }
@@ -155,7 +155,8 @@ impl ErasureTrace {
             for (&id, copy) in &history.namespaces {
                 let is_copy = copy.copied_from.is_some_and(|from| source.is_related_to(GroupId(from)));
                 let first = history.first_group(copy);
-                let is_earlier = source != group || (since_ms..=receipt.time_ms).contains(&first.added_ms);
+                let was_added_in_time = |member: &NamespaceHistory| (since_ms..=receipt.time_ms).contains(&member.added_ms);
+                let is_earlier = source != group || history.lineage_of(copy).any(was_added_in_time);
                 let is_uncompared = first.uncompared_restore_ms.or(copy.uncompared_restore_ms).is_some_and(|time_ms| time_ms >= since_ms);
                 if is_copy && (is_earlier || is_uncompared) && visited.insert(id) {
                     self.add_whole_copy(history, copy);
@@ -298,9 +299,13 @@ impl ErasureTrace {
             if has_ended && namespace.origin == Origin::Restored && namespace.added_ms >= revival.time_ms {
                 self.add_holders(namespace);
             }
+
+            // The revival is recorded after its restore if the directory could not record it before.
+            let overlaps_period =
+                namespace.added_ms <= *period.end() && namespace.removed_ms.is_none_or(|removed_ms| removed_ms >= revival.time_ms);
             if self.namespaces.is_empty() {
                 self.add_log_start(history, namespace);
-            } else if period.contains(&namespace.added_ms) {
+            } else if overlaps_period {
                 self.add_unlisted_sources(history, namespace);
             }
         }

@@ -2,6 +2,7 @@
 
 use concur_core::{GroupId, Wire};
 use concur_directory::{AuditEntry, AuditEvent, CopyKind, History, HolderCause, Origin, SavedState, UNLISTED_BACKUPS_ID};
+use std::collections::BTreeSet;
 
 const RECEIPT: u64 = 0xe1;
 /// The primary namespace has this id.
@@ -308,13 +309,22 @@ fn earlier_backups_of_a_namespace_do_not_hide_the_unlisted_one_that_replaced_it(
 
 #[test]
 fn unlisted_backup_that_undoes_an_erasure_stays_on_the_receipt_after_the_repetition() {
-    let mut log = Log::default();
-    log.create(APP);
-    log.erase(APP, RECEIPT, 4, 0);
-    log.revive(APP, 2);
-    let restored = log.replace_from_unlisted_backup(APP);
-    log.repeat(restored);
-    assert_eq!(log.remaining(CopyKind::Backup), ["unlisted"]);
+    for is_recorded_late in [false, true] {
+        let mut log = Log::default();
+        log.create(APP);
+        log.erase(APP, RECEIPT, 4, 0);
+        if !is_recorded_late {
+            log.revive(APP, 2);
+        }
+        let restored = log.replace_from_unlisted_backup(APP);
+        if is_recorded_late {
+            log.revive(restored, 2);
+        }
+
+        log.add(restored, AuditEvent::RestoreCompared);
+        log.repeat(restored);
+        assert_eq!(log.remaining(CopyKind::Backup), ["unlisted"]);
+    }
 }
 
 #[test]
@@ -351,10 +361,50 @@ fn removed_backup_is_no_longer_listed_as_a_source() {
     let mut log = Log::default();
     log.create(APP);
     let backup = log.save(APP, 2).time_ms;
-    assert!(log.history().lists_backup(GroupId(APP.id), None));
+    log.save(APP, 3);
+    assert!(log.history().lists_backup(GroupId(APP.id), backup));
 
     log.add(APP, AuditEvent::BackupRemoved { backup, is_statement: false });
-    assert!(!log.history().lists_backup(GroupId(APP.id), None));
+    assert!(!log.history().lists_backup(GroupId(APP.id), backup));
+}
+
+#[test]
+fn receipt_lists_the_backups_of_every_source_that_replaced_a_namespace() {
+    let staging = Group { id: 0x3333_3333_3333_3333, name: "staging" };
+    let mut log = Log::default();
+    for namespace in [APP, DRILL, staging] {
+        log.create(namespace);
+    }
+
+    let mut drill = DRILL;
+    let mut backups = BTreeSet::new();
+    for source in [APP, APP, staging] {
+        backups.insert(log.save(source, 2).time_ms.to_string());
+        drill = log.replace(drill);
+        log.add(drill, copied_from(source));
+    }
+
+    // A rollback copies nothing from a source, so it does not add this later backup.
+    log.save(staging, 3);
+    let rolled_back = log.replace(drill);
+    log.erase(rolled_back, RECEIPT, 4, 0);
+    assert_eq!(log.remaining(CopyKind::Backup), Vec::from_iter(backups));
+}
+
+#[test]
+fn receipt_lists_a_copy_that_was_refreshed_while_the_keys_were_back() {
+    let mut log = Log::default();
+    log.create(APP);
+    log.create(DRILL);
+    log.erase(APP, RECEIPT, 4, 0);
+    log.revive(APP, 2);
+    let restored = log.replace(APP);
+
+    let drill = log.replace(DRILL);
+    log.add(drill, copied_from(restored));
+    log.add(drill, AuditEvent::RestoreCompared);
+    log.repeat(restored);
+    assert_eq!(log.remaining(CopyKind::RestoredCopy), ["drill"]);
 }
 
 #[test]
