@@ -184,9 +184,14 @@ impl Rehearsal {
         Self { tolerances: vec![model.tolerance(id)], model, id, obstacle: None }
     }
 
-    /// The same group after the missing nodes have returned.
+    /// The same group after the missing nodes have returned, and it has finished the move that they held up.
     pub(super) fn healed(&self) -> Self {
-        Self::new(self.model.healed(), self.id)
+        let mut model = self.model.healed();
+        if !model.directory.is_placed(model.namespace(self.id)) && model.settle(self.id).is_err() {
+            // The move has another obstacle, and a new placement may replace it.
+            model = self.model.healed();
+        }
+        Self::new(model, self.id)
     }
 
     fn switch(&mut self, strategy: &str) -> Result<(), DirectoryError> {

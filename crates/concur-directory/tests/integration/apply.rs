@@ -220,6 +220,20 @@ fn unreachable_voter_blocks_everything_but_its_replacement() {
 }
 
 #[test]
+fn growth_that_an_unreachable_voter_holds_up_does_not_make_the_file_invalid() {
+    let five_voters = with_orders(cluster(), |orders| orders.voters = Some(Voters::Planned { replicas: 5, survive: Survival::Node }));
+    let mut observation = observe(&five_voters);
+    observation.view.nodes.iter_mut().find(|node| node.name == "a1").unwrap().is_reachable = false;
+    let orders = observation.view.namespaces.iter_mut().find(|namespace| namespace.name == "orders").unwrap();
+    orders.voters = names(&["a1"]);
+    orders.target = names(&["a1", "b1"]);
+
+    let goal = with_orders(five_voters, |orders| orders.quorums = Some(FLEXIBLE));
+    let plan = plan_changes(&goal, &observation, concur_decision::find).unwrap();
+    assert!(plan.changes[0].obstacle.as_ref().unwrap().contains("a1"));
+}
+
+#[test]
 fn data_that_a_restore_lacks_is_not_created_empty() {
     let mut goal = cluster();
     goal.namespaces.push(namespace("carts", pinned(&["a1"])));
