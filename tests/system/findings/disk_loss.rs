@@ -50,11 +50,15 @@ fn cluster_is_saved_from_its_most_advanced_node() {
 fn restricted_namespace_of_an_open_cluster_is_saved_only_into_its_regions() {
     let cluster = cluster("restricted-rescue", 1).with_regions(&["paris"]).start_all();
     cluster.cli().retry("namespace create orders --replicas 1 --regions paris");
+    // A node shows a new namespace only after it has recorded the creation on its disk. The write waits for that.
+    cluster.cli().retry("put key saved -n orders");
     fs::rename(cluster.data_dir(0), cluster.dir().join("moved")).unwrap();
     await_refusal(&cluster, 0);
 
     let save = |region: &str| cluster.cli().command(&format!("snapshot save {region} -n orders --region {region}")).output().unwrap();
-    assert!(save("paris").status.success() && !save("ohio").status.success());
+    let (inside, outside) = (save("paris"), save("ohio"));
+    assert!(inside.status.success(), "{inside:?}");
+    assert!(!outside.status.success(), "{outside:?}");
 }
 
 #[test]
