@@ -40,7 +40,14 @@ async fn check_pause_and_outage(strategy: &str) {
     let mut write_and_expect = async |name: &str, watches: &mut [Process]| {
         store.put(format!("k{name}"), "").await.unwrap();
         tree.create(NewNode::new(name, "")).await.unwrap();
-        assert_eq!(tokio::time::timeout(TIMEOUT, tree_watcher.next_retrying()).await.unwrap().unwrap()[0].path, name);
+        // The cluster publishes its members in `/zookeeper/config`, possibly after the watch has begun.
+        let path = loop {
+            let events = tokio::time::timeout(TIMEOUT, tree_watcher.next_retrying()).await.unwrap().unwrap();
+            if let Some(event) = events.iter().find(|event| event.path != "/zookeeper/config") {
+                break event.path.clone();
+            }
+        };
+        assert_eq!(path, name);
         watches.iter_mut().for_each(|watch| watch.wait_for_log(name));
     };
     cluster.pause(0);
