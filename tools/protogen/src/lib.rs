@@ -4,6 +4,8 @@
 #![cfg(test)]
 
 use prost::Message;
+use protox::prost_reflect::prost_types::FileDescriptorProto;
+use protox::prost_reflect::prost_types::source_code_info::Location;
 use std::path::{Path, PathBuf};
 use std::{env, fs};
 
@@ -22,6 +24,8 @@ const PROTOS: [&str; 12] = [
     "concur/peer.proto",
     "grpc/health.proto",
 ];
+/// The highest number that the Rust enum `audit_entry::Event` was released with.
+const RELEASED_EVENT_NUMBER_MAX: i32 = 80;
 
 fn generate(into: &Path) {
     let root = PathBuf::from(PROTO_CRATE).join("proto");
@@ -37,6 +41,8 @@ fn generate(into: &Path) {
     set.file.retain(|file| !is_admin(file.name()));
     let admin_messages = [".concur.admin.v1.ReplicaStatus", ".concur.admin.v1.Namespace", ".concur.admin.v1.GetNamespaceResponse"];
     let admin_builder = admin_messages.into_iter().fold(tonic_prost_build::configure().generate_default_stubs(true), keep_traits);
+    admin_set.file.iter_mut().for_each(split_audit_events);
+    let admin_builder = admin_builder.enum_attribute(".concur.admin.v1.AuditEntry.AnyEvent", "#[non_exhaustive]");
     admin_builder.bytes(".").out_dir(into).compile_fds(admin_set).expect("the compiled file generates");
     builder.bytes(".").out_dir(into).compile_fds(set.clone()).expect("the compiled files generate");
 
@@ -45,6 +51,28 @@ fn generate(into: &Path) {
     let txn_builder = tonic_prost_build::configure().generate_default_stubs(true);
     txn_builder.bytes(".").out_dir(scratch.path()).compile_fds(set).expect("the compiled files generate");
     fs::copy(scratch.path().join(name), into.join(name)).expect("the generated file is copied");
+}
+
+/// Released programs may match `audit_entry::Event` exhaustively, so it keeps its variants. The whole enum is named `AnyEvent` in Rust.
+fn split_audit_events(file: &mut FileDescriptorProto) {
+    let message_index = file.message_type.iter().position(|message| message.name() == "AuditEntry").expect("the message exists");
+    let enums = &mut file.message_type[message_index].enum_type;
+    let all_events = enums.iter_mut().find(|it| it.name() == "Event").expect("the enum exists");
+    let mut released_events = all_events.clone();
+    released_events.value.retain(|value| value.number() <= RELEASED_EVENT_NUMBER_MAX);
+    all_events.name = Some("AnyEvent".into());
+
+    // prost looks up a comment for every item, by the field numbers and indices that lead to its descriptor.
+    let (messages_field, enums_field, values_field) = (4, 4, 2);
+    let enum_path = vec![messages_field, message_index as i32, enums_field, enums.len() as i32];
+    let locations = &mut file.source_code_info.as_mut().expect("the comments are kept").location;
+    for value_index in 0..released_events.value.len() {
+        let path = [&enum_path[..], &[values_field, value_index as i32]].concat();
+        locations.push(Location { path, ..Location::default() });
+    }
+    let comment = " The events up to feature level 6. Later ones read as `Unspecified`, so prefer `AnyEvent::try_from(entry.event)`.\n";
+    locations.push(Location { path: enum_path, leading_comments: Some(comment.into()), ..Location::default() });
+    enums.push(released_events);
 }
 
 /// The descriptors of what clients speak: without the peers' streams, and without the comments.

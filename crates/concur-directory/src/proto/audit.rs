@@ -3,7 +3,7 @@
 use super::{name_list, pb, rule_from_proto, rule_to_proto};
 use crate::{AuditEntry, AuditEvent, HolderCause, Origin, RegionRule};
 use concur_core::Malformed;
-use pb::audit_entry::{self, Cause, Event};
+use pb::audit_entry::{self, AnyEvent as Event, Cause};
 
 impl From<AuditEntry> for pb::AuditEntry {
     fn from(AuditEntry { time_ms, operator, namespace, namespace_id, event }: AuditEntry) -> Self {
@@ -115,8 +115,7 @@ impl TryFrom<pb::AuditEntry> for AuditEntry {
 }
 
 fn event_from_proto(entry: pb::AuditEntry) -> Option<AuditEvent> {
-    Some(match entry.event() {
-        Event::Unspecified => return None,
+    Some(match Event::try_from(entry.event).ok()? {
         Event::RegionSet => AuditEvent::RegionSet { region: entry.region?, jurisdictions: entry.jurisdictions?.names },
         Event::NamespaceAdded => AuditEvent::NamespaceAdded {
             origin: match entry.origin?.try_into().ok()? {
@@ -182,5 +181,6 @@ fn event_from_proto(entry: pb::AuditEntry) -> Option<AuditEvent> {
         Event::DirectoryRecovered => AuditEvent::DirectoryRecovered { node: entry.node? },
         Event::OperatorRemoved => AuditEvent::OperatorRemoved { name: entry.operator_name? },
         Event::DataAccessed => AuditEvent::DataAccessed { node: entry.node? },
+        _ => return None,
     })
 }

@@ -113,7 +113,7 @@ fn cluster_round_trips() {
 
 #[test]
 fn every_audit_event_round_trips() {
-    let events = (1..200).filter(|&event| pb::audit_entry::Event::try_from(event).is_ok());
+    let events = (1..200).filter(|&event| pb::audit_entry::AnyEvent::try_from(event).is_ok());
     for (event, variant) in events.flat_map(|event| (0..3).map(move |variant| (event, variant))) {
         let entry = AuditEntry::try_from(pb::AuditEntry {
             predecessor_id: Some(9),
@@ -149,6 +149,12 @@ fn every_audit_event_round_trips() {
         let message = pb::AuditEntry::from(entry.clone().unwrap());
         assert_eq!((message.event, AuditEntry::try_from(message)), (event, entry));
     }
+}
+
+#[test]
+fn released_enum_of_audit_events_gains_no_variants() {
+    let numbers = Vec::from_iter((0..200).filter(|&number| pb::audit_entry::Event::try_from(number).is_ok()));
+    assert_eq!(numbers, Vec::from_iter((0..=20).chain([70, 71, 72, 80])));
 }
 
 #[test]

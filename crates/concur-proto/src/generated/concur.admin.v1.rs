@@ -1674,6 +1674,7 @@ pub struct AuditEntry {
 /// Nested message and enum types in `AuditEntry`.
 pub mod audit_entry {
     /// The comments name the fields that an event sets.
+    #[non_exhaustive]
     #[derive(
         Clone,
         Copy,
@@ -1686,7 +1687,7 @@ pub mod audit_entry {
         ::prost::Enumeration
     )]
     #[repr(i32)]
-    pub enum Event {
+    pub enum AnyEvent {
         Unspecified = 0,
         /// region, jurisdictions
         RegionSet = 1,
@@ -1761,7 +1762,7 @@ pub mod audit_entry {
         /// ERASURE_COMPLETED and ERASURE_UNDONE refer to all of them with `scrub_id` as their `erasure_id`.
         ErasuresPurged = 101,
     }
-    impl Event {
+    impl AnyEvent {
         /// String value of the enum field names used in the ProtoBuf definition.
         ///
         /// The values are not transformed in any way and thus are considered stable
@@ -1927,6 +1928,112 @@ pub mod audit_entry {
                 "PLACED" => Some(Self::Placed),
                 "EXISTING" => Some(Self::Existing),
                 "NEW_DISK" => Some(Self::NewDisk),
+                _ => None,
+            }
+        }
+    }
+    /// The events up to feature level 6. Later ones read as `Unspecified`, so prefer `AnyEvent::try_from(entry.event)`.
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Event {
+        Unspecified = 0,
+        RegionSet = 1,
+        NamespaceAdded = 2,
+        RuleSet = 3,
+        HolderAdded = 4,
+        HolderLocated = 5,
+        HolderLeft = 6,
+        CopyDeleted = 7,
+        CopyScrubbed = 8,
+        CopyLost = 9,
+        NamespaceRecovered = 10,
+        NamespaceRemoved = 11,
+        BackupSaved = 12,
+        KeysErased = 13,
+        ScrubOrdered = 14,
+        ScrubConfirmed = 15,
+        ErasureCompleted = 16,
+        OperatorSet = 17,
+        OperatorRemoved = 18,
+        DirectoryRecovered = 80,
+        DataAccessed = 19,
+        BackupStarted = 20,
+        NamespaceReplaced = 70,
+        FormerCopiesReleased = 71,
+        ErasureUndone = 72,
+    }
+    impl Event {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Unspecified => "UNSPECIFIED",
+                Self::RegionSet => "REGION_SET",
+                Self::NamespaceAdded => "NAMESPACE_ADDED",
+                Self::RuleSet => "RULE_SET",
+                Self::HolderAdded => "HOLDER_ADDED",
+                Self::HolderLocated => "HOLDER_LOCATED",
+                Self::HolderLeft => "HOLDER_LEFT",
+                Self::CopyDeleted => "COPY_DELETED",
+                Self::CopyScrubbed => "COPY_SCRUBBED",
+                Self::CopyLost => "COPY_LOST",
+                Self::NamespaceRecovered => "NAMESPACE_RECOVERED",
+                Self::NamespaceRemoved => "NAMESPACE_REMOVED",
+                Self::BackupSaved => "BACKUP_SAVED",
+                Self::KeysErased => "KEYS_ERASED",
+                Self::ScrubOrdered => "SCRUB_ORDERED",
+                Self::ScrubConfirmed => "SCRUB_CONFIRMED",
+                Self::ErasureCompleted => "ERASURE_COMPLETED",
+                Self::OperatorSet => "OPERATOR_SET",
+                Self::OperatorRemoved => "OPERATOR_REMOVED",
+                Self::DirectoryRecovered => "DIRECTORY_RECOVERED",
+                Self::DataAccessed => "DATA_ACCESSED",
+                Self::BackupStarted => "BACKUP_STARTED",
+                Self::NamespaceReplaced => "NAMESPACE_REPLACED",
+                Self::FormerCopiesReleased => "FORMER_COPIES_RELEASED",
+                Self::ErasureUndone => "ERASURE_UNDONE",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "UNSPECIFIED" => Some(Self::Unspecified),
+                "REGION_SET" => Some(Self::RegionSet),
+                "NAMESPACE_ADDED" => Some(Self::NamespaceAdded),
+                "RULE_SET" => Some(Self::RuleSet),
+                "HOLDER_ADDED" => Some(Self::HolderAdded),
+                "HOLDER_LOCATED" => Some(Self::HolderLocated),
+                "HOLDER_LEFT" => Some(Self::HolderLeft),
+                "COPY_DELETED" => Some(Self::CopyDeleted),
+                "COPY_SCRUBBED" => Some(Self::CopyScrubbed),
+                "COPY_LOST" => Some(Self::CopyLost),
+                "NAMESPACE_RECOVERED" => Some(Self::NamespaceRecovered),
+                "NAMESPACE_REMOVED" => Some(Self::NamespaceRemoved),
+                "BACKUP_SAVED" => Some(Self::BackupSaved),
+                "KEYS_ERASED" => Some(Self::KeysErased),
+                "SCRUB_ORDERED" => Some(Self::ScrubOrdered),
+                "SCRUB_CONFIRMED" => Some(Self::ScrubConfirmed),
+                "ERASURE_COMPLETED" => Some(Self::ErasureCompleted),
+                "OPERATOR_SET" => Some(Self::OperatorSet),
+                "OPERATOR_REMOVED" => Some(Self::OperatorRemoved),
+                "DIRECTORY_RECOVERED" => Some(Self::DirectoryRecovered),
+                "DATA_ACCESSED" => Some(Self::DataAccessed),
+                "BACKUP_STARTED" => Some(Self::BackupStarted),
+                "NAMESPACE_REPLACED" => Some(Self::NamespaceReplaced),
+                "FORMER_COPIES_RELEASED" => Some(Self::FormerCopiesReleased),
+                "ERASURE_UNDONE" => Some(Self::ErasureUndone),
                 _ => None,
             }
         }
