@@ -41,6 +41,24 @@ fn group_time_is_not_counted_twice_after_a_snapshot() {
 }
 
 #[test]
+fn group_time_ignores_jumps_of_the_wall_clocks() {
+    for strategy in concur_decision::registry() {
+        let mut cluster = TestCluster::new(Setup { has_deadlines: true, ..Setup::new(*strategy, 3) });
+        cluster.run_for(Duration::from_secs(2));
+        // The clocks jump back by an hour, and then forward again.
+        for setback in [Duration::from_secs(3600), Duration::ZERO] {
+            cluster.wall_clock_setback = setback;
+            let initial_ms = cluster.replica(1).machine().elapsed_ms;
+            cluster.run_for(Duration::from_secs(5));
+
+            let group_ms = cluster.replica(1).machine().elapsed_ms - initial_ms;
+            let name = strategy.traits.name;
+            assert!(group_ms.abs_diff(5000) <= DEADLINE_TOLERANCE_MS, "{name}: group time advanced {group_ms} ms in 5 s");
+        }
+    }
+}
+
+#[test]
 fn deadline_of_whole_seconds_is_reached_within_the_tolerance() {
     for strategy in concur_decision::registry() {
         let mut cluster = TestCluster::new(Setup { has_deadlines: true, ..Setup::new(*strategy, 3) });
