@@ -27,6 +27,11 @@ const PROTOS: [&str; 12] = [
 /// The highest number that the Rust enum `audit_entry::Event` was released with.
 const RELEASED_EVENT_NUMBER_MAX: i32 = 80;
 
+// Field numbers in protobuf's own `descriptor.proto`.
+const FILE_MESSAGES_FIELD: i32 = 4;
+const MESSAGE_ENUMS_FIELD: i32 = 4;
+const ENUM_VALUES_FIELD: i32 = 2;
+
 fn generate(into: &Path) {
     let root = PathBuf::from(PROTO_CRATE).join("proto");
     let files = PROTOS.iter().map(|name| root.join(name));
@@ -63,11 +68,10 @@ fn split_audit_events(file: &mut FileDescriptorProto) {
     all_events.name = Some("AnyEvent".into());
 
     // prost looks up a comment for every item, by the field numbers and indices that lead to its descriptor.
-    let (messages_field, enums_field, values_field) = (4, 4, 2);
-    let enum_path = vec![messages_field, message_index as i32, enums_field, enums.len() as i32];
+    let enum_path = vec![FILE_MESSAGES_FIELD, message_index as i32, MESSAGE_ENUMS_FIELD, enums.len() as i32];
     let locations = &mut file.source_code_info.as_mut().expect("the comments are kept").location;
     for value_index in 0..released_events.value.len() {
-        let path = [&enum_path[..], &[values_field, value_index as i32]].concat();
+        let path = [&enum_path[..], &[ENUM_VALUES_FIELD, value_index as i32]].concat();
         locations.push(Location { path, ..Location::default() });
     }
     let comment = " The events up to feature level 6. Later ones read as `Unspecified`, so prefer `AnyEvent::try_from(entry.event)`.\n";
