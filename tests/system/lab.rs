@@ -22,10 +22,18 @@ use std::time::{Duration, Instant};
 const TOLERANCE: f64 = 0.15;
 /// A local read takes about a millisecond, so its error is absolute.
 const LOCAL_READ_TOLERANCE_MS: f64 = 2.0;
+/// The round trip that the lab assumes between a client and a member in the same region.
+const LOCAL_ROUND_TRIP: Duration = Duration::from_micros(500);
+/// The mean delay that the lab's jitter adds to a round trip. `--distance` adds none.
+const ROUND_TRIP_JITTER: Duration = Duration::from_millis(1);
 /// A member's share of one core. Five members and the load generator must fit on two cores.
 const CPU_PERCENT: u32 = 15;
 /// The ratio of two single measurements varies by about as much as the tolerance.
 const CAPACITY_ROUNDS: usize = 10;
+/// The work that the lab keeps in flight to find a peak. With less, the batches of several members do not fill.
+const BACKLOG: Duration = Duration::from_millis(160);
+/// The clients of the run that estimates this machine's throughput, and the fewest of any run.
+const CLIENTS_MIN: usize = 1024;
 const WARM_UP_WRITES: usize = 10;
 const MEASURED_WRITES: usize = 41;
 
@@ -62,6 +70,12 @@ fn start_recommended_system(cluster: &mut Cluster, mut system: System) {
 
 fn round_trip(system: &System, a: &str, b: &str) -> Duration {
     RoundTrips::new(&system.links).with_places().between(a, b).map(|round_trip| round_trip.time).unwrap_or_default()
+}
+
+/// The mean round trip between a client and its member in the lab. `--distance` delays only peer traffic, so a measurement lacks this.
+fn client_round_trip(system: &System, region: &Value) -> Duration {
+    let [client, member] = ["region", "nearest_replica"].map(|key| region[key].as_str().unwrap());
+    round_trip(system, client, member).max(LOCAL_ROUND_TRIP) + ROUND_TRIP_JITTER
 }
 
 /// The median latency of one client's writes, through the API that serves the recommendation's namespace.
@@ -127,18 +141,16 @@ async fn check_recommendation(cluster: &Cluster, system: &System, recommendation
     let regions = recommendation["by_region"].as_array().unwrap();
     let client = |region: &Value| {
         let address = cluster.client_address(member_in(&region["nearest_replica"])).to_owned();
-        let client_round_trip = round_trip(system, &text(&region["region"]), &text(&region["nearest_replica"]));
-        tokio::spawn(median_write_latency(address, namespace.clone(), is_etcd, text(&region["region"]), client_round_trip))
+        tokio::spawn(median_write_latency(address, namespace.clone(), is_etcd, text(&region["region"]), client_round_trip(system, region)))
     };
 
-    // Every write takes at least one injected round trip, which late timers lengthen.
-    let injection_error = 2 * measure_timer_lateness().await;
+    // Every write takes at least one injected round trip, which late timers lengthen by more than the lab's jitter does.
+    let injection_error = (2 * measure_timer_lateness().await).saturating_sub(ROUND_TRIP_JITTER);
     println!("subtracting {injection_error:.1?} from writes, for late timers");
 
     let mut mispredictions = Vec::new();
     for (region, client) in regions.iter().zip(regions.iter().map(client).collect::<Vec<_>>()) {
-        // `--distance` delays only peer traffic, so add a remote client's own round trip.
-        let client_round_trip = round_trip(system, &text(&region["region"]), &text(&region["nearest_replica"]));
+        let client_round_trip = client_round_trip(system, region);
         let (predicted_ms, measured_ms) = (
             region["writes"]["median_ms"].as_f64().unwrap(),
             (client.await.unwrap().saturating_sub(injection_error) + client_round_trip).as_secs_f64() * 1e3,
@@ -346,13 +358,13 @@ fn predict_capacity(replicas: usize) -> f64 {
 }
 
 /// The same on real processes, each with a CPU quota.
-async fn measure_capacity(replicas: usize) -> f64 {
+async fn measure_capacity(replicas: usize, clients: usize) -> f64 {
     let mut cluster = cluster(replicas).start_all();
     cluster.put(0, "k", "v").await;
     let pids: Vec<u32> = (0..replicas).map(|i| cluster.process(i).id()).collect();
 
     let mut bench = concur();
-    bench.args(["bench", "--endpoints", &cluster.client_addresses().join(","), "--duration", "5s", "--clients", "1024"]);
+    bench.args(["bench", "--endpoints", &cluster.client_addresses().join(","), "--duration", "5s", "--clients", &clients.to_string()]);
     let report = concur_bench::with_cpu_quotas(&pids, CPU_PERCENT, || {
         let report = bench.json_output();
         drop(cluster);
@@ -365,11 +377,12 @@ async fn measure_capacity(replicas: usize) -> f64 {
 #[tokio::test]
 #[ignore = "measures throughput, as root: cargo xtask full lab"]
 async fn capacity_by_replica_count_matches_equal_cpu_quotas() {
+    let clients = ((measure_capacity(5, CLIENTS_MIN).await * BACKLOG.as_secs_f64()) as usize).max(CLIENTS_MIN);
     let mut rounds = Vec::new();
     for _ in 0..CAPACITY_ROUNDS {
-        rounds.push([measure_capacity(3).await, measure_capacity(1).await, measure_capacity(5).await]);
+        rounds.push([measure_capacity(3, clients).await, measure_capacity(1, clients).await, measure_capacity(5, clients).await]);
     }
-    println!("writes/s of 3, 1 and 5 replicas: {rounds:.0?}");
+    println!("writes/s of 3, 1 and 5 replicas, with {clients} clients: {rounds:.0?}");
 
     let total = |column: usize| rounds.iter().map(|round| round[column]).sum::<f64>();
     for (replicas, measured) in [(3, total(0) / total(1)), (5, total(2) / total(1))] {
