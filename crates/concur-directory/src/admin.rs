@@ -83,6 +83,13 @@ pub enum AdminRequest {
         /// Nodes, and regions that each stand for one further node. If it is empty, the cluster chooses.
         voters: Vec<String>,
     },
+    /// Orders a change of a namespace's quorums.
+    OrderQuorums {
+        /// Its name.
+        name: String,
+        /// The quorums, and the epoch in which they must change.
+        order: crate::QuorumOrder,
+    },
     /// Carries out another request, unless an operator has changed the cluster meanwhile.
     IfUnchanged(Box<ConditionalRequest>),
     /// Removes a namespace, and erases its data.
@@ -350,6 +357,7 @@ impl Directory {
             }
             AdminRequest::UpdateNamespace { name, update } => self.prepare_update(&name, update, environment).map(Some),
             AdminRequest::SetVoters { name, voters } => self.prepare_preferred_voters(&name, voters, environment),
+            AdminRequest::OrderQuorums { name, order } => self.prepare_quorum_order(&name, order, environment),
             AdminRequest::IfUnchanged(conditional) => self.prepare_conditional(*conditional, environment),
             AdminRequest::RemoveNamespace { name, force } => self.prepare_removal(&name, force, environment).map(Some),
             AdminRequest::ChangeNamespace { name, id, .. } if self.require_namespace(&name)?.0 != id => {
@@ -839,6 +847,7 @@ wire_enum!(AdminRequest {
     120 => ChangeKeyspace { name, change, seed },
     130 => SetVoters { name, voters },
     131 => IfUnchanged(conditional),
+    132 => OrderQuorums { name, order },
 });
 wire_enum!(KeyspaceChange {
     0 => Create,

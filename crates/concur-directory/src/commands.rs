@@ -33,6 +33,8 @@ pub enum Command {
     MoveNode { name: String, peer: String, boot: Boot },
     /// Replaces the preferred voters of the namespace that is on every node. From feature level 7.
     SetPreferredVoters { voters: Vec<String> },
+    /// Orders a namespace's leader to change the quorums. From feature level 7.
+    OrderQuorums { id: GroupId, order: crate::QuorumOrder },
     /// Declares a node's disk lost.
     DeclareDiskLost { name: String, incarnation: u64 },
     /// Deletes a leaving node that is no longer a member of the directory.
@@ -136,6 +138,7 @@ impl Command {
             | Self::ChangePlacement { id, .. }
             | Self::Place { id, .. }
             | Self::SpreadPrimary { id, .. }
+            | Self::OrderQuorums { id, .. }
             | Self::Remove { id, .. }
             | Self::ConfirmErase { id, .. }
             | Self::AdoptPlacement { id, .. }
@@ -214,6 +217,7 @@ impl Directory {
         self.complete_erasures(author);
         self.drop_completed_orders();
         self.complete_placements();
+        self.drop_ended_quorum_orders();
         self.prune_dropped_voters();
         self.close_repaired_gaps();
         self.record_ordered_rules();
@@ -236,6 +240,7 @@ impl Directory {
             Command::SpreadPrimary { id, nodes } => self.spread_primary(id, nodes)?,
             Command::MoveNode { name, peer, boot } => self.move_node(name, peer, boot)?,
             Command::SetPreferredVoters { voters } => self.preferred_voters = voters,
+            Command::OrderQuorums { id, order } => self.order_quorums(id, order)?,
             Command::DeclareDiskLost { name, incarnation } => {
                 self.nodes.get_mut(&name).ok_or(DirectoryError::Conflict)?.lost_incarnation = Some(incarnation)
             }
@@ -677,6 +682,7 @@ wire_enum!(Command {
     102 => SpreadPrimary { id, nodes },
     103 => MoveNode { name, peer, boot },
     104 => SetPreferredVoters { voters },
+    105 => OrderQuorums { id, order },
     110 => SetTxnScope { id, scope },
     111 => AdoptTxnScope { id, scope },
     112 => ReportTxnScope { id, version, is_applied },

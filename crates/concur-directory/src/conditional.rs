@@ -18,6 +18,7 @@ impl ConditionalRequest {
                 | AdminRequest::UpdateNamespace { .. }
                 | AdminRequest::ChangeNamespace { change: NamespaceChange::Update(_), .. }
                 | AdminRequest::SetVoters { .. }
+                | AdminRequest::OrderQuorums { .. }
                 | AdminRequest::SetTxnScope { .. }
                 | AdminRequest::ChangeKeyspace { change: KeyspaceChange::Update { .. }, .. }
         );
@@ -56,13 +57,14 @@ impl AdminRequest {
 
 impl Directory {
     /// A hash of everything that operators decide: the [fingerprint](Self::fingerprint), the pinned and the preferred voters, and each
-    /// namespace's reported strategy and quorums. The planner's moves do not change it, and it is never 0.
+    /// namespace's reported strategy and its reported and ordered quorums. The planner's moves do not change it, and it is never 0.
     ///
     /// Logged commands are checked against it, so its value for a given state must never change.
     pub fn intent_id(&self) -> u64 {
         let mut bytes = Vec::new();
         self.fingerprint().put(&mut bytes);
         self.preferred_voters.put(&mut bytes);
+        self.quorum_orders.iter().for_each(|(id, order)| (*id, *order).put(&mut bytes));
         for (id, namespace) in self.live_namespaces() {
             // The cluster chooses the voters of the namespace that is on every node, although its placement is pinned.
             let pinned_voters = namespace.pinned_voters().filter(|_| !self.is_on_every_node(id));
@@ -94,6 +96,7 @@ impl Directory {
         if conditional.intent_id != self.intent_id() {
             return Err(DirectoryError::Conflict);
         }
+        self.check_quorums_are_settled(&conditional.request)?;
         self.prepare(conditional.request, environment)
     }
 }

@@ -196,6 +196,7 @@ impl Directory {
             ordered_rules: BTreeSet::new(),
         };
         next.previous_placements.clear();
+        next.quorum_orders.clear();
         // A withdrawal would erase a successor that may have begun to serve.
         let dropped_orders = std::mem::take(&mut next.successions.pending);
         for id in dropped_orders.values().filter_map(|order| order.predecessor) {

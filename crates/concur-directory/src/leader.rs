@@ -33,7 +33,10 @@ impl LeaderView {
             return self.directory_duties(directory).map(|operation| vec![operation]).collect();
         }
         let namespace = directory.namespaces.get(&self.id).filter(|namespace| namespace.is_live());
-        namespace.and_then(|namespace| self.namespace_duty(directory, namespace)).into_iter().collect()
+        let ordered_changes = directory.ordered_changes(self.id, &self.group.configuration, &self.reachable);
+        let mut duties = Vec::from_iter(ordered_changes.into_iter().map(|change| vec![self.propose(change)]));
+        duties.extend(namespace.and_then(|namespace| self.namespace_duty(directory, namespace)));
+        duties
     }
 
     fn directory_duties(&self, directory: &Directory) -> impl Iterator<Item = Operation> {

@@ -70,6 +70,7 @@ mod preferred_voters;
 #[cfg(feature = "proto")]
 pub mod proto;
 mod purge;
+mod quorum_order;
 mod reconcile;
 pub mod recovery;
 mod redaction;
@@ -128,6 +129,7 @@ pub use operators::{
 pub use outage::Outage;
 pub use planner::{Availability, Plan, PlannedMove, plan, plan_step};
 pub use purge::progress::{ErasureRecord, ErasureReport, PurgeRecord};
+pub use quorum_order::QuorumOrder;
 pub use reconcile::{next_change, next_directory_change};
 pub use request::{DirectoryRequest, NewNamespace, NewNode};
 pub use restore_gap::{RestoreGap, RestoreGapChange, RestoreGapKind};

@@ -23,6 +23,8 @@ const PURGES_KEY: Bytes = Bytes::from_static(b"purges/1");
 const PLACEMENTS_KEY: Bytes = Bytes::from_static(b"placements/1");
 /// The key of the preferred voters. It exists only while there are any.
 const PREFERRED_VOTERS_KEY: Bytes = Bytes::from_static(b"preferred-voters/1");
+/// The key of the orders of quorums. It exists only while there are any.
+const QUORUM_ORDERS_KEY: Bytes = Bytes::from_static(b"quorum-orders/1");
 /// The key of the state that only a recovered directory has.
 const RECOVERY_KEY: Bytes = Bytes::from_static(b"directory/recovery/1");
 /// The key of the gaps of restores. It is absent until there are any.
@@ -92,6 +94,8 @@ impl StateMachine for Directory {
         let preferred_voters =
             (self.version > 0).then(|| Change { key: PREFERRED_VOTERS_KEY, value: self.preferred_voters_entry().map(|(_, value)| value) });
         let purges = (self.version > 0).then(|| Change { key: PURGES_KEY, value: self.purges_entry().map(|(_, value)| value) });
+        let quorum_orders =
+            (self.version > 0).then(|| Change { key: QUORUM_ORDERS_KEY, value: self.quorum_orders_entry().map(|(_, value)| value) });
         let gaps = (self.version > 0).then(|| Change { key: GAPS_KEY, value: self.gaps_entry().map(|(_, value)| value) });
         let successions =
             (self.version > 0).then(|| Change { key: SUCCESSIONS_KEY, value: self.successions_entry().map(|(_, value)| value) });
@@ -105,6 +109,7 @@ impl StateMachine for Directory {
             .chain(placements)
             .chain(preferred_voters)
             .chain(purges)
+            .chain(quorum_orders)
             .chain(gaps)
             .chain(successions)
             .chain(self.scopes_entry().map(|(key, value)| Change { key, value: Some(value) }))
@@ -120,6 +125,7 @@ impl StateMachine for Directory {
                 .chain(self.placements_entry())
                 .chain(self.preferred_voters_entry())
                 .chain(self.purges_entry())
+                .chain(self.quorum_orders_entry())
                 .chain(self.gaps_entry())
                 .chain(self.successions_entry())
                 .chain(self.scopes_entry()),
@@ -153,6 +159,8 @@ impl StateMachine for Directory {
                 directory.preferred_voters = Wire::from_bytes(&value)?;
             } else if key == PURGES_KEY {
                 directory.erasure_progress = Wire::from_bytes(&value)?;
+            } else if key == QUORUM_ORDERS_KEY {
+                directory.quorum_orders = Wire::from_bytes(&value)?;
             } else if key == GAPS_KEY {
                 directory.restore_gaps = Wire::from_bytes(&value)?;
             } else if key == SUCCESSIONS_KEY {
@@ -179,6 +187,10 @@ impl Directory {
 
     fn purges_entry(&self) -> Option<(Bytes, Bytes)> {
         (!self.erasure_progress.is_empty()).then(|| (PURGES_KEY, self.erasure_progress.to_bytes()))
+    }
+
+    fn quorum_orders_entry(&self) -> Option<(Bytes, Bytes)> {
+        (!self.quorum_orders.is_empty()).then(|| (QUORUM_ORDERS_KEY, self.quorum_orders.to_bytes()))
     }
 
     fn gaps_entry(&self) -> Option<(Bytes, Bytes)> {

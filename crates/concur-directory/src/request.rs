@@ -1,7 +1,10 @@
 //! [`DirectoryRequest`] is the form in which programs build requests to the directory.
 
-use crate::{AdminRequest, ClusterView, KeyspaceChange, NamespaceSettings, NamespaceSpec, NamespaceUpdate, Placement, RegionRule};
-use concur_core::GroupId;
+use crate::{
+    AdminRequest, ClusterView, KeyspaceChange, NamespaceSettings, NamespaceSpec, NamespaceUpdate, Placement, QuorumChoice, QuorumOrder,
+    RegionRule,
+};
+use concur_core::{Epoch, GroupId};
 use concur_peers::{FIRST_STRATEGIES, Newcomer};
 
 /// A request to list or change a cluster's regions, nodes and namespaces.
@@ -138,6 +141,12 @@ impl DirectoryRequest {
         Self::new(AdminRequest::SetVoters { name: name.into(), voters })
     }
 
+    /// Orders a namespace to change its quorums in `epoch`. The order lapses if another change ends that epoch first, and a later listing
+    /// shows the outcome. It needs feature level 7.
+    pub fn order_quorums(name: impl Into<String>, epoch: u64, quorums: QuorumChoice) -> Self {
+        Self::new(AdminRequest::OrderQuorums { name: name.into(), order: QuorumOrder { epoch: Epoch(epoch), quorums } })
+    }
+
     /// Makes a store join a scope, within which transactions may span namespaces, or with `None` leave its scope.
     pub fn set_txn_scope(name: impl Into<String>, scope: Option<String>) -> Self {
         Self::new(AdminRequest::SetTxnScope { name: name.into(), scope })
@@ -233,8 +242,8 @@ impl DirectoryRequest {
 
     /// Makes the request fail with [`DirectoryError::Conflict`](crate::DirectoryError::Conflict) unless the cluster still has the
     /// [`intent_id`](ClusterView::intent_id) of `view`. This needs feature level 7, and works for [`add_region`](Self::add_region),
-    /// [`update_namespace`](Self::update_namespace), [`set_voters`](Self::set_voters), [`set_txn_scope`](Self::set_txn_scope) and
-    /// [`KeyspaceChange::Update`].
+    /// [`update_namespace`](Self::update_namespace), [`set_voters`](Self::set_voters), [`order_quorums`](Self::order_quorums),
+    /// [`set_txn_scope`](Self::set_txn_scope) and [`KeyspaceChange::Update`].
     pub fn if_unchanged(self, view: &ClusterView) -> Self {
         Self { intent_id: Some(view.intent_id), ..self }
     }

@@ -210,4 +210,5 @@ wire_struct!(NamespaceSpec { placement, regions, observers, settings });
 wire_enum!(Placement { 0 => Pinned, 1 => Planned { replicas, survive } });
 wire_enum!(Survival { 0 => Node, 1 => Region });
 wire_enum!(RegionRule { 0 => Anywhere, 1 => Regions(regions), 2 => Jurisdiction(jurisdiction) });
+wire_enum!(QuorumChoice { 0 => Majority, 1 => Sizes { prepare, accept, fast }, 2 => ByRegion });
 wire_struct!(NamespaceSettings { quota_bytes, share, lead, reads, etcd_port, move_interval_ms, zookeeper_port });

@@ -32,6 +32,8 @@ pub struct Directory {
     /// The nodes and regions that should vote in the namespace that is on every node; empty if the cluster chooses. The directory's
     /// encoding omits them, because earlier releases decode it.
     pub(crate) preferred_voters: Vec<String>,
+    /// The pending orders of quorums. The directory's encoding omits them, because earlier releases decode it.
+    pub(crate) quorum_orders: BTreeMap<GroupId, crate::QuorumOrder>,
     /// The erasures of keys that wait for nodes, by id.
     pub erasures: BTreeMap<u64, Erasure>,
     /// How far each store's erasures with a deadline have come. The directory's encoding omits it, because earlier releases decode that.
@@ -400,6 +402,7 @@ impl Wire for Directory {
             listings: _,
             node_fences: _,
             preferred_voters: _,
+            quorum_orders: _,
             scope_orders: _,
             restore_gaps: _,
             keyspaces: _,

@@ -189,9 +189,9 @@ impl<M: StateMachine> Cluster<M> {
                 let request = if observation.view.has_directory { request } else { DirectoryRequest::bootstrap() };
                 self.directory_member()?.directory().send(request).await?;
             }
-            Instruction::Reconfigure { step, namespace, epoch, change } => {
+            Instruction::Switch { step, namespace, epoch, strategy } => {
                 *current_step = Some(step);
-                self.reconfigure(&namespace, Some(Epoch(epoch)), change).await?;
+                self.reconfigure(&namespace, Some(Epoch(epoch)), Change::Switch { strategy }).await?;
             }
         }
         Ok(Progress::Waiting("the cluster accepts it, but does not keep it".into()))

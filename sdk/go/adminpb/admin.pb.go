@@ -672,7 +672,7 @@ func (x Member_Role) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Member_Role.Descriptor instead.
 func (Member_Role) EnumDescriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{54, 0}
+	return file_concur_admin_proto_rawDescGZIP(), []int{55, 0}
 }
 
 type Quorums_Rule int32
@@ -727,7 +727,7 @@ func (x Quorums_Rule) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Quorums_Rule.Descriptor instead.
 func (Quorums_Rule) EnumDescriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{55, 0}
+	return file_concur_admin_proto_rawDescGZIP(), []int{56, 0}
 }
 
 // The comments name the fields that an event sets.
@@ -915,7 +915,7 @@ func (x AuditEntry_Event) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use AuditEntry_Event.Descriptor instead.
 func (AuditEntry_Event) EnumDescriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{71, 0}
+	return file_concur_admin_proto_rawDescGZIP(), []int{72, 0}
 }
 
 type AuditEntry_Origin int32
@@ -965,7 +965,7 @@ func (x AuditEntry_Origin) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use AuditEntry_Origin.Descriptor instead.
 func (AuditEntry_Origin) EnumDescriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{71, 1}
+	return file_concur_admin_proto_rawDescGZIP(), []int{72, 1}
 }
 
 type AuditEntry_Cause int32
@@ -1015,7 +1015,7 @@ func (x AuditEntry_Cause) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use AuditEntry_Cause.Descriptor instead.
 func (AuditEntry_Cause) EnumDescriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{71, 2}
+	return file_concur_admin_proto_rawDescGZIP(), []int{72, 2}
 }
 
 type CutBackupRequest_Step int32
@@ -1071,7 +1071,7 @@ func (x CutBackupRequest_Step) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use CutBackupRequest_Step.Descriptor instead.
 func (CutBackupRequest_Step) EnumDescriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{72, 0}
+	return file_concur_admin_proto_rawDescGZIP(), []int{73, 0}
 }
 
 type RequestRecord_Outcome int32
@@ -1121,7 +1121,7 @@ func (x RequestRecord_Outcome) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use RequestRecord_Outcome.Descriptor instead.
 func (RequestRecord_Outcome) EnumDescriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{125, 0}
+	return file_concur_admin_proto_rawDescGZIP(), []int{126, 0}
 }
 
 type Rejection struct {
@@ -4829,8 +4829,10 @@ type UpdateNamespaceRequest struct {
 	IntentId *uint64 `protobuf:"varint,14,opt,name=intent_id,json=intentId,proto3,oneof" json:"intent_id,omitempty"`
 	// Replaces `Namespace.preferred_voters`, and excludes every other change. It needs feature level 7; earlier releases ignore it.
 	PreferredVoters *NameList `protobuf:"bytes,15,opt,name=preferred_voters,json=preferredVoters,proto3" json:"preferred_voters,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// Excludes every other change. It needs feature level 7; earlier releases ignore it.
+	QuorumOrder   *QuorumOrder `protobuf:"bytes,16,opt,name=quorum_order,json=quorumOrder,proto3" json:"quorum_order,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *UpdateNamespaceRequest) Reset() {
@@ -4968,6 +4970,69 @@ func (x *UpdateNamespaceRequest) GetPreferredVoters() *NameList {
 	return nil
 }
 
+func (x *UpdateNamespaceRequest) GetQuorumOrder() *QuorumOrder {
+	if x != nil {
+		return x.QuorumOrder
+	}
+	return nil
+}
+
+// A change of quorums that the directory decides, and that the namespace's leader then proposes. Unlike `SetQuorums`, it cannot overlap
+// with a conditional change of the voters. It lapses if another change ends the epoch first, and `GetCluster` shows the outcome.
+type QuorumOrder struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The namespace's epoch, as `GetCluster` shows it.
+	Epoch uint64 `protobuf:"varint,1,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	// SIZES needs all three sizes.
+	Quorums       *Quorums `protobuf:"bytes,2,opt,name=quorums,proto3" json:"quorums,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *QuorumOrder) Reset() {
+	*x = QuorumOrder{}
+	mi := &file_concur_admin_proto_msgTypes[46]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *QuorumOrder) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*QuorumOrder) ProtoMessage() {}
+
+func (x *QuorumOrder) ProtoReflect() protoreflect.Message {
+	mi := &file_concur_admin_proto_msgTypes[46]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use QuorumOrder.ProtoReflect.Descriptor instead.
+func (*QuorumOrder) Descriptor() ([]byte, []int) {
+	return file_concur_admin_proto_rawDescGZIP(), []int{46}
+}
+
+func (x *QuorumOrder) GetEpoch() uint64 {
+	if x != nil {
+		return x.Epoch
+	}
+	return 0
+}
+
+func (x *QuorumOrder) GetQuorums() *Quorums {
+	if x != nil {
+		return x.Quorums
+	}
+	return nil
+}
+
 type RemoveNamespaceRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -4982,7 +5047,7 @@ type RemoveNamespaceRequest struct {
 
 func (x *RemoveNamespaceRequest) Reset() {
 	*x = RemoveNamespaceRequest{}
-	mi := &file_concur_admin_proto_msgTypes[46]
+	mi := &file_concur_admin_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4994,7 +5059,7 @@ func (x *RemoveNamespaceRequest) String() string {
 func (*RemoveNamespaceRequest) ProtoMessage() {}
 
 func (x *RemoveNamespaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[46]
+	mi := &file_concur_admin_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5007,7 +5072,7 @@ func (x *RemoveNamespaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNamespaceRequest.ProtoReflect.Descriptor instead.
 func (*RemoveNamespaceRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{46}
+	return file_concur_admin_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *RemoveNamespaceRequest) GetName() string {
@@ -5057,7 +5122,7 @@ type CancelNamespaceChangeRequest struct {
 
 func (x *CancelNamespaceChangeRequest) Reset() {
 	*x = CancelNamespaceChangeRequest{}
-	mi := &file_concur_admin_proto_msgTypes[47]
+	mi := &file_concur_admin_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5069,7 +5134,7 @@ func (x *CancelNamespaceChangeRequest) String() string {
 func (*CancelNamespaceChangeRequest) ProtoMessage() {}
 
 func (x *CancelNamespaceChangeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[47]
+	mi := &file_concur_admin_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5082,7 +5147,7 @@ func (x *CancelNamespaceChangeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelNamespaceChangeRequest.ProtoReflect.Descriptor instead.
 func (*CancelNamespaceChangeRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{47}
+	return file_concur_admin_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *CancelNamespaceChangeRequest) GetName() string {
@@ -5132,7 +5197,7 @@ type RecoverNamespaceRequest struct {
 
 func (x *RecoverNamespaceRequest) Reset() {
 	*x = RecoverNamespaceRequest{}
-	mi := &file_concur_admin_proto_msgTypes[48]
+	mi := &file_concur_admin_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5144,7 +5209,7 @@ func (x *RecoverNamespaceRequest) String() string {
 func (*RecoverNamespaceRequest) ProtoMessage() {}
 
 func (x *RecoverNamespaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[48]
+	mi := &file_concur_admin_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5157,7 +5222,7 @@ func (x *RecoverNamespaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverNamespaceRequest.ProtoReflect.Descriptor instead.
 func (*RecoverNamespaceRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{48}
+	return file_concur_admin_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *RecoverNamespaceRequest) GetName() string {
@@ -5222,7 +5287,7 @@ type RecoverNamespaceResponse struct {
 
 func (x *RecoverNamespaceResponse) Reset() {
 	*x = RecoverNamespaceResponse{}
-	mi := &file_concur_admin_proto_msgTypes[49]
+	mi := &file_concur_admin_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5234,7 +5299,7 @@ func (x *RecoverNamespaceResponse) String() string {
 func (*RecoverNamespaceResponse) ProtoMessage() {}
 
 func (x *RecoverNamespaceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[49]
+	mi := &file_concur_admin_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5247,7 +5312,7 @@ func (x *RecoverNamespaceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverNamespaceResponse.ProtoReflect.Descriptor instead.
 func (*RecoverNamespaceResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{49}
+	return file_concur_admin_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *RecoverNamespaceResponse) GetSuccession() *Succession {
@@ -5282,7 +5347,7 @@ type ReleaseFormerCopiesRequest struct {
 
 func (x *ReleaseFormerCopiesRequest) Reset() {
 	*x = ReleaseFormerCopiesRequest{}
-	mi := &file_concur_admin_proto_msgTypes[50]
+	mi := &file_concur_admin_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5294,7 +5359,7 @@ func (x *ReleaseFormerCopiesRequest) String() string {
 func (*ReleaseFormerCopiesRequest) ProtoMessage() {}
 
 func (x *ReleaseFormerCopiesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[50]
+	mi := &file_concur_admin_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5307,7 +5372,7 @@ func (x *ReleaseFormerCopiesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseFormerCopiesRequest.ProtoReflect.Descriptor instead.
 func (*ReleaseFormerCopiesRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{50}
+	return file_concur_admin_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *ReleaseFormerCopiesRequest) GetName() string {
@@ -5346,7 +5411,7 @@ type SetTransactionScopeRequest struct {
 
 func (x *SetTransactionScopeRequest) Reset() {
 	*x = SetTransactionScopeRequest{}
-	mi := &file_concur_admin_proto_msgTypes[51]
+	mi := &file_concur_admin_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5358,7 +5423,7 @@ func (x *SetTransactionScopeRequest) String() string {
 func (*SetTransactionScopeRequest) ProtoMessage() {}
 
 func (x *SetTransactionScopeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[51]
+	mi := &file_concur_admin_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5371,7 +5436,7 @@ func (x *SetTransactionScopeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetTransactionScopeRequest.ProtoReflect.Descriptor instead.
 func (*SetTransactionScopeRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{51}
+	return file_concur_admin_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *SetTransactionScopeRequest) GetName() string {
@@ -5413,7 +5478,7 @@ type NamespaceResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Absent once every node has erased it.
 	Namespace *Namespace `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
-	// Absent after a dry run.
+	// Absent after a dry run, and after an order of quorums.
 	Operation     *Operation `protobuf:"bytes,2,opt,name=operation,proto3" json:"operation,omitempty"`
 	Cluster       *Cluster   `protobuf:"bytes,3,opt,name=cluster,proto3" json:"cluster,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -5422,7 +5487,7 @@ type NamespaceResponse struct {
 
 func (x *NamespaceResponse) Reset() {
 	*x = NamespaceResponse{}
-	mi := &file_concur_admin_proto_msgTypes[52]
+	mi := &file_concur_admin_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5434,7 +5499,7 @@ func (x *NamespaceResponse) String() string {
 func (*NamespaceResponse) ProtoMessage() {}
 
 func (x *NamespaceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[52]
+	mi := &file_concur_admin_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5447,7 +5512,7 @@ func (x *NamespaceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NamespaceResponse.ProtoReflect.Descriptor instead.
 func (*NamespaceResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{52}
+	return file_concur_admin_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *NamespaceResponse) GetNamespace() *Namespace {
@@ -5486,7 +5551,7 @@ type Configuration struct {
 
 func (x *Configuration) Reset() {
 	*x = Configuration{}
-	mi := &file_concur_admin_proto_msgTypes[53]
+	mi := &file_concur_admin_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5498,7 +5563,7 @@ func (x *Configuration) String() string {
 func (*Configuration) ProtoMessage() {}
 
 func (x *Configuration) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[53]
+	mi := &file_concur_admin_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5511,7 +5576,7 @@ func (x *Configuration) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Configuration.ProtoReflect.Descriptor instead.
 func (*Configuration) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{53}
+	return file_concur_admin_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *Configuration) GetNamespace() string {
@@ -5574,7 +5639,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_concur_admin_proto_msgTypes[54]
+	mi := &file_concur_admin_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5586,7 +5651,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[54]
+	mi := &file_concur_admin_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5599,7 +5664,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{54}
+	return file_concur_admin_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *Member) GetName() string {
@@ -5672,7 +5737,7 @@ type Quorums struct {
 
 func (x *Quorums) Reset() {
 	*x = Quorums{}
-	mi := &file_concur_admin_proto_msgTypes[55]
+	mi := &file_concur_admin_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5684,7 +5749,7 @@ func (x *Quorums) String() string {
 func (*Quorums) ProtoMessage() {}
 
 func (x *Quorums) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[55]
+	mi := &file_concur_admin_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5697,7 +5762,7 @@ func (x *Quorums) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Quorums.ProtoReflect.Descriptor instead.
 func (*Quorums) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{55}
+	return file_concur_admin_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *Quorums) GetRule() Quorums_Rule {
@@ -5738,7 +5803,7 @@ type ListMembersRequest struct {
 
 func (x *ListMembersRequest) Reset() {
 	*x = ListMembersRequest{}
-	mi := &file_concur_admin_proto_msgTypes[56]
+	mi := &file_concur_admin_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5750,7 +5815,7 @@ func (x *ListMembersRequest) String() string {
 func (*ListMembersRequest) ProtoMessage() {}
 
 func (x *ListMembersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[56]
+	mi := &file_concur_admin_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5763,7 +5828,7 @@ func (x *ListMembersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMembersRequest.ProtoReflect.Descriptor instead.
 func (*ListMembersRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{56}
+	return file_concur_admin_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *ListMembersRequest) GetNamespace() string {
@@ -5792,7 +5857,7 @@ type MemberRequest struct {
 
 func (x *MemberRequest) Reset() {
 	*x = MemberRequest{}
-	mi := &file_concur_admin_proto_msgTypes[57]
+	mi := &file_concur_admin_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5804,7 +5869,7 @@ func (x *MemberRequest) String() string {
 func (*MemberRequest) ProtoMessage() {}
 
 func (x *MemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[57]
+	mi := &file_concur_admin_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5817,7 +5882,7 @@ func (x *MemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberRequest.ProtoReflect.Descriptor instead.
 func (*MemberRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{57}
+	return file_concur_admin_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *MemberRequest) GetNamespace() string {
@@ -5867,7 +5932,7 @@ type AddMemberRequest struct {
 
 func (x *AddMemberRequest) Reset() {
 	*x = AddMemberRequest{}
-	mi := &file_concur_admin_proto_msgTypes[58]
+	mi := &file_concur_admin_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5879,7 +5944,7 @@ func (x *AddMemberRequest) String() string {
 func (*AddMemberRequest) ProtoMessage() {}
 
 func (x *AddMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[58]
+	mi := &file_concur_admin_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5892,7 +5957,7 @@ func (x *AddMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddMemberRequest.ProtoReflect.Descriptor instead.
 func (*AddMemberRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{58}
+	return file_concur_admin_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *AddMemberRequest) GetNamespace() string {
@@ -5973,7 +6038,7 @@ type SetMemberAddressesRequest struct {
 
 func (x *SetMemberAddressesRequest) Reset() {
 	*x = SetMemberAddressesRequest{}
-	mi := &file_concur_admin_proto_msgTypes[59]
+	mi := &file_concur_admin_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5985,7 +6050,7 @@ func (x *SetMemberAddressesRequest) String() string {
 func (*SetMemberAddressesRequest) ProtoMessage() {}
 
 func (x *SetMemberAddressesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[59]
+	mi := &file_concur_admin_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5998,7 +6063,7 @@ func (x *SetMemberAddressesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMemberAddressesRequest.ProtoReflect.Descriptor instead.
 func (*SetMemberAddressesRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{59}
+	return file_concur_admin_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *SetMemberAddressesRequest) GetNamespace() string {
@@ -6056,7 +6121,7 @@ type SetMemberWeightRequest struct {
 
 func (x *SetMemberWeightRequest) Reset() {
 	*x = SetMemberWeightRequest{}
-	mi := &file_concur_admin_proto_msgTypes[60]
+	mi := &file_concur_admin_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6068,7 +6133,7 @@ func (x *SetMemberWeightRequest) String() string {
 func (*SetMemberWeightRequest) ProtoMessage() {}
 
 func (x *SetMemberWeightRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[60]
+	mi := &file_concur_admin_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6081,7 +6146,7 @@ func (x *SetMemberWeightRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMemberWeightRequest.ProtoReflect.Descriptor instead.
 func (*SetMemberWeightRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{60}
+	return file_concur_admin_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *SetMemberWeightRequest) GetNamespace() string {
@@ -6131,7 +6196,7 @@ type SwitchStrategyRequest struct {
 
 func (x *SwitchStrategyRequest) Reset() {
 	*x = SwitchStrategyRequest{}
-	mi := &file_concur_admin_proto_msgTypes[61]
+	mi := &file_concur_admin_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6143,7 +6208,7 @@ func (x *SwitchStrategyRequest) String() string {
 func (*SwitchStrategyRequest) ProtoMessage() {}
 
 func (x *SwitchStrategyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[61]
+	mi := &file_concur_admin_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6156,7 +6221,7 @@ func (x *SwitchStrategyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SwitchStrategyRequest.ProtoReflect.Descriptor instead.
 func (*SwitchStrategyRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{61}
+	return file_concur_admin_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *SwitchStrategyRequest) GetNamespace() string {
@@ -6199,7 +6264,7 @@ type SetQuorumsRequest struct {
 
 func (x *SetQuorumsRequest) Reset() {
 	*x = SetQuorumsRequest{}
-	mi := &file_concur_admin_proto_msgTypes[62]
+	mi := &file_concur_admin_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6211,7 +6276,7 @@ func (x *SetQuorumsRequest) String() string {
 func (*SetQuorumsRequest) ProtoMessage() {}
 
 func (x *SetQuorumsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[62]
+	mi := &file_concur_admin_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6224,7 +6289,7 @@ func (x *SetQuorumsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetQuorumsRequest.ProtoReflect.Descriptor instead.
 func (*SetQuorumsRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{62}
+	return file_concur_admin_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *SetQuorumsRequest) GetNamespace() string {
@@ -6268,7 +6333,7 @@ type ConfigurationResponse struct {
 
 func (x *ConfigurationResponse) Reset() {
 	*x = ConfigurationResponse{}
-	mi := &file_concur_admin_proto_msgTypes[63]
+	mi := &file_concur_admin_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6280,7 +6345,7 @@ func (x *ConfigurationResponse) String() string {
 func (*ConfigurationResponse) ProtoMessage() {}
 
 func (x *ConfigurationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[63]
+	mi := &file_concur_admin_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6293,7 +6358,7 @@ func (x *ConfigurationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfigurationResponse.ProtoReflect.Descriptor instead.
 func (*ConfigurationResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{63}
+	return file_concur_admin_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *ConfigurationResponse) GetConfiguration() *Configuration {
@@ -6337,7 +6402,7 @@ type EraseRequest struct {
 
 func (x *EraseRequest) Reset() {
 	*x = EraseRequest{}
-	mi := &file_concur_admin_proto_msgTypes[64]
+	mi := &file_concur_admin_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6349,7 +6414,7 @@ func (x *EraseRequest) String() string {
 func (*EraseRequest) ProtoMessage() {}
 
 func (x *EraseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[64]
+	mi := &file_concur_admin_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6362,7 +6427,7 @@ func (x *EraseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EraseRequest.ProtoReflect.Descriptor instead.
 func (*EraseRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{64}
+	return file_concur_admin_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *EraseRequest) GetNamespace() string {
@@ -6437,7 +6502,7 @@ type ScrubRequest struct {
 
 func (x *ScrubRequest) Reset() {
 	*x = ScrubRequest{}
-	mi := &file_concur_admin_proto_msgTypes[65]
+	mi := &file_concur_admin_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6449,7 +6514,7 @@ func (x *ScrubRequest) String() string {
 func (*ScrubRequest) ProtoMessage() {}
 
 func (x *ScrubRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[65]
+	mi := &file_concur_admin_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6462,7 +6527,7 @@ func (x *ScrubRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScrubRequest.ProtoReflect.Descriptor instead.
 func (*ScrubRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{65}
+	return file_concur_admin_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *ScrubRequest) GetNamespace() string {
@@ -6531,7 +6596,7 @@ type EraseResponse struct {
 
 func (x *EraseResponse) Reset() {
 	*x = EraseResponse{}
-	mi := &file_concur_admin_proto_msgTypes[66]
+	mi := &file_concur_admin_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6543,7 +6608,7 @@ func (x *EraseResponse) String() string {
 func (*EraseResponse) ProtoMessage() {}
 
 func (x *EraseResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[66]
+	mi := &file_concur_admin_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6556,7 +6621,7 @@ func (x *EraseResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EraseResponse.ProtoReflect.Descriptor instead.
 func (*EraseResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{66}
+	return file_concur_admin_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *EraseResponse) GetErasureId() uint64 {
@@ -6621,7 +6686,7 @@ type EraseWithinRequest struct {
 
 func (x *EraseWithinRequest) Reset() {
 	*x = EraseWithinRequest{}
-	mi := &file_concur_admin_proto_msgTypes[67]
+	mi := &file_concur_admin_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6633,7 +6698,7 @@ func (x *EraseWithinRequest) String() string {
 func (*EraseWithinRequest) ProtoMessage() {}
 
 func (x *EraseWithinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[67]
+	mi := &file_concur_admin_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6646,7 +6711,7 @@ func (x *EraseWithinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EraseWithinRequest.ProtoReflect.Descriptor instead.
 func (*EraseWithinRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{67}
+	return file_concur_admin_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *EraseWithinRequest) GetNamespace() string {
@@ -6747,7 +6812,7 @@ type EraseWithinResponse struct {
 
 func (x *EraseWithinResponse) Reset() {
 	*x = EraseWithinResponse{}
-	mi := &file_concur_admin_proto_msgTypes[68]
+	mi := &file_concur_admin_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6759,7 +6824,7 @@ func (x *EraseWithinResponse) String() string {
 func (*EraseWithinResponse) ProtoMessage() {}
 
 func (x *EraseWithinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[68]
+	mi := &file_concur_admin_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6772,7 +6837,7 @@ func (x *EraseWithinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EraseWithinResponse.ProtoReflect.Descriptor instead.
 func (*EraseWithinResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{68}
+	return file_concur_admin_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *EraseWithinResponse) GetErasureId() uint64 {
@@ -6839,7 +6904,7 @@ type ListAuditEntriesRequest struct {
 
 func (x *ListAuditEntriesRequest) Reset() {
 	*x = ListAuditEntriesRequest{}
-	mi := &file_concur_admin_proto_msgTypes[69]
+	mi := &file_concur_admin_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6851,7 +6916,7 @@ func (x *ListAuditEntriesRequest) String() string {
 func (*ListAuditEntriesRequest) ProtoMessage() {}
 
 func (x *ListAuditEntriesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[69]
+	mi := &file_concur_admin_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6864,7 +6929,7 @@ func (x *ListAuditEntriesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditEntriesRequest.ProtoReflect.Descriptor instead.
 func (*ListAuditEntriesRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{69}
+	return file_concur_admin_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *ListAuditEntriesRequest) GetOffset() uint64 {
@@ -6908,7 +6973,7 @@ type ListAuditEntriesResponse struct {
 
 func (x *ListAuditEntriesResponse) Reset() {
 	*x = ListAuditEntriesResponse{}
-	mi := &file_concur_admin_proto_msgTypes[70]
+	mi := &file_concur_admin_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6920,7 +6985,7 @@ func (x *ListAuditEntriesResponse) String() string {
 func (*ListAuditEntriesResponse) ProtoMessage() {}
 
 func (x *ListAuditEntriesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[70]
+	mi := &file_concur_admin_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6933,7 +6998,7 @@ func (x *ListAuditEntriesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditEntriesResponse.ProtoReflect.Descriptor instead.
 func (*ListAuditEntriesResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{70}
+	return file_concur_admin_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *ListAuditEntriesResponse) GetEntries() []*AuditEntry {
@@ -7006,7 +7071,7 @@ type AuditEntry struct {
 
 func (x *AuditEntry) Reset() {
 	*x = AuditEntry{}
-	mi := &file_concur_admin_proto_msgTypes[71]
+	mi := &file_concur_admin_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7018,7 +7083,7 @@ func (x *AuditEntry) String() string {
 func (*AuditEntry) ProtoMessage() {}
 
 func (x *AuditEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[71]
+	mi := &file_concur_admin_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7031,7 +7096,7 @@ func (x *AuditEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditEntry.ProtoReflect.Descriptor instead.
 func (*AuditEntry) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{71}
+	return file_concur_admin_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *AuditEntry) GetTimeMs() uint64 {
@@ -7255,7 +7320,7 @@ type CutBackupRequest struct {
 
 func (x *CutBackupRequest) Reset() {
 	*x = CutBackupRequest{}
-	mi := &file_concur_admin_proto_msgTypes[72]
+	mi := &file_concur_admin_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7267,7 +7332,7 @@ func (x *CutBackupRequest) String() string {
 func (*CutBackupRequest) ProtoMessage() {}
 
 func (x *CutBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[72]
+	mi := &file_concur_admin_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7280,7 +7345,7 @@ func (x *CutBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CutBackupRequest.ProtoReflect.Descriptor instead.
 func (*CutBackupRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{72}
+	return file_concur_admin_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *CutBackupRequest) GetNamespace() string {
@@ -7338,7 +7403,7 @@ type CutBackupResponse struct {
 
 func (x *CutBackupResponse) Reset() {
 	*x = CutBackupResponse{}
-	mi := &file_concur_admin_proto_msgTypes[73]
+	mi := &file_concur_admin_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7350,7 +7415,7 @@ func (x *CutBackupResponse) String() string {
 func (*CutBackupResponse) ProtoMessage() {}
 
 func (x *CutBackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[73]
+	mi := &file_concur_admin_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7363,7 +7428,7 @@ func (x *CutBackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CutBackupResponse.ProtoReflect.Descriptor instead.
 func (*CutBackupResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{73}
+	return file_concur_admin_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *CutBackupResponse) GetVersion() uint64 {
@@ -7401,7 +7466,7 @@ type ConfirmBackupRequest struct {
 
 func (x *ConfirmBackupRequest) Reset() {
 	*x = ConfirmBackupRequest{}
-	mi := &file_concur_admin_proto_msgTypes[74]
+	mi := &file_concur_admin_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7413,7 +7478,7 @@ func (x *ConfirmBackupRequest) String() string {
 func (*ConfirmBackupRequest) ProtoMessage() {}
 
 func (x *ConfirmBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[74]
+	mi := &file_concur_admin_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7426,7 +7491,7 @@ func (x *ConfirmBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmBackupRequest.ProtoReflect.Descriptor instead.
 func (*ConfirmBackupRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{74}
+	return file_concur_admin_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *ConfirmBackupRequest) GetNamespace() string {
@@ -7467,7 +7532,7 @@ type ConfirmBackupResponse struct {
 
 func (x *ConfirmBackupResponse) Reset() {
 	*x = ConfirmBackupResponse{}
-	mi := &file_concur_admin_proto_msgTypes[75]
+	mi := &file_concur_admin_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7479,7 +7544,7 @@ func (x *ConfirmBackupResponse) String() string {
 func (*ConfirmBackupResponse) ProtoMessage() {}
 
 func (x *ConfirmBackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[75]
+	mi := &file_concur_admin_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7492,7 +7557,7 @@ func (x *ConfirmBackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmBackupResponse.ProtoReflect.Descriptor instead.
 func (*ConfirmBackupResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{75}
+	return file_concur_admin_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *ConfirmBackupResponse) GetIsRecorded() bool {
@@ -7514,7 +7579,7 @@ type LoginRequest struct {
 
 func (x *LoginRequest) Reset() {
 	*x = LoginRequest{}
-	mi := &file_concur_admin_proto_msgTypes[76]
+	mi := &file_concur_admin_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7526,7 +7591,7 @@ func (x *LoginRequest) String() string {
 func (*LoginRequest) ProtoMessage() {}
 
 func (x *LoginRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[76]
+	mi := &file_concur_admin_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7539,7 +7604,7 @@ func (x *LoginRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoginRequest.ProtoReflect.Descriptor instead.
 func (*LoginRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{76}
+	return file_concur_admin_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *LoginRequest) GetName() string {
@@ -7575,7 +7640,7 @@ type LoginResponse struct {
 
 func (x *LoginResponse) Reset() {
 	*x = LoginResponse{}
-	mi := &file_concur_admin_proto_msgTypes[77]
+	mi := &file_concur_admin_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7587,7 +7652,7 @@ func (x *LoginResponse) String() string {
 func (*LoginResponse) ProtoMessage() {}
 
 func (x *LoginResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[77]
+	mi := &file_concur_admin_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7600,7 +7665,7 @@ func (x *LoginResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoginResponse.ProtoReflect.Descriptor instead.
 func (*LoginResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{77}
+	return file_concur_admin_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *LoginResponse) GetToken() string {
@@ -7631,7 +7696,7 @@ type Operator struct {
 
 func (x *Operator) Reset() {
 	*x = Operator{}
-	mi := &file_concur_admin_proto_msgTypes[78]
+	mi := &file_concur_admin_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7643,7 +7708,7 @@ func (x *Operator) String() string {
 func (*Operator) ProtoMessage() {}
 
 func (x *Operator) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[78]
+	mi := &file_concur_admin_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7656,7 +7721,7 @@ func (x *Operator) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Operator.ProtoReflect.Descriptor instead.
 func (*Operator) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{78}
+	return file_concur_admin_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *Operator) GetName() string {
@@ -7696,7 +7761,7 @@ type RecoverDirectoryRequest struct {
 
 func (x *RecoverDirectoryRequest) Reset() {
 	*x = RecoverDirectoryRequest{}
-	mi := &file_concur_admin_proto_msgTypes[79]
+	mi := &file_concur_admin_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7708,7 +7773,7 @@ func (x *RecoverDirectoryRequest) String() string {
 func (*RecoverDirectoryRequest) ProtoMessage() {}
 
 func (x *RecoverDirectoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[79]
+	mi := &file_concur_admin_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7721,7 +7786,7 @@ func (x *RecoverDirectoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverDirectoryRequest.ProtoReflect.Descriptor instead.
 func (*RecoverDirectoryRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{79}
+	return file_concur_admin_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *RecoverDirectoryRequest) GetDryRun() bool {
@@ -7751,7 +7816,7 @@ type RecoverDirectoryResponse struct {
 
 func (x *RecoverDirectoryResponse) Reset() {
 	*x = RecoverDirectoryResponse{}
-	mi := &file_concur_admin_proto_msgTypes[80]
+	mi := &file_concur_admin_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7763,7 +7828,7 @@ func (x *RecoverDirectoryResponse) String() string {
 func (*RecoverDirectoryResponse) ProtoMessage() {}
 
 func (x *RecoverDirectoryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[80]
+	mi := &file_concur_admin_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7776,7 +7841,7 @@ func (x *RecoverDirectoryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverDirectoryResponse.ProtoReflect.Descriptor instead.
 func (*RecoverDirectoryResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{80}
+	return file_concur_admin_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *RecoverDirectoryResponse) GetSource() string {
@@ -7829,7 +7894,7 @@ type ResumeDirectoryRequest struct {
 
 func (x *ResumeDirectoryRequest) Reset() {
 	*x = ResumeDirectoryRequest{}
-	mi := &file_concur_admin_proto_msgTypes[81]
+	mi := &file_concur_admin_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7841,7 +7906,7 @@ func (x *ResumeDirectoryRequest) String() string {
 func (*ResumeDirectoryRequest) ProtoMessage() {}
 
 func (x *ResumeDirectoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[81]
+	mi := &file_concur_admin_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7854,7 +7919,7 @@ func (x *ResumeDirectoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeDirectoryRequest.ProtoReflect.Descriptor instead.
 func (*ResumeDirectoryRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{81}
+	return file_concur_admin_proto_rawDescGZIP(), []int{82}
 }
 
 type ResumeDirectoryResponse struct {
@@ -7865,7 +7930,7 @@ type ResumeDirectoryResponse struct {
 
 func (x *ResumeDirectoryResponse) Reset() {
 	*x = ResumeDirectoryResponse{}
-	mi := &file_concur_admin_proto_msgTypes[82]
+	mi := &file_concur_admin_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7877,7 +7942,7 @@ func (x *ResumeDirectoryResponse) String() string {
 func (*ResumeDirectoryResponse) ProtoMessage() {}
 
 func (x *ResumeDirectoryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[82]
+	mi := &file_concur_admin_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7890,7 +7955,7 @@ func (x *ResumeDirectoryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeDirectoryResponse.ProtoReflect.Descriptor instead.
 func (*ResumeDirectoryResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{82}
+	return file_concur_admin_proto_rawDescGZIP(), []int{83}
 }
 
 type RestoreTarget struct {
@@ -7910,7 +7975,7 @@ type RestoreTarget struct {
 
 func (x *RestoreTarget) Reset() {
 	*x = RestoreTarget{}
-	mi := &file_concur_admin_proto_msgTypes[83]
+	mi := &file_concur_admin_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7922,7 +7987,7 @@ func (x *RestoreTarget) String() string {
 func (*RestoreTarget) ProtoMessage() {}
 
 func (x *RestoreTarget) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[83]
+	mi := &file_concur_admin_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7935,7 +8000,7 @@ func (x *RestoreTarget) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreTarget.ProtoReflect.Descriptor instead.
 func (*RestoreTarget) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{83}
+	return file_concur_admin_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *RestoreTarget) GetCreation() *CreateNamespaceRequest {
@@ -7979,7 +8044,7 @@ type PlanRestoreResponse struct {
 
 func (x *PlanRestoreResponse) Reset() {
 	*x = PlanRestoreResponse{}
-	mi := &file_concur_admin_proto_msgTypes[84]
+	mi := &file_concur_admin_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7991,7 +8056,7 @@ func (x *PlanRestoreResponse) String() string {
 func (*PlanRestoreResponse) ProtoMessage() {}
 
 func (x *PlanRestoreResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[84]
+	mi := &file_concur_admin_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8004,7 +8069,7 @@ func (x *PlanRestoreResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanRestoreResponse.ProtoReflect.Descriptor instead.
 func (*PlanRestoreResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{84}
+	return file_concur_admin_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *PlanRestoreResponse) GetId() uint64 {
@@ -8040,7 +8105,7 @@ type RestoreNamespaceRequest struct {
 
 func (x *RestoreNamespaceRequest) Reset() {
 	*x = RestoreNamespaceRequest{}
-	mi := &file_concur_admin_proto_msgTypes[85]
+	mi := &file_concur_admin_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8052,7 +8117,7 @@ func (x *RestoreNamespaceRequest) String() string {
 func (*RestoreNamespaceRequest) ProtoMessage() {}
 
 func (x *RestoreNamespaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[85]
+	mi := &file_concur_admin_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8065,7 +8130,7 @@ func (x *RestoreNamespaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreNamespaceRequest.ProtoReflect.Descriptor instead.
 func (*RestoreNamespaceRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{85}
+	return file_concur_admin_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *RestoreNamespaceRequest) GetTarget() *RestoreTarget {
@@ -8091,7 +8156,7 @@ type GetRestoreRequest struct {
 
 func (x *GetRestoreRequest) Reset() {
 	*x = GetRestoreRequest{}
-	mi := &file_concur_admin_proto_msgTypes[86]
+	mi := &file_concur_admin_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8103,7 +8168,7 @@ func (x *GetRestoreRequest) String() string {
 func (*GetRestoreRequest) ProtoMessage() {}
 
 func (x *GetRestoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[86]
+	mi := &file_concur_admin_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8116,7 +8181,7 @@ func (x *GetRestoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRestoreRequest.ProtoReflect.Descriptor instead.
 func (*GetRestoreRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{86}
+	return file_concur_admin_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *GetRestoreRequest) GetId() uint64 {
@@ -8138,7 +8203,7 @@ type RestoreProgress struct {
 
 func (x *RestoreProgress) Reset() {
 	*x = RestoreProgress{}
-	mi := &file_concur_admin_proto_msgTypes[87]
+	mi := &file_concur_admin_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8150,7 +8215,7 @@ func (x *RestoreProgress) String() string {
 func (*RestoreProgress) ProtoMessage() {}
 
 func (x *RestoreProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[87]
+	mi := &file_concur_admin_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8163,7 +8228,7 @@ func (x *RestoreProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreProgress.ProtoReflect.Descriptor instead.
 func (*RestoreProgress) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{87}
+	return file_concur_admin_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *RestoreProgress) GetDone() bool {
@@ -8192,7 +8257,7 @@ type SavedOperator struct {
 
 func (x *SavedOperator) Reset() {
 	*x = SavedOperator{}
-	mi := &file_concur_admin_proto_msgTypes[88]
+	mi := &file_concur_admin_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8204,7 +8269,7 @@ func (x *SavedOperator) String() string {
 func (*SavedOperator) ProtoMessage() {}
 
 func (x *SavedOperator) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[88]
+	mi := &file_concur_admin_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8217,7 +8282,7 @@ func (x *SavedOperator) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SavedOperator.ProtoReflect.Descriptor instead.
 func (*SavedOperator) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{88}
+	return file_concur_admin_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *SavedOperator) GetName() string {
@@ -8250,7 +8315,7 @@ type SavedOperators struct {
 
 func (x *SavedOperators) Reset() {
 	*x = SavedOperators{}
-	mi := &file_concur_admin_proto_msgTypes[89]
+	mi := &file_concur_admin_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8262,7 +8327,7 @@ func (x *SavedOperators) String() string {
 func (*SavedOperators) ProtoMessage() {}
 
 func (x *SavedOperators) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[89]
+	mi := &file_concur_admin_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8275,7 +8340,7 @@ func (x *SavedOperators) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SavedOperators.ProtoReflect.Descriptor instead.
 func (*SavedOperators) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{89}
+	return file_concur_admin_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *SavedOperators) GetOperators() []*SavedOperator {
@@ -8293,7 +8358,7 @@ type ListOperatorsRequest struct {
 
 func (x *ListOperatorsRequest) Reset() {
 	*x = ListOperatorsRequest{}
-	mi := &file_concur_admin_proto_msgTypes[90]
+	mi := &file_concur_admin_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8305,7 +8370,7 @@ func (x *ListOperatorsRequest) String() string {
 func (*ListOperatorsRequest) ProtoMessage() {}
 
 func (x *ListOperatorsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[90]
+	mi := &file_concur_admin_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8318,7 +8383,7 @@ func (x *ListOperatorsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListOperatorsRequest.ProtoReflect.Descriptor instead.
 func (*ListOperatorsRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{90}
+	return file_concur_admin_proto_rawDescGZIP(), []int{91}
 }
 
 type ListOperatorsResponse struct {
@@ -8336,7 +8401,7 @@ type ListOperatorsResponse struct {
 
 func (x *ListOperatorsResponse) Reset() {
 	*x = ListOperatorsResponse{}
-	mi := &file_concur_admin_proto_msgTypes[91]
+	mi := &file_concur_admin_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8348,7 +8413,7 @@ func (x *ListOperatorsResponse) String() string {
 func (*ListOperatorsResponse) ProtoMessage() {}
 
 func (x *ListOperatorsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[91]
+	mi := &file_concur_admin_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8361,7 +8426,7 @@ func (x *ListOperatorsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListOperatorsResponse.ProtoReflect.Descriptor instead.
 func (*ListOperatorsResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{91}
+	return file_concur_admin_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *ListOperatorsResponse) GetOperators() []*Operator {
@@ -8405,7 +8470,7 @@ type AddOperatorRequest struct {
 
 func (x *AddOperatorRequest) Reset() {
 	*x = AddOperatorRequest{}
-	mi := &file_concur_admin_proto_msgTypes[92]
+	mi := &file_concur_admin_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8417,7 +8482,7 @@ func (x *AddOperatorRequest) String() string {
 func (*AddOperatorRequest) ProtoMessage() {}
 
 func (x *AddOperatorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[92]
+	mi := &file_concur_admin_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8430,7 +8495,7 @@ func (x *AddOperatorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddOperatorRequest.ProtoReflect.Descriptor instead.
 func (*AddOperatorRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{92}
+	return file_concur_admin_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *AddOperatorRequest) GetName() string {
@@ -8469,7 +8534,7 @@ type AddOperatorResponse struct {
 
 func (x *AddOperatorResponse) Reset() {
 	*x = AddOperatorResponse{}
-	mi := &file_concur_admin_proto_msgTypes[93]
+	mi := &file_concur_admin_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8481,7 +8546,7 @@ func (x *AddOperatorResponse) String() string {
 func (*AddOperatorResponse) ProtoMessage() {}
 
 func (x *AddOperatorResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[93]
+	mi := &file_concur_admin_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8494,7 +8559,7 @@ func (x *AddOperatorResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddOperatorResponse.ProtoReflect.Descriptor instead.
 func (*AddOperatorResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{93}
+	return file_concur_admin_proto_rawDescGZIP(), []int{94}
 }
 
 // A field that is not set keeps its value.
@@ -8510,7 +8575,7 @@ type UpdateOperatorRequest struct {
 
 func (x *UpdateOperatorRequest) Reset() {
 	*x = UpdateOperatorRequest{}
-	mi := &file_concur_admin_proto_msgTypes[94]
+	mi := &file_concur_admin_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8522,7 +8587,7 @@ func (x *UpdateOperatorRequest) String() string {
 func (*UpdateOperatorRequest) ProtoMessage() {}
 
 func (x *UpdateOperatorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[94]
+	mi := &file_concur_admin_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8535,7 +8600,7 @@ func (x *UpdateOperatorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateOperatorRequest.ProtoReflect.Descriptor instead.
 func (*UpdateOperatorRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{94}
+	return file_concur_admin_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *UpdateOperatorRequest) GetName() string {
@@ -8574,7 +8639,7 @@ type UpdateOperatorResponse struct {
 
 func (x *UpdateOperatorResponse) Reset() {
 	*x = UpdateOperatorResponse{}
-	mi := &file_concur_admin_proto_msgTypes[95]
+	mi := &file_concur_admin_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8586,7 +8651,7 @@ func (x *UpdateOperatorResponse) String() string {
 func (*UpdateOperatorResponse) ProtoMessage() {}
 
 func (x *UpdateOperatorResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[95]
+	mi := &file_concur_admin_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8599,7 +8664,7 @@ func (x *UpdateOperatorResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateOperatorResponse.ProtoReflect.Descriptor instead.
 func (*UpdateOperatorResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{95}
+	return file_concur_admin_proto_rawDescGZIP(), []int{96}
 }
 
 type RemoveOperatorRequest struct {
@@ -8611,7 +8676,7 @@ type RemoveOperatorRequest struct {
 
 func (x *RemoveOperatorRequest) Reset() {
 	*x = RemoveOperatorRequest{}
-	mi := &file_concur_admin_proto_msgTypes[96]
+	mi := &file_concur_admin_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8623,7 +8688,7 @@ func (x *RemoveOperatorRequest) String() string {
 func (*RemoveOperatorRequest) ProtoMessage() {}
 
 func (x *RemoveOperatorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[96]
+	mi := &file_concur_admin_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8636,7 +8701,7 @@ func (x *RemoveOperatorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveOperatorRequest.ProtoReflect.Descriptor instead.
 func (*RemoveOperatorRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{96}
+	return file_concur_admin_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *RemoveOperatorRequest) GetName() string {
@@ -8654,7 +8719,7 @@ type RemoveOperatorResponse struct {
 
 func (x *RemoveOperatorResponse) Reset() {
 	*x = RemoveOperatorResponse{}
-	mi := &file_concur_admin_proto_msgTypes[97]
+	mi := &file_concur_admin_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8666,7 +8731,7 @@ func (x *RemoveOperatorResponse) String() string {
 func (*RemoveOperatorResponse) ProtoMessage() {}
 
 func (x *RemoveOperatorResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[97]
+	mi := &file_concur_admin_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8679,7 +8744,7 @@ func (x *RemoveOperatorResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveOperatorResponse.ProtoReflect.Descriptor instead.
 func (*RemoveOperatorResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{97}
+	return file_concur_admin_proto_rawDescGZIP(), []int{98}
 }
 
 type SetStrictAccessRequest struct {
@@ -8692,7 +8757,7 @@ type SetStrictAccessRequest struct {
 
 func (x *SetStrictAccessRequest) Reset() {
 	*x = SetStrictAccessRequest{}
-	mi := &file_concur_admin_proto_msgTypes[98]
+	mi := &file_concur_admin_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8704,7 +8769,7 @@ func (x *SetStrictAccessRequest) String() string {
 func (*SetStrictAccessRequest) ProtoMessage() {}
 
 func (x *SetStrictAccessRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[98]
+	mi := &file_concur_admin_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8717,7 +8782,7 @@ func (x *SetStrictAccessRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetStrictAccessRequest.ProtoReflect.Descriptor instead.
 func (*SetStrictAccessRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{98}
+	return file_concur_admin_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *SetStrictAccessRequest) GetGraceSeconds() uint32 {
@@ -8735,7 +8800,7 @@ type SetStrictAccessResponse struct {
 
 func (x *SetStrictAccessResponse) Reset() {
 	*x = SetStrictAccessResponse{}
-	mi := &file_concur_admin_proto_msgTypes[99]
+	mi := &file_concur_admin_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8747,7 +8812,7 @@ func (x *SetStrictAccessResponse) String() string {
 func (*SetStrictAccessResponse) ProtoMessage() {}
 
 func (x *SetStrictAccessResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[99]
+	mi := &file_concur_admin_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8760,7 +8825,7 @@ func (x *SetStrictAccessResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetStrictAccessResponse.ProtoReflect.Descriptor instead.
 func (*SetStrictAccessResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{99}
+	return file_concur_admin_proto_rawDescGZIP(), []int{100}
 }
 
 type ExportUsersRequest struct {
@@ -8772,7 +8837,7 @@ type ExportUsersRequest struct {
 
 func (x *ExportUsersRequest) Reset() {
 	*x = ExportUsersRequest{}
-	mi := &file_concur_admin_proto_msgTypes[100]
+	mi := &file_concur_admin_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8784,7 +8849,7 @@ func (x *ExportUsersRequest) String() string {
 func (*ExportUsersRequest) ProtoMessage() {}
 
 func (x *ExportUsersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[100]
+	mi := &file_concur_admin_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8797,7 +8862,7 @@ func (x *ExportUsersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportUsersRequest.ProtoReflect.Descriptor instead.
 func (*ExportUsersRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{100}
+	return file_concur_admin_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *ExportUsersRequest) GetNamespace() string {
@@ -8818,7 +8883,7 @@ type ExportUsersResponse struct {
 
 func (x *ExportUsersResponse) Reset() {
 	*x = ExportUsersResponse{}
-	mi := &file_concur_admin_proto_msgTypes[101]
+	mi := &file_concur_admin_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8830,7 +8895,7 @@ func (x *ExportUsersResponse) String() string {
 func (*ExportUsersResponse) ProtoMessage() {}
 
 func (x *ExportUsersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[101]
+	mi := &file_concur_admin_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8843,7 +8908,7 @@ func (x *ExportUsersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportUsersResponse.ProtoReflect.Descriptor instead.
 func (*ExportUsersResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{101}
+	return file_concur_admin_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *ExportUsersResponse) GetAuthEnabled() bool {
@@ -8879,7 +8944,7 @@ type StoreUser struct {
 
 func (x *StoreUser) Reset() {
 	*x = StoreUser{}
-	mi := &file_concur_admin_proto_msgTypes[102]
+	mi := &file_concur_admin_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8891,7 +8956,7 @@ func (x *StoreUser) String() string {
 func (*StoreUser) ProtoMessage() {}
 
 func (x *StoreUser) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[102]
+	mi := &file_concur_admin_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8904,7 +8969,7 @@ func (x *StoreUser) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreUser.ProtoReflect.Descriptor instead.
 func (*StoreUser) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{102}
+	return file_concur_admin_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *StoreUser) GetName() string {
@@ -8945,7 +9010,7 @@ type StoreRole struct {
 
 func (x *StoreRole) Reset() {
 	*x = StoreRole{}
-	mi := &file_concur_admin_proto_msgTypes[103]
+	mi := &file_concur_admin_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8957,7 +9022,7 @@ func (x *StoreRole) String() string {
 func (*StoreRole) ProtoMessage() {}
 
 func (x *StoreRole) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[103]
+	mi := &file_concur_admin_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8970,7 +9035,7 @@ func (x *StoreRole) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreRole.ProtoReflect.Descriptor instead.
 func (*StoreRole) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{103}
+	return file_concur_admin_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *StoreRole) GetName() string {
@@ -8999,7 +9064,7 @@ type KeyPermission struct {
 
 func (x *KeyPermission) Reset() {
 	*x = KeyPermission{}
-	mi := &file_concur_admin_proto_msgTypes[104]
+	mi := &file_concur_admin_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9011,7 +9076,7 @@ func (x *KeyPermission) String() string {
 func (*KeyPermission) ProtoMessage() {}
 
 func (x *KeyPermission) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[104]
+	mi := &file_concur_admin_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9024,7 +9089,7 @@ func (x *KeyPermission) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyPermission.ProtoReflect.Descriptor instead.
 func (*KeyPermission) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{104}
+	return file_concur_admin_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *KeyPermission) GetKey() []byte {
@@ -9065,7 +9130,7 @@ type HashPasswordRequest struct {
 
 func (x *HashPasswordRequest) Reset() {
 	*x = HashPasswordRequest{}
-	mi := &file_concur_admin_proto_msgTypes[105]
+	mi := &file_concur_admin_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9077,7 +9142,7 @@ func (x *HashPasswordRequest) String() string {
 func (*HashPasswordRequest) ProtoMessage() {}
 
 func (x *HashPasswordRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[105]
+	mi := &file_concur_admin_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9090,7 +9155,7 @@ func (x *HashPasswordRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HashPasswordRequest.ProtoReflect.Descriptor instead.
 func (*HashPasswordRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{105}
+	return file_concur_admin_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *HashPasswordRequest) GetNamespace() string {
@@ -9116,7 +9181,7 @@ type HashPasswordResponse struct {
 
 func (x *HashPasswordResponse) Reset() {
 	*x = HashPasswordResponse{}
-	mi := &file_concur_admin_proto_msgTypes[106]
+	mi := &file_concur_admin_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9128,7 +9193,7 @@ func (x *HashPasswordResponse) String() string {
 func (*HashPasswordResponse) ProtoMessage() {}
 
 func (x *HashPasswordResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[106]
+	mi := &file_concur_admin_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9141,7 +9206,7 @@ func (x *HashPasswordResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HashPasswordResponse.ProtoReflect.Descriptor instead.
 func (*HashPasswordResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{106}
+	return file_concur_admin_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *HashPasswordResponse) GetPasswordHash() []byte {
@@ -9160,7 +9225,7 @@ type ConvertRootPasswordRequest struct {
 
 func (x *ConvertRootPasswordRequest) Reset() {
 	*x = ConvertRootPasswordRequest{}
-	mi := &file_concur_admin_proto_msgTypes[107]
+	mi := &file_concur_admin_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9172,7 +9237,7 @@ func (x *ConvertRootPasswordRequest) String() string {
 func (*ConvertRootPasswordRequest) ProtoMessage() {}
 
 func (x *ConvertRootPasswordRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[107]
+	mi := &file_concur_admin_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9185,7 +9250,7 @@ func (x *ConvertRootPasswordRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConvertRootPasswordRequest.ProtoReflect.Descriptor instead.
 func (*ConvertRootPasswordRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{107}
+	return file_concur_admin_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *ConvertRootPasswordRequest) GetNamespace() string {
@@ -9205,7 +9270,7 @@ type ConvertRootPasswordResponse struct {
 
 func (x *ConvertRootPasswordResponse) Reset() {
 	*x = ConvertRootPasswordResponse{}
-	mi := &file_concur_admin_proto_msgTypes[108]
+	mi := &file_concur_admin_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9217,7 +9282,7 @@ func (x *ConvertRootPasswordResponse) String() string {
 func (*ConvertRootPasswordResponse) ProtoMessage() {}
 
 func (x *ConvertRootPasswordResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[108]
+	mi := &file_concur_admin_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9230,7 +9295,7 @@ func (x *ConvertRootPasswordResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConvertRootPasswordResponse.ProtoReflect.Descriptor instead.
 func (*ConvertRootPasswordResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{108}
+	return file_concur_admin_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *ConvertRootPasswordResponse) GetConverted() bool {
@@ -9249,7 +9314,7 @@ type LocateKeyspaceRequest struct {
 
 func (x *LocateKeyspaceRequest) Reset() {
 	*x = LocateKeyspaceRequest{}
-	mi := &file_concur_admin_proto_msgTypes[109]
+	mi := &file_concur_admin_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9261,7 +9326,7 @@ func (x *LocateKeyspaceRequest) String() string {
 func (*LocateKeyspaceRequest) ProtoMessage() {}
 
 func (x *LocateKeyspaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[109]
+	mi := &file_concur_admin_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9274,7 +9339,7 @@ func (x *LocateKeyspaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LocateKeyspaceRequest.ProtoReflect.Descriptor instead.
 func (*LocateKeyspaceRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{109}
+	return file_concur_admin_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *LocateKeyspaceRequest) GetKeyspace() string {
@@ -9300,7 +9365,7 @@ type LocateKeyspaceResponse struct {
 
 func (x *LocateKeyspaceResponse) Reset() {
 	*x = LocateKeyspaceResponse{}
-	mi := &file_concur_admin_proto_msgTypes[110]
+	mi := &file_concur_admin_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9312,7 +9377,7 @@ func (x *LocateKeyspaceResponse) String() string {
 func (*LocateKeyspaceResponse) ProtoMessage() {}
 
 func (x *LocateKeyspaceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[110]
+	mi := &file_concur_admin_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9325,7 +9390,7 @@ func (x *LocateKeyspaceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LocateKeyspaceResponse.ProtoReflect.Descriptor instead.
 func (*LocateKeyspaceResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{110}
+	return file_concur_admin_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *LocateKeyspaceResponse) GetKeyspace() string {
@@ -9376,7 +9441,7 @@ type RouteLocation struct {
 
 func (x *RouteLocation) Reset() {
 	*x = RouteLocation{}
-	mi := &file_concur_admin_proto_msgTypes[111]
+	mi := &file_concur_admin_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9388,7 +9453,7 @@ func (x *RouteLocation) String() string {
 func (*RouteLocation) ProtoMessage() {}
 
 func (x *RouteLocation) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[111]
+	mi := &file_concur_admin_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9401,7 +9466,7 @@ func (x *RouteLocation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteLocation.ProtoReflect.Descriptor instead.
 func (*RouteLocation) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{111}
+	return file_concur_admin_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *RouteLocation) GetPrefix() []byte {
@@ -9428,7 +9493,7 @@ type Keyspace struct {
 
 func (x *Keyspace) Reset() {
 	*x = Keyspace{}
-	mi := &file_concur_admin_proto_msgTypes[112]
+	mi := &file_concur_admin_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9440,7 +9505,7 @@ func (x *Keyspace) String() string {
 func (*Keyspace) ProtoMessage() {}
 
 func (x *Keyspace) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[112]
+	mi := &file_concur_admin_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9453,7 +9518,7 @@ func (x *Keyspace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Keyspace.ProtoReflect.Descriptor instead.
 func (*Keyspace) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{112}
+	return file_concur_admin_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *Keyspace) GetName() string {
@@ -9486,7 +9551,7 @@ type Route struct {
 
 func (x *Route) Reset() {
 	*x = Route{}
-	mi := &file_concur_admin_proto_msgTypes[113]
+	mi := &file_concur_admin_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9498,7 +9563,7 @@ func (x *Route) String() string {
 func (*Route) ProtoMessage() {}
 
 func (x *Route) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[113]
+	mi := &file_concur_admin_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9511,7 +9576,7 @@ func (x *Route) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Route.ProtoReflect.Descriptor instead.
 func (*Route) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{113}
+	return file_concur_admin_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *Route) GetPrefix() []byte {
@@ -9569,7 +9634,7 @@ type KeyspaceResponse struct {
 
 func (x *KeyspaceResponse) Reset() {
 	*x = KeyspaceResponse{}
-	mi := &file_concur_admin_proto_msgTypes[114]
+	mi := &file_concur_admin_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9581,7 +9646,7 @@ func (x *KeyspaceResponse) String() string {
 func (*KeyspaceResponse) ProtoMessage() {}
 
 func (x *KeyspaceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[114]
+	mi := &file_concur_admin_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9594,7 +9659,7 @@ func (x *KeyspaceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyspaceResponse.ProtoReflect.Descriptor instead.
 func (*KeyspaceResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{114}
+	return file_concur_admin_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *KeyspaceResponse) GetKeyspace() *Keyspace {
@@ -9630,7 +9695,7 @@ type CreateKeyspaceRequest struct {
 
 func (x *CreateKeyspaceRequest) Reset() {
 	*x = CreateKeyspaceRequest{}
-	mi := &file_concur_admin_proto_msgTypes[115]
+	mi := &file_concur_admin_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9642,7 +9707,7 @@ func (x *CreateKeyspaceRequest) String() string {
 func (*CreateKeyspaceRequest) ProtoMessage() {}
 
 func (x *CreateKeyspaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[115]
+	mi := &file_concur_admin_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9655,7 +9720,7 @@ func (x *CreateKeyspaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateKeyspaceRequest.ProtoReflect.Descriptor instead.
 func (*CreateKeyspaceRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{115}
+	return file_concur_admin_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *CreateKeyspaceRequest) GetName() string {
@@ -9702,7 +9767,7 @@ type AddRouteRequest struct {
 
 func (x *AddRouteRequest) Reset() {
 	*x = AddRouteRequest{}
-	mi := &file_concur_admin_proto_msgTypes[116]
+	mi := &file_concur_admin_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9714,7 +9779,7 @@ func (x *AddRouteRequest) String() string {
 func (*AddRouteRequest) ProtoMessage() {}
 
 func (x *AddRouteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[116]
+	mi := &file_concur_admin_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9727,7 +9792,7 @@ func (x *AddRouteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddRouteRequest.ProtoReflect.Descriptor instead.
 func (*AddRouteRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{116}
+	return file_concur_admin_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *AddRouteRequest) GetName() string {
@@ -9831,7 +9896,7 @@ type UpdateKeyspaceRequest struct {
 
 func (x *UpdateKeyspaceRequest) Reset() {
 	*x = UpdateKeyspaceRequest{}
-	mi := &file_concur_admin_proto_msgTypes[117]
+	mi := &file_concur_admin_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9843,7 +9908,7 @@ func (x *UpdateKeyspaceRequest) String() string {
 func (*UpdateKeyspaceRequest) ProtoMessage() {}
 
 func (x *UpdateKeyspaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[117]
+	mi := &file_concur_admin_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9856,7 +9921,7 @@ func (x *UpdateKeyspaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateKeyspaceRequest.ProtoReflect.Descriptor instead.
 func (*UpdateKeyspaceRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{117}
+	return file_concur_admin_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *UpdateKeyspaceRequest) GetName() string {
@@ -9916,7 +9981,7 @@ type RemoveRouteRequest struct {
 
 func (x *RemoveRouteRequest) Reset() {
 	*x = RemoveRouteRequest{}
-	mi := &file_concur_admin_proto_msgTypes[118]
+	mi := &file_concur_admin_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9928,7 +9993,7 @@ func (x *RemoveRouteRequest) String() string {
 func (*RemoveRouteRequest) ProtoMessage() {}
 
 func (x *RemoveRouteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[118]
+	mi := &file_concur_admin_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9941,7 +10006,7 @@ func (x *RemoveRouteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveRouteRequest.ProtoReflect.Descriptor instead.
 func (*RemoveRouteRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{118}
+	return file_concur_admin_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *RemoveRouteRequest) GetName() string {
@@ -9992,7 +10057,7 @@ type RemoveKeyspaceRequest struct {
 
 func (x *RemoveKeyspaceRequest) Reset() {
 	*x = RemoveKeyspaceRequest{}
-	mi := &file_concur_admin_proto_msgTypes[119]
+	mi := &file_concur_admin_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10004,7 +10069,7 @@ func (x *RemoveKeyspaceRequest) String() string {
 func (*RemoveKeyspaceRequest) ProtoMessage() {}
 
 func (x *RemoveKeyspaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[119]
+	mi := &file_concur_admin_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10017,7 +10082,7 @@ func (x *RemoveKeyspaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveKeyspaceRequest.ProtoReflect.Descriptor instead.
 func (*RemoveKeyspaceRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{119}
+	return file_concur_admin_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *RemoveKeyspaceRequest) GetName() string {
@@ -10065,7 +10130,7 @@ type UsageRequest struct {
 
 func (x *UsageRequest) Reset() {
 	*x = UsageRequest{}
-	mi := &file_concur_admin_proto_msgTypes[120]
+	mi := &file_concur_admin_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10077,7 +10142,7 @@ func (x *UsageRequest) String() string {
 func (*UsageRequest) ProtoMessage() {}
 
 func (x *UsageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[120]
+	mi := &file_concur_admin_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10090,7 +10155,7 @@ func (x *UsageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageRequest.ProtoReflect.Descriptor instead.
 func (*UsageRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{120}
+	return file_concur_admin_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *UsageRequest) GetNamespace() string {
@@ -10144,7 +10209,7 @@ type UsageResponse struct {
 
 func (x *UsageResponse) Reset() {
 	*x = UsageResponse{}
-	mi := &file_concur_admin_proto_msgTypes[121]
+	mi := &file_concur_admin_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10156,7 +10221,7 @@ func (x *UsageResponse) String() string {
 func (*UsageResponse) ProtoMessage() {}
 
 func (x *UsageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[121]
+	mi := &file_concur_admin_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10169,7 +10234,7 @@ func (x *UsageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageResponse.ProtoReflect.Descriptor instead.
 func (*UsageResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{121}
+	return file_concur_admin_proto_rawDescGZIP(), []int{122}
 }
 
 func (x *UsageResponse) GetGroups() []*UsageGroup {
@@ -10215,7 +10280,7 @@ type UsageGroup struct {
 
 func (x *UsageGroup) Reset() {
 	*x = UsageGroup{}
-	mi := &file_concur_admin_proto_msgTypes[122]
+	mi := &file_concur_admin_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10227,7 +10292,7 @@ func (x *UsageGroup) String() string {
 func (*UsageGroup) ProtoMessage() {}
 
 func (x *UsageGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[122]
+	mi := &file_concur_admin_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10240,7 +10305,7 @@ func (x *UsageGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageGroup.ProtoReflect.Descriptor instead.
 func (*UsageGroup) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{122}
+	return file_concur_admin_proto_rawDescGZIP(), []int{123}
 }
 
 func (x *UsageGroup) GetPrefix() []byte {
@@ -10288,7 +10353,7 @@ type RequestsRequest struct {
 
 func (x *RequestsRequest) Reset() {
 	*x = RequestsRequest{}
-	mi := &file_concur_admin_proto_msgTypes[123]
+	mi := &file_concur_admin_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10300,7 +10365,7 @@ func (x *RequestsRequest) String() string {
 func (*RequestsRequest) ProtoMessage() {}
 
 func (x *RequestsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[123]
+	mi := &file_concur_admin_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10313,7 +10378,7 @@ func (x *RequestsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RequestsRequest.ProtoReflect.Descriptor instead.
 func (*RequestsRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{123}
+	return file_concur_admin_proto_rawDescGZIP(), []int{124}
 }
 
 func (x *RequestsRequest) GetNamespace() string {
@@ -10373,7 +10438,7 @@ type RequestsResponse struct {
 
 func (x *RequestsResponse) Reset() {
 	*x = RequestsResponse{}
-	mi := &file_concur_admin_proto_msgTypes[124]
+	mi := &file_concur_admin_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10385,7 +10450,7 @@ func (x *RequestsResponse) String() string {
 func (*RequestsResponse) ProtoMessage() {}
 
 func (x *RequestsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[124]
+	mi := &file_concur_admin_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10398,7 +10463,7 @@ func (x *RequestsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RequestsResponse.ProtoReflect.Descriptor instead.
 func (*RequestsResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{124}
+	return file_concur_admin_proto_rawDescGZIP(), []int{125}
 }
 
 func (x *RequestsResponse) GetRecords() []*RequestRecord {
@@ -10476,7 +10541,7 @@ type RequestRecord struct {
 
 func (x *RequestRecord) Reset() {
 	*x = RequestRecord{}
-	mi := &file_concur_admin_proto_msgTypes[125]
+	mi := &file_concur_admin_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10488,7 +10553,7 @@ func (x *RequestRecord) String() string {
 func (*RequestRecord) ProtoMessage() {}
 
 func (x *RequestRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[125]
+	mi := &file_concur_admin_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10501,7 +10566,7 @@ func (x *RequestRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RequestRecord.ProtoReflect.Descriptor instead.
 func (*RequestRecord) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{125}
+	return file_concur_admin_proto_rawDescGZIP(), []int{126}
 }
 
 func (x *RequestRecord) GetNumber() uint64 {
@@ -10672,7 +10737,7 @@ type KeyOperation struct {
 
 func (x *KeyOperation) Reset() {
 	*x = KeyOperation{}
-	mi := &file_concur_admin_proto_msgTypes[126]
+	mi := &file_concur_admin_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10684,7 +10749,7 @@ func (x *KeyOperation) String() string {
 func (*KeyOperation) ProtoMessage() {}
 
 func (x *KeyOperation) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[126]
+	mi := &file_concur_admin_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10697,7 +10762,7 @@ func (x *KeyOperation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyOperation.ProtoReflect.Descriptor instead.
 func (*KeyOperation) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{126}
+	return file_concur_admin_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *KeyOperation) GetAction() string {
@@ -11148,7 +11213,7 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\t_replicasB\n" +
 	"\n" +
 	"\b_surviveB\x0f\n" +
-	"\r_jurisdiction\"\x8d\x05\n" +
+	"\r_jurisdiction\"\xce\x05\n" +
 	"\x16UpdateNamespaceRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x13\n" +
 	"\x02id\x18\x02 \x01(\x04H\x00R\x02id\x88\x01\x01\x12\x1f\n" +
@@ -11166,14 +11231,18 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\adry_run\x18\f \x01(\bR\x06dryRun\x12'\n" +
 	"\x0finclude_cluster\x18\r \x01(\bR\x0eincludeCluster\x12 \n" +
 	"\tintent_id\x18\x0e \x01(\x04H\x04R\bintentId\x88\x01\x01\x12D\n" +
-	"\x10preferred_voters\x18\x0f \x01(\v2\x19.concur.admin.v1.NameListR\x0fpreferredVotersB\x05\n" +
+	"\x10preferred_voters\x18\x0f \x01(\v2\x19.concur.admin.v1.NameListR\x0fpreferredVoters\x12?\n" +
+	"\fquorum_order\x18\x10 \x01(\v2\x1c.concur.admin.v1.QuorumOrderR\vquorumOrderB\x05\n" +
 	"\x03_idB\v\n" +
 	"\t_replicasB\n" +
 	"\n" +
 	"\b_surviveB\x0f\n" +
 	"\r_jurisdictionB\f\n" +
 	"\n" +
-	"_intent_id\"\xa0\x01\n" +
+	"_intent_id\"W\n" +
+	"\vQuorumOrder\x12\x14\n" +
+	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x122\n" +
+	"\aquorums\x18\x02 \x01(\v2\x18.concur.admin.v1.QuorumsR\aquorums\"\xa0\x01\n" +
 	"\x16RemoveNamespaceRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x13\n" +
 	"\x02id\x18\x02 \x01(\x04H\x00R\x02id\x88\x01\x01\x12\x14\n" +
@@ -11881,7 +11950,7 @@ func file_concur_admin_proto_rawDescGZIP() []byte {
 }
 
 var file_concur_admin_proto_enumTypes = make([]protoimpl.EnumInfo, 17)
-var file_concur_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 128)
+var file_concur_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 129)
 var file_concur_admin_proto_goTypes = []any{
 	(Severity)(0),                        // 0: concur.admin.v1.Severity
 	(NodeHealth)(0),                      // 1: concur.admin.v1.NodeHealth
@@ -11946,88 +12015,89 @@ var file_concur_admin_proto_goTypes = []any{
 	(*GetNamespaceResponse)(nil),         // 60: concur.admin.v1.GetNamespaceResponse
 	(*CreateNamespaceRequest)(nil),       // 61: concur.admin.v1.CreateNamespaceRequest
 	(*UpdateNamespaceRequest)(nil),       // 62: concur.admin.v1.UpdateNamespaceRequest
-	(*RemoveNamespaceRequest)(nil),       // 63: concur.admin.v1.RemoveNamespaceRequest
-	(*CancelNamespaceChangeRequest)(nil), // 64: concur.admin.v1.CancelNamespaceChangeRequest
-	(*RecoverNamespaceRequest)(nil),      // 65: concur.admin.v1.RecoverNamespaceRequest
-	(*RecoverNamespaceResponse)(nil),     // 66: concur.admin.v1.RecoverNamespaceResponse
-	(*ReleaseFormerCopiesRequest)(nil),   // 67: concur.admin.v1.ReleaseFormerCopiesRequest
-	(*SetTransactionScopeRequest)(nil),   // 68: concur.admin.v1.SetTransactionScopeRequest
-	(*NamespaceResponse)(nil),            // 69: concur.admin.v1.NamespaceResponse
-	(*Configuration)(nil),                // 70: concur.admin.v1.Configuration
-	(*Member)(nil),                       // 71: concur.admin.v1.Member
-	(*Quorums)(nil),                      // 72: concur.admin.v1.Quorums
-	(*ListMembersRequest)(nil),           // 73: concur.admin.v1.ListMembersRequest
-	(*MemberRequest)(nil),                // 74: concur.admin.v1.MemberRequest
-	(*AddMemberRequest)(nil),             // 75: concur.admin.v1.AddMemberRequest
-	(*SetMemberAddressesRequest)(nil),    // 76: concur.admin.v1.SetMemberAddressesRequest
-	(*SetMemberWeightRequest)(nil),       // 77: concur.admin.v1.SetMemberWeightRequest
-	(*SwitchStrategyRequest)(nil),        // 78: concur.admin.v1.SwitchStrategyRequest
-	(*SetQuorumsRequest)(nil),            // 79: concur.admin.v1.SetQuorumsRequest
-	(*ConfigurationResponse)(nil),        // 80: concur.admin.v1.ConfigurationResponse
-	(*EraseRequest)(nil),                 // 81: concur.admin.v1.EraseRequest
-	(*ScrubRequest)(nil),                 // 82: concur.admin.v1.ScrubRequest
-	(*EraseResponse)(nil),                // 83: concur.admin.v1.EraseResponse
-	(*EraseWithinRequest)(nil),           // 84: concur.admin.v1.EraseWithinRequest
-	(*EraseWithinResponse)(nil),          // 85: concur.admin.v1.EraseWithinResponse
-	(*ListAuditEntriesRequest)(nil),      // 86: concur.admin.v1.ListAuditEntriesRequest
-	(*ListAuditEntriesResponse)(nil),     // 87: concur.admin.v1.ListAuditEntriesResponse
-	(*AuditEntry)(nil),                   // 88: concur.admin.v1.AuditEntry
-	(*CutBackupRequest)(nil),             // 89: concur.admin.v1.CutBackupRequest
-	(*CutBackupResponse)(nil),            // 90: concur.admin.v1.CutBackupResponse
-	(*ConfirmBackupRequest)(nil),         // 91: concur.admin.v1.ConfirmBackupRequest
-	(*ConfirmBackupResponse)(nil),        // 92: concur.admin.v1.ConfirmBackupResponse
-	(*LoginRequest)(nil),                 // 93: concur.admin.v1.LoginRequest
-	(*LoginResponse)(nil),                // 94: concur.admin.v1.LoginResponse
-	(*Operator)(nil),                     // 95: concur.admin.v1.Operator
-	(*RecoverDirectoryRequest)(nil),      // 96: concur.admin.v1.RecoverDirectoryRequest
-	(*RecoverDirectoryResponse)(nil),     // 97: concur.admin.v1.RecoverDirectoryResponse
-	(*ResumeDirectoryRequest)(nil),       // 98: concur.admin.v1.ResumeDirectoryRequest
-	(*ResumeDirectoryResponse)(nil),      // 99: concur.admin.v1.ResumeDirectoryResponse
-	(*RestoreTarget)(nil),                // 100: concur.admin.v1.RestoreTarget
-	(*PlanRestoreResponse)(nil),          // 101: concur.admin.v1.PlanRestoreResponse
-	(*RestoreNamespaceRequest)(nil),      // 102: concur.admin.v1.RestoreNamespaceRequest
-	(*GetRestoreRequest)(nil),            // 103: concur.admin.v1.GetRestoreRequest
-	(*RestoreProgress)(nil),              // 104: concur.admin.v1.RestoreProgress
-	(*SavedOperator)(nil),                // 105: concur.admin.v1.SavedOperator
-	(*SavedOperators)(nil),               // 106: concur.admin.v1.SavedOperators
-	(*ListOperatorsRequest)(nil),         // 107: concur.admin.v1.ListOperatorsRequest
-	(*ListOperatorsResponse)(nil),        // 108: concur.admin.v1.ListOperatorsResponse
-	(*AddOperatorRequest)(nil),           // 109: concur.admin.v1.AddOperatorRequest
-	(*AddOperatorResponse)(nil),          // 110: concur.admin.v1.AddOperatorResponse
-	(*UpdateOperatorRequest)(nil),        // 111: concur.admin.v1.UpdateOperatorRequest
-	(*UpdateOperatorResponse)(nil),       // 112: concur.admin.v1.UpdateOperatorResponse
-	(*RemoveOperatorRequest)(nil),        // 113: concur.admin.v1.RemoveOperatorRequest
-	(*RemoveOperatorResponse)(nil),       // 114: concur.admin.v1.RemoveOperatorResponse
-	(*SetStrictAccessRequest)(nil),       // 115: concur.admin.v1.SetStrictAccessRequest
-	(*SetStrictAccessResponse)(nil),      // 116: concur.admin.v1.SetStrictAccessResponse
-	(*ExportUsersRequest)(nil),           // 117: concur.admin.v1.ExportUsersRequest
-	(*ExportUsersResponse)(nil),          // 118: concur.admin.v1.ExportUsersResponse
-	(*StoreUser)(nil),                    // 119: concur.admin.v1.StoreUser
-	(*StoreRole)(nil),                    // 120: concur.admin.v1.StoreRole
-	(*KeyPermission)(nil),                // 121: concur.admin.v1.KeyPermission
-	(*HashPasswordRequest)(nil),          // 122: concur.admin.v1.HashPasswordRequest
-	(*HashPasswordResponse)(nil),         // 123: concur.admin.v1.HashPasswordResponse
-	(*ConvertRootPasswordRequest)(nil),   // 124: concur.admin.v1.ConvertRootPasswordRequest
-	(*ConvertRootPasswordResponse)(nil),  // 125: concur.admin.v1.ConvertRootPasswordResponse
-	(*LocateKeyspaceRequest)(nil),        // 126: concur.admin.v1.LocateKeyspaceRequest
-	(*LocateKeyspaceResponse)(nil),       // 127: concur.admin.v1.LocateKeyspaceResponse
-	(*RouteLocation)(nil),                // 128: concur.admin.v1.RouteLocation
-	(*Keyspace)(nil),                     // 129: concur.admin.v1.Keyspace
-	(*Route)(nil),                        // 130: concur.admin.v1.Route
-	(*KeyspaceResponse)(nil),             // 131: concur.admin.v1.KeyspaceResponse
-	(*CreateKeyspaceRequest)(nil),        // 132: concur.admin.v1.CreateKeyspaceRequest
-	(*AddRouteRequest)(nil),              // 133: concur.admin.v1.AddRouteRequest
-	(*UpdateKeyspaceRequest)(nil),        // 134: concur.admin.v1.UpdateKeyspaceRequest
-	(*RemoveRouteRequest)(nil),           // 135: concur.admin.v1.RemoveRouteRequest
-	(*RemoveKeyspaceRequest)(nil),        // 136: concur.admin.v1.RemoveKeyspaceRequest
-	(*UsageRequest)(nil),                 // 137: concur.admin.v1.UsageRequest
-	(*UsageResponse)(nil),                // 138: concur.admin.v1.UsageResponse
-	(*UsageGroup)(nil),                   // 139: concur.admin.v1.UsageGroup
-	(*RequestsRequest)(nil),              // 140: concur.admin.v1.RequestsRequest
-	(*RequestsResponse)(nil),             // 141: concur.admin.v1.RequestsResponse
-	(*RequestRecord)(nil),                // 142: concur.admin.v1.RequestRecord
-	(*KeyOperation)(nil),                 // 143: concur.admin.v1.KeyOperation
-	nil,                                  // 144: concur.admin.v1.NodeStatus.SettingsEntry
+	(*QuorumOrder)(nil),                  // 63: concur.admin.v1.QuorumOrder
+	(*RemoveNamespaceRequest)(nil),       // 64: concur.admin.v1.RemoveNamespaceRequest
+	(*CancelNamespaceChangeRequest)(nil), // 65: concur.admin.v1.CancelNamespaceChangeRequest
+	(*RecoverNamespaceRequest)(nil),      // 66: concur.admin.v1.RecoverNamespaceRequest
+	(*RecoverNamespaceResponse)(nil),     // 67: concur.admin.v1.RecoverNamespaceResponse
+	(*ReleaseFormerCopiesRequest)(nil),   // 68: concur.admin.v1.ReleaseFormerCopiesRequest
+	(*SetTransactionScopeRequest)(nil),   // 69: concur.admin.v1.SetTransactionScopeRequest
+	(*NamespaceResponse)(nil),            // 70: concur.admin.v1.NamespaceResponse
+	(*Configuration)(nil),                // 71: concur.admin.v1.Configuration
+	(*Member)(nil),                       // 72: concur.admin.v1.Member
+	(*Quorums)(nil),                      // 73: concur.admin.v1.Quorums
+	(*ListMembersRequest)(nil),           // 74: concur.admin.v1.ListMembersRequest
+	(*MemberRequest)(nil),                // 75: concur.admin.v1.MemberRequest
+	(*AddMemberRequest)(nil),             // 76: concur.admin.v1.AddMemberRequest
+	(*SetMemberAddressesRequest)(nil),    // 77: concur.admin.v1.SetMemberAddressesRequest
+	(*SetMemberWeightRequest)(nil),       // 78: concur.admin.v1.SetMemberWeightRequest
+	(*SwitchStrategyRequest)(nil),        // 79: concur.admin.v1.SwitchStrategyRequest
+	(*SetQuorumsRequest)(nil),            // 80: concur.admin.v1.SetQuorumsRequest
+	(*ConfigurationResponse)(nil),        // 81: concur.admin.v1.ConfigurationResponse
+	(*EraseRequest)(nil),                 // 82: concur.admin.v1.EraseRequest
+	(*ScrubRequest)(nil),                 // 83: concur.admin.v1.ScrubRequest
+	(*EraseResponse)(nil),                // 84: concur.admin.v1.EraseResponse
+	(*EraseWithinRequest)(nil),           // 85: concur.admin.v1.EraseWithinRequest
+	(*EraseWithinResponse)(nil),          // 86: concur.admin.v1.EraseWithinResponse
+	(*ListAuditEntriesRequest)(nil),      // 87: concur.admin.v1.ListAuditEntriesRequest
+	(*ListAuditEntriesResponse)(nil),     // 88: concur.admin.v1.ListAuditEntriesResponse
+	(*AuditEntry)(nil),                   // 89: concur.admin.v1.AuditEntry
+	(*CutBackupRequest)(nil),             // 90: concur.admin.v1.CutBackupRequest
+	(*CutBackupResponse)(nil),            // 91: concur.admin.v1.CutBackupResponse
+	(*ConfirmBackupRequest)(nil),         // 92: concur.admin.v1.ConfirmBackupRequest
+	(*ConfirmBackupResponse)(nil),        // 93: concur.admin.v1.ConfirmBackupResponse
+	(*LoginRequest)(nil),                 // 94: concur.admin.v1.LoginRequest
+	(*LoginResponse)(nil),                // 95: concur.admin.v1.LoginResponse
+	(*Operator)(nil),                     // 96: concur.admin.v1.Operator
+	(*RecoverDirectoryRequest)(nil),      // 97: concur.admin.v1.RecoverDirectoryRequest
+	(*RecoverDirectoryResponse)(nil),     // 98: concur.admin.v1.RecoverDirectoryResponse
+	(*ResumeDirectoryRequest)(nil),       // 99: concur.admin.v1.ResumeDirectoryRequest
+	(*ResumeDirectoryResponse)(nil),      // 100: concur.admin.v1.ResumeDirectoryResponse
+	(*RestoreTarget)(nil),                // 101: concur.admin.v1.RestoreTarget
+	(*PlanRestoreResponse)(nil),          // 102: concur.admin.v1.PlanRestoreResponse
+	(*RestoreNamespaceRequest)(nil),      // 103: concur.admin.v1.RestoreNamespaceRequest
+	(*GetRestoreRequest)(nil),            // 104: concur.admin.v1.GetRestoreRequest
+	(*RestoreProgress)(nil),              // 105: concur.admin.v1.RestoreProgress
+	(*SavedOperator)(nil),                // 106: concur.admin.v1.SavedOperator
+	(*SavedOperators)(nil),               // 107: concur.admin.v1.SavedOperators
+	(*ListOperatorsRequest)(nil),         // 108: concur.admin.v1.ListOperatorsRequest
+	(*ListOperatorsResponse)(nil),        // 109: concur.admin.v1.ListOperatorsResponse
+	(*AddOperatorRequest)(nil),           // 110: concur.admin.v1.AddOperatorRequest
+	(*AddOperatorResponse)(nil),          // 111: concur.admin.v1.AddOperatorResponse
+	(*UpdateOperatorRequest)(nil),        // 112: concur.admin.v1.UpdateOperatorRequest
+	(*UpdateOperatorResponse)(nil),       // 113: concur.admin.v1.UpdateOperatorResponse
+	(*RemoveOperatorRequest)(nil),        // 114: concur.admin.v1.RemoveOperatorRequest
+	(*RemoveOperatorResponse)(nil),       // 115: concur.admin.v1.RemoveOperatorResponse
+	(*SetStrictAccessRequest)(nil),       // 116: concur.admin.v1.SetStrictAccessRequest
+	(*SetStrictAccessResponse)(nil),      // 117: concur.admin.v1.SetStrictAccessResponse
+	(*ExportUsersRequest)(nil),           // 118: concur.admin.v1.ExportUsersRequest
+	(*ExportUsersResponse)(nil),          // 119: concur.admin.v1.ExportUsersResponse
+	(*StoreUser)(nil),                    // 120: concur.admin.v1.StoreUser
+	(*StoreRole)(nil),                    // 121: concur.admin.v1.StoreRole
+	(*KeyPermission)(nil),                // 122: concur.admin.v1.KeyPermission
+	(*HashPasswordRequest)(nil),          // 123: concur.admin.v1.HashPasswordRequest
+	(*HashPasswordResponse)(nil),         // 124: concur.admin.v1.HashPasswordResponse
+	(*ConvertRootPasswordRequest)(nil),   // 125: concur.admin.v1.ConvertRootPasswordRequest
+	(*ConvertRootPasswordResponse)(nil),  // 126: concur.admin.v1.ConvertRootPasswordResponse
+	(*LocateKeyspaceRequest)(nil),        // 127: concur.admin.v1.LocateKeyspaceRequest
+	(*LocateKeyspaceResponse)(nil),       // 128: concur.admin.v1.LocateKeyspaceResponse
+	(*RouteLocation)(nil),                // 129: concur.admin.v1.RouteLocation
+	(*Keyspace)(nil),                     // 130: concur.admin.v1.Keyspace
+	(*Route)(nil),                        // 131: concur.admin.v1.Route
+	(*KeyspaceResponse)(nil),             // 132: concur.admin.v1.KeyspaceResponse
+	(*CreateKeyspaceRequest)(nil),        // 133: concur.admin.v1.CreateKeyspaceRequest
+	(*AddRouteRequest)(nil),              // 134: concur.admin.v1.AddRouteRequest
+	(*UpdateKeyspaceRequest)(nil),        // 135: concur.admin.v1.UpdateKeyspaceRequest
+	(*RemoveRouteRequest)(nil),           // 136: concur.admin.v1.RemoveRouteRequest
+	(*RemoveKeyspaceRequest)(nil),        // 137: concur.admin.v1.RemoveKeyspaceRequest
+	(*UsageRequest)(nil),                 // 138: concur.admin.v1.UsageRequest
+	(*UsageResponse)(nil),                // 139: concur.admin.v1.UsageResponse
+	(*UsageGroup)(nil),                   // 140: concur.admin.v1.UsageGroup
+	(*RequestsRequest)(nil),              // 141: concur.admin.v1.RequestsRequest
+	(*RequestsResponse)(nil),             // 142: concur.admin.v1.RequestsResponse
+	(*RequestRecord)(nil),                // 143: concur.admin.v1.RequestRecord
+	(*KeyOperation)(nil),                 // 144: concur.admin.v1.KeyOperation
+	nil,                                  // 145: concur.admin.v1.NodeStatus.SettingsEntry
 }
 var file_concur_admin_proto_depIdxs = []int32{
 	20,  // 0: concur.admin.v1.LocateResponse.members:type_name -> concur.admin.v1.MemberLocation
@@ -12040,7 +12110,7 @@ var file_concur_admin_proto_depIdxs = []int32{
 	28,  // 7: concur.admin.v1.NodeStatus.replicas:type_name -> concur.admin.v1.ReplicaStatus
 	23,  // 8: concur.admin.v1.NodeStatus.findings:type_name -> concur.admin.v1.Finding
 	28,  // 9: concur.admin.v1.NodeStatus.removed_replicas:type_name -> concur.admin.v1.ReplicaStatus
-	144, // 10: concur.admin.v1.NodeStatus.settings:type_name -> concur.admin.v1.NodeStatus.SettingsEntry
+	145, // 10: concur.admin.v1.NodeStatus.settings:type_name -> concur.admin.v1.NodeStatus.SettingsEntry
 	26,  // 11: concur.admin.v1.NodeStatus.certificates:type_name -> concur.admin.v1.LoadedCertificates
 	27,  // 12: concur.admin.v1.LoadedCertificates.presented:type_name -> concur.admin.v1.Certificate
 	27,  // 13: concur.admin.v1.LoadedCertificates.trusted:type_name -> concur.admin.v1.Certificate
@@ -12054,7 +12124,7 @@ var file_concur_admin_proto_depIdxs = []int32{
 	35,  // 21: concur.admin.v1.Cluster.moves:type_name -> concur.admin.v1.Move
 	36,  // 22: concur.admin.v1.Cluster.erasures:type_name -> concur.admin.v1.PendingErasure
 	34,  // 23: concur.admin.v1.Cluster.successions:type_name -> concur.admin.v1.Succession
-	129, // 24: concur.admin.v1.Cluster.keyspaces:type_name -> concur.admin.v1.Keyspace
+	130, // 24: concur.admin.v1.Cluster.keyspaces:type_name -> concur.admin.v1.Keyspace
 	55,  // 25: concur.admin.v1.Cluster.default_settings:type_name -> concur.admin.v1.Settings
 	37,  // 26: concur.admin.v1.Cluster.erasure_backlogs:type_name -> concur.admin.v1.ErasureBacklog
 	6,   // 27: concur.admin.v1.Operation.state:type_name -> concur.admin.v1.Operation.State
@@ -12073,7 +12143,7 @@ var file_concur_admin_proto_depIdxs = []int32{
 	55,  // 40: concur.admin.v1.Namespace.configured_settings:type_name -> concur.admin.v1.Settings
 	56,  // 41: concur.admin.v1.Namespace.outage:type_name -> concur.admin.v1.Outage
 	54,  // 42: concur.admin.v1.Namespace.dropped_voters:type_name -> concur.admin.v1.NameList
-	72,  // 43: concur.admin.v1.Namespace.quorums:type_name -> concur.admin.v1.Quorums
+	73,  // 43: concur.admin.v1.Namespace.quorums:type_name -> concur.admin.v1.Quorums
 	53,  // 44: concur.admin.v1.Namespace.weights:type_name -> concur.admin.v1.MemberWeight
 	54,  // 45: concur.admin.v1.Settings.lead:type_name -> concur.admin.v1.NameList
 	52,  // 46: concur.admin.v1.ListNamespacesResponse.namespaces:type_name -> concur.admin.v1.Namespace
@@ -12085,185 +12155,187 @@ var file_concur_admin_proto_depIdxs = []int32{
 	54,  // 52: concur.admin.v1.UpdateNamespaceRequest.observers:type_name -> concur.admin.v1.NameList
 	55,  // 53: concur.admin.v1.UpdateNamespaceRequest.settings:type_name -> concur.admin.v1.Settings
 	54,  // 54: concur.admin.v1.UpdateNamespaceRequest.preferred_voters:type_name -> concur.admin.v1.NameList
-	34,  // 55: concur.admin.v1.RecoverNamespaceResponse.succession:type_name -> concur.admin.v1.Succession
-	39,  // 56: concur.admin.v1.RecoverNamespaceResponse.operation:type_name -> concur.admin.v1.Operation
-	33,  // 57: concur.admin.v1.RecoverNamespaceResponse.cluster:type_name -> concur.admin.v1.Cluster
-	52,  // 58: concur.admin.v1.NamespaceResponse.namespace:type_name -> concur.admin.v1.Namespace
-	39,  // 59: concur.admin.v1.NamespaceResponse.operation:type_name -> concur.admin.v1.Operation
-	33,  // 60: concur.admin.v1.NamespaceResponse.cluster:type_name -> concur.admin.v1.Cluster
-	71,  // 61: concur.admin.v1.Configuration.members:type_name -> concur.admin.v1.Member
-	72,  // 62: concur.admin.v1.Configuration.quorums:type_name -> concur.admin.v1.Quorums
-	10,  // 63: concur.admin.v1.Member.role:type_name -> concur.admin.v1.Member.Role
-	11,  // 64: concur.admin.v1.Quorums.rule:type_name -> concur.admin.v1.Quorums.Rule
-	72,  // 65: concur.admin.v1.SetQuorumsRequest.quorums:type_name -> concur.admin.v1.Quorums
-	70,  // 66: concur.admin.v1.ConfigurationResponse.configuration:type_name -> concur.admin.v1.Configuration
-	39,  // 67: concur.admin.v1.ConfigurationResponse.operation:type_name -> concur.admin.v1.Operation
-	39,  // 68: concur.admin.v1.EraseResponse.operation:type_name -> concur.admin.v1.Operation
-	33,  // 69: concur.admin.v1.EraseResponse.cluster:type_name -> concur.admin.v1.Cluster
-	39,  // 70: concur.admin.v1.EraseWithinResponse.operation:type_name -> concur.admin.v1.Operation
-	88,  // 71: concur.admin.v1.ListAuditEntriesResponse.entries:type_name -> concur.admin.v1.AuditEntry
-	33,  // 72: concur.admin.v1.ListAuditEntriesResponse.cluster:type_name -> concur.admin.v1.Cluster
-	12,  // 73: concur.admin.v1.AuditEntry.event:type_name -> concur.admin.v1.AuditEntry.Event
-	54,  // 74: concur.admin.v1.AuditEntry.jurisdictions:type_name -> concur.admin.v1.NameList
-	54,  // 75: concur.admin.v1.AuditEntry.regions:type_name -> concur.admin.v1.NameList
-	13,  // 76: concur.admin.v1.AuditEntry.origin:type_name -> concur.admin.v1.AuditEntry.Origin
-	14,  // 77: concur.admin.v1.AuditEntry.cause:type_name -> concur.admin.v1.AuditEntry.Cause
-	15,  // 78: concur.admin.v1.CutBackupRequest.step:type_name -> concur.admin.v1.CutBackupRequest.Step
-	3,   // 79: concur.admin.v1.LoginResponse.role:type_name -> concur.admin.v1.OperatorRole
-	3,   // 80: concur.admin.v1.Operator.role:type_name -> concur.admin.v1.OperatorRole
-	61,  // 81: concur.admin.v1.RestoreTarget.creation:type_name -> concur.admin.v1.CreateNamespaceRequest
-	100, // 82: concur.admin.v1.RestoreNamespaceRequest.target:type_name -> concur.admin.v1.RestoreTarget
-	3,   // 83: concur.admin.v1.SavedOperator.role:type_name -> concur.admin.v1.OperatorRole
-	105, // 84: concur.admin.v1.SavedOperators.operators:type_name -> concur.admin.v1.SavedOperator
-	95,  // 85: concur.admin.v1.ListOperatorsResponse.operators:type_name -> concur.admin.v1.Operator
-	3,   // 86: concur.admin.v1.AddOperatorRequest.role:type_name -> concur.admin.v1.OperatorRole
-	3,   // 87: concur.admin.v1.UpdateOperatorRequest.role:type_name -> concur.admin.v1.OperatorRole
-	119, // 88: concur.admin.v1.ExportUsersResponse.users:type_name -> concur.admin.v1.StoreUser
-	120, // 89: concur.admin.v1.ExportUsersResponse.roles:type_name -> concur.admin.v1.StoreRole
-	121, // 90: concur.admin.v1.StoreRole.permissions:type_name -> concur.admin.v1.KeyPermission
-	128, // 91: concur.admin.v1.LocateKeyspaceResponse.routes:type_name -> concur.admin.v1.RouteLocation
-	19,  // 92: concur.admin.v1.RouteLocation.shards:type_name -> concur.admin.v1.LocateResponse
-	130, // 93: concur.admin.v1.Keyspace.routes:type_name -> concur.admin.v1.Route
-	129, // 94: concur.admin.v1.KeyspaceResponse.keyspace:type_name -> concur.admin.v1.Keyspace
-	39,  // 95: concur.admin.v1.KeyspaceResponse.operation:type_name -> concur.admin.v1.Operation
-	33,  // 96: concur.admin.v1.KeyspaceResponse.cluster:type_name -> concur.admin.v1.Cluster
-	9,   // 97: concur.admin.v1.AddRouteRequest.survive:type_name -> concur.admin.v1.Namespace.Survival
-	55,  // 98: concur.admin.v1.AddRouteRequest.settings:type_name -> concur.admin.v1.Settings
-	62,  // 99: concur.admin.v1.UpdateKeyspaceRequest.update:type_name -> concur.admin.v1.UpdateNamespaceRequest
-	139, // 100: concur.admin.v1.UsageResponse.groups:type_name -> concur.admin.v1.UsageGroup
-	139, // 101: concur.admin.v1.UsageResponse.remainder:type_name -> concur.admin.v1.UsageGroup
-	142, // 102: concur.admin.v1.RequestsResponse.records:type_name -> concur.admin.v1.RequestRecord
-	143, // 103: concur.admin.v1.RequestRecord.operations:type_name -> concur.admin.v1.KeyOperation
-	16,  // 104: concur.admin.v1.RequestRecord.outcome:type_name -> concur.admin.v1.RequestRecord.Outcome
-	93,  // 105: concur.admin.v1.Admin.Login:input_type -> concur.admin.v1.LoginRequest
-	18,  // 106: concur.admin.v1.Admin.Locate:input_type -> concur.admin.v1.LocateRequest
-	126, // 107: concur.admin.v1.Admin.LocateKeyspace:input_type -> concur.admin.v1.LocateKeyspaceRequest
-	21,  // 108: concur.admin.v1.Admin.Status:input_type -> concur.admin.v1.StatusRequest
-	31,  // 109: concur.admin.v1.Admin.GetCluster:input_type -> concur.admin.v1.GetClusterRequest
-	32,  // 110: concur.admin.v1.Admin.Bootstrap:input_type -> concur.admin.v1.BootstrapRequest
-	38,  // 111: concur.admin.v1.Admin.GetOperation:input_type -> concur.admin.v1.GetOperationRequest
-	41,  // 112: concur.admin.v1.Admin.ListRegions:input_type -> concur.admin.v1.ListRegionsRequest
-	43,  // 113: concur.admin.v1.Admin.AddRegion:input_type -> concur.admin.v1.AddRegionRequest
-	46,  // 114: concur.admin.v1.Admin.ListNodes:input_type -> concur.admin.v1.ListNodesRequest
-	48,  // 115: concur.admin.v1.Admin.AddNode:input_type -> concur.admin.v1.AddNodeRequest
-	49,  // 116: concur.admin.v1.Admin.DrainNode:input_type -> concur.admin.v1.NodeRequest
-	49,  // 117: concur.admin.v1.Admin.RebuildNode:input_type -> concur.admin.v1.NodeRequest
-	50,  // 118: concur.admin.v1.Admin.RemoveNode:input_type -> concur.admin.v1.RemoveNodeRequest
-	49,  // 119: concur.admin.v1.Admin.CancelNodeChange:input_type -> concur.admin.v1.NodeRequest
-	57,  // 120: concur.admin.v1.Admin.ListNamespaces:input_type -> concur.admin.v1.ListNamespacesRequest
-	59,  // 121: concur.admin.v1.Admin.GetNamespace:input_type -> concur.admin.v1.GetNamespaceRequest
-	61,  // 122: concur.admin.v1.Admin.CreateNamespace:input_type -> concur.admin.v1.CreateNamespaceRequest
-	62,  // 123: concur.admin.v1.Admin.UpdateNamespace:input_type -> concur.admin.v1.UpdateNamespaceRequest
-	63,  // 124: concur.admin.v1.Admin.RemoveNamespace:input_type -> concur.admin.v1.RemoveNamespaceRequest
-	64,  // 125: concur.admin.v1.Admin.CancelNamespaceChange:input_type -> concur.admin.v1.CancelNamespaceChangeRequest
-	65,  // 126: concur.admin.v1.Admin.RecoverNamespace:input_type -> concur.admin.v1.RecoverNamespaceRequest
-	67,  // 127: concur.admin.v1.Admin.ReleaseFormerCopies:input_type -> concur.admin.v1.ReleaseFormerCopiesRequest
-	68,  // 128: concur.admin.v1.Admin.SetTransactionScope:input_type -> concur.admin.v1.SetTransactionScopeRequest
-	132, // 129: concur.admin.v1.Admin.CreateKeyspace:input_type -> concur.admin.v1.CreateKeyspaceRequest
-	133, // 130: concur.admin.v1.Admin.AddRoute:input_type -> concur.admin.v1.AddRouteRequest
-	134, // 131: concur.admin.v1.Admin.UpdateKeyspace:input_type -> concur.admin.v1.UpdateKeyspaceRequest
-	135, // 132: concur.admin.v1.Admin.RemoveRoute:input_type -> concur.admin.v1.RemoveRouteRequest
-	136, // 133: concur.admin.v1.Admin.RemoveKeyspace:input_type -> concur.admin.v1.RemoveKeyspaceRequest
-	73,  // 134: concur.admin.v1.Admin.ListMembers:input_type -> concur.admin.v1.ListMembersRequest
-	75,  // 135: concur.admin.v1.Admin.AddMember:input_type -> concur.admin.v1.AddMemberRequest
-	74,  // 136: concur.admin.v1.Admin.RemoveMember:input_type -> concur.admin.v1.MemberRequest
-	74,  // 137: concur.admin.v1.Admin.PromoteMember:input_type -> concur.admin.v1.MemberRequest
-	74,  // 138: concur.admin.v1.Admin.RebuildMember:input_type -> concur.admin.v1.MemberRequest
-	76,  // 139: concur.admin.v1.Admin.SetMemberAddresses:input_type -> concur.admin.v1.SetMemberAddressesRequest
-	77,  // 140: concur.admin.v1.Admin.SetMemberWeight:input_type -> concur.admin.v1.SetMemberWeightRequest
-	74,  // 141: concur.admin.v1.Admin.TransferLeadership:input_type -> concur.admin.v1.MemberRequest
-	78,  // 142: concur.admin.v1.Admin.SwitchStrategy:input_type -> concur.admin.v1.SwitchStrategyRequest
-	79,  // 143: concur.admin.v1.Admin.SetQuorums:input_type -> concur.admin.v1.SetQuorumsRequest
-	81,  // 144: concur.admin.v1.Admin.Erase:input_type -> concur.admin.v1.EraseRequest
-	84,  // 145: concur.admin.v1.Admin.EraseWithin:input_type -> concur.admin.v1.EraseWithinRequest
-	82,  // 146: concur.admin.v1.Admin.Scrub:input_type -> concur.admin.v1.ScrubRequest
-	86,  // 147: concur.admin.v1.Admin.ListAuditEntries:input_type -> concur.admin.v1.ListAuditEntriesRequest
-	91,  // 148: concur.admin.v1.Admin.ConfirmBackup:input_type -> concur.admin.v1.ConfirmBackupRequest
-	89,  // 149: concur.admin.v1.Admin.CutBackup:input_type -> concur.admin.v1.CutBackupRequest
-	100, // 150: concur.admin.v1.Admin.PlanRestore:input_type -> concur.admin.v1.RestoreTarget
-	102, // 151: concur.admin.v1.Admin.RestoreNamespace:input_type -> concur.admin.v1.RestoreNamespaceRequest
-	103, // 152: concur.admin.v1.Admin.GetRestore:input_type -> concur.admin.v1.GetRestoreRequest
-	107, // 153: concur.admin.v1.Admin.ExportOperators:input_type -> concur.admin.v1.ListOperatorsRequest
-	106, // 154: concur.admin.v1.Admin.ImportOperators:input_type -> concur.admin.v1.SavedOperators
-	96,  // 155: concur.admin.v1.Admin.RecoverDirectory:input_type -> concur.admin.v1.RecoverDirectoryRequest
-	98,  // 156: concur.admin.v1.Admin.ResumeDirectory:input_type -> concur.admin.v1.ResumeDirectoryRequest
-	107, // 157: concur.admin.v1.Admin.ListOperators:input_type -> concur.admin.v1.ListOperatorsRequest
-	109, // 158: concur.admin.v1.Admin.AddOperator:input_type -> concur.admin.v1.AddOperatorRequest
-	111, // 159: concur.admin.v1.Admin.UpdateOperator:input_type -> concur.admin.v1.UpdateOperatorRequest
-	113, // 160: concur.admin.v1.Admin.RemoveOperator:input_type -> concur.admin.v1.RemoveOperatorRequest
-	115, // 161: concur.admin.v1.Admin.SetStrictAccess:input_type -> concur.admin.v1.SetStrictAccessRequest
-	124, // 162: concur.admin.v1.Admin.ConvertRootPassword:input_type -> concur.admin.v1.ConvertRootPasswordRequest
-	117, // 163: concur.admin.v1.Admin.ExportUsers:input_type -> concur.admin.v1.ExportUsersRequest
-	122, // 164: concur.admin.v1.Admin.HashPassword:input_type -> concur.admin.v1.HashPasswordRequest
-	137, // 165: concur.admin.v1.Admin.Usage:input_type -> concur.admin.v1.UsageRequest
-	140, // 166: concur.admin.v1.Admin.Requests:input_type -> concur.admin.v1.RequestsRequest
-	94,  // 167: concur.admin.v1.Admin.Login:output_type -> concur.admin.v1.LoginResponse
-	19,  // 168: concur.admin.v1.Admin.Locate:output_type -> concur.admin.v1.LocateResponse
-	127, // 169: concur.admin.v1.Admin.LocateKeyspace:output_type -> concur.admin.v1.LocateKeyspaceResponse
-	22,  // 170: concur.admin.v1.Admin.Status:output_type -> concur.admin.v1.StatusResponse
-	33,  // 171: concur.admin.v1.Admin.GetCluster:output_type -> concur.admin.v1.Cluster
-	33,  // 172: concur.admin.v1.Admin.Bootstrap:output_type -> concur.admin.v1.Cluster
-	39,  // 173: concur.admin.v1.Admin.GetOperation:output_type -> concur.admin.v1.Operation
-	42,  // 174: concur.admin.v1.Admin.ListRegions:output_type -> concur.admin.v1.ListRegionsResponse
-	44,  // 175: concur.admin.v1.Admin.AddRegion:output_type -> concur.admin.v1.RegionResponse
-	47,  // 176: concur.admin.v1.Admin.ListNodes:output_type -> concur.admin.v1.ListNodesResponse
-	51,  // 177: concur.admin.v1.Admin.AddNode:output_type -> concur.admin.v1.NodeResponse
-	51,  // 178: concur.admin.v1.Admin.DrainNode:output_type -> concur.admin.v1.NodeResponse
-	51,  // 179: concur.admin.v1.Admin.RebuildNode:output_type -> concur.admin.v1.NodeResponse
-	51,  // 180: concur.admin.v1.Admin.RemoveNode:output_type -> concur.admin.v1.NodeResponse
-	51,  // 181: concur.admin.v1.Admin.CancelNodeChange:output_type -> concur.admin.v1.NodeResponse
-	58,  // 182: concur.admin.v1.Admin.ListNamespaces:output_type -> concur.admin.v1.ListNamespacesResponse
-	60,  // 183: concur.admin.v1.Admin.GetNamespace:output_type -> concur.admin.v1.GetNamespaceResponse
-	69,  // 184: concur.admin.v1.Admin.CreateNamespace:output_type -> concur.admin.v1.NamespaceResponse
-	69,  // 185: concur.admin.v1.Admin.UpdateNamespace:output_type -> concur.admin.v1.NamespaceResponse
-	69,  // 186: concur.admin.v1.Admin.RemoveNamespace:output_type -> concur.admin.v1.NamespaceResponse
-	69,  // 187: concur.admin.v1.Admin.CancelNamespaceChange:output_type -> concur.admin.v1.NamespaceResponse
-	66,  // 188: concur.admin.v1.Admin.RecoverNamespace:output_type -> concur.admin.v1.RecoverNamespaceResponse
-	69,  // 189: concur.admin.v1.Admin.ReleaseFormerCopies:output_type -> concur.admin.v1.NamespaceResponse
-	69,  // 190: concur.admin.v1.Admin.SetTransactionScope:output_type -> concur.admin.v1.NamespaceResponse
-	131, // 191: concur.admin.v1.Admin.CreateKeyspace:output_type -> concur.admin.v1.KeyspaceResponse
-	131, // 192: concur.admin.v1.Admin.AddRoute:output_type -> concur.admin.v1.KeyspaceResponse
-	131, // 193: concur.admin.v1.Admin.UpdateKeyspace:output_type -> concur.admin.v1.KeyspaceResponse
-	131, // 194: concur.admin.v1.Admin.RemoveRoute:output_type -> concur.admin.v1.KeyspaceResponse
-	131, // 195: concur.admin.v1.Admin.RemoveKeyspace:output_type -> concur.admin.v1.KeyspaceResponse
-	70,  // 196: concur.admin.v1.Admin.ListMembers:output_type -> concur.admin.v1.Configuration
-	80,  // 197: concur.admin.v1.Admin.AddMember:output_type -> concur.admin.v1.ConfigurationResponse
-	80,  // 198: concur.admin.v1.Admin.RemoveMember:output_type -> concur.admin.v1.ConfigurationResponse
-	80,  // 199: concur.admin.v1.Admin.PromoteMember:output_type -> concur.admin.v1.ConfigurationResponse
-	80,  // 200: concur.admin.v1.Admin.RebuildMember:output_type -> concur.admin.v1.ConfigurationResponse
-	80,  // 201: concur.admin.v1.Admin.SetMemberAddresses:output_type -> concur.admin.v1.ConfigurationResponse
-	80,  // 202: concur.admin.v1.Admin.SetMemberWeight:output_type -> concur.admin.v1.ConfigurationResponse
-	80,  // 203: concur.admin.v1.Admin.TransferLeadership:output_type -> concur.admin.v1.ConfigurationResponse
-	80,  // 204: concur.admin.v1.Admin.SwitchStrategy:output_type -> concur.admin.v1.ConfigurationResponse
-	80,  // 205: concur.admin.v1.Admin.SetQuorums:output_type -> concur.admin.v1.ConfigurationResponse
-	83,  // 206: concur.admin.v1.Admin.Erase:output_type -> concur.admin.v1.EraseResponse
-	85,  // 207: concur.admin.v1.Admin.EraseWithin:output_type -> concur.admin.v1.EraseWithinResponse
-	83,  // 208: concur.admin.v1.Admin.Scrub:output_type -> concur.admin.v1.EraseResponse
-	87,  // 209: concur.admin.v1.Admin.ListAuditEntries:output_type -> concur.admin.v1.ListAuditEntriesResponse
-	92,  // 210: concur.admin.v1.Admin.ConfirmBackup:output_type -> concur.admin.v1.ConfirmBackupResponse
-	90,  // 211: concur.admin.v1.Admin.CutBackup:output_type -> concur.admin.v1.CutBackupResponse
-	101, // 212: concur.admin.v1.Admin.PlanRestore:output_type -> concur.admin.v1.PlanRestoreResponse
-	104, // 213: concur.admin.v1.Admin.RestoreNamespace:output_type -> concur.admin.v1.RestoreProgress
-	104, // 214: concur.admin.v1.Admin.GetRestore:output_type -> concur.admin.v1.RestoreProgress
-	106, // 215: concur.admin.v1.Admin.ExportOperators:output_type -> concur.admin.v1.SavedOperators
-	106, // 216: concur.admin.v1.Admin.ImportOperators:output_type -> concur.admin.v1.SavedOperators
-	97,  // 217: concur.admin.v1.Admin.RecoverDirectory:output_type -> concur.admin.v1.RecoverDirectoryResponse
-	99,  // 218: concur.admin.v1.Admin.ResumeDirectory:output_type -> concur.admin.v1.ResumeDirectoryResponse
-	108, // 219: concur.admin.v1.Admin.ListOperators:output_type -> concur.admin.v1.ListOperatorsResponse
-	110, // 220: concur.admin.v1.Admin.AddOperator:output_type -> concur.admin.v1.AddOperatorResponse
-	112, // 221: concur.admin.v1.Admin.UpdateOperator:output_type -> concur.admin.v1.UpdateOperatorResponse
-	114, // 222: concur.admin.v1.Admin.RemoveOperator:output_type -> concur.admin.v1.RemoveOperatorResponse
-	116, // 223: concur.admin.v1.Admin.SetStrictAccess:output_type -> concur.admin.v1.SetStrictAccessResponse
-	125, // 224: concur.admin.v1.Admin.ConvertRootPassword:output_type -> concur.admin.v1.ConvertRootPasswordResponse
-	118, // 225: concur.admin.v1.Admin.ExportUsers:output_type -> concur.admin.v1.ExportUsersResponse
-	123, // 226: concur.admin.v1.Admin.HashPassword:output_type -> concur.admin.v1.HashPasswordResponse
-	138, // 227: concur.admin.v1.Admin.Usage:output_type -> concur.admin.v1.UsageResponse
-	141, // 228: concur.admin.v1.Admin.Requests:output_type -> concur.admin.v1.RequestsResponse
-	167, // [167:229] is the sub-list for method output_type
-	105, // [105:167] is the sub-list for method input_type
-	105, // [105:105] is the sub-list for extension type_name
-	105, // [105:105] is the sub-list for extension extendee
-	0,   // [0:105] is the sub-list for field type_name
+	63,  // 55: concur.admin.v1.UpdateNamespaceRequest.quorum_order:type_name -> concur.admin.v1.QuorumOrder
+	73,  // 56: concur.admin.v1.QuorumOrder.quorums:type_name -> concur.admin.v1.Quorums
+	34,  // 57: concur.admin.v1.RecoverNamespaceResponse.succession:type_name -> concur.admin.v1.Succession
+	39,  // 58: concur.admin.v1.RecoverNamespaceResponse.operation:type_name -> concur.admin.v1.Operation
+	33,  // 59: concur.admin.v1.RecoverNamespaceResponse.cluster:type_name -> concur.admin.v1.Cluster
+	52,  // 60: concur.admin.v1.NamespaceResponse.namespace:type_name -> concur.admin.v1.Namespace
+	39,  // 61: concur.admin.v1.NamespaceResponse.operation:type_name -> concur.admin.v1.Operation
+	33,  // 62: concur.admin.v1.NamespaceResponse.cluster:type_name -> concur.admin.v1.Cluster
+	72,  // 63: concur.admin.v1.Configuration.members:type_name -> concur.admin.v1.Member
+	73,  // 64: concur.admin.v1.Configuration.quorums:type_name -> concur.admin.v1.Quorums
+	10,  // 65: concur.admin.v1.Member.role:type_name -> concur.admin.v1.Member.Role
+	11,  // 66: concur.admin.v1.Quorums.rule:type_name -> concur.admin.v1.Quorums.Rule
+	73,  // 67: concur.admin.v1.SetQuorumsRequest.quorums:type_name -> concur.admin.v1.Quorums
+	71,  // 68: concur.admin.v1.ConfigurationResponse.configuration:type_name -> concur.admin.v1.Configuration
+	39,  // 69: concur.admin.v1.ConfigurationResponse.operation:type_name -> concur.admin.v1.Operation
+	39,  // 70: concur.admin.v1.EraseResponse.operation:type_name -> concur.admin.v1.Operation
+	33,  // 71: concur.admin.v1.EraseResponse.cluster:type_name -> concur.admin.v1.Cluster
+	39,  // 72: concur.admin.v1.EraseWithinResponse.operation:type_name -> concur.admin.v1.Operation
+	89,  // 73: concur.admin.v1.ListAuditEntriesResponse.entries:type_name -> concur.admin.v1.AuditEntry
+	33,  // 74: concur.admin.v1.ListAuditEntriesResponse.cluster:type_name -> concur.admin.v1.Cluster
+	12,  // 75: concur.admin.v1.AuditEntry.event:type_name -> concur.admin.v1.AuditEntry.Event
+	54,  // 76: concur.admin.v1.AuditEntry.jurisdictions:type_name -> concur.admin.v1.NameList
+	54,  // 77: concur.admin.v1.AuditEntry.regions:type_name -> concur.admin.v1.NameList
+	13,  // 78: concur.admin.v1.AuditEntry.origin:type_name -> concur.admin.v1.AuditEntry.Origin
+	14,  // 79: concur.admin.v1.AuditEntry.cause:type_name -> concur.admin.v1.AuditEntry.Cause
+	15,  // 80: concur.admin.v1.CutBackupRequest.step:type_name -> concur.admin.v1.CutBackupRequest.Step
+	3,   // 81: concur.admin.v1.LoginResponse.role:type_name -> concur.admin.v1.OperatorRole
+	3,   // 82: concur.admin.v1.Operator.role:type_name -> concur.admin.v1.OperatorRole
+	61,  // 83: concur.admin.v1.RestoreTarget.creation:type_name -> concur.admin.v1.CreateNamespaceRequest
+	101, // 84: concur.admin.v1.RestoreNamespaceRequest.target:type_name -> concur.admin.v1.RestoreTarget
+	3,   // 85: concur.admin.v1.SavedOperator.role:type_name -> concur.admin.v1.OperatorRole
+	106, // 86: concur.admin.v1.SavedOperators.operators:type_name -> concur.admin.v1.SavedOperator
+	96,  // 87: concur.admin.v1.ListOperatorsResponse.operators:type_name -> concur.admin.v1.Operator
+	3,   // 88: concur.admin.v1.AddOperatorRequest.role:type_name -> concur.admin.v1.OperatorRole
+	3,   // 89: concur.admin.v1.UpdateOperatorRequest.role:type_name -> concur.admin.v1.OperatorRole
+	120, // 90: concur.admin.v1.ExportUsersResponse.users:type_name -> concur.admin.v1.StoreUser
+	121, // 91: concur.admin.v1.ExportUsersResponse.roles:type_name -> concur.admin.v1.StoreRole
+	122, // 92: concur.admin.v1.StoreRole.permissions:type_name -> concur.admin.v1.KeyPermission
+	129, // 93: concur.admin.v1.LocateKeyspaceResponse.routes:type_name -> concur.admin.v1.RouteLocation
+	19,  // 94: concur.admin.v1.RouteLocation.shards:type_name -> concur.admin.v1.LocateResponse
+	131, // 95: concur.admin.v1.Keyspace.routes:type_name -> concur.admin.v1.Route
+	130, // 96: concur.admin.v1.KeyspaceResponse.keyspace:type_name -> concur.admin.v1.Keyspace
+	39,  // 97: concur.admin.v1.KeyspaceResponse.operation:type_name -> concur.admin.v1.Operation
+	33,  // 98: concur.admin.v1.KeyspaceResponse.cluster:type_name -> concur.admin.v1.Cluster
+	9,   // 99: concur.admin.v1.AddRouteRequest.survive:type_name -> concur.admin.v1.Namespace.Survival
+	55,  // 100: concur.admin.v1.AddRouteRequest.settings:type_name -> concur.admin.v1.Settings
+	62,  // 101: concur.admin.v1.UpdateKeyspaceRequest.update:type_name -> concur.admin.v1.UpdateNamespaceRequest
+	140, // 102: concur.admin.v1.UsageResponse.groups:type_name -> concur.admin.v1.UsageGroup
+	140, // 103: concur.admin.v1.UsageResponse.remainder:type_name -> concur.admin.v1.UsageGroup
+	143, // 104: concur.admin.v1.RequestsResponse.records:type_name -> concur.admin.v1.RequestRecord
+	144, // 105: concur.admin.v1.RequestRecord.operations:type_name -> concur.admin.v1.KeyOperation
+	16,  // 106: concur.admin.v1.RequestRecord.outcome:type_name -> concur.admin.v1.RequestRecord.Outcome
+	94,  // 107: concur.admin.v1.Admin.Login:input_type -> concur.admin.v1.LoginRequest
+	18,  // 108: concur.admin.v1.Admin.Locate:input_type -> concur.admin.v1.LocateRequest
+	127, // 109: concur.admin.v1.Admin.LocateKeyspace:input_type -> concur.admin.v1.LocateKeyspaceRequest
+	21,  // 110: concur.admin.v1.Admin.Status:input_type -> concur.admin.v1.StatusRequest
+	31,  // 111: concur.admin.v1.Admin.GetCluster:input_type -> concur.admin.v1.GetClusterRequest
+	32,  // 112: concur.admin.v1.Admin.Bootstrap:input_type -> concur.admin.v1.BootstrapRequest
+	38,  // 113: concur.admin.v1.Admin.GetOperation:input_type -> concur.admin.v1.GetOperationRequest
+	41,  // 114: concur.admin.v1.Admin.ListRegions:input_type -> concur.admin.v1.ListRegionsRequest
+	43,  // 115: concur.admin.v1.Admin.AddRegion:input_type -> concur.admin.v1.AddRegionRequest
+	46,  // 116: concur.admin.v1.Admin.ListNodes:input_type -> concur.admin.v1.ListNodesRequest
+	48,  // 117: concur.admin.v1.Admin.AddNode:input_type -> concur.admin.v1.AddNodeRequest
+	49,  // 118: concur.admin.v1.Admin.DrainNode:input_type -> concur.admin.v1.NodeRequest
+	49,  // 119: concur.admin.v1.Admin.RebuildNode:input_type -> concur.admin.v1.NodeRequest
+	50,  // 120: concur.admin.v1.Admin.RemoveNode:input_type -> concur.admin.v1.RemoveNodeRequest
+	49,  // 121: concur.admin.v1.Admin.CancelNodeChange:input_type -> concur.admin.v1.NodeRequest
+	57,  // 122: concur.admin.v1.Admin.ListNamespaces:input_type -> concur.admin.v1.ListNamespacesRequest
+	59,  // 123: concur.admin.v1.Admin.GetNamespace:input_type -> concur.admin.v1.GetNamespaceRequest
+	61,  // 124: concur.admin.v1.Admin.CreateNamespace:input_type -> concur.admin.v1.CreateNamespaceRequest
+	62,  // 125: concur.admin.v1.Admin.UpdateNamespace:input_type -> concur.admin.v1.UpdateNamespaceRequest
+	64,  // 126: concur.admin.v1.Admin.RemoveNamespace:input_type -> concur.admin.v1.RemoveNamespaceRequest
+	65,  // 127: concur.admin.v1.Admin.CancelNamespaceChange:input_type -> concur.admin.v1.CancelNamespaceChangeRequest
+	66,  // 128: concur.admin.v1.Admin.RecoverNamespace:input_type -> concur.admin.v1.RecoverNamespaceRequest
+	68,  // 129: concur.admin.v1.Admin.ReleaseFormerCopies:input_type -> concur.admin.v1.ReleaseFormerCopiesRequest
+	69,  // 130: concur.admin.v1.Admin.SetTransactionScope:input_type -> concur.admin.v1.SetTransactionScopeRequest
+	133, // 131: concur.admin.v1.Admin.CreateKeyspace:input_type -> concur.admin.v1.CreateKeyspaceRequest
+	134, // 132: concur.admin.v1.Admin.AddRoute:input_type -> concur.admin.v1.AddRouteRequest
+	135, // 133: concur.admin.v1.Admin.UpdateKeyspace:input_type -> concur.admin.v1.UpdateKeyspaceRequest
+	136, // 134: concur.admin.v1.Admin.RemoveRoute:input_type -> concur.admin.v1.RemoveRouteRequest
+	137, // 135: concur.admin.v1.Admin.RemoveKeyspace:input_type -> concur.admin.v1.RemoveKeyspaceRequest
+	74,  // 136: concur.admin.v1.Admin.ListMembers:input_type -> concur.admin.v1.ListMembersRequest
+	76,  // 137: concur.admin.v1.Admin.AddMember:input_type -> concur.admin.v1.AddMemberRequest
+	75,  // 138: concur.admin.v1.Admin.RemoveMember:input_type -> concur.admin.v1.MemberRequest
+	75,  // 139: concur.admin.v1.Admin.PromoteMember:input_type -> concur.admin.v1.MemberRequest
+	75,  // 140: concur.admin.v1.Admin.RebuildMember:input_type -> concur.admin.v1.MemberRequest
+	77,  // 141: concur.admin.v1.Admin.SetMemberAddresses:input_type -> concur.admin.v1.SetMemberAddressesRequest
+	78,  // 142: concur.admin.v1.Admin.SetMemberWeight:input_type -> concur.admin.v1.SetMemberWeightRequest
+	75,  // 143: concur.admin.v1.Admin.TransferLeadership:input_type -> concur.admin.v1.MemberRequest
+	79,  // 144: concur.admin.v1.Admin.SwitchStrategy:input_type -> concur.admin.v1.SwitchStrategyRequest
+	80,  // 145: concur.admin.v1.Admin.SetQuorums:input_type -> concur.admin.v1.SetQuorumsRequest
+	82,  // 146: concur.admin.v1.Admin.Erase:input_type -> concur.admin.v1.EraseRequest
+	85,  // 147: concur.admin.v1.Admin.EraseWithin:input_type -> concur.admin.v1.EraseWithinRequest
+	83,  // 148: concur.admin.v1.Admin.Scrub:input_type -> concur.admin.v1.ScrubRequest
+	87,  // 149: concur.admin.v1.Admin.ListAuditEntries:input_type -> concur.admin.v1.ListAuditEntriesRequest
+	92,  // 150: concur.admin.v1.Admin.ConfirmBackup:input_type -> concur.admin.v1.ConfirmBackupRequest
+	90,  // 151: concur.admin.v1.Admin.CutBackup:input_type -> concur.admin.v1.CutBackupRequest
+	101, // 152: concur.admin.v1.Admin.PlanRestore:input_type -> concur.admin.v1.RestoreTarget
+	103, // 153: concur.admin.v1.Admin.RestoreNamespace:input_type -> concur.admin.v1.RestoreNamespaceRequest
+	104, // 154: concur.admin.v1.Admin.GetRestore:input_type -> concur.admin.v1.GetRestoreRequest
+	108, // 155: concur.admin.v1.Admin.ExportOperators:input_type -> concur.admin.v1.ListOperatorsRequest
+	107, // 156: concur.admin.v1.Admin.ImportOperators:input_type -> concur.admin.v1.SavedOperators
+	97,  // 157: concur.admin.v1.Admin.RecoverDirectory:input_type -> concur.admin.v1.RecoverDirectoryRequest
+	99,  // 158: concur.admin.v1.Admin.ResumeDirectory:input_type -> concur.admin.v1.ResumeDirectoryRequest
+	108, // 159: concur.admin.v1.Admin.ListOperators:input_type -> concur.admin.v1.ListOperatorsRequest
+	110, // 160: concur.admin.v1.Admin.AddOperator:input_type -> concur.admin.v1.AddOperatorRequest
+	112, // 161: concur.admin.v1.Admin.UpdateOperator:input_type -> concur.admin.v1.UpdateOperatorRequest
+	114, // 162: concur.admin.v1.Admin.RemoveOperator:input_type -> concur.admin.v1.RemoveOperatorRequest
+	116, // 163: concur.admin.v1.Admin.SetStrictAccess:input_type -> concur.admin.v1.SetStrictAccessRequest
+	125, // 164: concur.admin.v1.Admin.ConvertRootPassword:input_type -> concur.admin.v1.ConvertRootPasswordRequest
+	118, // 165: concur.admin.v1.Admin.ExportUsers:input_type -> concur.admin.v1.ExportUsersRequest
+	123, // 166: concur.admin.v1.Admin.HashPassword:input_type -> concur.admin.v1.HashPasswordRequest
+	138, // 167: concur.admin.v1.Admin.Usage:input_type -> concur.admin.v1.UsageRequest
+	141, // 168: concur.admin.v1.Admin.Requests:input_type -> concur.admin.v1.RequestsRequest
+	95,  // 169: concur.admin.v1.Admin.Login:output_type -> concur.admin.v1.LoginResponse
+	19,  // 170: concur.admin.v1.Admin.Locate:output_type -> concur.admin.v1.LocateResponse
+	128, // 171: concur.admin.v1.Admin.LocateKeyspace:output_type -> concur.admin.v1.LocateKeyspaceResponse
+	22,  // 172: concur.admin.v1.Admin.Status:output_type -> concur.admin.v1.StatusResponse
+	33,  // 173: concur.admin.v1.Admin.GetCluster:output_type -> concur.admin.v1.Cluster
+	33,  // 174: concur.admin.v1.Admin.Bootstrap:output_type -> concur.admin.v1.Cluster
+	39,  // 175: concur.admin.v1.Admin.GetOperation:output_type -> concur.admin.v1.Operation
+	42,  // 176: concur.admin.v1.Admin.ListRegions:output_type -> concur.admin.v1.ListRegionsResponse
+	44,  // 177: concur.admin.v1.Admin.AddRegion:output_type -> concur.admin.v1.RegionResponse
+	47,  // 178: concur.admin.v1.Admin.ListNodes:output_type -> concur.admin.v1.ListNodesResponse
+	51,  // 179: concur.admin.v1.Admin.AddNode:output_type -> concur.admin.v1.NodeResponse
+	51,  // 180: concur.admin.v1.Admin.DrainNode:output_type -> concur.admin.v1.NodeResponse
+	51,  // 181: concur.admin.v1.Admin.RebuildNode:output_type -> concur.admin.v1.NodeResponse
+	51,  // 182: concur.admin.v1.Admin.RemoveNode:output_type -> concur.admin.v1.NodeResponse
+	51,  // 183: concur.admin.v1.Admin.CancelNodeChange:output_type -> concur.admin.v1.NodeResponse
+	58,  // 184: concur.admin.v1.Admin.ListNamespaces:output_type -> concur.admin.v1.ListNamespacesResponse
+	60,  // 185: concur.admin.v1.Admin.GetNamespace:output_type -> concur.admin.v1.GetNamespaceResponse
+	70,  // 186: concur.admin.v1.Admin.CreateNamespace:output_type -> concur.admin.v1.NamespaceResponse
+	70,  // 187: concur.admin.v1.Admin.UpdateNamespace:output_type -> concur.admin.v1.NamespaceResponse
+	70,  // 188: concur.admin.v1.Admin.RemoveNamespace:output_type -> concur.admin.v1.NamespaceResponse
+	70,  // 189: concur.admin.v1.Admin.CancelNamespaceChange:output_type -> concur.admin.v1.NamespaceResponse
+	67,  // 190: concur.admin.v1.Admin.RecoverNamespace:output_type -> concur.admin.v1.RecoverNamespaceResponse
+	70,  // 191: concur.admin.v1.Admin.ReleaseFormerCopies:output_type -> concur.admin.v1.NamespaceResponse
+	70,  // 192: concur.admin.v1.Admin.SetTransactionScope:output_type -> concur.admin.v1.NamespaceResponse
+	132, // 193: concur.admin.v1.Admin.CreateKeyspace:output_type -> concur.admin.v1.KeyspaceResponse
+	132, // 194: concur.admin.v1.Admin.AddRoute:output_type -> concur.admin.v1.KeyspaceResponse
+	132, // 195: concur.admin.v1.Admin.UpdateKeyspace:output_type -> concur.admin.v1.KeyspaceResponse
+	132, // 196: concur.admin.v1.Admin.RemoveRoute:output_type -> concur.admin.v1.KeyspaceResponse
+	132, // 197: concur.admin.v1.Admin.RemoveKeyspace:output_type -> concur.admin.v1.KeyspaceResponse
+	71,  // 198: concur.admin.v1.Admin.ListMembers:output_type -> concur.admin.v1.Configuration
+	81,  // 199: concur.admin.v1.Admin.AddMember:output_type -> concur.admin.v1.ConfigurationResponse
+	81,  // 200: concur.admin.v1.Admin.RemoveMember:output_type -> concur.admin.v1.ConfigurationResponse
+	81,  // 201: concur.admin.v1.Admin.PromoteMember:output_type -> concur.admin.v1.ConfigurationResponse
+	81,  // 202: concur.admin.v1.Admin.RebuildMember:output_type -> concur.admin.v1.ConfigurationResponse
+	81,  // 203: concur.admin.v1.Admin.SetMemberAddresses:output_type -> concur.admin.v1.ConfigurationResponse
+	81,  // 204: concur.admin.v1.Admin.SetMemberWeight:output_type -> concur.admin.v1.ConfigurationResponse
+	81,  // 205: concur.admin.v1.Admin.TransferLeadership:output_type -> concur.admin.v1.ConfigurationResponse
+	81,  // 206: concur.admin.v1.Admin.SwitchStrategy:output_type -> concur.admin.v1.ConfigurationResponse
+	81,  // 207: concur.admin.v1.Admin.SetQuorums:output_type -> concur.admin.v1.ConfigurationResponse
+	84,  // 208: concur.admin.v1.Admin.Erase:output_type -> concur.admin.v1.EraseResponse
+	86,  // 209: concur.admin.v1.Admin.EraseWithin:output_type -> concur.admin.v1.EraseWithinResponse
+	84,  // 210: concur.admin.v1.Admin.Scrub:output_type -> concur.admin.v1.EraseResponse
+	88,  // 211: concur.admin.v1.Admin.ListAuditEntries:output_type -> concur.admin.v1.ListAuditEntriesResponse
+	93,  // 212: concur.admin.v1.Admin.ConfirmBackup:output_type -> concur.admin.v1.ConfirmBackupResponse
+	91,  // 213: concur.admin.v1.Admin.CutBackup:output_type -> concur.admin.v1.CutBackupResponse
+	102, // 214: concur.admin.v1.Admin.PlanRestore:output_type -> concur.admin.v1.PlanRestoreResponse
+	105, // 215: concur.admin.v1.Admin.RestoreNamespace:output_type -> concur.admin.v1.RestoreProgress
+	105, // 216: concur.admin.v1.Admin.GetRestore:output_type -> concur.admin.v1.RestoreProgress
+	107, // 217: concur.admin.v1.Admin.ExportOperators:output_type -> concur.admin.v1.SavedOperators
+	107, // 218: concur.admin.v1.Admin.ImportOperators:output_type -> concur.admin.v1.SavedOperators
+	98,  // 219: concur.admin.v1.Admin.RecoverDirectory:output_type -> concur.admin.v1.RecoverDirectoryResponse
+	100, // 220: concur.admin.v1.Admin.ResumeDirectory:output_type -> concur.admin.v1.ResumeDirectoryResponse
+	109, // 221: concur.admin.v1.Admin.ListOperators:output_type -> concur.admin.v1.ListOperatorsResponse
+	111, // 222: concur.admin.v1.Admin.AddOperator:output_type -> concur.admin.v1.AddOperatorResponse
+	113, // 223: concur.admin.v1.Admin.UpdateOperator:output_type -> concur.admin.v1.UpdateOperatorResponse
+	115, // 224: concur.admin.v1.Admin.RemoveOperator:output_type -> concur.admin.v1.RemoveOperatorResponse
+	117, // 225: concur.admin.v1.Admin.SetStrictAccess:output_type -> concur.admin.v1.SetStrictAccessResponse
+	126, // 226: concur.admin.v1.Admin.ConvertRootPassword:output_type -> concur.admin.v1.ConvertRootPasswordResponse
+	119, // 227: concur.admin.v1.Admin.ExportUsers:output_type -> concur.admin.v1.ExportUsersResponse
+	124, // 228: concur.admin.v1.Admin.HashPassword:output_type -> concur.admin.v1.HashPasswordResponse
+	139, // 229: concur.admin.v1.Admin.Usage:output_type -> concur.admin.v1.UsageResponse
+	142, // 230: concur.admin.v1.Admin.Requests:output_type -> concur.admin.v1.RequestsResponse
+	169, // [169:231] is the sub-list for method output_type
+	107, // [107:169] is the sub-list for method input_type
+	107, // [107:107] is the sub-list for extension type_name
+	107, // [107:107] is the sub-list for extension extendee
+	0,   // [0:107] is the sub-list for field type_name
 }
 
 func init() { file_concur_admin_proto_init() }
@@ -12281,11 +12353,10 @@ func file_concur_admin_proto_init() {
 	file_concur_admin_proto_msgTypes[38].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[44].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[45].OneofWrappers = []any{}
-	file_concur_admin_proto_msgTypes[46].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[47].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[48].OneofWrappers = []any{}
-	file_concur_admin_proto_msgTypes[51].OneofWrappers = []any{}
-	file_concur_admin_proto_msgTypes[55].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[49].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[52].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[56].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[57].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[58].OneofWrappers = []any{}
@@ -12295,23 +12366,24 @@ func file_concur_admin_proto_init() {
 	file_concur_admin_proto_msgTypes[62].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[63].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[64].OneofWrappers = []any{}
-	file_concur_admin_proto_msgTypes[67].OneofWrappers = []any{}
-	file_concur_admin_proto_msgTypes[71].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[65].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[68].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[72].OneofWrappers = []any{}
-	file_concur_admin_proto_msgTypes[74].OneofWrappers = []any{}
-	file_concur_admin_proto_msgTypes[83].OneofWrappers = []any{}
-	file_concur_admin_proto_msgTypes[98].OneofWrappers = []any{}
-	file_concur_admin_proto_msgTypes[113].OneofWrappers = []any{}
-	file_concur_admin_proto_msgTypes[116].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[73].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[75].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[84].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[99].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[114].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[117].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[118].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[119].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_concur_admin_proto_rawDesc), len(file_concur_admin_proto_rawDesc)),
 			NumEnums:      17,
-			NumMessages:   128,
+			NumMessages:   129,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

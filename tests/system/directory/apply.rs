@@ -228,4 +228,10 @@ async fn cluster_from_a_member_file_is_compared_without_a_directory_and_then_cha
     cli.run("apply desired.toml --yes");
     assert_eq!(names(&cli.json("namespace describe near")["voters"]), ["n0"]);
     cli.run("diff desired.toml --strict");
+
+    // The directory orders the quorums, and the leader of `default` changes them.
+    write_file(&cluster, &format!("{exported}\n[quorums]\nprepare = 2\naccept = 1\n"));
+    assert_differs(&mut cli.command("diff desired.toml"), "1 to write and 2 to elect");
+    cli.run("apply desired.toml --yes");
+    cli.run("diff desired.toml");
 }

@@ -33,18 +33,18 @@ pub(super) async fn send(node: &NodeChannel, request: &AdminRequest, dry_run: bo
         intent_id = Some(conditional.intent_id);
     }
     let (request, id) = &split_id(request.without_condition());
-    let sets_voters = matches!(request, AdminRequest::SetVoters { .. });
+    let needs_apply_level = matches!(request, AdminRequest::SetVoters { .. } | AdminRequest::OrderQuorums { .. });
 
     match Box::pin(send_typed(node.admin_client().await?, request, *id, intent_id, dry_run)).await {
-        // An earlier release ignores the voters, and reports no feature level.
-        Ok(Some(reply)) if sets_voters && reply.view.feature_level == 0 => Err(earlier_release(node)),
+        // An earlier release ignores the field, and reports no feature level.
+        Ok(Some(reply)) if needs_apply_level && reply.view.feature_level == 0 => Err(earlier_release(node)),
         Ok(Some(reply)) => Ok(reply),
         Ok(None) if intent_id.is_some() => {
             Err(rejected(DirectoryError::Invalid("the update has an empty list of members or regions, or conflicting placements".into())))
         }
         Ok(None) => legacy::directory::send(node, request, dry_run).await,
         Err(AttemptError::Status(status)) if lacks_admin_service(&status) => {
-            if sets_voters || intent_id.is_some() {
+            if needs_apply_level || intent_id.is_some() {
                 return Err(earlier_release(node));
             }
             legacy::directory::send(node, request, dry_run).await
@@ -110,6 +110,11 @@ async fn send_typed(
         AdminRequest::SetVoters { name, voters } => {
             let preferred_voters = Some(pb::NameList { names: voters });
             let message = pb::UpdateNamespaceRequest { name, preferred_voters, dry_run, include_cluster, intent_id, ..Default::default() };
+            admin.update_namespace(message).await?.into_inner().cluster
+        }
+        AdminRequest::OrderQuorums { name, order } => {
+            let quorum_order = Some(order.into());
+            let message = pb::UpdateNamespaceRequest { name, quorum_order, dry_run, include_cluster, intent_id, ..Default::default() };
             admin.update_namespace(message).await?.into_inner().cluster
         }
         AdminRequest::RemoveNamespace { name, force } => {

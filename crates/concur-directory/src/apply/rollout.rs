@@ -7,7 +7,7 @@
 use super::differences::UNSET;
 use super::{Action, ChangePlan, ClusterSpec, Consent, Difference, FindStrategy, Observation, PlanError, PlannedChange, Risk, Step};
 use crate::{ClusterView, DirectoryRequest, QuorumChoice};
-use concur_peers::{APPLY_LEVEL, Change};
+use concur_peers::APPLY_LEVEL;
 
 /// The state of one `concur apply`. Its caller observes the cluster, calls [`next`](Self::next), performs the instruction, and repeats.
 #[derive(Debug, Clone)]
@@ -29,16 +29,16 @@ pub enum Instruction {
         /// The request.
         request: DirectoryRequest,
     },
-    /// Proposes a change in one epoch. It recurs until the leader has reported the next epoch, in which the group refuses it.
-    Reconfigure {
+    /// Proposes a switch of strategy in one epoch. It recurs until the leader has reported the next epoch, in which the group refuses it.
+    Switch {
         /// The step that it performs.
         step: Step,
         /// The namespace.
         namespace: String,
         /// The epoch.
         epoch: u64,
-        /// The change of strategy or of quorums.
-        change: Change,
+        /// The name of the strategy.
+        strategy: String,
     },
     /// Waits a moment.
     Wait {
@@ -187,12 +187,21 @@ fn instruction_for(step: Step, view: &ClusterView) -> Result<Instruction, PlanEr
         let request = if step.action.is_creation() { request } else { request.if_unchanged(view) };
         return Ok(Instruction::Send { step, request });
     }
-    let (namespace, change) = match &step.action {
-        Action::Switch { namespace, strategy } => (namespace.clone(), Change::Switch { strategy: strategy.clone() }),
-        Action::SetQuorums { namespace, quorums } => (namespace.clone(), quorums.change()),
-        _ => return Ok(Instruction::Wait { reason: step.to_string(), step }),
-    };
-    let epoch = view.namespace(&namespace).map(|namespace| namespace.epoch);
-    let epoch = epoch.ok_or_else(|| PlanError::Conflict(format!("another operator has removed the namespace {namespace}")))?;
-    Ok(Instruction::Reconfigure { step, namespace, epoch, change })
+    match step.action.clone() {
+        Action::Switch { namespace, strategy } => {
+            let epoch = epoch_of(&namespace, view)?;
+            Ok(Instruction::Switch { step, namespace, epoch, strategy })
+        }
+        Action::SetQuorums { namespace, quorums } => {
+            let request = DirectoryRequest::order_quorums(&namespace, epoch_of(&namespace, view)?, quorums).if_unchanged(view);
+            Ok(Instruction::Send { step, request })
+        }
+        _ => Ok(Instruction::Wait { reason: step.to_string(), step }),
+    }
+}
+
+fn epoch_of(name: &str, view: &ClusterView) -> Result<u64, PlanError> {
+    let namespace =
+        view.namespace(name).ok_or_else(|| PlanError::Conflict(format!("another operator has removed the namespace {name}")))?;
+    Ok(namespace.epoch)
 }

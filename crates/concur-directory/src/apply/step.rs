@@ -66,7 +66,7 @@ pub enum Action {
     },
     /// Changes the quorums.
     SetQuorums {
-        /// The namespace.
+        /// The namespace, or one shard of the route.
         namespace: String,
         /// The quorums.
         quorums: QuorumChoice,
@@ -102,7 +102,7 @@ impl Subject {
 }
 
 impl Step {
-    /// The request that performs it; `None` for a wait, and for a change that the namespace decides itself.
+    /// The request that performs it; `None` for a wait, and for a change that must name an epoch.
     pub(super) fn request(&self) -> Option<DirectoryRequest> {
         let name = self.subject.name();
         let no_update = NamespaceUpdate::default();

@@ -262,7 +262,7 @@ fn namespace_from_proto(namespace: pb::Namespace) -> Result<NamespaceView, Malfo
     })
 }
 
-fn quorums_to_proto(quorums: QuorumChoice) -> pb::Quorums {
+pub(super) fn quorums_to_proto(quorums: QuorumChoice) -> pb::Quorums {
     match quorums {
         QuorumChoice::Majority => pb::Quorums { rule: Rule::Majority.into(), ..Default::default() },
         QuorumChoice::ByRegion => pb::Quorums { rule: Rule::ByRegion.into(), ..Default::default() },

@@ -1,12 +1,14 @@
 //! The requests that create and update a namespace.
 
+use super::cluster::quorums_to_proto;
 use super::{
     name_list, pb, rule_from_proto, rule_to_proto, settings_from_proto, settings_to_proto, survival_from_proto, survival_to_proto,
 };
 use crate::DirectoryError::{self, Invalid};
-use crate::{AdminRequest, NamespaceSpec, NamespaceUpdate, Placement, RegionRule};
-use concur_core::GroupId;
+use crate::{AdminRequest, NamespaceSpec, NamespaceUpdate, Placement, QuorumChoice, QuorumOrder, RegionRule};
+use concur_core::{Epoch, GroupId};
 use concur_peers::FIRST_STRATEGIES;
+use pb::quorums::Rule;
 
 const DEFAULT_REPLICAS: u32 = 3;
 
@@ -109,6 +111,7 @@ impl TryFrom<pb::UpdateNamespaceRequest> for NamespaceUpdate {
             id: _,
             intent_id: _,
             preferred_voters: _,
+            quorum_order: _,
             dry_run: _,
             include_cluster: _,
         } = message;
@@ -123,6 +126,29 @@ impl TryFrom<pb::UpdateNamespaceRequest> for NamespaceUpdate {
             observers: observers.map(|list| list.names),
             settings: settings_from_proto(settings)?,
         })
+    }
+}
+
+impl From<QuorumOrder> for pb::QuorumOrder {
+    fn from(order: QuorumOrder) -> Self {
+        Self { epoch: order.epoch.0, quorums: Some(quorums_to_proto(order.quorums)) }
+    }
+}
+
+impl TryFrom<pb::QuorumOrder> for QuorumOrder {
+    type Error = DirectoryError;
+
+    fn try_from(message: pb::QuorumOrder) -> Result<Self, DirectoryError> {
+        let quorums = message.quorums.unwrap_or_default();
+        let quorums = match (quorums.rule(), quorums.prepare, quorums.accept, quorums.fast) {
+            (Rule::Majority, None, None, None) => QuorumChoice::Majority,
+            (Rule::ByRegion, None, None, None) => QuorumChoice::ByRegion,
+            (Rule::Sizes, Some(prepare), Some(accept), Some(fast)) => {
+                QuorumChoice::Sizes { prepare: prepare.into(), accept: accept.into(), fast: fast.into() }
+            }
+            _ => return Err(Invalid("the rule of an order must be MAJORITY or BY_REGION without sizes, or SIZES with all three".into())),
+        };
+        Ok(Self { epoch: Epoch(message.epoch), quorums })
     }
 }
 

@@ -309,7 +309,7 @@ fn rollout_does_not_repeat_a_step_that_another_operator_has_undone() {
     let goal = with_orders(switched.clone(), |orders| orders.settings.share = Some(2));
     let mut rollout = rollout(&cluster(), &goal, &[]).unwrap();
 
-    assert!(matches!(rollout.next(&observe(&cluster())), Ok(Instruction::Reconfigure { .. })));
+    assert!(matches!(rollout.next(&observe(&cluster())), Ok(Instruction::Switch { .. })));
     assert!(matches!(rollout.next(&observe(&switched)), Ok(Instruction::Send { .. })));
     assert!(matches!(rollout.next(&observe(&cluster())), Err(PlanError::Conflict(_))));
     assert!(matches!(rollout.next(&observe(&goal)), Ok(Instruction::Done(_))));

@@ -4,7 +4,7 @@ use crate::model::Model;
 use concur_core::{GroupId, StateMachine};
 use concur_directory::{
     Command, Directory, DirectoryError, DirectoryRequest, Goal, GroupReport, KeyspaceChange, KeyspaceStep, NamespaceUpdate, NewRoute,
-    Progress, RegionRule, RouteOrigin,
+    Placement, Progress, QuorumChoice, RegionRule, RouteOrigin,
 };
 
 fn change(model: &mut Model, change: KeyspaceChange) -> Result<(), DirectoryError> {
@@ -29,6 +29,19 @@ fn confirm(model: &mut Model, shard: &str) {
 
 fn id_of(model: &Model, shard: &str) -> GroupId {
     model.directory.namespace(shard).unwrap().0
+}
+
+#[test]
+fn route_is_not_moved_while_the_quorums_of_a_shard_change() {
+    let mut model = Model::with_nodes(&["a", "b", "c"]);
+    let shards = add_route(&mut model, NewRoute::new("eu/", 2));
+    model.send(DirectoryRequest::order_quorums(&shards[1], 0, QuorumChoice::ByRegion)).unwrap();
+
+    let mut update = NamespaceUpdate::default();
+    update.placement = Some(Placement::Pinned);
+    let request = DirectoryRequest::change_keyspace("players", KeyspaceChange::Update { prefix: None, update });
+    let error = model.send(request.if_unchanged(&model.view())).unwrap_err();
+    assert_eq!(error, DirectoryError::NotReady(format!("{} is changing its quorums (by region); retry in a moment", shards[1])));
 }
 
 #[test]

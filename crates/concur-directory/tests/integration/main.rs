@@ -15,6 +15,7 @@ mod operators;
 mod pending_orders;
 mod planner;
 mod preferred_voters;
+mod quorum_orders;
 mod receipt_logs;
 mod receipts;
 mod recovery;

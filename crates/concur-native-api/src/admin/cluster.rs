@@ -161,6 +161,9 @@ impl DirectoryCall<'_> {
         if let Some(voters) = message.preferred_voters.take() {
             return self.set_voters(message, voters.names).await;
         }
+        if let Some(order) = message.quorum_order.take() {
+            return self.order_quorums(message, order).await;
+        }
         if message.replicas.is_some() != message.survive.is_some()
             && let Some(present) = self.list().await?.namespace(&message.name).cloned().map(pb::Namespace::from)
         {
@@ -172,22 +175,41 @@ impl DirectoryCall<'_> {
     }
 
     async fn set_voters(&self, message: pb::UpdateNamespaceRequest, voters: Vec<String>) -> CallResult<pb::NamespaceResponse> {
+        let name = self.check_sole_change(message, "preferred_voters").await?;
+        let view = self.send(AdminRequest::SetVoters { name: name.clone(), voters }).await?;
+        let namespace = view.namespace(&name).ok_or_else(|| unknown_namespace(&name))?;
+        let id = namespace.id;
+        let goal = NamespaceGoal::Placement(namespace.placement_id);
+        Ok(self.describe_namespace(name, id, goal, view))
+    }
+
+    async fn order_quorums(&self, message: pb::UpdateNamespaceRequest, order: pb::QuorumOrder) -> CallResult<pb::NamespaceResponse> {
+        let name = self.check_sole_change(message, "quorum_order").await?;
+        let order = order.try_into().map_err(directory_error_status)?;
+        let view = self.send(AdminRequest::OrderQuorums { name: name.clone(), order }).await?;
+
+        let namespace = view.namespace(&name).ok_or_else(|| unknown_namespace(&name))?.clone();
+        let id = namespace.id;
+        Ok(namespace_response(
+            id,
+            pb::NamespaceResponse { namespace: Some(namespace.into()), operation: None, cluster: self.cluster(view) },
+        ))
+    }
+
+    /// Checks the rest of a message from which `field` has been taken: it changes nothing, and has the right id. Returns its namespace.
+    async fn check_sole_change(&self, message: pb::UpdateNamespaceRequest, field: &str) -> Result<String, Status> {
         let name = message.name.clone();
         let requested_id = requested_namespace_id(self.headers, message.id)?;
-        if NamespaceUpdate::try_from(message).map_err(directory_error_status)? != NamespaceUpdate::default() {
-            return Err(rejection(Reason::Invalid, "`preferred_voters` excludes every other change; send a request for each"));
+        let has_order = message.quorum_order.is_some();
+        if has_order || NamespaceUpdate::try_from(message).map_err(directory_error_status)? != NamespaceUpdate::default() {
+            return Err(rejection(Reason::Invalid, format!("`{field}` excludes every other change; send a request for each")));
         }
         if let Some(id) = requested_id
             && self.list().await?.namespace(&name).is_some_and(|namespace| namespace.id != id)
         {
             return Err(rejection(Reason::NamespaceReplaced, replaced_error(&name, id)));
         }
-
-        let view = self.send(AdminRequest::SetVoters { name: name.clone(), voters }).await?;
-        let namespace = view.namespace(&name).ok_or_else(|| unknown_namespace(&name))?;
-        let id = namespace.id;
-        let goal = NamespaceGoal::Placement(namespace.placement_id);
-        Ok(self.describe_namespace(name, id, goal, view))
+        Ok(name)
     }
 
     pub(super) async fn change_namespace(

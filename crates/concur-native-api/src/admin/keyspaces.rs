@@ -18,7 +18,8 @@ impl DirectoryCall<'_> {
         let pb::UpdateKeyspaceRequest { name, prefix, update, dry_run: _, include_cluster: _, intent_id: _ } = message;
         let update = update.unwrap_or_default();
         let has_options = update.dry_run || update.include_cluster || update.intent_id.is_some();
-        if !update.name.is_empty() || update.id.is_some() || update.preferred_voters.is_some() || has_options {
+        let is_for_one_namespace = update.preferred_voters.is_some() || update.quorum_order.is_some();
+        if !update.name.is_empty() || update.id.is_some() || is_for_one_namespace || has_options {
             return Err(rejection(Reason::Invalid, "`update` may have only a placement, a rule, observers and settings"));
         }
         if update.replicas.is_some() != update.survive.is_some() {

@@ -1125,6 +1125,20 @@ pub struct UpdateNamespaceRequest {
     /// Replaces `Namespace.preferred_voters`, and excludes every other change. It needs feature level 7; earlier releases ignore it.
     #[prost(message, optional, tag = "15")]
     pub preferred_voters: ::core::option::Option<NameList>,
+    /// Excludes every other change. It needs feature level 7; earlier releases ignore it.
+    #[prost(message, optional, tag = "16")]
+    pub quorum_order: ::core::option::Option<QuorumOrder>,
+}
+/// A change of quorums that the directory decides, and that the namespace's leader then proposes. Unlike `SetQuorums`, it cannot overlap
+/// with a conditional change of the voters. It lapses if another change ends the epoch first, and `GetCluster` shows the outcome.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct QuorumOrder {
+    /// The namespace's epoch, as `GetCluster` shows it.
+    #[prost(uint64, tag = "1")]
+    pub epoch: u64,
+    /// SIZES needs all three sizes.
+    #[prost(message, optional, tag = "2")]
+    pub quorums: ::core::option::Option<Quorums>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RemoveNamespaceRequest {
@@ -1212,7 +1226,7 @@ pub struct NamespaceResponse {
     /// Absent once every node has erased it.
     #[prost(message, optional, tag = "1")]
     pub namespace: ::core::option::Option<Namespace>,
-    /// Absent after a dry run.
+    /// Absent after a dry run, and after an order of quorums.
     #[prost(message, optional, tag = "2")]
     pub operation: ::core::option::Option<Operation>,
     #[prost(message, optional, tag = "3")]

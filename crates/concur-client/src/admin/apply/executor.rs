@@ -6,10 +6,9 @@ use super::progress::{PollTimer, ProgressLog};
 use crate::admin::directory_session::STALL_TIMEOUT;
 use crate::admin::error::{Error, ErrorKind, Result};
 use crate::admin::handle::Admin;
-use crate::admin::reconfiguration::{QuorumSetting, Reconfiguration, SupersededChange};
+use crate::admin::reconfiguration::{Reconfiguration, SupersededChange};
 use crate::directory::{ClusterView, DirectoryError, DirectoryRequest, NamespaceSettings};
 use concur::apply::{self, Action, Consent, Plan, Step, Subject};
-use concur::membership::Change;
 use concur_directory::apply::{Instruction, Observation, Rollout};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -27,7 +26,7 @@ pub(super) struct Executor<'a> {
     timer: PollTimer,
     /// The sizes of the namespaces when the apply began; `None` before the first listing.
     used_bytes: Option<BTreeMap<String, u64>>,
-    /// The namespace and the epoch that the last reconfiguration has ended. The directory learns of the next epoch a little later.
+    /// The namespace and the epoch that the last switch has ended. The directory learns of the next epoch a little later.
     ended_epoch: Option<(String, u64)>,
     /// How often the directory has accepted the current step.
     accepted_count: u32,
@@ -83,9 +82,9 @@ impl<'a> Executor<'a> {
                 self.start_step(&step);
                 self.send(request, view).await?;
             }
-            Instruction::Reconfigure { step, namespace, epoch, change } => {
+            Instruction::Switch { step, namespace, epoch, strategy } => {
                 self.start_step(&step);
-                self.reconfigure(namespace, epoch, change).await?;
+                self.switch(namespace, epoch, strategy).await?;
             }
             Instruction::Wait { step, reason } => {
                 // While the directory has no quorum, the rollout cannot tell which step is the current one.
@@ -140,13 +139,13 @@ impl<'a> Executor<'a> {
         Ok(())
     }
 
-    async fn reconfigure(&mut self, namespace: String, epoch: u64, change: Change) -> Result {
+    async fn switch(&mut self, namespace: String, epoch: u64, strategy: String) -> Result {
         if self.ended_epoch.as_ref().is_some_and(|(name, ended_epoch)| *name == namespace && *ended_epoch == epoch) {
             self.progress.report_waiting(format!("{namespace} has not reported its new epoch to the directory"));
             return Ok(());
         }
 
-        match self.admin.reconfigure_in_epoch(&to_reconfiguration(change)?, &namespace, epoch).await {
+        match self.admin.reconfigure_in_epoch(&Reconfiguration::SwitchStrategy(strategy), &namespace, epoch).await {
             Err(error) if error.downcast_ref::<SupersededChange>().is_none() => Err(error),
             _ => {
                 self.ended_epoch = Some((namespace, epoch));
@@ -192,19 +191,6 @@ fn may_heal(error: &Error) -> bool {
     let is_busy = matches!(error.downcast_ref(), Some(DirectoryError::Conflict | DirectoryError::NotReady(_)));
     let is_blocked = matches!(error.downcast_ref(), Some(apply::Error::NotReady(_)));
     is_outage || is_busy || is_blocked
-}
-
-fn to_reconfiguration(change: Change) -> Result<Reconfiguration> {
-    let quorums = match change {
-        Change::Switch { strategy } => return Ok(Reconfiguration::SwitchStrategy(strategy)),
-        Change::Quorums { counts: Some((prepare, accept, fast)), .. } => {
-            QuorumSetting::Sizes { prepare: Some(prepare), accept: Some(accept), fast: Some(fast) }
-        }
-        Change::Quorums { by_region: true, .. } => QuorumSetting::ByRegion,
-        Change::Quorums { .. } => QuorumSetting::Majority,
-        change => return Err(Error::failed(format!("only the directory can {change}"))),
-    };
-    Ok(Reconfiguration::SetQuorums(quorums))
 }
 
 fn has_settings(action: &Action) -> bool {

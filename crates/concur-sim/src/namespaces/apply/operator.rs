@@ -11,6 +11,7 @@ use crate::namespaces::world::{Event, REQUEST_TIMEOUT, World, directory_of};
 use concur_core::Epoch;
 use concur_directory::apply::{Action, ChangePlan, Consent, Instruction, Observation, PlanError, Rollout, Step, Subject, plan_changes};
 use concur_directory::{AdminReply, AdminRequest, ClusterView, Command, DirectoryError, KeyspaceStep, Operation};
+use concur_peers::Change;
 use std::time::Duration;
 
 pub(super) const STEP_DELAY_MAX: Duration = Duration::from_secs(2);
@@ -44,7 +45,7 @@ impl World<'_> {
         let Progress::Applying(rollout) = &mut self.run.apply.operators[index].progress else { return Ok(()) };
         match rollout.next(&observation) {
             Ok(instruction) => {
-                if let Instruction::Send { step, .. } | Instruction::Reconfigure { step, .. } = &instruction {
+                if let Instruction::Send { step, .. } | Instruction::Switch { step, .. } = &instruction {
                     check_approved(&self.run.apply.operators[index].approved, step, &observation.view)?;
                 }
                 self.follow_instruction(index, instruction);
@@ -162,7 +163,9 @@ impl World<'_> {
     fn follow_instruction(&mut self, index: usize, instruction: Instruction) {
         let (step, order) = match instruction {
             Instruction::Send { step, request } => (step, Order::Directory(request)),
-            Instruction::Reconfigure { step, namespace, epoch, change } => (step, Order::Group { namespace, epoch: Epoch(epoch), change }),
+            Instruction::Switch { step, namespace, epoch, strategy } => {
+                (step, Order::Group { namespace, epoch: Epoch(epoch), change: Change::Switch { strategy } })
+            }
             Instruction::Wait { step, reason } => {
                 self.set_status(index, format!("waits to {step}: {reason}"));
                 return self.maybe_kill_operator(index, 30_000);
