@@ -46,10 +46,14 @@ pub fn next_change(directory: &Directory, namespace: &Namespace, reachable: &BTr
         return None;
     }
     let goal = target.iter().map(String::as_str).collect();
-    let Some(step) = Transition::new(directory, configuration, &goal, reachable).next_step() else {
+    let transition = Transition::new(directory, configuration, &goal, reachable);
+    let Some(step) = transition.next_step() else {
         let has_only_voters = !configuration.members.iter().any(|member| is_learner(&member));
         return has_only_voters.then_some(Change::Confirm);
     };
+    if transition.must_wait(step) {
+        return None;
+    }
     change_for_step(directory, namespace, step)
 }
 

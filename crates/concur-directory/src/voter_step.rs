@@ -91,6 +91,18 @@ impl<'a> Transition<'a> {
         options.first().map(|(step, _)| *step)
     }
 
+    /// Whether a step must wait for the members that have yet to catch up. The path has counted on their votes, and without them the step
+    /// would lower the tolerance. The departure of an unreachable voter never waits.
+    pub(crate) fn must_wait(mut self, step: VoterStep<'a>) -> bool {
+        let next = self.pending.after(step);
+        let unreachable_count = |pending: &Pending<'a>| pending.leavers.iter().filter(|leaver| !leaver.is_reachable).count();
+        let is_repair = unreachable_count(&next) < unreachable_count(&self.pending);
+
+        let (configuration, counted) = (self.configuration, self.staying.len());
+        self.staying.retain(|voter| configuration.member_by_name(voter.name).is_some_and(|member| member.role.votes()));
+        self.staying.len() < counted && !is_repair && self.tolerance(&next) < self.tolerance(&self.pending)
+    }
+
     /// Whether the goal can be reached through voters that all survive `floor` region failures.
     fn has_path(&self, pending: &Pending<'a>, floor: usize, dead_ends: &mut BTreeSet<SearchKey<'a>>) -> bool {
         if self.tolerance(pending) < Some(floor) {

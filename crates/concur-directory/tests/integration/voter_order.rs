@@ -87,6 +87,22 @@ fn unreachable_leaver_goes_first() {
 }
 
 #[test]
+fn growth_waits_for_a_stalled_newcomer_only_if_the_next_would_crowd_a_region() {
+    for (regions, waits) in [("abcda", true), ("abcde", false)] {
+        let (mut model, id) = cluster(regions, 3);
+        pin(&mut model, names(&["n0", "n1", "n2", "n3", "n4"]));
+        let mut reachable = BTreeSet::from_iter(model.directory.nodes.keys().cloned());
+        let first = next_change(&model.directory, model.namespace("orders"), &reachable).unwrap();
+        assert!(matches!(&first, Change::Add { newcomer, .. } if newcomer.name == "n3"), "{first:?}");
+        model.report(id, model.namespace("orders").configuration.next(&first, concur_decision::find).unwrap());
+
+        reachable.remove("n3");
+        let second = next_change(&model.directory, model.namespace("orders"), &reachable);
+        assert_eq!(second.is_none(), waits, "{regions}: {second:?}");
+    }
+}
+
+#[test]
 fn observer_takes_over_a_vote_in_one_epoch() {
     let (mut model, id) = cluster("abca", 3);
     let mut update = NamespaceUpdate::default();
