@@ -112,16 +112,19 @@ impl Path {
     fn rehearse(groups: &[Rehearsal], order: &[Stage], goal: &DesiredGroup, placement: Option<&Action>) -> Result<Self, Refusal> {
         let mut path = Self { actions: Vec::new(), groups: groups.to_vec() };
         for stage in order {
+            let action_count = path.actions.len();
             match stage {
                 Stage::ResetQuorums => path.set_quorums(goal.quorums.map(|_| QuorumChoice::Majority))?,
                 Stage::Place => path.place(goal, placement)?,
                 Stage::Switch => path.switch(&goal.strategy)?,
                 Stage::SetQuorums => path.set_quorums(goal.quorums)?,
             }
-        }
-        if !path.actions.is_empty() {
-            for group in &mut path.groups {
-                group.tolerances.extend(group.model.tolerances_while_balanced(group.id));
+
+            // The cluster may begin to balance after any step, and the next step waits for that move.
+            if path.actions.len() > action_count {
+                for group in &mut path.groups {
+                    group.tolerances.extend(group.model.tolerances_while_balanced(group.id));
+                }
             }
         }
         Ok(path)
