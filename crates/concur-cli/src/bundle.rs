@@ -168,7 +168,11 @@ impl InstallArgs {
             None => "A running node reloads its certificates by itself.".to_owned(),
         };
 
-        let founding = if installation.bundle.may_found() { " If no listed node has data, the nodes found a cluster." } else { "" };
+        let founding = match installation.bundle.kind() {
+            _ if !installation.bundle.may_found() => "",
+            BundleKind::Restore(_) => " If no listed node has data, the nodes will restore the backup.",
+            _ => " If no listed node has data, the nodes will create an empty cluster.",
+        };
 
         let node = installation.bundle.node();
         let data_dir = installation.bundle.data_dir().display().to_string();

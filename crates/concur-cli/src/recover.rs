@@ -219,7 +219,8 @@ impl Report {
         }
         if self.plan.steps.is_empty() && !self.plan.awaited_nodes.is_empty() {
             let nodes = self.plan.awaited_nodes.join(", ");
-            text += &format!("next: start {nodes} with empty data directories; without --nodes, add --initial-cluster-state existing\n");
+            text += &format!("next: start {nodes} with empty data directories; until then, the cluster survives fewer failures\n");
+            text += "a node that starts with etcd's flags or a file of members also needs --initial-cluster-state existing\n";
         }
         text
     }

@@ -5,7 +5,7 @@
 
 use crate::bundle::{MANIFEST_FILE, Manifest, SYSTEM_FILE};
 use crate::deployment::read_text;
-use crate::{Error, files, protected_system};
+use crate::{BundleKind, Error, files, protected_system};
 use concur::{NodeList, ServeOptions, System};
 use std::fs;
 use std::io::ErrorKind;
@@ -84,6 +84,11 @@ impl InstalledBundle {
     /// Whether the node belongs to a cluster already.
     pub fn has_data(&self) -> bool {
         holds_data(&self.data.directory)
+    }
+
+    /// Whether the bundle was written to join, to found or to restore a cluster.
+    pub fn kind(&self) -> &BundleKind {
+        &self.manifest.kind
     }
 
     /// Whether the node would found a cluster if no listed node had data.

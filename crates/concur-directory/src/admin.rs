@@ -799,7 +799,7 @@ fn check_kind(kind: &str, is_per_key: bool, settings: &NamespaceSettings) -> Res
     check_name("kind", kind, NAME_CHARS_MAX)?;
     if kind != "tree" {
         let has_unused_setting = settings.quota_bytes.is_some() || settings.own_port().is_some();
-        let error = || Invalid(format!("a {kind} is a custom state machine, which has no quota and no port of its own"));
+        let error = || Invalid(format!("the kind `{kind}` is a custom state machine, which has no quota and no port of its own"));
         return if has_unused_setting { Err(error()) } else { Ok(()) };
     }
     if is_per_key {

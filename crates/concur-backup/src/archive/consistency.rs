@@ -20,7 +20,8 @@ impl MergedBackup<'_> {
             !std::ptr::eq(source_backup, target_backup) || source.effective_origin() == target.origin
         });
         let first_gap = self.mixed_cuts().into_iter().chain(copy_gaps).next();
-        first_gap.map_or(Ok(()), |gap| Err(invalid(format!("{}; restoring both needs --allow-mixed-cuts", gap.message))))
+        let remedy = "name backups of one cut, such as those of an earlier run, or accept that with --allow-mixed-cuts";
+        first_gap.map_or(Ok(()), |gap| Err(invalid(format!("{}; {remedy}", gap.message))))
     }
 
     /// One gap for each scope whose snapshots are from different cuts.

@@ -313,7 +313,11 @@ impl SeriesMember {
 fn describe_lost_cut(manifest: &Manifest, shared_cuts: &[CutId]) -> Option<String> {
     let shared_cuts = BTreeSet::from_iter(shared_cuts.iter().map(CutId::to_string));
     let entry = manifest.namespaces.iter().find(|entry| entry.cut.as_ref().is_some_and(|cut| !shared_cuts.contains(cut)))?;
-    Some(format!("the shared cut of {} failed, or ended with a restart, an erasure or its --cut-ttl", entry.name))
+    Some(format!(
+        "the shared cut of {} failed, or ended with a restart, a restore, an erasure or its --cut-ttl. Run every jurisdiction's job again \
+         once half of --cut-ttl has passed, so that they make a new cut",
+        entry.name
+    ))
 }
 
 /// The problems that a restore of this backup would have.

@@ -239,7 +239,7 @@ impl fmt::Display for RecoveryStep {
                     update.members.as_ref().map(|members| format!("the voters {}{shortfall}", members.join(", "))),
                     update.observers.as_ref().map(|_| "only its surviving observers".to_owned()),
                 ];
-                let exception = if *is_primary { " (under --nodes, the cluster chooses)" } else { "" };
+                let exception = if *is_primary { " (with a node list, the cluster chooses instead)" } else { "" };
                 write!(f, "give {name} {}{exception}", Vec::from_iter(changes.into_iter().flatten()).join(", and "))
             }
             Self::RebuildNode { node } => write!(f, "let {node} join again with an empty data directory"),

@@ -74,7 +74,7 @@ impl Comparison<'_> {
         }
         if sacrifices_tolerance(&self.space, candidate) {
             return Some(format!(
-                "The fastest system is not chosen, because its {} voters tolerate only {} instead of {}.",
+                "The fastest system is not chosen, because its quorums let {} voters tolerate only {}; majorities would tolerate {}.",
                 candidate.replicas.len(),
                 pluralise(candidate.quorum_system().tolerated_failures(), "failure"),
                 tolerance_of_majorities(candidate)

@@ -72,7 +72,11 @@ fn five_voters_that_tolerate_one_failure_are_only_the_fastest() {
     assert_consistent(&result);
     assert_eq!(pick(&result, PickLabel::Recommended).tolerated_failures, 2);
     assert_eq!(pick(&result, PickLabel::Fastest).tolerated_failures, 1);
-    assert!(result.reason.ends_with("is not chosen, because its 5 voters tolerate only 1 failure instead of 2."), "{}", result.reason);
+    assert!(
+        result.reason.ends_with("is not chosen, because its quorums let 5 voters tolerate only 1 failure; majorities would tolerate 2."),
+        "{}",
+        result.reason
+    );
 }
 
 #[test]
