@@ -30,7 +30,7 @@ const ROUND_TRIP_JITTER: Duration = Duration::from_millis(1);
 const CPU_PERCENT: u32 = 15;
 /// The ratio of two single measurements varies by about as much as the tolerance.
 const CAPACITY_ROUNDS: usize = 10;
-/// The work that the lab keeps in flight to find a peak. With less, the batches of several members do not fill.
+/// The least work that the lab keeps in flight to find a peak. With less, the batches of several members do not fill.
 const BACKLOG: Duration = Duration::from_millis(160);
 /// The clients of the run that estimates this machine's throughput, and the fewest of any run.
 const CLIENTS_MIN: usize = 1024;
