@@ -100,6 +100,11 @@ impl World<'_> {
         let granted = self.run.apply.operators[index].granted.clone();
         let rollout = match Rollout::new(system, plan.clone(), &granted, self.schedule.strategies) {
             Ok(rollout) => rollout,
+            // With fewer nodes to choose from, the best path may be worse. Like a running rollout, the operator waits for the others.
+            Err(PlanError::MissingConsent(_)) if is_repeated && observation.view.nodes.iter().any(|node| !node.is_reachable) => {
+                self.set_status(index, "waits for unreachable nodes, instead of giving more consent".into());
+                return Ok(());
+            }
             Err(error) => return self.handle_plan_error(index, error),
         };
         self.note(0, |_| format!("operator {index} consents to {granted:?}, and begins:{}", describe_plan(&plan)));
@@ -167,7 +172,7 @@ impl World<'_> {
                 (step, Order::Group { namespace, epoch: Epoch(epoch), change: Change::Switch { strategy } })
             }
             Instruction::Wait { step, reason } => {
-                self.set_status(index, format!("waits to {step}: {reason}"));
+                self.set_status(index, format!("waits at the step \"{step}\": {reason}"));
                 return self.maybe_kill_operator(index, 30_000);
             }
             Instruction::Done(_) => {
