@@ -10,13 +10,14 @@ use crate::{
     Availability, Command, DIRECTORY_NAME, Directory, GroupReport, HostedRecord, HostingAction, HostingState, Lifecycle, LocalCopy,
     MissingExtensions, Namespace,
 };
-use concur_core::{GroupId, Time};
+use concur_core::{Epoch, GroupId, Time};
 use concur_peers::{Configuration, Newcomer, Role};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long the planner waits for a move that makes no progress. A restart of its destination should not discard a transfer.
+/// How long the planner waits for a move that makes no progress, and a leader for an order of quorums. A restart of a node should
+/// discard neither.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The volatile state of a node's agent.
@@ -30,6 +31,8 @@ pub struct Agent {
     out_of_space_at: BTreeMap<String, Time>,
     /// Since when each moving namespace has had no member that catches up.
     idle_since: BTreeMap<GroupId, Time>,
+    /// Since when each order of quorums has been pending, by its group and epoch.
+    ordered_since: BTreeMap<(GroupId, Epoch), Time>,
     /// Each local group's voters, and when they last changed.
     voters: BTreeMap<GroupId, (Vec<String>, Option<Time>)>,
     /// The orphans that this process has begun to erase.
@@ -112,8 +115,18 @@ impl Agent {
 
     /// The agent of a process that has just started. A node that it cannot reach for `absence_timeout` is replaced.
     pub fn new(directory_id: GroupId, absence_timeout: Duration) -> Self {
-        let (unreachable_since, out_of_space_at, idle_since, voters, erased_orphans) = Default::default();
-        Self { directory_id, absence_timeout, is_listed: None, unreachable_since, out_of_space_at, idle_since, voters, erased_orphans }
+        let (unreachable_since, out_of_space_at, idle_since, ordered_since, voters, erased_orphans) = Default::default();
+        Self {
+            directory_id,
+            absence_timeout,
+            is_listed: None,
+            unreachable_since,
+            out_of_space_at,
+            idle_since,
+            ordered_since,
+            voters,
+            erased_orphans,
+        }
     }
 
     /// Sets whether the node is in its own list of nodes, if it has one. A retired node is removed after a tenth of the absence timeout.
@@ -207,6 +220,7 @@ impl Agent {
         }
         let scrub = directory.scrub_operations(node).filter(|_| is_idle(JobId::Scrub));
         pass.jobs.extend(scrub.map(|operations| (JobId::Scrub, Job::Perform(operations))));
+        let overdue_orders = self.track_quorum_orders(directory, now);
         self.voters.retain(|id, _| node.groups.contains_key(id));
         let reachable: Arc<BTreeSet<String>> =
             Arc::new(directory.nodes.keys().filter(|name| !node.unreachable.contains(*name)).cloned().collect());
@@ -217,7 +231,8 @@ impl Agent {
             let voters_age = self.track_voters(id, group, now).map(|changed_at| now.since(changed_at));
             if group.is_leader && !pass.hosting.is_sealed(id) && is_idle(JobId::Lead(id)) {
                 let (is_directory, availability, reachable) = (id == self.directory_id, pass.availability.clone(), reachable.clone());
-                let view = LeaderView { id, is_directory, group: group.clone(), availability, reachable, voters_age };
+                let is_order_overdue = overdue_orders.contains(&(id, group.configuration.epoch));
+                let view = LeaderView { id, is_directory, group: group.clone(), availability, reachable, voters_age, is_order_overdue };
                 pass.jobs.extend((!view.duties(directory).is_empty()).then_some((JobId::Lead(id), Job::Lead(view))));
             }
         }
@@ -264,7 +279,7 @@ impl Agent {
         let idle_moves = directory.live_namespaces().filter(|(_, namespace)| is_idle(namespace)).map(|(id, _)| id);
         self.idle_since = idle_moves.map(|id| (id, *self.idle_since.get(&id).unwrap_or(&now))).collect();
         self.unreachable_since = unreachable.iter().map(|name| (name.clone(), *self.unreachable_since.get(name).unwrap_or(&now))).collect();
-        let stall_timeout = STALL_TIMEOUT.min(self.absence_timeout / 2);
+        let stall_timeout = self.stall_timeout();
         Availability {
             unreachable: unreachable.clone(),
             absent: keys_older_than(&self.unreachable_since, self.absence_timeout, now),
@@ -275,6 +290,17 @@ impl Agent {
             missing_extensions: node.missing_extensions.clone(),
             idle_moves: keys_older_than(&self.idle_since, stall_timeout, now),
         }
+    }
+
+    fn stall_timeout(&self) -> Duration {
+        STALL_TIMEOUT.min(self.absence_timeout / 2)
+    }
+
+    /// The groups and epochs of the orders of quorums that are overdue.
+    fn track_quorum_orders(&mut self, directory: &Directory, now: Time) -> BTreeSet<(GroupId, Epoch)> {
+        let orders = directory.quorum_orders.iter().map(|(id, order)| (*id, order.epoch));
+        self.ordered_since = orders.map(|key| (key, *self.ordered_since.get(&key).unwrap_or(&now))).collect();
+        keys_older_than(&self.ordered_since, self.stall_timeout(), now)
     }
 
     /// When a group's voters last changed while this node ran it.

@@ -24,6 +24,8 @@ pub struct LeaderView {
     pub(crate) reachable: Arc<BTreeSet<String>>,
     /// The time since the voters changed, if they have while the leader ran the group.
     pub(crate) voters_age: Option<Duration>,
+    /// Whether the node has known an order of quorums for this epoch for too long.
+    pub(crate) is_order_overdue: bool,
 }
 
 impl LeaderView {
@@ -33,8 +35,8 @@ impl LeaderView {
             return self.directory_duties(directory).map(|operation| vec![operation]).collect();
         }
         let namespace = directory.namespaces.get(&self.id).filter(|namespace| namespace.is_live());
-        let ordered_changes = directory.ordered_changes(self.id, &self.group.configuration, &self.reachable);
-        let mut duties = Vec::from_iter(ordered_changes.into_iter().map(|change| vec![self.propose(change)]));
+        let ordered_change = directory.ordered_change(self.id, self.group.configuration.epoch, self.is_order_overdue);
+        let mut duties = Vec::from_iter(ordered_change.map(|change| vec![self.propose(change)]));
         duties.extend(namespace.and_then(|namespace| self.namespace_duty(directory, namespace)));
         duties
     }

@@ -6,8 +6,7 @@
 
 use crate::{AdminRequest, Command, Directory, DirectoryError, Environment, QuorumChoice, keyspace_of_shard};
 use concur_core::{Epoch, GroupId, wire_struct};
-use concur_peers::{APPLY_LEVEL, Change, Configuration};
-use std::collections::BTreeSet;
+use concur_peers::{APPLY_LEVEL, Change};
 
 /// The quorums that a namespace should get, unless another change ends its epoch first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -81,16 +80,13 @@ impl Directory {
         self.quorum_orders = orders;
     }
 
-    /// The changes that a namespace's leader tries in turn, to end the epoch of an order. `reachable` are the nodes to which it is connected.
+    /// The change with which a namespace's leader ends the epoch of an order.
     ///
-    /// The namespace refuses quorums that need an unreachable voter. The order must then lapse, or it would block that voter's replacement.
-    pub(crate) fn ordered_changes(&self, id: GroupId, configuration: &Configuration, reachable: &BTreeSet<String>) -> Vec<Change> {
-        let Some(order) = self.quorum_orders.get(&id).filter(|order| order.epoch == configuration.epoch) else { return Vec::new() };
-        let mut changes = vec![order.quorums.change()];
-        if configuration.members.iter().any(|member| member.role.votes() && !reachable.contains(&member.name)) {
-            changes.push(Change::Confirm);
-        }
-        changes
+    /// A namespace refuses quorums that need an absent or lagging voter. An overdue order must lapse, or it would block that voter's
+    /// replacement, and take effect long after its operator has given up.
+    pub(crate) fn ordered_change(&self, id: GroupId, epoch: Epoch, is_overdue: bool) -> Option<Change> {
+        let order = self.quorum_orders.get(&id).filter(|order| order.epoch == epoch)?;
+        Some(if is_overdue { Change::Confirm } else { order.quorums.change() })
     }
 
     fn is_in_epoch(&self, id: GroupId, epoch: Epoch) -> bool {

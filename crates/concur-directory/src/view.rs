@@ -233,6 +233,8 @@ pub struct NamespaceView {
     pub is_on_every_node: bool,
     /// The nodes and regions that should vote, if it is on every node. Without any, the cluster chooses.
     pub preferred_voters: Vec<String>,
+    /// The quorums of a pending [order](crate::DirectoryRequest::order_quorums).
+    pub ordered_quorums: Option<QuorumChoice>,
 }
 
 /// A namespace's stage of life.
@@ -477,6 +479,7 @@ impl AdminReply {
                 feature_level: configuration.level,
                 is_on_every_node,
                 preferred_voters,
+                ordered_quorums: directory.quorum_orders.get(&id).map(|order| order.quorums),
             }
         };
         // A replaced group is shown as a part of its successor.

@@ -3903,8 +3903,10 @@ type Namespace struct {
 	IsOnEveryNode bool `protobuf:"varint,47,opt,name=is_on_every_node,json=isOnEveryNode,proto3" json:"is_on_every_node,omitempty"`
 	// The nodes that should vote, if it is on every node. A region stands for one further node in it. Without any, the cluster chooses.
 	PreferredVoters []string `protobuf:"bytes,48,rep,name=preferred_voters,json=preferredVoters,proto3" json:"preferred_voters,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// Present while a `QuorumOrder` is pending.
+	OrderedQuorums *Quorums `protobuf:"bytes,49,opt,name=ordered_quorums,json=orderedQuorums,proto3" json:"ordered_quorums,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *Namespace) Reset() {
@@ -4213,6 +4215,13 @@ func (x *Namespace) GetIsOnEveryNode() bool {
 func (x *Namespace) GetPreferredVoters() []string {
 	if x != nil {
 		return x.PreferredVoters
+	}
+	return nil
+}
+
+func (x *Namespace) GetOrderedQuorums() *Quorums {
+	if x != nil {
+		return x.OrderedQuorums
 	}
 	return nil
 }
@@ -4978,7 +4987,8 @@ func (x *UpdateNamespaceRequest) GetQuorumOrder() *QuorumOrder {
 }
 
 // A change of quorums that the directory decides, and that the namespace's leader then proposes. Unlike `SetQuorums`, it cannot overlap
-// with a conditional change of the voters. It lapses if another change ends the epoch first, and `GetCluster` shows the outcome.
+// with a conditional change of the voters. It lapses if another change ends the epoch first, or if the namespace refuses it for ten
+// seconds. `GetCluster` shows the outcome.
 type QuorumOrder struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The namespace's epoch, as `GetCluster` shows it.
@@ -11088,7 +11098,7 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\fNodeResponse\x12)\n" +
 	"\x04node\x18\x01 \x01(\v2\x15.concur.admin.v1.NodeR\x04node\x128\n" +
 	"\toperation\x18\x02 \x01(\v2\x1a.concur.admin.v1.OperationR\toperation\x122\n" +
-	"\acluster\x18\x03 \x01(\v2\x18.concur.admin.v1.ClusterR\acluster\"\xe1\r\n" +
+	"\acluster\x18\x03 \x01(\v2\x18.concur.admin.v1.ClusterR\acluster\"\xa4\x0e\n" +
 	"\tNamespace\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\x04R\x02id\x126\n" +
@@ -11134,7 +11144,8 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\ajoining\x18- \x03(\tR\ajoining\x12#\n" +
 	"\rfeature_level\x18. \x01(\rR\ffeatureLevel\x12'\n" +
 	"\x10is_on_every_node\x18/ \x01(\bR\risOnEveryNode\x12)\n" +
-	"\x10preferred_voters\x180 \x03(\tR\x0fpreferredVoters\"Y\n" +
+	"\x10preferred_voters\x180 \x03(\tR\x0fpreferredVoters\x12A\n" +
+	"\x0fordered_quorums\x181 \x01(\v2\x18.concur.admin.v1.QuorumsR\x0eorderedQuorums\"Y\n" +
 	"\x05State\x12\x0f\n" +
 	"\vUNSPECIFIED\x10\x00\x12\f\n" +
 	"\bCREATING\x10\x01\x12\t\n" +
@@ -12145,197 +12156,198 @@ var file_concur_admin_proto_depIdxs = []int32{
 	54,  // 42: concur.admin.v1.Namespace.dropped_voters:type_name -> concur.admin.v1.NameList
 	73,  // 43: concur.admin.v1.Namespace.quorums:type_name -> concur.admin.v1.Quorums
 	53,  // 44: concur.admin.v1.Namespace.weights:type_name -> concur.admin.v1.MemberWeight
-	54,  // 45: concur.admin.v1.Settings.lead:type_name -> concur.admin.v1.NameList
-	52,  // 46: concur.admin.v1.ListNamespacesResponse.namespaces:type_name -> concur.admin.v1.Namespace
-	52,  // 47: concur.admin.v1.GetNamespaceResponse.namespace:type_name -> concur.admin.v1.Namespace
-	9,   // 48: concur.admin.v1.CreateNamespaceRequest.survive:type_name -> concur.admin.v1.Namespace.Survival
-	54,  // 49: concur.admin.v1.CreateNamespaceRequest.observers:type_name -> concur.admin.v1.NameList
-	55,  // 50: concur.admin.v1.CreateNamespaceRequest.settings:type_name -> concur.admin.v1.Settings
-	9,   // 51: concur.admin.v1.UpdateNamespaceRequest.survive:type_name -> concur.admin.v1.Namespace.Survival
-	54,  // 52: concur.admin.v1.UpdateNamespaceRequest.observers:type_name -> concur.admin.v1.NameList
-	55,  // 53: concur.admin.v1.UpdateNamespaceRequest.settings:type_name -> concur.admin.v1.Settings
-	54,  // 54: concur.admin.v1.UpdateNamespaceRequest.preferred_voters:type_name -> concur.admin.v1.NameList
-	63,  // 55: concur.admin.v1.UpdateNamespaceRequest.quorum_order:type_name -> concur.admin.v1.QuorumOrder
-	73,  // 56: concur.admin.v1.QuorumOrder.quorums:type_name -> concur.admin.v1.Quorums
-	34,  // 57: concur.admin.v1.RecoverNamespaceResponse.succession:type_name -> concur.admin.v1.Succession
-	39,  // 58: concur.admin.v1.RecoverNamespaceResponse.operation:type_name -> concur.admin.v1.Operation
-	33,  // 59: concur.admin.v1.RecoverNamespaceResponse.cluster:type_name -> concur.admin.v1.Cluster
-	52,  // 60: concur.admin.v1.NamespaceResponse.namespace:type_name -> concur.admin.v1.Namespace
-	39,  // 61: concur.admin.v1.NamespaceResponse.operation:type_name -> concur.admin.v1.Operation
-	33,  // 62: concur.admin.v1.NamespaceResponse.cluster:type_name -> concur.admin.v1.Cluster
-	72,  // 63: concur.admin.v1.Configuration.members:type_name -> concur.admin.v1.Member
-	73,  // 64: concur.admin.v1.Configuration.quorums:type_name -> concur.admin.v1.Quorums
-	10,  // 65: concur.admin.v1.Member.role:type_name -> concur.admin.v1.Member.Role
-	11,  // 66: concur.admin.v1.Quorums.rule:type_name -> concur.admin.v1.Quorums.Rule
-	73,  // 67: concur.admin.v1.SetQuorumsRequest.quorums:type_name -> concur.admin.v1.Quorums
-	71,  // 68: concur.admin.v1.ConfigurationResponse.configuration:type_name -> concur.admin.v1.Configuration
-	39,  // 69: concur.admin.v1.ConfigurationResponse.operation:type_name -> concur.admin.v1.Operation
-	39,  // 70: concur.admin.v1.EraseResponse.operation:type_name -> concur.admin.v1.Operation
-	33,  // 71: concur.admin.v1.EraseResponse.cluster:type_name -> concur.admin.v1.Cluster
-	39,  // 72: concur.admin.v1.EraseWithinResponse.operation:type_name -> concur.admin.v1.Operation
-	89,  // 73: concur.admin.v1.ListAuditEntriesResponse.entries:type_name -> concur.admin.v1.AuditEntry
-	33,  // 74: concur.admin.v1.ListAuditEntriesResponse.cluster:type_name -> concur.admin.v1.Cluster
-	12,  // 75: concur.admin.v1.AuditEntry.event:type_name -> concur.admin.v1.AuditEntry.Event
-	54,  // 76: concur.admin.v1.AuditEntry.jurisdictions:type_name -> concur.admin.v1.NameList
-	54,  // 77: concur.admin.v1.AuditEntry.regions:type_name -> concur.admin.v1.NameList
-	13,  // 78: concur.admin.v1.AuditEntry.origin:type_name -> concur.admin.v1.AuditEntry.Origin
-	14,  // 79: concur.admin.v1.AuditEntry.cause:type_name -> concur.admin.v1.AuditEntry.Cause
-	15,  // 80: concur.admin.v1.CutBackupRequest.step:type_name -> concur.admin.v1.CutBackupRequest.Step
-	3,   // 81: concur.admin.v1.LoginResponse.role:type_name -> concur.admin.v1.OperatorRole
-	3,   // 82: concur.admin.v1.Operator.role:type_name -> concur.admin.v1.OperatorRole
-	61,  // 83: concur.admin.v1.RestoreTarget.creation:type_name -> concur.admin.v1.CreateNamespaceRequest
-	101, // 84: concur.admin.v1.RestoreNamespaceRequest.target:type_name -> concur.admin.v1.RestoreTarget
-	3,   // 85: concur.admin.v1.SavedOperator.role:type_name -> concur.admin.v1.OperatorRole
-	106, // 86: concur.admin.v1.SavedOperators.operators:type_name -> concur.admin.v1.SavedOperator
-	96,  // 87: concur.admin.v1.ListOperatorsResponse.operators:type_name -> concur.admin.v1.Operator
-	3,   // 88: concur.admin.v1.AddOperatorRequest.role:type_name -> concur.admin.v1.OperatorRole
-	3,   // 89: concur.admin.v1.UpdateOperatorRequest.role:type_name -> concur.admin.v1.OperatorRole
-	120, // 90: concur.admin.v1.ExportUsersResponse.users:type_name -> concur.admin.v1.StoreUser
-	121, // 91: concur.admin.v1.ExportUsersResponse.roles:type_name -> concur.admin.v1.StoreRole
-	122, // 92: concur.admin.v1.StoreRole.permissions:type_name -> concur.admin.v1.KeyPermission
-	129, // 93: concur.admin.v1.LocateKeyspaceResponse.routes:type_name -> concur.admin.v1.RouteLocation
-	19,  // 94: concur.admin.v1.RouteLocation.shards:type_name -> concur.admin.v1.LocateResponse
-	131, // 95: concur.admin.v1.Keyspace.routes:type_name -> concur.admin.v1.Route
-	130, // 96: concur.admin.v1.KeyspaceResponse.keyspace:type_name -> concur.admin.v1.Keyspace
-	39,  // 97: concur.admin.v1.KeyspaceResponse.operation:type_name -> concur.admin.v1.Operation
-	33,  // 98: concur.admin.v1.KeyspaceResponse.cluster:type_name -> concur.admin.v1.Cluster
-	9,   // 99: concur.admin.v1.AddRouteRequest.survive:type_name -> concur.admin.v1.Namespace.Survival
-	55,  // 100: concur.admin.v1.AddRouteRequest.settings:type_name -> concur.admin.v1.Settings
-	62,  // 101: concur.admin.v1.UpdateKeyspaceRequest.update:type_name -> concur.admin.v1.UpdateNamespaceRequest
-	140, // 102: concur.admin.v1.UsageResponse.groups:type_name -> concur.admin.v1.UsageGroup
-	140, // 103: concur.admin.v1.UsageResponse.remainder:type_name -> concur.admin.v1.UsageGroup
-	143, // 104: concur.admin.v1.RequestsResponse.records:type_name -> concur.admin.v1.RequestRecord
-	144, // 105: concur.admin.v1.RequestRecord.operations:type_name -> concur.admin.v1.KeyOperation
-	16,  // 106: concur.admin.v1.RequestRecord.outcome:type_name -> concur.admin.v1.RequestRecord.Outcome
-	94,  // 107: concur.admin.v1.Admin.Login:input_type -> concur.admin.v1.LoginRequest
-	18,  // 108: concur.admin.v1.Admin.Locate:input_type -> concur.admin.v1.LocateRequest
-	127, // 109: concur.admin.v1.Admin.LocateKeyspace:input_type -> concur.admin.v1.LocateKeyspaceRequest
-	21,  // 110: concur.admin.v1.Admin.Status:input_type -> concur.admin.v1.StatusRequest
-	31,  // 111: concur.admin.v1.Admin.GetCluster:input_type -> concur.admin.v1.GetClusterRequest
-	32,  // 112: concur.admin.v1.Admin.Bootstrap:input_type -> concur.admin.v1.BootstrapRequest
-	38,  // 113: concur.admin.v1.Admin.GetOperation:input_type -> concur.admin.v1.GetOperationRequest
-	41,  // 114: concur.admin.v1.Admin.ListRegions:input_type -> concur.admin.v1.ListRegionsRequest
-	43,  // 115: concur.admin.v1.Admin.AddRegion:input_type -> concur.admin.v1.AddRegionRequest
-	46,  // 116: concur.admin.v1.Admin.ListNodes:input_type -> concur.admin.v1.ListNodesRequest
-	48,  // 117: concur.admin.v1.Admin.AddNode:input_type -> concur.admin.v1.AddNodeRequest
-	49,  // 118: concur.admin.v1.Admin.DrainNode:input_type -> concur.admin.v1.NodeRequest
-	49,  // 119: concur.admin.v1.Admin.RebuildNode:input_type -> concur.admin.v1.NodeRequest
-	50,  // 120: concur.admin.v1.Admin.RemoveNode:input_type -> concur.admin.v1.RemoveNodeRequest
-	49,  // 121: concur.admin.v1.Admin.CancelNodeChange:input_type -> concur.admin.v1.NodeRequest
-	57,  // 122: concur.admin.v1.Admin.ListNamespaces:input_type -> concur.admin.v1.ListNamespacesRequest
-	59,  // 123: concur.admin.v1.Admin.GetNamespace:input_type -> concur.admin.v1.GetNamespaceRequest
-	61,  // 124: concur.admin.v1.Admin.CreateNamespace:input_type -> concur.admin.v1.CreateNamespaceRequest
-	62,  // 125: concur.admin.v1.Admin.UpdateNamespace:input_type -> concur.admin.v1.UpdateNamespaceRequest
-	64,  // 126: concur.admin.v1.Admin.RemoveNamespace:input_type -> concur.admin.v1.RemoveNamespaceRequest
-	65,  // 127: concur.admin.v1.Admin.CancelNamespaceChange:input_type -> concur.admin.v1.CancelNamespaceChangeRequest
-	66,  // 128: concur.admin.v1.Admin.RecoverNamespace:input_type -> concur.admin.v1.RecoverNamespaceRequest
-	68,  // 129: concur.admin.v1.Admin.ReleaseFormerCopies:input_type -> concur.admin.v1.ReleaseFormerCopiesRequest
-	69,  // 130: concur.admin.v1.Admin.SetTransactionScope:input_type -> concur.admin.v1.SetTransactionScopeRequest
-	133, // 131: concur.admin.v1.Admin.CreateKeyspace:input_type -> concur.admin.v1.CreateKeyspaceRequest
-	134, // 132: concur.admin.v1.Admin.AddRoute:input_type -> concur.admin.v1.AddRouteRequest
-	135, // 133: concur.admin.v1.Admin.UpdateKeyspace:input_type -> concur.admin.v1.UpdateKeyspaceRequest
-	136, // 134: concur.admin.v1.Admin.RemoveRoute:input_type -> concur.admin.v1.RemoveRouteRequest
-	137, // 135: concur.admin.v1.Admin.RemoveKeyspace:input_type -> concur.admin.v1.RemoveKeyspaceRequest
-	74,  // 136: concur.admin.v1.Admin.ListMembers:input_type -> concur.admin.v1.ListMembersRequest
-	76,  // 137: concur.admin.v1.Admin.AddMember:input_type -> concur.admin.v1.AddMemberRequest
-	75,  // 138: concur.admin.v1.Admin.RemoveMember:input_type -> concur.admin.v1.MemberRequest
-	75,  // 139: concur.admin.v1.Admin.PromoteMember:input_type -> concur.admin.v1.MemberRequest
-	75,  // 140: concur.admin.v1.Admin.RebuildMember:input_type -> concur.admin.v1.MemberRequest
-	77,  // 141: concur.admin.v1.Admin.SetMemberAddresses:input_type -> concur.admin.v1.SetMemberAddressesRequest
-	78,  // 142: concur.admin.v1.Admin.SetMemberWeight:input_type -> concur.admin.v1.SetMemberWeightRequest
-	75,  // 143: concur.admin.v1.Admin.TransferLeadership:input_type -> concur.admin.v1.MemberRequest
-	79,  // 144: concur.admin.v1.Admin.SwitchStrategy:input_type -> concur.admin.v1.SwitchStrategyRequest
-	80,  // 145: concur.admin.v1.Admin.SetQuorums:input_type -> concur.admin.v1.SetQuorumsRequest
-	82,  // 146: concur.admin.v1.Admin.Erase:input_type -> concur.admin.v1.EraseRequest
-	85,  // 147: concur.admin.v1.Admin.EraseWithin:input_type -> concur.admin.v1.EraseWithinRequest
-	83,  // 148: concur.admin.v1.Admin.Scrub:input_type -> concur.admin.v1.ScrubRequest
-	87,  // 149: concur.admin.v1.Admin.ListAuditEntries:input_type -> concur.admin.v1.ListAuditEntriesRequest
-	92,  // 150: concur.admin.v1.Admin.ConfirmBackup:input_type -> concur.admin.v1.ConfirmBackupRequest
-	90,  // 151: concur.admin.v1.Admin.CutBackup:input_type -> concur.admin.v1.CutBackupRequest
-	101, // 152: concur.admin.v1.Admin.PlanRestore:input_type -> concur.admin.v1.RestoreTarget
-	103, // 153: concur.admin.v1.Admin.RestoreNamespace:input_type -> concur.admin.v1.RestoreNamespaceRequest
-	104, // 154: concur.admin.v1.Admin.GetRestore:input_type -> concur.admin.v1.GetRestoreRequest
-	108, // 155: concur.admin.v1.Admin.ExportOperators:input_type -> concur.admin.v1.ListOperatorsRequest
-	107, // 156: concur.admin.v1.Admin.ImportOperators:input_type -> concur.admin.v1.SavedOperators
-	97,  // 157: concur.admin.v1.Admin.RecoverDirectory:input_type -> concur.admin.v1.RecoverDirectoryRequest
-	99,  // 158: concur.admin.v1.Admin.ResumeDirectory:input_type -> concur.admin.v1.ResumeDirectoryRequest
-	108, // 159: concur.admin.v1.Admin.ListOperators:input_type -> concur.admin.v1.ListOperatorsRequest
-	110, // 160: concur.admin.v1.Admin.AddOperator:input_type -> concur.admin.v1.AddOperatorRequest
-	112, // 161: concur.admin.v1.Admin.UpdateOperator:input_type -> concur.admin.v1.UpdateOperatorRequest
-	114, // 162: concur.admin.v1.Admin.RemoveOperator:input_type -> concur.admin.v1.RemoveOperatorRequest
-	116, // 163: concur.admin.v1.Admin.SetStrictAccess:input_type -> concur.admin.v1.SetStrictAccessRequest
-	125, // 164: concur.admin.v1.Admin.ConvertRootPassword:input_type -> concur.admin.v1.ConvertRootPasswordRequest
-	118, // 165: concur.admin.v1.Admin.ExportUsers:input_type -> concur.admin.v1.ExportUsersRequest
-	123, // 166: concur.admin.v1.Admin.HashPassword:input_type -> concur.admin.v1.HashPasswordRequest
-	138, // 167: concur.admin.v1.Admin.Usage:input_type -> concur.admin.v1.UsageRequest
-	141, // 168: concur.admin.v1.Admin.Requests:input_type -> concur.admin.v1.RequestsRequest
-	95,  // 169: concur.admin.v1.Admin.Login:output_type -> concur.admin.v1.LoginResponse
-	19,  // 170: concur.admin.v1.Admin.Locate:output_type -> concur.admin.v1.LocateResponse
-	128, // 171: concur.admin.v1.Admin.LocateKeyspace:output_type -> concur.admin.v1.LocateKeyspaceResponse
-	22,  // 172: concur.admin.v1.Admin.Status:output_type -> concur.admin.v1.StatusResponse
-	33,  // 173: concur.admin.v1.Admin.GetCluster:output_type -> concur.admin.v1.Cluster
-	33,  // 174: concur.admin.v1.Admin.Bootstrap:output_type -> concur.admin.v1.Cluster
-	39,  // 175: concur.admin.v1.Admin.GetOperation:output_type -> concur.admin.v1.Operation
-	42,  // 176: concur.admin.v1.Admin.ListRegions:output_type -> concur.admin.v1.ListRegionsResponse
-	44,  // 177: concur.admin.v1.Admin.AddRegion:output_type -> concur.admin.v1.RegionResponse
-	47,  // 178: concur.admin.v1.Admin.ListNodes:output_type -> concur.admin.v1.ListNodesResponse
-	51,  // 179: concur.admin.v1.Admin.AddNode:output_type -> concur.admin.v1.NodeResponse
-	51,  // 180: concur.admin.v1.Admin.DrainNode:output_type -> concur.admin.v1.NodeResponse
-	51,  // 181: concur.admin.v1.Admin.RebuildNode:output_type -> concur.admin.v1.NodeResponse
-	51,  // 182: concur.admin.v1.Admin.RemoveNode:output_type -> concur.admin.v1.NodeResponse
-	51,  // 183: concur.admin.v1.Admin.CancelNodeChange:output_type -> concur.admin.v1.NodeResponse
-	58,  // 184: concur.admin.v1.Admin.ListNamespaces:output_type -> concur.admin.v1.ListNamespacesResponse
-	60,  // 185: concur.admin.v1.Admin.GetNamespace:output_type -> concur.admin.v1.GetNamespaceResponse
-	70,  // 186: concur.admin.v1.Admin.CreateNamespace:output_type -> concur.admin.v1.NamespaceResponse
-	70,  // 187: concur.admin.v1.Admin.UpdateNamespace:output_type -> concur.admin.v1.NamespaceResponse
-	70,  // 188: concur.admin.v1.Admin.RemoveNamespace:output_type -> concur.admin.v1.NamespaceResponse
-	70,  // 189: concur.admin.v1.Admin.CancelNamespaceChange:output_type -> concur.admin.v1.NamespaceResponse
-	67,  // 190: concur.admin.v1.Admin.RecoverNamespace:output_type -> concur.admin.v1.RecoverNamespaceResponse
-	70,  // 191: concur.admin.v1.Admin.ReleaseFormerCopies:output_type -> concur.admin.v1.NamespaceResponse
-	70,  // 192: concur.admin.v1.Admin.SetTransactionScope:output_type -> concur.admin.v1.NamespaceResponse
-	132, // 193: concur.admin.v1.Admin.CreateKeyspace:output_type -> concur.admin.v1.KeyspaceResponse
-	132, // 194: concur.admin.v1.Admin.AddRoute:output_type -> concur.admin.v1.KeyspaceResponse
-	132, // 195: concur.admin.v1.Admin.UpdateKeyspace:output_type -> concur.admin.v1.KeyspaceResponse
-	132, // 196: concur.admin.v1.Admin.RemoveRoute:output_type -> concur.admin.v1.KeyspaceResponse
-	132, // 197: concur.admin.v1.Admin.RemoveKeyspace:output_type -> concur.admin.v1.KeyspaceResponse
-	71,  // 198: concur.admin.v1.Admin.ListMembers:output_type -> concur.admin.v1.Configuration
-	81,  // 199: concur.admin.v1.Admin.AddMember:output_type -> concur.admin.v1.ConfigurationResponse
-	81,  // 200: concur.admin.v1.Admin.RemoveMember:output_type -> concur.admin.v1.ConfigurationResponse
-	81,  // 201: concur.admin.v1.Admin.PromoteMember:output_type -> concur.admin.v1.ConfigurationResponse
-	81,  // 202: concur.admin.v1.Admin.RebuildMember:output_type -> concur.admin.v1.ConfigurationResponse
-	81,  // 203: concur.admin.v1.Admin.SetMemberAddresses:output_type -> concur.admin.v1.ConfigurationResponse
-	81,  // 204: concur.admin.v1.Admin.SetMemberWeight:output_type -> concur.admin.v1.ConfigurationResponse
-	81,  // 205: concur.admin.v1.Admin.TransferLeadership:output_type -> concur.admin.v1.ConfigurationResponse
-	81,  // 206: concur.admin.v1.Admin.SwitchStrategy:output_type -> concur.admin.v1.ConfigurationResponse
-	81,  // 207: concur.admin.v1.Admin.SetQuorums:output_type -> concur.admin.v1.ConfigurationResponse
-	84,  // 208: concur.admin.v1.Admin.Erase:output_type -> concur.admin.v1.EraseResponse
-	86,  // 209: concur.admin.v1.Admin.EraseWithin:output_type -> concur.admin.v1.EraseWithinResponse
-	84,  // 210: concur.admin.v1.Admin.Scrub:output_type -> concur.admin.v1.EraseResponse
-	88,  // 211: concur.admin.v1.Admin.ListAuditEntries:output_type -> concur.admin.v1.ListAuditEntriesResponse
-	93,  // 212: concur.admin.v1.Admin.ConfirmBackup:output_type -> concur.admin.v1.ConfirmBackupResponse
-	91,  // 213: concur.admin.v1.Admin.CutBackup:output_type -> concur.admin.v1.CutBackupResponse
-	102, // 214: concur.admin.v1.Admin.PlanRestore:output_type -> concur.admin.v1.PlanRestoreResponse
-	105, // 215: concur.admin.v1.Admin.RestoreNamespace:output_type -> concur.admin.v1.RestoreProgress
-	105, // 216: concur.admin.v1.Admin.GetRestore:output_type -> concur.admin.v1.RestoreProgress
-	107, // 217: concur.admin.v1.Admin.ExportOperators:output_type -> concur.admin.v1.SavedOperators
-	107, // 218: concur.admin.v1.Admin.ImportOperators:output_type -> concur.admin.v1.SavedOperators
-	98,  // 219: concur.admin.v1.Admin.RecoverDirectory:output_type -> concur.admin.v1.RecoverDirectoryResponse
-	100, // 220: concur.admin.v1.Admin.ResumeDirectory:output_type -> concur.admin.v1.ResumeDirectoryResponse
-	109, // 221: concur.admin.v1.Admin.ListOperators:output_type -> concur.admin.v1.ListOperatorsResponse
-	111, // 222: concur.admin.v1.Admin.AddOperator:output_type -> concur.admin.v1.AddOperatorResponse
-	113, // 223: concur.admin.v1.Admin.UpdateOperator:output_type -> concur.admin.v1.UpdateOperatorResponse
-	115, // 224: concur.admin.v1.Admin.RemoveOperator:output_type -> concur.admin.v1.RemoveOperatorResponse
-	117, // 225: concur.admin.v1.Admin.SetStrictAccess:output_type -> concur.admin.v1.SetStrictAccessResponse
-	126, // 226: concur.admin.v1.Admin.ConvertRootPassword:output_type -> concur.admin.v1.ConvertRootPasswordResponse
-	119, // 227: concur.admin.v1.Admin.ExportUsers:output_type -> concur.admin.v1.ExportUsersResponse
-	124, // 228: concur.admin.v1.Admin.HashPassword:output_type -> concur.admin.v1.HashPasswordResponse
-	139, // 229: concur.admin.v1.Admin.Usage:output_type -> concur.admin.v1.UsageResponse
-	142, // 230: concur.admin.v1.Admin.Requests:output_type -> concur.admin.v1.RequestsResponse
-	169, // [169:231] is the sub-list for method output_type
-	107, // [107:169] is the sub-list for method input_type
-	107, // [107:107] is the sub-list for extension type_name
-	107, // [107:107] is the sub-list for extension extendee
-	0,   // [0:107] is the sub-list for field type_name
+	73,  // 45: concur.admin.v1.Namespace.ordered_quorums:type_name -> concur.admin.v1.Quorums
+	54,  // 46: concur.admin.v1.Settings.lead:type_name -> concur.admin.v1.NameList
+	52,  // 47: concur.admin.v1.ListNamespacesResponse.namespaces:type_name -> concur.admin.v1.Namespace
+	52,  // 48: concur.admin.v1.GetNamespaceResponse.namespace:type_name -> concur.admin.v1.Namespace
+	9,   // 49: concur.admin.v1.CreateNamespaceRequest.survive:type_name -> concur.admin.v1.Namespace.Survival
+	54,  // 50: concur.admin.v1.CreateNamespaceRequest.observers:type_name -> concur.admin.v1.NameList
+	55,  // 51: concur.admin.v1.CreateNamespaceRequest.settings:type_name -> concur.admin.v1.Settings
+	9,   // 52: concur.admin.v1.UpdateNamespaceRequest.survive:type_name -> concur.admin.v1.Namespace.Survival
+	54,  // 53: concur.admin.v1.UpdateNamespaceRequest.observers:type_name -> concur.admin.v1.NameList
+	55,  // 54: concur.admin.v1.UpdateNamespaceRequest.settings:type_name -> concur.admin.v1.Settings
+	54,  // 55: concur.admin.v1.UpdateNamespaceRequest.preferred_voters:type_name -> concur.admin.v1.NameList
+	63,  // 56: concur.admin.v1.UpdateNamespaceRequest.quorum_order:type_name -> concur.admin.v1.QuorumOrder
+	73,  // 57: concur.admin.v1.QuorumOrder.quorums:type_name -> concur.admin.v1.Quorums
+	34,  // 58: concur.admin.v1.RecoverNamespaceResponse.succession:type_name -> concur.admin.v1.Succession
+	39,  // 59: concur.admin.v1.RecoverNamespaceResponse.operation:type_name -> concur.admin.v1.Operation
+	33,  // 60: concur.admin.v1.RecoverNamespaceResponse.cluster:type_name -> concur.admin.v1.Cluster
+	52,  // 61: concur.admin.v1.NamespaceResponse.namespace:type_name -> concur.admin.v1.Namespace
+	39,  // 62: concur.admin.v1.NamespaceResponse.operation:type_name -> concur.admin.v1.Operation
+	33,  // 63: concur.admin.v1.NamespaceResponse.cluster:type_name -> concur.admin.v1.Cluster
+	72,  // 64: concur.admin.v1.Configuration.members:type_name -> concur.admin.v1.Member
+	73,  // 65: concur.admin.v1.Configuration.quorums:type_name -> concur.admin.v1.Quorums
+	10,  // 66: concur.admin.v1.Member.role:type_name -> concur.admin.v1.Member.Role
+	11,  // 67: concur.admin.v1.Quorums.rule:type_name -> concur.admin.v1.Quorums.Rule
+	73,  // 68: concur.admin.v1.SetQuorumsRequest.quorums:type_name -> concur.admin.v1.Quorums
+	71,  // 69: concur.admin.v1.ConfigurationResponse.configuration:type_name -> concur.admin.v1.Configuration
+	39,  // 70: concur.admin.v1.ConfigurationResponse.operation:type_name -> concur.admin.v1.Operation
+	39,  // 71: concur.admin.v1.EraseResponse.operation:type_name -> concur.admin.v1.Operation
+	33,  // 72: concur.admin.v1.EraseResponse.cluster:type_name -> concur.admin.v1.Cluster
+	39,  // 73: concur.admin.v1.EraseWithinResponse.operation:type_name -> concur.admin.v1.Operation
+	89,  // 74: concur.admin.v1.ListAuditEntriesResponse.entries:type_name -> concur.admin.v1.AuditEntry
+	33,  // 75: concur.admin.v1.ListAuditEntriesResponse.cluster:type_name -> concur.admin.v1.Cluster
+	12,  // 76: concur.admin.v1.AuditEntry.event:type_name -> concur.admin.v1.AuditEntry.Event
+	54,  // 77: concur.admin.v1.AuditEntry.jurisdictions:type_name -> concur.admin.v1.NameList
+	54,  // 78: concur.admin.v1.AuditEntry.regions:type_name -> concur.admin.v1.NameList
+	13,  // 79: concur.admin.v1.AuditEntry.origin:type_name -> concur.admin.v1.AuditEntry.Origin
+	14,  // 80: concur.admin.v1.AuditEntry.cause:type_name -> concur.admin.v1.AuditEntry.Cause
+	15,  // 81: concur.admin.v1.CutBackupRequest.step:type_name -> concur.admin.v1.CutBackupRequest.Step
+	3,   // 82: concur.admin.v1.LoginResponse.role:type_name -> concur.admin.v1.OperatorRole
+	3,   // 83: concur.admin.v1.Operator.role:type_name -> concur.admin.v1.OperatorRole
+	61,  // 84: concur.admin.v1.RestoreTarget.creation:type_name -> concur.admin.v1.CreateNamespaceRequest
+	101, // 85: concur.admin.v1.RestoreNamespaceRequest.target:type_name -> concur.admin.v1.RestoreTarget
+	3,   // 86: concur.admin.v1.SavedOperator.role:type_name -> concur.admin.v1.OperatorRole
+	106, // 87: concur.admin.v1.SavedOperators.operators:type_name -> concur.admin.v1.SavedOperator
+	96,  // 88: concur.admin.v1.ListOperatorsResponse.operators:type_name -> concur.admin.v1.Operator
+	3,   // 89: concur.admin.v1.AddOperatorRequest.role:type_name -> concur.admin.v1.OperatorRole
+	3,   // 90: concur.admin.v1.UpdateOperatorRequest.role:type_name -> concur.admin.v1.OperatorRole
+	120, // 91: concur.admin.v1.ExportUsersResponse.users:type_name -> concur.admin.v1.StoreUser
+	121, // 92: concur.admin.v1.ExportUsersResponse.roles:type_name -> concur.admin.v1.StoreRole
+	122, // 93: concur.admin.v1.StoreRole.permissions:type_name -> concur.admin.v1.KeyPermission
+	129, // 94: concur.admin.v1.LocateKeyspaceResponse.routes:type_name -> concur.admin.v1.RouteLocation
+	19,  // 95: concur.admin.v1.RouteLocation.shards:type_name -> concur.admin.v1.LocateResponse
+	131, // 96: concur.admin.v1.Keyspace.routes:type_name -> concur.admin.v1.Route
+	130, // 97: concur.admin.v1.KeyspaceResponse.keyspace:type_name -> concur.admin.v1.Keyspace
+	39,  // 98: concur.admin.v1.KeyspaceResponse.operation:type_name -> concur.admin.v1.Operation
+	33,  // 99: concur.admin.v1.KeyspaceResponse.cluster:type_name -> concur.admin.v1.Cluster
+	9,   // 100: concur.admin.v1.AddRouteRequest.survive:type_name -> concur.admin.v1.Namespace.Survival
+	55,  // 101: concur.admin.v1.AddRouteRequest.settings:type_name -> concur.admin.v1.Settings
+	62,  // 102: concur.admin.v1.UpdateKeyspaceRequest.update:type_name -> concur.admin.v1.UpdateNamespaceRequest
+	140, // 103: concur.admin.v1.UsageResponse.groups:type_name -> concur.admin.v1.UsageGroup
+	140, // 104: concur.admin.v1.UsageResponse.remainder:type_name -> concur.admin.v1.UsageGroup
+	143, // 105: concur.admin.v1.RequestsResponse.records:type_name -> concur.admin.v1.RequestRecord
+	144, // 106: concur.admin.v1.RequestRecord.operations:type_name -> concur.admin.v1.KeyOperation
+	16,  // 107: concur.admin.v1.RequestRecord.outcome:type_name -> concur.admin.v1.RequestRecord.Outcome
+	94,  // 108: concur.admin.v1.Admin.Login:input_type -> concur.admin.v1.LoginRequest
+	18,  // 109: concur.admin.v1.Admin.Locate:input_type -> concur.admin.v1.LocateRequest
+	127, // 110: concur.admin.v1.Admin.LocateKeyspace:input_type -> concur.admin.v1.LocateKeyspaceRequest
+	21,  // 111: concur.admin.v1.Admin.Status:input_type -> concur.admin.v1.StatusRequest
+	31,  // 112: concur.admin.v1.Admin.GetCluster:input_type -> concur.admin.v1.GetClusterRequest
+	32,  // 113: concur.admin.v1.Admin.Bootstrap:input_type -> concur.admin.v1.BootstrapRequest
+	38,  // 114: concur.admin.v1.Admin.GetOperation:input_type -> concur.admin.v1.GetOperationRequest
+	41,  // 115: concur.admin.v1.Admin.ListRegions:input_type -> concur.admin.v1.ListRegionsRequest
+	43,  // 116: concur.admin.v1.Admin.AddRegion:input_type -> concur.admin.v1.AddRegionRequest
+	46,  // 117: concur.admin.v1.Admin.ListNodes:input_type -> concur.admin.v1.ListNodesRequest
+	48,  // 118: concur.admin.v1.Admin.AddNode:input_type -> concur.admin.v1.AddNodeRequest
+	49,  // 119: concur.admin.v1.Admin.DrainNode:input_type -> concur.admin.v1.NodeRequest
+	49,  // 120: concur.admin.v1.Admin.RebuildNode:input_type -> concur.admin.v1.NodeRequest
+	50,  // 121: concur.admin.v1.Admin.RemoveNode:input_type -> concur.admin.v1.RemoveNodeRequest
+	49,  // 122: concur.admin.v1.Admin.CancelNodeChange:input_type -> concur.admin.v1.NodeRequest
+	57,  // 123: concur.admin.v1.Admin.ListNamespaces:input_type -> concur.admin.v1.ListNamespacesRequest
+	59,  // 124: concur.admin.v1.Admin.GetNamespace:input_type -> concur.admin.v1.GetNamespaceRequest
+	61,  // 125: concur.admin.v1.Admin.CreateNamespace:input_type -> concur.admin.v1.CreateNamespaceRequest
+	62,  // 126: concur.admin.v1.Admin.UpdateNamespace:input_type -> concur.admin.v1.UpdateNamespaceRequest
+	64,  // 127: concur.admin.v1.Admin.RemoveNamespace:input_type -> concur.admin.v1.RemoveNamespaceRequest
+	65,  // 128: concur.admin.v1.Admin.CancelNamespaceChange:input_type -> concur.admin.v1.CancelNamespaceChangeRequest
+	66,  // 129: concur.admin.v1.Admin.RecoverNamespace:input_type -> concur.admin.v1.RecoverNamespaceRequest
+	68,  // 130: concur.admin.v1.Admin.ReleaseFormerCopies:input_type -> concur.admin.v1.ReleaseFormerCopiesRequest
+	69,  // 131: concur.admin.v1.Admin.SetTransactionScope:input_type -> concur.admin.v1.SetTransactionScopeRequest
+	133, // 132: concur.admin.v1.Admin.CreateKeyspace:input_type -> concur.admin.v1.CreateKeyspaceRequest
+	134, // 133: concur.admin.v1.Admin.AddRoute:input_type -> concur.admin.v1.AddRouteRequest
+	135, // 134: concur.admin.v1.Admin.UpdateKeyspace:input_type -> concur.admin.v1.UpdateKeyspaceRequest
+	136, // 135: concur.admin.v1.Admin.RemoveRoute:input_type -> concur.admin.v1.RemoveRouteRequest
+	137, // 136: concur.admin.v1.Admin.RemoveKeyspace:input_type -> concur.admin.v1.RemoveKeyspaceRequest
+	74,  // 137: concur.admin.v1.Admin.ListMembers:input_type -> concur.admin.v1.ListMembersRequest
+	76,  // 138: concur.admin.v1.Admin.AddMember:input_type -> concur.admin.v1.AddMemberRequest
+	75,  // 139: concur.admin.v1.Admin.RemoveMember:input_type -> concur.admin.v1.MemberRequest
+	75,  // 140: concur.admin.v1.Admin.PromoteMember:input_type -> concur.admin.v1.MemberRequest
+	75,  // 141: concur.admin.v1.Admin.RebuildMember:input_type -> concur.admin.v1.MemberRequest
+	77,  // 142: concur.admin.v1.Admin.SetMemberAddresses:input_type -> concur.admin.v1.SetMemberAddressesRequest
+	78,  // 143: concur.admin.v1.Admin.SetMemberWeight:input_type -> concur.admin.v1.SetMemberWeightRequest
+	75,  // 144: concur.admin.v1.Admin.TransferLeadership:input_type -> concur.admin.v1.MemberRequest
+	79,  // 145: concur.admin.v1.Admin.SwitchStrategy:input_type -> concur.admin.v1.SwitchStrategyRequest
+	80,  // 146: concur.admin.v1.Admin.SetQuorums:input_type -> concur.admin.v1.SetQuorumsRequest
+	82,  // 147: concur.admin.v1.Admin.Erase:input_type -> concur.admin.v1.EraseRequest
+	85,  // 148: concur.admin.v1.Admin.EraseWithin:input_type -> concur.admin.v1.EraseWithinRequest
+	83,  // 149: concur.admin.v1.Admin.Scrub:input_type -> concur.admin.v1.ScrubRequest
+	87,  // 150: concur.admin.v1.Admin.ListAuditEntries:input_type -> concur.admin.v1.ListAuditEntriesRequest
+	92,  // 151: concur.admin.v1.Admin.ConfirmBackup:input_type -> concur.admin.v1.ConfirmBackupRequest
+	90,  // 152: concur.admin.v1.Admin.CutBackup:input_type -> concur.admin.v1.CutBackupRequest
+	101, // 153: concur.admin.v1.Admin.PlanRestore:input_type -> concur.admin.v1.RestoreTarget
+	103, // 154: concur.admin.v1.Admin.RestoreNamespace:input_type -> concur.admin.v1.RestoreNamespaceRequest
+	104, // 155: concur.admin.v1.Admin.GetRestore:input_type -> concur.admin.v1.GetRestoreRequest
+	108, // 156: concur.admin.v1.Admin.ExportOperators:input_type -> concur.admin.v1.ListOperatorsRequest
+	107, // 157: concur.admin.v1.Admin.ImportOperators:input_type -> concur.admin.v1.SavedOperators
+	97,  // 158: concur.admin.v1.Admin.RecoverDirectory:input_type -> concur.admin.v1.RecoverDirectoryRequest
+	99,  // 159: concur.admin.v1.Admin.ResumeDirectory:input_type -> concur.admin.v1.ResumeDirectoryRequest
+	108, // 160: concur.admin.v1.Admin.ListOperators:input_type -> concur.admin.v1.ListOperatorsRequest
+	110, // 161: concur.admin.v1.Admin.AddOperator:input_type -> concur.admin.v1.AddOperatorRequest
+	112, // 162: concur.admin.v1.Admin.UpdateOperator:input_type -> concur.admin.v1.UpdateOperatorRequest
+	114, // 163: concur.admin.v1.Admin.RemoveOperator:input_type -> concur.admin.v1.RemoveOperatorRequest
+	116, // 164: concur.admin.v1.Admin.SetStrictAccess:input_type -> concur.admin.v1.SetStrictAccessRequest
+	125, // 165: concur.admin.v1.Admin.ConvertRootPassword:input_type -> concur.admin.v1.ConvertRootPasswordRequest
+	118, // 166: concur.admin.v1.Admin.ExportUsers:input_type -> concur.admin.v1.ExportUsersRequest
+	123, // 167: concur.admin.v1.Admin.HashPassword:input_type -> concur.admin.v1.HashPasswordRequest
+	138, // 168: concur.admin.v1.Admin.Usage:input_type -> concur.admin.v1.UsageRequest
+	141, // 169: concur.admin.v1.Admin.Requests:input_type -> concur.admin.v1.RequestsRequest
+	95,  // 170: concur.admin.v1.Admin.Login:output_type -> concur.admin.v1.LoginResponse
+	19,  // 171: concur.admin.v1.Admin.Locate:output_type -> concur.admin.v1.LocateResponse
+	128, // 172: concur.admin.v1.Admin.LocateKeyspace:output_type -> concur.admin.v1.LocateKeyspaceResponse
+	22,  // 173: concur.admin.v1.Admin.Status:output_type -> concur.admin.v1.StatusResponse
+	33,  // 174: concur.admin.v1.Admin.GetCluster:output_type -> concur.admin.v1.Cluster
+	33,  // 175: concur.admin.v1.Admin.Bootstrap:output_type -> concur.admin.v1.Cluster
+	39,  // 176: concur.admin.v1.Admin.GetOperation:output_type -> concur.admin.v1.Operation
+	42,  // 177: concur.admin.v1.Admin.ListRegions:output_type -> concur.admin.v1.ListRegionsResponse
+	44,  // 178: concur.admin.v1.Admin.AddRegion:output_type -> concur.admin.v1.RegionResponse
+	47,  // 179: concur.admin.v1.Admin.ListNodes:output_type -> concur.admin.v1.ListNodesResponse
+	51,  // 180: concur.admin.v1.Admin.AddNode:output_type -> concur.admin.v1.NodeResponse
+	51,  // 181: concur.admin.v1.Admin.DrainNode:output_type -> concur.admin.v1.NodeResponse
+	51,  // 182: concur.admin.v1.Admin.RebuildNode:output_type -> concur.admin.v1.NodeResponse
+	51,  // 183: concur.admin.v1.Admin.RemoveNode:output_type -> concur.admin.v1.NodeResponse
+	51,  // 184: concur.admin.v1.Admin.CancelNodeChange:output_type -> concur.admin.v1.NodeResponse
+	58,  // 185: concur.admin.v1.Admin.ListNamespaces:output_type -> concur.admin.v1.ListNamespacesResponse
+	60,  // 186: concur.admin.v1.Admin.GetNamespace:output_type -> concur.admin.v1.GetNamespaceResponse
+	70,  // 187: concur.admin.v1.Admin.CreateNamespace:output_type -> concur.admin.v1.NamespaceResponse
+	70,  // 188: concur.admin.v1.Admin.UpdateNamespace:output_type -> concur.admin.v1.NamespaceResponse
+	70,  // 189: concur.admin.v1.Admin.RemoveNamespace:output_type -> concur.admin.v1.NamespaceResponse
+	70,  // 190: concur.admin.v1.Admin.CancelNamespaceChange:output_type -> concur.admin.v1.NamespaceResponse
+	67,  // 191: concur.admin.v1.Admin.RecoverNamespace:output_type -> concur.admin.v1.RecoverNamespaceResponse
+	70,  // 192: concur.admin.v1.Admin.ReleaseFormerCopies:output_type -> concur.admin.v1.NamespaceResponse
+	70,  // 193: concur.admin.v1.Admin.SetTransactionScope:output_type -> concur.admin.v1.NamespaceResponse
+	132, // 194: concur.admin.v1.Admin.CreateKeyspace:output_type -> concur.admin.v1.KeyspaceResponse
+	132, // 195: concur.admin.v1.Admin.AddRoute:output_type -> concur.admin.v1.KeyspaceResponse
+	132, // 196: concur.admin.v1.Admin.UpdateKeyspace:output_type -> concur.admin.v1.KeyspaceResponse
+	132, // 197: concur.admin.v1.Admin.RemoveRoute:output_type -> concur.admin.v1.KeyspaceResponse
+	132, // 198: concur.admin.v1.Admin.RemoveKeyspace:output_type -> concur.admin.v1.KeyspaceResponse
+	71,  // 199: concur.admin.v1.Admin.ListMembers:output_type -> concur.admin.v1.Configuration
+	81,  // 200: concur.admin.v1.Admin.AddMember:output_type -> concur.admin.v1.ConfigurationResponse
+	81,  // 201: concur.admin.v1.Admin.RemoveMember:output_type -> concur.admin.v1.ConfigurationResponse
+	81,  // 202: concur.admin.v1.Admin.PromoteMember:output_type -> concur.admin.v1.ConfigurationResponse
+	81,  // 203: concur.admin.v1.Admin.RebuildMember:output_type -> concur.admin.v1.ConfigurationResponse
+	81,  // 204: concur.admin.v1.Admin.SetMemberAddresses:output_type -> concur.admin.v1.ConfigurationResponse
+	81,  // 205: concur.admin.v1.Admin.SetMemberWeight:output_type -> concur.admin.v1.ConfigurationResponse
+	81,  // 206: concur.admin.v1.Admin.TransferLeadership:output_type -> concur.admin.v1.ConfigurationResponse
+	81,  // 207: concur.admin.v1.Admin.SwitchStrategy:output_type -> concur.admin.v1.ConfigurationResponse
+	81,  // 208: concur.admin.v1.Admin.SetQuorums:output_type -> concur.admin.v1.ConfigurationResponse
+	84,  // 209: concur.admin.v1.Admin.Erase:output_type -> concur.admin.v1.EraseResponse
+	86,  // 210: concur.admin.v1.Admin.EraseWithin:output_type -> concur.admin.v1.EraseWithinResponse
+	84,  // 211: concur.admin.v1.Admin.Scrub:output_type -> concur.admin.v1.EraseResponse
+	88,  // 212: concur.admin.v1.Admin.ListAuditEntries:output_type -> concur.admin.v1.ListAuditEntriesResponse
+	93,  // 213: concur.admin.v1.Admin.ConfirmBackup:output_type -> concur.admin.v1.ConfirmBackupResponse
+	91,  // 214: concur.admin.v1.Admin.CutBackup:output_type -> concur.admin.v1.CutBackupResponse
+	102, // 215: concur.admin.v1.Admin.PlanRestore:output_type -> concur.admin.v1.PlanRestoreResponse
+	105, // 216: concur.admin.v1.Admin.RestoreNamespace:output_type -> concur.admin.v1.RestoreProgress
+	105, // 217: concur.admin.v1.Admin.GetRestore:output_type -> concur.admin.v1.RestoreProgress
+	107, // 218: concur.admin.v1.Admin.ExportOperators:output_type -> concur.admin.v1.SavedOperators
+	107, // 219: concur.admin.v1.Admin.ImportOperators:output_type -> concur.admin.v1.SavedOperators
+	98,  // 220: concur.admin.v1.Admin.RecoverDirectory:output_type -> concur.admin.v1.RecoverDirectoryResponse
+	100, // 221: concur.admin.v1.Admin.ResumeDirectory:output_type -> concur.admin.v1.ResumeDirectoryResponse
+	109, // 222: concur.admin.v1.Admin.ListOperators:output_type -> concur.admin.v1.ListOperatorsResponse
+	111, // 223: concur.admin.v1.Admin.AddOperator:output_type -> concur.admin.v1.AddOperatorResponse
+	113, // 224: concur.admin.v1.Admin.UpdateOperator:output_type -> concur.admin.v1.UpdateOperatorResponse
+	115, // 225: concur.admin.v1.Admin.RemoveOperator:output_type -> concur.admin.v1.RemoveOperatorResponse
+	117, // 226: concur.admin.v1.Admin.SetStrictAccess:output_type -> concur.admin.v1.SetStrictAccessResponse
+	126, // 227: concur.admin.v1.Admin.ConvertRootPassword:output_type -> concur.admin.v1.ConvertRootPasswordResponse
+	119, // 228: concur.admin.v1.Admin.ExportUsers:output_type -> concur.admin.v1.ExportUsersResponse
+	124, // 229: concur.admin.v1.Admin.HashPassword:output_type -> concur.admin.v1.HashPasswordResponse
+	139, // 230: concur.admin.v1.Admin.Usage:output_type -> concur.admin.v1.UsageResponse
+	142, // 231: concur.admin.v1.Admin.Requests:output_type -> concur.admin.v1.RequestsResponse
+	170, // [170:232] is the sub-list for method output_type
+	108, // [108:170] is the sub-list for method input_type
+	108, // [108:108] is the sub-list for extension type_name
+	108, // [108:108] is the sub-list for extension extendee
+	0,   // [0:108] is the sub-list for field type_name
 }
 
 func init() { file_concur_admin_proto_init() }

@@ -235,3 +235,16 @@ async fn cluster_from_a_member_file_is_compared_without_a_directory_and_then_cha
     cli.run("apply desired.toml --yes");
     cli.run("diff desired.toml");
 }
+
+#[test]
+fn static_cluster_that_has_a_directory_refuses_an_order_of_quorums() {
+    let mut cluster = cluster("apply-static", 2).with_config("").with_args(&SHORT_TIMEOUTS).start_all();
+    cluster.cli().retry("region add paris");
+    cluster.set_config("[system]\npeer_management = 'static'\n");
+    (0..2).for_each(|i| cluster.start(i));
+    let cli = cluster.cli();
+    cli.retry("put key value");
+
+    write_file(&cluster, &format!("{}\n[quorums]\nprepare = 2\naccept = 1\n", cli.retry("config export")));
+    cli.command("apply desired.toml --yes").assert_fails_with(3, &["membership is static"]);
+}

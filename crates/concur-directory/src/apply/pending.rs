@@ -10,6 +10,9 @@ pub(super) fn has_unfinished_order(model: &Model, view: &ClusterView, namespace:
     if namespace.state == NamespaceState::Creating || !namespace.is_rule_enforced || namespace.outside.iter().any(is_erasing) {
         return true;
     }
+    if namespace.ordered_quorums.is_some() {
+        return true;
+    }
     if namespace.is_on_every_node {
         let mut model = model.isolate(namespace.id);
         let voters = model.namespace(namespace.id).voters();
@@ -41,6 +44,10 @@ pub(super) fn is_moving(namespace: &NamespaceView) -> bool {
 
 pub(super) fn describe_wait(view: &ClusterView, namespace: &NamespaceView) -> String {
     let name = &namespace.name;
+    if let Some(quorums) = namespace.ordered_quorums {
+        let outage = namespace.outage.as_ref().map(|outage| format!("; {}", outage.message)).unwrap_or_default();
+        return format!("{name} is changing its quorums ({quorums}){outage}");
+    }
     let goal = match namespace.state {
         NamespaceState::Creating => Goal::NamespaceStarted(name),
         _ => Goal::NamespacePlaced { name, placement_id: None },

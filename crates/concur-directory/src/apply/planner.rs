@@ -232,7 +232,9 @@ impl Planner<'_> {
         for namespace in namespaces {
             let present = DesiredGroup::of(view, namespace, self.spec.default_quota_bytes);
             check_kind_of_voters(&subject, &present, goal)?;
-            for difference in group_differences(&present, goal) {
+            // A pending order may take effect or lapse, so the goal is compared with both outcomes.
+            let ordered = DesiredGroup { quorums: namespace.ordered_quorums.or(present.quorums), ..present.clone() };
+            for difference in group_differences(&present, goal).into_iter().chain(group_differences(&ordered, goal)) {
                 let is_left_to_cluster = namespace.is_on_every_node && difference.key == "observers";
                 if !is_left_to_cluster && !change.differences.contains(&difference) {
                     change.differences.push(difference);

@@ -79,6 +79,7 @@ fn cluster_round_trips() {
         feature_level: 6,
         is_on_every_node: state == 1,
         preferred_voters: names("m"),
+        ordered_quorums: (state == 1).then(|| pb::Quorums { rule: pb::quorums::Rule::ByRegion.into(), ..Default::default() }),
     };
     let (from_node, to_node) = (Some("n1".into()), None);
     let route = pb::Route {

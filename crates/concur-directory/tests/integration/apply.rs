@@ -316,6 +316,22 @@ fn rollout_does_not_repeat_a_step_that_another_operator_has_undone() {
 }
 
 #[test]
+fn return_to_the_previous_file_waits_for_ordered_quorums_and_undoes_them() {
+    let mut pending = observe(&cluster());
+    let orders = pending.view.namespaces.iter_mut().find(|namespace| namespace.name == "orders").unwrap();
+    orders.ordered_quorums = Some(QuorumChoice::ByRegion);
+    let plan = plan_changes(&cluster(), &pending, concur_decision::find).unwrap();
+    let mut rollout = Rollout::new(cluster(), plan, &[], concur_decision::find).unwrap();
+
+    let Ok(Instruction::Wait { reason, .. }) = rollout.next(&pending) else { panic!("it does not wait") };
+    assert_eq!(reason, "orders is changing its quorums (by region)");
+
+    let changed = with_orders(cluster(), |orders| orders.quorums = Some(QuorumChoice::ByRegion));
+    let Ok(Instruction::Send { step, .. }) = rollout.next(&observe(&changed)) else { panic!("no request follows") };
+    assert_eq!(step.to_string(), "set the quorums of orders: majority");
+}
+
+#[test]
 fn rollout_finishes_a_new_namespace_before_it_creates_the_next() {
     let mut created = cluster();
     created.namespaces.push(namespace("carts", pinned(&["a1"])));
@@ -382,4 +398,24 @@ fn plan_foresees_that_balancing_weakens_quorums_by_region() {
 
     // A single voter in a second region is needed for every quorum.
     assert_eq!(consents(&plan(&present, &goal).unwrap()), ["residency:orders=any", "tolerance:orders"]);
+}
+
+#[test]
+fn quorums_by_region_end_before_a_wider_rule_lets_the_voters_spread() {
+    let mut present = with_orders(cluster(), |group| {
+        group.voters = Some(Voters::Planned { replicas: 3, survive: Survival::Node });
+        group.regions = Some(RegionRule::Regions(names(&["d"])));
+        group.quorums = Some(QuorumChoice::ByRegion);
+    });
+    let mut node = NewNode::new("d3", "d3.test:2380");
+    node.region = "d".into();
+    present.nodes.push(node);
+    let goal = with_orders(present.clone(), |group| {
+        group.regions = Some(RegionRule::Regions(names(&["a", "d"])));
+        group.quorums = Some(QuorumChoice::Majority);
+    });
+
+    let plan = plan(&present, &goal).unwrap();
+    assert_eq!(steps(&plan), ["set the quorums of orders: majority", "place orders with 3 replicas, within a, d"]);
+    assert_eq!(consents(&plan), ["residency:orders=a"]);
 }

@@ -257,6 +257,10 @@ impl DirectoryHandle {
         {
             return Err(DirectoryError::NotReady("the directory does not know its list of nodes yet; retry in a moment".into()));
         }
+        // A static cluster has a directory only if it was dynamic before. Its namespaces could not even end the order's epoch.
+        if matches!(request.without_condition(), AdminRequest::OrderQuorums { .. }) && !self.0.node.config.dynamic_membership {
+            return Err(DirectoryError::Impossible(concur_peers::ChangeError::Static.to_string()));
+        }
         if self.0.custom_default_kind.is_some() {
             check_custom_settings(directory, &request)?;
         }

@@ -889,6 +889,9 @@ pub struct Namespace {
     /// The nodes that should vote, if it is on every node. A region stands for one further node in it. Without any, the cluster chooses.
     #[prost(string, repeated, tag = "48")]
     pub preferred_voters: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Present while a `QuorumOrder` is pending.
+    #[prost(message, optional, tag = "49")]
+    pub ordered_quorums: ::core::option::Option<Quorums>,
 }
 /// Nested message and enum types in `Namespace`.
 pub mod namespace {
@@ -1130,7 +1133,8 @@ pub struct UpdateNamespaceRequest {
     pub quorum_order: ::core::option::Option<QuorumOrder>,
 }
 /// A change of quorums that the directory decides, and that the namespace's leader then proposes. Unlike `SetQuorums`, it cannot overlap
-/// with a conditional change of the voters. It lapses if another change ends the epoch first, and `GetCluster` shows the outcome.
+/// with a conditional change of the voters. It lapses if another change ends the epoch first, or if the namespace refuses it for ten
+/// seconds. `GetCluster` shows the outcome.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct QuorumOrder {
     /// The namespace's epoch, as `GetCluster` shows it.

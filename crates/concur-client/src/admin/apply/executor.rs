@@ -80,7 +80,7 @@ impl<'a> Executor<'a> {
         match self.rollout.next(&observation).map_err(apply::Error::from)? {
             Instruction::Send { step, request } => {
                 self.start_step(&step);
-                self.send(request, view).await?;
+                self.send(&step, request, view).await?;
             }
             Instruction::Switch { step, namespace, epoch, strategy } => {
                 self.start_step(&step);
@@ -124,14 +124,19 @@ impl<'a> Executor<'a> {
         }
     }
 
-    async fn send(&mut self, request: DirectoryRequest, view: &ClusterView) -> Result {
+    async fn send(&mut self, step: &Step, request: DirectoryRequest, view: &ClusterView) -> Result {
         if !view.has_directory {
             // The request's precondition must come from a listing of the directory itself.
             self.admin.send(DirectoryRequest::bootstrap()).await?;
             return Ok(());
         }
         if self.accepted_count >= REPEATS_MAX {
-            return Err(Error::failed("the directory accepts this step, but does not keep it; check whether another apply undoes it"));
+            return Err(Error::failed(match &step.action {
+                Action::SetQuorums { namespace, .. } => {
+                    format!("{namespace} does not take these quorums; check with `concur status` whether a voter lags or is cut off")
+                }
+                _ => "the directory accepts this step, but does not keep it; check whether another apply undoes it".into(),
+            }));
         }
 
         self.admin.send(request).await?;
