@@ -19,9 +19,11 @@ impl MergedBackup<'_> {
         let copy_gaps = self.writable_copy_sources(|(source_backup, source), (target_backup, target)| {
             !std::ptr::eq(source_backup, target_backup) || source.effective_origin() == target.origin
         });
-        let first_gap = self.mixed_cuts().into_iter().chain(copy_gaps).next();
-        let remedy = "name backups of one cut, such as those of an earlier run, or accept that with --allow-mixed-cuts";
-        first_gap.map_or(Ok(()), |gap| Err(invalid(format!("{}; {remedy}", gap.message))))
+        if let Some(gap) = self.mixed_cuts().first() {
+            let remedy = "name backups of one cut, such as those of an earlier run, or accept that with --allow-mixed-cuts";
+            return Err(invalid(format!("{}; {remedy}", gap.message)));
+        }
+        copy_gaps.first().map_or(Ok(()), |gap| Err(invalid(format!("{}; restoring both needs --allow-mixed-cuts", gap.message))))
     }
 
     /// One gap for each scope whose snapshots are from different cuts.

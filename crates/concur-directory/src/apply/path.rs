@@ -120,11 +120,18 @@ impl Path {
                 Stage::SetQuorums => path.set_quorums(goal.quorums)?,
             }
 
-            // The cluster may begin to balance after any step, and the next step waits for that move.
+            // The cluster may balance between two steps. The next step is rehearsed without that move, so only its losses count.
             if path.actions.len() > action_count {
                 for group in &mut path.groups {
-                    group.tolerances.extend(group.model.tolerances_while_balanced(group.id));
+                    let unbalanced = group.model.tolerance(group.id);
+                    let balanced = group.model.tolerances_while_balanced(group.id);
+                    group.tolerances.extend(balanced.into_iter().filter(|tolerance| !tolerance.covers(unbalanced)));
                 }
+            }
+        }
+        if !path.actions.is_empty() {
+            for group in &mut path.groups {
+                group.tolerances.extend(group.model.tolerances_while_balanced(group.id));
             }
         }
         Ok(path)

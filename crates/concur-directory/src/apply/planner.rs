@@ -232,9 +232,7 @@ impl Planner<'_> {
         for namespace in namespaces {
             let present = DesiredGroup::of(view, namespace, self.spec.default_quota_bytes);
             check_kind_of_voters(&subject, &present, goal)?;
-            // A pending order may take effect or lapse, so the goal is compared with both outcomes.
-            let ordered = DesiredGroup { quorums: namespace.ordered_quorums.or(present.quorums), ..present.clone() };
-            for difference in group_differences(&present, goal).into_iter().chain(group_differences(&ordered, goal)) {
+            for difference in group_differences(&present, goal) {
                 let is_left_to_cluster = namespace.is_on_every_node && difference.key == "observers";
                 if !is_left_to_cluster && !change.differences.contains(&difference) {
                     change.differences.push(difference);
@@ -264,6 +262,10 @@ impl Planner<'_> {
         if let Some(namespace) = awaited {
             change.steps.push(subject.step(Action::Await(describe_wait(view, namespace))));
             change.obstacle = namespace.blocked.as_ref().map(|reason| format!("{} cannot move: {reason}", namespace.name));
+        }
+        // A pending order of quorums may take effect or lapse, so no plan can show the steps that follow it.
+        if let Some(namespace) = namespaces.iter().find(|namespace| namespace.ordered_quorums.is_some()) {
+            change.obstacle = Some(format!("{}; retry when that has ended", describe_wait(view, namespace)));
         }
 
         let mut groups = Vec::new();

@@ -316,19 +316,20 @@ fn rollout_does_not_repeat_a_step_that_another_operator_has_undone() {
 }
 
 #[test]
-fn return_to_the_previous_file_waits_for_ordered_quorums_and_undoes_them() {
+fn pending_order_of_quorums_holds_its_own_apply_and_refuses_a_new_one() {
+    let goal = with_orders(cluster(), |orders| orders.quorums = Some(QuorumChoice::ByRegion));
     let mut pending = observe(&cluster());
     let orders = pending.view.namespaces.iter_mut().find(|namespace| namespace.name == "orders").unwrap();
     orders.ordered_quorums = Some(QuorumChoice::ByRegion);
-    let plan = plan_changes(&cluster(), &pending, concur_decision::find).unwrap();
-    let mut rollout = Rollout::new(cluster(), plan, &[], concur_decision::find).unwrap();
 
+    let mut rollout = rollout(&cluster(), &goal, &[]).unwrap();
     let Ok(Instruction::Wait { reason, .. }) = rollout.next(&pending) else { panic!("it does not wait") };
     assert_eq!(reason, "orders is changing its quorums (by region)");
+    assert!(matches!(rollout.next(&observe(&cluster())), Ok(Instruction::Send { .. })), "a lapsed order is repeated");
 
-    let changed = with_orders(cluster(), |orders| orders.quorums = Some(QuorumChoice::ByRegion));
-    let Ok(Instruction::Send { step, .. }) = rollout.next(&observe(&changed)) else { panic!("no request follows") };
-    assert_eq!(step.to_string(), "set the quorums of orders: majority");
+    let way_back = plan_changes(&cluster(), &pending, concur_decision::find).unwrap();
+    let refusal = Rollout::new(cluster(), way_back, &[], concur_decision::find).unwrap_err();
+    assert!(refusal.to_string().contains("orders is changing its quorums"), "{refusal}");
 }
 
 #[test]

@@ -1133,8 +1133,8 @@ pub struct UpdateNamespaceRequest {
     pub quorum_order: ::core::option::Option<QuorumOrder>,
 }
 /// A change of quorums that the directory decides, and that the namespace's leader then proposes. Unlike `SetQuorums`, it cannot overlap
-/// with a conditional change of the voters. It lapses if another change ends the epoch first, or if the namespace refuses it for ten
-/// seconds. `GetCluster` shows the outcome.
+/// with a conditional change of the voters. It lapses if another change ends the epoch first, or if a namespace with a quorum has not
+/// taken it after about ten seconds. `GetCluster` shows the outcome.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct QuorumOrder {
     /// The namespace's epoch, as `GetCluster` shows it.
