@@ -129,7 +129,6 @@ pub use operators::{
 pub use outage::Outage;
 pub use planner::{Availability, Plan, PlannedMove, plan, plan_step};
 pub use purge::progress::{ErasureRecord, ErasureReport, PurgeRecord};
-pub use quorum_order::QuorumOrder;
 pub use reconcile::{next_change, next_directory_change};
 pub use request::{DirectoryRequest, NewNamespace, NewNode};
 pub use restore_gap::{RestoreGap, RestoreGapChange, RestoreGapKind};
@@ -144,7 +143,7 @@ pub use route_origin::RouteOrigin;
 pub use spec::{NamespaceSettings, NamespaceSpec, Placement, QuorumChoice, RegionRule, Survival};
 pub use start::{Census, DiskState, Founders, MemberReport, StartPolicy, StartingNode};
 pub use state::{
-    Boot, Directory, Erasure, Holder, Lifecycle, Namespace, Node, NodeState, Region, ScopeOrder, UnscrubbedCopy, peer_address,
+    Boot, Directory, Erasure, Holder, Lifecycle, Namespace, Node, NodeState, QuorumOrder, Region, ScopeOrder, UnscrubbedCopy, peer_address,
 };
 pub use succession::{
     CopyPosition, RestoreRequest, Seed, SeedSource, Succession, SuccessionStep, SuccessionView, Successions, restored_revision,

@@ -1,22 +1,12 @@
-//! [`QuorumOrder`] is a change of a namespace's quorums that the directory decides, and that the namespace's leader then proposes.
+//! A [`QuorumOrder`] is a change of a namespace's quorums that the directory decides, and that the namespace's leader then proposes.
 //!
 //! A namespace's fault tolerance depends on its voters and on its quorums together. The directory decides the voters. If one `apply`
 //! changed the quorums only in the namespace, a second could meanwhile order voters that it has planned for the previous quorums. An order
 //! prevents that: it changes the intent id, and the namespace takes no conditional request until it has reported its next epoch.
 
-use crate::{AdminRequest, Command, Directory, DirectoryError, Environment, QuorumChoice, keyspace_of_shard};
-use concur_core::{Epoch, GroupId, wire_struct};
+use crate::{AdminRequest, Command, Directory, DirectoryError, Environment, QuorumChoice, QuorumOrder, keyspace_of_shard};
+use concur_core::{Epoch, GroupId};
 use concur_peers::{APPLY_LEVEL, Change};
-
-/// The quorums that a namespace should get, unless another change ends its epoch first.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct QuorumOrder {
-    /// The epoch for whose voters the quorums were chosen.
-    pub epoch: Epoch,
-    /// The quorums.
-    pub quorums: QuorumChoice,
-}
 
 impl Directory {
     pub(crate) fn prepare_quorum_order(
@@ -93,5 +83,3 @@ impl Directory {
         self.namespaces.get(&id).is_some_and(|namespace| namespace.is_live() && namespace.configuration.epoch == epoch)
     }
 }
-
-wire_struct!(QuorumOrder { epoch, quorums });

@@ -1,6 +1,6 @@
 //! The directory's replicated state.
 
-use crate::{AuditLog, NamespaceSpec, Operators, Placement, RegionRule, Route, Successions};
+use crate::{AuditLog, NamespaceSpec, Operators, Placement, QuorumChoice, RegionRule, Route, Successions};
 use bytes::Bytes;
 use concur_core::{Epoch, GroupId, Malformed, Reader, Wire, wire_enum, wire_struct};
 use concur_peers::{Configuration, Newcomer, Role};
@@ -33,7 +33,7 @@ pub struct Directory {
     /// encoding omits them, because earlier releases decode it.
     pub(crate) preferred_voters: Vec<String>,
     /// The pending orders of quorums. The directory's encoding omits them, because earlier releases decode it.
-    pub(crate) quorum_orders: BTreeMap<GroupId, crate::QuorumOrder>,
+    pub(crate) quorum_orders: BTreeMap<GroupId, QuorumOrder>,
     /// The erasures of keys that wait for nodes, by id.
     pub erasures: BTreeMap<u64, Erasure>,
     /// How far each store's erasures with a deadline have come. The directory's encoding omits it, because earlier releases decode that.
@@ -210,6 +210,16 @@ pub struct ScopeOrder {
     pub version: u64,
     /// The group that has carried it out. A successor must confirm it again.
     pub confirmed_by: Option<GroupId>,
+}
+
+/// The quorums that a namespace should get, unless another change ends its epoch first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct QuorumOrder {
+    /// The epoch for whose voters the quorums were chosen.
+    pub epoch: Epoch,
+    /// The quorums.
+    pub quorums: QuorumChoice,
 }
 
 /// An erasure of keys that waits for nodes.
@@ -444,6 +454,7 @@ wire_enum!(Lifecycle { 0 => Creating(commands), 1 => Ready, 2 => Erasing, 3 => A
 wire_enum!(Holder { 0 => Founder, 1 => Member, 2 => Leaver(epoch), 3 => Diverged });
 wire_struct!(UnscrubbedCopy { namespace, version });
 wire_struct!(ScopeOrder { scope, version, confirmed_by });
+wire_struct!(QuorumOrder { epoch, quorums });
 wire_struct!(Erasure { group, namespace, epoch, awaited });
 wire_struct!(RecoveryState { history, ancestors, is_paused, awaited_nodes, inherited_ids, ordered_rules });
 
