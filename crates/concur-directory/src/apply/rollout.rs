@@ -21,6 +21,7 @@ pub struct Rollout {
 
 /// What the caller of a [`Rollout`] does next. A failed instruction has no effect, and one with an unknown outcome need not be repeated.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[allow(clippy::large_enum_variant, reason = "only one exists at a time")]
 pub enum Instruction {
     /// Sends a request to the directory.
     Send {
