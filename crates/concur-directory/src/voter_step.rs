@@ -98,9 +98,11 @@ impl<'a> Transition<'a> {
         let unreachable_count = |pending: &Pending<'a>| pending.leavers.iter().filter(|leaver| !leaver.is_reachable).count();
         let is_repair = unreachable_count(&next) < unreachable_count(&self.pending);
 
-        let (configuration, counted) = (self.configuration, self.staying.len());
-        self.staying.retain(|voter| configuration.member_by_name(voter.name).is_some_and(|member| member.role.votes()));
-        self.staying.len() < counted && !is_repair && self.tolerance(&next) < self.tolerance(&self.pending)
+        let assumed_count = self.staying.len();
+        self.staying.retain(|voter| self.configuration.member_by_name(voter.name).is_some_and(|member| member.role.votes()));
+        let has_learners = self.staying.len() < assumed_count;
+
+        has_learners && !is_repair && self.tolerance(&next) < self.tolerance(&self.pending)
     }
 
     /// Whether the goal can be reached through voters that all survive `floor` region failures.
