@@ -139,7 +139,7 @@ pub(crate) const PARTS: &[Check] = &[
             Code(&["crates/concur-kv-service/tests/keys"]),
             SYSTEM_TESTS,
             SDK,
-            Code(&["tests/compat", "tests/released", "crates/concur-sim"]),
+            Code(&["tests/compat", "tests/released", "tests/simulator"]),
         ])
         .counts("real rounds, and ten times as many simulated", 100, 12),
     Check::new("transactions", Measures, run_transaction_tests)
@@ -294,7 +294,7 @@ fn run_bucket_tests(options: &Options) -> Result<()> {
 
 fn run_lock_tests(options: &Options) -> Result<()> {
     tools::require(&["etcdctl", "mvn", "python3"])?;
-    builds::tests("concur-sim", "integration", "locks:: --nocapture")?
+    builds::tests("concur-sim-tests", "integration", "locks:: --nocapture")?
         .env("CONCUR_LOCK_SIMULATED_ROUNDS", options.count.saturating_mul(10).to_string())
         .run()?;
     system_tests("locks:: --include-ignored")?

@@ -52,7 +52,7 @@ pub(crate) fn bless() -> Result<()> {
     alerts::copy_into_chart()?;
     protogen_command("test").env("CONCUR_TEST_WRITE", "1").run()?;
     let mut golden_tests = command_line(
-        "cargo test -q -p concur -p concur-cli -p concur-etcd-api -p concur-kv -p concur-server -p concur-sim --lib --test integration golden",
+        "cargo test -q -p concur -p concur-cli -p concur-etcd-api -p concur-kv -p concur-server -p concur-sim-tests --lib --test integration golden",
     );
     golden_tests.env("CONCUR_TEST_WRITE", "1").run()?;
     println!("review the changes with `git diff`");

@@ -177,7 +177,7 @@ fn rows() -> Vec<Row> {
 
 #[test]
 fn published_results_match_or_have_a_listed_exception() {
-    let docs = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/README.md")).unwrap();
+    let docs = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../crates/concur-sim/README.md")).unwrap();
     let rows = rows();
     let lines: Vec<String> = rows.iter().map(Row::to_markdown).collect();
     println!("{}", lines.join("\n"));

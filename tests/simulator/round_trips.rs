@@ -34,7 +34,7 @@ fn costs_match_the_golden_table() {
     let rows: String = costs.map(|cost| cost.cells().join(",") + "\n").collect();
     let table = format!("{}\n{rows}", OperationCost::HEADINGS.join(","));
 
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/round_trips.csv");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/round_trips.csv");
     if std::env::var_os("CONCUR_TEST_WRITE").is_some() {
         fs::write(path, &table).unwrap();
     }

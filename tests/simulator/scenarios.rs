@@ -1,4 +1,4 @@
-//! Every scenario in `scenarios/` passes, and sends the messages that `tests/scenario_traces.txt` records.
+//! Every scenario in `crates/concur-sim/scenarios/` passes, and sends the messages that `scenario_traces.txt` records.
 
 use concur_sim::scenario::{play, trace};
 use std::collections::BTreeMap;
@@ -6,7 +6,7 @@ use std::fs;
 
 /// The text of each scenario, by file name.
 fn scenarios() -> BTreeMap<String, String> {
-    let entries = fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/scenarios")).unwrap().map(Result::unwrap);
+    let entries = fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../../crates/concur-sim/scenarios")).unwrap().map(Result::unwrap);
     entries.map(|entry| (entry.file_name().into_string().unwrap(), fs::read_to_string(entry.path()).unwrap())).collect()
 }
 
@@ -18,7 +18,7 @@ fn every_scenario_passes() {
 
 #[test]
 fn messages_match_the_golden_traces() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/scenario_traces.txt");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/scenario_traces.txt");
     let traces: String = scenarios().iter().map(|(name, text)| format!("# {name}\n{}", trace(text).expect(name))).collect();
     if std::env::var_os("CONCUR_TEST_WRITE").is_some() {
         fs::write(path, &traces).unwrap();
