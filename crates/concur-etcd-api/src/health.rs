@@ -16,6 +16,8 @@ use crate::metrics::Call;
 /// How often a health watch polls.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
+type StatusStream = ReceiverStream<Result<HealthCheckResponse, Status>>;
+
 /// The subject of a health check.
 #[derive(Debug, Clone)]
 pub(crate) enum HealthService {
@@ -24,25 +26,26 @@ pub(crate) enum HealthService {
     Node(Monitor),
 }
 
-#[tonic::async_trait]
-impl Health for HealthService {
-    type WatchStream = ReceiverStream<Result<HealthCheckResponse, Status>>;
+concur_kv_grpc::grpc_service!(
+    impl Health for HealthService {
+        type WatchStream = StatusStream;
 
-    async fn check(&self, request: Request<HealthCheckRequest>) -> Result<Response<HealthCheckResponse>, Status> {
-        let response = match self.serving_status(&request.get_ref().service).await {
-            ServingStatus::ServiceUnknown => Err(Status::not_found("unknown service")),
-            status => Ok(Response::new(HealthCheckResponse { status: status as i32 })),
-        };
-        self.record(Call::HealthCheck, response)
-    }
+        async fn check(&self, request: Request<HealthCheckRequest>) -> Result<Response<HealthCheckResponse>, Status> {
+            let response = match self.serving_status(&request.get_ref().service).await {
+                ServingStatus::ServiceUnknown => Err(Status::not_found("unknown service")),
+                status => Ok(Response::new(HealthCheckResponse { status: status as i32 })),
+            };
+            self.record(Call::HealthCheck, response)
+        }
 
-    async fn watch(&self, request: Request<HealthCheckRequest>) -> Result<Response<Self::WatchStream>, Status> {
-        let (sender, stream) = mpsc::channel(1);
-        let service = request.into_inner().service;
-        tokio::spawn(self.clone().send_status_changes(service, sender));
-        self.record(Call::HealthWatch, Ok(Response::new(ReceiverStream::new(stream))))
+        async fn watch(&self, request: Request<HealthCheckRequest>) -> Result<Response<StatusStream>, Status> {
+            let (sender, stream) = mpsc::channel(1);
+            let service = request.into_inner().service;
+            tokio::spawn(self.clone().send_status_changes(service, sender));
+            self.record(Call::HealthWatch, Ok(Response::new(ReceiverStream::new(stream))))
+        }
     }
-}
+);
 
 impl HealthService {
     fn record<T>(&self, call: Call, response: Result<T, Status>) -> Result<T, Status> {

@@ -8,22 +8,23 @@ use super::Etcd;
 use super::wait_queue::{WaitQueue, Waiter};
 use crate::metrics::Call;
 
-#[tonic::async_trait]
-impl Lock for Etcd {
-    async fn lock(&self, request: Request<pb::LockRequest>) -> Result<Response<pb::LockResponse>, Status> {
-        self.meter(Call::Lock, &request).run(self.handle_lock(request)).await
-    }
+concur_kv_grpc::grpc_service!(
+    impl Lock for Etcd {
+        async fn lock(&self, request: Request<pb::LockRequest>) -> Result<Response<pb::LockResponse>, Status> {
+            self.meter(Call::Lock, &request).run(self.handle_lock(request)).await
+        }
 
-    async fn unlock(&self, request: Request<pb::UnlockRequest>) -> Result<Response<pb::UnlockResponse>, Status> {
-        let meter = self.meter(Call::Unlock, &request);
-        let unlock = async {
-            let waiter = Waiter::new(self, Call::Unlock, &request).await?;
-            let header = waiter.run_with_deadline(waiter.delete(request.into_inner().key)).await?;
-            Ok(Response::new(pb::UnlockResponse { header: Some(header) }))
-        };
-        meter.run(unlock).await
+        async fn unlock(&self, request: Request<pb::UnlockRequest>) -> Result<Response<pb::UnlockResponse>, Status> {
+            let meter = self.meter(Call::Unlock, &request);
+            let unlock = async {
+                let waiter = Waiter::new(self, Call::Unlock, &request).await?;
+                let header = waiter.run_with_deadline(waiter.delete(request.into_inner().key)).await?;
+                Ok(Response::new(pb::UnlockResponse { header: Some(header) }))
+            };
+            meter.run(unlock).await
+        }
     }
-}
+);
 
 impl Etcd {
     async fn handle_lock(&self, request: Request<pb::LockRequest>) -> Result<Response<pb::LockResponse>, Status> {

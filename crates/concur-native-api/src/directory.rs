@@ -39,38 +39,39 @@ impl Sender {
     }
 }
 
-#[tonic::async_trait]
-impl Directory for NativeFrontend {
-    async fn administer(&self, request: Request<pb::AdministerRequest>) -> Result<Response<pb::AdministerReply>, Status> {
-        let sender = Sender::of(&request);
-        let pb::AdministerRequest { request, dry_run } = request.into_inner();
-        let request =
-            AdminRequest::from_bytes(&request).map_err(|_| Status::invalid_argument("cannot decode the request; upgrade this node"))?;
-        if matches!(request, AdminRequest::RestoreNamespace(_)) {
-            return Err(Status::permission_denied("permission denied: a restore needs its snapshot; use the administration service"));
+concur_kv_grpc::grpc_service!(
+    impl Directory for NativeFrontend {
+        async fn administer(&self, request: Request<pb::AdministerRequest>) -> Result<Response<pb::AdministerReply>, Status> {
+            let sender = Sender::of(&request);
+            let pb::AdministerRequest { request, dry_run } = request.into_inner();
+            let request =
+                AdminRequest::from_bytes(&request).map_err(|_| Status::invalid_argument("cannot decode the request; upgrade this node"))?;
+            if matches!(request, AdminRequest::RestoreNamespace(_)) {
+                return Err(Status::permission_denied("permission denied: a restore needs its snapshot; use the administration service"));
+            }
+            let audit_index = audit_index_of(&request);
+            let mut reply = match self.send_to_directory(&sender, request, dry_run).await? {
+                Ok(reply) => reply,
+                Err(error) => return Ok(Response::new(pb::AdministerReply { reply: Bytes::new(), rejection: error.to_bytes() })),
+            };
+            if let Some(index) = audit_index {
+                reply = filter_reply(reply, move |reply| reply.audit = reply.directory.audit.level_4_page(index)).await?;
+            }
+            Ok(Response::new(pb::AdministerReply { reply: reply.to_bytes(), rejection: Bytes::new() }))
         }
-        let audit_index = audit_index_of(&request);
-        let mut reply = match self.send_to_directory(&sender, request, dry_run).await? {
-            Ok(reply) => reply,
-            Err(error) => return Ok(Response::new(pb::AdministerReply { reply: Bytes::new(), rejection: error.to_bytes() })),
-        };
-        if let Some(index) = audit_index {
-            reply = filter_reply(reply, move |reply| reply.audit = reply.directory.audit.level_4_page(index)).await?;
-        }
-        Ok(Response::new(pb::AdministerReply { reply: reply.to_bytes(), rejection: Bytes::new() }))
-    }
 
-    async fn locate(&self, request: Request<pb::LocateRequest>) -> Result<Response<pb::LocateReply>, Status> {
-        let name = Some(request.get_ref().namespace.as_str()).filter(|name| !name.is_empty()).unwrap_or("default");
-        if let Some(response) = self.respond_with_identity(request.metadata()).await {
-            return Ok(response);
+        async fn locate(&self, request: Request<pb::LocateRequest>) -> Result<Response<pb::LocateReply>, Status> {
+            let name = Some(request.get_ref().namespace.as_str()).filter(|name| !name.is_empty()).unwrap_or("default");
+            if let Some(response) = self.respond_with_identity(request.metadata()).await {
+                return Ok(response);
+            }
+            let is_probe = crate::probe::is_probe(request.metadata());
+            let mut result = if is_probe { self.respond_to_probe(name).await } else { self.locate_in_directory(name).await };
+            self.mark_if_diverged(name, result.as_mut().map_or_else(Status::metadata_mut, Response::metadata_mut));
+            result
         }
-        let is_probe = crate::probe::is_probe(request.metadata());
-        let mut result = if is_probe { self.respond_to_probe(name).await } else { self.locate_in_directory(name).await };
-        self.mark_if_diverged(name, result.as_mut().map_or_else(Status::metadata_mut, Response::metadata_mut));
-        result
     }
-}
+);
 
 impl NativeFrontend {
     async fn locate_in_directory(&self, name: &str) -> Result<Response<pb::LocateReply>, Status> {
