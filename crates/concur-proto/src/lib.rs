@@ -12,6 +12,7 @@
 
 mod call_metadata;
 pub mod cause;
+mod cold_method;
 
 /// The client-facing `.proto` files, compiled to a `FileDescriptorSet`. It is checked in and verified like the generated Rust code.
 pub const DESCRIPTORS: &[u8] = include_bytes!("descriptors.bin");

@@ -3,6 +3,8 @@
 //! `cargo xtask ci` runs these tests, and `cargo xtask bless` regenerates the files.
 #![cfg(test)]
 
+mod cold_methods;
+
 use prost::Message;
 use protox::prost_reflect::prost_types::FileDescriptorProto;
 use protox::prost_reflect::prost_types::source_code_info::Location;
@@ -36,6 +38,7 @@ fn generate(into: &Path) {
     let root = PathBuf::from(PROTO_CRATE).join("proto");
     let files = PROTOS.iter().map(|name| root.join(name));
     let mut set = protox::compile(files, [&root]).expect("the .proto files compile");
+    let whole_set = set.clone();
     // Released programs may rely on these traits, which prost does not derive for a message with a list of messages.
     let keep_traits = |builder: tonic_prost_build::Builder, name: &str| builder.message_attribute(name, "#[derive(Eq, Hash)]");
     let builder = [".concur.peer.v1.Hello", ".concur.peer.v1.Frames"].into_iter().fold(tonic_prost_build::configure(), keep_traits);
@@ -56,6 +59,8 @@ fn generate(into: &Path) {
     let txn_builder = tonic_prost_build::configure().generate_default_stubs(true);
     txn_builder.bytes(".").out_dir(scratch.path()).compile_fds(set).expect("the compiled files generate");
     fs::copy(scratch.path().join(name), into.join(name)).expect("the generated file is copied");
+
+    cold_methods::rewrite(&whole_set, into);
 }
 
 /// Released programs may match `audit_entry::Event` exhaustively, so it keeps its variants. The whole enum is named `AnyEvent` in Rust.

@@ -3009,44 +3009,24 @@ pub mod admin_client {
             &mut self,
             request: impl tonic::IntoRequest<super::LoginRequest>,
         ) -> std::result::Result<tonic::Response<super::LoginResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/concur.admin.v1.Admin/Login",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("concur.admin.v1.Admin", "Login"));
-            self.inner.unary(req, path, codec).await
+            use crate::cold_method::{BoxedCodec, BoxedMessage, call};
+            let path = "/concur.admin.v1.Admin/Login";
+            let request = request.into_request().map(BoxedMessage::new);
+            let codec = BoxedCodec::decoding::<super::LoginResponse>();
+            let response = call(&mut self.inner, path, request, codec).await?;
+            Ok(response.map(BoxedMessage::downcast))
         }
         /// Returns a namespace's id and members. It needs neither credentials nor a quorum.
         pub async fn locate(
             &mut self,
             request: impl tonic::IntoRequest<super::LocateRequest>,
         ) -> std::result::Result<tonic::Response<super::LocateResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/concur.admin.v1.Admin/Locate",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("concur.admin.v1.Admin", "Locate"));
-            self.inner.unary(req, path, codec).await
+            use crate::cold_method::{BoxedCodec, BoxedMessage, call};
+            let path = "/concur.admin.v1.Admin/Locate";
+            let request = request.into_request().map(BoxedMessage::new);
+            let codec = BoxedCodec::decoding::<super::LocateResponse>();
+            let response = call(&mut self.inner, path, request, codec).await?;
+            Ok(response.map(BoxedMessage::downcast))
         }
         /// Returns a keyspace's routes, and the members of their shards. It needs neither credentials nor a quorum.
         pub async fn locate_keyspace(
@@ -3056,110 +3036,60 @@ pub mod admin_client {
             tonic::Response<super::LocateKeyspaceResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/concur.admin.v1.Admin/LocateKeyspace",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("concur.admin.v1.Admin", "LocateKeyspace"));
-            self.inner.unary(req, path, codec).await
+            use crate::cold_method::{BoxedCodec, BoxedMessage, call};
+            let path = "/concur.admin.v1.Admin/LocateKeyspace";
+            let request = request.into_request().map(BoxedMessage::new);
+            let codec = BoxedCodec::decoding::<super::LocateKeyspaceResponse>();
+            let response = call(&mut self.inner, path, request, codec).await?;
+            Ok(response.map(BoxedMessage::downcast))
         }
         /// Returns the health of every node and namespace. The node asks its peers, and needs no quorum.
         pub async fn status(
             &mut self,
             request: impl tonic::IntoRequest<super::StatusRequest>,
         ) -> std::result::Result<tonic::Response<super::StatusResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/concur.admin.v1.Admin/Status",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("concur.admin.v1.Admin", "Status"));
-            self.inner.unary(req, path, codec).await
+            use crate::cold_method::{BoxedCodec, BoxedMessage, call};
+            let path = "/concur.admin.v1.Admin/Status";
+            let request = request.into_request().map(BoxedMessage::new);
+            let codec = BoxedCodec::decoding::<super::StatusResponse>();
+            let response = call(&mut self.inner, path, request, codec).await?;
+            Ok(response.map(BoxedMessage::downcast))
         }
         /// Returns the regions, nodes and namespaces at one moment, with the planner's next moves.
         pub async fn get_cluster(
             &mut self,
             request: impl tonic::IntoRequest<super::GetClusterRequest>,
         ) -> std::result::Result<tonic::Response<super::Cluster>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/concur.admin.v1.Admin/GetCluster",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("concur.admin.v1.Admin", "GetCluster"));
-            self.inner.unary(req, path, codec).await
+            use crate::cold_method::{BoxedCodec, BoxedMessage, call};
+            let path = "/concur.admin.v1.Admin/GetCluster";
+            let request = request.into_request().map(BoxedMessage::new);
+            let codec = BoxedCodec::decoding::<super::Cluster>();
+            let response = call(&mut self.inner, path, request, codec).await?;
+            Ok(response.map(BoxedMessage::downcast))
         }
         /// Creates the directory, which starts the audit log. The first change of a region, node or namespace does that too.
         pub async fn bootstrap(
             &mut self,
             request: impl tonic::IntoRequest<super::BootstrapRequest>,
         ) -> std::result::Result<tonic::Response<super::Cluster>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/concur.admin.v1.Admin/Bootstrap",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("concur.admin.v1.Admin", "Bootstrap"));
-            self.inner.unary(req, path, codec).await
+            use crate::cold_method::{BoxedCodec, BoxedMessage, call};
+            let path = "/concur.admin.v1.Admin/Bootstrap";
+            let request = request.into_request().map(BoxedMessage::new);
+            let codec = BoxedCodec::decoding::<super::Cluster>();
+            let response = call(&mut self.inner, path, request, codec).await?;
+            Ok(response.map(BoxedMessage::downcast))
         }
         /// Returns the progress of a change.
         pub async fn get_operation(
             &mut self,
             request: impl tonic::IntoRequest<super::GetOperationRequest>,
         ) -> std::result::Result<tonic::Response<super::Operation>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/concur.admin.v1.Admin/GetOperation",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("concur.admin.v1.Admin", "GetOperation"));
-            self.inner.unary(req, path, codec).await
+            use crate::cold_method::{BoxedCodec, BoxedMessage, call};
+            let path = "/concur.admin.v1.Admin/GetOperation";
+            let request = request.into_request().map(BoxedMessage::new);
+            let codec = BoxedCodec::decoding::<super::Operation>();
+            let response = call(&mut self.inner, path, request, codec).await?;
+            Ok(response.map(BoxedMessage::downcast))
         }
         pub async fn list_regions(
             &mut self,
@@ -3168,44 +3098,24 @@ pub mod admin_client {
             tonic::Response<super::ListRegionsResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/concur.admin.v1.Admin/ListRegions",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("concur.admin.v1.Admin", "ListRegions"));
-            self.inner.unary(req, path, codec).await
+            use crate::cold_method::{BoxedCodec, BoxedMessage, call};
+            let path = "/concur.admin.v1.Admin/ListRegions";
+            let request = request.into_request().map(BoxedMessage::new);
+            let codec = BoxedCodec::decoding::<super::ListRegionsResponse>();
+            let response = call(&mut self.inner, path, request, codec).await?;
+            Ok(response.map(BoxedMessage::downcast))
         }
         /// Adds a region, or sets the jurisdictions of a known one.
         pub async fn add_region(
             &mut self,
             request: impl tonic::IntoRequest<super::AddRegionRequest>,
         ) -> std::result::Result<tonic::Response<super::RegionResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/concur.admin.v1.Admin/AddRegion",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("concur.admin.v1.Admin", "AddRegion"));
-            self.inner.unary(req, path, codec).await
+            use crate::cold_method::{BoxedCodec, BoxedMessage, call};
+            let path = "/concur.admin.v1.Admin/AddRegion";
+            let request = request.into_request().map(BoxedMessage::new);
+            let codec = BoxedCodec::decoding::<super::RegionResponse>();
+            let response = call(&mut self.inner, path, request, codec).await?;
+            Ok(response.map(BoxedMessage::downcast))
         }
         pub async fn list_nodes(
             &mut self,
@@ -3214,131 +3124,71 @@ pub mod admin_client {
             tonic::Response<super::ListNodesResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/concur.admin.v1.Admin/ListNodes",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("concur.admin.v1.Admin", "ListNodes"));
-            self.inner.unary(req, path, codec).await
+            use crate::cold_method::{BoxedCodec, BoxedMessage, call};
+            let path = "/concur.admin.v1.Admin/ListNodes";
+            let request = request.into_request().map(BoxedMessage::new);
+            let codec = BoxedCodec::decoding::<super::ListNodesResponse>();
+            let response = call(&mut self.inner, path, request, codec).await?;
+            Ok(response.map(BoxedMessage::downcast))
         }
         /// Allows a node to join. Repeating the call is harmless. For a draining node, it ends the drain.
         pub async fn add_node(
             &mut self,
             request: impl tonic::IntoRequest<super::AddNodeRequest>,
         ) -> std::result::Result<tonic::Response<super::NodeResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/concur.admin.v1.Admin/AddNode",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("concur.admin.v1.Admin", "AddNode"));
-            self.inner.unary(req, path, codec).await
+            use crate::cold_method::{BoxedCodec, BoxedMessage, call};
+            let path = "/concur.admin.v1.Admin/AddNode";
+            let request = request.into_request().map(BoxedMessage::new);
+            let codec = BoxedCodec::decoding::<super::NodeResponse>();
+            let response = call(&mut self.inner, path, request, codec).await?;
+            Ok(response.map(BoxedMessage::downcast))
         }
         /// Moves a node's namespaces elsewhere, except the pinned ones.
         pub async fn drain_node(
             &mut self,
             request: impl tonic::IntoRequest<super::NodeRequest>,
         ) -> std::result::Result<tonic::Response<super::NodeResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/concur.admin.v1.Admin/DrainNode",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("concur.admin.v1.Admin", "DrainNode"));
-            self.inner.unary(req, path, codec).await
+            use crate::cold_method::{BoxedCodec, BoxedMessage, call};
+            let path = "/concur.admin.v1.Admin/DrainNode";
+            let request = request.into_request().map(BoxedMessage::new);
+            let codec = BoxedCodec::decoding::<super::NodeResponse>();
+            let response = call(&mut self.inner, path, request, codec).await?;
+            Ok(response.map(BoxedMessage::downcast))
         }
         /// Declares the disk of a stopped node lost, so that the node can join again with an empty one.
         pub async fn rebuild_node(
             &mut self,
             request: impl tonic::IntoRequest<super::NodeRequest>,
         ) -> std::result::Result<tonic::Response<super::NodeResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/concur.admin.v1.Admin/RebuildNode",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("concur.admin.v1.Admin", "RebuildNode"));
-            self.inner.unary(req, path, codec).await
+            use crate::cold_method::{BoxedCodec, BoxedMessage, call};
+            let path = "/concur.admin.v1.Admin/RebuildNode";
+            let request = request.into_request().map(BoxedMessage::new);
+            let codec = BoxedCodec::decoding::<super::NodeResponse>();
+            let response = call(&mut self.inner, path, request, codec).await?;
+            Ok(response.map(BoxedMessage::downcast))
         }
         pub async fn remove_node(
             &mut self,
             request: impl tonic::IntoRequest<super::RemoveNodeRequest>,
         ) -> std::result::Result<tonic::Response<super::NodeResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/concur.admin.v1.Admin/RemoveNode",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("concur.admin.v1.Admin", "RemoveNode"));
-            self.inner.unary(req, path, codec).await
+            use crate::cold_method::{BoxedCodec, BoxedMessage, call};
+            let path = "/concur.admin.v1.Admin/RemoveNode";
+            let request = request.into_request().map(BoxedMessage::new);
+            let codec = BoxedCodec::decoding::<super::NodeResponse>();
+            let response = call(&mut self.inner, path, request, codec).await?;
+            Ok(response.map(BoxedMessage::downcast))
         }
         /// Ends a drain or a removal.
         pub async fn cancel_node_change(
             &mut self,
             request: impl tonic::IntoRequest<super::NodeRequest>,
         ) -> std::result::Result<tonic::Response<super::NodeResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/concur.admin.v1.Admin/CancelNodeChange",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("concur.admin.v1.Admin", "CancelNodeChange"));
-            self.inner.unary(req, path, codec).await
+            use crate::cold_method::{BoxedCodec, BoxedMessage, call};
+            let path = "/concur.admin.v1.Admin/CancelNodeChange";
+            let request = request.into_request().map(BoxedMessage::new);
+            let codec = BoxedCodec::decoding::<super::NodeResponse>();
+            let response = call(&mut self.inner, path, request, codec).await?;
+            Ok(response.map(BoxedMessage::downcast))
         }
         pub async fn list_namespaces(
             &mut self,
@@ -3347,22 +3197,12 @@ pub mod admin_client {
             tonic::Response<super::ListNamespacesResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/concur.admin.v1.Admin/ListNamespaces",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("concur.admin.v1.Admin", "ListNamespaces"));
-            self.inner.unary(req, path, codec).await
+            use crate::cold_method::{BoxedCodec, BoxedMessage, call};
+            let path = "/concur.admin.v1.Admin/ListNamespaces";
+            let request = request.into_request().map(BoxedMessage::new);
+            let codec = BoxedCodec::decoding::<super::ListNamespacesResponse>();
+            let response = call(&mut self.inner, path, request, codec).await?;
+            Ok(response.map(BoxedMessage::downcast))
         }
         pub async fn get_namespace(
             &mut self,
@@ -3371,22 +3211,12 @@ pub mod admin_client {
             tonic::Response<super::GetNamespaceResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/concur.admin.v1.Admin/GetNamespace",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("concur.admin.v1.Admin", "GetNamespace"));
-            self.inner.unary(req, path, codec).await
+            use crate::cold_method::{BoxedCodec, BoxedMessage, call};
+            let path = "/concur.admin.v1.Admin/GetNamespace";
+            let request = request.into_request().map(BoxedMessage::new);
+            let codec = BoxedCodec::decoding::<super::GetNamespaceResponse>();
+            let response = call(&mut self.inner, path, request, codec).await?;
+            Ok(response.map(BoxedMessage::downcast))
         }
         /// In a protected cluster, a new store has auth enabled, and its `root` has the password of the cluster's until it sets its own.
         pub async fn create_namespace(
@@ -3396,22 +3226,12 @@ pub mod admin_client {
             tonic::Response<super::NamespaceResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/concur.admin.v1.Admin/CreateNamespace",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("concur.admin.v1.Admin", "CreateNamespace"));
-            self.inner.unary(req, path, codec).await
+            use crate::cold_method::{BoxedCodec, BoxedMessage, call};
+            let path = "/concur.admin.v1.Admin/CreateNamespace";
+            let request = request.into_request().map(BoxedMessage::new);
+            let codec = BoxedCodec::decoding::<super::NamespaceResponse>();
+            let response = call(&mut self.inner, path, request, codec).await?;
+            Ok(response.map(BoxedMessage::downcast))
         }
         /// Changes a namespace's placement or settings.
         pub async fn update_namespace(
@@ -3421,22 +3241,12 @@ pub mod admin_client {
             tonic::Response<super::NamespaceResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/concur.admin.v1.Admin/UpdateNamespace",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("concur.admin.v1.Admin", "UpdateNamespace"));
-            self.inner.unary(req, path, codec).await
+            use crate::cold_method::{BoxedCodec, BoxedMessage, call};
+            let path = "/concur.admin.v1.Admin/UpdateNamespace";
+            let request = request.into_request().map(BoxedMessage::new);
+            let codec = BoxedCodec::decoding::<super::NamespaceResponse>();
+            let response = call(&mut self.inner, path, request, codec).await?;
+            Ok(response.map(BoxedMessage::downcast))
         }
         /// Removes a namespace, and scrubs its data from the nodes' files.
         pub async fn remove_namespace(
@@ -3446,22 +3256,12 @@ pub mod admin_client {
             tonic::Response<super::NamespaceResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/concur.admin.v1.Admin/RemoveNamespace",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("concur.admin.v1.Admin", "RemoveNamespace"));
-            self.inner.unary(req, path, codec).await
+            use crate::cold_method::{BoxedCodec, BoxedMessage, call};
+            let path = "/concur.admin.v1.Admin/RemoveNamespace";
+            let request = request.into_request().map(BoxedMessage::new);
+            let codec = BoxedCodec::decoding::<super::NamespaceResponse>();
+            let response = call(&mut self.inner, path, request, codec).await?;
+            Ok(response.map(BoxedMessage::downcast))
         }
         /// Restores the last placement that a namespace has reached, or withdraws its pending recovery or restore.
         pub async fn cancel_namespace_change(
@@ -3471,24 +3271,12 @@ pub mod admin_client {
             tonic::Response<super::NamespaceResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/concur.admin.v1.Admin/CancelNamespaceChange",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("concur.admin.v1.Admin", "CancelNamespaceChange"),
-                );
-            self.inner.unary(req, path, codec).await
+            use crate::cold_method::{BoxedCodec, BoxedMessage, call};
+            let path = "/concur.admin.v1.Admin/CancelNamespaceChange";
+            let request = request.into_request().map(BoxedMessage::new);
+            let codec = BoxedCodec::decoding::<super::NamespaceResponse>();
+            let response = call(&mut self.inner, path, request, codec).await?;
+            Ok(response.map(BoxedMessage::downcast))
         }
         /// Replaces a namespace that has lost its quorum with one survivor's copy, under a new id. Writes that this copy lacks are lost.
         pub async fn recover_namespace(
@@ -3498,22 +3286,12 @@ pub mod admin_client {
             tonic::Response<super::RecoverNamespaceResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/concur.admin.v1.Admin/RecoverNamespace",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("concur.admin.v1.Admin", "RecoverNamespace"));
-            self.inner.unary(req, path, codec).await
+            use crate::cold_method::{BoxedCodec, BoxedMessage, call};
+            let path = "/concur.admin.v1.Admin/RecoverNamespace";
+            let request = request.into_request().map(BoxedMessage::new);
+            let codec = BoxedCodec::decoding::<super::RecoverNamespaceResponse>();
+            let response = call(&mut self.inner, path, request, codec).await?;
+            Ok(response.map(BoxedMessage::downcast))
         }
         /// Erases the copies that a namespace had before it was recovered or restored. Their nodes are `leavers` until they have.
         pub async fn release_former_copies(
@@ -3523,22 +3301,12 @@ pub mod admin_client {
             tonic::Response<super::NamespaceResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/concur.admin.v1.Admin/ReleaseFormerCopies",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("concur.admin.v1.Admin", "ReleaseFormerCopies"));
-            self.inner.unary(req, path, codec).await
+            use crate::cold_method::{BoxedCodec, BoxedMessage, call};
+            let path = "/concur.admin.v1.Admin/ReleaseFormerCopies";
+            let request = request.into_request().map(BoxedMessage::new);
+            let codec = BoxedCodec::decoding::<super::NamespaceResponse>();
+            let response = call(&mut self.inner, path, request, codec).await?;
+            Ok(response.map(BoxedMessage::downcast))
         }
         /// Makes a store join or leave a scope, within which transactions may span namespaces. Leaving is done once its transactions have ended.
         pub async fn set_transaction_scope(
@@ -3548,22 +3316,12 @@ pub mod admin_client {
             tonic::Response<super::NamespaceResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/concur.admin.v1.Admin/SetTransactionScope",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("concur.admin.v1.Admin", "SetTransactionScope"));
-            self.inner.unary(req, path, codec).await
+            use crate::cold_method::{BoxedCodec, BoxedMessage, call};
+            let path = "/concur.admin.v1.Admin/SetTransactionScope";
+            let request = request.into_request().map(BoxedMessage::new);
+            let codec = BoxedCodec::decoding::<super::NamespaceResponse>();
+            let response = call(&mut self.inner, path, request, codec).await?;
+            Ok(response.map(BoxedMessage::downcast))
         }
         /// Creates a keyspace without routes, unless it exists. GetCluster lists the keyspaces.
         pub async fn create_keyspace(
@@ -3573,22 +3331,12 @@ pub mod admin_client {
             tonic::Response<super::KeyspaceResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/concur.admin.v1.Admin/CreateKeyspace",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("concur.admin.v1.Admin", "CreateKeyspace"));
-            self.inner.unary(req, path, codec).await
+            use crate::cold_method::{BoxedCodec, BoxedMessage, call};
+            let path = "/concur.admin.v1.Admin/CreateKeyspace";
+            let request = request.into_request().map(BoxedMessage::new);
+            let codec = BoxedCodec::decoding::<super::KeyspaceResponse>();
+            let response = call(&mut self.inner, path, request, codec).await?;
+            Ok(response.map(BoxedMessage::downcast))
         }
         /// Adds a route, and creates its shards as CreateNamespace would. Repeating the call is harmless.
         pub async fn add_route(
@@ -3598,22 +3346,12 @@ pub mod admin_client {
             tonic::Response<super::KeyspaceResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/concur.admin.v1.Admin/AddRoute",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("concur.admin.v1.Admin", "AddRoute"));
-            self.inner.unary(req, path, codec).await
+            use crate::cold_method::{BoxedCodec, BoxedMessage, call};
+            let path = "/concur.admin.v1.Admin/AddRoute";
+            let request = request.into_request().map(BoxedMessage::new);
+            let codec = BoxedCodec::decoding::<super::KeyspaceResponse>();
+            let response = call(&mut self.inner, path, request, codec).await?;
+            Ok(response.map(BoxedMessage::downcast))
         }
         /// Changes the placement or the settings of each shard.
         pub async fn update_keyspace(
@@ -3623,22 +3361,12 @@ pub mod admin_client {
             tonic::Response<super::KeyspaceResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/concur.admin.v1.Admin/UpdateKeyspace",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("concur.admin.v1.Admin", "UpdateKeyspace"));
-            self.inner.unary(req, path, codec).await
+            use crate::cold_method::{BoxedCodec, BoxedMessage, call};
+            let path = "/concur.admin.v1.Admin/UpdateKeyspace";
+            let request = request.into_request().map(BoxedMessage::new);
+            let codec = BoxedCodec::decoding::<super::KeyspaceResponse>();
+            let response = call(&mut self.inner, path, request, codec).await?;
+            Ok(response.map(BoxedMessage::downcast))
         }
         /// Removes a route once its transactions have ended, and erases its shards.
         pub async fn remove_route(
@@ -3648,22 +3376,12 @@ pub mod admin_client {
             tonic::Response<super::KeyspaceResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/concur.admin.v1.Admin/RemoveRoute",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("concur.admin.v1.Admin", "RemoveRoute"));
-            self.inner.unary(req, path, codec).await
+            use crate::cold_method::{BoxedCodec, BoxedMessage, call};
+            let path = "/concur.admin.v1.Admin/RemoveRoute";
+            let request = request.into_request().map(BoxedMessage::new);
+            let codec = BoxedCodec::decoding::<super::KeyspaceResponse>();
+            let response = call(&mut self.inner, path, request, codec).await?;
+            Ok(response.map(BoxedMessage::downcast))
         }
         /// Removes a keyspace, and erases its shards.
         pub async fn remove_keyspace(
@@ -3673,22 +3391,12 @@ pub mod admin_client {
             tonic::Response<super::KeyspaceResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/concur.admin.v1.Admin/RemoveKeyspace",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("concur.admin.v1.Admin", "RemoveKeyspace"));
-            self.inner.unary(req, path, codec).await
+            use crate::cold_method::{BoxedCodec, BoxedMessage, call};
+            let path = "/concur.admin.v1.Admin/RemoveKeyspace";
+            let request = request.into_request().map(BoxedMessage::new);
+            let codec = BoxedCodec::decoding::<super::KeyspaceResponse>();
+            let response = call(&mut self.inner, path, request, codec).await?;
+            Ok(response.map(BoxedMessage::downcast))
         }
         /// Returns a namespace's members, strategy and quorums. Only its members serve this call and those up to EraseWithin; other nodes reject
         /// them with NOT_MEMBER. The namespace's own `root` may also read these, and change the weights, leader, strategy and quorums.
@@ -3696,22 +3404,12 @@ pub mod admin_client {
             &mut self,
             request: impl tonic::IntoRequest<super::ListMembersRequest>,
         ) -> std::result::Result<tonic::Response<super::Configuration>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/concur.admin.v1.Admin/ListMembers",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("concur.admin.v1.Admin", "ListMembers"));
-            self.inner.unary(req, path, codec).await
+            use crate::cold_method::{BoxedCodec, BoxedMessage, call};
+            let path = "/concur.admin.v1.Admin/ListMembers";
+            let request = request.into_request().map(BoxedMessage::new);
+            let codec = BoxedCodec::decoding::<super::Configuration>();
+            let response = call(&mut self.inner, path, request, codec).await?;
+            Ok(response.map(BoxedMessage::downcast))
         }
         /// Adds a member to a pinned namespace. Repeating the call is harmless.
         pub async fn add_member(
@@ -3721,22 +3419,12 @@ pub mod admin_client {
             tonic::Response<super::ConfigurationResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/concur.admin.v1.Admin/AddMember",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("concur.admin.v1.Admin", "AddMember"));
-            self.inner.unary(req, path, codec).await
+            use crate::cold_method::{BoxedCodec, BoxedMessage, call};
+            let path = "/concur.admin.v1.Admin/AddMember";
+            let request = request.into_request().map(BoxedMessage::new);
+            let codec = BoxedCodec::decoding::<super::ConfigurationResponse>();
+            let response = call(&mut self.inner, path, request, codec).await?;
+            Ok(response.map(BoxedMessage::downcast))
         }
         pub async fn remove_member(
             &mut self,
@@ -3745,22 +3433,12 @@ pub mod admin_client {
             tonic::Response<super::ConfigurationResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/concur.admin.v1.Admin/RemoveMember",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("concur.admin.v1.Admin", "RemoveMember"));
-            self.inner.unary(req, path, codec).await
+            use crate::cold_method::{BoxedCodec, BoxedMessage, call};
+            let path = "/concur.admin.v1.Admin/RemoveMember";
+            let request = request.into_request().map(BoxedMessage::new);
+            let codec = BoxedCodec::decoding::<super::ConfigurationResponse>();
+            let response = call(&mut self.inner, path, request, codec).await?;
+            Ok(response.map(BoxedMessage::downcast))
         }
         /// Makes an observer a voter.
         pub async fn promote_member(
@@ -3770,22 +3448,12 @@ pub mod admin_client {
             tonic::Response<super::ConfigurationResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/concur.admin.v1.Admin/PromoteMember",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("concur.admin.v1.Admin", "PromoteMember"));
-            self.inner.unary(req, path, codec).await
+            use crate::cold_method::{BoxedCodec, BoxedMessage, call};
+            let path = "/concur.admin.v1.Admin/PromoteMember";
+            let request = request.into_request().map(BoxedMessage::new);
+            let codec = BoxedCodec::decoding::<super::ConfigurationResponse>();
+            let response = call(&mut self.inner, path, request, codec).await?;
+            Ok(response.map(BoxedMessage::downcast))
         }
         /// Lets a member whose disk is lost join again.
         pub async fn rebuild_member(
@@ -3795,22 +3463,12 @@ pub mod admin_client {
             tonic::Response<super::ConfigurationResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/concur.admin.v1.Admin/RebuildMember",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("concur.admin.v1.Admin", "RebuildMember"));
-            self.inner.unary(req, path, codec).await
+            use crate::cold_method::{BoxedCodec, BoxedMessage, call};
+            let path = "/concur.admin.v1.Admin/RebuildMember";
+            let request = request.into_request().map(BoxedMessage::new);
+            let codec = BoxedCodec::decoding::<super::ConfigurationResponse>();
+            let response = call(&mut self.inner, path, request, codec).await?;
+            Ok(response.map(BoxedMessage::downcast))
         }
         pub async fn set_member_addresses(
             &mut self,
@@ -3819,22 +3477,12 @@ pub mod admin_client {
             tonic::Response<super::ConfigurationResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/concur.admin.v1.Admin/SetMemberAddresses",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("concur.admin.v1.Admin", "SetMemberAddresses"));
-            self.inner.unary(req, path, codec).await
+            use crate::cold_method::{BoxedCodec, BoxedMessage, call};
+            let path = "/concur.admin.v1.Admin/SetMemberAddresses";
+            let request = request.into_request().map(BoxedMessage::new);
+            let codec = BoxedCodec::decoding::<super::ConfigurationResponse>();
+            let response = call(&mut self.inner, path, request, codec).await?;
+            Ok(response.map(BoxedMessage::downcast))
         }
         pub async fn set_member_weight(
             &mut self,
@@ -3843,22 +3491,12 @@ pub mod admin_client {
             tonic::Response<super::ConfigurationResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/concur.admin.v1.Admin/SetMemberWeight",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("concur.admin.v1.Admin", "SetMemberWeight"));
-            self.inner.unary(req, path, codec).await
+            use crate::cold_method::{BoxedCodec, BoxedMessage, call};
+            let path = "/concur.admin.v1.Admin/SetMemberWeight";
+            let request = request.into_request().map(BoxedMessage::new);
+            let codec = BoxedCodec::decoding::<super::ConfigurationResponse>();
+            let response = call(&mut self.inner, path, request, codec).await?;
+            Ok(response.map(BoxedMessage::downcast))
         }
         pub async fn transfer_leadership(
             &mut self,
@@ -3867,22 +3505,12 @@ pub mod admin_client {
             tonic::Response<super::ConfigurationResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/concur.admin.v1.Admin/TransferLeadership",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("concur.admin.v1.Admin", "TransferLeadership"));
-            self.inner.unary(req, path, codec).await
+            use crate::cold_method::{BoxedCodec, BoxedMessage, call};
+            let path = "/concur.admin.v1.Admin/TransferLeadership";
+            let request = request.into_request().map(BoxedMessage::new);
+            let codec = BoxedCodec::decoding::<super::ConfigurationResponse>();
+            let response = call(&mut self.inner, path, request, codec).await?;
+            Ok(response.map(BoxedMessage::downcast))
         }
         pub async fn switch_strategy(
             &mut self,
@@ -3891,22 +3519,12 @@ pub mod admin_client {
             tonic::Response<super::ConfigurationResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/concur.admin.v1.Admin/SwitchStrategy",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("concur.admin.v1.Admin", "SwitchStrategy"));
-            self.inner.unary(req, path, codec).await
+            use crate::cold_method::{BoxedCodec, BoxedMessage, call};
+            let path = "/concur.admin.v1.Admin/SwitchStrategy";
+            let request = request.into_request().map(BoxedMessage::new);
+            let codec = BoxedCodec::decoding::<super::ConfigurationResponse>();
+            let response = call(&mut self.inner, path, request, codec).await?;
+            Ok(response.map(BoxedMessage::downcast))
         }
         pub async fn set_quorums(
             &mut self,
@@ -3915,44 +3533,24 @@ pub mod admin_client {
             tonic::Response<super::ConfigurationResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/concur.admin.v1.Admin/SetQuorums",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("concur.admin.v1.Admin", "SetQuorums"));
-            self.inner.unary(req, path, codec).await
+            use crate::cold_method::{BoxedCodec, BoxedMessage, call};
+            let path = "/concur.admin.v1.Admin/SetQuorums";
+            let request = request.into_request().map(BoxedMessage::new);
+            let codec = BoxedCodec::decoding::<super::ConfigurationResponse>();
+            let response = call(&mut self.inner, path, request, codec).await?;
+            Ok(response.map(BoxedMessage::downcast))
         }
         /// Deletes keys, compacts the store's whole history, and orders every holder to scrub its files. The namespace's own `root` may call it.
         pub async fn erase(
             &mut self,
             request: impl tonic::IntoRequest<super::EraseRequest>,
         ) -> std::result::Result<tonic::Response<super::EraseResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/concur.admin.v1.Admin/Erase",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("concur.admin.v1.Admin", "Erase"));
-            self.inner.unary(req, path, codec).await
+            use crate::cold_method::{BoxedCodec, BoxedMessage, call};
+            let path = "/concur.admin.v1.Admin/Erase";
+            let request = request.into_request().map(BoxedMessage::new);
+            let codec = BoxedCodec::decoding::<super::EraseResponse>();
+            let response = call(&mut self.inner, path, request, codec).await?;
+            Ok(response.map(BoxedMessage::downcast))
         }
         /// Deletes a store's keys at once, and removes them from its history and from every holder's files by a deadline. Many erasures share
         /// one purge of the history and one scrub. The same callers may use it as Erase. It needs feature level 7.
@@ -3963,44 +3561,24 @@ pub mod admin_client {
             tonic::Response<super::EraseWithinResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/concur.admin.v1.Admin/EraseWithin",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("concur.admin.v1.Admin", "EraseWithin"));
-            self.inner.unary(req, path, codec).await
+            use crate::cold_method::{BoxedCodec, BoxedMessage, call};
+            let path = "/concur.admin.v1.Admin/EraseWithin";
+            let request = request.into_request().map(BoxedMessage::new);
+            let codec = BoxedCodec::decoding::<super::EraseWithinResponse>();
+            let response = call(&mut self.inner, path, request, codec).await?;
+            Ok(response.map(BoxedMessage::downcast))
         }
         /// Only orders the scrubs, for keys that were erased through the native API.
         pub async fn scrub(
             &mut self,
             request: impl tonic::IntoRequest<super::ScrubRequest>,
         ) -> std::result::Result<tonic::Response<super::EraseResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/concur.admin.v1.Admin/Scrub",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("concur.admin.v1.Admin", "Scrub"));
-            self.inner.unary(req, path, codec).await
+            use crate::cold_method::{BoxedCodec, BoxedMessage, call};
+            let path = "/concur.admin.v1.Admin/Scrub";
+            let request = request.into_request().map(BoxedMessage::new);
+            let codec = BoxedCodec::decoding::<super::EraseResponse>();
+            let response = call(&mut self.inner, path, request, codec).await?;
+            Ok(response.map(BoxedMessage::downcast))
         }
         /// Returns a page of the audit log.
         pub async fn list_audit_entries(
@@ -4010,22 +3588,12 @@ pub mod admin_client {
             tonic::Response<super::ListAuditEntriesResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/concur.admin.v1.Admin/ListAuditEntries",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("concur.admin.v1.Admin", "ListAuditEntries"));
-            self.inner.unary(req, path, codec).await
+            use crate::cold_method::{BoxedCodec, BoxedMessage, call};
+            let path = "/concur.admin.v1.Admin/ListAuditEntries";
+            let request = request.into_request().map(BoxedMessage::new);
+            let codec = BoxedCodec::decoding::<super::ListAuditEntriesResponse>();
+            let response = call(&mut self.inner, path, request, codec).await?;
+            Ok(response.map(BoxedMessage::downcast))
         }
         /// Reports that a snapshot is stored, to the member that sent it. Only a snapshot that was requested with the metadata
         /// `concur-backup-confirms` awaits this call. It needs the same right as the snapshot.
@@ -4036,22 +3604,12 @@ pub mod admin_client {
             tonic::Response<super::ConfirmBackupResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/concur.admin.v1.Admin/ConfirmBackup",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("concur.admin.v1.Admin", "ConfirmBackup"));
-            self.inner.unary(req, path, codec).await
+            use crate::cold_method::{BoxedCodec, BoxedMessage, call};
+            let path = "/concur.admin.v1.Admin/ConfirmBackup";
+            let request = request.into_request().map(BoxedMessage::new);
+            let codec = BoxedCodec::decoding::<super::ConfirmBackupResponse>();
+            let response = call(&mut self.inner, path, request, codec).await?;
+            Ok(response.map(BoxedMessage::downcast))
         }
         /// Performs one step of a consistent cut of a transaction scope, at a member of one of its stores. It needs the role BACKUP.
         pub async fn cut_backup(
@@ -4061,22 +3619,12 @@ pub mod admin_client {
             tonic::Response<super::CutBackupResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/concur.admin.v1.Admin/CutBackup",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("concur.admin.v1.Admin", "CutBackup"));
-            self.inner.unary(req, path, codec).await
+            use crate::cold_method::{BoxedCodec, BoxedMessage, call};
+            let path = "/concur.admin.v1.Admin/CutBackup";
+            let request = request.into_request().map(BoxedMessage::new);
+            let codec = BoxedCodec::decoding::<super::CutBackupResponse>();
+            let response = call(&mut self.inner, path, request, codec).await?;
+            Ok(response.map(BoxedMessage::downcast))
         }
         /// Validates a restore, and names the nodes that may receive its snapshot. The cluster needs a directory.
         pub async fn plan_restore(
@@ -4086,22 +3634,12 @@ pub mod admin_client {
             tonic::Response<super::PlanRestoreResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/concur.admin.v1.Admin/PlanRestore",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("concur.admin.v1.Admin", "PlanRestore"));
-            self.inner.unary(req, path, codec).await
+            use crate::cold_method::{BoxedCodec, BoxedMessage, call};
+            let path = "/concur.admin.v1.Admin/PlanRestore";
+            let request = request.into_request().map(BoxedMessage::new);
+            let codec = BoxedCodec::decoding::<super::PlanRestoreResponse>();
+            let response = call(&mut self.inner, path, request, codec).await?;
+            Ok(response.map(BoxedMessage::downcast))
         }
         /// Uploads a snapshot to one of those nodes. Once that has verified all of it, the cluster restores it in the background.
         pub async fn restore_namespace(
@@ -4137,66 +3675,36 @@ pub mod admin_client {
             tonic::Response<super::RestoreProgress>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/concur.admin.v1.Admin/GetRestore",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("concur.admin.v1.Admin", "GetRestore"));
-            self.inner.unary(req, path, codec).await
+            use crate::cold_method::{BoxedCodec, BoxedMessage, call};
+            let path = "/concur.admin.v1.Admin/GetRestore";
+            let request = request.into_request().map(BoxedMessage::new);
+            let codec = BoxedCodec::decoding::<super::RestoreProgress>();
+            let response = call(&mut self.inner, path, request, codec).await?;
+            Ok(response.map(BoxedMessage::downcast))
         }
         /// The added operators with their password hashes, for a backup.
         pub async fn export_operators(
             &mut self,
             request: impl tonic::IntoRequest<super::ListOperatorsRequest>,
         ) -> std::result::Result<tonic::Response<super::SavedOperators>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/concur.admin.v1.Admin/ExportOperators",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("concur.admin.v1.Admin", "ExportOperators"));
-            self.inner.unary(req, path, codec).await
+            use crate::cold_method::{BoxedCodec, BoxedMessage, call};
+            let path = "/concur.admin.v1.Admin/ExportOperators";
+            let request = request.into_request().map(BoxedMessage::new);
+            let codec = BoxedCodec::decoding::<super::SavedOperators>();
+            let response = call(&mut self.inner, path, request, codec).await?;
+            Ok(response.map(BoxedMessage::downcast))
         }
         /// Adds the operators whose names the cluster has never had, and returns them.
         pub async fn import_operators(
             &mut self,
             request: impl tonic::IntoRequest<super::SavedOperators>,
         ) -> std::result::Result<tonic::Response<super::SavedOperators>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/concur.admin.v1.Admin/ImportOperators",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("concur.admin.v1.Admin", "ImportOperators"));
-            self.inner.unary(req, path, codec).await
+            use crate::cold_method::{BoxedCodec, BoxedMessage, call};
+            let path = "/concur.admin.v1.Admin/ImportOperators";
+            let request = request.into_request().map(BoxedMessage::new);
+            let codec = BoxedCodec::decoding::<super::SavedOperators>();
+            let response = call(&mut self.inner, path, request, codec).await?;
+            Ok(response.map(BoxedMessage::downcast))
         }
         /// Recovers the directory from the newest reachable copy, unless it has a quorum, and makes the reachable nodes follow it. It may take a
         /// minute. Repeating the call is harmless.
@@ -4207,22 +3715,12 @@ pub mod admin_client {
             tonic::Response<super::RecoverDirectoryResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/concur.admin.v1.Admin/RecoverDirectory",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("concur.admin.v1.Admin", "RecoverDirectory"));
-            self.inner.unary(req, path, codec).await
+            use crate::cold_method::{BoxedCodec, BoxedMessage, call};
+            let path = "/concur.admin.v1.Admin/RecoverDirectory";
+            let request = request.into_request().map(BoxedMessage::new);
+            let codec = BoxedCodec::decoding::<super::RecoverDirectoryResponse>();
+            let response = call(&mut self.inner, path, request, codec).await?;
+            Ok(response.map(BoxedMessage::downcast))
         }
         /// Lets a recovered directory move and erase namespaces again.
         pub async fn resume_directory(
@@ -4232,22 +3730,12 @@ pub mod admin_client {
             tonic::Response<super::ResumeDirectoryResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/concur.admin.v1.Admin/ResumeDirectory",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("concur.admin.v1.Admin", "ResumeDirectory"));
-            self.inner.unary(req, path, codec).await
+            use crate::cold_method::{BoxedCodec, BoxedMessage, call};
+            let path = "/concur.admin.v1.Admin/ResumeDirectory";
+            let request = request.into_request().map(BoxedMessage::new);
+            let codec = BoxedCodec::decoding::<super::ResumeDirectoryResponse>();
+            let response = call(&mut self.inner, path, request, codec).await?;
+            Ok(response.map(BoxedMessage::downcast))
         }
         pub async fn list_operators(
             &mut self,
@@ -4256,22 +3744,12 @@ pub mod admin_client {
             tonic::Response<super::ListOperatorsResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/concur.admin.v1.Admin/ListOperators",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("concur.admin.v1.Admin", "ListOperators"));
-            self.inner.unary(req, path, codec).await
+            use crate::cold_method::{BoxedCodec, BoxedMessage, call};
+            let path = "/concur.admin.v1.Admin/ListOperators";
+            let request = request.into_request().map(BoxedMessage::new);
+            let codec = BoxedCodec::decoding::<super::ListOperatorsResponse>();
+            let response = call(&mut self.inner, path, request, codec).await?;
+            Ok(response.map(BoxedMessage::downcast))
         }
         /// Repeating the call is harmless.
         pub async fn add_operator(
@@ -4281,22 +3759,12 @@ pub mod admin_client {
             tonic::Response<super::AddOperatorResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/concur.admin.v1.Admin/AddOperator",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("concur.admin.v1.Admin", "AddOperator"));
-            self.inner.unary(req, path, codec).await
+            use crate::cold_method::{BoxedCodec, BoxedMessage, call};
+            let path = "/concur.admin.v1.Admin/AddOperator";
+            let request = request.into_request().map(BoxedMessage::new);
+            let codec = BoxedCodec::decoding::<super::AddOperatorResponse>();
+            let response = call(&mut self.inner, path, request, codec).await?;
+            Ok(response.map(BoxedMessage::downcast))
         }
         /// Changes an operator's role or credentials, which ends its tokens.
         pub async fn update_operator(
@@ -4306,22 +3774,12 @@ pub mod admin_client {
             tonic::Response<super::UpdateOperatorResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/concur.admin.v1.Admin/UpdateOperator",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("concur.admin.v1.Admin", "UpdateOperator"));
-            self.inner.unary(req, path, codec).await
+            use crate::cold_method::{BoxedCodec, BoxedMessage, call};
+            let path = "/concur.admin.v1.Admin/UpdateOperator";
+            let request = request.into_request().map(BoxedMessage::new);
+            let codec = BoxedCodec::decoding::<super::UpdateOperatorResponse>();
+            let response = call(&mut self.inner, path, request, codec).await?;
+            Ok(response.map(BoxedMessage::downcast))
         }
         pub async fn remove_operator(
             &mut self,
@@ -4330,22 +3788,12 @@ pub mod admin_client {
             tonic::Response<super::RemoveOperatorResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/concur.admin.v1.Admin/RemoveOperator",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("concur.admin.v1.Admin", "RemoveOperator"));
-            self.inner.unary(req, path, codec).await
+            use crate::cold_method::{BoxedCodec, BoxedMessage, call};
+            let path = "/concur.admin.v1.Admin/RemoveOperator";
+            let request = request.into_request().map(BoxedMessage::new);
+            let codec = BoxedCodec::decoding::<super::RemoveOperatorResponse>();
+            let response = call(&mut self.inner, path, request, codec).await?;
+            Ok(response.map(BoxedMessage::downcast))
         }
         /// Turns strict access on or off in a protected cluster. Repeating the call is harmless.
         pub async fn set_strict_access(
@@ -4355,22 +3803,12 @@ pub mod admin_client {
             tonic::Response<super::SetStrictAccessResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/concur.admin.v1.Admin/SetStrictAccess",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("concur.admin.v1.Admin", "SetStrictAccess"));
-            self.inner.unary(req, path, codec).await
+            use crate::cold_method::{BoxedCodec, BoxedMessage, call};
+            let path = "/concur.admin.v1.Admin/SetStrictAccess";
+            let request = request.into_request().map(BoxedMessage::new);
+            let codec = BoxedCodec::decoding::<super::SetStrictAccessResponse>();
+            let response = call(&mut self.inner, path, request, codec).await?;
+            Ok(response.map(BoxedMessage::downcast))
         }
         /// Replaces a store's copy of an operator's password hash with a reference. Only the store's members serve it.
         pub async fn convert_root_password(
@@ -4380,22 +3818,12 @@ pub mod admin_client {
             tonic::Response<super::ConvertRootPasswordResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/concur.admin.v1.Admin/ConvertRootPassword",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("concur.admin.v1.Admin", "ConvertRootPassword"));
-            self.inner.unary(req, path, codec).await
+            use crate::cold_method::{BoxedCodec, BoxedMessage, call};
+            let path = "/concur.admin.v1.Admin/ConvertRootPassword";
+            let request = request.into_request().map(BoxedMessage::new);
+            let codec = BoxedCodec::decoding::<super::ConvertRootPasswordResponse>();
+            let response = call(&mut self.inner, path, request, codec).await?;
+            Ok(response.map(BoxedMessage::downcast))
         }
         /// Returns a store's users and roles, with the password hashes that its snapshots also have. Only its members serve it.
         pub async fn export_users(
@@ -4405,22 +3833,12 @@ pub mod admin_client {
             tonic::Response<super::ExportUsersResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/concur.admin.v1.Admin/ExportUsers",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("concur.admin.v1.Admin", "ExportUsers"));
-            self.inner.unary(req, path, codec).await
+            use crate::cold_method::{BoxedCodec, BoxedMessage, call};
+            let path = "/concur.admin.v1.Admin/ExportUsers";
+            let request = request.into_request().map(BoxedMessage::new);
+            let codec = BoxedCodec::decoding::<super::ExportUsersResponse>();
+            let response = call(&mut self.inner, path, request, codec).await?;
+            Ok(response.map(BoxedMessage::downcast))
         }
         /// Hashes a password for a store's user, so that all shards of a keyspace can get one hash. Only its members serve it.
         pub async fn hash_password(
@@ -4430,22 +3848,12 @@ pub mod admin_client {
             tonic::Response<super::HashPasswordResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/concur.admin.v1.Admin/HashPassword",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("concur.admin.v1.Admin", "HashPassword"));
-            self.inner.unary(req, path, codec).await
+            use crate::cold_method::{BoxedCodec, BoxedMessage, call};
+            let path = "/concur.admin.v1.Admin/HashPassword";
+            let request = request.into_request().map(BoxedMessage::new);
+            let codec = BoxedCodec::decoding::<super::HashPasswordResponse>();
+            let response = call(&mut self.inner, path, request, codec).await?;
+            Ok(response.map(BoxedMessage::downcast))
         }
         /// Returns the prefixes of a store, or the subtrees of a tree, that use the most bytes. Only its members serve it, from their own state
         /// and without a quorum, so the result is approximate under writes. It needs permission to read those keys, or in a tree the role ADMIN.
@@ -4453,22 +3861,12 @@ pub mod admin_client {
             &mut self,
             request: impl tonic::IntoRequest<super::UsageRequest>,
         ) -> std::result::Result<tonic::Response<super::UsageResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/concur.admin.v1.Admin/Usage",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("concur.admin.v1.Admin", "Usage"));
-            self.inner.unary(req, path, codec).await
+            use crate::cold_method::{BoxedCodec, BoxedMessage, call};
+            let path = "/concur.admin.v1.Admin/Usage";
+            let request = request.into_request().map(BoxedMessage::new);
+            let codec = BoxedCodec::decoding::<super::UsageResponse>();
+            let response = call(&mut self.inner, path, request, codec).await?;
+            Ok(response.map(BoxedMessage::downcast))
         }
         /// Streams the calls that this member serves for a namespace, until the caller's rights change. The namespace's own `root` may call it. A
         /// VIEWER gets no keys and no users, and may not filter by them.
@@ -5159,2020 +4557,648 @@ pub mod admin_server {
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
             match req.uri().path() {
                 "/concur.admin.v1.Admin/Login" => {
-                    #[allow(non_camel_case_types)]
-                    struct LoginSvc<T: Admin>(pub Arc<T>);
-                    impl<T: Admin> tonic::server::UnaryService<super::LoginRequest>
-                    for LoginSvc<T> {
-                        type Response = super::LoginResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::LoginRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::login(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = LoginSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
+                    let settings = crate::cold_method::ServerSettings {
+                        accept_compression_encodings: self.accept_compression_encodings,
+                        send_compression_encodings: self.send_compression_encodings,
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
                     };
-                    Box::pin(fut)
+                    crate::cold_method::serve(
+                        self.inner.clone(),
+                        |inner, request| <T as Admin>::login(inner, request),
+                        settings,
+                        req,
+                    )
                 }
                 "/concur.admin.v1.Admin/Locate" => {
-                    #[allow(non_camel_case_types)]
-                    struct LocateSvc<T: Admin>(pub Arc<T>);
-                    impl<T: Admin> tonic::server::UnaryService<super::LocateRequest>
-                    for LocateSvc<T> {
-                        type Response = super::LocateResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::LocateRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::locate(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = LocateSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
+                    let settings = crate::cold_method::ServerSettings {
+                        accept_compression_encodings: self.accept_compression_encodings,
+                        send_compression_encodings: self.send_compression_encodings,
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
                     };
-                    Box::pin(fut)
+                    crate::cold_method::serve(
+                        self.inner.clone(),
+                        |inner, request| <T as Admin>::locate(inner, request),
+                        settings,
+                        req,
+                    )
                 }
                 "/concur.admin.v1.Admin/LocateKeyspace" => {
-                    #[allow(non_camel_case_types)]
-                    struct LocateKeyspaceSvc<T: Admin>(pub Arc<T>);
-                    impl<
-                        T: Admin,
-                    > tonic::server::UnaryService<super::LocateKeyspaceRequest>
-                    for LocateKeyspaceSvc<T> {
-                        type Response = super::LocateKeyspaceResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::LocateKeyspaceRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::locate_keyspace(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = LocateKeyspaceSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
+                    let settings = crate::cold_method::ServerSettings {
+                        accept_compression_encodings: self.accept_compression_encodings,
+                        send_compression_encodings: self.send_compression_encodings,
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
                     };
-                    Box::pin(fut)
+                    crate::cold_method::serve(
+                        self.inner.clone(),
+                        |inner, request| <T as Admin>::locate_keyspace(inner, request),
+                        settings,
+                        req,
+                    )
                 }
                 "/concur.admin.v1.Admin/Status" => {
-                    #[allow(non_camel_case_types)]
-                    struct StatusSvc<T: Admin>(pub Arc<T>);
-                    impl<T: Admin> tonic::server::UnaryService<super::StatusRequest>
-                    for StatusSvc<T> {
-                        type Response = super::StatusResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::StatusRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::status(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = StatusSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
+                    let settings = crate::cold_method::ServerSettings {
+                        accept_compression_encodings: self.accept_compression_encodings,
+                        send_compression_encodings: self.send_compression_encodings,
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
                     };
-                    Box::pin(fut)
+                    crate::cold_method::serve(
+                        self.inner.clone(),
+                        |inner, request| <T as Admin>::status(inner, request),
+                        settings,
+                        req,
+                    )
                 }
                 "/concur.admin.v1.Admin/GetCluster" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetClusterSvc<T: Admin>(pub Arc<T>);
-                    impl<T: Admin> tonic::server::UnaryService<super::GetClusterRequest>
-                    for GetClusterSvc<T> {
-                        type Response = super::Cluster;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetClusterRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::get_cluster(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetClusterSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
+                    let settings = crate::cold_method::ServerSettings {
+                        accept_compression_encodings: self.accept_compression_encodings,
+                        send_compression_encodings: self.send_compression_encodings,
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
                     };
-                    Box::pin(fut)
+                    crate::cold_method::serve(
+                        self.inner.clone(),
+                        |inner, request| <T as Admin>::get_cluster(inner, request),
+                        settings,
+                        req,
+                    )
                 }
                 "/concur.admin.v1.Admin/Bootstrap" => {
-                    #[allow(non_camel_case_types)]
-                    struct BootstrapSvc<T: Admin>(pub Arc<T>);
-                    impl<T: Admin> tonic::server::UnaryService<super::BootstrapRequest>
-                    for BootstrapSvc<T> {
-                        type Response = super::Cluster;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::BootstrapRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::bootstrap(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = BootstrapSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
+                    let settings = crate::cold_method::ServerSettings {
+                        accept_compression_encodings: self.accept_compression_encodings,
+                        send_compression_encodings: self.send_compression_encodings,
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
                     };
-                    Box::pin(fut)
+                    crate::cold_method::serve(
+                        self.inner.clone(),
+                        |inner, request| <T as Admin>::bootstrap(inner, request),
+                        settings,
+                        req,
+                    )
                 }
                 "/concur.admin.v1.Admin/GetOperation" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetOperationSvc<T: Admin>(pub Arc<T>);
-                    impl<
-                        T: Admin,
-                    > tonic::server::UnaryService<super::GetOperationRequest>
-                    for GetOperationSvc<T> {
-                        type Response = super::Operation;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetOperationRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::get_operation(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetOperationSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
+                    let settings = crate::cold_method::ServerSettings {
+                        accept_compression_encodings: self.accept_compression_encodings,
+                        send_compression_encodings: self.send_compression_encodings,
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
                     };
-                    Box::pin(fut)
+                    crate::cold_method::serve(
+                        self.inner.clone(),
+                        |inner, request| <T as Admin>::get_operation(inner, request),
+                        settings,
+                        req,
+                    )
                 }
                 "/concur.admin.v1.Admin/ListRegions" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListRegionsSvc<T: Admin>(pub Arc<T>);
-                    impl<T: Admin> tonic::server::UnaryService<super::ListRegionsRequest>
-                    for ListRegionsSvc<T> {
-                        type Response = super::ListRegionsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListRegionsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::list_regions(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListRegionsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
+                    let settings = crate::cold_method::ServerSettings {
+                        accept_compression_encodings: self.accept_compression_encodings,
+                        send_compression_encodings: self.send_compression_encodings,
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
                     };
-                    Box::pin(fut)
+                    crate::cold_method::serve(
+                        self.inner.clone(),
+                        |inner, request| <T as Admin>::list_regions(inner, request),
+                        settings,
+                        req,
+                    )
                 }
                 "/concur.admin.v1.Admin/AddRegion" => {
-                    #[allow(non_camel_case_types)]
-                    struct AddRegionSvc<T: Admin>(pub Arc<T>);
-                    impl<T: Admin> tonic::server::UnaryService<super::AddRegionRequest>
-                    for AddRegionSvc<T> {
-                        type Response = super::RegionResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::AddRegionRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::add_region(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = AddRegionSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
+                    let settings = crate::cold_method::ServerSettings {
+                        accept_compression_encodings: self.accept_compression_encodings,
+                        send_compression_encodings: self.send_compression_encodings,
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
                     };
-                    Box::pin(fut)
+                    crate::cold_method::serve(
+                        self.inner.clone(),
+                        |inner, request| <T as Admin>::add_region(inner, request),
+                        settings,
+                        req,
+                    )
                 }
                 "/concur.admin.v1.Admin/ListNodes" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListNodesSvc<T: Admin>(pub Arc<T>);
-                    impl<T: Admin> tonic::server::UnaryService<super::ListNodesRequest>
-                    for ListNodesSvc<T> {
-                        type Response = super::ListNodesResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListNodesRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::list_nodes(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListNodesSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
+                    let settings = crate::cold_method::ServerSettings {
+                        accept_compression_encodings: self.accept_compression_encodings,
+                        send_compression_encodings: self.send_compression_encodings,
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
                     };
-                    Box::pin(fut)
+                    crate::cold_method::serve(
+                        self.inner.clone(),
+                        |inner, request| <T as Admin>::list_nodes(inner, request),
+                        settings,
+                        req,
+                    )
                 }
                 "/concur.admin.v1.Admin/AddNode" => {
-                    #[allow(non_camel_case_types)]
-                    struct AddNodeSvc<T: Admin>(pub Arc<T>);
-                    impl<T: Admin> tonic::server::UnaryService<super::AddNodeRequest>
-                    for AddNodeSvc<T> {
-                        type Response = super::NodeResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::AddNodeRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::add_node(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = AddNodeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
+                    let settings = crate::cold_method::ServerSettings {
+                        accept_compression_encodings: self.accept_compression_encodings,
+                        send_compression_encodings: self.send_compression_encodings,
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
                     };
-                    Box::pin(fut)
+                    crate::cold_method::serve(
+                        self.inner.clone(),
+                        |inner, request| <T as Admin>::add_node(inner, request),
+                        settings,
+                        req,
+                    )
                 }
                 "/concur.admin.v1.Admin/DrainNode" => {
-                    #[allow(non_camel_case_types)]
-                    struct DrainNodeSvc<T: Admin>(pub Arc<T>);
-                    impl<T: Admin> tonic::server::UnaryService<super::NodeRequest>
-                    for DrainNodeSvc<T> {
-                        type Response = super::NodeResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::NodeRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::drain_node(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DrainNodeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
+                    let settings = crate::cold_method::ServerSettings {
+                        accept_compression_encodings: self.accept_compression_encodings,
+                        send_compression_encodings: self.send_compression_encodings,
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
                     };
-                    Box::pin(fut)
+                    crate::cold_method::serve(
+                        self.inner.clone(),
+                        |inner, request| <T as Admin>::drain_node(inner, request),
+                        settings,
+                        req,
+                    )
                 }
                 "/concur.admin.v1.Admin/RebuildNode" => {
-                    #[allow(non_camel_case_types)]
-                    struct RebuildNodeSvc<T: Admin>(pub Arc<T>);
-                    impl<T: Admin> tonic::server::UnaryService<super::NodeRequest>
-                    for RebuildNodeSvc<T> {
-                        type Response = super::NodeResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::NodeRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::rebuild_node(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RebuildNodeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
+                    let settings = crate::cold_method::ServerSettings {
+                        accept_compression_encodings: self.accept_compression_encodings,
+                        send_compression_encodings: self.send_compression_encodings,
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
                     };
-                    Box::pin(fut)
+                    crate::cold_method::serve(
+                        self.inner.clone(),
+                        |inner, request| <T as Admin>::rebuild_node(inner, request),
+                        settings,
+                        req,
+                    )
                 }
                 "/concur.admin.v1.Admin/RemoveNode" => {
-                    #[allow(non_camel_case_types)]
-                    struct RemoveNodeSvc<T: Admin>(pub Arc<T>);
-                    impl<T: Admin> tonic::server::UnaryService<super::RemoveNodeRequest>
-                    for RemoveNodeSvc<T> {
-                        type Response = super::NodeResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RemoveNodeRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::remove_node(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RemoveNodeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
+                    let settings = crate::cold_method::ServerSettings {
+                        accept_compression_encodings: self.accept_compression_encodings,
+                        send_compression_encodings: self.send_compression_encodings,
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
                     };
-                    Box::pin(fut)
+                    crate::cold_method::serve(
+                        self.inner.clone(),
+                        |inner, request| <T as Admin>::remove_node(inner, request),
+                        settings,
+                        req,
+                    )
                 }
                 "/concur.admin.v1.Admin/CancelNodeChange" => {
-                    #[allow(non_camel_case_types)]
-                    struct CancelNodeChangeSvc<T: Admin>(pub Arc<T>);
-                    impl<T: Admin> tonic::server::UnaryService<super::NodeRequest>
-                    for CancelNodeChangeSvc<T> {
-                        type Response = super::NodeResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::NodeRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::cancel_node_change(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CancelNodeChangeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
+                    let settings = crate::cold_method::ServerSettings {
+                        accept_compression_encodings: self.accept_compression_encodings,
+                        send_compression_encodings: self.send_compression_encodings,
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
                     };
-                    Box::pin(fut)
+                    crate::cold_method::serve(
+                        self.inner.clone(),
+                        |inner, request| <T as Admin>::cancel_node_change(inner, request),
+                        settings,
+                        req,
+                    )
                 }
                 "/concur.admin.v1.Admin/ListNamespaces" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListNamespacesSvc<T: Admin>(pub Arc<T>);
-                    impl<
-                        T: Admin,
-                    > tonic::server::UnaryService<super::ListNamespacesRequest>
-                    for ListNamespacesSvc<T> {
-                        type Response = super::ListNamespacesResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListNamespacesRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::list_namespaces(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListNamespacesSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
+                    let settings = crate::cold_method::ServerSettings {
+                        accept_compression_encodings: self.accept_compression_encodings,
+                        send_compression_encodings: self.send_compression_encodings,
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
                     };
-                    Box::pin(fut)
+                    crate::cold_method::serve(
+                        self.inner.clone(),
+                        |inner, request| <T as Admin>::list_namespaces(inner, request),
+                        settings,
+                        req,
+                    )
                 }
                 "/concur.admin.v1.Admin/GetNamespace" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetNamespaceSvc<T: Admin>(pub Arc<T>);
-                    impl<
-                        T: Admin,
-                    > tonic::server::UnaryService<super::GetNamespaceRequest>
-                    for GetNamespaceSvc<T> {
-                        type Response = super::GetNamespaceResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetNamespaceRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::get_namespace(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetNamespaceSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
+                    let settings = crate::cold_method::ServerSettings {
+                        accept_compression_encodings: self.accept_compression_encodings,
+                        send_compression_encodings: self.send_compression_encodings,
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
                     };
-                    Box::pin(fut)
+                    crate::cold_method::serve(
+                        self.inner.clone(),
+                        |inner, request| <T as Admin>::get_namespace(inner, request),
+                        settings,
+                        req,
+                    )
                 }
                 "/concur.admin.v1.Admin/CreateNamespace" => {
-                    #[allow(non_camel_case_types)]
-                    struct CreateNamespaceSvc<T: Admin>(pub Arc<T>);
-                    impl<
-                        T: Admin,
-                    > tonic::server::UnaryService<super::CreateNamespaceRequest>
-                    for CreateNamespaceSvc<T> {
-                        type Response = super::NamespaceResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CreateNamespaceRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::create_namespace(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CreateNamespaceSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
+                    let settings = crate::cold_method::ServerSettings {
+                        accept_compression_encodings: self.accept_compression_encodings,
+                        send_compression_encodings: self.send_compression_encodings,
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
                     };
-                    Box::pin(fut)
+                    crate::cold_method::serve(
+                        self.inner.clone(),
+                        |inner, request| <T as Admin>::create_namespace(inner, request),
+                        settings,
+                        req,
+                    )
                 }
                 "/concur.admin.v1.Admin/UpdateNamespace" => {
-                    #[allow(non_camel_case_types)]
-                    struct UpdateNamespaceSvc<T: Admin>(pub Arc<T>);
-                    impl<
-                        T: Admin,
-                    > tonic::server::UnaryService<super::UpdateNamespaceRequest>
-                    for UpdateNamespaceSvc<T> {
-                        type Response = super::NamespaceResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::UpdateNamespaceRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::update_namespace(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = UpdateNamespaceSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
+                    let settings = crate::cold_method::ServerSettings {
+                        accept_compression_encodings: self.accept_compression_encodings,
+                        send_compression_encodings: self.send_compression_encodings,
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
                     };
-                    Box::pin(fut)
+                    crate::cold_method::serve(
+                        self.inner.clone(),
+                        |inner, request| <T as Admin>::update_namespace(inner, request),
+                        settings,
+                        req,
+                    )
                 }
                 "/concur.admin.v1.Admin/RemoveNamespace" => {
-                    #[allow(non_camel_case_types)]
-                    struct RemoveNamespaceSvc<T: Admin>(pub Arc<T>);
-                    impl<
-                        T: Admin,
-                    > tonic::server::UnaryService<super::RemoveNamespaceRequest>
-                    for RemoveNamespaceSvc<T> {
-                        type Response = super::NamespaceResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RemoveNamespaceRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::remove_namespace(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RemoveNamespaceSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
+                    let settings = crate::cold_method::ServerSettings {
+                        accept_compression_encodings: self.accept_compression_encodings,
+                        send_compression_encodings: self.send_compression_encodings,
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
                     };
-                    Box::pin(fut)
+                    crate::cold_method::serve(
+                        self.inner.clone(),
+                        |inner, request| <T as Admin>::remove_namespace(inner, request),
+                        settings,
+                        req,
+                    )
                 }
                 "/concur.admin.v1.Admin/CancelNamespaceChange" => {
-                    #[allow(non_camel_case_types)]
-                    struct CancelNamespaceChangeSvc<T: Admin>(pub Arc<T>);
-                    impl<
-                        T: Admin,
-                    > tonic::server::UnaryService<super::CancelNamespaceChangeRequest>
-                    for CancelNamespaceChangeSvc<T> {
-                        type Response = super::NamespaceResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CancelNamespaceChangeRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::cancel_namespace_change(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CancelNamespaceChangeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
+                    let settings = crate::cold_method::ServerSettings {
+                        accept_compression_encodings: self.accept_compression_encodings,
+                        send_compression_encodings: self.send_compression_encodings,
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
                     };
-                    Box::pin(fut)
+                    crate::cold_method::serve(
+                        self.inner.clone(),
+                        |inner, request| <T as Admin>::cancel_namespace_change(inner, request),
+                        settings,
+                        req,
+                    )
                 }
                 "/concur.admin.v1.Admin/RecoverNamespace" => {
-                    #[allow(non_camel_case_types)]
-                    struct RecoverNamespaceSvc<T: Admin>(pub Arc<T>);
-                    impl<
-                        T: Admin,
-                    > tonic::server::UnaryService<super::RecoverNamespaceRequest>
-                    for RecoverNamespaceSvc<T> {
-                        type Response = super::RecoverNamespaceResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RecoverNamespaceRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::recover_namespace(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RecoverNamespaceSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
+                    let settings = crate::cold_method::ServerSettings {
+                        accept_compression_encodings: self.accept_compression_encodings,
+                        send_compression_encodings: self.send_compression_encodings,
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
                     };
-                    Box::pin(fut)
+                    crate::cold_method::serve(
+                        self.inner.clone(),
+                        |inner, request| <T as Admin>::recover_namespace(inner, request),
+                        settings,
+                        req,
+                    )
                 }
                 "/concur.admin.v1.Admin/ReleaseFormerCopies" => {
-                    #[allow(non_camel_case_types)]
-                    struct ReleaseFormerCopiesSvc<T: Admin>(pub Arc<T>);
-                    impl<
-                        T: Admin,
-                    > tonic::server::UnaryService<super::ReleaseFormerCopiesRequest>
-                    for ReleaseFormerCopiesSvc<T> {
-                        type Response = super::NamespaceResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ReleaseFormerCopiesRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::release_former_copies(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ReleaseFormerCopiesSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
+                    let settings = crate::cold_method::ServerSettings {
+                        accept_compression_encodings: self.accept_compression_encodings,
+                        send_compression_encodings: self.send_compression_encodings,
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
                     };
-                    Box::pin(fut)
+                    crate::cold_method::serve(
+                        self.inner.clone(),
+                        |inner, request| <T as Admin>::release_former_copies(inner, request),
+                        settings,
+                        req,
+                    )
                 }
                 "/concur.admin.v1.Admin/SetTransactionScope" => {
-                    #[allow(non_camel_case_types)]
-                    struct SetTransactionScopeSvc<T: Admin>(pub Arc<T>);
-                    impl<
-                        T: Admin,
-                    > tonic::server::UnaryService<super::SetTransactionScopeRequest>
-                    for SetTransactionScopeSvc<T> {
-                        type Response = super::NamespaceResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::SetTransactionScopeRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::set_transaction_scope(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = SetTransactionScopeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
+                    let settings = crate::cold_method::ServerSettings {
+                        accept_compression_encodings: self.accept_compression_encodings,
+                        send_compression_encodings: self.send_compression_encodings,
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
                     };
-                    Box::pin(fut)
+                    crate::cold_method::serve(
+                        self.inner.clone(),
+                        |inner, request| <T as Admin>::set_transaction_scope(inner, request),
+                        settings,
+                        req,
+                    )
                 }
                 "/concur.admin.v1.Admin/CreateKeyspace" => {
-                    #[allow(non_camel_case_types)]
-                    struct CreateKeyspaceSvc<T: Admin>(pub Arc<T>);
-                    impl<
-                        T: Admin,
-                    > tonic::server::UnaryService<super::CreateKeyspaceRequest>
-                    for CreateKeyspaceSvc<T> {
-                        type Response = super::KeyspaceResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CreateKeyspaceRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::create_keyspace(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CreateKeyspaceSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
+                    let settings = crate::cold_method::ServerSettings {
+                        accept_compression_encodings: self.accept_compression_encodings,
+                        send_compression_encodings: self.send_compression_encodings,
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
                     };
-                    Box::pin(fut)
+                    crate::cold_method::serve(
+                        self.inner.clone(),
+                        |inner, request| <T as Admin>::create_keyspace(inner, request),
+                        settings,
+                        req,
+                    )
                 }
                 "/concur.admin.v1.Admin/AddRoute" => {
-                    #[allow(non_camel_case_types)]
-                    struct AddRouteSvc<T: Admin>(pub Arc<T>);
-                    impl<T: Admin> tonic::server::UnaryService<super::AddRouteRequest>
-                    for AddRouteSvc<T> {
-                        type Response = super::KeyspaceResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::AddRouteRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::add_route(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = AddRouteSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
+                    let settings = crate::cold_method::ServerSettings {
+                        accept_compression_encodings: self.accept_compression_encodings,
+                        send_compression_encodings: self.send_compression_encodings,
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
                     };
-                    Box::pin(fut)
+                    crate::cold_method::serve(
+                        self.inner.clone(),
+                        |inner, request| <T as Admin>::add_route(inner, request),
+                        settings,
+                        req,
+                    )
                 }
                 "/concur.admin.v1.Admin/UpdateKeyspace" => {
-                    #[allow(non_camel_case_types)]
-                    struct UpdateKeyspaceSvc<T: Admin>(pub Arc<T>);
-                    impl<
-                        T: Admin,
-                    > tonic::server::UnaryService<super::UpdateKeyspaceRequest>
-                    for UpdateKeyspaceSvc<T> {
-                        type Response = super::KeyspaceResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::UpdateKeyspaceRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::update_keyspace(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = UpdateKeyspaceSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
+                    let settings = crate::cold_method::ServerSettings {
+                        accept_compression_encodings: self.accept_compression_encodings,
+                        send_compression_encodings: self.send_compression_encodings,
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
                     };
-                    Box::pin(fut)
+                    crate::cold_method::serve(
+                        self.inner.clone(),
+                        |inner, request| <T as Admin>::update_keyspace(inner, request),
+                        settings,
+                        req,
+                    )
                 }
                 "/concur.admin.v1.Admin/RemoveRoute" => {
-                    #[allow(non_camel_case_types)]
-                    struct RemoveRouteSvc<T: Admin>(pub Arc<T>);
-                    impl<T: Admin> tonic::server::UnaryService<super::RemoveRouteRequest>
-                    for RemoveRouteSvc<T> {
-                        type Response = super::KeyspaceResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RemoveRouteRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::remove_route(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RemoveRouteSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
+                    let settings = crate::cold_method::ServerSettings {
+                        accept_compression_encodings: self.accept_compression_encodings,
+                        send_compression_encodings: self.send_compression_encodings,
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
                     };
-                    Box::pin(fut)
+                    crate::cold_method::serve(
+                        self.inner.clone(),
+                        |inner, request| <T as Admin>::remove_route(inner, request),
+                        settings,
+                        req,
+                    )
                 }
                 "/concur.admin.v1.Admin/RemoveKeyspace" => {
-                    #[allow(non_camel_case_types)]
-                    struct RemoveKeyspaceSvc<T: Admin>(pub Arc<T>);
-                    impl<
-                        T: Admin,
-                    > tonic::server::UnaryService<super::RemoveKeyspaceRequest>
-                    for RemoveKeyspaceSvc<T> {
-                        type Response = super::KeyspaceResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RemoveKeyspaceRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::remove_keyspace(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RemoveKeyspaceSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
+                    let settings = crate::cold_method::ServerSettings {
+                        accept_compression_encodings: self.accept_compression_encodings,
+                        send_compression_encodings: self.send_compression_encodings,
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
                     };
-                    Box::pin(fut)
+                    crate::cold_method::serve(
+                        self.inner.clone(),
+                        |inner, request| <T as Admin>::remove_keyspace(inner, request),
+                        settings,
+                        req,
+                    )
                 }
                 "/concur.admin.v1.Admin/ListMembers" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListMembersSvc<T: Admin>(pub Arc<T>);
-                    impl<T: Admin> tonic::server::UnaryService<super::ListMembersRequest>
-                    for ListMembersSvc<T> {
-                        type Response = super::Configuration;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListMembersRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::list_members(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListMembersSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
+                    let settings = crate::cold_method::ServerSettings {
+                        accept_compression_encodings: self.accept_compression_encodings,
+                        send_compression_encodings: self.send_compression_encodings,
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
                     };
-                    Box::pin(fut)
+                    crate::cold_method::serve(
+                        self.inner.clone(),
+                        |inner, request| <T as Admin>::list_members(inner, request),
+                        settings,
+                        req,
+                    )
                 }
                 "/concur.admin.v1.Admin/AddMember" => {
-                    #[allow(non_camel_case_types)]
-                    struct AddMemberSvc<T: Admin>(pub Arc<T>);
-                    impl<T: Admin> tonic::server::UnaryService<super::AddMemberRequest>
-                    for AddMemberSvc<T> {
-                        type Response = super::ConfigurationResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::AddMemberRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::add_member(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = AddMemberSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
+                    let settings = crate::cold_method::ServerSettings {
+                        accept_compression_encodings: self.accept_compression_encodings,
+                        send_compression_encodings: self.send_compression_encodings,
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
                     };
-                    Box::pin(fut)
+                    crate::cold_method::serve(
+                        self.inner.clone(),
+                        |inner, request| <T as Admin>::add_member(inner, request),
+                        settings,
+                        req,
+                    )
                 }
                 "/concur.admin.v1.Admin/RemoveMember" => {
-                    #[allow(non_camel_case_types)]
-                    struct RemoveMemberSvc<T: Admin>(pub Arc<T>);
-                    impl<T: Admin> tonic::server::UnaryService<super::MemberRequest>
-                    for RemoveMemberSvc<T> {
-                        type Response = super::ConfigurationResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::MemberRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::remove_member(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RemoveMemberSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
+                    let settings = crate::cold_method::ServerSettings {
+                        accept_compression_encodings: self.accept_compression_encodings,
+                        send_compression_encodings: self.send_compression_encodings,
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
                     };
-                    Box::pin(fut)
+                    crate::cold_method::serve(
+                        self.inner.clone(),
+                        |inner, request| <T as Admin>::remove_member(inner, request),
+                        settings,
+                        req,
+                    )
                 }
                 "/concur.admin.v1.Admin/PromoteMember" => {
-                    #[allow(non_camel_case_types)]
-                    struct PromoteMemberSvc<T: Admin>(pub Arc<T>);
-                    impl<T: Admin> tonic::server::UnaryService<super::MemberRequest>
-                    for PromoteMemberSvc<T> {
-                        type Response = super::ConfigurationResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::MemberRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::promote_member(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = PromoteMemberSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
+                    let settings = crate::cold_method::ServerSettings {
+                        accept_compression_encodings: self.accept_compression_encodings,
+                        send_compression_encodings: self.send_compression_encodings,
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
                     };
-                    Box::pin(fut)
+                    crate::cold_method::serve(
+                        self.inner.clone(),
+                        |inner, request| <T as Admin>::promote_member(inner, request),
+                        settings,
+                        req,
+                    )
                 }
                 "/concur.admin.v1.Admin/RebuildMember" => {
-                    #[allow(non_camel_case_types)]
-                    struct RebuildMemberSvc<T: Admin>(pub Arc<T>);
-                    impl<T: Admin> tonic::server::UnaryService<super::MemberRequest>
-                    for RebuildMemberSvc<T> {
-                        type Response = super::ConfigurationResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::MemberRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::rebuild_member(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RebuildMemberSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
+                    let settings = crate::cold_method::ServerSettings {
+                        accept_compression_encodings: self.accept_compression_encodings,
+                        send_compression_encodings: self.send_compression_encodings,
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
                     };
-                    Box::pin(fut)
+                    crate::cold_method::serve(
+                        self.inner.clone(),
+                        |inner, request| <T as Admin>::rebuild_member(inner, request),
+                        settings,
+                        req,
+                    )
                 }
                 "/concur.admin.v1.Admin/SetMemberAddresses" => {
-                    #[allow(non_camel_case_types)]
-                    struct SetMemberAddressesSvc<T: Admin>(pub Arc<T>);
-                    impl<
-                        T: Admin,
-                    > tonic::server::UnaryService<super::SetMemberAddressesRequest>
-                    for SetMemberAddressesSvc<T> {
-                        type Response = super::ConfigurationResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::SetMemberAddressesRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::set_member_addresses(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = SetMemberAddressesSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
+                    let settings = crate::cold_method::ServerSettings {
+                        accept_compression_encodings: self.accept_compression_encodings,
+                        send_compression_encodings: self.send_compression_encodings,
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
                     };
-                    Box::pin(fut)
+                    crate::cold_method::serve(
+                        self.inner.clone(),
+                        |inner, request| <T as Admin>::set_member_addresses(inner, request),
+                        settings,
+                        req,
+                    )
                 }
                 "/concur.admin.v1.Admin/SetMemberWeight" => {
-                    #[allow(non_camel_case_types)]
-                    struct SetMemberWeightSvc<T: Admin>(pub Arc<T>);
-                    impl<
-                        T: Admin,
-                    > tonic::server::UnaryService<super::SetMemberWeightRequest>
-                    for SetMemberWeightSvc<T> {
-                        type Response = super::ConfigurationResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::SetMemberWeightRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::set_member_weight(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = SetMemberWeightSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
+                    let settings = crate::cold_method::ServerSettings {
+                        accept_compression_encodings: self.accept_compression_encodings,
+                        send_compression_encodings: self.send_compression_encodings,
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
                     };
-                    Box::pin(fut)
+                    crate::cold_method::serve(
+                        self.inner.clone(),
+                        |inner, request| <T as Admin>::set_member_weight(inner, request),
+                        settings,
+                        req,
+                    )
                 }
                 "/concur.admin.v1.Admin/TransferLeadership" => {
-                    #[allow(non_camel_case_types)]
-                    struct TransferLeadershipSvc<T: Admin>(pub Arc<T>);
-                    impl<T: Admin> tonic::server::UnaryService<super::MemberRequest>
-                    for TransferLeadershipSvc<T> {
-                        type Response = super::ConfigurationResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::MemberRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::transfer_leadership(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = TransferLeadershipSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
+                    let settings = crate::cold_method::ServerSettings {
+                        accept_compression_encodings: self.accept_compression_encodings,
+                        send_compression_encodings: self.send_compression_encodings,
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
                     };
-                    Box::pin(fut)
+                    crate::cold_method::serve(
+                        self.inner.clone(),
+                        |inner, request| <T as Admin>::transfer_leadership(inner, request),
+                        settings,
+                        req,
+                    )
                 }
                 "/concur.admin.v1.Admin/SwitchStrategy" => {
-                    #[allow(non_camel_case_types)]
-                    struct SwitchStrategySvc<T: Admin>(pub Arc<T>);
-                    impl<
-                        T: Admin,
-                    > tonic::server::UnaryService<super::SwitchStrategyRequest>
-                    for SwitchStrategySvc<T> {
-                        type Response = super::ConfigurationResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::SwitchStrategyRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::switch_strategy(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = SwitchStrategySvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
+                    let settings = crate::cold_method::ServerSettings {
+                        accept_compression_encodings: self.accept_compression_encodings,
+                        send_compression_encodings: self.send_compression_encodings,
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
                     };
-                    Box::pin(fut)
+                    crate::cold_method::serve(
+                        self.inner.clone(),
+                        |inner, request| <T as Admin>::switch_strategy(inner, request),
+                        settings,
+                        req,
+                    )
                 }
                 "/concur.admin.v1.Admin/SetQuorums" => {
-                    #[allow(non_camel_case_types)]
-                    struct SetQuorumsSvc<T: Admin>(pub Arc<T>);
-                    impl<T: Admin> tonic::server::UnaryService<super::SetQuorumsRequest>
-                    for SetQuorumsSvc<T> {
-                        type Response = super::ConfigurationResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::SetQuorumsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::set_quorums(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = SetQuorumsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
+                    let settings = crate::cold_method::ServerSettings {
+                        accept_compression_encodings: self.accept_compression_encodings,
+                        send_compression_encodings: self.send_compression_encodings,
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
                     };
-                    Box::pin(fut)
+                    crate::cold_method::serve(
+                        self.inner.clone(),
+                        |inner, request| <T as Admin>::set_quorums(inner, request),
+                        settings,
+                        req,
+                    )
                 }
                 "/concur.admin.v1.Admin/Erase" => {
-                    #[allow(non_camel_case_types)]
-                    struct EraseSvc<T: Admin>(pub Arc<T>);
-                    impl<T: Admin> tonic::server::UnaryService<super::EraseRequest>
-                    for EraseSvc<T> {
-                        type Response = super::EraseResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::EraseRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::erase(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = EraseSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
+                    let settings = crate::cold_method::ServerSettings {
+                        accept_compression_encodings: self.accept_compression_encodings,
+                        send_compression_encodings: self.send_compression_encodings,
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
                     };
-                    Box::pin(fut)
+                    crate::cold_method::serve(
+                        self.inner.clone(),
+                        |inner, request| <T as Admin>::erase(inner, request),
+                        settings,
+                        req,
+                    )
                 }
                 "/concur.admin.v1.Admin/EraseWithin" => {
-                    #[allow(non_camel_case_types)]
-                    struct EraseWithinSvc<T: Admin>(pub Arc<T>);
-                    impl<T: Admin> tonic::server::UnaryService<super::EraseWithinRequest>
-                    for EraseWithinSvc<T> {
-                        type Response = super::EraseWithinResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::EraseWithinRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::erase_within(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = EraseWithinSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
+                    let settings = crate::cold_method::ServerSettings {
+                        accept_compression_encodings: self.accept_compression_encodings,
+                        send_compression_encodings: self.send_compression_encodings,
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
                     };
-                    Box::pin(fut)
+                    crate::cold_method::serve(
+                        self.inner.clone(),
+                        |inner, request| <T as Admin>::erase_within(inner, request),
+                        settings,
+                        req,
+                    )
                 }
                 "/concur.admin.v1.Admin/Scrub" => {
-                    #[allow(non_camel_case_types)]
-                    struct ScrubSvc<T: Admin>(pub Arc<T>);
-                    impl<T: Admin> tonic::server::UnaryService<super::ScrubRequest>
-                    for ScrubSvc<T> {
-                        type Response = super::EraseResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ScrubRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::scrub(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ScrubSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
+                    let settings = crate::cold_method::ServerSettings {
+                        accept_compression_encodings: self.accept_compression_encodings,
+                        send_compression_encodings: self.send_compression_encodings,
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
                     };
-                    Box::pin(fut)
+                    crate::cold_method::serve(
+                        self.inner.clone(),
+                        |inner, request| <T as Admin>::scrub(inner, request),
+                        settings,
+                        req,
+                    )
                 }
                 "/concur.admin.v1.Admin/ListAuditEntries" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListAuditEntriesSvc<T: Admin>(pub Arc<T>);
-                    impl<
-                        T: Admin,
-                    > tonic::server::UnaryService<super::ListAuditEntriesRequest>
-                    for ListAuditEntriesSvc<T> {
-                        type Response = super::ListAuditEntriesResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListAuditEntriesRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::list_audit_entries(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListAuditEntriesSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
+                    let settings = crate::cold_method::ServerSettings {
+                        accept_compression_encodings: self.accept_compression_encodings,
+                        send_compression_encodings: self.send_compression_encodings,
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
                     };
-                    Box::pin(fut)
+                    crate::cold_method::serve(
+                        self.inner.clone(),
+                        |inner, request| <T as Admin>::list_audit_entries(inner, request),
+                        settings,
+                        req,
+                    )
                 }
                 "/concur.admin.v1.Admin/ConfirmBackup" => {
-                    #[allow(non_camel_case_types)]
-                    struct ConfirmBackupSvc<T: Admin>(pub Arc<T>);
-                    impl<
-                        T: Admin,
-                    > tonic::server::UnaryService<super::ConfirmBackupRequest>
-                    for ConfirmBackupSvc<T> {
-                        type Response = super::ConfirmBackupResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ConfirmBackupRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::confirm_backup(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ConfirmBackupSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
+                    let settings = crate::cold_method::ServerSettings {
+                        accept_compression_encodings: self.accept_compression_encodings,
+                        send_compression_encodings: self.send_compression_encodings,
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
                     };
-                    Box::pin(fut)
+                    crate::cold_method::serve(
+                        self.inner.clone(),
+                        |inner, request| <T as Admin>::confirm_backup(inner, request),
+                        settings,
+                        req,
+                    )
                 }
                 "/concur.admin.v1.Admin/CutBackup" => {
-                    #[allow(non_camel_case_types)]
-                    struct CutBackupSvc<T: Admin>(pub Arc<T>);
-                    impl<T: Admin> tonic::server::UnaryService<super::CutBackupRequest>
-                    for CutBackupSvc<T> {
-                        type Response = super::CutBackupResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CutBackupRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::cut_backup(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CutBackupSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
+                    let settings = crate::cold_method::ServerSettings {
+                        accept_compression_encodings: self.accept_compression_encodings,
+                        send_compression_encodings: self.send_compression_encodings,
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
                     };
-                    Box::pin(fut)
+                    crate::cold_method::serve(
+                        self.inner.clone(),
+                        |inner, request| <T as Admin>::cut_backup(inner, request),
+                        settings,
+                        req,
+                    )
                 }
                 "/concur.admin.v1.Admin/PlanRestore" => {
-                    #[allow(non_camel_case_types)]
-                    struct PlanRestoreSvc<T: Admin>(pub Arc<T>);
-                    impl<T: Admin> tonic::server::UnaryService<super::RestoreTarget>
-                    for PlanRestoreSvc<T> {
-                        type Response = super::PlanRestoreResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RestoreTarget>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::plan_restore(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = PlanRestoreSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
+                    let settings = crate::cold_method::ServerSettings {
+                        accept_compression_encodings: self.accept_compression_encodings,
+                        send_compression_encodings: self.send_compression_encodings,
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
                     };
-                    Box::pin(fut)
+                    crate::cold_method::serve(
+                        self.inner.clone(),
+                        |inner, request| <T as Admin>::plan_restore(inner, request),
+                        settings,
+                        req,
+                    )
                 }
                 "/concur.admin.v1.Admin/RestoreNamespace" => {
                     #[allow(non_camel_case_types)]
@@ -7223,624 +5249,200 @@ pub mod admin_server {
                     Box::pin(fut)
                 }
                 "/concur.admin.v1.Admin/GetRestore" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetRestoreSvc<T: Admin>(pub Arc<T>);
-                    impl<T: Admin> tonic::server::UnaryService<super::GetRestoreRequest>
-                    for GetRestoreSvc<T> {
-                        type Response = super::RestoreProgress;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetRestoreRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::get_restore(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetRestoreSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
+                    let settings = crate::cold_method::ServerSettings {
+                        accept_compression_encodings: self.accept_compression_encodings,
+                        send_compression_encodings: self.send_compression_encodings,
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
                     };
-                    Box::pin(fut)
+                    crate::cold_method::serve(
+                        self.inner.clone(),
+                        |inner, request| <T as Admin>::get_restore(inner, request),
+                        settings,
+                        req,
+                    )
                 }
                 "/concur.admin.v1.Admin/ExportOperators" => {
-                    #[allow(non_camel_case_types)]
-                    struct ExportOperatorsSvc<T: Admin>(pub Arc<T>);
-                    impl<
-                        T: Admin,
-                    > tonic::server::UnaryService<super::ListOperatorsRequest>
-                    for ExportOperatorsSvc<T> {
-                        type Response = super::SavedOperators;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListOperatorsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::export_operators(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ExportOperatorsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
+                    let settings = crate::cold_method::ServerSettings {
+                        accept_compression_encodings: self.accept_compression_encodings,
+                        send_compression_encodings: self.send_compression_encodings,
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
                     };
-                    Box::pin(fut)
+                    crate::cold_method::serve(
+                        self.inner.clone(),
+                        |inner, request| <T as Admin>::export_operators(inner, request),
+                        settings,
+                        req,
+                    )
                 }
                 "/concur.admin.v1.Admin/ImportOperators" => {
-                    #[allow(non_camel_case_types)]
-                    struct ImportOperatorsSvc<T: Admin>(pub Arc<T>);
-                    impl<T: Admin> tonic::server::UnaryService<super::SavedOperators>
-                    for ImportOperatorsSvc<T> {
-                        type Response = super::SavedOperators;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::SavedOperators>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::import_operators(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ImportOperatorsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
+                    let settings = crate::cold_method::ServerSettings {
+                        accept_compression_encodings: self.accept_compression_encodings,
+                        send_compression_encodings: self.send_compression_encodings,
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
                     };
-                    Box::pin(fut)
+                    crate::cold_method::serve(
+                        self.inner.clone(),
+                        |inner, request| <T as Admin>::import_operators(inner, request),
+                        settings,
+                        req,
+                    )
                 }
                 "/concur.admin.v1.Admin/RecoverDirectory" => {
-                    #[allow(non_camel_case_types)]
-                    struct RecoverDirectorySvc<T: Admin>(pub Arc<T>);
-                    impl<
-                        T: Admin,
-                    > tonic::server::UnaryService<super::RecoverDirectoryRequest>
-                    for RecoverDirectorySvc<T> {
-                        type Response = super::RecoverDirectoryResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RecoverDirectoryRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::recover_directory(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RecoverDirectorySvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
+                    let settings = crate::cold_method::ServerSettings {
+                        accept_compression_encodings: self.accept_compression_encodings,
+                        send_compression_encodings: self.send_compression_encodings,
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
                     };
-                    Box::pin(fut)
+                    crate::cold_method::serve(
+                        self.inner.clone(),
+                        |inner, request| <T as Admin>::recover_directory(inner, request),
+                        settings,
+                        req,
+                    )
                 }
                 "/concur.admin.v1.Admin/ResumeDirectory" => {
-                    #[allow(non_camel_case_types)]
-                    struct ResumeDirectorySvc<T: Admin>(pub Arc<T>);
-                    impl<
-                        T: Admin,
-                    > tonic::server::UnaryService<super::ResumeDirectoryRequest>
-                    for ResumeDirectorySvc<T> {
-                        type Response = super::ResumeDirectoryResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ResumeDirectoryRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::resume_directory(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ResumeDirectorySvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
+                    let settings = crate::cold_method::ServerSettings {
+                        accept_compression_encodings: self.accept_compression_encodings,
+                        send_compression_encodings: self.send_compression_encodings,
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
                     };
-                    Box::pin(fut)
+                    crate::cold_method::serve(
+                        self.inner.clone(),
+                        |inner, request| <T as Admin>::resume_directory(inner, request),
+                        settings,
+                        req,
+                    )
                 }
                 "/concur.admin.v1.Admin/ListOperators" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListOperatorsSvc<T: Admin>(pub Arc<T>);
-                    impl<
-                        T: Admin,
-                    > tonic::server::UnaryService<super::ListOperatorsRequest>
-                    for ListOperatorsSvc<T> {
-                        type Response = super::ListOperatorsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListOperatorsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::list_operators(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListOperatorsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
+                    let settings = crate::cold_method::ServerSettings {
+                        accept_compression_encodings: self.accept_compression_encodings,
+                        send_compression_encodings: self.send_compression_encodings,
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
                     };
-                    Box::pin(fut)
+                    crate::cold_method::serve(
+                        self.inner.clone(),
+                        |inner, request| <T as Admin>::list_operators(inner, request),
+                        settings,
+                        req,
+                    )
                 }
                 "/concur.admin.v1.Admin/AddOperator" => {
-                    #[allow(non_camel_case_types)]
-                    struct AddOperatorSvc<T: Admin>(pub Arc<T>);
-                    impl<T: Admin> tonic::server::UnaryService<super::AddOperatorRequest>
-                    for AddOperatorSvc<T> {
-                        type Response = super::AddOperatorResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::AddOperatorRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::add_operator(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = AddOperatorSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
+                    let settings = crate::cold_method::ServerSettings {
+                        accept_compression_encodings: self.accept_compression_encodings,
+                        send_compression_encodings: self.send_compression_encodings,
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
                     };
-                    Box::pin(fut)
+                    crate::cold_method::serve(
+                        self.inner.clone(),
+                        |inner, request| <T as Admin>::add_operator(inner, request),
+                        settings,
+                        req,
+                    )
                 }
                 "/concur.admin.v1.Admin/UpdateOperator" => {
-                    #[allow(non_camel_case_types)]
-                    struct UpdateOperatorSvc<T: Admin>(pub Arc<T>);
-                    impl<
-                        T: Admin,
-                    > tonic::server::UnaryService<super::UpdateOperatorRequest>
-                    for UpdateOperatorSvc<T> {
-                        type Response = super::UpdateOperatorResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::UpdateOperatorRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::update_operator(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = UpdateOperatorSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
+                    let settings = crate::cold_method::ServerSettings {
+                        accept_compression_encodings: self.accept_compression_encodings,
+                        send_compression_encodings: self.send_compression_encodings,
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
                     };
-                    Box::pin(fut)
+                    crate::cold_method::serve(
+                        self.inner.clone(),
+                        |inner, request| <T as Admin>::update_operator(inner, request),
+                        settings,
+                        req,
+                    )
                 }
                 "/concur.admin.v1.Admin/RemoveOperator" => {
-                    #[allow(non_camel_case_types)]
-                    struct RemoveOperatorSvc<T: Admin>(pub Arc<T>);
-                    impl<
-                        T: Admin,
-                    > tonic::server::UnaryService<super::RemoveOperatorRequest>
-                    for RemoveOperatorSvc<T> {
-                        type Response = super::RemoveOperatorResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RemoveOperatorRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::remove_operator(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RemoveOperatorSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
+                    let settings = crate::cold_method::ServerSettings {
+                        accept_compression_encodings: self.accept_compression_encodings,
+                        send_compression_encodings: self.send_compression_encodings,
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
                     };
-                    Box::pin(fut)
+                    crate::cold_method::serve(
+                        self.inner.clone(),
+                        |inner, request| <T as Admin>::remove_operator(inner, request),
+                        settings,
+                        req,
+                    )
                 }
                 "/concur.admin.v1.Admin/SetStrictAccess" => {
-                    #[allow(non_camel_case_types)]
-                    struct SetStrictAccessSvc<T: Admin>(pub Arc<T>);
-                    impl<
-                        T: Admin,
-                    > tonic::server::UnaryService<super::SetStrictAccessRequest>
-                    for SetStrictAccessSvc<T> {
-                        type Response = super::SetStrictAccessResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::SetStrictAccessRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::set_strict_access(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = SetStrictAccessSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
+                    let settings = crate::cold_method::ServerSettings {
+                        accept_compression_encodings: self.accept_compression_encodings,
+                        send_compression_encodings: self.send_compression_encodings,
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
                     };
-                    Box::pin(fut)
+                    crate::cold_method::serve(
+                        self.inner.clone(),
+                        |inner, request| <T as Admin>::set_strict_access(inner, request),
+                        settings,
+                        req,
+                    )
                 }
                 "/concur.admin.v1.Admin/ConvertRootPassword" => {
-                    #[allow(non_camel_case_types)]
-                    struct ConvertRootPasswordSvc<T: Admin>(pub Arc<T>);
-                    impl<
-                        T: Admin,
-                    > tonic::server::UnaryService<super::ConvertRootPasswordRequest>
-                    for ConvertRootPasswordSvc<T> {
-                        type Response = super::ConvertRootPasswordResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ConvertRootPasswordRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::convert_root_password(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ConvertRootPasswordSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
+                    let settings = crate::cold_method::ServerSettings {
+                        accept_compression_encodings: self.accept_compression_encodings,
+                        send_compression_encodings: self.send_compression_encodings,
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
                     };
-                    Box::pin(fut)
+                    crate::cold_method::serve(
+                        self.inner.clone(),
+                        |inner, request| <T as Admin>::convert_root_password(inner, request),
+                        settings,
+                        req,
+                    )
                 }
                 "/concur.admin.v1.Admin/ExportUsers" => {
-                    #[allow(non_camel_case_types)]
-                    struct ExportUsersSvc<T: Admin>(pub Arc<T>);
-                    impl<T: Admin> tonic::server::UnaryService<super::ExportUsersRequest>
-                    for ExportUsersSvc<T> {
-                        type Response = super::ExportUsersResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ExportUsersRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::export_users(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ExportUsersSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
+                    let settings = crate::cold_method::ServerSettings {
+                        accept_compression_encodings: self.accept_compression_encodings,
+                        send_compression_encodings: self.send_compression_encodings,
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
                     };
-                    Box::pin(fut)
+                    crate::cold_method::serve(
+                        self.inner.clone(),
+                        |inner, request| <T as Admin>::export_users(inner, request),
+                        settings,
+                        req,
+                    )
                 }
                 "/concur.admin.v1.Admin/HashPassword" => {
-                    #[allow(non_camel_case_types)]
-                    struct HashPasswordSvc<T: Admin>(pub Arc<T>);
-                    impl<
-                        T: Admin,
-                    > tonic::server::UnaryService<super::HashPasswordRequest>
-                    for HashPasswordSvc<T> {
-                        type Response = super::HashPasswordResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::HashPasswordRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::hash_password(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = HashPasswordSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
+                    let settings = crate::cold_method::ServerSettings {
+                        accept_compression_encodings: self.accept_compression_encodings,
+                        send_compression_encodings: self.send_compression_encodings,
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
                     };
-                    Box::pin(fut)
+                    crate::cold_method::serve(
+                        self.inner.clone(),
+                        |inner, request| <T as Admin>::hash_password(inner, request),
+                        settings,
+                        req,
+                    )
                 }
                 "/concur.admin.v1.Admin/Usage" => {
-                    #[allow(non_camel_case_types)]
-                    struct UsageSvc<T: Admin>(pub Arc<T>);
-                    impl<T: Admin> tonic::server::UnaryService<super::UsageRequest>
-                    for UsageSvc<T> {
-                        type Response = super::UsageResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::UsageRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::usage(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = UsageSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
+                    let settings = crate::cold_method::ServerSettings {
+                        accept_compression_encodings: self.accept_compression_encodings,
+                        send_compression_encodings: self.send_compression_encodings,
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
                     };
-                    Box::pin(fut)
+                    crate::cold_method::serve(
+                        self.inner.clone(),
+                        |inner, request| <T as Admin>::usage(inner, request),
+                        settings,
+                        req,
+                    )
                 }
                 "/concur.admin.v1.Admin/Requests" => {
                     #[allow(non_camel_case_types)]

@@ -300,41 +300,24 @@ pub mod peer_client {
             &mut self,
             request: impl tonic::IntoRequest<super::ClusterRequest>,
         ) -> std::result::Result<tonic::Response<super::ClusterReply>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/concur.peer.v1.Peer/Cluster",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("concur.peer.v1.Peer", "Cluster"));
-            self.inner.unary(req, path, codec).await
+            use crate::cold_method::{BoxedCodec, BoxedMessage, call};
+            let path = "/concur.peer.v1.Peer/Cluster";
+            let request = request.into_request().map(BoxedMessage::new);
+            let codec = BoxedCodec::decoding::<super::ClusterReply>();
+            let response = call(&mut self.inner, path, request, codec).await?;
+            Ok(response.map(BoxedMessage::downcast))
         }
         /// Measures the round-trip time. Older releases reject the call, which takes equally long.
         pub async fn ping(
             &mut self,
             request: impl tonic::IntoRequest<super::PingRequest>,
         ) -> std::result::Result<tonic::Response<super::PingReply>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/concur.peer.v1.Peer/Ping");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("concur.peer.v1.Peer", "Ping"));
-            self.inner.unary(req, path, codec).await
+            use crate::cold_method::{BoxedCodec, BoxedMessage, call};
+            let path = "/concur.peer.v1.Peer/Ping";
+            let request = request.into_request().map(BoxedMessage::new);
+            let codec = BoxedCodec::decoding::<super::PingReply>();
+            let response = call(&mut self.inner, path, request, codec).await?;
+            Ok(response.map(BoxedMessage::downcast))
         }
     }
 }
@@ -495,90 +478,32 @@ pub mod peer_server {
                     Box::pin(fut)
                 }
                 "/concur.peer.v1.Peer/Cluster" => {
-                    #[allow(non_camel_case_types)]
-                    struct ClusterSvc<T: Peer>(pub Arc<T>);
-                    impl<T: Peer> tonic::server::UnaryService<super::ClusterRequest>
-                    for ClusterSvc<T> {
-                        type Response = super::ClusterReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ClusterRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Peer>::cluster(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ClusterSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
+                    let settings = crate::cold_method::ServerSettings {
+                        accept_compression_encodings: self.accept_compression_encodings,
+                        send_compression_encodings: self.send_compression_encodings,
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
                     };
-                    Box::pin(fut)
+                    crate::cold_method::serve(
+                        self.inner.clone(),
+                        |inner, request| <T as Peer>::cluster(inner, request),
+                        settings,
+                        req,
+                    )
                 }
                 "/concur.peer.v1.Peer/Ping" => {
-                    #[allow(non_camel_case_types)]
-                    struct PingSvc<T: Peer>(pub Arc<T>);
-                    impl<T: Peer> tonic::server::UnaryService<super::PingRequest>
-                    for PingSvc<T> {
-                        type Response = super::PingReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::PingRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Peer>::ping(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = PingSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
+                    let settings = crate::cold_method::ServerSettings {
+                        accept_compression_encodings: self.accept_compression_encodings,
+                        send_compression_encodings: self.send_compression_encodings,
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
                     };
-                    Box::pin(fut)
+                    crate::cold_method::serve(
+                        self.inner.clone(),
+                        |inner, request| <T as Peer>::ping(inner, request),
+                        settings,
+                        req,
+                    )
                 }
                 _ => {
                     Box::pin(async move {

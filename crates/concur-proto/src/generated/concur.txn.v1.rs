@@ -537,22 +537,12 @@ pub mod transactions_client {
             &mut self,
             request: impl tonic::IntoRequest<super::AbortRequest>,
         ) -> std::result::Result<tonic::Response<super::Decision>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/concur.txn.v1.Transactions/Abort",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("concur.txn.v1.Transactions", "Abort"));
-            self.inner.unary(req, path, codec).await
+            use crate::cold_method::{BoxedCodec, BoxedMessage, call};
+            let path = "/concur.txn.v1.Transactions/Abort";
+            let request = request.into_request().map(BoxedMessage::new);
+            let codec = BoxedCodec::decoding::<super::Decision>();
+            let response = call(&mut self.inner, path, request, codec).await?;
+            Ok(response.map(BoxedMessage::downcast))
         }
         /// Releases a participant's locks, and applies its part if the request has its vote.
         pub async fn resolve(
@@ -587,22 +577,12 @@ pub mod transactions_client {
             tonic::Response<super::ReserveResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/concur.txn.v1.Transactions/Reserve",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("concur.txn.v1.Transactions", "Reserve"));
-            self.inner.unary(req, path, codec).await
+            use crate::cold_method::{BoxedCodec, BoxedMessage, call};
+            let path = "/concur.txn.v1.Transactions/Reserve";
+            let request = request.into_request().map(BoxedMessage::new);
+            let codec = BoxedCodec::decoding::<super::ReserveResponse>();
+            let response = call(&mut self.inner, path, request, codec).await?;
+            Ok(response.map(BoxedMessage::downcast))
         }
         /// Waits until no lock and no older reservation holds a part's keys. It changes nothing, and needs feature level 6.
         pub async fn await_turn(
@@ -612,66 +592,36 @@ pub mod transactions_client {
             tonic::Response<super::AwaitTurnResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/concur.txn.v1.Transactions/AwaitTurn",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("concur.txn.v1.Transactions", "AwaitTurn"));
-            self.inner.unary(req, path, codec).await
+            use crate::cold_method::{BoxedCodec, BoxedMessage, call};
+            let path = "/concur.txn.v1.Transactions/AwaitTurn";
+            let request = request.into_request().map(BoxedMessage::new);
+            let codec = BoxedCodec::decoding::<super::AwaitTurnResponse>();
+            let response = call(&mut self.inner, path, request, codec).await?;
+            Ok(response.map(BoxedMessage::downcast))
         }
         /// Checks a part without writes, and takes a snapshot lock, which expires after two election timeouts. It needs feature level 6.
         pub async fn lock(
             &mut self,
             request: impl tonic::IntoRequest<super::LockRequest>,
         ) -> std::result::Result<tonic::Response<super::LockResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/concur.txn.v1.Transactions/Lock",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("concur.txn.v1.Transactions", "Lock"));
-            self.inner.unary(req, path, codec).await
+            use crate::cold_method::{BoxedCodec, BoxedMessage, call};
+            let path = "/concur.txn.v1.Transactions/Lock";
+            let request = request.into_request().map(BoxedMessage::new);
+            let codec = BoxedCodec::decoding::<super::LockResponse>();
+            let response = call(&mut self.inner, path, request, codec).await?;
+            Ok(response.map(BoxedMessage::downcast))
         }
         /// Releases a snapshot lock. If all locks were taken before the first Unlock, and all were held, their revisions form a snapshot.
         pub async fn unlock(
             &mut self,
             request: impl tonic::IntoRequest<super::UnlockRequest>,
         ) -> std::result::Result<tonic::Response<super::UnlockResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/concur.txn.v1.Transactions/Unlock",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("concur.txn.v1.Transactions", "Unlock"));
-            self.inner.unary(req, path, codec).await
+            use crate::cold_method::{BoxedCodec, BoxedMessage, call};
+            let path = "/concur.txn.v1.Transactions/Unlock";
+            let request = request.into_request().map(BoxedMessage::new);
+            let codec = BoxedCodec::decoding::<super::UnlockResponse>();
+            let response = call(&mut self.inner, path, request, codec).await?;
+            Ok(response.map(BoxedMessage::downcast))
         }
         /// Ends a reservation.
         pub async fn release(
@@ -681,22 +631,12 @@ pub mod transactions_client {
             tonic::Response<super::ReleaseResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/concur.txn.v1.Transactions/Release",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("concur.txn.v1.Transactions", "Release"));
-            self.inner.unary(req, path, codec).await
+            use crate::cold_method::{BoxedCodec, BoxedMessage, call};
+            let path = "/concur.txn.v1.Transactions/Release";
+            let request = request.into_request().map(BoxedMessage::new);
+            let codec = BoxedCodec::decoding::<super::ReleaseResponse>();
+            let response = call(&mut self.inner, path, request, codec).await?;
+            Ok(response.map(BoxedMessage::downcast))
         }
         /// Lists the prepared parts, reservations and snapshot locks. It needs `root`.
         pub async fn list_parts(
@@ -706,22 +646,12 @@ pub mod transactions_client {
             tonic::Response<super::ListPartsResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/concur.txn.v1.Transactions/ListParts",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("concur.txn.v1.Transactions", "ListParts"));
-            self.inner.unary(req, path, codec).await
+            use crate::cold_method::{BoxedCodec, BoxedMessage, call};
+            let path = "/concur.txn.v1.Transactions/ListParts";
+            let request = request.into_request().map(BoxedMessage::new);
+            let codec = BoxedCodec::decoding::<super::ListPartsResponse>();
+            let response = call(&mut self.inner, path, request, codec).await?;
+            Ok(response.map(BoxedMessage::downcast))
         }
         /// Asks a prepared part's home for the outcome, and resolves the part. It needs `root`.
         pub async fn recover_part(
@@ -731,22 +661,12 @@ pub mod transactions_client {
             tonic::Response<super::RecoverPartResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/concur.txn.v1.Transactions/RecoverPart",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("concur.txn.v1.Transactions", "RecoverPart"));
-            self.inner.unary(req, path, codec).await
+            use crate::cold_method::{BoxedCodec, BoxedMessage, call};
+            let path = "/concur.txn.v1.Transactions/RecoverPart";
+            let request = request.into_request().map(BoxedMessage::new);
+            let codec = BoxedCodec::decoding::<super::RecoverPartResponse>();
+            let response = call(&mut self.inner, path, request, codec).await?;
+            Ok(response.map(BoxedMessage::downcast))
         }
     }
 }
@@ -1091,48 +1011,18 @@ pub mod transactions_server {
                     Box::pin(fut)
                 }
                 "/concur.txn.v1.Transactions/Abort" => {
-                    #[allow(non_camel_case_types)]
-                    struct AbortSvc<T: Transactions>(pub Arc<T>);
-                    impl<
-                        T: Transactions,
-                    > tonic::server::UnaryService<super::AbortRequest> for AbortSvc<T> {
-                        type Response = super::Decision;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::AbortRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Transactions>::abort(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = AbortSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
+                    let settings = crate::cold_method::ServerSettings {
+                        accept_compression_encodings: self.accept_compression_encodings,
+                        send_compression_encodings: self.send_compression_encodings,
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
                     };
-                    Box::pin(fut)
+                    crate::cold_method::serve(
+                        self.inner.clone(),
+                        |inner, request| <T as Transactions>::abort(inner, request),
+                        settings,
+                        req,
+                    )
                 }
                 "/concur.txn.v1.Transactions/Resolve" => {
                     #[allow(non_camel_case_types)]
@@ -1180,317 +1070,102 @@ pub mod transactions_server {
                     Box::pin(fut)
                 }
                 "/concur.txn.v1.Transactions/Reserve" => {
-                    #[allow(non_camel_case_types)]
-                    struct ReserveSvc<T: Transactions>(pub Arc<T>);
-                    impl<
-                        T: Transactions,
-                    > tonic::server::UnaryService<super::ReserveRequest>
-                    for ReserveSvc<T> {
-                        type Response = super::ReserveResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ReserveRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Transactions>::reserve(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ReserveSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
+                    let settings = crate::cold_method::ServerSettings {
+                        accept_compression_encodings: self.accept_compression_encodings,
+                        send_compression_encodings: self.send_compression_encodings,
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
                     };
-                    Box::pin(fut)
+                    crate::cold_method::serve(
+                        self.inner.clone(),
+                        |inner, request| <T as Transactions>::reserve(inner, request),
+                        settings,
+                        req,
+                    )
                 }
                 "/concur.txn.v1.Transactions/AwaitTurn" => {
-                    #[allow(non_camel_case_types)]
-                    struct AwaitTurnSvc<T: Transactions>(pub Arc<T>);
-                    impl<
-                        T: Transactions,
-                    > tonic::server::UnaryService<super::AwaitTurnRequest>
-                    for AwaitTurnSvc<T> {
-                        type Response = super::AwaitTurnResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::AwaitTurnRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Transactions>::await_turn(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = AwaitTurnSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
+                    let settings = crate::cold_method::ServerSettings {
+                        accept_compression_encodings: self.accept_compression_encodings,
+                        send_compression_encodings: self.send_compression_encodings,
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
                     };
-                    Box::pin(fut)
+                    crate::cold_method::serve(
+                        self.inner.clone(),
+                        |inner, request| <T as Transactions>::await_turn(inner, request),
+                        settings,
+                        req,
+                    )
                 }
                 "/concur.txn.v1.Transactions/Lock" => {
-                    #[allow(non_camel_case_types)]
-                    struct LockSvc<T: Transactions>(pub Arc<T>);
-                    impl<T: Transactions> tonic::server::UnaryService<super::LockRequest>
-                    for LockSvc<T> {
-                        type Response = super::LockResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::LockRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Transactions>::lock(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = LockSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
+                    let settings = crate::cold_method::ServerSettings {
+                        accept_compression_encodings: self.accept_compression_encodings,
+                        send_compression_encodings: self.send_compression_encodings,
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
                     };
-                    Box::pin(fut)
+                    crate::cold_method::serve(
+                        self.inner.clone(),
+                        |inner, request| <T as Transactions>::lock(inner, request),
+                        settings,
+                        req,
+                    )
                 }
                 "/concur.txn.v1.Transactions/Unlock" => {
-                    #[allow(non_camel_case_types)]
-                    struct UnlockSvc<T: Transactions>(pub Arc<T>);
-                    impl<
-                        T: Transactions,
-                    > tonic::server::UnaryService<super::UnlockRequest>
-                    for UnlockSvc<T> {
-                        type Response = super::UnlockResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::UnlockRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Transactions>::unlock(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = UnlockSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
+                    let settings = crate::cold_method::ServerSettings {
+                        accept_compression_encodings: self.accept_compression_encodings,
+                        send_compression_encodings: self.send_compression_encodings,
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
                     };
-                    Box::pin(fut)
+                    crate::cold_method::serve(
+                        self.inner.clone(),
+                        |inner, request| <T as Transactions>::unlock(inner, request),
+                        settings,
+                        req,
+                    )
                 }
                 "/concur.txn.v1.Transactions/Release" => {
-                    #[allow(non_camel_case_types)]
-                    struct ReleaseSvc<T: Transactions>(pub Arc<T>);
-                    impl<
-                        T: Transactions,
-                    > tonic::server::UnaryService<super::ReleaseRequest>
-                    for ReleaseSvc<T> {
-                        type Response = super::ReleaseResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ReleaseRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Transactions>::release(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ReleaseSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
+                    let settings = crate::cold_method::ServerSettings {
+                        accept_compression_encodings: self.accept_compression_encodings,
+                        send_compression_encodings: self.send_compression_encodings,
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
                     };
-                    Box::pin(fut)
+                    crate::cold_method::serve(
+                        self.inner.clone(),
+                        |inner, request| <T as Transactions>::release(inner, request),
+                        settings,
+                        req,
+                    )
                 }
                 "/concur.txn.v1.Transactions/ListParts" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListPartsSvc<T: Transactions>(pub Arc<T>);
-                    impl<
-                        T: Transactions,
-                    > tonic::server::UnaryService<super::ListPartsRequest>
-                    for ListPartsSvc<T> {
-                        type Response = super::ListPartsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListPartsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Transactions>::list_parts(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListPartsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
+                    let settings = crate::cold_method::ServerSettings {
+                        accept_compression_encodings: self.accept_compression_encodings,
+                        send_compression_encodings: self.send_compression_encodings,
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
                     };
-                    Box::pin(fut)
+                    crate::cold_method::serve(
+                        self.inner.clone(),
+                        |inner, request| <T as Transactions>::list_parts(inner, request),
+                        settings,
+                        req,
+                    )
                 }
                 "/concur.txn.v1.Transactions/RecoverPart" => {
-                    #[allow(non_camel_case_types)]
-                    struct RecoverPartSvc<T: Transactions>(pub Arc<T>);
-                    impl<
-                        T: Transactions,
-                    > tonic::server::UnaryService<super::RecoverPartRequest>
-                    for RecoverPartSvc<T> {
-                        type Response = super::RecoverPartResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RecoverPartRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Transactions>::recover_part(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RecoverPartSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
+                    let settings = crate::cold_method::ServerSettings {
+                        accept_compression_encodings: self.accept_compression_encodings,
+                        send_compression_encodings: self.send_compression_encodings,
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
                     };
-                    Box::pin(fut)
+                    crate::cold_method::serve(
+                        self.inner.clone(),
+                        |inner, request| <T as Transactions>::recover_part(inner, request),
+                        settings,
+                        req,
+                    )
                 }
                 _ => {
                     Box::pin(async move {

@@ -3,6 +3,7 @@
 mod auth;
 mod auth_matrix;
 mod changes;
+mod cold_methods;
 mod common;
 mod erasure_schedule;
 mod errors;
