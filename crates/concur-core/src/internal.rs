@@ -1,7 +1,7 @@
 //! Small functions that Concur's crates share. They are not part of the public API.
 
 use std::borrow::Borrow;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::error::Error;
 use std::fmt::Display;
 
@@ -60,6 +60,23 @@ pub fn shrink_if_sparse<T>(queue: &mut VecDeque<T>) {
     }
 }
 
+/// Collects pairs into a `BTreeMap` by inserting them, to shorten the build.
+///
+/// `collect` sorts the pairs first, and the compiler emits a copy of the sort for each call. It remains the better choice for a large map,
+/// which it builds faster and packs more densely.
+pub trait CollectMap<K: Ord, V>: Iterator<Item = (K, V)> + Sized {
+    /// Of several values for one key, the map keeps the last.
+    fn collect_map(self) -> BTreeMap<K, V> {
+        let mut map = BTreeMap::new();
+        for (key, value) in self {
+            map.insert(key, value);
+        }
+        map
+    }
+}
+
+impl<K: Ord, V, I: Iterator<Item = (K, V)>> CollectMap<K, V> for I {}
+
 /// The exclusive end of the range of keys with a prefix. As in etcd, a single zero byte ends an unbounded range.
 pub fn prefix_end(prefix: &[u8]) -> Vec<u8> {
     match prefix.iter().rposition(|&byte| byte != u8::MAX) {
@@ -100,6 +117,12 @@ mod tests {
     #[test]
     fn prefix_end_increments_the_last_byte_below_0xff() {
         assert_eq!([prefix_end(b"a"), prefix_end(b"a\xff"), prefix_end(b"\xff"), prefix_end(b"")], [b"b", b"b", b"\0", b"\0"]);
+    }
+
+    #[test]
+    fn collect_map_keeps_the_last_value_of_a_key() {
+        let pairs = [(2, "first"), (1, "only"), (2, "last")];
+        assert_eq!(pairs.into_iter().collect_map(), BTreeMap::from([(1, "only"), (2, "last")]));
     }
 
     #[test]

@@ -450,7 +450,12 @@ impl<K: Wire + Ord, V: Wire> Wire for BTreeMap<K, V> {
     }
     fn get(r: &mut Reader) -> Result<Self, Malformed> {
         let n = r.count(1)?;
-        (0..n).map(|_| Ok((K::get(r)?, V::get(r)?))).collect()
+        // `collect` would emit a copy of the sort for each type of map.
+        let mut map = Self::new();
+        for _ in 0..n {
+            map.insert(K::get(r)?, V::get(r)?);
+        }
+        Ok(map)
     }
 }
 

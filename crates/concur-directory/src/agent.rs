@@ -10,6 +10,7 @@ use crate::{
     Availability, Command, DIRECTORY_NAME, Directory, GroupReport, HostedRecord, HostingAction, HostingState, Lifecycle, LocalCopy,
     MissingExtensions, Namespace,
 };
+use concur_core::internal::CollectMap;
 use concur_core::{Epoch, GroupId, Time};
 use concur_peers::{Configuration, Newcomer, Role};
 use std::collections::{BTreeMap, BTreeSet};
@@ -277,8 +278,9 @@ impl Agent {
             namespace.target.is_some() && !namespace.configuration.members.iter().any(|member| matches!(member.role, Role::Promised { .. }))
         };
         let idle_moves = directory.live_namespaces().filter(|(_, namespace)| is_idle(namespace)).map(|(id, _)| id);
-        self.idle_since = idle_moves.map(|id| (id, *self.idle_since.get(&id).unwrap_or(&now))).collect();
-        self.unreachable_since = unreachable.iter().map(|name| (name.clone(), *self.unreachable_since.get(name).unwrap_or(&now))).collect();
+        self.idle_since = idle_moves.map(|id| (id, *self.idle_since.get(&id).unwrap_or(&now))).collect_map();
+        self.unreachable_since =
+            unreachable.iter().map(|name| (name.clone(), *self.unreachable_since.get(name).unwrap_or(&now))).collect_map();
         let stall_timeout = self.stall_timeout();
         Availability {
             unreachable: unreachable.clone(),
@@ -299,7 +301,7 @@ impl Agent {
     /// The groups and epochs of the orders of quorums that are overdue.
     fn track_quorum_orders(&mut self, directory: &Directory, now: Time) -> BTreeSet<(GroupId, Epoch)> {
         let orders = directory.quorum_orders.iter().map(|(id, order)| (*id, order.epoch));
-        self.ordered_since = orders.map(|key| (key, *self.ordered_since.get(&key).unwrap_or(&now))).collect();
+        self.ordered_since = orders.map(|key| (key, *self.ordered_since.get(&key).unwrap_or(&now))).collect_map();
         keys_older_than(&self.ordered_since, self.stall_timeout(), now)
     }
 

@@ -8,6 +8,7 @@ use crate::{
     NodeState, OperatorChange, Placement, Region, RegionRule, Route, SuccessionStep,
 };
 use bytes::Bytes;
+use concur_core::internal::CollectMap;
 use concur_core::{Epoch, GroupId, Wire, wire_enum, wire_struct};
 use concur_peers::{Configuration, Newcomer};
 use std::collections::{BTreeMap, BTreeSet};
@@ -183,7 +184,7 @@ pub(crate) fn new_namespace(group: GroupReport, spec: NamespaceSpec, holder: Hol
         generation: 0,
         lifecycle: Lifecycle::Ready,
         target: None,
-        holders: group.configuration.members.iter().map(|member| (member.name.clone(), holder)).collect(),
+        holders: group.configuration.members.iter().map(|member| (member.name.clone(), holder)).collect_map(),
         configuration: group.configuration,
         first_configuration: None,
         has_adopted_placement: false,
@@ -419,7 +420,8 @@ impl Directory {
         }
         let regions = group.configuration.allowed_regions.clone().map_or(RegionRule::Anywhere, RegionRule::Regions);
         let spec = NamespaceSpec { placement: Placement::Pinned, regions, ..NamespaceSpec::default() };
-        self.adopt_regions(group.configuration.allowed_regions.iter().flatten().map(|region| (region.clone(), BTreeSet::new())).collect());
+        let allowed_regions = group.configuration.allowed_regions.iter().flatten();
+        self.adopt_regions(allowed_regions.map(|region| (region.clone(), BTreeSet::new())).collect_map());
         self.add_members_as_nodes(&group.configuration);
         let (id, rival) = (group.id, self.rival_of(&group));
         self.namespaces.insert(group.id, new_namespace(group, spec, Holder::Member));

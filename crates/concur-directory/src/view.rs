@@ -6,7 +6,7 @@ use crate::{
     RegionRule, RestoreGapKind, SuccessionView,
 };
 use bytes::Bytes;
-use concur_core::internal::fnv1a;
+use concur_core::internal::{CollectMap, fnv1a};
 use concur_core::{GroupId, Wire};
 use concur_peers::{APPLY_LEVEL, Role};
 use std::collections::BTreeMap;
@@ -410,7 +410,7 @@ impl AdminReply {
             wall_ms,
         } = &self;
         let (waits, learner_nodes) = (Waits::new(&self), directory.learner_nodes());
-        let (primary_id, blocked) = (directory.primary_namespace().map(|(id, _)| id), BTreeMap::from_iter(plan.blocked.clone()));
+        let (primary_id, blocked) = (directory.primary_namespace().map(|(id, _)| id), plan.blocked.iter().cloned().collect_map());
         let namespace_view = |(&id, namespace): (&GroupId, &Namespace)| {
             let Namespace { name, configuration, holders, .. } = namespace;
             let members = |votes: bool| {
@@ -474,7 +474,7 @@ impl AdminReply {
                 is_txn_scope_pending: directory.is_txn_scope_pending(id),
                 keyspace: directory.keyspace_of(name).map(String::from),
                 quorums: QuorumChoice::of(configuration),
-                weights: weighted.map(|member| (member.name.clone(), member.weight)).collect(),
+                weights: weighted.map(|member| (member.name.clone(), member.weight)).collect_map(),
                 joining: sorted(joining.map(|member| &member.name)),
                 feature_level: configuration.level,
                 is_on_every_node,
@@ -545,7 +545,7 @@ impl AdminReply {
 }
 
 fn holder_names<'a>(holders: impl Iterator<Item = (&'a String, &'a Holder)>) -> Vec<String> {
-    BTreeMap::from_iter(holders).into_keys().cloned().collect()
+    holders.collect_map().into_keys().cloned().collect()
 }
 
 fn sorted<'a>(names: impl IntoIterator<Item = &'a String>) -> Vec<String> {

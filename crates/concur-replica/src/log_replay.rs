@@ -5,6 +5,7 @@
 
 use crate::{Event, Output, RecoveredState, Replica, Settings, WriteBatch, configuration_of, logged_ms_of};
 use bytes::Bytes;
+use concur_core::internal::CollectMap;
 use concur_core::{Config, Corrupt, Epoch, Frontier, Ordering, ReplicaId, Rng, StateMachine, StoredState, Time};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -104,7 +105,7 @@ impl<M: StateMachine> ReplayedLog<M> {
             return [(ReplicaId(0), (0, self.replica.mark().frontier.count()))].into();
         }
         let counts = self.replica.applied_table().batch_counts().into_iter().filter(|_| self.replica.settings().strategy.traits.has_leader);
-        counts.map(|(origin, count)| (origin, (self.stored_batches.get(&origin).copied().unwrap_or(0), count))).collect()
+        counts.map(|(origin, count)| (origin, (self.stored_batches.get(&origin).copied().unwrap_or(0), count))).collect_map()
     }
 
     /// The logged time of the last applied batch; 0 in a partial order, where it does not show how much was applied.

@@ -6,6 +6,7 @@
 use crate::fault::{Episode, Fault};
 use crate::hash::mix_u64;
 use crate::schedule::{Options, Schedule};
+use concur_core::internal::CollectMap;
 use concur_core::{ReplicaId, ReplicaSet, Rng};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -100,7 +101,7 @@ impl fmt::Display for Script {
 impl Turns {
     pub(crate) fn of(script: &Script) -> Self {
         let rng = |turn: Turn| Rng::new(mix_u64(mix_u64(script.schedule.seed, turn.number + 1), turn.actor as u64));
-        Self(script.turns.iter().map(|&turn| (turn, Some(rng(turn)))).collect())
+        Self(script.turns.iter().map(|&turn| (turn, Some(rng(turn)))).collect_map())
     }
 
     /// Whether an actor may act this long after the first turn began. Its first action in a turn replaces `rng`.

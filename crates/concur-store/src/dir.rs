@@ -23,6 +23,7 @@
 //! The lock does not work across machines that share a network file system, so keep the data directory on a local disk.
 
 use crate::FileLock;
+use concur_core::internal::CollectMap;
 use std::collections::BTreeMap;
 use std::fs::{self, TryLockError};
 use std::io::{self, Write};
@@ -505,7 +506,7 @@ fn read_identity(path: &Path) -> Result<Option<(Identity, BTreeMap<&'static str,
         let (what, value) = line.split_once(' ')?;
         Some((*MARKERS.iter().find(|known_marker| **known_marker == what)?, value.to_owned()))
     };
-    Ok(Some((identity, text.lines().skip(IDENTITY_LINE_COUNT).filter_map(parse_marker).collect())))
+    Ok(Some((identity, text.lines().skip(IDENTITY_LINE_COUNT).filter_map(parse_marker).collect_map())))
 }
 
 pub(crate) fn io_error(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> DirError {

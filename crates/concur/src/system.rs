@@ -3,6 +3,7 @@
 use crate::regions::{self, canonical_name};
 use crate::regulation::Regulation;
 use crate::{Keyspace, Security};
+use concur_core::internal::CollectMap;
 use concur_core::{Freshness, Level};
 use concur_decision::DecisionMaking;
 use concur_directory::Survival;
@@ -484,7 +485,7 @@ impl System {
             return BTreeMap::new();
         }
         let default_level = self.reads.map(|level| ("default".to_owned(), level));
-        self.namespaces.iter().map(|namespace| (namespace.name.clone(), namespace.read_level())).chain(default_level).collect()
+        self.namespaces.iter().map(|namespace| (namespace.name.clone(), namespace.read_level())).chain(default_level).collect_map()
     }
 
     /// Returns the members sorted by name, which is replica ID order. If none are listed, returns generated members without addresses.
@@ -520,13 +521,13 @@ impl System {
             Some(configured) => configured.all_jurisdictions().map(str::to_lowercase).collect(),
             None => regions::find(name).map(|region| region.jurisdictions()).unwrap_or_default().into_iter().collect(),
         };
-        names.map(|name| (name.to_owned(), jurisdictions(name))).collect()
+        names.map(|name| (name.to_owned(), jurisdictions(name))).collect_map()
     }
 
     /// The jurisdictions of the namespaces that have one.
     pub(crate) fn jurisdictions_by_group(&self) -> BTreeMap<concur_core::GroupId, String> {
         let restricted_namespaces = self.namespaces.iter().filter(|namespace| !namespace.jurisdiction.is_empty());
-        restricted_namespaces.map(|namespace| (concur_node::group_id(&namespace.name), namespace.jurisdiction.clone())).collect()
+        restricted_namespaces.map(|namespace| (concur_node::group_id(&namespace.name), namespace.jurisdiction.clone())).collect_map()
     }
 
     /// The first jurisdiction that the file declares for a region.

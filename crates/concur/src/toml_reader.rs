@@ -13,6 +13,7 @@ use crate::validation;
 use crate::{
     Bandwidth, Finding, Keyspace, Link, Location, Member, Namespace, Prediction, Quorums, Region, Route, Scenario, System, ValidationError,
 };
+use concur_core::internal::CollectMap;
 use scenario::NamespaceTables;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -49,7 +50,7 @@ impl Document {
         let TomlReader { mut findings, spans, lines, .. } = reader;
         let reported_fields: BTreeSet<String> = findings.iter().map(|f| f.field.clone()).collect();
         findings.extend(validation::check_system(&system).into_iter().filter(|f| !reported_fields.contains(&f.field)));
-        let places = spans.into_iter().map(|(field, span)| (field, lines.location(span.start))).collect();
+        let places = spans.into_iter().map(|(field, span)| (field, lines.location(span.start))).collect_map();
         let mut document = Self { system, scenario, findings, places };
         document.locate_and_sort_findings();
         document

@@ -2,6 +2,7 @@
 
 use crate::restore::{Backup, NamespaceBackup, SavedPlacement, SnapshotOutline, Summary};
 use concur_core::GroupId;
+use concur_core::internal::CollectMap;
 use concur_directory::{
     ClusterIdentity, ClusterView, NamespaceSettings, NamespaceView, OperatorRole, Placement, RegionRule, RouteOrigin, Survival,
     keyspace_of_shard,
@@ -151,7 +152,7 @@ impl Manifest {
 
     /// A manifest of a cluster, without namespaces.
     pub fn new(cluster: &ClusterView, region: Option<String>) -> Self {
-        let regions = Some(cluster.regions.iter().map(|region| (region.name.clone(), region.jurisdictions.clone())).collect());
+        let regions = Some(cluster.regions.iter().map(|region| (region.name.clone(), region.jurisdictions.clone())).collect_map());
         let time_ms = std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
         let (stale_listing, (namespaces, skipped, failed, operators, audit_entries)) = (cluster.is_stale, Default::default());
         Self {
@@ -216,7 +217,9 @@ impl Manifest {
     /// The operators that a restore brings back. A manifest that was changed gives nobody access.
     pub(super) fn restorable_operators(&self) -> BTreeMap<String, (OperatorRole, String)> {
         let operators = self.operators.iter().filter(|_| !self.is_altered);
-        operators.filter_map(|(name, role)| Some((name.clone(), (role.parse().ok()?, self.password_hashes.get(name)?.clone())))).collect()
+        operators
+            .filter_map(|(name, role)| Some((name.clone(), (role.parse().ok()?, self.password_hashes.get(name)?.clone()))))
+            .collect_map()
     }
 
     /// Whether any part of it was read without a quorum.

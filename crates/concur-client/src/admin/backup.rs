@@ -16,6 +16,7 @@ use crate::directory::{AuditChain, ClusterView, NamespaceView, NodeView, RegionR
 use concur::offline::{BackupSeries, BackupUpload, SharedCuts};
 use concur_backup::files::{Access, PendingDirectory, StagingArea};
 use concur_backup::{Manifest, ManifestEntry, SavedBackup, SnapshotInfo};
+use concur_core::internal::CollectMap;
 use concur_directory::{ClusterIdentity, RECEIPT_LEVEL, format_backup_id, keyspace_of_shard};
 use concur_proto::concur::admin::v1::ListOperatorsRequest;
 use std::collections::{BTreeMap, BTreeSet};
@@ -566,11 +567,11 @@ impl BackupWriter<'_> {
         manifest.protected = list.protected;
         manifest.strict_access_grace_s = Some(list.strict_access_grace_seconds).filter(|grace_s| *grace_s > 0);
         let added = list.operators.into_iter().filter(|operator| !operator.mirrored);
-        manifest.operators = added.map(|operator| (operator.name.clone(), operator.role().as_str_name().to_lowercase())).collect();
+        manifest.operators = added.map(|operator| (operator.name.clone(), operator.role().as_str_name().to_lowercase())).collect_map();
         let export = session.directory.call(false, |mut admin| async move { admin.export_operators(ListOperatorsRequest {}).await }).await;
         let export = export.inspect_err(|error| self.connector.warn(&format!("the backup lacks the operators' credentials: {error}")));
         let saved = export.ok().flatten().unwrap_or_default().operators;
-        manifest.password_hashes = saved.into_iter().map(|operator| (operator.name, operator.password_hash)).collect();
+        manifest.password_hashes = saved.into_iter().map(|operator| (operator.name, operator.password_hash)).collect_map();
     }
 
     /// Writes one snapshot, and returns its entry in the manifest.

@@ -12,6 +12,7 @@ use super::value_selection::{VoteId, select_value};
 use super::{BACKLOG_MAX, CLASSIC_DECISION, COLLISION, COORDINATED_RECOVERY, HOLE_FILLED, main_ballot, recovery_ballot};
 use crate::saturation::is_saturated;
 use crate::slots::Vote;
+use concur_core::internal::CollectMap;
 use concur_core::{Ballot, BatchId, Context, Instance, Phase, ReplicaId, ReplicaSet, Value};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -174,7 +175,7 @@ impl FastPaxos {
         let ballot = recovery_ballot(self.promised_ballot);
         let Role::CoordinatorState(coordinator) = &self.role else { return };
         let reports = &coordinator.tallies[&slot].reports;
-        let vote_ids: BTreeMap<ReplicaId, VoteId> = reports.iter().filter_map(|(&voter, report)| Some((voter, (*report)?))).collect();
+        let vote_ids: BTreeMap<ReplicaId, VoteId> = reports.iter().filter_map(|(&voter, report)| Some((voter, (*report)?))).collect_map();
         let Some(id) = select_value(&cx.config.quorums, responders, &vote_ids) else {
             cx.note(HOLE_FILLED, Some(Instance::slot(slot)));
             return self.start_accept(slot, ballot, Arc::new(Value::Noop), cx);

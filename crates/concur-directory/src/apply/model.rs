@@ -11,7 +11,7 @@ use crate::{
     Availability, ClusterView, Command, Directory, DirectoryError, DirectoryRequest, Environment, GroupReport, Holder, Namespace,
     NamespaceView, NewNode, Node, Placement, QuorumChoice, Region, Route, next_change, plan_step,
 };
-use concur_core::internal::fnv1a;
+use concur_core::internal::{CollectMap, fnv1a};
 use concur_core::{GroupId, ReplicaId};
 use concur_peers::{Change, Configuration, FEATURE_LEVEL, Member, Role};
 use std::collections::BTreeSet;
@@ -244,7 +244,7 @@ impl Model {
         }
         self.environment.primary_group = id;
         if is_on_every_node {
-            self.directory.listings = self.directory.nodes.keys().map(|name| (name.clone(), Listing::Listed)).collect();
+            self.directory.listings = self.directory.nodes.keys().map(|name| (name.clone(), Listing::Listed)).collect_map();
         }
     }
 

@@ -3,6 +3,7 @@
 
 use super::{AuditEntry, AuditEvent, Author, HolderCause, Origin};
 use crate::{Directory, Holder, Namespace, Region, RegionRule};
+use concur_core::internal::CollectMap;
 use concur_core::{Epoch, GroupId};
 use std::collections::BTreeMap;
 
@@ -33,8 +34,8 @@ impl Directory {
             history: namespace.configuration.history,
             holders: namespace.holders.clone(),
         };
-        let namespaces = self.ids_in(scope).into_iter().map(|id| (id, audited(&self.namespaces[&id]))).collect();
-        let node_regions = self.nodes.iter().map(|(name, node)| (name.clone(), node.region.clone())).collect();
+        let namespaces = self.ids_in(scope).into_iter().map(|id| (id, audited(&self.namespaces[&id]))).collect_map();
+        let node_regions = self.nodes.iter().map(|(name, node)| (name.clone(), node.region.clone())).collect_map();
         AuditedState { scope, regions: self.regions.clone(), node_regions, namespaces }
     }
 

@@ -1,6 +1,7 @@
 //! [`RecoverySurvey`] has every node's own report, so it can tell a lost quorum from a partition or an election.
 
 use crate::{ClusterView, DIRECTORY_NAME, NamespaceState, NamespaceView, NodeView};
+use concur_core::internal::CollectMap;
 use concur_core::{GroupId, Strategy};
 use concur_peers::Configuration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -223,7 +224,7 @@ impl RecoverySurvey {
         let listed = self.view.namespace(name).map(|listed| (listed.id, listed.epoch));
         let group = listed.or_else(|| self.current_replicas(name).values().map(|replica| (replica.id, replica.epoch)).max());
         let removed = self.reports.iter().filter_map(|(node, report)| Some((node, report.removed_replicas.get(name)?)));
-        removed.filter(|(_, replica)| group.is_some_and(|(id, epoch)| replica.id == id && replica.epoch >= epoch)).collect()
+        removed.filter(|(_, replica)| group.is_some_and(|(id, epoch)| replica.id == id && replica.epoch >= epoch)).collect_map()
     }
 
     /// The replicas of the group that has this name now. A node that was away may run an earlier group, or one that has left it.
@@ -236,7 +237,7 @@ impl RecoverySurvey {
             }
             None => newest.is_some_and(|newest| replica.id == newest.id),
         };
-        self.replicas(name).filter(is_current).collect()
+        self.replicas(name).filter(is_current).collect_map()
     }
 
     fn replicas<'a>(&'a self, name: &str) -> impl Iterator<Item = (&'a String, &'a ReplicaReport)> {

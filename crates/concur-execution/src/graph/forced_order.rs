@@ -5,6 +5,7 @@
 
 use super::{DependencyGraph, Node};
 use concur_core::Instance;
+use concur_core::internal::CollectMap;
 use std::collections::BTreeMap;
 
 impl DependencyGraph {
@@ -13,7 +14,7 @@ impl DependencyGraph {
     ///
     /// It traverses the graph at most once for each forced decision.
     pub fn order_forced_decisions(&mut self, forced: &[Instance]) {
-        let ranks: BTreeMap<Instance, usize> = forced.iter().copied().zip(0..).collect();
+        let ranks: BTreeMap<Instance, usize> = forced.iter().copied().zip(0..).collect_map();
         let mut instances = self.unblocked_instances();
         instances.sort_unstable_by_key(|instance| (ranks.get(instance), *instance));
 

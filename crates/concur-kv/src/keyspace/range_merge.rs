@@ -3,6 +3,7 @@
 use super::map::{KeyspaceMap, RoutingError, ShardRange};
 use super::watch_cursor::WatchCursor;
 use crate::{KeyValue, RangeAnswer, RangeQuery, Revision, SortOrder, SortTarget};
+use concur_core::internal::CollectMap;
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
@@ -43,7 +44,7 @@ impl RangeMerge {
             (shard, ShardScan { query, has_more: true, buffer: Vec::new() })
         };
         Ok(Self {
-            shards: map.split(&query.key, &query.range_end).into_iter().map(start_scan).collect(),
+            shards: map.split(&query.key, &query.range_end).into_iter().map(start_scan).collect_map(),
             is_descending: query.sort_order == SortOrder::Descend,
             page_keys: page_keys.clamp(1, i32::MAX as usize),
             remaining_keys: usize::try_from(query.limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX),

@@ -11,6 +11,7 @@ use crate::namespaces::ledger::Ledger;
 use crate::namespaces::residency::{REGIONS, Trace};
 use crate::namespaces::world::{Event, REQUEST_TIMEOUT, World, directory_of};
 use bytes::Bytes;
+use concur_core::internal::CollectMap;
 use concur_core::{Footprint, GroupId, Health, Phase, ReplicaId, ReplicaSet, Wire};
 use concur_directory::{
     Agent, Command, Directory, HostedRecord, HostingState, Job, JobId, LocalNode, Operation, RunningGroup, SuccessionStep,
@@ -446,14 +447,17 @@ impl World<'_> {
         LocalNode {
             identity: identity.clone(),
             incarnation: self.incarnation(node),
-            groups: replicas.iter().filter_map(|(&group, local)| Some((group, running_group(local, self.replica(node, group)?)))).collect(),
+            groups: replicas
+                .iter()
+                .filter_map(|(&group, local)| Some((group, running_group(local, self.replica(node, group)?))))
+                .collect_map(),
             unreachable: names.filter(|name| !reaches(node_index(name))).cloned().collect(),
             out_of_space: Default::default(),
             missing_extensions: Default::default(),
             wall_ms: 0,
             cut_until_ms: 0,
             running_jobs: jobs.keys().filter_map(|key| if let JobKey::Agent(id) = key { Some(*id) } else { None }).collect(),
-            regions: regions.map(|(region, jurisdiction)| (region.into(), [jurisdiction.into()].into())).collect(),
+            regions: regions.map(|(region, jurisdiction)| (region.into(), [jurisdiction.into()].into())).collect_map(),
         }
     }
 }

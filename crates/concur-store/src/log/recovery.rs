@@ -21,6 +21,7 @@
 //! would find E, which attests that everything below 20480 was durable. The disk has then corrupted a synced frame: that is damage, and the
 //! node must not vote.
 
+use concur_core::internal::CollectMap;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
@@ -97,10 +98,10 @@ pub(super) fn open<D: Disk>(disk: D, options: LogOptions) -> Result<(Log<D>, Rec
     log.tail_position = scan_result.end;
     log.run_number = scan_result.run_max;
     rewrite_unattested(&mut log, scan_result.attested_position)?;
-    log.retained_from = scan_result.replay.groups.iter().map(|(group, group_records)| (*group, group_records.start)).collect();
+    log.retained_from = scan_result.replay.groups.iter().map(|(group, group_records)| (*group, group_records.start)).collect_map();
     begin_run(&mut log)?;
     let is_truncated = first_segment > 0 || scan_result.replay.is_truncated;
-    let groups = scan_result.replay.groups.into_iter().map(|(group, group_records)| (group, group_records.records)).collect();
+    let groups = scan_result.replay.groups.into_iter().map(|(group, group_records)| (group, group_records.records)).collect_map();
     Ok((log, RecoveredLog { groups, torn_tail: scan_result.torn_tail, is_new: false, end: Position(scan_result.end), is_truncated }))
 }
 

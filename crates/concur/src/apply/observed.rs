@@ -2,6 +2,7 @@
 
 use super::{Error, Observation, desired};
 use crate::System;
+use concur_core::internal::CollectMap;
 use concur_directory::ClusterView;
 use std::collections::BTreeMap;
 
@@ -45,12 +46,12 @@ impl Observed {
         let mut view = spec.settled_view(crate::find).map_err(|error| Error::in_system(error, system, &[]))?;
         for namespace in &mut view.namespaces {
             let weighted_voters = listed.members.iter().filter(|member| member.weight != 1 && namespace.voters.contains(&member.name));
-            namespace.weights = weighted_voters.map(|member| (member.name.clone(), member.weight)).collect();
+            namespace.weights = weighted_voters.map(|member| (member.name.clone(), member.weight)).collect_map();
             namespace.is_primary = namespace.name == system.primary_name();
         }
 
         let settings = listed.node_settings();
-        let node_settings = listed.members.into_iter().map(|member| (member.name, settings.clone())).collect();
+        let node_settings = listed.members.into_iter().map(|member| (member.name, settings.clone())).collect_map();
         Ok(Self { node_settings, ..Self::new(view) })
     }
 

@@ -12,6 +12,7 @@ use crate::error::NodeError;
 use crate::groups::control::{ControlRequest, GroupError, GroupSource, LocalGroup, NodeSnapshot, StartReply, StopReply};
 use crate::peers::GroupListing;
 use bytes::Bytes;
+use concur_core::internal::CollectMap;
 use concur_core::{GroupId, Health};
 use concur_store::engine::EngineCommand;
 use std::task::{Context, Poll};
@@ -66,11 +67,11 @@ impl Host {
             Some((listing.id, LocalGroup { entry, configuration, is_per_key, is_leader, is_removed, out_of_space, stored_position }))
         };
         NodeSnapshot {
-            groups: self.membership.listings.iter().filter_map(local_group).collect(),
+            groups: self.membership.listings.iter().filter_map(local_group).collect_map(),
             connected_nodes: self.connected_nodes.clone(),
-            peer_incarnations: self.peer_info.iter().map(|(&node, info)| (node, info.identity.incarnation)).collect(),
-            peer_regions: self.peer_info.iter().filter_map(|(&node, info)| Some((node, info.identity.region.clone()?))).collect(),
-            peer_extensions: self.peer_info.iter().map(|(&node, info)| (node, info.extensions.clone())).collect(),
+            peer_incarnations: self.peer_info.iter().map(|(&node, info)| (node, info.identity.incarnation)).collect_map(),
+            peer_regions: self.peer_info.iter().filter_map(|(&node, info)| Some((node, info.identity.region.clone()?))).collect_map(),
+            peer_extensions: self.peer_info.iter().map(|(&node, info)| (node, info.extensions.clone())).collect_map(),
             newest_peer_directory: self.connected_nodes.iter().filter_map(|node| Some(self.peer_info.get(node)?.directory_history)).max(),
             discovered_directory: self.membership.discovered_directory.clone(),
             client_address: self

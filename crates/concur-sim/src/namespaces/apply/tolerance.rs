@@ -16,6 +16,7 @@ use crate::cluster::node::node_index;
 use crate::namespaces::apply::voter_names;
 use crate::namespaces::apply_state::{Failures, ToleranceBounds};
 use crate::namespaces::world::{PRIMARY_ID, World, directory_of};
+use concur_core::internal::CollectMap;
 use concur_core::{GroupId, Phase, ReplicaSet};
 use concur_directory::{Availability, Command, Directory, Operation, keyspace_of_shard};
 use concur_peers::{Change, Configuration, Role};
@@ -24,7 +25,7 @@ use std::collections::{BTreeMap, BTreeSet};
 impl World<'_> {
     pub(super) fn reset_tolerance_bounds(&mut self) {
         let groups = self.run.ledger.directory.live_namespaces().map(|(group, _)| group);
-        let start_epochs = groups.map(|group| (group, self.latest_configuration(group).epoch)).collect();
+        let start_epochs = groups.map(|group| (group, self.latest_configuration(group).epoch)).collect_map();
         let bounds = &mut self.run.apply.tolerance;
         bounds.start_epochs = start_epochs;
         bounds.announced.clear();

@@ -15,6 +15,7 @@ use crate::schedule::{Options, Schedule};
 use crate::script::Script;
 use crate::store::new_store;
 use bytes::Bytes;
+use concur_core::internal::CollectMap;
 use concur_core::{Epoch, Footprint, GroupId, ReplicaId, Rng, Strategy, Time, Wire};
 use concur_directory::{Directory, DirectoryError, DirectoryRequest, Environment, KeyspaceChange, NODES_MAX, NewRoute};
 use concur_kv::cross_txn::{
@@ -149,7 +150,7 @@ fn place_shards(load: &KeyspaceLoad, options: &Options) -> Result<Vec<Arc<Config
             .entry(id)
             .and_modify(|shard| shard.configuration.first = shard.configuration.member_by_name(&leader).map(|member| member.id));
     }
-    let by_name = BTreeMap::from_iter(directory.namespaces.into_values().map(|shard| (shard.name, Arc::new(shard.configuration))));
+    let by_name = directory.namespaces.into_values().map(|shard| (shard.name, Arc::new(shard.configuration))).collect_map();
     Ok(by_name.into_values().collect())
 }
 
