@@ -1,24 +1,37 @@
 #!/usr/bin/env python3
-"""Writes a release's `strict-access/` and `scheduler/`, which `tests/system/released_data` opens.
+"""Writes a release's `strict-access/`, `scheduler/`, `deadlines/` and `deployment/`, which `tests/system/released_data` opens.
 
 usage: record_data.py CONCUR SCHEDULER OUTPUT     (the release's two binaries, and its directory in `data/`)
 
-Needs age, GNU cp and tar, xz and the loopback ports 19411 to 19443.
+Needs age, faketime, OpenSSL 3, GNU cp and tar, xz and the loopback ports 19411 to 19472.
 """
+import json
+import os
+import secrets
 import subprocess
 import sys
+import tempfile
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tools/testkit"))
 from cluster import Cluster, StartMode
+from testkit import encode
 
 STRICT_ACCESS_BASE_PORT = 19410
 SCHEDULER_BASE_PORT = 19430
+DEADLINES_BASE_PORT = 19450
+DEPLOYMENT_PEER_PORT = 19472
 # Nothing listens here, so the result of a job stays in the outbox.
 WEBHOOK = "127.0.0.1:19439"
 # The members must stop within this time, and the test waits for the rest of it.
 SHORT_TIMER_SECONDS = 5
 LONG_TIMER_SECONDS = 3600
+# The nodes must stop within this time too.
+SHORT_TTL_SECONDS = 5
+LONG_TTL_SECONDS = 3600
+# Deadlines and certificates follow the wall clock. With this offset, the data is already old on the day of its release.
+CLOCK_OFFSET = "-3650d"
+CERTIFICATE_DAYS = 365_000
 
 STRICT_ACCESS_COMMANDS = [
     "put hello world",
@@ -72,6 +85,89 @@ def record_scheduler(scheduler, output):
         (output / "changes.expected").write_text("\n".join(changes) + "\n")
 
 
+def record_deadlines(concur, output):
+    output.mkdir()
+    flags = ["--log-segment-bytes", "1MiB"]
+    with Cluster(concur, 3, StartMode.NODES, flags=flags) as cluster:
+        clock = past_clock_variables()
+        cluster.environment.update(clock)
+        cluster.launcher = ["env", *(f"{name}={value}" for name, value in clock.items())]
+        set_fixed_ports(cluster, DEADLINES_BASE_PORT)
+        cluster.start()
+
+        cluster.retry("namespace create patients")
+        cluster.retry("put patient/1 kept-diagnosis -n patients")
+        revision = cluster.query("put patient/2 erased-diagnosis -n patients")["revision"]
+        receipt = cluster.query("erase patient/2 --within 24h -n patients")["id"]
+        (output / "receipt.json").write_text(cluster.attempt(f"audit receipt {receipt} -o json").stdout)
+        assert cluster.run(f"get patient/2 --revision {revision} --value-only -n patients") == "erased-diagnosis"
+
+        cluster.retry("namespace create sessions")
+        cluster.retry("put permanent value -n sessions")
+        put_with_ttl(cluster, "long", LONG_TTL_SECONDS)
+        put_with_ttl(cluster, "short", SHORT_TTL_SECONDS)
+
+        stop_and_pack(cluster, output / "nodes.txz")
+
+        cluster.launch()
+        has_short_key = cluster.retry("get short --count-only -n sessions") == "1"
+        assert has_short_key, "the short TTL may have ended before the nodes stopped; repeat on an idle machine"
+
+
+def put_with_ttl(cluster, key, ttl_seconds):
+    """Only a transaction can give a key a TTL."""
+    ticket = cluster.call("concur/txn/begin", {"any_namespace": True}, "sessions", "n1")["ticket"]
+    request = {
+        "id": f"{ticket}-{secrets.token_hex(16)}",
+        "age": {"started_ms": 1, "nonce": 1},
+        "part": {"success": [{"request_put": {"key": encode(key), "value": encode("value")}}]},
+        "guard": {"ttls": [{"operation": 0, "ttl_s": ttl_seconds}]},
+    }
+    reply = cluster.post("n1", "concur/txn/commit", request, "sessions")
+    assert reply.get("outcome") == "COMMITTED", json.dumps(reply)
+
+
+def record_deployment(concur, output):
+    output.mkdir()
+    environment = {"PATH": os.environ["PATH"], "CONCUR_BCRYPT_COST": "4", "CONCUR_LOG_SEGMENT_BYTES": "1MiB", **past_clock_variables()}
+    with tempfile.TemporaryDirectory() as scratch:
+        options = {"cwd": scratch, "env": environment}
+
+        def run(program, arguments):
+            return subprocess.run([program, *arguments.split()], check=True, stdout=subprocess.PIPE, text=True, **options).stdout
+
+        run(concur, f"init --out prod --hosts 127.0.0.1:{DEPLOYMENT_PEER_PORT}")
+
+        # `init` has no option for the lifetimes. The certificates are signed again, and keep their keys, names and extensions.
+        ca = Path(scratch, "prod/ca.pem")
+        ca.write_text(run("openssl", f"x509 -in {ca} -key prod/secrets/ca.key -days {CERTIFICATE_DAYS}"))
+        node = Path(scratch, "prod/secrets/nodes/n1.pem")
+        run("openssl", f"x509 -in {node} -key {node} -x509toreq -copy_extensions copy -out request.pem")
+        certificate = run("openssl", f"x509 -req -in request.pem -copy_extensions copy -CA {ca} -CAkey prod/secrets/ca.key -days {CERTIFICATE_DAYS}")
+        node.write_text(certificate + run("openssl", f"pkey -in {node}"))
+        run(concur, "bundle create prod --new-cluster")
+
+        # With `--dir`, the installation touches neither /etc nor systemd.
+        run(concur, "bundle install prod/bundles/n1.tar --dir prod/nodes/n1")
+        with subprocess.Popen([concur, "serve", "--bundle", "prod/nodes/n1"], stderr=subprocess.DEVNULL, **options) as server:
+            try:
+                run(concur, "apply prod/system.toml --yes --client-profile prod/client.toml")
+                run(concur, "put hello world --client-profile prod/client.toml")
+            finally:
+                server.terminate()
+        assert server.returncode == 0
+
+        Path(scratch, "sparse").mkdir()
+        run("cp", "-a --sparse=always prod sparse/prod")
+        pack(Path(scratch, "sparse"), ["prod"], output / "prod.txz")
+
+
+def past_clock_variables():
+    """The variables that set a program's wall clock back. The `faketime` command itself would not pass signals on to a node."""
+    library = subprocess.check_output(["faketime", "-m", "-f", CLOCK_OFFSET, "printenv", "LD_PRELOAD"], text=True).strip()
+    return {"LD_PRELOAD": library, "FAKETIME": CLOCK_OFFSET, "FAKETIME_DONT_FAKE_MONOTONIC": "1"}
+
+
 def set_fixed_ports(cluster, base_port):
     for number, node in enumerate(cluster.nodes.values(), start=1):
         node.client = node.advertised_client = f"127.0.0.1:{base_port + number}"
@@ -99,3 +195,5 @@ if len(sys.argv) != 4:
 concur_binary, scheduler_binary, release = (Path(argument).resolve() for argument in sys.argv[1:])
 record_strict_access(concur_binary, release / "strict-access")
 record_scheduler(scheduler_binary, release / "scheduler")
+record_deadlines(concur_binary, release / "deadlines")
+record_deployment(concur_binary, release / "deployment")

@@ -1,7 +1,9 @@
 //! Backward compatibility with the data directories and snapshots of released commits, in `tests/released`.
 //!
-//! The data directories contain their members' addresses, so the tests that open them lock fixed ports. Restores use free ports.
+//! The data directories contain their members' addresses, so most tests that open them lock fixed ports. Restores use free ports.
 
+mod deadlines;
+mod deployment;
 mod strict_access;
 mod typed_machine;
 
@@ -172,7 +174,7 @@ async fn released_clusters_found_a_directory_and_keep_their_namespaces() {
 #[ignore = "needs the ports 19371 to 19386; `cargo xtask ci` runs it"]
 fn released_directory_keeps_its_namespaces_and_audit_log() {
     let _ports = COMMON_PORTS.lock();
-    for data in release_subdirs("directory", 3) {
+    for data in release_subdirs("directory", 4) {
         let mut cluster = released_cluster().with_regions(&["", "virginia", "virginia", "virginia", "frankfurt", "paris", "ireland"]);
         unpack_into(&cluster, &data.join("nodes.txz"));
         MEMBERS.into_iter().for_each(|i| cluster.start(i));
@@ -192,7 +194,7 @@ fn released_directory_keeps_its_namespaces_and_audit_log() {
 #[test]
 #[ignore = "run by `cargo xtask ci released`"]
 fn released_backup_is_restored() {
-    for data in release_subdirs("directory", 3) {
+    for data in release_subdirs("directory", 4) {
         let cluster = cluster_on_free_ports().with_config("").with_regions(&["", "frankfurt", "paris", "ireland"]);
         unpack(data.join("backup.txz").to_str().unwrap(), cluster.dir());
         for i in MEMBERS {
@@ -206,7 +208,7 @@ fn released_backup_is_restored() {
 #[ignore = "needs the ports 19371 to 19383; `cargo xtask ci` runs it"]
 fn released_node_list_keeps_its_data_users_and_transaction_scope() {
     let _ports = COMMON_PORTS.lock();
-    for data in release_subdirs("node-list", 2) {
+    for data in release_subdirs("node-list", 3) {
         let cluster = released_cluster().with_start_mode(StartMode::NodeList).with_root_password();
         unpack_into(&cluster, &data.join("nodes.txz"));
         let cluster = start_members(cluster);
@@ -221,7 +223,7 @@ fn released_node_list_keeps_its_data_users_and_transaction_scope() {
 #[test]
 #[ignore = "run by `cargo xtask ci released`"]
 fn released_backup_stream_is_restored_online() {
-    for data in release_subdirs("node-list", 2) {
+    for data in release_subdirs("node-list", 3) {
         let cluster = start_members(cluster_on_free_ports().with_start_mode(StartMode::NodeList).with_root_password());
         fs::write(cluster.dir().join("backup.tar"), decompress(&data.join("backup.txz"))).unwrap();
         cluster.cli().retry("namespace restore --all --from backup.tar --yes");
@@ -256,7 +258,7 @@ fn list_stores(cli: &Cli, names: [&str; 4]) -> String {
 
 fn releases() -> Vec<PathBuf> {
     let releases = sorted_dir_entries(&repository_path("tests/released/data"));
-    assert!(releases.len() >= 5, "{releases:?}");
+    assert!(releases.len() >= 6, "{releases:?}");
     releases
 }
 

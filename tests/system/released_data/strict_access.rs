@@ -9,7 +9,7 @@ const PORTS: FixedPorts = FixedPorts { base: 19410 };
 #[ignore = "needs the ports 19411 to 19423; `cargo xtask ci` runs it"]
 fn released_cluster_still_enforces_strict_access() {
     let _ports = PORTS.lock();
-    for data in release_subdirs("strict-access", 1) {
+    for data in release_subdirs("strict-access", 2) {
         // Without `--strict-access`, the setting can only come from the data.
         let mut cluster = PORTS.cluster().with_start_mode(StartMode::NodeList).with_root_password();
         unpack_into(&cluster, &data.join("nodes.txz"));
@@ -30,7 +30,7 @@ fn released_cluster_still_enforces_strict_access() {
 #[test]
 #[ignore = "needs age; `cargo xtask ci` runs it"]
 fn released_encrypted_backup_is_restored_with_strict_access() {
-    for data in release_subdirs("strict-access", 1) {
+    for data in release_subdirs("strict-access", 2) {
         let cluster = cluster_on_free_ports().with_root_password();
         unpack(data.join("encrypted-backup.txz").to_str().unwrap(), cluster.dir());
 

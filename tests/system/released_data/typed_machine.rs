@@ -21,7 +21,7 @@ const STATES_AFTER_SHORT_TIMER: [State; 4] = [Done, Running, Queued, Queued];
 #[ignore = "needs the ports 19431 to 19443; `cargo xtask ci` runs it"]
 async fn released_scheduler_keeps_its_timers_events_and_outbox() {
     let _ports = PORTS.lock();
-    for data in release_subdirs("scheduler", 1) {
+    for data in release_subdirs("scheduler", 2) {
         let cluster = PORTS.cluster().with_config("[[namespace]]\nname = \"jobs\"\nmachine = \"scheduler\"\n");
         unpack_into(&cluster, &data.join("nodes.txz"));
         let system = System::from_toml(&fs::read_to_string(cluster.config_path()).unwrap()).unwrap();

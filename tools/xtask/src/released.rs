@@ -19,7 +19,7 @@ struct Programs {
 }
 
 const EXAMPLE_CRATES: [&str; 3] = ["concur", "concur-client", "concur-viz"];
-const PROGRAMS: [Programs; 4] = [
+const PROGRAMS: [Programs; 5] = [
     Programs {
         commit: "0458f46",
         protocol_dir: "concur-example-viewstamped",
@@ -60,6 +60,21 @@ const PROGRAMS: [Programs; 4] = [
             "concur-client/tests/integration/admin.rs",
             "concur-client/tests/integration/auth.rs",
             "concur-client/tests/integration/cache.rs",
+            "concur-client/tests/integration/cluster.rs",
+            "concur-client/tests/integration/nearest.rs",
+            "concur-client/tests/integration/outcomes.rs",
+            "concur-client/tests/integration/read_levels.rs",
+            "concur/tests/integration/observation.rs",
+            "concur-lab/tests/integration/main.rs",
+            "../examples/scheduler/src/lib.rs",
+            "../examples/viewstamped/tests/examination.rs",
+        ],
+    },
+    Programs {
+        commit: "da11f77f",
+        protocol_dir: "../examples/viewstamped",
+        test_files: &[
+            "concur-client/tests/integration/auth.rs",
             "concur-client/tests/integration/cluster.rs",
             "concur-client/tests/integration/nearest.rs",
             "concur-client/tests/integration/outcomes.rs",
