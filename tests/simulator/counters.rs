@@ -1,11 +1,11 @@
 //! A second kind of state machine: independent counters, with their own workload and checker.
 
+use crate::SHRINK_BUDGET;
 use bytes::Bytes;
 use concur_core::{ApplyContext, Corrupt, Footprint, Freshness, Rng, StateMachine, Wire};
 use concur_sim::kind::{Checker, GeneratedOperation, History, Kind, Machine, OpId, OperationMix, Ordering, ReadQuery, Workload};
 use concur_sim::{Group, Operation, OperationKind, Options, Simulator, SweepConfig, Verdict, Violation};
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 /// A deliberate mistake in the state machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -183,7 +183,7 @@ fn checker_of_a_kind_reports_wrong_replies() {
 fn failing_run_of_a_kind_shrinks() {
     let simulator = Simulator::new(&CountersKind(Some(Defect::WrapsAround)));
     let schedule = simulator.generate(&Options { faults: Vec::new(), ..options("raft") }, 0);
-    let shrink_result = simulator.shrink(&schedule, Duration::from_secs(60)).expect("the run fails");
+    let shrink_result = simulator.shrink_within(&schedule, SHRINK_BUDGET).expect("the run fails");
     assert!(
         matches!(&shrink_result.outcome.verdict, Verdict::Violated(violation) if violation.kind == "sum"),
         "{:?}",

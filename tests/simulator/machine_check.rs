@@ -1,8 +1,9 @@
 //! `check_state_machine` accepts a correct machine, and names the rule that each defect breaks.
 
+use crate::default_machine_check;
 use bytes::Bytes;
 use concur_core::{ApplyContext, Change, Corrupt, Footprint, Rng, StateMachine, Wire};
-use concur_sim::{MachineCheck, MachineFailure};
+use concur_sim::{MachineCheck, MachineFailure, ShrinkBudget};
 use std::collections::{BTreeMap, HashMap};
 use std::time::UNIX_EPOCH;
 
@@ -104,7 +105,7 @@ fn check(defect: Defect, parameters: MachineCheck) -> Result<(), MachineFailure>
 
 #[test]
 fn correct_machine_passes() {
-    check(Defect::None, MachineCheck { simulations: 1, ..MachineCheck::default() }).unwrap();
+    check(Defect::None, MachineCheck { simulations: 1, ..default_machine_check() }).unwrap();
 }
 
 #[test]
@@ -121,12 +122,20 @@ fn each_defect_is_reported_with_its_rule_and_a_short_sequence() {
         (Defect::TrustsInput, "panic", 1),
     ];
     // Most of each check's time is a pause.
-    let checks = cases.map(|(defect, ..)| std::thread::spawn(move || check(defect, MachineCheck::default())));
+    let checks = cases.map(|(defect, ..)| std::thread::spawn(move || check(defect, default_machine_check())));
     for ((defect, rule, commands_max), check) in cases.into_iter().zip(checks) {
         let failure = check.join().unwrap().unwrap_err();
         println!("{defect:?}: {failure}");
         assert!(failure.rule == rule && failure.commands.len() <= commands_max);
     }
+}
+
+#[test]
+fn budget_of_one_run_leaves_the_sequence_whole() {
+    let parameters = MachineCheck { shrink_budget: ShrinkBudget::Runs(1), ..MachineCheck::default() };
+    let sequence_length = parameters.sequence_length;
+    let failure = check(Defect::ReadsClock, parameters).unwrap_err();
+    assert!(failure.commands.len() >= sequence_length, "{failure}");
 }
 
 #[test]
@@ -145,9 +154,9 @@ fn matrix_store_passes() {
 #[test]
 #[ignore = "cargo xtask full matrix"]
 fn matrix() {
-    assert_eq!(check(Defect::ReadsClockInSeconds, MachineCheck::default()).unwrap_err().rule, "determinism");
-    let failure = check(Defect::LoadsOnlySmallBalances, MachineCheck { sequence_length: 4, ..MachineCheck::default() }).unwrap_err();
+    assert_eq!(check(Defect::ReadsClockInSeconds, default_machine_check()).unwrap_err().rule, "determinism");
+    let failure = check(Defect::LoadsOnlySmallBalances, MachineCheck { sequence_length: 4, ..default_machine_check() }).unwrap_err();
     println!("{failure}");
     assert_eq!(failure.rule, "replication");
-    check(Defect::None, MachineCheck { simulations: 30, ..MachineCheck::default() }).unwrap();
+    check(Defect::None, MachineCheck { simulations: 30, ..default_machine_check() }).unwrap();
 }

@@ -1,5 +1,6 @@
 //! The checks find a typed machine's plain fields, and tell compatible changes of its types from incompatible ones.
 
+use crate::default_machine_check;
 use concur_core::Rng;
 use concur_sim::{MachineCheck, MachineFailure};
 use concur_typed::{Context, Events, Machine, Map, Maps, Outbox, Typed, encode_command};
@@ -74,7 +75,7 @@ impl<const VERSION: u32, C: Part, Q: Part, R: Part, A: Part, V: Part, E: Part, F
 }
 
 fn parameters() -> MachineCheck {
-    MachineCheck { sequences: 2, sequence_length: 4, simulations: 0, second_process: false, ..MachineCheck::default() }
+    MachineCheck { sequences: 2, sequence_length: 4, simulations: 0, second_process: false, ..default_machine_check() }
 }
 
 fn upgrade_to<New: Machine<Command: Part>>() -> Result<(), MachineFailure> {

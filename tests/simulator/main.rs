@@ -44,3 +44,13 @@ mod transactions;
 mod tree;
 mod typed_machines;
 mod wide_area;
+
+use concur_sim::{MachineCheck, ShrinkBudget};
+
+/// Tests assert on shrunk runs, which a budget in time would make depend on the machine's load.
+const SHRINK_BUDGET: ShrinkBudget = ShrinkBudget::Runs(2000);
+
+/// The default parameters, with a budget in runs.
+fn default_machine_check() -> MachineCheck {
+    MachineCheck { shrink_budget: SHRINK_BUDGET, ..MachineCheck::default() }
+}

@@ -1,11 +1,13 @@
 //! Runs are deterministic, and the simulator catches a broken protocol, shrinks the failing run and replays it.
 
+use crate::SHRINK_BUDGET;
 use crate::seed_search::{assert_valid_and_covers, options, run_seed};
 use concur_core::{
     Boot, CommitPath, Context, Corrupt, Family, Floor, Frontier, Input, Inspection, Instance, Ordering, Protocol, Strategy, Traits, Urgent,
     Value, wire_enum,
 };
-use concur_sim::{CheckMode, Fault, Options, Schedule, SweepConfig, Verdict, run, run_traced, shrink, sweep};
+use concur_sim::kind::StoreKind;
+use concur_sim::{CheckMode, Fault, Options, Schedule, ShrinkBudget, Simulator, SweepConfig, Verdict, run, run_traced, shrink, sweep};
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -59,7 +61,8 @@ fn failing_runs_of_namespaces_and_trees_are_shrunk() {
     };
     let options = Options { faults: vec![Fault::PowerLossAll, Fault::Loss], ..Options::new(strategy) };
     for mode in [CheckMode::Namespaces, CheckMode::Tree] {
-        let report = mode.report(&SweepConfig { threads: 1, failures_max: 1, ..SweepConfig::new(options.clone(), 0, 100) }, |_| {});
+        let config = SweepConfig { threads: 1, failures_max: 1, shrink_budget: SHRINK_BUDGET, ..SweepConfig::new(options.clone(), 0, 100) };
+        let report = mode.report(&config, |_| {});
         let (_, shrunk) = report.text.split_once(" shrunk in ").expect("a run restarts its nodes");
         assert!(shrunk.contains(" 0 turns") && shrunk.matches("begins: ").count() == 1, "{}", report.text);
         assert_eq!(report.exit_code, 1);
@@ -76,7 +79,7 @@ fn protocol_without_quorums_is_caught_and_shrunk() {
     assert_eq!(result.failures[0].replay, replay_command, "the CLI does not know this protocol");
 
     let schedule = Schedule::generate(&options, seed);
-    let shrink_result = shrink(&schedule, Duration::from_secs(20)).expect("the schedule fails");
+    let shrink_result = Simulator::new(&StoreKind).shrink_within(&schedule, SHRINK_BUDGET).expect("the schedule fails");
     assert!(shrink_result.schedule.operation_count() <= 6, "{}", shrink_result.schedule);
     let (Verdict::Violated(original_violation), Verdict::Violated(shrunk_violation)) =
         (run(&schedule).verdict, shrink_result.outcome.verdict)
@@ -85,6 +88,19 @@ fn protocol_without_quorums_is_caught_and_shrunk() {
     };
     assert_eq!(original_violation.kind, shrunk_violation.kind);
     assert!(shrink_result.trace.render_diagram(3, 100).contains("executed 0.0"), "{}", shrink_result.trace.render_diagram(3, 100));
+}
+
+#[test]
+fn shrinking_stops_when_its_budget_is_spent() {
+    let options = Options { faults: Vec::new(), replicas: Some(3), ..Options::new(Strategy::of::<NoQuorum>()) };
+    let schedule = Schedule::generate(&options, 1_000_000);
+
+    let after_three_runs = Simulator::new(&StoreKind).shrink_within(&schedule, ShrinkBudget::Runs(3)).expect("the schedule fails");
+    assert_eq!(after_three_runs.runs, 3);
+
+    let without_time = shrink(&schedule, Duration::ZERO).expect("the schedule fails");
+    assert_eq!(without_time.runs, 1);
+    assert_eq!(without_time.schedule.operation_count(), schedule.operation_count());
 }
 
 #[test]

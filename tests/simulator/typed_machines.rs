@@ -1,5 +1,6 @@
 //! The checks of typed machines: timeouts, a second process, upgrades, and the simulation of their collections.
 
+use crate::default_machine_check;
 use crate::seed_search::{assert_valid_and_covers, options};
 use concur_core::{ELAPSED_MS_MAX, Rng};
 use concur_sim::{CheckMode, MachineCheck, MachineFailure};
@@ -97,7 +98,7 @@ fn generate(rng: &mut Rng) -> Command {
 }
 
 fn parameters() -> MachineCheck {
-    MachineCheck { sequences: 2, sequence_length: 3, simulations: 0, ..MachineCheck::default() }
+    MachineCheck { sequences: 2, sequence_length: 3, simulations: 0, ..default_machine_check() }
 }
 
 fn check<const VARIATION: u8>(timeout_max: Option<Duration>) -> Result<(), MachineFailure> {

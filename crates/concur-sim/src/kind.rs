@@ -2,7 +2,7 @@
 //! replies.
 //!
 //! [`Simulator`](crate::Simulator) runs any kind. [`run`](crate::run()), [`sweep`](crate::sweep()) and the other free functions run
-//! [`StoreKind`], the key-value store. The simulator's integration test `counters.rs` is a complete kind to copy from.
+//! [`StoreKind`], the key-value store. The test `tests/simulator/counters.rs` is a complete kind to copy from.
 //!
 //! The simulator checks these invariants for every kind:
 //!

@@ -98,7 +98,7 @@ pub use report::Report;
 pub use run::{run, run_traced};
 pub use schedule::{Client, Group, Network, Operation, OperationKind, Options, Schedule, Tuning};
 pub use scripted_run::ScriptedRun;
-pub use shrink::{ShrinkResult, shrink};
+pub use shrink::{ShrinkBudget, ShrinkResult, shrink};
 pub use simulator::Simulator;
 pub use store::transactions;
 pub use sweep::{Failure, Progress, Sweep, SweepConfig, sweep};

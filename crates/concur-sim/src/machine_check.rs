@@ -15,6 +15,7 @@ pub use upgrade::check_upgrade;
 
 use crate::checkers::ledger::Violation;
 use crate::panic_guard::{forbid_panics, ignore_panics};
+use crate::shrink::{BudgetMeter, ShrinkBudget};
 use bytes::Bytes;
 use concur_core::{ELAPSED_MS_MAX, Rng, StateMachine};
 use rules::{Action, Rules, Step};
@@ -87,6 +88,9 @@ pub struct MachineCheck {
     /// Whether to compare states with a second process, which runs the calling test or `main` again up to this check. By default only a
     /// `#[test]` does so. Turn it off if the code before the check must not run twice.
     pub second_process: bool,
+    /// The limit for shrinking a failure. The default is 10 s. With a budget in time, the check also skips the longer waits if `elapse` is
+    /// slow. With a budget in runs it skips none, so its result does not depend on the machine's speed.
+    pub shrink_budget: ShrinkBudget,
 }
 
 /// A rule that a state machine broke. `Debug` prints the same text as `Display`, so that `unwrap` shows it.
@@ -104,7 +108,16 @@ pub struct MachineFailure {
 impl Default for MachineCheck {
     fn default() -> Self {
         let second_process = second_process::current_test().is_some();
-        Self { seed: 0, sequences: 32, sequence_length: 32, simulations: 4, queries: Vec::new(), timeout_max: None, second_process }
+        Self {
+            seed: 0,
+            sequences: 32,
+            sequence_length: 32,
+            simulations: 4,
+            queries: Vec::new(),
+            timeout_max: None,
+            second_process,
+            shrink_budget: ShrinkBudget::Time(SHRINK_TIME_MAX),
+        }
     }
 }
 
@@ -153,15 +166,17 @@ impl MachineCheck {
             _ => {}
         }
 
-        // Determinism comes first, because its absence breaks the other rules too.
-        check_sequences(&sequences, &|steps| rules.check_determinism(steps, SHORT_PAUSE))?;
-        check_sequences(&[sequences[..sequences.len().min(4)].concat()], &|steps| rules.check_determinism(steps, LONG_PAUSE))?;
-        check_sequences(&truncated_sequences, &|steps| rules.check_determinism(steps, Duration::ZERO))?;
-        check_sequences(&sequences, &|steps| rules.check_storage(steps))?;
-        check_unstored_state(&rules, &sequences)?;
-        check_sequences(&sequences, &|steps| rules.check_footprints(steps))?;
+        let budget = self.shrink_budget;
 
-        let round_count = check_rounds(&rounds, &|steps| {
+        // Determinism comes first, because its absence breaks the other rules too.
+        check_sequences(budget, &sequences, &|steps| rules.check_determinism(steps, SHORT_PAUSE))?;
+        check_sequences(budget, &[sequences[..sequences.len().min(4)].concat()], &|steps| rules.check_determinism(steps, LONG_PAUSE))?;
+        check_sequences(budget, &truncated_sequences, &|steps| rules.check_determinism(steps, Duration::ZERO))?;
+        check_sequences(budget, &sequences, &|steps| rules.check_storage(steps))?;
+        check_unstored_state(budget, &rules, &sequences)?;
+        check_sequences(budget, &sequences, &|steps| rules.check_footprints(steps))?;
+
+        let round_count = check_rounds(budget, &rounds, &|steps| {
             rules.check_determinism(steps, SHORT_PAUSE)?;
             rules.check_storage(steps)
         })?;
@@ -176,7 +191,7 @@ impl MachineCheck {
             let message = "no command changes the image. Store the whole state, and generate commands that the machine accepts".into();
             return Err(MachineFailure { rule: "effect", message, commands: Vec::new() });
         }
-        replication::check(&new_machine, &sequences.concat(), self.seed, self.simulations, SHRINK_TIME_MAX)
+        replication::check(&new_machine, &sequences.concat(), self.seed, self.simulations, budget)
             .map_err(|(message, commands)| MachineFailure { rule: "replication", message, commands })
     }
 
@@ -186,12 +201,12 @@ impl MachineCheck {
 
     fn check_timers(&self, sequences: &[Vec<Step>], check: SequenceCheck<'_>) -> Result<(), MachineFailure> {
         if self.timeout_max.is_some() {
-            return check_sequences(sequences, check);
+            return check_sequences(self.shrink_budget, sequences, check);
         }
         match forbid_panics(|| sequences.iter().try_for_each(|steps| check(steps))) {
             Ok(Ok(())) => {}
             Ok(Err(pending)) => warn(&format!("{}. Set `MachineCheck::timeout_max` to see the commands", pending.message)),
-            Err(_) => check_sequences(sequences, check)?,
+            Err(_) => check_sequences(self.shrink_budget, sequences, check)?,
         }
         Ok(())
     }
@@ -236,13 +251,17 @@ impl fmt::Debug for MachineFailure {
 impl std::error::Error for MachineFailure {}
 
 /// Looks for state that only queries read, and warns if some may remain unnoticed.
-fn check_unstored_state<M: StateMachine>(rules: &Rules<'_, M>, sequences: &[Vec<Step>]) -> Result<(), MachineFailure> {
+fn check_unstored_state<M: StateMachine>(
+    budget: ShrinkBudget,
+    rules: &Rules<'_, M>,
+    sequences: &[Vec<Step>],
+) -> Result<(), MachineFailure> {
     let machine = (rules.new_machine)();
     match machine.unlisted_field_bytes() {
         Some(0) => {}
         Some(size_bytes) => {
             let queries = make_up_queries(&machine);
-            check_sequences(sequences, &|steps| rules.check_unlisted_fields(steps, &queries))?;
+            check_sequences(budget, sequences, &|steps| rules.check_unlisted_fields(steps, &queries))?;
             warn(&format!(
                 "the machine has {size_bytes} bytes of fields that `Machine::maps` does not list. They are not stored, and the check cannot \
                  tell whether they change. Derive `MachineState`, which names such fields"
@@ -279,14 +298,15 @@ fn warn(message: &str) {
 }
 
 /// Returns the number of rounds that there was time for.
-fn check_rounds(rounds: &[Round], check: SequenceCheck<'_>) -> Result<usize, MachineFailure> {
+fn check_rounds(budget: ShrinkBudget, rounds: &[Round], check: SequenceCheck<'_>) -> Result<usize, MachineFailure> {
+    let is_time_limited = matches!(budget, ShrinkBudget::Time(_));
     let mut time_max = None;
     for (count, round) in (1..).zip(rounds) {
         let start = Instant::now();
-        check_sequences(&round.sequences, check)?;
+        check_sequences(budget, &round.sequences, check)?;
 
         let time = start.elapsed();
-        if count < rounds.len() && time > *time_max.get_or_insert(ROUND_TIME_MAX.max(time * 2)) {
+        if is_time_limited && count < rounds.len() && time > *time_max.get_or_insert(ROUND_TIME_MAX.max(time * 2)) {
             warn(&format!("`elapse` is too slow to check timeouts above {}", describe_duration(round.wait_ms)));
             return Ok(count);
         }
@@ -294,19 +314,22 @@ fn check_rounds(rounds: &[Round], check: SequenceCheck<'_>) -> Result<usize, Mac
     Ok(rounds.len())
 }
 
-fn check_sequences(sequences: &[Vec<Step>], check: SequenceCheck<'_>) -> Result<(), MachineFailure> {
+fn check_sequences(budget: ShrinkBudget, sequences: &[Vec<Step>], check: SequenceCheck<'_>) -> Result<(), MachineFailure> {
     let check = |steps: &[Step]| -> Result<(), Violation> { forbid_panics(|| check(steps))? };
-    sequences.iter().try_for_each(|steps| check(steps).map_err(|violation| shrink_sequence(steps.clone(), violation, &check)))
+    sequences.iter().try_for_each(|steps| check(steps).map_err(|violation| shrink_sequence(budget, steps.clone(), violation, &check)))
 }
 
 /// Removes ever smaller ranges of steps, as long as the same rule breaks.
-fn shrink_sequence(mut steps: Vec<Step>, mut violation: Violation, check: SequenceCheck<'_>) -> MachineFailure {
-    let (deadline, mut range_length, mut stable_passes) = (Instant::now() + SHRINK_TIME_MAX, steps.len(), 0);
+fn shrink_sequence(budget: ShrinkBudget, mut steps: Vec<Step>, mut violation: Violation, check: SequenceCheck<'_>) -> MachineFailure {
+    let mut meter = BudgetMeter::start(budget);
+    let mut range_length = steps.len();
+    let mut stable_passes = 0;
     while stable_passes < ATTEMPTS_PER_CANDIDATE {
         range_length = range_length.div_ceil(2).max(1);
         stable_passes += usize::from(range_length == 1);
         let mut start = 0;
-        while start < steps.len() && range_length < steps.len() && Instant::now() < deadline {
+        while start < steps.len() && range_length < steps.len() && !meter.is_spent() {
+            meter.count_run();
             let candidate = [&steps[..start], &steps[steps.len().min(start + range_length)..]].concat();
             match check(&candidate) {
                 Err(smaller) if smaller.kind == violation.kind => (steps, violation, stable_passes) = (candidate, smaller, 0),

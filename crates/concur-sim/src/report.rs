@@ -6,13 +6,10 @@ use crate::fault::Fault;
 use crate::kind::{Kind, Ordering, StoreKind};
 use crate::outcome::Verdict;
 use crate::schedule::Options;
+use crate::shrink::{DEFAULT_SHRINK_BUDGET, ShrinkBudget};
 use crate::simulator::Simulator;
 use crate::sweep::{Failure, Progress, Sweep, SweepConfig};
 use std::fmt::Write;
-use std::time::Duration;
-
-/// The time allowed for shrinking a failure.
-pub(crate) const SHRINK_BUDGET: Duration = Duration::from_secs(30);
 
 /// The most lines of a trace that are printed.
 pub(crate) const TRACE_LINES_MAX: usize = 160;
@@ -73,7 +70,7 @@ impl Simulator<'_> {
             let _ = writeln!(text, "{}\n  {}", failure.message, failure.replay);
         }
         if let Some(failure) = sweep.failures.first() {
-            write_shrunk_failure(*self, &mut text, options, failure);
+            write_shrunk_failure(*self, &mut text, options, failure, config.shrink_budget);
         }
         Report::conclude(sweep, lacks_coverage, text)
     }
@@ -101,7 +98,7 @@ impl Simulator<'_> {
             Some(false) => (2, "unknown"),
         };
         if let Some(failure) = sweep.failures.first() {
-            write_shrunk_failure(*self, &mut text, options, failure);
+            write_shrunk_failure(*self, &mut text, options, failure, DEFAULT_SHRINK_BUDGET);
         }
         let _ = writeln!(text, "{verdict}");
         Report { sweep, exit_code, verdict, text }
@@ -177,9 +174,9 @@ pub(crate) fn replay_command(simulator: Simulator<'_>, options: &Options, seed: 
 }
 
 /// Shrinks a failure and writes its schedule and trace.
-fn write_shrunk_failure(simulator: Simulator<'_>, text: &mut String, options: &Options, failure: &Failure) {
+fn write_shrunk_failure(simulator: Simulator<'_>, text: &mut String, options: &Options, failure: &Failure, budget: ShrinkBudget) {
     let schedule = simulator.generate(options, failure.seed);
-    if let Some(shrink_result) = simulator.shrink(&schedule, SHRINK_BUDGET) {
+    if let Some(shrink_result) = simulator.shrink_within(&schedule, budget) {
         let _ = writeln!(text, "\nseed {} shrunk in {} runs:\n{}", failure.seed, shrink_result.runs, shrink_result.schedule);
         text.push_str(&shrink_result.trace.render_diagram(shrink_result.schedule.machine_count(), TRACE_LINES_MAX));
         let verdict_text = match &shrink_result.outcome.verdict {

@@ -7,6 +7,9 @@ use crate::script::Script;
 use crate::simulator::Simulator;
 use std::time::{Duration, Instant};
 
+/// The budget for shrinking the failure in a report.
+pub(crate) const DEFAULT_SHRINK_BUDGET: ShrinkBudget = ShrinkBudget::Time(Duration::from_secs(30));
+
 /// A reduced run that fails in the same way as the original.
 #[derive(Debug, Clone)]
 pub struct ShrinkResult {
@@ -20,6 +23,16 @@ pub struct ShrinkResult {
     pub runs: u64,
 }
 
+/// The limit at which shrinking stops, and returns the smallest failing run so far.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ShrinkBudget {
+    /// Real time. The result depends on the machine's speed and load.
+    Time(Duration),
+    /// A number of runs, including the first. The result is the same on every machine, so a test can assert on it.
+    Runs(u64),
+}
+
 /// Shrinks a run that fails, for at most `budget` of real time. `None` if it does not fail.
 pub fn shrink(schedule: &Schedule, budget: Duration) -> Option<ShrinkResult> {
     Simulator::STORE.shrink(schedule, budget)
@@ -28,6 +41,11 @@ pub fn shrink(schedule: &Schedule, budget: Duration) -> Option<ShrinkResult> {
 impl Simulator<'_> {
     /// Like [`shrink`], for this simulator's kind of state machine.
     pub fn shrink(&self, schedule: &Schedule, budget: Duration) -> Option<ShrinkResult> {
+        self.shrink_within(schedule, ShrinkBudget::Time(budget))
+    }
+
+    /// Like [`Self::shrink`], with a budget in time or in runs.
+    pub fn shrink_within(&self, schedule: &Schedule, budget: ShrinkBudget) -> Option<ShrinkResult> {
         let run = |schedule: &Schedule| self.run(schedule);
         let mut shrinker = Shrinker::new(schedule.clone(), &run, budget)?;
         shrinker.truncate_clients();
@@ -43,24 +61,49 @@ impl Simulator<'_> {
                 }
             }
             shrinker.simplify_environment();
-            if schedule_size(&shrinker.smallest) == size_before || shrinker.is_out_of_time() {
+            if schedule_size(&shrinker.smallest) == size_before || shrinker.meter.is_spent() {
                 break;
             }
         }
         let (outcome, trace) = self.run_traced(&shrinker.smallest);
-        Some(ShrinkResult { schedule: shrinker.smallest, outcome, trace, runs: shrinker.run_count })
+        Some(ShrinkResult { schedule: shrinker.smallest, outcome, trace, runs: shrinker.meter.run_count })
     }
 }
 
 /// Like [`shrink`], for a script. Also returns the number of runs.
-pub(crate) fn shrink_script(script: Script, run: &dyn Fn(&Script) -> Outcome, budget: Duration) -> Option<(Script, u64)> {
+pub(crate) fn shrink_script(script: Script, run: &dyn Fn(&Script) -> Outcome, budget: ShrinkBudget) -> Option<(Script, u64)> {
     let (mut shrinker, size) = (Shrinker::new(script, run, budget)?, |script: &Script| script.schedule.episodes.len() + script.turns.len());
     loop {
         let size_before = size(&shrinker.smallest);
         shrinker.remove_ranges(usize::MAX, 0, |script| &mut script.schedule.episodes);
         shrinker.remove_ranges(usize::MAX, 0, |script| &mut script.turns);
         if size(&shrinker.smallest) == size_before {
-            return Some((shrinker.smallest, shrinker.run_count));
+            return Some((shrinker.smallest, shrinker.meter.run_count));
+        }
+    }
+}
+
+/// Measures how much of a [`ShrinkBudget`] is spent.
+pub(crate) struct BudgetMeter {
+    budget: ShrinkBudget,
+    started_at: Instant,
+    run_count: u64,
+}
+
+impl BudgetMeter {
+    /// Starts after the run that found the failure, which counts as the first.
+    pub(crate) fn start(budget: ShrinkBudget) -> Self {
+        Self { budget, started_at: Instant::now(), run_count: 1 }
+    }
+
+    pub(crate) fn count_run(&mut self) {
+        self.run_count += 1;
+    }
+
+    pub(crate) fn is_spent(&self) -> bool {
+        match self.budget {
+            ShrinkBudget::Time(time_max) => self.started_at.elapsed() >= time_max,
+            ShrinkBudget::Runs(runs_max) => self.run_count >= runs_max,
         }
     }
 }
@@ -84,26 +127,22 @@ struct Shrinker<'a, T> {
     run: &'a dyn Fn(&T) -> Outcome,
     smallest: T,
     failure_kind: &'static str,
-    deadline: Instant,
-    run_count: u64,
+    meter: BudgetMeter,
 }
 
 impl<'a, T: Clone> Shrinker<'a, T> {
     /// `None` if the run does not fail.
-    fn new(failing: T, run: &'a dyn Fn(&T) -> Outcome, budget: Duration) -> Option<Self> {
-        Some(Self { failure_kind: failure_kind(&run(&failing))?, run, smallest: failing, deadline: Instant::now() + budget, run_count: 1 })
-    }
-
-    fn is_out_of_time(&self) -> bool {
-        Instant::now() >= self.deadline
+    fn new(failing: T, run: &'a dyn Fn(&T) -> Outcome, budget: ShrinkBudget) -> Option<Self> {
+        let failure_kind = failure_kind(&run(&failing))?;
+        Some(Self { failure_kind, run, smallest: failing, meter: BudgetMeter::start(budget) })
     }
 
     /// Keeps a smaller schedule if it fails in the same way.
     fn try_candidate(&mut self, candidate: T) -> bool {
-        if self.is_out_of_time() {
+        if self.meter.is_spent() {
             return false;
         }
-        self.run_count += 1;
+        self.meter.count_run();
         let fails_alike = failure_kind(&(self.run)(&candidate)) == Some(self.failure_kind);
         if fails_alike {
             self.smallest = candidate;
@@ -114,7 +153,7 @@ impl<'a, T: Clone> Shrinker<'a, T> {
     /// Removes ranges of a list, halving their length each time, while it has more than `kept_min` items.
     fn remove_ranges<Item>(&mut self, length_max: usize, kept_min: usize, list: impl Fn(&mut T) -> &mut Vec<Item>) {
         let mut length = list(&mut self.smallest).len().min(length_max);
-        while length > 0 && !self.is_out_of_time() {
+        while length > 0 && !self.meter.is_spent() {
             let mut start = 0;
             while start.max(kept_min) < list(&mut self.smallest).len() {
                 let mut candidate = self.smallest.clone();

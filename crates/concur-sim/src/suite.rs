@@ -4,7 +4,7 @@ use crate::cluster::recorder::Recorder;
 use crate::fault::Fault;
 use crate::observation::{Observation, ObservationKind, RecordedOutcome, RecordedRun};
 use crate::outcome::{Outcome, Verdict};
-use crate::report::{Report, SHRINK_BUDGET, TRACE_LINES_MAX, replay_command, write_coverage, write_failures, write_totals};
+use crate::report::{Report, TRACE_LINES_MAX, replay_command, write_coverage, write_failures, write_totals};
 use crate::schedule::Options;
 use crate::script::{DISK_FAULTS, Script};
 use crate::shrink::shrink_script;
@@ -54,14 +54,15 @@ impl Suite {
             faults.map(|fault| fault.name()).chain(DISK_SITUATIONS).chain(self.situations.iter().copied()).map(|name| (name, least));
         let lacks_coverage = write_coverage(&mut text, &sweep, required.chain(self.rare_situations.iter().map(|&name| (name, 0))));
         write_totals(&mut text, config, &sweep);
-        self.conclude(&config.options, sweep, lacks_coverage, text)
+        self.conclude(config, sweep, lacks_coverage, text)
     }
 
     pub(crate) fn report_seed(&self, options: &Options, seed: u64) -> Report {
-        let sweep = self.sweep(&SweepConfig { threads: 1, twice_every: 1, ..SweepConfig::new(options.clone(), seed, 1) }, |_| {});
+        let config = SweepConfig { threads: 1, twice_every: 1, ..SweepConfig::new(options.clone(), seed, 1) };
+        let sweep = self.sweep(&config, |_| {});
         let mut text = self.trace(&(self.generate)(options, seed), usize::MAX);
         let _ = writeln!(text, "covered: {}", sweep.coverage.met.keys().copied().collect::<Vec<_>>().join(", "));
-        self.conclude(options, sweep, false, text)
+        self.conclude(&config, sweep, false, text)
     }
 
     pub(crate) fn record(&self, options: &Options, seed: u64, observe: impl FnMut(Observation)) -> RecordedRun {
@@ -73,10 +74,10 @@ impl Suite {
     }
 
     /// Ends a report with its failures, of which the first is shrunk.
-    fn conclude(&self, options: &Options, sweep: Sweep, lacks_coverage: bool, mut text: String) -> Report {
+    fn conclude(&self, config: &SweepConfig, sweep: Sweep, lacks_coverage: bool, mut text: String) -> Report {
         let run = |script: &Script| (self.run)(script, false).outcome;
         if let Some(failure) = sweep.failures.first()
-            && let Some((script, run_count)) = shrink_script((self.generate)(options, failure.seed), &run, SHRINK_BUDGET)
+            && let Some((script, run_count)) = shrink_script((self.generate)(&config.options, failure.seed), &run, config.shrink_budget)
         {
             let _ = writeln!(text, "\nseed {} shrunk in {run_count} runs:\n{}", failure.seed, self.trace(&script, TRACE_LINES_MAX));
         }

@@ -5,6 +5,7 @@ use crate::coverage::Coverage;
 use crate::outcome::{Outcome, Verdict};
 use crate::report::replay_command;
 use crate::schedule::Options;
+use crate::shrink::{DEFAULT_SHRINK_BUDGET, ShrinkBudget};
 use crate::simulator::Simulator;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -25,13 +26,15 @@ pub struct SweepConfig {
     pub twice_every: u64,
     /// The sweep stops after this many failures.
     pub failures_max: usize,
+    /// The limit for shrinking the first failure of a report. The default is 30 s.
+    pub shrink_budget: ShrinkBudget,
 }
 
 impl SweepConfig {
     /// A sweep of `seeds` seeds on all cores. It runs one seed in 64 twice, and stops after ten failures.
     pub fn new(options: Options, first: u64, seeds: u64) -> Self {
         let threads = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
-        Self { options, first, seeds, threads, twice_every: 64, failures_max: 10 }
+        Self { options, first, seeds, threads, twice_every: 64, failures_max: 10, shrink_budget: DEFAULT_SHRINK_BUDGET }
     }
 }
 

@@ -1,17 +1,16 @@
 //! Typed state machines, and clients in a member's process.
 
+use crate::started::wait_until_started;
 use concur::typed::{Context, Machine, Map, Maps, Rejection, Typed, decode_reply, encode_command};
 use concur::{Footprint, Member, Network, RunningMember, System};
 use concur_client::admin::{Admin, Goal};
 use concur_client::directory::{DirectoryRequest, KeyspaceChange, NewRoute};
 use concur_client::typed::{TypedClient, TypedError, TypedKeyspace};
 use concur_client::{ClientError, FencingToken, Level, LockOptions, Options, Store, Watch};
-use concur_sim::MachineCheck;
-use concur_testkit::{TempDir, free_address};
+use concur_sim::{MachineCheck, ShrinkBudget};
+use concur_testkit::{TIMEOUT, TempDir, free_address};
 use serde::{Deserialize, Serialize};
 use std::time::{Duration, Instant};
-
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Serialize, Deserialize)]
 enum Command {
@@ -80,7 +79,7 @@ fn guide_quotes_the_scheduler() {
 
 #[test]
 fn typed_machine_passes_the_check() {
-    let check = MachineCheck { sequences: 4, simulations: 1, ..MachineCheck::default() };
+    let check = MachineCheck { sequences: 4, simulations: 1, shrink_budget: ShrinkBudget::Runs(2000), ..MachineCheck::default() };
     let generate = |rng: &mut concur_core::Rng| [Command::Increment, Command::Reset][rng.below(2) as usize](rng.below(3) as u8);
     check.run(Typed::<Counter<2>>::for_tests, generate, encode_command::<Counter<2>>).unwrap();
 }
@@ -110,7 +109,7 @@ impl Machine for Unlisted {
 
 #[test]
 fn machine_that_rejects_every_command_fails_the_check() {
-    let check = MachineCheck { sequences: 1, ..MachineCheck::default() };
+    let check = MachineCheck { sequences: 1, shrink_budget: ShrinkBudget::Runs(2000), ..MachineCheck::default() };
     let failure = check.run(Typed::<Unlisted>::for_tests, |_| (), encode_command::<Unlisted>).unwrap_err();
     assert!(failure.rule == "panic" && failure.message.contains("list it in") && failure.commands.len() == 1, "{failure}");
     assert_eq!(check.run(Typed::<Counter<1>>::for_tests, |_| (), |()| "malformed".into()).unwrap_err().rule, "effect");
@@ -126,7 +125,7 @@ async fn new_command_is_rejected_until_the_last_member_is_upgraded() {
     for name in names {
         old_members.push(system.node_typed::<Counter<1>>(name).await.unwrap());
     }
-    let deadline = Instant::now() + TIMEOUT * 2;
+    let deadline = Instant::now() + TIMEOUT;
     for (index, member) in old_members.into_iter().enumerate() {
         assert_eq!(client.execute(&Command::Increment(0)).await.unwrap().value, index as u64 + 1);
         let outdated_members = names[index..].iter().map(|name| name.to_string()).collect();
@@ -187,6 +186,7 @@ async fn new_cluster_activates_its_version_and_rejects_announcements_of_clients(
 #[tokio::test]
 async fn typed_keyspace_routes_by_tag() {
     let cluster = System { network: Network::InProcess, ..System::default() }.concur_typed::<Counter<1>>().await.unwrap();
+    wait_until_started(&cluster).await;
     let admin = Admin::open(in_process(&cluster.members()[0])).unwrap();
     admin.send(DirectoryRequest::change_keyspace("k", KeyspaceChange::Create)).await.unwrap();
     let view = admin.send(DirectoryRequest::change_keyspace("k", KeyspaceChange::AddRoute(NewRoute::new("eu/", 3)))).await.unwrap();
@@ -207,6 +207,7 @@ async fn typed_keyspace_routes_by_tag() {
 #[tokio::test]
 async fn store_works_in_a_member_without_listeners() {
     let cluster = System { network: Network::InProcess, ..System::default() }.concur().await.unwrap();
+    wait_until_started(&cluster).await;
     assert!(cluster.members()[0].client_addresses().is_empty());
     let [first, second] = [0, 1].map(|index| Store::open(in_process(&cluster.members()[index])).unwrap());
     first.put("jobs0", "").await.unwrap();
@@ -237,6 +238,7 @@ async fn store_works_in_a_member_without_listeners() {
 #[tokio::test]
 async fn elections_and_recipes_work_in_process() {
     let cluster = System { network: Network::InProcess, ..System::default() }.concur().await.unwrap();
+    wait_until_started(&cluster).await;
     let [first, second] = [0, 1].map(|index| Store::open(in_process(&cluster.members()[index])).unwrap());
     let scenario = async {
         let leadership = first.campaign("election", "a", LockOptions::new(TIMEOUT)).await.unwrap();
@@ -266,7 +268,7 @@ async fn elections_and_recipes_work_in_process() {
         assert_eq!(discovery.changed(&instances).await["a"], "address");
         registration.deregister().await.unwrap();
     };
-    tokio::time::timeout(TIMEOUT * 2, Box::pin(scenario)).await.unwrap();
+    tokio::time::timeout(TIMEOUT, Box::pin(scenario)).await.unwrap();
     cluster.stop().await.unwrap();
 }
 

@@ -9,12 +9,12 @@ use crate::checkers::ledger::Violation;
 use crate::kind::{Checker, GeneratedOperation, History, Kind, Machine, OpId, OperationMix, Ordering, ReadQuery, Workload};
 use crate::outcome::Verdict;
 use crate::schedule::{Group, Operation, OperationKind, Options};
+use crate::shrink::ShrinkBudget;
 use crate::simulator::Simulator;
 use bytes::Bytes;
 use concur_core::{ApplyContext, Change, Corrupt, Footprint, Rng, StateMachine, Wire};
 use std::cell::RefCell;
 use std::sync::Arc;
-use std::time::Duration;
 
 /// A larger footprint counts as everything, so that a command fits a simulated message.
 const FOOTPRINT_BYTES_MAX: usize = 512;
@@ -29,7 +29,7 @@ pub(super) fn check<M: StateMachine>(
     steps: &[Step],
     first_seed: u64,
     simulations: u64,
-    shrink_time: Duration,
+    shrink_budget: ShrinkBudget,
 ) -> Result<(), (String, Vec<String>)> {
     let (texts, commands): (Vec<_>, Vec<_>) = steps.iter().filter_map(|step| Some((&step.text, step.command()?.clone()))).unzip();
     let kind = ApplicationKind { new_machine: &|| Box::new(new_machine()), commands: commands.into() };
@@ -41,7 +41,7 @@ pub(super) fn check<M: StateMachine>(
                 simulator.generate(&Options { replicas: Some(3), ordering: Some(ordering), ..Options::new(*strategy) }, seed);
             schedule.tuning.message_bytes_max = schedule.tuning.message_bytes_max.max(MESSAGE_BYTES_MIN);
             let Verdict::Violated(mut violation) = simulator.run(&schedule).verdict else { continue };
-            if let Some(result) = simulator.shrink(&schedule, shrink_time)
+            if let Some(result) = simulator.shrink_within(&schedule, shrink_budget)
                 && let Verdict::Violated(smaller) = result.outcome.verdict
             {
                 (schedule, violation) = (result.schedule, smaller);

@@ -69,13 +69,14 @@ impl MachineCheck {
             Queries::Given(&self.queries)
         };
         let check = |steps: &[Step]| check_sequence::<Old, New>(steps, &queries, &announcements);
-        check_sequences(&[Vec::new()], &check)?;
-        check_sequences(&sequences, &check)?;
+        check_sequences(self.shrink_budget, &[Vec::new()], &check)?;
+        check_sequences(self.shrink_budget, &sequences, &check)?;
 
         let old_timeouts = Timeouts::probe(&Rules { new_machine: &Typed::<Old>::for_tests, queries: &[] }, &sequences, self.longest_wait());
         let new_timeouts = Timeouts::probe(&Rules { new_machine: &Typed::<New>::for_tests, queries: &[] }, &sequences, self.longest_wait());
         let timeouts = old_timeouts.into_iter().chain(new_timeouts).min_by_key(|timeouts| timeouts.tick_ms_max);
-        timeouts.map_or(Ok(()), |timeouts| check_rounds(&timeouts.generate_rounds(&sequences, &mut rng), &check).map(drop))
+        timeouts
+            .map_or(Ok(()), |timeouts| check_rounds(self.shrink_budget, &timeouts.generate_rounds(&sequences, &mut rng), &check).map(drop))
     }
 }
 
