@@ -1,6 +1,6 @@
 //! Two clients compete for a lock. The holder presents its fencing token to the protected resource, which rejects older tokens.
 //!
-//! `cargo run --example lock [ENDPOINT...]`
+//! `cargo run -p concur-client --example lock [ENDPOINT...]`
 //!
 //! Without endpoints, the example starts an in-process cluster.
 

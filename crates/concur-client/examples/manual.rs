@@ -1,6 +1,6 @@
 //! The Rust examples of `docs/build/rust.md`, `docs/concepts/consistency.md` and `docs/build/locks.md`.
 //!
-//! `cargo run --example manual`
+//! `cargo run -p concur-client --example manual`
 //!
 //! The example starts an in-process cluster. `sdk/python/tests/client/test_manual.py` compares it with the pages.
 

@@ -1,6 +1,6 @@
 //! Operates a protected cluster without the command line: logs in, adds a member, saves a snapshot and gets advice.
 //!
-//! cargo run --example operate
+//! cargo run -p concur-client --example operate
 //!
 //! Your own program needs `concur-client` with the feature `admin`, and `concur-lab` for the advice.
 

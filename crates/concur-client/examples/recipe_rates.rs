@@ -1,6 +1,6 @@
 //! Measures the rate of each recipe of `docs/build/recipes.md`, and prints a table.
 //!
-//! `cargo run --release --example recipe_rates [ENDPOINT...]`
+//! `cargo run --release -p concur-client --example recipe_rates [ENDPOINT...]`
 //!
 //! Without endpoints, the example starts an in-process cluster of three durable members. With endpoints, it leaves keys under `rates/`.
 //! The last row always uses an in-process cluster. A debug build measures too briefly for its figures to mean anything.

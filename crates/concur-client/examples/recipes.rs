@@ -1,6 +1,6 @@
 //! The examples of `docs/build/recipes.md`: the library's recipes, and a queue and a log that are built from transactions.
 //!
-//! `cargo run --example recipes`
+//! `cargo run -p concur-client --example recipes`
 //!
 //! The example starts an in-process cluster, and checks each result.
 

@@ -1,6 +1,6 @@
 //! Watches the keys under a prefix through any member: prints the current values, then every change exactly once and in order.
 //!
-//! `cargo run --example watch [ENDPOINT...]`
+//! `cargo run -p concur-client --example watch [ENDPOINT...]`
 //!
 //! Without endpoints, the example starts an in-process cluster.
 

@@ -1,6 +1,6 @@
 //! Adds a fourth member to a running cluster, removes another and switches the strategy, all without stopping the cluster.
 //!
-//! cargo run --example change_members
+//! cargo run -p concur --example change_members
 
 use concur::membership::{Change, Newcomer};
 use concur::{DecisionMaking, Fanout, Member, PeerManagement, System, Transport};

@@ -1,6 +1,6 @@
 //! Embeds a replicated key-value store in one process: three members, each with its own log, and no sockets.
 //!
-//! cargo run --example embedded_store
+//! cargo run -p concur --example embedded_store
 
 use concur::watch::Watch;
 use concur::{DecisionMaking, Network, System};

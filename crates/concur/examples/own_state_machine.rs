@@ -1,6 +1,6 @@
 //! Replicates a byte-level state machine across three processes over TCP: an allocator of unique IDs. Each process reserves a block of IDs.
 //!
-//! cargo run --example own_state_machine
+//! cargo run -p concur --example own_state_machine
 //!
 //! Without arguments, the example spawns three copies of itself. With a name, it runs that member.
 

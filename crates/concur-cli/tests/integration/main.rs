@@ -1,4 +1,4 @@
-//! Tests of the commands that need no running server. The others are in `tests/system` at the repository's root.
+//! Tests of the commands that need no running server, and the [`smoke`] tests. The others are in `tests/system` at the repository's root.
 
 mod gallery;
 mod golden;
@@ -8,6 +8,7 @@ mod lab;
 mod lab_api;
 mod refused_arguments;
 mod replay;
+mod smoke;
 mod version;
 
 use concur_testkit::clean_command;
