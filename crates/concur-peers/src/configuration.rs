@@ -44,7 +44,7 @@ const REMOVED_MAX: usize = 32;
 /// | 6 | provisional epochs; the gaps of restores; quorum reads under a leader, and direct votes; snapshot locks, turns and guards; moved shards; typed machines' callers, key orders and check of stored options; sleep; sparse ticks; strict access; engine format 3 |
 /// | 7 | preferred voters of the primary namespace; swaps of a voter and an observer; conditional requests to the directory; large parts and TTLs; erasures with a deadline; receipts in restore gaps |
 ///
-/// Levels up to 6 are released, so their features are final. New replicated behaviour belongs to level 7.
+/// Levels up to 7 are released, so their features are final. New replicated behaviour belongs to level 8.
 pub const FEATURE_LEVEL: u32 = 7;
 
 /// The first feature level at which a configuration file can be applied to a running cluster. The directory then records preferred voters
