@@ -10,7 +10,8 @@ const REASONS_MAX: usize = 4;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Goal<'a> {
-    /// Every node has joined, no namespace is moving, and the directory has its voters.
+    /// The cluster has started, and has no change of its own pending: every node has joined, no namespace is starting or moving, and the
+    /// directory has its voters. A cluster with a list of nodes has founded its directory.
     Settled,
     /// An added node has started.
     NodeJoined(&'a str),
@@ -172,9 +173,29 @@ fn settling_progress(view: &ClusterView) -> Progress {
     let is_changing = |namespace: &&NamespaceView| matches!(namespace.state, NamespaceState::Creating | NamespaceState::Moving);
     match view.moves.len() + view.successions.len() + view.namespaces.iter().filter(is_changing).count() {
         _ if !missing_nodes.is_empty() => Progress::Waiting(missing_nodes.join("; ")),
-        0 => view.directory_change.clone().map_or(Progress::Done, Progress::Waiting),
+        0 => view.directory_change.clone().or_else(|| bootstrap_wait(view)).map_or(Progress::Done, Progress::Waiting),
         count => waiting(format!("moves left: {count}"), &view.namespaces),
     }
+}
+
+/// The step that a new cluster has yet to take by itself, although it already serves clients.
+fn bootstrap_wait(view: &ClusterView) -> Option<String> {
+    // A tenant's listing lacks the primary namespace, which would show that the directory knows the list.
+    let is_partial = view.has_directory && !view.nodes.is_empty() && !view.namespaces.iter().any(|namespace| namespace.is_primary);
+    if view.is_node_list_starting() && !is_partial {
+        return Some("the cluster is founding its directory".into());
+    }
+
+    // Founders begin at level 0, and raise it once they have heard from each other. Earlier releases list no levels.
+    if view.feature_level == 0 {
+        return None;
+    }
+    let is_reachable = |name: &String| view.node(name).is_some_and(|node| node.is_reachable);
+    let awaits_level = |namespace: &&NamespaceView| {
+        namespace.feature_level == 0 && namespace.outage.is_none() && namespace.voters.iter().chain(&namespace.learners).all(is_reachable)
+    };
+    let namespace = view.serving_namespaces().find(awaits_level)?;
+    Some(format!("the members of {} have yet to agree on a feature level", namespace.name))
 }
 
 fn rebuild_progress(view: &ClusterView, node: &NodeView) -> Progress {

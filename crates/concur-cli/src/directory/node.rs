@@ -45,7 +45,7 @@ pub(crate) struct AddArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct NodeListArgs {
-    /// First wait until every node has joined, no namespace is moving, and the directory has its voters
+    /// First wait until the cluster has started, every node has joined, no namespace is moving, and the directory has its voters
     #[arg(long, env = "CONCUR_SETTLED")]
     settled: bool,
     /// Maximum time to wait, in seconds or with a unit
@@ -115,10 +115,11 @@ impl AddArgs {
 
 impl NodeListArgs {
     async fn run(self) -> CliResult {
-        let mut view = self.list.fetch().await?;
-        if self.settled {
-            view = self.list.connect_args.admin()?.wait_for(Goal::Settled, view, Some(self.wait_time)).await?;
-        }
+        let view = if self.settled {
+            self.list.connect_args.admin()?.wait_until_settled(Some(self.wait_time)).await?
+        } else {
+            self.list.fetch().await?
+        };
         self.list.output.print(&view.nodes.iter().map(node_json).collect(), |is_wide| {
             let mut table = Table::new(&["NAME", "STATE", "REGION", "PEER", "CLIENT", "DIRECTORY", "NAMESPACES"]);
             for node in &view.nodes {

@@ -20,6 +20,11 @@ pub(super) fn no_connection_error(endpoints: &[String], failures: &BTreeMap<Stri
     Error::of_connection(clearest).with_message(message)
 }
 
+/// An error's text for a wait, without the advice to repeat the command.
+pub(super) fn describe_outage(error: &Error) -> String {
+    error.to_string().replace(&format!(". {STARTING_REMEDY}"), "").replace(&format!("\n{STARTING_REMEDY}"), "")
+}
+
 /// What the user can do, unless the server may simply be down.
 pub(super) fn next_step(cause: ConnectCause) -> Option<&'static str> {
     Some(match cause {

@@ -1,8 +1,9 @@
 //! [`Admin`], and its requests to the directory.
 
+use super::connect_errors::describe_outage;
 use super::connection::Connection;
 use super::connector::{Connector, Notice, Purpose};
-use super::directory_session::DirectorySession;
+use super::directory_session::{DirectorySession, POLL_INTERVAL_MAX};
 use super::error::{Error, ErrorKind, Result};
 use crate::Options;
 use crate::cluster_check::ClusterCheck;
@@ -10,12 +11,15 @@ use crate::directory::{AuditEntry, ClusterView, DirectoryRequest};
 use crate::relay::lock;
 use crate::scope::Scope;
 use concur_directory::Goal;
+use concur_tls::ConnectCause;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::sync::Mutex;
 
 const SPREAD_WARNING: &str = "the proxy chooses a node for each request, so keys and passwords also reach nodes that may not have them. \
                               Make it keep each connection on one node (nginx: `hash $connection`)";
+/// How long the nodes may take to show a new namespace. It exceeds the time for which a node waits for a silent member.
+const NEW_NAMESPACE_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// An operator's client of a whole cluster. It finds each namespace's members, and logs in where needed. Clones share their sessions.
 ///
@@ -95,6 +99,9 @@ impl Admin {
 
     /// Waits until the nodes have carried out a request, beginning with the state that it returned. Returns the last state.
     ///
+    /// Once a [new namespace](Goal::NamespaceStarted) serves clients, this waits up to five seconds more until the reachable nodes show it.
+    /// A node that does not is no error.
+    ///
     /// # Errors
     ///
     /// [`ErrorKind::Unreachable`] if `wait_time` passes, and [`ErrorKind::Failed`] if the goal cannot be reached without the operator.
@@ -110,7 +117,45 @@ impl Admin {
     /// # Ok(()) }
     /// ```
     pub async fn wait_for(&self, goal: Goal<'_>, view: ClusterView, wait_time: Option<Duration>) -> Result<ClusterView> {
-        self.directory().await?.wait_for(goal, view, wait_time).await
+        let started_at = Instant::now();
+        let view = self.directory().await?.wait_for(goal, view, wait_time).await?;
+        if let Goal::NamespaceStarted(name) = goal {
+            let time_left = wait_time.unwrap_or(Duration::MAX).saturating_sub(started_at.elapsed());
+            // A member confirms the settings only once it runs the namespace.
+            let _ = tokio::time::timeout(time_left.min(NEW_NAMESPACE_WAIT_MAX), Box::pin(self.wait_for_settings(name))).await;
+        }
+        Ok(view)
+    }
+
+    /// Waits until the cluster has started and is [settled](Goal::Settled), and returns its state. Nodes that are still starting do not
+    /// end the wait.
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::Unreachable`] if no node is running or `wait_time` passes, and otherwise as for [`send`](Self::send).
+    pub async fn wait_until_settled(&self, wait_time: Option<Duration>) -> Result<ClusterView> {
+        let started_at = Instant::now();
+        let time_left = || wait_time.map(|wait_time| wait_time.saturating_sub(started_at.elapsed()));
+        let mut has_found_node = false;
+        loop {
+            let error = match self.list().await {
+                Ok(view) => return self.wait_for(Goal::Settled, view, time_left()).await,
+                Err(error) => error,
+            };
+            if !error.is_transient() || time_left() == Some(Duration::ZERO) {
+                return Err(error);
+            }
+
+            // A wrong endpoint must not cost the whole wait time.
+            if !has_found_node {
+                if !self.has_running_node().await {
+                    return Err(error);
+                }
+                has_found_node = true;
+                self.connector.note(&format!("waiting for the cluster: {}", describe_outage(&error)));
+            }
+            tokio::time::sleep(POLL_INTERVAL_MAX).await;
+        }
     }
 
     /// Waits a few seconds until a namespace's reachable members have applied its settings, such as its quota and its port.
@@ -143,6 +188,14 @@ impl Admin {
         }
         let session = DirectorySession::open(&self.connector).await?;
         Ok(self.directory.lock().await.insert(session).clone())
+    }
+
+    /// Whether an endpoint responds, if only to say that it is starting.
+    async fn has_running_node(&self) -> bool {
+        match Box::pin(self.connector.anonymous().pinned()).await {
+            Ok(_) => true,
+            Err(error) => error.connect_cause() == Some(ConnectCause::Starting),
+        }
     }
 
     /// After an outage, the next request searches for a node that responds.

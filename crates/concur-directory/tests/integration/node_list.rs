@@ -2,7 +2,7 @@
 
 use crate::model::Model;
 use concur_core::StateMachine;
-use concur_directory::{AdminRequest, Boot, Command, Directory, NodeState, Placement, RegionRule};
+use concur_directory::{AdminRequest, Boot, Command, Directory, Goal, NodeState, Placement, Progress, RegionRule};
 use concur_peers::{Configuration, FEATURE_LEVEL, Newcomer};
 
 fn listed_cluster(size: usize) -> Model {
@@ -16,6 +16,40 @@ fn listed_cluster(size: usize) -> Model {
 
 fn set_listed(model: &mut Model, name: &str, is_listed: bool) -> bool {
     model.directory.execute(Command::SetListed { name: name.into(), is_listed }).is_ok()
+}
+
+#[test]
+fn node_list_is_settled_only_once_its_directory_knows_the_list() {
+    let mut view = listed_cluster(3).view();
+    view.is_node_list = true;
+    assert_eq!(Goal::Settled.progress(&view), Progress::Done);
+
+    let founding = Progress::Waiting("the cluster is founding its directory".into());
+    view.namespaces[0].is_on_every_node = false;
+    assert_eq!(Goal::Settled.progress(&view), founding);
+
+    // A tenant sees only its own namespace, and would wait for ever.
+    view.namespaces[0].is_primary = false;
+    assert_eq!(Goal::Settled.progress(&view), Progress::Done);
+
+    view.has_directory = false;
+    assert_eq!(Goal::Settled.progress(&view), founding);
+}
+
+#[test]
+fn cluster_is_settled_only_once_its_founders_have_raised_the_feature_level() {
+    let mut view = listed_cluster(3).view();
+    view.namespaces[0].feature_level = 0;
+    // An earlier release lists no levels at all.
+    view.feature_level = 0;
+    assert_eq!(Goal::Settled.progress(&view), Progress::Done);
+
+    view.feature_level = FEATURE_LEVEL;
+    assert!(matches!(Goal::Settled.progress(&view), Progress::Waiting(reason) if reason.contains("feature level")));
+
+    // The level cannot rise without this node, and a node that is down never holds up the wait.
+    view.nodes[0].is_reachable = false;
+    assert_eq!(Goal::Settled.progress(&view), Progress::Done);
 }
 
 #[test]

@@ -1,6 +1,6 @@
-//! The query with which a node learns whether a namespace's members have applied its settings.
+//! The query with which a node learns whether a namespace's members run it, and have applied its settings.
 
-use super::DirectoryHandle;
+use super::{DirectoryHandle, directory_id};
 use crate::queries::catalog::SettingsQuery;
 use concur_core::GroupId;
 use concur_directory::AdminReply;
@@ -13,10 +13,13 @@ use tokio::time::{sleep, timeout};
 /// How long a member waits for the settings to take effect, and how long the querying node waits for its reply.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(3);
 const PEER_TIMEOUT: Duration = Duration::from_secs(4);
+/// How long the querying node waits for a node that is not a member. It must not delay the members' result by much.
+const NON_MEMBER_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl DirectoryHandle {
     /// Waits until the reachable members have applied a namespace's settings. The reply marks it as blocked only if some have not.
+    /// Meanwhile the other reachable nodes get a moment to learn of the namespace, so that they can refer its clients to the members.
     pub(crate) async fn check_settings(&self, name: &str, reply: &mut AdminReply) {
         reply.plan.blocked.retain(|(blocked, _)| blocked != name);
         let Some((id, namespace)) = reply.directory.namespace(name) else { return };
@@ -24,7 +27,17 @@ impl DirectoryHandle {
         let members = namespace.configuration.members.iter();
         let members = members.filter(|member| !matches!(member.role, Role::Promised { .. }) && !unreachable.contains(&member.name));
         let queries: Vec<_> = members.map(|member| self.query_settings(member, id, version)).collect();
-        let failures: Vec<String> = join_all(queries).await.into_iter().flatten().collect();
+
+        let mut catch_ups = Vec::new();
+        for (node_name, node) in &reply.directory.nodes {
+            let is_member = namespace.configuration.member_by_name(node_name).is_some();
+            if !is_member && node.has_disk() && !unreachable.contains(node_name) {
+                catch_ups.push(self.await_directory_version(node_name, &node.peer, version));
+            }
+        }
+
+        let (failures, _) = tokio::join!(join_all(queries), join_all(catch_ups));
+        let failures: Vec<String> = failures.into_iter().flatten().collect();
         reply.plan.blocked.extend((!failures.is_empty()).then(|| (name.to_owned(), failures.join("; "))));
     }
 
@@ -44,6 +57,18 @@ impl DirectoryHandle {
             }
         };
         Some(format!("{}: {}", member.name, failure?))
+    }
+
+    /// Waits briefly until a node's copy of the directory has reached a version.
+    async fn await_directory_version(&self, name: &str, peer: &str, version: u64) {
+        // No namespace has the directory's id, so every release answers as soon as it has that version.
+        let query = SettingsQuery { id: directory_id(), version };
+        if name == self.0.node.local_identity.name {
+            let _ = timeout(NON_MEMBER_TIMEOUT, self.await_settings(query.id, version)).await;
+        } else {
+            let address = concur_directory::peer_address(name, peer);
+            let _ = timeout(NON_MEMBER_TIMEOUT, self.0.peer_client.query(&address, &query)).await;
+        }
     }
 
     /// Waits until this node has applied the settings of this version of the directory, or of a later one. Returns why it has not.

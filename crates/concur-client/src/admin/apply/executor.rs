@@ -7,7 +7,7 @@ use crate::admin::directory_session::STALL_TIMEOUT;
 use crate::admin::error::{Error, ErrorKind, Result};
 use crate::admin::handle::Admin;
 use crate::admin::reconfiguration::{Reconfiguration, SupersededChange};
-use crate::directory::{ClusterView, DirectoryError, DirectoryRequest, NamespaceSettings};
+use crate::directory::{ClusterView, DirectoryError, DirectoryRequest};
 use concur::apply::{self, Action, Consent, Plan, Step, Subject};
 use concur_directory::apply::{Instruction, Observation, Rollout};
 use std::collections::BTreeMap;
@@ -176,9 +176,9 @@ impl<'a> Executor<'a> {
         Err(error.with_context(&format!("the apply stopped {}", self.progress.describe_position())))
     }
 
-    /// Waits for the members to apply their new settings. A failure is only a warning, because they keep trying.
+    /// Waits for the members to start their new namespaces, and to apply their new settings. A failure is only a warning, because they keep trying.
     async fn confirm_settings(&self, view: &ClusterView) {
-        for step in self.plan.steps().filter(|step| has_settings(&step.action)) {
+        for step in self.plan.steps().filter(|step| needs_confirmation(&step.action)) {
             for name in namespaces_of(&step.subject, view) {
                 if let Err(error) = self.admin.wait_for_settings(name).await {
                     self.admin.connector.warn(&format!("the settings of {name} are recorded, but not confirmed by every member: {error}"));
@@ -198,12 +198,8 @@ fn may_heal(error: &Error) -> bool {
     is_outage || is_busy || is_blocked
 }
 
-fn has_settings(action: &Action) -> bool {
-    match action {
-        Action::Configure(_) => true,
-        Action::Create(namespace) => namespace.settings != NamespaceSettings::default(),
-        _ => false,
-    }
+fn needs_confirmation(action: &Action) -> bool {
+    matches!(action, Action::Configure(_) | Action::Create(_))
 }
 
 /// A namespace's name, or the shards of a route.

@@ -1,7 +1,7 @@
 //! Waits until a cluster that has just been started, grown or upgraded can take changes.
 
 use super::progress::PollTimer;
-use crate::admin::connect_errors::STARTING_REMEDY;
+use crate::admin::connect_errors::describe_outage;
 use crate::admin::error::{Error, Result};
 use crate::admin::handle::Admin;
 use crate::directory::{ClusterView, NodeState};
@@ -114,11 +114,6 @@ fn is_new_reason(reason: &str, last_reason: &str) -> bool {
     reason.lines().next() != last_reason.lines().next()
 }
 
-/// A connection's error advises to repeat the command, which this wait does already.
-fn describe_outage(error: &Error) -> String {
-    error.to_string().replace(&format!(". {STARTING_REMEDY}"), "").replace(&format!("\n{STARTING_REMEDY}"), "")
-}
-
 fn describe_low_level(view: &ClusterView) -> String {
     let reason = format!("not every node has confirmed feature level {APPLY_LEVEL}");
     let silent_nodes: Vec<&str> = view.nodes.iter().filter(|node| !node.is_reachable).map(|node| node.name.as_str()).collect();
@@ -156,7 +151,7 @@ fn find_missing_nodes<'a>(desired: &'a System, view: &'a ClusterView) -> Vec<&'a
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::admin::connect_errors::no_connection_error;
+    use crate::admin::connect_errors::{STARTING_REMEDY, no_connection_error};
     use concur_tls::{ConnectCause, ConnectFailure};
 
     #[test]
