@@ -80,8 +80,7 @@ fn restore_under_another_primary_namespace_leaves_root_in_charge() {
 
     let mut new = cluster("stand-in-new", 1).with_args(&["--bcrypt-cost", "4"]);
     new.restore(0, &format!("backup restore {backup}"));
-    new.start(0);
-    new.process(0).wait_until_ready();
+    new.start_and_wait([0]);
     for line in ["put k open", "user add root:operator", "user grant-role root root"] {
         new.cli().run(line);
     }

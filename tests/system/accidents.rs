@@ -8,7 +8,7 @@ use std::process::Command;
 fn bash(line: &str) -> Command {
     let mut command = clean_command("bash", "bash");
     command.args(["-c", &format!("concur() {{ \"$BINARY\" \"$@\"; }}; {line}")]);
-    command.env("BINARY", binary());
+    command.env("BINARY", binary()).env("CONCUR_TIMEOUT", concur_testkit::CALL_TIMEOUT.as_secs().to_string());
     command
 }
 
@@ -82,7 +82,6 @@ async fn probable_mistakes_need_a_confirmation_at_a_terminal() {
 #[test]
 fn root_password_is_reset_through_a_data_directory_with_a_quorum() {
     let mut cluster = cluster("root-reset", 2).with_args(&SHORT_TIMEOUTS).start_all();
-    cluster.wait_until_ready(0..2);
     let reset = |password| format!("auth reset-root --root-password {password} --data-dir {}", cluster.data_dir(0).display());
     let (first_reset, second_reset, cli) = (reset("new"), reset("newer"), cluster.cli());
     for line in ["user add root:lost", "user grant-role root root", "auth enable"] {

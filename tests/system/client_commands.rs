@@ -190,7 +190,11 @@ async fn exit_codes_distinguish_member_loss_quorum_loss_and_unreachable_cluster(
     assert!(["v", "still"].contains(&value.as_str()), "{value}");
 
     cluster.stop().await.unwrap();
-    for command in [&["put", "k", "v", "--timeout", "500ms"][..], &["status"], &["get", "k", "-n", "orders", "--timeout", "500ms"]] {
+    for command in [
+        &["put", "k", "v", "--timeout", "500ms"][..],
+        &["status", "--timeout", "500ms"],
+        &["get", "k", "-n", "orders", "--timeout", "500ms"],
+    ] {
         assert_eq!(cli.run(command).code, 2, "{command:?}");
     }
 }

@@ -15,7 +15,7 @@ fn protected_cluster(label: &str) -> Cluster {
 
 fn command(line: &str) -> Command {
     let mut command = concur();
-    command.args(line.split(' ')).env("CONCUR_TIMEOUT", "60");
+    command.args(line.split(' '));
     command
 }
 
@@ -52,7 +52,7 @@ fn flags_override_the_profile_flag_which_overrides_variables() {
     cluster.cli().command("get key").env("CONCUR_CLIENT_PROFILE", "s3://absent").assert_success();
     command("get key --client-profile absent.toml").assert_fails_with(3, &["client profile absent.toml: cannot read it"]);
 
-    let mut bench = with_flag(&cluster, "bench --clients 1 --operations 2 --warm-up 0s --timeout 60s");
+    let mut bench = with_flag(&cluster, "bench --clients 1 --operations 2 --warm-up 0s");
     bench.assert_success();
     assert!(cluster.cli().run("get bench/ --prefix --keys-only").contains("bench/"));
 }

@@ -121,8 +121,7 @@ fn console_logs_in_again_and_recovers_from_a_lost_cluster() {
     cluster.kill(0);
     let lost = cluster.wait_for("the loss", || Some(console.view("cluster")).filter(|view| view["error"].is_string()));
     assert!(lost["html"].as_str().unwrap().contains("n0") && lost["age_ms"].is_u64(), "{lost}");
-    cluster.start(0);
-    cluster.process(0).wait_until_ready();
+    cluster.start_and_wait([0]);
     // Enabling auth again ends all earlier tokens.
     cluster.cli().run("auth disable");
     cluster.cli().anonymous().run("auth enable");

@@ -8,7 +8,7 @@ const ALL: &[usize] = &[0, 1, 2];
 
 fn command(cluster: &Cluster, endpoints: &[usize], arguments: &str) -> Command {
     let mut command = concur();
-    command.args(arguments.split_whitespace()).env("CONCUR_ENDPOINTS", cluster.endpoints(endpoints)).env("CONCUR_TIMEOUT", "30s");
+    command.args(arguments.split_whitespace()).env("CONCUR_ENDPOINTS", cluster.endpoints(endpoints));
     command
 }
 

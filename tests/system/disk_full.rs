@@ -64,7 +64,7 @@ async fn full_disk_rejects_writes_and_recovers_automatically() {
     cluster.put(0, "later", "2").await;
     wait_until!(cluster, http::get(cluster.client_address(0), "/health").contains("\"true\""));
     cluster.kill(0);
-    cluster.start(0);
+    cluster.start_and_wait([0]);
     cluster.put(0, "restarted", "3").await;
     for (key, value) in [("first", Some("1")), ("later", Some("2")), ("v0", None)] {
         assert_eq!(cluster.get(0, key).await.as_deref(), value, "{key}");
@@ -116,10 +116,10 @@ async fn interrupted_first_start_is_redone() {
     std::fs::remove_dir_all(&temporary_path).unwrap();
     // Emulate a start that was killed while creating its state file in place.
     std::fs::write(cluster.data_dir(0).join("state.redb"), vec![0; 1 << 16]).unwrap();
-    cluster.start(0);
+    cluster.start_and_wait([0]);
     cluster.put(0, "first", "1").await;
     cluster.kill(0);
-    cluster.start(0);
+    cluster.start_and_wait([0]);
     cluster.put(0, "second", "2").await;
     assert_eq!(cluster.get(0, "first").await.as_deref(), Some("1"));
 }

@@ -58,7 +58,7 @@ async fn distant_members_are_linearizable_before_during_and_after_an_upgrade() {
     for strategy in concur::all_strategies().iter().filter(|strategy| strategy.has_direct_votes()) {
         let mut cluster = distant_cluster(strategy.protocol_name());
         (0..cluster.size()).for_each(|member| cluster.set_server(member, released.clone()));
-        LocalSet::new().run_until(check_upgrade(cluster.start_all(), strategy.protocol_name())).await;
+        LocalSet::new().run_until(check_upgrade(cluster.spawn_all(), strategy.protocol_name())).await;
     }
 }
 

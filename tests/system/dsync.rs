@@ -18,7 +18,7 @@ async fn dsync_log_keeps_acknowledged_writes_and_reports_sync_time() {
         "the reported sync time is implausibly low: {sum_line}"
     );
     cluster.kill(0);
-    cluster.start(0);
+    cluster.start_and_wait([0]);
     cluster.put(0, "after", "").await;
     for key in 0..40 {
         assert!(cluster.get_serializable(0, &key.to_string()).await.as_ref() == Some(&value), "key {key} was lost in the restart");

@@ -68,8 +68,7 @@ fn bootstrap_flags_may_change_and_non_utf8_variables_are_ignored() {
     cluster.set_initial_members([]);
     cluster.set_env(0, "TEAM", std::ffi::OsStr::from_bytes(b"Z\xfcrich"));
     cluster.set_args(0, &["--name", &name, "--listen-client-urls", &format!("http://{client},unix://{socket}")]);
-    cluster.start(0);
-    cluster.wait_until_ready([0]);
+    cluster.start_and_wait([0]);
     let put = http::post(&client, "/v3/kv/put", r#"{"key":"Zm9v","value":"YmFy"}"#);
     assert!(put.contains("\"revision\":\"2\""), "{put}");
 

@@ -49,7 +49,7 @@ async fn hung_and_stopped_members_are_named_in_every_api() {
     let mut cluster = start_cluster("everywhere-names");
     let address = cluster.client_address(0).to_owned();
     let unconfirmed = |arguments: &[&str]| {
-        let output = concur().args(arguments).args(["--timeout", "60s", "--endpoints", &address, "-o", "json"]).output().unwrap();
+        let output = concur().args(arguments).args(["--endpoints", &address, "-o", "json"]).output().unwrap();
         serde_json::from_slice::<serde_json::Value>(&output.stdout).ok().map(|value| value["stamp"]["unconfirmed"].clone())
     };
     let commands: [&[&str]; 4] =
@@ -60,7 +60,7 @@ async fn hung_and_stopped_members_are_named_in_every_api() {
         }
     };
     await_unconfirmed(&cluster, json!([]));
-    let plain_reply = concur().args(["put", "a", "1", "--namespace", "plain", "--timeout", "60s", "--endpoints", &address]).json_output();
+    let plain_reply = concur().args(["put", "a", "1", "--namespace", "plain", "--endpoints", &address]).json_output();
     assert!(plain_reply["stamp"].get("unconfirmed").is_none());
 
     cluster.pause(2);

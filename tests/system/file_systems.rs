@@ -47,7 +47,7 @@ async fn assert_serves_on_full_disk(cluster: &Cluster, disk: &LoopMount, key: &s
     });
     assert!(cluster.get(0, key).await.is_some());
     cluster.retry(async || kv.delete_range(DeleteRangeRequest { key: key.to_owned().into(), ..DeleteRangeRequest::default() }).await).await;
-    let save = ["snapshot", "save", &cluster.dir().file("snapshot"), "--timeout", "60s", "--endpoints", cluster.client_address(0)];
+    let save = ["snapshot", "save", &cluster.dir().file("snapshot"), "--endpoints", cluster.client_address(0)];
     concur().args(save).assert_success();
 }
 

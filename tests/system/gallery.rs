@@ -30,7 +30,7 @@ fn check_system(file: &Path) {
     write(&["put", "hello", "world"]);
     for namespace in system.namespaces.iter().map(|namespace| namespace.name.as_str()).chain(["default"]) {
         write(&["put", "key", namespace, "--namespace", namespace]);
-        let value = client(&["get", "key", "--namespace", namespace, "--level", "strong", "--timeout", "60s"], reader).assert_success();
+        let value = client(&["get", "key", "--namespace", namespace, "--level", "strong"], reader).assert_success();
         assert_eq!(value.split_whitespace().last(), Some(namespace), "{}", file.display());
     }
     server.terminate();

@@ -12,7 +12,7 @@ use std::process::Stdio;
 
 fn start(label: &str) -> Cluster {
     let cluster = cluster(label, 3).with_args(&SHORT_TIMEOUTS).with_args(&["--bcrypt-cost", "4"]).start_all();
-    cluster.cli().retry("status");
+    cluster.cli().run("status");
     cluster
 }
 
@@ -107,8 +107,8 @@ async fn top_names_the_client_that_lists_everything_and_the_one_that_lags() {
     for number in 0..20 {
         cli.run(&format!("user add user{number}:secret"));
         cli.run(&format!("user grant-role user{number} app"));
-        let options =
-            Options { login: Some(Login::new(format!("user{number}"), "secret")), ..Options::new([cluster.client_url(number % 3)]) };
+        let login = Some(Login::new(format!("user{number}"), "secret"));
+        let options = Options { login, timeout: concur_testkit::TIMEOUT, ..Options::new([cluster.client_url(number % 3)]) };
         channels.push(Admin::open(options).unwrap().connect(Target::Primary).await.unwrap().channel());
     }
     cli.run("usage /app/ --user user0:secret");

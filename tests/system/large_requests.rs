@@ -9,7 +9,6 @@ use concur_proto::etcdserverpb::request_op::Request;
 use concur_proto::etcdserverpb::watch_client::WatchClient;
 use concur_proto::etcdserverpb::watch_request::RequestUnion;
 use concur_testkit::{CommandExt, grpc};
-use std::time::Duration;
 use tokio_stream::StreamExt;
 
 const VALUE_COUNT: usize = 66;
@@ -38,7 +37,7 @@ async fn oversized_responses_are_streamed_or_report_whether_the_write_was_applie
         assert!(status.code() == tonic::Code::OutOfRange && status.message().contains(expected_text), "{status:?}");
     }
     assert!(cluster.get(0, "written").await.is_some());
-    let txn = ["txn", "--then", "get f/ f0", "--timeout", "60s", "--endpoints", cluster.client_address(0)];
+    let txn = ["txn", "--then", "get f/ f0", "--endpoints", cluster.client_address(0)];
     concur().args(txn).assert_fails_with(3, &["nothing was written"]);
     concur().args(txn).args(["--then", "put written 2"]).assert_fails_with(2, &["the write was applied"]);
     let sorted_request = pb::RangeRequest { sort_target: pb::range_request::SortTarget::Value as i32, ..prefix_request() };
@@ -46,7 +45,7 @@ async fn oversized_responses_are_streamed_or_report_whether_the_write_was_applie
     let chunks = kv.range_stream(prefix_request()).await.unwrap().into_inner();
     assert_eq!(chunks.fold(0, |key_count, chunk| key_count + chunk.unwrap().range_response.unwrap().kvs.len()).await, VALUE_COUNT);
 
-    let timeout = Duration::from_secs(60);
+    let timeout = concur_testkit::TIMEOUT;
     let options = Options { answer_bytes_max: 128 << 20, timeout, attempt_time_max: timeout, ..Options::new(cluster.client_addresses()) };
     let store = Store::open(options).unwrap();
     let range =

@@ -41,7 +41,7 @@ async fn wait_for_queue(store: &Store, name: &str, length: u64) {
 
 fn cli(cluster: &Cluster, arguments: &[&str]) -> Command {
     let mut command = concur();
-    command.env("CONCUR_ENDPOINTS", cluster.client_addresses().join(",")).env("CONCUR_TIMEOUT", "60").args(arguments);
+    command.env("CONCUR_ENDPOINTS", cluster.client_addresses().join(",")).args(arguments);
     command
 }
 
@@ -227,8 +227,7 @@ async fn holder_and_waiter_outlast_their_auth_tokens() {
 
 #[test]
 fn lock_without_permission_for_its_queue_warns() {
-    let mut cluster = cluster("locks", 1).with_args(&SHORT_TIMEOUTS).with_args(&["--bcrypt-cost", "4"]).start_all();
-    cluster.wait_until_ready(0..1);
+    let cluster = cluster("locks", 1).with_args(&SHORT_TIMEOUTS).with_args(&["--bcrypt-cost", "4"]).start_all();
     let user = ["role add app", "role grant-permission app readwrite n", "user add ada:secret", "user grant-role ada app"];
     for line in user.into_iter().chain(["user add root:secret", "user grant-role root root", "auth enable"]) {
         cluster.cli().run(line);
@@ -296,7 +295,7 @@ fn run_round(round: u64, log: &str, mut holder: Command, mut successor: Command,
 #[ignore = "needs the program of commit 0458f46: cargo xtask full locks"]
 async fn client_locks_at_a_released_server() {
     let binary = std::env::var("CONCUR_RELEASED_BINARY").unwrap();
-    let cluster = Cluster::new(concur_testkit::Server::Concur(binary.into()), concur_testkit::TempDir::new("locks"), 1).start_all();
+    let cluster = Cluster::new(concur_testkit::Server::Concur(binary.into()), concur_testkit::TempDir::new("locks"), 1).spawn_all();
     let store = Store::open(Options { timeout: TIMEOUT, ..Options::new(cluster.client_addresses()) }).unwrap();
     let reader = store.acquire("n", LockOptions::new(TTL).with_mode(LockMode::Shared)).await.unwrap();
     let reader_token = reader.token();

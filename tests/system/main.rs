@@ -80,7 +80,7 @@ mod zoo_cfg;
 mod zookeeper_client;
 mod zookeeper_import;
 
-use concur_testkit::{Cluster, Server, TempDir, clean_command};
+use concur_testkit::{Cluster, Server, TempDir, clean_command, client_command};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::LazyLock;
@@ -95,7 +95,7 @@ fn binary() -> &'static str {
 }
 
 fn concur() -> Command {
-    clean_command(binary(), "concur")
+    client_command(binary())
 }
 
 /// Returns the binary invoked as `etcd`, which makes it accept etcd's flags.

@@ -91,7 +91,7 @@ async fn run_watcher(addresses: Vec<String>, events: WatchedEvents) {
 /// Runs a command under load. Returns its output and the longest time without an acknowledged write.
 async fn run_change(cluster: &Cluster, workload: &Workload, arguments: &[&str]) -> (serde_json::Value, Duration) {
     let mut command = concur();
-    command.args(arguments).args(["--timeout", "60s", "--endpoints", &cluster.client_addresses().join(",")]);
+    command.args(arguments).args(["--endpoints", &cluster.client_addresses().join(",")]);
     let started_at = Instant::now();
     let output = tokio::task::spawn_blocking(move || command.json_output()).await.unwrap_or_else(|_| panic!("{}", cluster.log_tails()));
     workload.wait_for_writes(cluster, PROGRESS_WRITES).await;

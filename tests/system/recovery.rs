@@ -41,7 +41,7 @@ async fn wait_for_keys(cluster: &Cluster, i: usize, prefix: &str, expected: usiz
 /// Runs a membership change and waits until the new member has joined.
 #[track_caller]
 fn change_members(cluster: &Cluster, arguments: &[&str], endpoints: &[usize]) {
-    concur().args(arguments).args(["--endpoints", &cluster.endpoints(endpoints), "--timeout", "60s", "--wait-time", "100s"]).json_output();
+    concur().args(arguments).args(["--endpoints", &cluster.endpoints(endpoints)]).json_output();
 }
 
 #[tokio::test]
@@ -180,7 +180,6 @@ async fn check_quorum_loss_recovery(strategy: &str) {
 /// Loses n0 and n1 with their disks, and continues with n2 alone.
 async fn recover_with_one_survivor(label: &str) -> Cluster {
     let mut cluster = configure_cluster(label, "raft", 3).start_all();
-    cluster.wait_until_ready(0..3);
     write_keys(&cluster, 2, "k", 5).await;
     (0..3).for_each(|i| cluster.kill(i));
     for i in [0, 1] {

@@ -10,8 +10,8 @@ use std::time::Duration;
 fn stored_strategy_overrides_an_edited_file_and_an_edited_order_is_refused() {
     let describe = |settings: &str| format!("[[namespace]]\nname = \"orders\"\n{settings}\n");
     let mut cluster = cluster("edited-file", 3).with_config(&describe("")).with_start_mode(StartMode::NodeList).start_all();
-    cluster.cli().retry("put order book --namespace orders");
-    cluster.cli_at(&[0]).retry("node list --settled");
+    cluster.cli().run("put order book --namespace orders");
+    cluster.cli_at(&[0]).run("node list --settled");
     // Until a new cluster's first reconfiguration, a node refuses every edit.
     cluster.process(0).wait_for_log("the membership or the strategy changed");
 
@@ -34,8 +34,7 @@ fn stored_strategy_overrides_an_edited_file_and_an_edited_order_is_refused() {
 #[ignore = "cargo xtask full matrix"]
 fn matrix_lost_voter_of_the_primary_namespace_is_replaced_under_custom_quorums() {
     let mut cluster = cluster("custom-quorums", 6).with_start_mode(StartMode::NodeList).start_all();
-    cluster.cli().retry("node list --settled");
-    cluster.cli().retry("quorums set --prepare 4 --accept 2 --fast 4 --namespace default");
+    cluster.cli().run("quorums set --prepare 4 --accept 2 --fast 4 --namespace default");
     let voters = |members: serde_json::Value| -> Vec<String> {
         let voters = members.as_array().unwrap().iter().filter(|member| member["role"] == "voter");
         voters.map(|member| member["name"].as_str().unwrap().to_owned()).collect()
@@ -88,7 +87,6 @@ fn waiting_node_answers_status_but_attracts_no_writes() {
 #[test]
 fn stopping_node_refuses_the_request_that_crosses_the_end_of_an_idle_connection() {
     let mut cluster = cluster("idle-connection", 1).start_all();
-    cluster.wait_until_ready([0]);
     let mut connection = TcpStream::connect(cluster.client_address(0)).unwrap();
     connection.set_read_timeout(Some(TIMEOUT)).unwrap();
     connection.write_all(b"GET /version HTTP/1.1\r\nhost: localhost\r\n\r\n").unwrap();
@@ -103,11 +101,11 @@ fn stopping_node_refuses_the_request_that_crosses_the_end_of_an_idle_connection(
 #[test]
 fn each_missing_flag_is_named_and_failed_logins_are_logged() {
     let mut cluster = cluster("first-commands", 1).with_start_mode(StartMode::NodeList).with_tls().with_root_password().start_all();
-    cluster.cli().retry("put key value");
+    cluster.cli().run("put key value");
     let address = cluster.client_address(0).to_owned();
     let get = |endpoint: &str| {
         let mut get = concur();
-        get.args(["get", "key", "--timeout", "60", "--endpoints", endpoint]);
+        get.args(["get", "key", "--endpoints", endpoint]);
         get
     };
 
@@ -123,7 +121,6 @@ fn each_missing_flag_is_named_and_failed_logins_are_logged() {
 #[test]
 fn status_warns_of_a_broken_configuration_file_until_it_is_corrected() {
     let mut cluster = cluster("broken-file", 1).with_config("[limits]\n").with_start_mode(StartMode::NodeList).start_all();
-    cluster.wait_until_ready([0]);
     let missing_ca = "[security.client]\ntrusted_ca_file = \"missing.pem\"\n";
     for (text, is_broken) in [("insecrue = true\n", true), ("", false), (missing_ca, true)] {
         std::fs::write(cluster.dir().join("n0.toml"), text).unwrap();
@@ -137,7 +134,7 @@ fn status_warns_of_a_broken_configuration_file_until_it_is_corrected() {
 #[test]
 fn defrag_continues_past_a_node_that_is_down() {
     let mut cluster = cluster("defrag", 3).start_all();
-    cluster.cli().retry("put key value");
+    cluster.cli().run("put key value");
     cluster.process(0).terminate();
 
     let output = cluster.cli().command("defrag -o json").output().unwrap();

@@ -8,7 +8,7 @@ use std::process::Command;
 
 fn single_node() -> Cluster {
     let cluster = crate::cluster("scripting", 1).with_start_mode(StartMode::NodeList).start_all();
-    cluster.cli().retry("put key value");
+    cluster.cli().run("put key value");
     cluster
 }
 

@@ -8,8 +8,7 @@ use concur_testkit::{Cluster, CommandExt, ROOT_PASSWORD, TempDir, assert_fails_w
 
 /// Starts the only member and waits until it serves.
 fn start_and_wait(cluster: &mut Cluster) {
-    cluster.start(0);
-    cluster.wait_until_ready([0]);
+    cluster.start_and_wait([0]);
 }
 
 fn single_node(label: &str) -> Cluster {

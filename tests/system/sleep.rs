@@ -25,7 +25,6 @@ fn wait_for_sleep(cluster: &Cluster, i: usize, silence: Duration) {
 #[test]
 fn sleeping_namespace_reports_a_lost_quorum_and_sleeps_again_without_a_hung_member() {
     let mut cluster = cluster("sleep", 3).with_config("[[namespace]]\nname = \"idle\"\n").with_args(&SHORT_TIMEOUTS).start_all();
-    cluster.wait_until_ready(0..3);
     wait_for_sleep(&cluster, 0, SILENCE);
 
     cluster.pause(1);
@@ -46,7 +45,6 @@ fn matrix_all_sleeping_namespaces_replace_a_lost_leader_without_a_request() {
     let names = Vec::from_iter((1..30).map(|index| format!("idle{index}")).chain(["idle".into()]));
     let config: String = names.iter().map(|name| format!("[[namespace]]\nname = \"{name}\"\n")).collect();
     let mut cluster = cluster("sleep-many", 3).with_config(&config).start_all();
-    cluster.wait_until_ready(0..3);
     wait_for_sleep(&cluster, 0, SILENCE);
     let count_series = |cluster: &Cluster, i: usize, name: &str| {
         let (metrics, series) = (http::get(cluster.client_address(i), "/metrics"), format!("concur_{name}{{namespace=\"idle"));
@@ -66,7 +64,7 @@ fn matrix_all_sleeping_namespaces_replace_a_lost_leader_without_a_request() {
 #[ignore = "`cargo xtask full matrix` runs it"]
 fn matrix_watched_namespace_sleeps_and_its_watch_notices_a_lost_quorum() {
     let mut cluster = cluster("sleep-watch", 3).with_config("[[namespace]]\nname = \"idle\"\n").start_all();
-    cluster.cli().retry("put first value --namespace idle");
+    cluster.cli().run("put first value --namespace idle");
     let mut command = cluster.cli_at(&[0]).command("watch first --revision 1 --namespace idle --timeout 3s");
     let mut watch = Process::start_with_output(&mut command, &cluster.dir().join("watch.log"));
     watch.wait_for_log("first");

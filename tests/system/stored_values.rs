@@ -107,7 +107,7 @@ async fn matrix_space_returns_unaided_while_the_store_serves() {
     assert_values_stored(&cluster, 0, 0, 1).await;
 
     cluster.kill(0);
-    cluster.start(0);
+    cluster.start_and_wait([0]);
     cluster.put(0, "ready", "").await;
     assert_values_stored(&cluster, 0, 0, 1).await;
 }

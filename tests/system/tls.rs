@@ -11,7 +11,8 @@ const CLIENT_CERT_AUTH: [&str; 3] = ["--trusted-ca-file", "ca.pem", "--client-ce
 fn self_signed_cluster(label: &str, size: usize) -> Cluster {
     let client_args = ["--cert-file", "tls.crt", "--key-file", "tls.key", "--trusted-ca-file", "tls.crt", "--client-cert-auth"];
     let peer_args = ["--peer-cert-file", "tls.crt", "--peer-key-file", "tls.key", "--peer-trusted-ca-file", "tls.crt"];
-    etcd_cluster(label, size).with_client_tls().with_peer_tls().with_args(&client_args).with_args(&peer_args)
+    let cluster = etcd_cluster(label, size).with_client_tls().with_peer_tls().with_client_certificate("tls.crt", "tls.key");
+    cluster.with_args(&client_args).with_args(&peer_args)
 }
 
 fn self_signed_client(cluster: &Cluster, i: usize) -> Cli<'_> {
@@ -20,8 +21,7 @@ fn self_signed_client(cluster: &Cluster, i: usize) -> Cli<'_> {
 
 #[test]
 fn one_self_signed_certificate_serves_peers_and_clients() {
-    let mut cluster = self_signed_cluster("one-certificate", 2).with_args(&["--peer-client-cert-auth"]).start_all();
-    cluster.wait_until_ready(0..2);
+    let cluster = self_signed_cluster("one-certificate", 2).with_args(&["--peer-client-cert-auth"]).start_all();
     self_signed_client(&cluster, 0).run("put a 1");
     assert!(self_signed_client(&cluster, 1).run("get a").contains('1'));
 
@@ -35,15 +35,13 @@ fn one_self_signed_certificate_serves_peers_and_clients() {
 #[test]
 fn backup_is_saved_and_restored_over_tls() {
     let mut cluster = self_signed_cluster("tls-backup", 1).start_all();
-    cluster.wait_until_ready([0]);
     for line in ["namespace create orders --replicas 1", "put key value --namespace orders", "backup save backup"] {
         self_signed_client(&cluster, 0).run(line);
     }
 
     cluster.lose_disk(0);
     cluster.restore(0, "backup restore backup");
-    cluster.start(0);
-    cluster.wait_until_ready([0]);
+    cluster.start_and_wait([0]);
     let client = self_signed_client(&cluster, 0);
     assert!(client.run("get key --namespace orders").contains("value"));
     client.run("namespace restore orders --from backup --as copy");
@@ -102,18 +100,14 @@ fn tls_and_plaintext_listeners_coexist() {
 
 #[test]
 fn auto_tls_encrypts_with_generated_certificates() {
-    let mut cluster =
-        etcd_cluster("auto-tls", 1).with_client_tls().with_peer_tls().with_args(&["--auto-tls", "--peer-auto-tls"]).start_all();
-    cluster.wait_until_ready([0]);
+    let cluster = etcd_cluster("auto-tls", 1).with_client_tls().with_peer_tls().with_args(&["--auto-tls", "--peer-auto-tls"]).start_all();
     cluster.cli().run("put a 1 --insecure-skip-tls-verify");
     assert!(cluster.cli().run("get a --cacert n0/tls/clients/cert.pem").contains('1'));
 }
 
 #[test]
 fn certificate_identifies_an_operator_until_its_removal() {
-    let mut cluster =
-        etcd_cluster("tls-operator", 1).with_tls().with_args(&CLIENT_CERT_AUTH).with_args(&["--bcrypt-cost", "4"]).start_all();
-    cluster.wait_until_ready([0]);
+    let cluster = etcd_cluster("tls-operator", 1).with_tls().with_args(&CLIENT_CERT_AUTH).with_args(&["--bcrypt-cost", "4"]).start_all();
     let [admin, app] = ["client", "app"].map(|identity| cluster.cli().with_certificate(identity, "ca.pem"));
     let protect = ["operator add client --role admin --no-password", "user add root:secret", "user grant-role root root", "auth enable"];
     let administer = ["namespace create acme --replicas 1 --root-password own", "put key value -n acme", "erase key -n acme"];
@@ -138,8 +132,7 @@ fn certificate_identifies_an_operator_until_its_removal() {
 
 #[tokio::test]
 async fn password_outranks_the_certificate_once_auth_is_enabled() {
-    let mut cluster = etcd_cluster("tls-login", 1).with_tls().with_args(&CLIENT_CERT_AUTH).with_args(&["--bcrypt-cost", "4"]).start_all();
-    cluster.wait_until_ready([0]);
+    let cluster = etcd_cluster("tls-login", 1).with_tls().with_args(&CLIENT_CERT_AUTH).with_args(&["--bcrypt-cost", "4"]).start_all();
     let [cert_file, key_file, trusted_ca_file] = ["app.crt", "app.key", "ca.pem"].map(|name| format!("{CERTIFICATES}/{name}").into());
     let dialer = Dialer::new(TlsOptions { cert_file, key_file, trusted_ca_file, ..Default::default() }, Default::default(), false).unwrap();
     let (login, timeout) = (Some(Login::new("guest", "secret")), concur_testkit::TIMEOUT);

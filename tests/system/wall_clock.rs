@@ -102,7 +102,7 @@ async fn renewal_and_elapsed_time_survive_a_crash() {
     let mut responses = LeaseClient::new(channel(cluster.client_address(0))).lease_keep_alive(request).await.unwrap().into_inner();
     assert_eq!(responses.message().await.unwrap().unwrap().ttl, HOUR_S);
     cluster.kill(0);
-    cluster.start(0);
+    cluster.start_and_wait([0]);
     cluster.put(0, "ready", "").await;
     assert!(remaining_ttl(&cluster, 0, idle_lease).await < Some(HOUR_S - 1));
     // Leases are listed by deadline.
@@ -123,7 +123,7 @@ async fn matrix_time_since_a_sparse_tick_survives_a_crash() {
         }
 
         cluster.kill(0);
-        cluster.start(0);
+        cluster.start_and_wait([0]);
         cluster.put(0, "ready", "").await;
         assert!(remaining_ttl(&cluster, 0, lease).await.is_some_and(|after_s| after_s <= remaining_s - uptime_s + 2));
     }

@@ -68,7 +68,7 @@ async fn watches_resume_after_a_restart_and_end_in_another_history() {
     cluster.put(0, "k/first", "").await;
     let mut watches = start_watches(&cluster, "30s");
     cluster.kill(0);
-    cluster.start(0);
+    cluster.start_and_wait([0]);
     cluster.put(0, "k/second", "").await;
     watches.iter_mut().for_each(|watch| watch.wait_for_log("k/second"));
     cluster.lose_disk(0);

@@ -25,8 +25,7 @@ fn ensemble(size: usize, lines: &str) -> Cluster {
 /// Starts a server whose file has no `server` line.
 fn start_standalone(mut cluster: Cluster) -> Cluster {
     cluster.set_initial_members([]);
-    cluster.start(0);
-    cluster.wait_until_ready([0]);
+    cluster.start_and_wait([0]);
     cluster
 }
 
@@ -39,7 +38,7 @@ async fn wait_for_answer(cluster: &Cluster, i: usize, word: &str, fragment: &str
             answer = four_letter_word(cluster.zookeeper_address(i), word).await;
         }
     };
-    let result = tokio::time::timeout(Duration::from_secs(120), poll).await;
+    let result = tokio::time::timeout(concur_testkit::TIMEOUT, poll).await;
     assert!(result.is_ok(), "{word} lacks {fragment:?}: {answer}");
 }
 
@@ -112,8 +111,7 @@ fn administration_needs_the_super_user() {
 
 #[test]
 fn erased_subtree_is_in_no_file_and_no_export() {
-    let mut cluster = ensemble(1, "").start_all();
-    cluster.wait_until_ready([0]);
+    let cluster = ensemble(1, "").start_all();
     let cli = cluster.cli();
     cli.run("tree create /u/secret-name/card secret-data --parents --acl auth::cdrwa --digest ann:pw");
     cli.run("tree create /u/other kept-data --digest ann:pw");
@@ -146,7 +144,7 @@ async fn status_mntr_and_advice_cover_the_tree() {
     let (mut client, started_at) = (Client::connect(cluster.zookeeper_address(0), None).await, Instant::now());
     client.create("/a", "x", 0).await;
     while !cli.run("advise -n zookeeper").contains("use a watch") {
-        assert!(started_at.elapsed() < Duration::from_secs(120), "{}", cli.run("advise -n zookeeper"));
+        assert!(started_at.elapsed() < concur_testkit::TIMEOUT, "{}", cli.run("advise -n zookeeper"));
         for _ in 0..20 {
             client.get("/a").await.unwrap();
         }
@@ -169,8 +167,7 @@ fn certificate_subject_is_an_identity() {
 fn ensemble_admits_its_observer_and_can_be_administered() {
     let mut cluster = ensemble(3, "");
     cluster.set_observer(2);
-    let mut cluster = cluster.start_all();
-    cluster.wait_until_ready(0..3);
+    let cluster = cluster.start_all();
     cluster.cli_at(&[2]).run("tree create /a x");
     cluster.cli_at(&[0]).retry(&format!("strategy switch multi-paxos -n zookeeper --digest {SUPER}"));
     assert_eq!(cluster.cli_at(&[1]).run("tree get /a"), "x");

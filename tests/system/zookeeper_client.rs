@@ -10,7 +10,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-const DEADLINE: Duration = Duration::from_secs(120);
+const DEADLINE: Duration = concur_testkit::TIMEOUT;
 
 pub(super) struct Client {
     pub(super) connection: ZooKeeperConnection<Stream>,

@@ -49,7 +49,7 @@ fn compressed_snapshots_are_imported_and_served() {
         let mut start = command(&dir, &format!("zookeeper zoo.cfg --until-stdin-ends --native-address {address}"));
         let mut server = Process::start(&mut start, &dir.join("log"));
         server.wait_until_ready();
-        let names = command(&dir, &format!("ls /app --endpoints {address} --timeout 60")).assert_success();
+        let names = command(&dir, &format!("ls /app --endpoints {address}")).assert_success();
         assert_eq!(names, "café\ncontainer\nowner\nprivate\nttl\n");
     }
 }

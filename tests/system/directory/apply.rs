@@ -93,7 +93,8 @@ fn edited_export_changes_a_protected_cluster_under_writers() {
     // The operator also changes a namespace that has its own users.
     cli.run("user add shop:tenant -n orders");
     cli.run("user grant-role shop root -n orders");
-    let options = Options { login: Some(Login::new("shop", "tenant")), ..Options::new(cluster.client_addresses()) };
+    let options =
+        Options { login: Some(Login::new("shop", "tenant")), timeout: concur_testkit::TIMEOUT, ..Options::new(cluster.client_addresses()) };
     let workload = Workload::with_options(options, "orders", false);
 
     let moved = format!("{exported}{}", SHOP.replace("raft", "epaxos").replace("ireland", "virginia"));
@@ -239,7 +240,7 @@ async fn cluster_from_a_member_file_is_compared_without_a_directory_and_then_cha
 #[test]
 fn static_cluster_that_has_a_directory_refuses_an_order_of_quorums() {
     let mut cluster = cluster("apply-static", 2).with_config("").with_args(&SHORT_TIMEOUTS).start_all();
-    cluster.cli().retry("region add paris");
+    cluster.cli().run("region add paris");
     cluster.set_config("[system]\npeer_management = 'static'\n");
     (0..2).for_each(|i| cluster.start(i));
     let cli = cluster.cli();

@@ -28,8 +28,8 @@ fn recorded_regions(log: &str) -> Vec<String> {
 #[tokio::test]
 async fn backup_and_restore_keep_a_namespace_in_its_regions() {
     let mut old = Fleet::in_regions("residency-backup", &["frankfurt", "paris", "virginia"], "");
-    (0..3).for_each(|i| old.cluster.start(i));
-    old.retry("region add basement --jurisdiction us");
+    old.cluster.start_and_wait(0..3);
+    old.run("region add basement --jurisdiction us");
     old.run("namespace create orders --members n0 --jurisdiction eu");
     old.run(&format!("put {MARK} {MARK} --namespace orders"));
     let [undeclared, outside, inside, snapshot] = ["undeclared", "outside", "inside", "snapshot"].map(|name| old.cluster.dir().file(name));
@@ -85,8 +85,8 @@ async fn backup_and_restore_keep_a_namespace_in_its_regions() {
 #[test]
 fn snapshot_carries_its_rule_through_restore_and_recovery() {
     let mut old = single_node("frankfurt", ORDERS_IN_EU);
-    old.cluster.start(0);
-    old.retry(&format!("put {MARK} {MARK} --namespace orders"));
+    old.cluster.start_and_wait([0]);
+    old.run(&format!("put {MARK} {MARK} --namespace orders"));
     let snapshot = old.cluster.dir().file("snapshot");
     old.command(&format!("snapshot save {snapshot} --namespace orders --region virginia"))
         .assert_fails_with(1, &["no snapshot was saved", "virginia"]);

@@ -21,8 +21,8 @@ fn has_backup_time(fleet: &Fleet) -> bool {
 #[test]
 fn only_a_stored_backup_counts_and_every_kind_returns() {
     let mut old = single_node();
-    old.cluster.start(0);
-    old.retry("operator add nightly:secret --role backup");
+    old.cluster.start_and_wait([0]);
+    old.run("operator add nightly:secret --role backup");
     for namespace in ["orders", "sessions --strategy epaxos --order per-key", "forest --kind tree"] {
         old.run(&format!("namespace create {namespace} --replicas 1"));
     }
@@ -45,8 +45,8 @@ fn only_a_stored_backup_counts_and_every_kind_returns() {
         format!("{archive}.{name}")
     });
     old.cluster.kill(0);
-    old.cluster.start(0);
-    old.retry("status");
+    old.cluster.start_and_wait([0]);
+    old.run("status");
     assert!(has_backup_time(&old));
     old.command("backup save - --spool-limit 10").assert_fails_with(1, &["no backup was made", "TMPDIR"]);
     old.cluster.kill(0);
@@ -78,13 +78,13 @@ fn pruning_spares_last_copies_other_clusters_and_other_files() {
         let result = fleet.json(&format!("backup save {} --keep {keep}", fleet.cluster.dir().file("series")));
         (PathBuf::from(result["directory"].as_str().unwrap()), result["removed"].clone())
     };
-    fleet.cluster.start(0);
-    fleet.retry("put key value");
+    fleet.cluster.start_and_wait([0]);
+    fleet.run("put key value");
     let (predecessor, _) = save(&fleet, 1);
     // The same flags give the new cluster the same id.
     fleet.cluster.lose_disk(0);
-    fleet.cluster.start(0);
-    fleet.retry("namespace create orders --replicas 1");
+    fleet.cluster.start_and_wait([0]);
+    fleet.run("namespace create orders --replicas 1");
     let [oldest, annotated, last_good, damaged] = [(); 4].map(|()| save(&fleet, 4).0);
     fleet.command(&format!("backup verify {} {}", predecessor.display(), oldest.display())).assert_fails_with(3, &["different clusters"]);
     fs::write(annotated.join("notes.txt"), "keep").unwrap();
@@ -110,8 +110,8 @@ fn pruning_spares_last_copies_other_clusters_and_other_files() {
 fn clients_and_backups_do_not_follow_a_reused_address() {
     let orders = "[[namespace]]\nname = \"orders\"\n";
     let mut fleet = Fleet { founders: [0; 3], ..Fleet::in_regions("reused-address", &[""; 3], &format!("{orders}members = [\"n2\"]\n")) };
-    (0..3).for_each(|i| fleet.cluster.start(i));
-    fleet.retry("region add paris");
+    fleet.cluster.start_and_wait(0..3);
+    fleet.run("region add paris");
     fleet.retry("put key own -n orders");
     fleet.cluster.kill(2);
     let (address, mut other) = (fleet.cluster.client_address(2), crate::cluster("reused-address", 1).with_config(orders));

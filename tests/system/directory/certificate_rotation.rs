@@ -171,7 +171,7 @@ fn renewal_reconnects_running_nodes_whose_certificates_have_all_expired() {
         deployment.install(name);
     }
     deployment.wait_until_healthy();
-    deployment.client("put key value --timeout 60").assert_success();
+    deployment.client("put key value").assert_success();
 }
 
 fn expired_credentials(ca_subject: &str, ca_key_pem: &str) -> String {

@@ -65,6 +65,6 @@ fn old_majority_that_has_continued_keeps_its_namespaces_and_waits_for_an_order()
     // An offline recovery drops both directories.
     (0..3).for_each(|i| fleet.cluster.kill(i));
     fleet.run(&format!("recover --force-new-cluster --yes --data-dir {}", fleet.cluster.data_dir(0).display()));
-    fleet.cluster.start(0);
-    fleet.retry("namespace create last --replicas 1");
+    fleet.cluster.start_and_wait([0]);
+    fleet.run("namespace create last --replicas 1");
 }

@@ -40,7 +40,7 @@ fn lost_majority_is_recovered_and_replaced() {
     (1..3).for_each(|i| cluster.lose_disk(i));
     cluster.start(1);
 
-    assert_eq!(cluster.cli().json("recover --lost n1,n2 --yes --timeout 30s")["awaited_nodes"], json!(["n2"]));
+    assert_eq!(cluster.cli().json("recover --lost n1,n2 --yes")["awaited_nodes"], json!(["n2"]));
     assert!(cluster.cli().run("get key -n orders").contains("kept"));
     cluster.start(2);
     wait_for_voters(&cluster, "orders", &["n0", "n1", "n2"]);

@@ -15,7 +15,7 @@ const HOUR: Duration = Duration::from_secs(3600);
 /// Each of the routes `eu/` and `us/` has one shard.
 fn start_shop(name: &str) -> (Fleet, Keyspace) {
     let fleet = Fleet::of(cluster(name, 1).start_all());
-    fleet.retry("keyspace create shop");
+    fleet.run("keyspace create shop");
     for route in ["eu/", "us/"] {
         fleet.run(&format!("keyspace add-route shop {route} --shards 1 --replicas 1"));
     }

@@ -42,8 +42,8 @@ fn leave_founder(fleet: &mut Fleet) {
 #[test]
 fn second_restore_of_a_backup_keeps_its_data() {
     let mut fleet = single_founder("two-restores");
-    fleet.cluster.start(0);
-    fleet.retry("namespace create orders --replicas 1");
+    fleet.cluster.start_and_wait([0]);
+    fleet.run("namespace create orders --replicas 1");
     fleet.run("put order saved --namespace orders");
     fleet.run(&format!("backup save {}", fleet.cluster.dir().file("backup")));
     move_away(&mut fleet, 0, "original");
@@ -59,11 +59,11 @@ fn second_restore_of_a_backup_keeps_its_data() {
 #[test]
 fn second_cluster_from_the_same_flags_keeps_its_data() {
     let mut fleet = single_founder("same-flags");
-    fleet.cluster.start(0);
-    fleet.retry("namespace create orders --replicas 1");
+    fleet.cluster.start_and_wait([0]);
+    fleet.run("namespace create orders --replicas 1");
     leave_founder(&mut fleet);
-    fleet.cluster.start(0);
-    fleet.retry("put key second");
+    fleet.cluster.start_and_wait([0]);
+    fleet.run("put key second");
     assert_refusal(&mut fleet, 0);
     assert!(fleet.run("get key").contains("second"));
 }
@@ -90,14 +90,14 @@ fn restored_quorum_accepts_a_late_member_but_not_a_second_restore() {
 #[test]
 fn old_directory_does_not_return_after_a_forced_recovery() {
     let mut fleet = single_founder("old-directory");
-    fleet.cluster.start(0);
-    fleet.retry("put key value");
+    fleet.cluster.start_and_wait([0]);
+    fleet.run("put key value");
     (1..3).for_each(|i| fleet.add_node(i));
     fleet.run("node list --settled");
     fleet.cluster.kill(0);
     fleet.run(&format!("recover --force-new-cluster --yes --data-dir {}", fleet.cluster.data_dir(0).display()));
-    fleet.cluster.start(0);
-    fleet.retry("region add basement");
+    fleet.cluster.start_and_wait([0]);
+    fleet.run("region add basement");
     assert_refusal(&mut fleet, 0);
 
     // A new n1 joins the recovered cluster, although the old directory still dials its address.

@@ -26,7 +26,7 @@ fn measure(fleet: &mut Fleet, label: &str) {
 fn idle_namespaces_are_measured() {
     // With the default timeouts.
     let mut fleet = Fleet::of(cluster("directory-idle", 3).start_all());
-    fleet.retry("region add home");
+    fleet.run("region add home");
     measure(&mut fleet, "1 namespace");
     (1..NAMESPACES).for_each(|index| drop(fleet.run(&format!("namespace create idle{index} --wait false"))));
     fleet.run("node list --settled");

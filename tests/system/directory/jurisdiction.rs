@@ -22,8 +22,8 @@ const MARK: &str = "MARKED-VALUE";
 #[test]
 fn node_outside_the_jurisdiction_gets_no_data_until_the_rule_is_lifted() {
     let mut fleet = Fleet::in_regions("jurisdiction", &["fra", "fra", "nyc"], SECTIONS);
-    (0..3).for_each(|i| fleet.cluster.start(i));
-    fleet.retry(&format!("put name {MARK} -n patients"));
+    fleet.cluster.start_and_wait(0..3);
+    fleet.run(&format!("put name {MARK} -n patients"));
     fleet.retry("region add fra");
     let newcomer = format!("n2 {} -n patients", fleet.cluster.peer_address(2));
     fleet.command(&format!("member add {newcomer} --region nyc")).assert_fails_with(3, &["jurisdiction", "n2", "nyc", "fra"]);

@@ -136,8 +136,8 @@ fn matrix_keyspace_is_maintained_and_monitored_as_one() {
 fn matrix_keyspace_keeps_its_routes_in_every_restore() {
     let new_fleet = || Fleet::in_regions("keyspace-backup", &["ireland", "virginia", "ohio"], "");
     let mut old = new_fleet();
-    (0..3).for_each(|i| old.cluster.start(i));
-    old.retry("keyspace create k");
+    old.cluster.start_and_wait(0..3);
+    old.run("keyspace create k");
     old.run("keyspace add-route k eu/ --shards 2 --replicas 1 --jurisdiction eu");
     let saved = old.json("keyspace add-route k us/ --shards 2 --replicas 1 --regions ohio,virginia")["routes"].clone();
     let keys = [in_shard(&route_shards(&saved[0]), "eu/a"), in_shard(&route_shards(&saved[1]), "us/a")];

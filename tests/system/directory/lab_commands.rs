@@ -56,8 +56,8 @@ fn printed_commands_create_and_change_the_recommended_namespaces() {
     let regions = names(&recommendations[0]["regions"]);
     let nodes = cluster("lab-cluster", regions.len()).with_start_mode(StartMode::NodeList).with_args(&SHORT_TIMEOUTS);
     let mut fleet = Fleet::of(nodes.with_regions(&Vec::from_iter(regions.iter().map(String::as_str))));
-    (0..regions.len()).for_each(|i| fleet.cluster.start(i));
-    fleet.retry("put key value");
+    fleet.cluster.start_and_wait(0..regions.len());
+    fleet.run("put key value");
     run_script(&fleet, &commands["regions"]);
     run_script(&fleet, &commands["namespaces"][orders]["create"]);
     assert_realised(&fleet, &recommendations[orders]);
@@ -106,8 +106,8 @@ fn check_generated_commands(seed: u64) {
     let rename = |region: &String| commands["renamed_regions"][region].as_str().unwrap_or(region).to_owned();
     let regions: Vec<String> = system.members.iter().map(|member| rename(&member.region)).collect();
     let mut fleet = Fleet::in_regions("lab-generated", &Vec::from_iter(regions.iter().map(String::as_str)), "");
-    (0..regions.len()).for_each(|i| fleet.cluster.start(i));
-    fleet.retry("put key value");
+    fleet.cluster.start_and_wait(0..regions.len());
+    fleet.run("put key value");
     run_script(&fleet, &commands["regions"]);
     for (index, mut recommendation) in comparison.recommendations().into_iter().enumerate() {
         recommendation.leader = recommendation.leader.as_ref().map(rename);
@@ -131,7 +131,7 @@ fn observers_and_leaders_of_the_file_take_effect_and_enter_the_directory() {
     let sections =
         "[system]\nobservers = ['n3']\nlead = 'n0'\n[[namespace]]\nname = 'far'\nmembers = ['n2', 'n3']\nobservers = ['n1']\nlead = 'n3'\n";
     let mut fleet = Fleet::in_regions("file-observers", &["frankfurt"; 4], sections);
-    (0..4).for_each(|i| fleet.cluster.start(i));
+    fleet.cluster.start_and_wait(0..4);
     for (namespace, observer) in [("default", 3), ("far", 1)] {
         fleet.retry(&format!("put key value -n {namespace} --endpoints {}", fleet.cluster.client_address(observer)));
     }

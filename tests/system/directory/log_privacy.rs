@@ -21,7 +21,7 @@ fn marked_requests_leave_no_trace_in_logs_metrics_or_errors() {
     let cluster = crate::cluster("log-privacy", 3).with_args(&crate::SHORT_TIMEOUTS).with_args(&["--bcrypt-cost", "4"]);
     let cluster = cluster.with_args(&["--warning-unary-request-duration", "1us"]);
     let fleet = &mut Fleet::of(cluster.with_env("CONCUR_LOG", FILTER).start_all());
-    fleet.retry("namespace create orders --members n0 --quota 4KiB");
+    fleet.run("namespace create orders --members n0 --quota 4KiB");
     let (root, user) = (format!("--user root:{MARK}-root"), format!("--user {MARK}-user:{MARK}-password"));
     let at_outsider = format!("--endpoints {}", fleet.cluster.client_address(2));
     let fail = |fleet: &Fleet, arguments: String| assert!(!fleet.command(&arguments).output().unwrap().status.success(), "{arguments}");

@@ -55,7 +55,7 @@ fn namespace_without_a_quorum_does_not_block_the_rebuilding_of_others() {
     let config = "[[namespace]]\nname = \"filed\"\nmembers = [\"n0\", \"n1\"]\n";
     let mut fleet = Fleet::of(cluster("directory-broken", 3).with_config(config).with_args(&SHORT_TIMEOUTS).start_all());
     // A namespace of the file records its members' disks with its first change.
-    fleet.retry("put key value -n filed");
+    fleet.run("put key value -n filed");
     fleet.cluster.wait_for("n1 to catch up", || (fleet.json("members -n filed")[1]["lag"] == 0).then_some(()));
     fleet.retry("strategy switch zab -n filed");
     fleet.retry("namespace create broken --members n0,n1");
@@ -87,7 +87,7 @@ fn namespace_without_a_quorum_does_not_block_the_rebuilding_of_others() {
 fn empty_founder_erases_the_namespaces_of_its_file_that_it_has_left() {
     let config = "[[namespace]]\nname = \"filed\"\n";
     let mut fleet = Fleet::of(cluster("directory-orphans", 3).with_config(config).with_args(&SHORT_TIMEOUTS).start_all());
-    fleet.retry("put key value");
+    fleet.run("put key value");
     fleet.retry("namespace create orders");
     fleet.run("namespace remove filed");
     fleet.run("namespace set default --members n0,n1");
@@ -115,7 +115,7 @@ fn empty_founder_erases_the_namespaces_of_its_file_that_it_has_left() {
 fn member_that_left_before_the_directory_existed_can_return() {
     let config = "[[namespace]]\nname = \"filed\"\n";
     let fleet = Fleet::of(cluster("directory-early-leaver", 3).with_config(config).with_args(&SHORT_TIMEOUTS).start_all());
-    fleet.retry("put key value -n filed");
+    fleet.run("put key value -n filed");
     fleet.retry("member remove n2 -n filed");
     fleet.retry("namespace create orders");
     fleet.run("namespace set filed --members n0,n1,n2");

@@ -40,6 +40,7 @@ mod returning_nodes;
 mod root_reference;
 mod settings;
 mod shards;
+mod started_cluster;
 mod stored_backups;
 mod strict_access;
 mod tenants;

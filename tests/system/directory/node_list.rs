@@ -97,7 +97,7 @@ fn recommended_cluster_is_protected_and_survives_a_crash_and_lost_disks() {
 
     (0..3).for_each(|i| cluster.lose_disk(i));
     let backup = cluster.dir().file("monday");
-    let cluster = cluster.with_args(&["--restore", &backup]).start_all();
+    let cluster = cluster.with_args(&["--restore", &backup]).spawn_all();
     assert_admits_only_root(&cluster);
     assert_eq!(cluster.cli().run("get hello --value-only").trim(), "world");
     assert_eq!(cluster.cli().run("get order --value-only -n orders").trim(), "3");
@@ -124,7 +124,7 @@ fn assert_admits_only_root(cluster: &Cluster) {
 
 fn wait_until_healthy(cluster: &mut Cluster) {
     cluster.wait_until_ready(0..cluster.size());
-    cluster.cli().retry("node list --settled");
+    cluster.cli().run("node list --settled");
     cluster.cli().retry("status");
 }
 
@@ -210,7 +210,7 @@ fn disk_with_the_only_copy_returns_after_an_empty_one_has_voted() {
 
     cluster.lose_disk(2);
     fs::rename(&unmounted, cluster.data_dir(2)).unwrap();
-    cluster.start(2);
+    cluster.start_and_wait([2]);
     cluster.cli_at(&[0]).retry("member replace n2");
     cluster.cli_at(&[0]).retry("status");
     assert_eq!(cluster.cli_at(&[0]).run("get key -n only --value-only").trim(), "precious");

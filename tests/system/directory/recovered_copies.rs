@@ -9,7 +9,7 @@ fn start(lagging: &str) -> (Cluster, String) {
 }
 
 fn add_keyspaces(cluster: Cluster, lagging: &str) -> (Cluster, String) {
-    cluster.cli().retry("node list --settled");
+    cluster.cli().run("node list --settled");
     for name in ["a", "b"] {
         cluster.cli().retry(&format!("keyspace create {name}"));
         cluster.cli().run(&format!("keyspace add-route {name} k --shards 2 --replicas 1"));

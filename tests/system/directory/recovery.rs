@@ -144,8 +144,8 @@ async fn backup_restores_every_namespace_with_its_users_and_settings() {
 #[test]
 fn restore_keeps_regions_and_the_placements_that_the_new_cluster_can_satisfy() {
     let mut old = Fleet::in_regions("placement-backup", &["frankfurt", "paris", "virginia"], "");
-    (0..3).for_each(|i| old.cluster.start(i));
-    old.retry("region add basement --jurisdiction eu");
+    old.cluster.start_and_wait(0..3);
+    old.run("region add basement --jurisdiction eu");
     old.run("namespace create european --replicas 2 --jurisdiction eu --lead paris");
     old.run("namespace create french --replicas 1 --regions paris");
     old.run("namespace create pinned --members n1");

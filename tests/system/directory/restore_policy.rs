@@ -35,7 +35,7 @@ fn put_both(cluster: &Cluster) -> Command {
 #[ignore = "run by `cargo xtask full matrix`"]
 fn matrix_restore_at_start_raises_revisions_refuses_mixed_cuts_and_reports_its_gaps() {
     let old = listed_nodes(&["paris", "ohio"]).start_all();
-    old.cli().retry("namespace create wide --replicas 2");
+    old.cli().run("namespace create wide --replicas 2");
     old.cli().run("namespace create a --replicas 1 --regions paris --txn-scope bank");
     old.cli().run("namespace create b --replicas 1 --regions ohio --txn-scope bank");
     let backups = ["paris", "ohio"].map(|region| {
@@ -63,7 +63,7 @@ fn matrix_restore_at_start_raises_revisions_refuses_mixed_cuts_and_reports_its_g
 #[test]
 fn partly_restored_scope_refuses_transactions() {
     let cluster = listed_nodes(&["paris"]).start_all();
-    cluster.cli().retry("namespace create a --replicas 1 --txn-scope bank");
+    cluster.cli().run("namespace create a --replicas 1 --txn-scope bank");
     cluster.cli().run("namespace create b --replicas 1 --txn-scope bank");
     cluster.cli().run("backup save saved");
 
@@ -266,7 +266,7 @@ fn root_password_is_no_restore_and_replaces_no_saved_password_in_silence() {
 #[ignore = "run by `cargo xtask full matrix`"]
 async fn matrix_series_of_incomplete_backups_is_bounded_and_other_programs_may_pack_them() {
     let cluster = listed_nodes(&["paris"]).start_all();
-    cluster.cli().retry("namespace create orders --replicas 1");
+    cluster.cli().run("namespace create orders --replicas 1");
     cluster.put(0, "hole", &"\0".repeat(100_000)).await;
     let complete = cluster.cli().json("backup save series --keep 1")["directory"].as_str().unwrap().to_owned();
     cluster.cli().run("namespace create restricted --replicas 1 --regions paris");
@@ -306,7 +306,7 @@ fn matrix_raft_index_advances_after_two_restores_in_etcds_format() {
 #[test]
 fn offline_commands_leave_the_files_with_the_directorys_owner() {
     let mut cluster = cluster("restore-owner", 1).start_all();
-    cluster.cli().retry("snapshot save file");
+    cluster.cli().run("snapshot save file");
     cluster.lose_disk(0);
     let data_dir = cluster.data_dir(0);
     fs::create_dir(&data_dir).unwrap();

@@ -9,8 +9,8 @@ use std::net::{TcpListener, TcpStream};
 fn directory_adopts_the_jurisdiction_of_the_file_once() {
     let config = "[[namespace]]\nname = \"orders\"\nmembers = [\"n0\", \"n1\"]\njurisdiction = \"EU\"\nshare = 7\n";
     let mut fleet = Fleet::in_regions("file-jurisdiction", &["frankfurt", "paris", "virginia"], config);
-    (0..3).for_each(|i| fleet.cluster.start(i));
-    fleet.retry("put key value --namespace orders");
+    fleet.cluster.start_and_wait(0..3);
+    fleet.run("put key value --namespace orders");
     fleet.command("namespace set orders --members n1,n2").assert_fails_with(3, &["n2 cannot be a member", "outside the allowed regions"]);
     let addition = format!("member add n2 {} --region virginia --observer --namespace orders", fleet.cluster.peer_address(2));
     fleet.command(&addition).assert_fails_with(3, &["jurisdiction excludes n2", "frankfurt, paris"]);
@@ -22,8 +22,8 @@ fn directory_adopts_the_jurisdiction_of_the_file_once() {
 
     fleet.run("namespace set orders --any-region");
     fleet.cluster.kill(0);
-    fleet.cluster.start(0);
-    fleet.retry(&format!("region add attic --endpoints {}", fleet.cluster.client_address(0)));
+    fleet.cluster.start_and_wait([0]);
+    fleet.run(&format!("region add attic --endpoints {}", fleet.cluster.client_address(0)));
     assert!(fleet.json("namespace describe orders")["jurisdiction"].is_null());
 }
 

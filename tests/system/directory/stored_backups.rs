@@ -65,10 +65,10 @@ impl BackupStorage for FaultyStorage {
 /// A node in Frankfurt, and a series in its directory `series`.
 fn start() -> (Fleet, Admin, BackupSeries) {
     let mut fleet = Fleet::in_regions("stored-backups", &["frankfurt"], "");
-    fleet.cluster.start(0);
-    fleet.retry("region add virginia");
+    fleet.cluster.start_and_wait([0]);
+    fleet.run("region add virginia");
 
-    let admin = Admin::open(Options { timeout: Duration::from_secs(60), ..Options::new(fleet.endpoints()) }).unwrap();
+    let admin = Admin::open(Options { timeout: concur_testkit::TIMEOUT, ..Options::new(fleet.endpoints()) }).unwrap();
     let directory = fleet.cluster.dir().file("series");
     (fleet, admin, BackupSeries::new(&directory, Arc::new(LocalStorage::new(&directory))))
 }
@@ -216,8 +216,8 @@ async fn overlapping_jobs_share_their_cuts_and_keep_the_last_common_one() {
     fleet.command(&save).assert_fails_with(1, &["that of virginia keep saving different cuts"]);
 
     fleet.cluster.kill(0);
-    fleet.cluster.start(0);
-    fleet.retry("put key value -n orders");
+    fleet.cluster.start_and_wait([0]);
+    fleet.run("put key value -n orders");
     fleet.retry("status");
     fleet.command(&save).assert_fails_with(1, &["its own cuts", "--cut-ttl"]);
     fs::write(series.location_of("rounds/7"), "").unwrap();

@@ -46,6 +46,8 @@ fn certificates_grant_the_rights_in_the_manual() {
     }
     let ca_file = cluster.dir().file("trusted");
     std::fs::write(&ca_file, trusted).unwrap();
+    let root_file = cluster.dir().file("root");
+    let cluster = cluster.with_client_certificate(&root_file, &root_file);
     let cluster = cluster.with_args(&["--trusted-ca-file", &ca_file, "--client-cert-auth"]).start_all();
 
     let root = "--cert root --key root";
@@ -197,8 +199,8 @@ async fn tree_needs_a_quorum_of_its_users_and_denies_nobody_without_it() {
         assert!(response.contains("admits no users"), "{path}: {response}");
     }
 
-    cluster.start(1);
-    cluster.cli().retry("put key value");
+    cluster.start_and_wait([1]);
+    cluster.cli().run("put key value");
     let mut ann = Client::connect(&address, Some(&session)).await;
     ann.call(Request::Auth { scheme: "digest".into(), credential: "ann:pw".into() }).await;
     assert_eq!(ann.get("/node").await.unwrap(), "data");

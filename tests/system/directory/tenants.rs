@@ -17,7 +17,7 @@ const TOKEN_HEADER: &[u8] = b"\x84\x49\xfa\x96\xaf";
 async fn start_fleet(label: &str) -> Fleet {
     let fleet = Fleet::in_regions(label, &["virginia", "frankfurt", "paris"], "");
     let fleet = Fleet::of(fleet.cluster.with_args(&["--bcrypt-cost", "4"]).start_all());
-    fleet.retry("put key value");
+    fleet.run("put key value");
     fleet.retry("namespace set default --members n0");
     let file = fleet.cluster.dir().file("password");
     let create = format!("namespace create acme --jurisdiction eu --replicas 2 --root-password-file {file} {ROOT}");

@@ -162,8 +162,8 @@ async fn matrix_only_an_operator_decides_a_lost_outcome() {
 fn matrix_each_region_saves_its_share_of_one_cut() {
     let new_fleet = || Fleet::in_regions("transactions-cut", &["ireland", "virginia", "ohio"], "");
     let mut old = new_fleet();
-    (0..3).for_each(|i| old.cluster.start(i));
-    old.retry("namespace create eu --regions ireland --replicas 1 --txn-scope bank");
+    old.cluster.start_and_wait(0..3);
+    old.run("namespace create eu --regions ireland --replicas 1 --txn-scope bank");
     old.run("namespace create us --regions virginia --replicas 1 --txn-scope bank");
     put_both(&old, "", "saved").assert_success();
     let (cut, [eu, us, later, expired]) =

@@ -27,8 +27,7 @@ fn protected_single_node_is_saved_after_its_directory_is_replaced() {
 #[ignore = "cargo xtask full findings"]
 fn cluster_is_saved_from_its_most_advanced_node() {
     let mut cluster = cluster("deleted-directories", 3).with_start_mode(StartMode::NodeList).with_args(&SHORT_TIMEOUTS).start_all();
-    (0..3).for_each(|i| cluster.wait_for_probe(i, " 200 "));
-    cluster.cli().retry("namespace create removed --members n1");
+    cluster.cli().run("namespace create removed --members n1");
     for i in 0..3 {
         if i == 1 {
             for line in ["namespace remove removed", "namespace create added --members n1", "put key saved", "put key saved -n added"] {
@@ -49,7 +48,7 @@ fn cluster_is_saved_from_its_most_advanced_node() {
 #[test]
 fn restricted_namespace_of_an_open_cluster_is_saved_only_into_its_regions() {
     let cluster = cluster("restricted-rescue", 1).with_regions(&["paris"]).start_all();
-    cluster.cli().retry("namespace create orders --replicas 1 --regions paris");
+    cluster.cli().run("namespace create orders --replicas 1 --regions paris");
     // A node shows a new namespace only after it has recorded the creation on its disk. The write waits for that.
     cluster.cli().retry("put key saved -n orders");
     fs::rename(cluster.data_dir(0), cluster.dir().join("moved")).unwrap();
@@ -64,7 +63,7 @@ fn restricted_namespace_of_an_open_cluster_is_saved_only_into_its_regions() {
 #[test]
 fn zookeeper_without_a_native_address_stays_alive_and_is_saved_through_a_socket() {
     let mut cluster = cluster("zookeeper-rescue", 1).with_start_mode(StartMode::ZooCfg).start_all();
-    cluster.cli().retry("tree create /key saved -n zookeeper");
+    cluster.cli().run("tree create /key saved -n zookeeper");
     cluster.process(0).terminate();
     cluster.clear_log(0);
     let usual = cluster.command(0);

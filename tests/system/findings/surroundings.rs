@@ -141,7 +141,6 @@ fn node_with_full_ports_keeps_descriptors_for_its_files_and_is_passed() {
 #[ignore = "needs util-linux's setpriv: cargo xtask full findings"]
 fn unreadable_data_is_not_called_damaged() {
     let mut cluster = cluster("permissions", 1).with_start_mode(StartMode::NodeList).start_all();
-    cluster.wait_for_probe(0, " 200 ");
     cluster.process(0).terminate();
 
     for path in ["", "enrolment", "hosted", "state.redb"].map(|name| cluster.data_dir(0).join(name)) {

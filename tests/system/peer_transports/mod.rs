@@ -204,7 +204,7 @@ async fn member_joins_and_receives_a_snapshot_over_grpc() {
     proxied.cluster.set_initial_members(0..3);
     proxied.cluster.start_with(2, &["--initial-cluster-state", "existing"]);
     let cluster = &proxied.cluster;
-    cluster.cli_at(&[0]).run(&format!("member add n2 {} --timeout 120s", cluster.peer_url(2)));
+    cluster.cli_at(&[0]).run(&format!("member add n2 {}", cluster.peer_url(2)));
     for i in 0..10 {
         assert!(cluster.get(2, &format!("large{i}")).await == Some(value(i)));
     }

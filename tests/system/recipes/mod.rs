@@ -102,7 +102,7 @@ async fn invariants_hold_through_faults() {
         deployment.wait_for_progress().await;
 
         deployment.cluster.put(member, "ready", "").await;
-        deployment.cluster.cli().run(&format!("strategy switch {strategy} --timeout 120s"));
+        deployment.cluster.cli().run(&format!("strategy switch {strategy}"));
         deployment.wait_for_progress().await;
     }
 

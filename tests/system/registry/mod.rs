@@ -33,7 +33,6 @@ fn node_gets_only_the_kinds_and_strategies_that_it_announces() {
     let mut cluster = cluster("extensions", 3);
     (0..2).for_each(|i| cluster.set_env(i, VARIABLE, "1"));
     let mut cluster = cluster.start_all();
-    cluster.wait_until_ready(0..3);
     run(&cluster, "namespace create app --kind tally --members n0,n1");
 
     for (line, reason) in [
@@ -51,8 +50,8 @@ fn node_gets_only_the_kinds_and_strategies_that_it_announces() {
     }
 
     cluster.set_env(2, VARIABLE, "1");
-    cluster.start(2);
-    cluster.cli().retry("strategy switch viewstamped -n default");
+    cluster.start_and_wait([2]);
+    cluster.cli().run("strategy switch viewstamped -n default");
     cluster.cli_at(&[2]).retry("put key value");
 }
 
@@ -62,7 +61,6 @@ async fn matrix_of_a_registered_machine_keeps_its_state() {
     let mut cluster = cluster("registry", 4).with_env(VARIABLE, "1").with_args(&["--strategy", "viewstamped"]);
     cluster.set_initial_members(0..3);
     let mut cluster = cluster.start_all();
-    cluster.wait_until_ready(0..3);
     run(&cluster, "namespace create app --kind tally --strategy viewstamped --members n0,n1,n2");
     assert_eq!(increment(&cluster).await, 1);
     command(&cluster, "namespace create app --strategy viewstamped --members n0,n1,n2").assert_fails_with(1, &["already exists"]);

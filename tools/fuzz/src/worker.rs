@@ -134,7 +134,7 @@ impl<'a> Harness<'a> {
         let (reference, subject, clusters) = match &plan.targets {
             Targets::Endpoints { reference, subject } => (reference.clone(), subject.clone(), None),
             Targets::Binaries { etcd: etcd_binary, concur, members, strategy, scratch } => {
-                let reference = Cluster::new(Server::Etcd(etcd_binary.clone()), TempDir::new_in(scratch, "etcd"), 1).start_all();
+                let reference = Cluster::new(Server::Etcd(etcd_binary.clone()), TempDir::new_in(scratch, "etcd"), 1).spawn_all();
                 let mut subject = Cluster::new(Server::Concur(concur.clone()), TempDir::new_in(scratch, "concur"), *members);
                 if let Some(strategy) = strategy {
                     subject = subject.with_args(&["--strategy", strategy]);

@@ -1,12 +1,14 @@
 //! A cluster of real processes. Members are numbered from 0 and named `n0`, `n1` and so on.
 
 mod cli;
+mod readiness;
 mod start;
 
 use crate::ports::PortReservation;
 use crate::process::{log_tail, read_log};
-use crate::{Network, POLL_INTERVAL, Process, Signal, TIMEOUT, TempDir, grpc, http};
+use crate::{Network, POLL_INTERVAL, Process, Signal, TIMEOUT, TempDir, grpc};
 use concur_proto::etcdserverpb as pb;
+use concur_tls::TlsOptions;
 use std::ffi::OsString;
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
@@ -44,6 +46,8 @@ pub struct Cluster {
     client_scheme: &'static str,
     peer_scheme: &'static str,
     has_certificates: bool,
+    /// The certificate with which the testkit asks whether a member has started.
+    client_tls: TlsOptions,
     has_root_password: bool,
     network: Option<Network>,
     _ports: PortReservation,
@@ -77,6 +81,11 @@ impl Member {
     }
 }
 
+fn certificate_options(cert_file: &str, key_file: &str) -> TlsOptions {
+    let dir = Path::new(CERTIFICATES);
+    TlsOptions { cert_file: dir.join(cert_file), key_file: dir.join(key_file), ..TlsOptions::default() }
+}
+
 /// Setup.
 impl Cluster {
     /// Prepares `size` members on the loopback interface. None is started.
@@ -90,6 +99,7 @@ impl Cluster {
             client_scheme: "http",
             peer_scheme: "http",
             has_certificates: false,
+            client_tls: certificate_options("client.crt", "client.key"),
             has_root_password: false,
             network: None,
             _ports: ports,
@@ -154,6 +164,12 @@ impl Cluster {
         self
     }
 
+    /// Chooses the testkit's own client certificate, for members that do not trust `ca.pem`. Relative paths are in [`CERTIFICATES`].
+    pub fn with_client_certificate(mut self, cert_file: &str, key_file: &str) -> Self {
+        self.client_tls = certificate_options(cert_file, key_file);
+        self
+    }
+
     /// Like [`with_client_tls`](Self::with_client_tls), for the peer URLs.
     pub fn with_peer_tls(mut self) -> Self {
         self.peer_scheme = "https";
@@ -176,12 +192,6 @@ impl Cluster {
             self.cli().run(line);
         }
         self.with_root_password()
-    }
-
-    /// Starts every initial member, without waiting for it.
-    pub fn start_all(mut self) -> Self {
-        self.initial_members.clone().into_iter().for_each(|i| self.start(i));
-        self
     }
 
     /// Sets an environment variable for a member's later starts.
@@ -232,7 +242,7 @@ impl Cluster {
 
 /// Starting and stopping members.
 impl Cluster {
-    /// Starts a member, without waiting for it. If the member is running, it is killed first.
+    /// Starts a member without waiting for it, unlike [`start_and_wait`](Self::start_and_wait). If the member is running, it is killed first.
     pub fn start(&mut self, i: usize) {
         self.start_with(i, &[]);
     }
@@ -392,13 +402,6 @@ impl Cluster {
     #[track_caller]
     pub fn wait_until_ready(&mut self, members: impl IntoIterator<Item = usize>) {
         members.into_iter().for_each(|i| self.process(i).wait_until_ready());
-    }
-
-    /// Waits until the response of a member's `/readyz/node` contains `fragment`. The client port must not use TLS.
-    #[track_caller]
-    pub fn wait_for_probe(&self, i: usize, fragment: &str) {
-        let probe = || http::try_request(self.client_address(i), "GET /readyz/node", "");
-        crate::wait_for(|| format!("{fragment:?} at n{i}: {}\n{}", probe(), self.log_tails()), || probe().contains(fragment).then_some(()));
     }
 
     /// Repeats a request until it succeeds.

@@ -1,5 +1,6 @@
 //! Commands that run to completion, and assertions on their output.
 
+use crate::{CALL_TIMEOUT, TIMEOUT};
 use std::ffi::OsStr;
 use std::os::unix::process::CommandExt as _;
 use std::process::{Command, Output};
@@ -16,6 +17,14 @@ pub fn clean_command(binary: impl AsRef<OsStr>, name: &str) -> Command {
         }
     }
     command.arg0(name).env("NO_COLOR", "1");
+    command
+}
+
+/// A [`clean_command`] for `concur`, with the testkit's time limits. A test of a timeout passes its own `--timeout` or `--wait-time`.
+pub fn client_command(binary: impl AsRef<OsStr>) -> Command {
+    let mut command = clean_command(binary, "concur");
+    command.env("CONCUR_TIMEOUT", format!("{}s", CALL_TIMEOUT.as_secs()));
+    command.env("CONCUR_WAIT_TIME", format!("{}s", TIMEOUT.as_secs()));
     command
 }
 

@@ -15,13 +15,14 @@ pub mod http;
 mod network;
 mod ports;
 mod process;
+mod start_delay;
 mod tap;
 mod temp_dir;
 mod terminal;
 mod wait;
 
 pub use cluster::{CERTIFICATES, Cli, Cluster, ROOT_PASSWORD, Server, StartMode};
-pub use command::{CommandExt, assert_fails_with, clean_command, text};
+pub use command::{CommandExt, assert_fails_with, clean_command, client_command, text};
 pub use network::Network;
 pub use ports::free_address;
 pub use process::Process;
@@ -29,7 +30,7 @@ pub use rustix::process::Signal;
 pub use tap::{Tap, TappedConnection};
 pub use temp_dir::TempDir;
 pub use terminal::run_at_terminal;
-pub use wait::{POLL_INTERVAL, TIMEOUT, wait_for};
+pub use wait::{CALL_TIMEOUT, POLL_INTERVAL, TIMEOUT, wait_for};
 
 /// Reads a count or a seed from the environment, or returns `default`.
 pub fn env_number(name: &str, default: u64) -> u64 {

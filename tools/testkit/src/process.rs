@@ -1,5 +1,6 @@
 //! A server process with a log file.
 
+use crate::start_delay::StartDelay;
 use crate::wait_for;
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs::File;
@@ -15,6 +16,7 @@ pub struct Process {
     log: PathBuf,
     /// The length of the log when this process started.
     log_offset: usize,
+    start_delay: Option<StartDelay>,
 }
 
 impl Process {
@@ -32,7 +34,9 @@ impl Process {
         let file = File::options().create(true).append(true).open(log).unwrap();
         let log_offset = read_log(log).len();
         let child = command.stdin(Stdio::piped()).stderr(file).spawn();
-        Self { child: child.unwrap_or_else(|error| panic!("{command:?}: {error}")), log: log.into(), log_offset }
+        let child = child.unwrap_or_else(|error| panic!("{command:?}: {error}"));
+        let start_delay = StartDelay::maybe_begin(Pid::from_child(&child));
+        Self { child, log: log.into(), log_offset, start_delay }
     }
 
     /// The process id.
@@ -72,6 +76,7 @@ impl Process {
     /// Sends a signal. Panics if the process has already exited.
     #[track_caller]
     pub fn signal(&mut self, signal: Signal) {
+        self.start_delay = None;
         let status = self.exit_status();
         assert!(status.is_none(), "the process exited unexpectedly with {status:?}\n{}", log_tail(&self.log));
         kill_process(Pid::from_child(&self.child), signal).unwrap();
@@ -122,6 +127,7 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
+        self.start_delay = None;
         let _ = self.child.kill();
         let _ = self.child.wait();
     }

@@ -4,6 +4,8 @@ use std::time::{Duration, Instant};
 
 /// The timeout of every wait. It far exceeds any expected duration, because test machines are heavily loaded.
 pub const TIMEOUT: Duration = Duration::from_secs(180);
+/// The time limit of a call that must succeed. It is below [`TIMEOUT`], so that a wait can outlast an attempt that has hung.
+pub const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// The interval between two checks of a condition.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(400);

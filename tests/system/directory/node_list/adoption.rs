@@ -26,7 +26,6 @@ fn adopt(cluster: &mut Cluster) {
 #[test]
 fn rolling_restart_adopts_a_cluster_from_a_file() {
     let mut cluster = node_list("adopt-file", 3).with_regions(&[""; 3]).with_config(ORDERS).start_all();
-    cluster.wait_until_ready(0..3);
     cluster.cli_at(&[0]).run("put key kept -n orders");
     adopt(&mut cluster);
     assert!(cluster.cli_at(&[2]).run("get key -n orders").contains("kept"));
@@ -36,7 +35,6 @@ fn rolling_restart_adopts_a_cluster_from_a_file() {
 #[ignore = "cargo xtask full nodes"]
 fn rolling_restart_adopts_a_cluster_from_flags_with_a_joined_member() {
     let mut cluster = node_list("adopt-flags", 2).with_start_mode(StartMode::Flags).start_all();
-    cluster.wait_until_ready(0..2);
     cluster.cli_at(&[0]).run("put key kept");
     cluster.set_initial_members(0..3);
     cluster.start_with(2, &["--initial-cluster-state", "existing"]);
@@ -49,7 +47,6 @@ fn rolling_restart_adopts_a_cluster_from_flags_with_a_joined_member() {
 #[ignore = "cargo xtask full nodes"]
 fn rolling_restart_adopts_an_ensemble() {
     let mut cluster = cluster("adopt-ensemble", 3).with_start_mode(StartMode::ZooCfg).start_all();
-    cluster.wait_until_ready(0..3);
     cluster.cli_at(&[0]).run("tree create /key kept");
     let nodes = [0, 1, 2].map(|i| format!("{}={}", i + 1, cluster.peer_address(i))).join(",");
     for i in 0..3 {
@@ -64,7 +61,6 @@ fn rolling_restart_adopts_an_ensemble() {
 #[ignore = "cargo xtask full nodes"]
 fn offline_restore_is_adopted_once_its_namespaces_are_named() {
     let mut cluster = cluster("adopt-restore", 3).with_config(ORDERS).start_all();
-    cluster.wait_until_ready(0..3);
     cluster.cli().run("put key kept -n orders");
     cluster.cli().run("backup save monday");
     for i in 0..3 {

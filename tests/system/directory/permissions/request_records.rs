@@ -47,7 +47,7 @@ impl Subscriber {
 
 fn start_node() -> Cluster {
     let cluster = cluster("request-records", 1).with_args(&SHORT_TIMEOUTS).with_args(&["--bcrypt-cost", "4"]).start_all();
-    cluster.cli().retry("put k v");
+    cluster.cli().run("put k v");
     cluster
 }
 
@@ -112,7 +112,8 @@ async fn each_deletion_of_a_key_has_one_record_with_its_cause() {
         .await
         .unwrap();
     post(&cluster, "kv/deleterange", r#"{"key": "Yg=="}"#);
-    let native = concur_client::Store::open(concur_client::Options::new(cluster.client_addresses())).unwrap();
+    let options = concur_client::Options { timeout: TIMEOUT, ..concur_client::Options::new(cluster.client_addresses()) };
+    let native = concur_client::Store::open(options).unwrap();
     native.delete("c").await.unwrap();
     let branches = r#"{"success": [{"request_delete_range": {"key": "ZA=="}}], "failure": [{"request_delete_range": {"key": "eA=="}}]}"#;
     post(&cluster, "kv/txn", branches);

@@ -1,7 +1,7 @@
 //! `Cli` runs the `concur` command line against a cluster.
 
 use super::{Cluster, Server};
-use crate::{CERTIFICATES, ROOT_PASSWORD, clean_command, text, wait_for};
+use crate::{CERTIFICATES, ROOT_PASSWORD, client_command, text, wait_for};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::process::{Command, Output};
@@ -23,8 +23,7 @@ impl Cluster {
 
     /// A client of some members. It trusts the certificates of [`with_tls`](Self::with_tls), and logs in if `root` has a password.
     pub fn cli_at(&self, members: &[usize]) -> Cli<'_> {
-        let mut env = BTreeMap::from([("CONCUR_TIMEOUT", "60s".to_owned()), ("CONCUR_WAIT_TIME", "170s".to_owned())]);
-        env.insert("CONCUR_ENDPOINTS", self.endpoints(members));
+        let mut env = BTreeMap::from([("CONCUR_ENDPOINTS", self.endpoints(members))]);
         if self.has_certificates {
             env.insert("CONCUR_CACERT", format!("{CERTIFICATES}/ca.pem"));
         }
@@ -75,7 +74,7 @@ impl Cli<'_> {
     pub fn command(&self, line: &str) -> Command {
         let (Server::Concur(binary) | Server::Etcd(binary)) = &self.cluster.server;
         let words = line.split_whitespace().map(|word| if word == "''" { "" } else { word });
-        let mut command = clean_command(binary, "concur");
+        let mut command = client_command(binary);
         command.args(words).envs(&self.env).current_dir(&*self.cluster.dir);
         command
     }
