@@ -4,7 +4,7 @@ use crate::check::Load::{Computes, Waits};
 use crate::check::{Check, Options};
 use crate::shell::{CommandExt, command, command_line, read_file, target_path, write_if_changed};
 use crate::test_programs::TestPrograms;
-use crate::{released, sdk, shared_build, tools};
+use crate::{released, sdk, shared_build, test_suites, tools};
 use anyhow::{Context, Result};
 use std::path::PathBuf;
 use std::process::Command;
@@ -66,6 +66,7 @@ fn install_tools() -> Result<()> {
 fn build_tests() -> Result<()> {
     let programs = TestPrograms::build(&mut command_line("cargo test --locked --workspace --no-run -q"))?;
     write_if_changed(&target_path(TEST_LIST), &serde_json::to_vec(&programs)?)?;
+    test_suites::check_coverage(&programs)?;
     shared_build::check_fresh()?;
     command_line("cargo build --locked -q --workspace --exclude xtask --bins --examples").run()
 }

@@ -1,11 +1,11 @@
-//! `cargo xtask ci`, the *gate*: the checks that every change must pass. All steps that run code share one build, that of `cargo test`.
+//! `cargo xtask ci`, the *gate*: the checks that every change must pass. All steps that run code share one build, that of the tests.
 
 use crate::builds::{self, debug_program};
 use crate::check::Check;
 use crate::check::Load::{Computes, Waits};
 use crate::runner::Input::{self, Code, Files, Package};
 use crate::shell::{CommandExt, command, command_line, repository_files, run_parallel, script, target_path};
-use crate::{alerts, defects, interfaces, lint, parser_fuzz, sdk, shared_build, tools};
+use crate::{alerts, defects, interfaces, lint, parser_fuzz, sdk, shared_build, test_suites, tools};
 use anyhow::{Result, ensure};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -19,7 +19,7 @@ pub(crate) const ALL_FILES: Input = Files(&[""]);
 /// Steps start in this order, as soon as there is room. The linters run beside the build, and the computing steps beside the tests.
 #[rustfmt::skip]
 pub(crate) const STEPS: &[Check] = &[
-    Check::new("ci/test", Waits(4), |_| run_tests()).needs(&["build"]).reads(&[ALL_FILES]),
+    Check::new("ci/test", Waits(4), |_| test_suites::run_all()).needs(&["build"]).reads(&[ALL_FILES]),
     Check::new("ci/sdk", Waits(2), |_| sdk::check_quickly()).needs(&["tools", "build"]).reads(&[ALL_FILES]),
     Check::new("ci/released", Waits(1), |_| open_released_data()).needs(&["tools", "build"]).reads(&[RUST_CODE]),
     Check::new("ci/etcdctl", Waits(1), |_| run_etcdctl_suite()).needs(&["build"]).reads(&[PROGRAM, Code(&["tests"])]),
@@ -80,11 +80,6 @@ fn run_clippy() -> Result<()> {
 
 fn build_docs() -> Result<()> {
     command_line("cargo doc --locked -q --workspace --no-deps").env("RUSTDOCFLAGS", "-D warnings").run()
-}
-
-/// The README's command.
-fn run_tests() -> Result<()> {
-    command_line("cargo test --workspace --no-fail-fast").run()
 }
 
 fn open_released_data() -> Result<()> {

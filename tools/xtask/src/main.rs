@@ -26,6 +26,7 @@ mod shared_build;
 mod shell;
 mod targets;
 mod test_programs;
+mod test_suites;
 mod tools;
 mod version;
 

@@ -1,15 +1,16 @@
 //! Checks that the everyday Cargo commands share one build.
 //!
-//! Cargo chooses a dependency's features from the packages that a command selects. If `cargo run` or `cargo test -p CRATE` gets other
-//! features than `cargo test --workspace`, that dependency and everything above it is compiled a second time.
+//! Cargo chooses a dependency's features from the packages that a command selects. If `cargo run`, `cargo test` or `cargo test -p CRATE` gets
+//! other features than `cargo test --workspace`, that dependency and everything above it is compiled a second time.
 
 use crate::shell::{CommandExt, command_line};
 use anyhow::{Result, ensure};
 use std::collections::BTreeSet;
 
 /// Everyday commands, each with the flags of `cargo tree` that select the same packages.
-const COMMANDS: [(&str, &str); 7] = [
+const COMMANDS: [(&str, &str); 8] = [
     ("cargo run", "--edges normal,build"),
+    ("cargo test", ""),
     ("cargo test -p concur", "-p concur"),
     ("cargo test -p concur-cli", "-p concur-cli"),
     ("cargo test -p concur-client", "-p concur-client"),

@@ -3,6 +3,7 @@
 use crate::shell::{CommandExt, command};
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -46,6 +47,21 @@ impl TestPrograms {
     pub(crate) fn command(&self, package: &str, target: &str) -> Result<Command> {
         let program = self.0.iter().find(|program| program.package == package && program.target == target);
         Ok(program.with_context(|| format!("{package} has no test target `{target}`"))?.command())
+    }
+
+    /// The programs of the packages that `is_selected` accepts.
+    pub(crate) fn of_packages(mut self, is_selected: impl Fn(&str) -> bool) -> Self {
+        self.0.retain(|program| is_selected(&program.package));
+        self
+    }
+
+    /// Each program's package and target.
+    pub(crate) fn targets(&self) -> Vec<(String, String)> {
+        self.0.iter().map(|program| (program.package.clone(), program.target.clone())).collect()
+    }
+
+    pub(crate) fn executables(&self) -> BTreeSet<&Path> {
+        self.0.iter().map(|program| program.executable.as_path()).collect()
     }
 
     pub(crate) fn all_commands(&self) -> Vec<Command> {
