@@ -10,8 +10,8 @@ const REASONS_MAX: usize = 4;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Goal<'a> {
-    /// The cluster has started, and has no change of its own pending: every node has joined, no namespace is starting or moving, and the
-    /// directory has its voters. A cluster with a list of nodes has founded its directory.
+    /// Every node has joined, no namespace is starting or moving, and the directory has its voters. A new cluster has also agreed on its
+    /// first feature level and, if it has a list of nodes, has founded its directory. A node that has joined the directory may be down.
     Settled,
     /// An added node has started.
     NodeJoined(&'a str),
@@ -195,7 +195,7 @@ fn bootstrap_wait(view: &ClusterView) -> Option<String> {
         namespace.feature_level == 0 && namespace.outage.is_none() && namespace.voters.iter().chain(&namespace.learners).all(is_reachable)
     };
     let namespace = view.serving_namespaces().find(awaits_level)?;
-    Some(format!("the members of {} have yet to agree on a feature level", namespace.name))
+    Some(format!("the members of {} have yet to agree on a feature level; if that lasts, upgrade them all", namespace.name))
 }
 
 fn rebuild_progress(view: &ClusterView, node: &NodeView) -> Progress {

@@ -25,6 +25,12 @@ pub(super) fn describe_outage(error: &Error) -> String {
     error.to_string().replace(&format!(". {STARTING_REMEDY}"), "").replace(&format!("\n{STARTING_REMEDY}"), "")
 }
 
+/// Whether a wait has a new reason to report. It compares only the first lines.
+/// The others describe single endpoints, and change with each node that starts.
+pub(super) fn is_new_reason(reason: &str, last_reason: &str) -> bool {
+    reason.lines().next() != last_reason.lines().next()
+}
+
 /// What the user can do, unless the server may simply be down.
 pub(super) fn next_step(cause: ConnectCause) -> Option<&'static str> {
     Some(match cause {

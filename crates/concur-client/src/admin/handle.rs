@@ -1,6 +1,6 @@
 //! [`Admin`], and its requests to the directory.
 
-use super::connect_errors::describe_outage;
+use super::connect_errors::{describe_outage, is_new_reason};
 use super::connection::Connection;
 use super::connector::{Connector, Notice, Purpose};
 use super::directory_session::{DirectorySession, POLL_INTERVAL_MAX};
@@ -11,7 +11,6 @@ use crate::directory::{AuditEntry, ClusterView, DirectoryRequest};
 use crate::relay::lock;
 use crate::scope::Scope;
 use concur_directory::Goal;
-use concur_tls::ConnectCause;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::Mutex;
@@ -121,41 +120,54 @@ impl Admin {
         let view = self.directory().await?.wait_for(goal, view, wait_time).await?;
         if let Goal::NamespaceStarted(name) = goal {
             let time_left = wait_time.unwrap_or(Duration::MAX).saturating_sub(started_at.elapsed());
-            // A member confirms the settings only once it runs the namespace.
-            let _ = tokio::time::timeout(time_left.min(NEW_NAMESPACE_WAIT_MAX), Box::pin(self.wait_for_settings(name))).await;
+            let _ = tokio::time::timeout(time_left, self.await_new_namespaces(&[name])).await;
         }
         Ok(view)
     }
 
-    /// Waits until the cluster has started and is [settled](Goal::Settled), and returns its state. Nodes that are still starting do not
-    /// end the wait.
+    /// Waits until the cluster responds and is [settled](Goal::Settled), and returns its state. It warns of each node that has joined
+    /// and is down, because such a node does not hold up the wait.
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::Unreachable`] if no node is running or `wait_time` passes, and otherwise as for [`send`](Self::send).
+    /// [`ErrorKind::Unreachable`] if `wait_time` passes, and otherwise as for [`send`](Self::send).
     pub async fn wait_until_settled(&self, wait_time: Option<Duration>) -> Result<ClusterView> {
         let started_at = Instant::now();
         let time_left = || wait_time.map(|wait_time| wait_time.saturating_sub(started_at.elapsed()));
-        let mut has_found_node = false;
-        loop {
+        let mut last_reason = String::new();
+        let view = loop {
             let error = match self.list().await {
-                Ok(view) => return self.wait_for(Goal::Settled, view, time_left()).await,
+                Ok(view) => break view,
                 Err(error) => error,
             };
-            if !error.is_transient() || time_left() == Some(Duration::ZERO) {
+            if !error.is_transient() || error.has_found_tls_fault() || time_left() == Some(Duration::ZERO) {
                 return Err(error);
             }
 
-            // A wrong endpoint must not cost the whole wait time.
-            if !has_found_node {
-                if !self.has_running_node().await {
-                    return Err(error);
-                }
-                has_found_node = true;
-                self.connector.note(&format!("waiting for the cluster: {}", describe_outage(&error)));
+            let reason = describe_outage(&error);
+            if is_new_reason(&reason, &last_reason) {
+                self.connector.note(&format!("waiting for the cluster: {reason}"));
             }
+            last_reason = reason;
             tokio::time::sleep(POLL_INTERVAL_MAX).await;
+        };
+
+        let view = self.wait_for(Goal::Settled, view, time_left()).await?;
+        for node in view.nodes.iter().filter(|node| !node.is_reachable) {
+            self.connector.warn(&format!("{} is unreachable; before you stop another node, wait until it passes /readyz/node", node.name));
         }
+        Ok(view)
+    }
+
+    /// Gives the reachable nodes a few seconds in all to show some new namespaces.
+    pub(super) async fn await_new_namespaces(&self, names: &[&str]) {
+        let confirm_each = async {
+            for name in names {
+                // A member confirms the settings only once it runs the namespace. One that does not keeps trying.
+                let _ = self.wait_for_settings(name).await;
+            }
+        };
+        let _ = tokio::time::timeout(NEW_NAMESPACE_WAIT_MAX, Box::pin(confirm_each)).await;
     }
 
     /// Waits a few seconds until a namespace's reachable members have applied its settings, such as its quota and its port.
@@ -188,14 +200,6 @@ impl Admin {
         }
         let session = DirectorySession::open(&self.connector).await?;
         Ok(self.directory.lock().await.insert(session).clone())
-    }
-
-    /// Whether an endpoint responds, if only to say that it is starting.
-    async fn has_running_node(&self) -> bool {
-        match Box::pin(self.connector.anonymous().pinned()).await {
-            Ok(_) => true,
-            Err(error) => error.connect_cause() == Some(ConnectCause::Starting),
-        }
     }
 
     /// After an outage, the next request searches for a node that responds.

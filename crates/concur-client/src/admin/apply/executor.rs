@@ -7,7 +7,7 @@ use crate::admin::directory_session::STALL_TIMEOUT;
 use crate::admin::error::{Error, ErrorKind, Result};
 use crate::admin::handle::Admin;
 use crate::admin::reconfiguration::{Reconfiguration, SupersededChange};
-use crate::directory::{ClusterView, DirectoryError, DirectoryRequest};
+use crate::directory::{ClusterView, DirectoryError, DirectoryRequest, NamespaceSettings};
 use concur::apply::{self, Action, Consent, Plan, Step, Subject};
 use concur_directory::apply::{Instruction, Observation, Rollout};
 use std::collections::BTreeMap;
@@ -95,6 +95,7 @@ impl<'a> Executor<'a> {
             }
             Instruction::Done(_) => {
                 self.confirm_settings(view).await;
+                self.await_new_namespaces(view).await;
                 let observed = self.admin.add_reports(observation.view).await?;
                 return Ok(Some(concur::plan(self.plan.system(), &observed)?));
             }
@@ -176,9 +177,9 @@ impl<'a> Executor<'a> {
         Err(error.with_context(&format!("the apply stopped {}", self.progress.describe_position())))
     }
 
-    /// Waits for the members to start their new namespaces, and to apply their new settings. A failure is only a warning, because they keep trying.
+    /// Waits for the members to apply their new settings. A failure is only a warning, because they keep trying.
     async fn confirm_settings(&self, view: &ClusterView) {
-        for step in self.plan.steps().filter(|step| needs_confirmation(&step.action)) {
+        for step in self.plan.steps().filter(|step| has_settings(&step.action)) {
             for name in namespaces_of(&step.subject, view) {
                 if let Err(error) = self.admin.wait_for_settings(name).await {
                     self.admin.connector.warn(&format!("the settings of {name} are recorded, but not confirmed by every member: {error}"));
@@ -187,6 +188,15 @@ impl<'a> Executor<'a> {
                 }
             }
         }
+    }
+
+    /// Waits briefly until the nodes show the new namespaces. Those with settings are confirmed already.
+    async fn await_new_namespaces(&self, view: &ClusterView) {
+        let creations = self.plan.steps().filter(|step| matches!(step.action, Action::Create(_)) && !has_settings(&step.action));
+        let mut names: Vec<&str> = creations.flat_map(|step| namespaces_of(&step.subject, view)).map(String::as_str).collect();
+        // The newest ones are the most likely to be missing when the time is up.
+        names.reverse();
+        self.admin.await_new_namespaces(&names).await;
     }
 }
 
@@ -198,8 +208,12 @@ fn may_heal(error: &Error) -> bool {
     is_outage || is_busy || is_blocked
 }
 
-fn needs_confirmation(action: &Action) -> bool {
-    matches!(action, Action::Configure(_) | Action::Create(_))
+fn has_settings(action: &Action) -> bool {
+    match action {
+        Action::Configure(_) => true,
+        Action::Create(namespace) => namespace.settings != NamespaceSettings::default(),
+        _ => false,
+    }
 }
 
 /// A namespace's name, or the shards of a route.

@@ -1,7 +1,7 @@
 //! Waits until a cluster that has just been started, grown or upgraded can take changes.
 
 use super::progress::PollTimer;
-use crate::admin::connect_errors::describe_outage;
+use crate::admin::connect_errors::{describe_outage, is_new_reason};
 use crate::admin::error::{Error, Result};
 use crate::admin::handle::Admin;
 use crate::directory::{ClusterView, NodeState};
@@ -107,11 +107,6 @@ impl Admin {
 enum Readiness {
     Ready(Box<Observed>),
     Waiting(String),
-}
-
-/// Compares only the first lines. The others describe single endpoints, and change with each node that starts.
-fn is_new_reason(reason: &str, last_reason: &str) -> bool {
-    reason.lines().next() != last_reason.lines().next()
 }
 
 fn describe_low_level(view: &ClusterView) -> String {
