@@ -313,6 +313,34 @@ impl Directory {
         self.prepare_request(request, environment)
     }
 
+    /// Like [`prepare`](Self::prepare), but a new namespace that lacks just one voter may take an unreachable node, which follows when it
+    /// returns. The result is the same as if that node had failed a moment after the request.
+    ///
+    /// # Errors
+    ///
+    /// As for [`prepare`](Self::prepare).
+    pub fn prepare_beside_down_node(&self, request: AdminRequest, environment: &Environment) -> Result<Option<Command>, DirectoryError> {
+        // With fewer than three voters, the reachable ones would be no majority.
+        let can_spare_voter = matches!(&request, AdminRequest::CreateNamespace { spec, .. } if matches!(spec.placement, Placement::Planned { replicas: 3.., .. }));
+        if !can_spare_voter {
+            return self.prepare(request, environment);
+        }
+
+        let result = self.prepare(request.clone(), environment);
+        if !matches!(result, Err(Impossible(_))) {
+            return result;
+        }
+        for name in &environment.availability.unreachable {
+            let mut with_node = environment.clone();
+            with_node.availability.unreachable.remove(name);
+            with_node.availability.absent.remove(name);
+            if let Ok(command) = self.prepare(request.clone(), &with_node) {
+                return Ok(command);
+            }
+        }
+        result
+    }
+
     pub(crate) fn prepare_request(&self, request: AdminRequest, environment: &Environment) -> Result<Option<Command>, DirectoryError> {
         match request {
             AdminRequest::List | AdminRequest::Bootstrap | AdminRequest::ReadAudit(_) => Ok(None),

@@ -16,16 +16,14 @@ fn await_failure(cluster: &Cluster, line: &str, reason: &str) {
 #[test]
 fn settled_waits_for_starting_nodes_and_their_directory() {
     let mut cluster = cluster("settled-list", 3).with_start_mode(StartMode::NodeList).with_args(&SHORT_TIMEOUTS);
-    await_failure(&cluster, "node list --settled --timeout 200ms", "refused");
+    await_failure(&cluster, "node list --settled --timeout 200ms --wait-time 300ms", "refused");
 
-    cluster.start(0);
-    cluster.wait_for_probe(0, "no answer from");
-    await_failure(&cluster, "node list --settled --timeout 200ms --wait-time 300ms", "not serving yet");
-
-    // The wait outlasts the timeout of its first request.
-    let mut command = cluster.cli_at(&[0]).command("node list --settled --timeout 3s");
+    // The wait begins before any node listens, and outlasts the timeouts of its requests.
+    let mut command = cluster.cli_at(&[0]).command("node list --settled --timeout 1s");
     let mut wait = Process::start_with_output(&mut command, &cluster.dir().join("wait.log"));
-    wait.wait_for_log("waiting for the cluster");
+    wait.wait_for_log("refused");
+    cluster.start(0);
+    wait.wait_for_log("not serving yet");
     cluster.start(1);
     cluster.start(2);
     assert!(wait.wait_for_exit().success(), "{}", wait.log());
@@ -61,13 +59,19 @@ fn distant_nodes_show_a_namespace_once_it_is_created() {
     cluster.set_args(3, &["--distance", "n0=200ms,n1=200ms,n2=200ms"]);
     let cluster = cluster.start_all();
 
-    for (name, members, expected) in [("near", "n0,n1,n2", "is not on this node"), ("wide", "n0,n1,n3", "200 OK")] {
-        let started_at = Instant::now();
-        cluster.cli_at(&[0]).run(&format!("namespace create {name} --members {members}"));
-        // The wait is bounded, so a machine that stalls may use it up.
-        let may_have_given_up = started_at.elapsed() >= NODE_WAIT_MIN;
-        let response = read_once(&cluster, 3, name);
-        assert!(response.contains(expected) || may_have_given_up, "{response}");
+    for (prefix, members, expected) in [("near", "n0,n1,n2", "is not on this node"), ("wide", "n0,n1,n3", "200 OK")] {
+        let mut names = (0..).map(|number| format!("{prefix}-{number}"));
+        cluster.wait_for("a node that shows its new namespace", || {
+            let name = names.next()?;
+            let started_at = Instant::now();
+            cluster.cli_at(&[0]).run(&format!("namespace create {name} --members {members}"));
+            // The wait is bounded, so a machine that stalls may use it up.
+            let may_have_given_up = started_at.elapsed() >= NODE_WAIT_MIN;
+
+            let response = read_once(&cluster, 3, &name);
+            assert!(response.contains(expected) || may_have_given_up, "{response}");
+            response.contains(expected).then_some(())
+        });
     }
 }
 
@@ -79,9 +83,18 @@ fn namespace_is_created_beside_a_frozen_or_stopped_node() {
     cluster.cli_at(&[0]).retry("region add paris");
     cluster.cli_at(&[0]).run("namespace create first --members n0,n1");
     cluster.kill(2);
-    cluster.cli_at(&[0]).run("namespace create second --members n0,n1");
+    cluster.cli_at(&[0]).retry_until("node list --settled", |output| text(&output.stderr).contains("warning: n2 is unreachable"));
+
+    // Its three replicas need every node.
+    let output = cluster.assert_success(&mut cluster.cli_at(&[0]).command("namespace create second"));
+    assert!(text(&output.stderr).contains("n2 is unreachable, and follows when it returns"), "{output:?}");
 
     for name in ["first", "second"] {
         cluster.cli_at(&[1]).run(&format!("put key value -n {name}"));
     }
+
+    // Every quorum now needs the returned node.
+    cluster.start_and_wait([2]);
+    cluster.kill(0);
+    assert_eq!(cluster.cli_at(&[2]).run("get key --value-only -n second").trim(), "value");
 }

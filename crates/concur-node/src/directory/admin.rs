@@ -264,7 +264,7 @@ impl DirectoryHandle {
         if self.0.custom_default_kind.is_some() {
             check_custom_settings(directory, &request)?;
         }
-        directory.prepare(request, environment)
+        directory.prepare_beside_down_node(request, environment)
     }
 
     async fn snapshot(&self) -> Result<NodeSnapshot, Refused> {
