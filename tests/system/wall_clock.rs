@@ -123,7 +123,7 @@ async fn matrix_time_since_a_sparse_tick_survives_a_crash() {
         }
 
         cluster.kill(0);
-        cluster.start_and_wait([0]);
+        cluster.start(0);
         cluster.put(0, "ready", "").await;
         assert!(remaining_ttl(&cluster, 0, lease).await.is_some_and(|after_s| after_s <= remaining_s - uptime_s + 2));
     }

@@ -210,7 +210,7 @@ fn disk_with_the_only_copy_returns_after_an_empty_one_has_voted() {
 
     cluster.lose_disk(2);
     fs::rename(&unmounted, cluster.data_dir(2)).unwrap();
-    cluster.start_and_wait([2]);
+    cluster.start(2);
     cluster.cli_at(&[0]).retry("member replace n2");
     cluster.cli_at(&[0]).retry("status");
     assert_eq!(cluster.cli_at(&[0]).run("get key -n only --value-only").trim(), "precious");

@@ -199,8 +199,8 @@ async fn tree_needs_a_quorum_of_its_users_and_denies_nobody_without_it() {
         assert!(response.contains("admits no users"), "{path}: {response}");
     }
 
-    cluster.start_and_wait([1]);
-    cluster.cli().run("put key value");
+    cluster.start(1);
+    cluster.cli().retry("put key value");
     let mut ann = Client::connect(&address, Some(&session)).await;
     ann.call(Request::Auth { scheme: "digest".into(), credential: "ann:pw".into() }).await;
     assert_eq!(ann.get("/node").await.unwrap(), "data");

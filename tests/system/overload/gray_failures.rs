@@ -147,7 +147,7 @@ test_each_strategy!(
 async fn check_readiness_without_a_link(strategy: &str) {
     let mut cluster = cluster("gray-ready", MEMBER_COUNT).with_network().with_args(&["--strategy", strategy]);
     cut_link(&mut cluster, 0, 1);
-    let cluster = cluster.start_all();
+    let cluster = cluster.spawn_all();
     cluster.put(2, "ready", "").await;
     for i in 0..MEMBER_COUNT {
         let (deadline, mut has_accepted) = (Instant::now() + 15 * SECOND, false);

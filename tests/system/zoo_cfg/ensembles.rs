@@ -113,7 +113,8 @@ async fn old_server_does_not_serve_beside_a_second_ensemble() {
     let mut cluster = start_standalone(ensemble(3, ALL_WORDS));
     create_node(&cluster).await;
     cluster.set_initial_members(0..3);
-    cluster.start_and_wait(1..3);
+    (1..3).for_each(|i| cluster.start(i));
+    cluster.wait_until_ready(1..3);
     cluster.start_with_new_log(0);
     assert_waits(&mut cluster, 0, "servers 2, 3 have bootstrapped another ensemble");
     (1..3).for_each(|i| cluster.lose_disk(i));
