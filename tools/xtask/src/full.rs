@@ -7,7 +7,7 @@ use crate::check::{Check, Count, Options};
 use crate::gate::{ALL_FILES, PROGRAM, RUST_CODE, fuzzer_command};
 use crate::runner::Input::{self, Code, Files, Package};
 use crate::shell::{CommandExt, cache_path, command, command_line, files_below, path_with, run_parallel, script, target_path};
-use crate::{api, defects, git_dependency, interfaces, overload, parser_fuzz, released, runner, sdk, targets, tools};
+use crate::{api, defects, delays, git_dependency, interfaces, overload, parser_fuzz, released, runner, sdk, targets, tools};
 use anyhow::{Context, Result, ensure};
 
 const SYSTEM_TESTS: Input = Code(&["tests/system", "examples", "packaging/debian"]);
@@ -125,6 +125,7 @@ pub(crate) const PARTS: &[Check] = &[
     Check::new("fuzz", Measures, |options| parser_fuzz::run(options.count, first_seed(1)?))
         .reads(&[Code(&["crates", "tools/parser-fuzz", "tests/released/data"])])
         .counts("seconds per parser", 60, 10),
+    Check::new("delays", Measures, run_with_delays).needs(&["build"]).reads(&[RUST_CODE]).counts("seeds", 5, 1),
     Check::new("instructions", Measures, count_instructions)
         .needs(&["shipped"])
         .reads(&[PROGRAM, Code(&["tools/instructions", "tests/compat/zookeeper"])]),
@@ -175,6 +176,11 @@ pub(crate) fn describe_parts() -> String {
 /// The first seed of a randomised part. It is fixed unless `CONCUR_SEED` chooses another.
 fn first_seed(default: u64) -> Result<u64> {
     std::env::var("CONCUR_SEED").map_or(Ok(default), |seed| seed.parse().with_context(|| format!("CONCUR_SEED={seed} is not a number")))
+}
+
+fn run_with_delays(options: &Options) -> Result<()> {
+    let seed = first_seed(1)?;
+    delays::run(seed..seed.saturating_add(options.count))
 }
 
 /// Runs the debug build, because some of these tests need its additional protocol and machine.

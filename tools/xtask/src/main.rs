@@ -6,6 +6,7 @@ mod benchmarks;
 mod builds;
 mod check;
 mod defects;
+mod delays;
 mod frozen_copy;
 mod full;
 mod gate;

@@ -10,10 +10,10 @@ use std::process::Command;
 /// The README's command, which tests the workspace's default members.
 const QUICK_SUITE: &str = "cargo test";
 
-/// Runs both suites. A failure in one program does not stop the programs of the second suite.
+/// Runs both suites. A failure in one program does not stop the others.
 pub(crate) fn run_all() -> Result<()> {
     let workspace = Workspace::read()?;
-    let mut commands = vec![command_line(QUICK_SUITE)];
+    let mut commands = vec![command_line(&format!("{QUICK_SUITE} --no-fail-fast"))];
     // These run without Cargo, which would wait for clippy's lock on the build directory. Doctests need Cargo, so they come last.
     commands.extend(workspace.remaining_programs(builds::test_programs()?).all_commands());
     commands.push(workspace.remaining_doctests());
