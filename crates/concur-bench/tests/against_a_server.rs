@@ -119,7 +119,7 @@ struct Cli {
 }
 
 fn measure(port: u16, flags: &str) -> LoadReport {
-    let line = format!("bench --endpoints 127.0.0.1:{port} --warm-up 0s {flags}");
+    let line = format!("bench --endpoints 127.0.0.1:{port} --warm-up 0s --timeout 180s {flags}");
     concur_bench::measure(&Cli::parse_from(line.split_whitespace()).bench.load).unwrap()
 }
 

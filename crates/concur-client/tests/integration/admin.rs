@@ -1,20 +1,23 @@
 //! The parts of the operator's client that the tests of the command line cannot see.
 
+use crate::started::wait_until_started;
 use concur::{Cluster, PeerManagement, System};
 use concur_client::Options;
 use concur_client::admin::{Admin, ChangeError, ErrorKind, Goal, Manifest, Newcomer, Reconfiguration, Result};
 use concur_client::directory::{DirectoryRequest, KeyspaceChange, NewNode, NewRoute, Placement, Survival};
 use concur_client::kv::Kv;
+use concur_testkit::TIMEOUT;
 use std::time::Duration;
 
 /// Starts a cluster of one member, and returns it with an operator's client.
 pub(crate) async fn start_sole_member() -> (Cluster<Kv>, Admin) {
-    let system = System { quorum_size: 1, peer_management: PeerManagement::Dynamic, ..System::default() };
+    let mut system = System { quorum_size: 1, peer_management: PeerManagement::Dynamic, ..System::default() };
+    system.timeouts.request = TIMEOUT;
     let cluster = system.concur().await.unwrap();
-    cluster.ready().await.unwrap();
+    wait_until_started(&cluster).await;
 
     let endpoint = cluster.members()[0].client_addresses()[0].to_string();
-    let admin = Admin::open(Options { timeout: concur_testkit::TIMEOUT, ..Options::new([endpoint]) }).unwrap();
+    let admin = Admin::open(Options { timeout: TIMEOUT, ..Options::new([endpoint]) }).unwrap();
     (cluster, admin)
 }
 
@@ -25,7 +28,7 @@ pub(crate) async fn create_keyspace(admin: &Admin) -> Vec<String> {
     admin.send(DirectoryRequest::change_keyspace("players", KeyspaceChange::Create)).await.unwrap();
     let view = admin.send(DirectoryRequest::change_keyspace("players", KeyspaceChange::AddRoute(route))).await.unwrap();
 
-    let view = admin.wait_for(Goal::KeyspaceReady("players"), view, Some(concur_testkit::TIMEOUT)).await.unwrap();
+    let view = admin.wait_for(Goal::KeyspaceReady("players"), view, Some(TIMEOUT)).await.unwrap();
     view.keyspace("players").unwrap().routes[0].shards.clone()
 }
 
@@ -33,9 +36,9 @@ pub(crate) async fn create_keyspace(admin: &Admin) -> Vec<String> {
 async fn rejections_are_typed_and_a_manifest_is_read_as_saved() {
     assert_eq!(Admin::open(Options::new([""; 0])).unwrap_err().kind(), ErrorKind::InvalidInput);
     let cluster = System { quorum_size: 1, ..System::default() }.concur().await.unwrap();
-    cluster.ready().await.unwrap();
+    wait_until_started(&cluster).await;
     let endpoint = cluster.members()[0].client_addresses()[0].to_string();
-    let admin = Admin::open(Options { timeout: Duration::from_secs(30), ..Options::new([endpoint]) }).unwrap();
+    let admin = Admin::open(Options { timeout: TIMEOUT, ..Options::new([endpoint]) }).unwrap();
 
     let error = admin.reconfigure(&Reconfiguration::Remove("n9".into()), &Default::default()).await.unwrap_err();
     assert_eq!((error.kind(), error.downcast_ref()), (ErrorKind::InvalidInput, Some(&ChangeError::NoMember { who: "n9".into() })));
@@ -53,9 +56,9 @@ async fn rejections_are_typed_and_a_manifest_is_read_as_saved() {
 #[tokio::test]
 async fn invalid_addresses_are_rejected() {
     let cluster = System { quorum_size: 1, ..System::default() }.concur().await.unwrap();
-    cluster.ready().await.unwrap();
+    wait_until_started(&cluster).await;
     let endpoint = cluster.members()[0].client_addresses()[0].to_string();
-    let admin = Admin::open(Options { timeout: Duration::from_secs(30), ..Options::new([endpoint]) }).unwrap();
+    let admin = Admin::open(Options { timeout: TIMEOUT, ..Options::new([endpoint]) }).unwrap();
 
     let add = |peer: &str| Reconfiguration::AddLearner(Newcomer { name: "n9".into(), peer: peer.into(), ..Newcomer::default() });
     for peer in ["127.0.0.1", "127.0.0.1:65536", "tcp://127.0.0.1:2"] {

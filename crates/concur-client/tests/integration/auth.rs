@@ -1,5 +1,6 @@
 //! Authentication in an in-process cluster: users and tokens are valid on every member under any strategy, and every frontend checks them.
 
+use crate::started::wait_until_started;
 use concur::{Cluster, Leadership, Optimistic, System, Timeouts};
 use concur_client::kv::{Account, Command, Kv, Put, Query};
 use concur_client::{ErrorCause, Level, Login, Options, Store, Watch};
@@ -9,14 +10,16 @@ use concur_proto::concur::v1::concur_client::ConcurClient;
 use concur_proto::etcdserverpb as pb;
 use concur_proto::etcdserverpb::auth_client::AuthClient;
 use concur_proto::etcdserverpb::kv_client::KvClient;
+use concur_testkit::TIMEOUT;
 use std::time::Duration;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 
 pub(crate) async fn start_cluster(system: System) -> (Cluster<Kv>, Vec<Channel>) {
     let heartbeat = Duration::from_millis(50);
-    let timeouts = Timeouts { heartbeat, election: 20 * heartbeat, request: Duration::from_secs(60), ..Timeouts::default() };
+    let timeouts = Timeouts { heartbeat, election: 20 * heartbeat, request: TIMEOUT, ..Timeouts::default() };
     let cluster = System { quorum_size: 3, timeouts, ..system }.concur().await.unwrap();
+    wait_until_started(&cluster).await;
     let mut channels = Vec::new();
     for member in cluster.members() {
         let url = format!("http://{}", member.client_addresses()[0]);
@@ -151,8 +154,8 @@ async fn login_renews_the_token_of_calls_and_watches() {
     let (cluster, channels) = start_cluster(System::default()).await;
     let open = |password: &str| {
         let defaults = Options::new(cluster.members().iter().map(|member| member.client_addresses()[0].to_string()));
-        let timeout = Duration::from_secs(60);
-        Store::open(Options { login: Some(Login::new("alice", password)), timeout, attempt_time_max: timeout, ..defaults }).unwrap()
+        Store::open(Options { login: Some(Login::new("alice", password)), timeout: TIMEOUT, attempt_time_max: TIMEOUT, ..defaults })
+            .unwrap()
     };
     let store = open("secret");
     store.put("a", "open").await.unwrap();

@@ -1,5 +1,6 @@
 //! A bad first endpoint only delays a client that also has a good one.
 
+use crate::started::wait_until_started;
 use concur::{Cluster, Namespace, System, Timeouts};
 use concur_client::admin::etcd::{Connection, RequestKind, Target};
 use concur_client::admin::{self, Admin, ErrorKind, Notice};
@@ -86,7 +87,7 @@ async fn start_cluster(quorum_size: usize, namespaces: Vec<Namespace>) -> Cluste
     let heartbeat = Duration::from_millis(50);
     let timeouts = Timeouts { heartbeat, election: 10 * heartbeat, ..Timeouts::default() };
     let cluster = System { quorum_size, namespaces, timeouts, ..System::default() }.concur().await.unwrap();
-    cluster.ready().await.unwrap();
+    wait_until_started(&cluster).await;
     cluster
 }
 
@@ -95,7 +96,7 @@ fn endpoint(cluster: &Cluster<Kv>, index: usize) -> String {
 }
 
 fn options(endpoints: &[&str]) -> Options {
-    Options { timeout: Duration::from_secs(30), ..Options::new(endpoints.iter().copied()) }
+    Options { timeout: TIMEOUT, ..Options::new(endpoints.iter().copied()) }
 }
 
 /// The only survivor of three members, once it has noticed that it has no quorum.

@@ -1,18 +1,17 @@
 //! Members that run an application's machines beside stores.
 
+use crate::started::{wait_for_member, wait_until_started};
 use bytes::Bytes;
 use concur::{ApplyContext, Corrupt, Footprint, MachineContext, Member, Namespace, Network, PrivateDirectory};
 use concur::{RunningMember, ServeOptions, StateMachine, System};
 use concur_client::admin::{Admin, BackupOptions, Goal, RestoreOptions, SavedBackup};
 use concur_client::directory::{DirectoryRequest, NewNamespace, Placement};
 use concur_client::{Client, ClientError, Level, Options, Store};
-use concur_testkit::{TempDir, free_address};
+use concur_testkit::{TIMEOUT, TempDir, free_address};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, RwLock};
 use std::time::Duration;
-
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 static SLOW_QUERY_COUNT: AtomicUsize = AtomicUsize::new(0);
 static SLOW_QUERY_GATE: RwLock<()> = RwLock::new(());
@@ -111,6 +110,7 @@ async fn strict_access_admits_only_users_who_may_connect_to_a_byte_machine() {
     let namespaces = ["value", "other"].map(|name| Namespace::machine(name, "register")).into();
     let system = System { members, namespaces, ..sole_member(&directory) };
     let cluster = system.cluster().byte_machine("register", Register::private).start().await.unwrap();
+    wait_until_started(&cluster).await;
     crate::typed_services::enable_auth(&system, "default", "value/connect").await;
 
     let options = |user: Option<&str>, namespace| Options {
@@ -132,6 +132,7 @@ async fn strict_access_admits_only_users_who_may_connect_to_a_byte_machine() {
 async fn restarted_member_catches_up_and_keeps_its_clients() {
     for system in [system(), System { network: Network::InProcess, ..system() }] {
         let mut cluster = system.cluster().byte_machine("register", Register::private).start().await.unwrap();
+        wait_until_started(&cluster).await;
         let [first, last] = [0, 2].map(|index| Client::open(options(&cluster.members()[index], "value")).unwrap());
         last.execute("before".into()).await.unwrap();
 
@@ -151,6 +152,7 @@ async fn member_has_its_options_and_restores_a_named_machine() {
     let serve_options = ServeOptions { listen_client: vec![address.clone()], group_threads: Some(2), ..ServeOptions::default() };
     let builder = sole_member(&directory).member("n1").byte_machine("register", Register::private).options(serve_options);
     let member = builder.clone().start().await.unwrap();
+    wait_for_member(&member, options(&member, "")).await;
 
     let admin = Admin::open(Options { timeout: TIMEOUT, ..Options::new([address]) }).unwrap();
     create(&admin, "value", "register").await;
@@ -173,6 +175,7 @@ async fn default_machine_has_stores_beside_it_and_one_instance_at_a_time() {
         Register { file: file.clone(), _directory: None }
     };
     let member = sole_member(&directory).node_with("n1", factory).await.unwrap();
+    wait_for_member(&member, options(&member, "")).await;
 
     let admin = Admin::open(options(&member, "")).unwrap();
     create(&admin, "locks", "store").await;
@@ -184,7 +187,7 @@ async fn default_machine_has_stores_beside_it_and_one_instance_at_a_time() {
 #[expect(clippy::await_holding_lock, reason = "the lock stalls a member's thread")]
 async fn slow_query_occupies_one_member() {
     let cluster = system().cluster().byte_machine("register", Register::private).start().await.unwrap();
-    cluster.ready().await.unwrap();
+    wait_until_started(&cluster).await;
     let endpoints = cluster.members().iter().map(|member| member.client_addresses()[0].to_string());
     let options = Options { namespace: "value".into(), timeout: TIMEOUT, ..Options::new(endpoints) };
     let impatient = Options { timeout: Duration::from_secs(2), attempt_time_max: Duration::from_millis(300), ..options.clone() };

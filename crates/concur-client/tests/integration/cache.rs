@@ -1,8 +1,10 @@
 //! Prefix caches against an in-process cluster, through a proxy that the tests cut and redirect.
 
+use crate::started::wait_until_started;
 use concur::{Cluster, Kv, Namespace, Optimistic, Order, System};
 use concur_client::kv::{Command, Op, Put, Txn};
 use concur_client::{Cache, CacheOptions, ClientError, Freshness, Options, Store, Watch};
+use concur_testkit::TIMEOUT;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 use tokio::net::{TcpListener, TcpStream};
@@ -13,7 +15,7 @@ const LENIENT_OPTIONS: CacheOptions = CacheOptions { degrade: true, ..STRICT_OPT
 
 async fn start_cluster(system: System) -> (Cluster<Kv>, Store) {
     let cluster = System { quorum_size: 3, ..system }.concur().await.unwrap();
-    cluster.ready().await.unwrap();
+    wait_until_started(&cluster).await;
     let store = Store::open(options(address(&cluster, 0))).unwrap();
     (cluster, store)
 }
@@ -23,7 +25,7 @@ fn address(cluster: &Cluster<Kv>, member: usize) -> SocketAddr {
 }
 
 fn options(address: SocketAddr) -> Options {
-    Options { timeout: Duration::from_secs(30), ..Options::new([address.to_string()]) }
+    Options { timeout: TIMEOUT, ..Options::new([address.to_string()]) }
 }
 
 /// A client behind a proxy, and the proxy's target. Each change of the target breaks the open connections.
@@ -51,7 +53,7 @@ async fn client_via_proxy(to: SocketAddr) -> (Store, watch::Sender<Option<Socket
 async fn wait_until(condition: impl Fn() -> bool) {
     let (started_at, mut ticks) = (Instant::now(), tokio::time::interval(Duration::from_millis(5)));
     while !condition() {
-        assert!(started_at.elapsed() < Duration::from_secs(30), "timed out waiting for the condition");
+        assert!(started_at.elapsed() < TIMEOUT, "timed out waiting for the condition");
         ticks.tick().await;
     }
 }
@@ -182,7 +184,7 @@ async fn cache_of_a_shard_needs_a_prefix_within_that_shard() {
     admin.send(concur_client::directory::DirectoryRequest::bootstrap()).await.unwrap();
     crate::admin::create_keyspace(&admin).await;
     let endpoint = cluster.members()[0].client_addresses()[0].to_string();
-    let options = Options { timeout: concur_testkit::TIMEOUT, ..Options::new([endpoint]) };
+    let options = Options { timeout: TIMEOUT, ..Options::new([endpoint]) };
     let shard = concur_client::Keyspace::open("players", options).unwrap().shard("{x}/").await.unwrap();
 
     shard.put("{x}/name", "Ada").await.unwrap();

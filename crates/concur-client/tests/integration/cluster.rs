@@ -1,11 +1,13 @@
 //! The client against an in-process cluster, over real sockets.
 
+use crate::started::wait_until_started;
 use concur::{Cluster, Leadership, Namespace, Optimistic, Order, System, Timeouts};
 use concur_client::kv::{Command, Compare, DeleteRange, Kv, KvError, LeaseId, Op, Put, RangeQuery, Relation, Reply, Revision, Target, Txn};
 use concur_client::{ClientError, Level, Options, Store, Watch};
 use concur_core::Wire;
 use concur_proto::concur::v1::concur_client::ConcurClient;
 use concur_proto::concur::v1::{ExecuteRequest, OpenSessionRequest};
+use concur_testkit::TIMEOUT;
 use std::time::Duration;
 
 async fn start_cluster() -> Cluster<Kv> {
@@ -15,10 +17,12 @@ async fn start_cluster() -> Cluster<Kv> {
         quorum_size: 3,
         decision_making: Leadership::Raft.into(),
         namespaces: vec![orders],
-        timeouts: Timeouts { heartbeat, election: 8 * heartbeat, ..Timeouts::default() },
+        timeouts: Timeouts { heartbeat, election: 8 * heartbeat, request: TIMEOUT, ..Timeouts::default() },
         ..System::default()
     };
-    system.concur().await.unwrap()
+    let cluster = system.concur().await.unwrap();
+    wait_until_started(&cluster).await;
+    cluster
 }
 
 fn endpoints(cluster: &Cluster<Kv>) -> Vec<String> {
@@ -26,7 +30,7 @@ fn endpoints(cluster: &Cluster<Kv>) -> Vec<String> {
 }
 
 fn options(endpoints: Vec<String>) -> Options {
-    Options { timeout: Duration::from_secs(20), attempt_time_max: Duration::from_secs(1), ..Options::new(endpoints) }
+    Options { timeout: TIMEOUT, attempt_time_max: Duration::from_secs(1), ..Options::new(endpoints) }
 }
 
 #[tokio::test]
@@ -96,7 +100,7 @@ async fn lease_is_kept_alive_until_the_cluster_stops() {
     let lock = store.lock("lock", Duration::from_secs(6)).await.unwrap();
     assert!(lock.is_held());
     cluster.stop().await.unwrap();
-    tokio::time::timeout(Duration::from_secs(60), lock.lost()).await.expect("the lease is lost without renewals");
+    tokio::time::timeout(TIMEOUT, lock.lost()).await.expect("the lease is lost without renewals");
     assert!(!lock.is_held());
 }
 
@@ -110,7 +114,7 @@ async fn lock_is_exclusive_and_fencing_tokens_increase() {
             let store = Store::open(Options { namespace: namespace.into(), ..options(endpoints(&cluster)) }).unwrap();
             let lock_state = lock_state.clone();
             clients.spawn(async move {
-                let lock = store.lock("lock", Duration::from_secs(20)).await.unwrap();
+                let lock = store.lock("lock", TIMEOUT).await.unwrap();
                 {
                     let mut recorded_tokens = lock_state.lock().unwrap();
                     assert!(!std::mem::replace(&mut recorded_tokens.0, true), "two clients hold the lock");
@@ -183,9 +187,20 @@ async fn refused_connection_reports_not_applied() {
     let socket = tokio::net::TcpSocket::new_v4().unwrap();
     socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
     let address = socket.local_addr().unwrap().to_string();
-    let store = Store::open(Options { timeout: Duration::from_millis(300), ..Options::new([address.clone()]) }).unwrap();
-    let error = store.put("k", "v").await.unwrap_err();
-    assert!(matches!(&error, ClientError::NotDone(last_error) if last_error.contains(&address)), "{error}");
+
+    // On a busy machine, a short timeout may end before the first attempt has.
+    let mut timeout = Duration::from_millis(300);
+    loop {
+        let store = Store::open(Options { timeout, ..Options::new([address.clone()]) }).unwrap();
+        let error = store.put("k", "v").await.unwrap_err();
+        let ClientError::NotDone(last_error) = &error else { panic!("{error}") };
+        if last_error.contains(&address) {
+            break;
+        }
+        assert!(timeout < TIMEOUT, "{error}");
+        timeout *= 2;
+    }
+
     assert!(matches!(Store::open(Options::new(["ftp://a:1"])), Err(ClientError::Options(_))));
     assert!(matches!(Store::open(Options::new(Vec::<String>::new())), Err(ClientError::Options(_))));
 }

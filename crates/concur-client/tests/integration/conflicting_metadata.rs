@@ -1,5 +1,6 @@
 //! A request with conflicting read levels is strong, and a request with conflicting namespaces is rejected.
 
+use crate::started::wait_until_started;
 use concur::{Namespace, System, Timeouts};
 use concur_client::kv::Query;
 use concur_core::Wire;
@@ -43,7 +44,7 @@ async fn conflicting_levels_need_a_quorum_and_conflicting_namespaces_are_rejecte
     let timeouts = Timeouts { request: Duration::from_secs(2), ..Timeouts::default() };
     let cluster =
         System { quorum_size: 3, namespaces: vec![Namespace::new("orders")], timeouts, ..System::default() }.concur().await.unwrap();
-    cluster.ready().await.unwrap();
+    wait_until_started(&cluster).await;
     let address = &cluster.members()[0].client_addresses()[0].to_string();
     let (weak, strong) = (("concur-level", "eventual"), ("concur-level", "strong"));
     let wait_for = async |metadata: &Metadata, is_served: bool| {

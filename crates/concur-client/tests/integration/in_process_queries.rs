@@ -1,5 +1,6 @@
 //! Queries between nodes on an in-process network.
 
+use crate::started::wait_until_started;
 use concur::{Network, PeerManagement, System};
 use concur_client::admin::etcd::Target;
 use concur_client::admin::{Admin, Goal};
@@ -15,7 +16,7 @@ use concur_testkit::TIMEOUT;
 async fn abandoned_part_is_resolved_by_a_home_on_another_member() {
     let system = System { network: Network::InProcess, peer_management: PeerManagement::Dynamic, ..System::default() };
     let cluster = system.concur().await.unwrap();
-    cluster.ready().await.unwrap();
+    wait_until_started(&cluster).await;
     let options = |index: usize| Options { timeout: TIMEOUT, ..Options::in_process(cluster.members()[index].endpoint()) };
     let create = async |name, index| {
         let (admin, mut namespace) = (Admin::open(options(index)).unwrap(), NewNamespace::new(name));

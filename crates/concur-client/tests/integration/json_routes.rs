@@ -1,5 +1,6 @@
 //! The JSON routes of a typed machine.
 
+use crate::started::wait_until_started;
 use crate::typed_services::enable_auth;
 use concur::typed::{Context, Events, JsonRoutes, Machine, Map, Maps, encode_command};
 use concur::{Cluster, Kv, Member, Namespace, System};
@@ -85,7 +86,7 @@ impl Service {
         system.timeouts.request = concur_testkit::TIMEOUT;
 
         let cluster = system.cluster().machine_with_json("till", routes()).machine::<Till>("closed").start().await.unwrap();
-        cluster.ready().await.unwrap();
+        wait_until_started(&cluster).await;
         Self { system, _cluster: cluster, _directory: directory }
     }
 

@@ -20,6 +20,7 @@ mod read_levels;
 mod receipts;
 mod recipes;
 mod retries;
+mod started;
 mod store_client;
 mod tree;
 mod typed_services;

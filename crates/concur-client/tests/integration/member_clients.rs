@@ -1,5 +1,6 @@
 //! A member's own clients follow a namespace between the nodes of a list.
 
+use crate::started::wait_for_member;
 use concur::directory::{DirectoryRequest, NamespaceUpdate, NewNamespace, Placement, RegionRule};
 use concur::{Kv, Member, Namespace, NodeList, RunningMember, Security, ServeOptions, System, TlsOptions};
 use concur_client::typed::{Context, Effect, Machine, Maps, Outbox, TypedClient, TypedError};
@@ -59,7 +60,12 @@ async fn start_protected_nodes(directory: &TempDir) -> [RunningMember<Kv>; 3] {
     let node_list = NodeList { root_password_file: Some(password_file), ..NodeList::default() };
     let options = ServeOptions { node_list: Some(node_list), segment_bytes: Some(4 << 20), ..ServeOptions::default() };
     let start = |name| system.member(name).options(options.clone()).machine::<Mailer>("mailer").start();
-    tokio::try_join!(start("n1"), start("n2"), start("n3")).unwrap().into()
+    let members: [_; 3] = tokio::try_join!(start("n1"), start("n2"), start("n3")).unwrap().into();
+
+    for member in &members {
+        wait_for_member(member, Options { login: Some(Login::new("root", "secret")), ..member.client_options("") }).await;
+    }
+    members
 }
 
 pub(crate) async fn wait_until(what: &str, mut is_done: impl AsyncFnMut() -> bool) {

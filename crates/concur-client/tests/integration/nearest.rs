@@ -1,7 +1,9 @@
 //! The client prefers the nearest member. Proxies emulate the distances.
 
+use crate::started::wait_until_started;
 use concur::{Member, System, Timeouts};
 use concur_client::{Level, Options, Store};
+use concur_testkit::TIMEOUT;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -47,18 +49,19 @@ async fn weak_reads_move_to_the_nearest_member_and_fall_back_when_it_fails() {
         ..System::default()
     };
     let cluster = system.concur().await.unwrap();
+    wait_until_started(&cluster).await;
     let (mut endpoints, mut proxies) = (Vec::new(), Vec::new());
     for (member, delay_ms) in cluster.members().iter().zip([120, 120, 15]) {
         let (endpoint, proxy) = start_proxy(member.client_addresses()[0], Duration::from_millis(delay_ms)).await;
         endpoints.push(endpoint);
         proxies.push(proxy);
     }
-    let options = Options { timeout: Duration::from_secs(60), attempt_time_max: Duration::from_secs(20), ..Options::new(endpoints) };
+    let options = Options { timeout: TIMEOUT, attempt_time_max: TIMEOUT, ..Options::new(endpoints) };
     let ordered = Store::open(Options { prefer_nearest: false, ..options.clone() }).unwrap();
     let store = Store::open(options).unwrap();
     assert_eq!(reader_of(&store).await, "n1");
 
-    let deadline = Instant::now() + Duration::from_secs(120);
+    let deadline = Instant::now() + TIMEOUT;
     while reader_of(&store).await != "n3" {
         assert!(Instant::now() < deadline, "the client stays at a far member");
         assert_eq!(reader_of(&ordered).await, "n1");

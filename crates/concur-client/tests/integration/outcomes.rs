@@ -1,12 +1,13 @@
 //! The client never reports an applied write as not applied, and never applies it twice.
 
+use crate::started::wait_until_started;
 use concur::System;
 use concur_client::kv::Put;
 use concur_client::{ClientError, Level, Options, Store};
+use concur_testkit::TIMEOUT;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
-use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -40,10 +41,11 @@ async fn relay(client: TcpStream, member: SocketAddr, next_code: Arc<AtomicU8>) 
 #[tokio::test]
 async fn lost_response_has_an_unknown_outcome_with_any_code() {
     let cluster = System { quorum_size: 1, ..System::default() }.concur().await.unwrap();
-    cluster.ready().await.unwrap();
+    wait_until_started(&cluster).await;
     let (listener, next_code) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), Arc::new(AtomicU8::new(0)));
-    let (timeout, defaults) = (Duration::from_secs(60), Options::new([listener.local_addr().unwrap().to_string()]));
-    let options = Options { timeout, attempt_time_max: timeout, retries_max: 0, answer_bytes_max: 1000, prefer_nearest: false, ..defaults };
+    let defaults = Options::new([listener.local_addr().unwrap().to_string()]);
+    let options =
+        Options { timeout: TIMEOUT, attempt_time_max: TIMEOUT, retries_max: 0, answer_bytes_max: 1000, prefer_nearest: false, ..defaults };
     let store = Store::open(options).unwrap();
     let (member, relayed_code) = (cluster.members()[0].client_addresses()[0], next_code.clone());
     tokio::spawn(async move {

@@ -1,6 +1,7 @@
 //! Pipelined calls behave like unary ones.
 
 use crate::auth::{authenticate, enable_auth, start_cluster, with_token};
+use crate::started::wait_until_started;
 use bytes::Bytes;
 use concur::{Cluster, Namespace, System, Timeouts};
 use concur_client::admin::Admin;
@@ -109,7 +110,7 @@ async fn start_member() -> Cluster<Kv> {
 async fn start_member_with(timeouts: Timeouts) -> Cluster<Kv> {
     let cluster =
         System { quorum_size: 1, timeouts, namespaces: vec![Namespace::new("orders")], ..System::default() }.concur().await.unwrap();
-    cluster.ready().await.unwrap();
+    wait_until_started(&cluster).await;
     cluster
 }
 

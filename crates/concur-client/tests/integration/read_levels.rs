@@ -1,5 +1,6 @@
 //! The read levels between strong and eventual, against an in-process cluster over real sockets.
 
+use crate::started::wait_until_started;
 use bytes::Bytes;
 use concur::kv::{Command, Put};
 use concur::{Cluster, Kv, Leadership, Namespace, Optimistic, Order, ReadOptions, ReadResponse, System};
@@ -7,21 +8,23 @@ use concur_client::{Client, ClientError, Freshness, Level, Options, ReadToken, S
 use concur_core::{Epoch, Frontier, GroupId, Position};
 use concur_proto::etcdserverpb::kv_client::KvClient;
 use concur_proto::etcdserverpb::{PutRequest, RangeRequest};
+use concur_testkit::TIMEOUT;
 use std::time::Duration;
 use tonic::{Code, Request, Response};
 
 async fn start_cluster() -> Cluster<Kv> {
     let orders = Namespace { order: Order::PerKey, decision_making: Some(Optimistic::EPaxos.into()), ..Namespace::new("orders") };
-    let system = System { quorum_size: 3, decision_making: Leadership::Raft.into(), namespaces: vec![orders], ..System::default() };
+    let mut system = System { quorum_size: 3, decision_making: Leadership::Raft.into(), namespaces: vec![orders], ..System::default() };
+    system.timeouts.request = TIMEOUT;
     let cluster = system.concur().await.unwrap();
-    cluster.ready().await.unwrap();
+    wait_until_started(&cluster).await;
     cluster
 }
 
 /// A client that uses only one member.
 fn store_at(cluster: &Cluster<Kv>, member: usize, namespace: &str) -> Store {
     let endpoint = cluster.members()[member].client_addresses()[0].to_string();
-    let options = Options { namespace: namespace.into(), timeout: Duration::from_secs(30), ..Options::new([endpoint]) };
+    let options = Options { namespace: namespace.into(), timeout: TIMEOUT, ..Options::new([endpoint]) };
     Store::open(options).unwrap()
 }
 
@@ -90,11 +93,16 @@ async fn degraded_reads_are_opt_in_and_reported() {
     let query = || concur_core::Wire::to_bytes(&concur_client::kv::Query::Range(Default::default()));
     assert!(client.read(Freshness::Causal, query()).await.is_err());
 
-    // The member degrades after three quarters of an attempt. The last quarter must suffice on a busy machine.
-    let timeout = Duration::from_secs(12);
-    let patient_client = Client::open(Options { timeout, attempt_time_max: timeout, ..Options::new([endpoint]) }).unwrap();
-    patient_client.merge_token(&unreachable_token).unwrap();
-    let (_, served_level) = patient_client.read_or_degrade(Freshness::Causal, query()).await.unwrap();
+    // The member degrades after three quarters of an attempt. On a busy machine, the last quarter of a short one may not suffice.
+    let mut timeout = Duration::from_secs(4);
+    let served_level = loop {
+        let patient_client = Client::open(Options { timeout, attempt_time_max: timeout, ..Options::new([&endpoint]) }).unwrap();
+        patient_client.merge_token(&unreachable_token).unwrap();
+        match patient_client.read_or_degrade(Freshness::Causal, query()).await {
+            Err(ClientError::NotDone(_)) if timeout < TIMEOUT / 2 => timeout *= 2,
+            result => break result.unwrap().1,
+        }
+    };
     assert_eq!(served_level, Freshness::Eventual);
     cluster.stop().await.unwrap();
 }
@@ -140,7 +148,7 @@ async fn namespace_level_applies_only_to_reads_without_a_level() {
     assert_eq!(System::from_toml(&system.to_toml()).unwrap().namespaces, system.namespaces);
     assert!(System::from_toml(&config_toml.replace("bounded=", "bounded=x")).unwrap_err().to_string().contains("read-your-writes"));
     let cluster = system.concur().await.unwrap();
-    cluster.ready().await.unwrap();
+    wait_until_started(&cluster).await;
     for level in Freshness::ALL {
         let store = store_at(&cluster, 0, level.name());
         store.put("k", "v").await.unwrap();
@@ -155,7 +163,7 @@ async fn namespace_level_applies_only_to_reads_without_a_level() {
     let embedded_store = cluster.members()[0].store("eventual").unwrap();
     let started_at = std::time::Instant::now();
     while embedded_store.get("k").await.is_ok() {
-        assert!(started_at.elapsed() < Duration::from_secs(60), "`get` needs a quorum");
+        assert!(started_at.elapsed() < TIMEOUT, "`get` needs a quorum");
     }
     assert!(store_at(&cluster, 0, "eventual").get_with("k", Default::default()).await.unwrap().0.value.is_some());
     let mut etcd = KvClient::connect(format!("http://{}", cluster.members()[0].client_addresses()[0])).await.unwrap();

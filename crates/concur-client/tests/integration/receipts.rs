@@ -2,8 +2,9 @@
 
 use crate::admin::{create_keyspace, start_sole_member};
 use crate::member_clients::wait_until;
+use crate::started::wait_for_member;
 use concur::offline::{BackupSeries, BackupUpload, DownloadOptions, LocalStorage, RecoveryOptions, RecoveryReport};
-use concur::{Builder, Footprint, Member, NodeList, OneMember, PeerManagement, ServeOptions, System};
+use concur::{Builder, Footprint, Member, NodeList, OneMember, PeerManagement, RunningMember, ServeOptions, System};
 use concur_client::admin::{
     Admin, BackupDestination, BackupJob, BackupOptions, BackupToRemove, CopyOptions, EraseWithinOptions, ErasedKeys, Goal,
     RepetitionOptions, RestoreOptions, RestoreReport, SavedBackup, StoreClient,
@@ -56,6 +57,17 @@ impl DurableNode {
     }
 }
 
+async fn start_member(builder: Builder<OneMember>) -> RunningMember<Kv> {
+    let member = builder.start().await.unwrap();
+    wait_for_member(&member, Options::in_process(member.endpoint())).await;
+    member
+}
+
+async fn found_directory(admin: &Admin) {
+    let view = admin.send(DirectoryRequest::bootstrap()).await.unwrap();
+    admin.wait_for(Goal::Settled, view, Some(TIMEOUT)).await.unwrap();
+}
+
 /// Creates a keyspace with one route, and returns its shards.
 async fn create_shards(admin: &Admin, keyspace: &str, count: u32) -> Vec<String> {
     let mut route = NewRoute::new("", count);
@@ -78,7 +90,7 @@ async fn erase_in_keyspace(admin: &Admin, keyspace: &str, key: &str) -> u64 {
 async fn start_with_keys(keys: &[&'static str]) -> (concur::Cluster<concur_client::kv::Kv>, Admin, String) {
     let (cluster, admin) = start_sole_member().await;
     let endpoint = cluster.members()[0].client_addresses()[0].to_string();
-    admin.send(DirectoryRequest::bootstrap()).await.unwrap();
+    found_directory(&admin).await;
     for key in keys {
         store_at(&endpoint, "default").put(*key, "value").await.unwrap();
     }
@@ -290,11 +302,11 @@ async fn new_cluster_and_forced_recovery_keep_the_receipts_and_name_the_unknown_
     let builder = node.builder(ServeOptions::default());
     let connect = || node.admin();
 
-    let member = builder.clone().start().await.unwrap();
+    let member = start_member(builder.clone()).await;
     for key in ["ada/name", "bob/name"] {
         store_at(endpoint, "default").put(key, "value").await.unwrap();
     }
-    connect().send(DirectoryRequest::bootstrap()).await.unwrap();
+    found_directory(&connect()).await;
     save(&connect(), &root.join("monday")).await;
     let listed = erase(&connect(), "ada/", &EraseWithinOptions::new(HOUR)).await;
     save(&connect(), &root.join("tuesday")).await;
@@ -309,8 +321,8 @@ async fn new_cluster_and_forced_recovery_keep_the_receipts_and_name_the_unknown_
     backup.gaps = merged.gaps(Some(&root.join("tuesday/audit.jsonl"))).unwrap();
     system.restore_backup("n1", None, &backup, Default::default()).unwrap();
 
-    let member = builder.clone().start().await.unwrap();
-    connect().send(DirectoryRequest::bootstrap()).await.unwrap();
+    let member = start_member(builder.clone()).await;
+    found_directory(&connect()).await;
     assert!(history(&connect()).await.revivals["default"].contains_key(&listed.receipt));
     member.stop().await.unwrap();
 
@@ -318,9 +330,9 @@ async fn new_cluster_and_forced_recovery_keep_the_receipts_and_name_the_unknown_
     assert!(report.warnings.concat().contains(&format!("{:x}", listed.receipt)), "{report:?}");
     assert!(report.unknown_erasures.is_some());
 
-    let member = builder.start().await.unwrap();
+    let member = start_member(builder).await;
     let (admin, requests) = (connect(), [listed, unlisted]);
-    admin.send(DirectoryRequest::bootstrap()).await.unwrap();
+    found_directory(&admin).await;
     let mut options = RepetitionOptions::default();
     assert!(admin.repeat_erasures(&requests, &options).await.unwrap().open_receipts.is_empty());
     assert_eq!(keys_of(endpoint, "default").await, ["bob/name"]);
@@ -335,9 +347,9 @@ async fn new_cluster_and_forced_recovery_keep_the_receipts_and_name_the_unknown_
 async fn first_erasure_after_the_last_backup_is_unknown_or_found_in_a_later_log() {
     for has_later_log in [false, true] {
         let node = DurableNode::new();
-        let member = node.builder(ServeOptions::default()).start().await.unwrap();
+        let member = start_member(node.builder(ServeOptions::default())).await;
         store_at(&node.endpoint, "default").put("ada/name", "value").await.unwrap();
-        node.admin().send(DirectoryRequest::bootstrap()).await.unwrap();
+        found_directory(&node.admin()).await;
         save(&node.admin(), &node.root.join("monday")).await;
         let requests = [erase(&node.admin(), "ada/", &EraseWithinOptions::new(HOUR)).await];
         save(&node.admin(), &node.root.join("tuesday")).await;
@@ -350,9 +362,9 @@ async fn first_erasure_after_the_last_backup_is_unknown_or_found_in_a_later_log(
             audit_log: has_later_log.then(|| node.root.join("tuesday/audit.jsonl")),
             ..NodeList::default()
         };
-        let member = node.builder(ServeOptions { node_list: Some(list), ..ServeOptions::default() }).start().await.unwrap();
+        let member = start_member(node.builder(ServeOptions { node_list: Some(list), ..ServeOptions::default() })).await;
         let admin = node.admin();
-        admin.send(DirectoryRequest::bootstrap()).await.unwrap();
+        found_directory(&admin).await;
         let expected_cause = if has_later_log { "restore_incomplete" } else { "erasures_unknown" };
         wait_until("the finding", async || admin.health().await.unwrap().findings.iter().any(|it| it.cause == expected_cause)).await;
         wait_until("the gap", async || history(&admin).await.unknown_erasures.contains_key("default")).await;
@@ -371,15 +383,15 @@ async fn first_erasure_after_the_last_backup_is_unknown_or_found_in_a_later_log(
 async fn forced_recovery_lists_the_receipts_of_a_later_log_before_it_begins() {
     let node = DurableNode::new();
     let builder = node.builder(ServeOptions::default());
-    let member = builder.clone().start().await.unwrap();
+    let member = start_member(builder.clone()).await;
     store_at(&node.endpoint, "default").put("ada/name", "value").await.unwrap();
-    node.admin().send(DirectoryRequest::bootstrap()).await.unwrap();
+    found_directory(&node.admin()).await;
     member.stop().await.unwrap();
 
     // The copy stands for a survivor that has missed the erasure.
     let (data_dir, survivor) = (node.root.join("n1"), node.root.join("survivor"));
     assert!(std::process::Command::new("cp").arg("-R").args([&data_dir, &survivor]).status().unwrap().success());
-    let member = builder.clone().start().await.unwrap();
+    let member = start_member(builder.clone()).await;
     let receipt = erase(&node.admin(), "ada/", &EraseWithinOptions::new(HOUR)).await.receipt;
     save(&node.admin(), &node.root.join("later")).await;
     member.stop().await.unwrap();

@@ -1,5 +1,6 @@
 //! The rules of each recipe, and its cancellation at each await. `cargo xtask full recipes` adds faults, on real processes.
 
+use crate::started::wait_until_started;
 use concur::membership::Change;
 use concur::{Cluster, Namespace, Optimistic, Order, System};
 use concur_client::kv::{Command, Kv, LeaseId, RangeQuery};
@@ -19,6 +20,7 @@ const TWO: NonZeroU32 = NonZeroU32::new(2).unwrap();
 async fn run(test: impl AsyncFnOnce(&Cluster<Kv>, Store, Store)) {
     let per_key = Namespace { order: Order::PerKey, decision_making: Some(Optimistic::EPaxos.into()), ..Namespace::new("per-key") };
     let cluster = System { quorum_size: 1, namespaces: vec![per_key], ..System::default() }.concur().await.unwrap();
+    wait_until_started(&cluster).await;
     let options = Options { timeout: TIMEOUT, ..Options::new([cluster.members()[0].client_addresses()[0].to_string()]) };
     let per_key = Store::open(Options { namespace: "per-key".into(), ..options.clone() }).unwrap();
     tokio::time::timeout(TIMEOUT, Box::pin(test(&cluster, Store::open(options).unwrap(), per_key))).await.expect("the test is blocked");

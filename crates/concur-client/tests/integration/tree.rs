@@ -1,5 +1,6 @@
 //! A tree through the native client and through the library, in an in-process cluster.
 
+use crate::started::wait_until_started;
 use concur::{Cluster, Kv, Namespace, System, Timeouts};
 use concur_client::tree::{
     Acl, Error, EventKind, Identity, ListOptions, NewNode, NodeKind, Permissions, Rejection, Tree, TreeError, TreeWatcher, Write,
@@ -7,6 +8,7 @@ use concur_client::tree::{
 };
 use concur_client::{ClientError, Freshness, Level, Options};
 use concur_core::Wire;
+use concur_testkit::TIMEOUT;
 use concur_tree::native::encode_request;
 use concur_tree::{Command, Operation, Query, Read};
 use std::time::Duration;
@@ -15,13 +17,13 @@ async fn start_cluster(size: usize) -> Cluster<Kv> {
     let timeouts = Timeouts { heartbeat: Duration::from_millis(50), election: Duration::from_millis(500), ..Timeouts::default() };
     let cluster =
         System { quorum_size: size, namespaces: vec![Namespace::tree("t")], timeouts, ..System::default() }.concur().await.unwrap();
-    cluster.ready().await.unwrap();
+    wait_until_started(&cluster).await;
     cluster
 }
 
 fn open_tree(cluster: &Cluster<Kv>, token: &str) -> Tree {
     let endpoints = cluster.members().iter().map(|member| member.client_addresses()[0].to_string());
-    Tree::open(Options { namespace: "t".into(), token: token.into(), timeout: Duration::from_secs(60), ..Options::new(endpoints) }).unwrap()
+    Tree::open(Options { namespace: "t".into(), token: token.into(), timeout: TIMEOUT, ..Options::new(endpoints) }).unwrap()
 }
 
 fn only(scheme: &str, id: &str) -> Vec<Acl> {
@@ -95,8 +97,8 @@ async fn client_and_library_see_the_same_nodes() {
 #[tokio::test]
 async fn watch_of_the_wrong_kind_is_refused() {
     let cluster = start_cluster(1).await;
-    let options =
-        |namespace: &str| Options { namespace: namespace.into(), ..Options::new([cluster.members()[0].client_addresses()[0].to_string()]) };
+    let endpoint = cluster.members()[0].client_addresses()[0].to_string();
+    let options = |namespace: &str| Options { namespace: namespace.into(), timeout: TIMEOUT, ..Options::new([&endpoint]) };
     let watch = concur_client::Watch { key: "/app".into(), ..Default::default() };
     let error = concur_client::Store::open(options("t")).unwrap().watch(watch).await.unwrap_err();
     assert!(error.to_string().contains("`t` is a tree"), "{error}");

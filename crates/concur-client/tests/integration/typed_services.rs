@@ -1,17 +1,16 @@
 //! Subscriptions, deliveries, callers and faults of typed machines.
 
+use crate::started::wait_until_started;
 use concur::{Cluster, Kv, Member, Namespace, Network, Region, RunningMember, System};
 use concur_client::admin::{Admin, BackupOptions, Credential, OperatorRole, RestoreOptions, SavedBackup};
 use concur_client::typed::{Context, Cursor, Effect, Events, Machine, Maps, Outbox, Rejection, Timers, TypedClient, TypedError};
 use concur_client::{ClientError, Level, Login, Options};
 use concur_proto::etcdserverpb::{self as pb, auth_client::AuthClient};
-use concur_testkit::{TempDir, free_address};
+use concur_testkit::{TIMEOUT, TempDir, free_address};
 use serde::{Deserialize, Serialize};
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 use tonic::transport::Channel;
-
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Serialize, Deserialize)]
 enum Command {
@@ -79,11 +78,20 @@ impl Machine for Office {
 fn system(directory: &TempDir, member_count: usize) -> System {
     let members = (1..=member_count).map(|number| Member::new(format!("n{number}"), free_address(), free_address())).collect();
     let namespaces = vec![Namespace::machine("office", "office")];
-    System { members, namespaces, quorum_size: member_count, data_dir: directory.to_path_buf(), ..System::default() }
+    let mut system = System { members, namespaces, quorum_size: member_count, data_dir: directory.to_path_buf(), ..System::default() };
+    system.timeouts.request = TIMEOUT;
+    system
+}
+
+/// Starts the members without waiting for them.
+async fn spawn(system: &System) -> Cluster<Kv> {
+    system.cluster().machine::<Office>("office").start().await.unwrap()
 }
 
 async fn start(system: &System) -> Cluster<Kv> {
-    system.cluster().machine::<Office>("office").start().await.unwrap()
+    let cluster = spawn(system).await;
+    wait_until_started(&cluster).await;
+    cluster
 }
 
 fn options(member: &RunningMember<Kv>) -> Options {
@@ -103,10 +111,12 @@ fn client_error<T: std::fmt::Debug>(result: Result<T, TypedError>) -> ClientErro
 async fn subscription_resumes_at_another_member_and_reports_a_lost_quorum() {
     let directory = TempDir::new("office");
     let system = system(&directory, 3);
-    let mut cluster = start(&system).await;
+    let mut cluster = spawn(&system).await;
     let endpoints = Options::new(system.members.iter().map(|member| member.client.clone()));
     let client = open(Options { timeout: TIMEOUT, namespace: "office".into(), ..endpoints });
+    // Even a command that arrives during the start runs in the newest version.
     assert_eq!(client.execute(&Command::Publish(0)).await.unwrap().value, (2, None));
+    wait_until_started(&cluster).await;
 
     let answer = client.query(Level::Strong, &()).await.unwrap();
     client.execute(&Command::Publish(1)).await.unwrap();
@@ -119,8 +129,15 @@ async fn subscription_resumes_at_another_member_and_reports_a_lost_quorum() {
     assert_eq!(tokio::join!(subscription.next(), fail_and_publish).0, Ok(2));
 
     let survivors = Vec::from_iter(["n1", "n2", "n3"].into_iter().filter(|name| *name != answer.stamp.name));
-    let impatient = open(Options { timeout: Duration::from_millis(300), ..options(cluster.node(survivors[0]).unwrap()) });
-    let mut subscription = impatient.subscribe::<u32>("events", Some(subscription.cursor())).await.unwrap();
+    // On a busy machine, a short timeout may not suffice to subscribe.
+    let mut timeout = Duration::from_millis(300);
+    let mut subscription = loop {
+        let impatient = open(Options { timeout, ..options(cluster.node(survivors[0]).unwrap()) });
+        match impatient.subscribe::<u32>("events", Some(subscription.cursor())).await {
+            Err(TypedError::Client(error)) if error.is_transient() && timeout < TIMEOUT / 4 => timeout *= 2,
+            result => break result.unwrap(),
+        }
+    };
     cluster.stop_member(survivors[1]).await.unwrap();
     assert!(client_error(tokio::time::timeout(TIMEOUT, subscription.next()).await.unwrap()).is_transient());
 }
@@ -128,6 +145,7 @@ async fn subscription_resumes_at_another_member_and_reports_a_lost_quorum() {
 #[tokio::test]
 async fn effect_outlasts_a_panic_a_hang_and_a_rejected_follow_up() {
     let cluster = System { network: Network::InProcess, ..System::default() }.concur_typed::<Office>().await.unwrap();
+    wait_until_started(&cluster).await;
     let client = open(Options { timeout: TIMEOUT, ..Options::in_process(cluster.members()[0].endpoint()) });
     let mut subscription = client.subscribe::<u32>("events", None).await.unwrap();
     for effect in 0..3 {

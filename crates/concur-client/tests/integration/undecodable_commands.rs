@@ -3,12 +3,10 @@
 use concur::{Footprint, Member, System};
 use concur_client::typed::{Context, Machine, MachineState, Map, Maps, TypedClient};
 use concur_client::{Level, Options};
-use concur_testkit::{TempDir, free_address};
+use concur_testkit::{TIMEOUT, TempDir, free_address};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::time::Duration;
-
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Default, MachineState)]
 struct Register<T> {

@@ -1,5 +1,6 @@
 //! An older client meets the replies, answers, events and effects of a newer machine.
 
+use crate::started::wait_until_started;
 use concur::{Cluster, Kv, Namespace, Network, System};
 use concur_client::typed::{Context, Effect, Events, Machine, Maps, Outbox, TypedClient, TypedError, ValueKind};
 use concur_client::{Level, MemberClients, Options};
@@ -68,7 +69,7 @@ async fn start() -> (Cluster<Kv>, TypedClient<Shop<OldNotice>>) {
     let namespaces = vec![Namespace::machine("shop", "shop")];
     let system = System { quorum_size: 1, network: Network::InProcess, namespaces, ..System::default() };
     let cluster = system.cluster().machine::<Shop<Notice>>("shop").start().await.unwrap();
-    cluster.ready().await.unwrap();
+    wait_until_started(&cluster).await;
     let client = TypedClient::open(Options { timeout: TIMEOUT, ..cluster.members()[0].client_options("shop") }).unwrap();
     (cluster, client)
 }

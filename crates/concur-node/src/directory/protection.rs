@@ -267,7 +267,7 @@ mod tests {
     use super::ReportedProtection::{Protected, Unconfirmed};
     use super::*;
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn unconfirmed_answer_waits_briefly_for_a_better_one() {
         let reply = async |(delay_ms, answer)| {
             tokio::time::sleep(Duration::from_millis(delay_ms)).await;

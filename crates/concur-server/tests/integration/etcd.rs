@@ -13,7 +13,7 @@ use concur_proto::grpc::health::v1::HealthCheckRequest;
 use concur_proto::grpc::health::v1::health_client::HealthClient;
 use pb::compare::{CompareResult, CompareTarget, TargetUnion};
 use pb::request_op::Request as Op;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio_stream::StreamExt;
 use tonic::{Code, Request, Status};
 
@@ -209,9 +209,9 @@ async fn errors_have_etcds_codes_and_texts() {
     let lease_not_found_error = (Code::NotFound, "etcdserver: requested lease not found".to_owned());
     assert_eq!(error_code_and_text(kv.put(pb::PutRequest { lease: 77, ..put("k", "v") }).await), lease_not_found_error);
     assert_eq!(error_code_and_text(leases.lease_revoke(pb::LeaseRevokeRequest { id: 77 }).await), lease_not_found_error);
-    leases.lease_grant(pb::LeaseGrantRequest { ttl: 5, id: 7 }).await.expect("the lease is granted");
+    leases.lease_grant(pb::LeaseGrantRequest { ttl: 600, id: 7 }).await.expect("the lease is granted");
     let lease_exists_error = (Code::FailedPrecondition, "etcdserver: lease already exists".to_owned());
-    assert_eq!(error_code_and_text(leases.lease_grant(pb::LeaseGrantRequest { ttl: 5, id: 7 }).await), lease_exists_error);
+    assert_eq!(error_code_and_text(leases.lease_grant(pb::LeaseGrantRequest { ttl: 600, id: 7 }).await), lease_exists_error);
     let ttl_too_large_error = out_of_range("too large lease TTL");
     assert_eq!(error_code_and_text(leases.lease_grant(pb::LeaseGrantRequest { ttl: 9_000_000_001, id: 8 }).await), ttl_too_large_error);
 }
@@ -221,11 +221,11 @@ async fn lease_is_renewed_and_revocation_deletes_its_keys() {
     let node = TestNode::start().await;
     let mut kv = KvClient::new(node.channel().await);
     let mut leases = LeaseClient::new(node.channel().await);
-    let granted_lease = leases.lease_grant(pb::LeaseGrantRequest { ttl: 60, id: 0 }).await.expect("the lease is granted").into_inner();
+    let started_at = Instant::now();
+    let granted_lease = leases.lease_grant(pb::LeaseGrantRequest { ttl: 600, id: 0 }).await.expect("the lease is granted").into_inner();
     assert!(granted_lease.id > 0);
-    assert_eq!(granted_lease.ttl, 60);
-    let minimum_ttl_lease = leases.lease_grant(pb::LeaseGrantRequest { ttl: 1, id: 9 }).await.expect("the lease is granted").into_inner();
-    assert_eq!(minimum_ttl_lease.ttl, EtcdLimits::default().lease_ttl_min_s);
+    assert_eq!(granted_lease.ttl, 600);
+    leases.lease_grant(pb::LeaseGrantRequest { ttl: 600, id: 8 }).await.expect("the lease is granted");
     kv.put(pb::PutRequest { lease: granted_lease.id, ..put("held", "v") }).await.expect("the put succeeds");
     let requests = tokio_stream::iter([granted_lease.id, 12345].map(|id| pb::LeaseKeepAliveRequest { id }));
     let mut responses = leases.lease_keep_alive(requests).await.expect("the stream opens").into_inner();
@@ -233,14 +233,15 @@ async fn lease_is_renewed_and_revocation_deletes_its_keys() {
     while let Some(response) = responses.message().await.expect("a response arrives") {
         ttls.push((response.id, response.ttl));
     }
-    assert_eq!(ttls, [(granted_lease.id, 60), (12345, 0)], "an unknown lease has no time to live");
+    assert_eq!(ttls, [(granted_lease.id, 600), (12345, 0)], "an unknown lease has no time to live");
     let info = leases
         .lease_time_to_live(pb::LeaseTimeToLiveRequest { id: granted_lease.id, keys: true })
         .await
         .expect("the TTL request succeeds")
         .into_inner();
-    assert!((58..=60).contains(&info.ttl), "{info:?}");
-    assert_eq!((info.granted_ttl, &info.keys[0][..]), (60, &b"held"[..]));
+    let ttl_min = 598 - started_at.elapsed().as_secs() as i64;
+    assert!((ttl_min..=600).contains(&info.ttl), "{info:?}");
+    assert_eq!((info.granted_ttl, &info.keys[0][..]), (600, &b"held"[..]));
     let unknown_lease =
         leases.lease_time_to_live(pb::LeaseTimeToLiveRequest { id: 4, keys: false }).await.expect("a response arrives").into_inner();
     assert_eq!(unknown_lease.ttl, -1);
@@ -248,6 +249,9 @@ async fn lease_is_renewed_and_revocation_deletes_its_keys() {
     assert_eq!(lease_list.leases.len(), 2);
     leases.lease_revoke(pb::LeaseRevokeRequest { id: granted_lease.id }).await.expect("the lease is revoked");
     assert_eq!(kv.range(range("held", "")).await.expect("the range succeeds").into_inner().count, 0);
+
+    let minimum_ttl_lease = leases.lease_grant(pb::LeaseGrantRequest { ttl: 1, id: 9 }).await.expect("the lease is granted").into_inner();
+    assert_eq!(minimum_ttl_lease.ttl, EtcdLimits::default().lease_ttl_min_s);
 }
 
 #[tokio::test]

@@ -140,7 +140,7 @@ async fn stream_is_counted_as_handled_when_it_ends() {
     let metrics_page = crate::common::http_get(&node, "/metrics").await.1;
     assert!(metrics_page.contains(started_metric) && !metrics_page.contains(handled_metric), "{metrics_page}");
     drop(watch_stream);
-    let deadline = std::time::Instant::now() + std::time::Duration::from_secs(60);
+    let deadline = std::time::Instant::now() + concur_testkit::TIMEOUT;
     while !crate::common::http_get(&node, "/metrics").await.1.contains(handled_metric) {
         assert!(std::time::Instant::now() < deadline, "the stream's end is not counted");
         tokio::task::yield_now().await;

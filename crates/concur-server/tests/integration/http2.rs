@@ -13,6 +13,7 @@ use concur_node::handle::{GroupRequest, Handle};
 use concur_proto::etcdserverpb as pb;
 
 use concur_http::{ServeLimits, Socket, serve};
+use concur_testkit::TIMEOUT;
 use h2::client::{ResponseFuture, SendRequest};
 use http::{HeaderMap, Request};
 use prost::Message;
@@ -21,7 +22,6 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-const TIMEOUT: Duration = Duration::from_secs(60);
 /// The preface and empty settings.
 const CLIENT_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 

@@ -1,7 +1,5 @@
 //! Tests the Lock and Election services: ordering, errors, and that a departed waiter does not block others.
 
-use std::time::Duration;
-
 use crate::common::{TestNode, TestOptions, auth_commands};
 use bytes::Bytes;
 use concur_proto::concur::lock::v1::{AcquireRequest, locks_client::LocksClient};
@@ -13,10 +11,9 @@ use concur_proto::v3electionpb as epb;
 use concur_proto::v3electionpb::election_client::ElectionClient;
 use concur_proto::v3lockpb::lock_client::LockClient;
 use concur_proto::v3lockpb::{LockRequest, UnlockRequest};
+use concur_testkit::TIMEOUT;
 use tokio::time::timeout;
 use tonic::{Code, Request, Status};
-
-const TIMEOUT: Duration = Duration::from_secs(20);
 
 async fn grant_lease(node: &TestNode, id: i64) -> i64 {
     let grant = pb::LeaseGrantRequest { id, ttl: 600 };

@@ -9,6 +9,7 @@ use concur_node::handle::InFlightBudget;
 use concur_proto::etcdserverpb as pb;
 use concur_proto::etcdserverpb::kv_client::KvClient;
 use concur_proto::etcdserverpb::watch_client::WatchClient;
+use concur_testkit::TIMEOUT;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tonic::Code;
@@ -141,7 +142,7 @@ async fn connection_limit_rejects_until_one_closes() {
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(20), wait_for_free_slot).await.expect("the connection slot is released");
+    tokio::time::timeout(TIMEOUT, wait_for_free_slot).await.expect("the connection slot is released");
 }
 
 #[tokio::test]

@@ -20,8 +20,7 @@ use tonic::{Code, Request, Status};
 
 use crate::common::{TestNode, TestOptions, auth_commands};
 
-/// The timeout for any expected response or event.
-pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) use concur_testkit::TIMEOUT;
 
 /// Overrides of the server's default options.
 #[derive(Default)]

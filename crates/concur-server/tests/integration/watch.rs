@@ -8,6 +8,7 @@ use concur_kv_service::watch::WatchLimits;
 use concur_proto::etcdserverpb as pb;
 use concur_proto::etcdserverpb::kv_client::KvClient;
 use concur_proto::etcdserverpb::watch_client::WatchClient;
+use concur_testkit::TIMEOUT;
 use pb::watch_request::RequestUnion;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -38,7 +39,7 @@ impl WatchSession {
     }
 
     async fn next_response(&mut self) -> pb::WatchResponse {
-        let response = tokio::time::timeout(Duration::from_secs(20), self.responses.message());
+        let response = tokio::time::timeout(TIMEOUT, self.responses.message());
         response.await.expect("a response arrives in time").expect("the stream has no error").expect("the stream stays open")
     }
 

@@ -1,5 +1,6 @@
 //! The directory of an embedded cluster.
 
+use crate::started::wait_until_started;
 use concur::directory::{AdminError, DirectoryError, DirectoryRequest, NamespaceUpdate, NewNamespace};
 use concur::{Network, PeerManagement, System};
 use concur_testkit::{POLL_INTERVAL, TIMEOUT};
@@ -49,7 +50,7 @@ async fn node_list_bootstraps_only_the_default_namespace_and_stores_its_settings
 async fn namespace_is_created_moved_and_removed() {
     let system = System { network: Network::InProcess, peer_management: PeerManagement::Dynamic, ..System::default() };
     let cluster = system.concur().await.unwrap();
-    cluster.ready().await.unwrap();
+    wait_until_started(&cluster).await;
     let [first, middle, last] = cluster.members() else { panic!("the default system has three members") };
     let directory = middle.directory();
     let rejection = directory.send(DirectoryRequest::create_namespace(NewNamespace::new("a/b"))).await;

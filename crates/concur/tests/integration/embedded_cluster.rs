@@ -1,11 +1,13 @@
 //! Tests of complete systems that run in the test process.
 
+use crate::started::wait_until_started;
 use bytes::Bytes;
 use concur::watch::{Watch, WatchError};
 use concur::{
     ApplyContext, Change, Consistency, Corrupt, Fanout, Footprint, Level, Limits, Member, Namespace, Network, Order, RunningMember,
     StateMachine, StoreError, System, Transport,
 };
+use concur_testkit::TIMEOUT;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
@@ -15,7 +17,7 @@ fn runtime() -> tokio::runtime::Runtime {
 
 /// Retries until `attempt` succeeds. A cluster rejects requests for a while after it starts or loses its leader.
 async fn retry_until_ok<T, E: std::fmt::Debug, F: Future<Output = Result<T, E>>>(mut attempt: impl FnMut() -> F) -> T {
-    let deadline = Instant::now() + Duration::from_secs(60);
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         match attempt().await {
             Ok(value) => return value,
@@ -115,15 +117,15 @@ fn custom_state_machine_is_replicated() {
     runtime().block_on(async {
         let system = System { network: Network::InProcess, ..System::default() };
         let cluster = system.concur_with(|_| Sum::default()).await.unwrap();
-        let timeout = Duration::from_secs(30);
+        wait_until_started(&cluster).await;
         for (i, member) in cluster.members().iter().enumerate() {
             let handle = member.handle("default").unwrap();
-            let reply = handle.execute(None, Bytes::from(vec![1, 2]), timeout).await.unwrap();
+            let reply = handle.execute(None, Bytes::from(vec![1, 2]), TIMEOUT).await.unwrap();
             assert_eq!(reply.body[..], (3 * (i as u64 + 1)).to_le_bytes());
         }
         let reader = cluster.members()[0].handle("default").unwrap();
         let full_range = Footprint::Everything;
-        let (sum, _) = reader.read_with(concur::ReadLevel::Strong, full_range, timeout, |sum: &Sum| sum.0).await.unwrap();
+        let (sum, _) = reader.read_with(concur::ReadLevel::Strong, full_range, TIMEOUT, |sum: &Sum| sum.0).await.unwrap();
         assert_eq!(sum, 9);
         assert_eq!(Level::Strong, Namespace::new("x").reads);
         cluster.stop().await.unwrap();
@@ -135,20 +137,19 @@ fn session_deduplicates_retries_across_members() {
     runtime().block_on(async {
         let system = System { network: Network::InProcess, ..System::default() };
         let cluster = system.concur_with(|_| Sum::default()).await.unwrap();
-        cluster.ready().await.unwrap();
-        let timeout = Duration::from_secs(30);
+        wait_until_started(&cluster).await;
         let handles: Vec<_> = cluster.members().iter().map(|member| member.handle("default").unwrap()).collect();
-        let mut session = concur::Session::open(&handles[0], timeout).await.unwrap();
+        let mut session = concur::Session::open(&handles[0], TIMEOUT).await.unwrap();
         assert_eq!(
-            session.retry(&handles[0], timeout).await,
+            session.retry(&handles[0], TIMEOUT).await,
             Err(concur::Refused::NoSession),
             "a session without a previous command has nothing to retry"
         );
         for expected_sum in [5_u64, 10] {
-            let first_reply = session.execute(&handles[0], Bytes::from_static(&[5]), timeout).await.unwrap();
+            let first_reply = session.execute(&handles[0], Bytes::from_static(&[5]), TIMEOUT).await.unwrap();
             assert_eq!(first_reply.body[..], expected_sum.to_le_bytes());
             for handle in &handles {
-                assert_eq!(session.retry(handle, timeout).await.unwrap().body, first_reply.body);
+                assert_eq!(session.retry(handle, TIMEOUT).await.unwrap().body, first_reply.body);
             }
         }
         cluster.stop().await.unwrap();
@@ -160,7 +161,7 @@ fn watch_delivers_each_change_once_and_reports_compaction() {
     runtime().block_on(async {
         let system = System { network: Network::InProcess, ..System::default() };
         let cluster = system.concur().await.unwrap();
-        cluster.ready().await.unwrap();
+        wait_until_started(&cluster).await;
         let stores: Vec<_> = cluster.members().iter().map(|member| member.store("default").unwrap()).collect();
         let first = retry_until_ok(|| stores[0].put("k0", "0")).await;
         let full_range = Watch { key: Bytes::from_static(b"k"), range_end: Bytes::from_static(b"l"), ..Watch::default() };
@@ -326,6 +327,7 @@ fn custom_machine_is_recovered_while_its_members_run() {
     runtime().block_on(async {
         let system = System { network: concur::Network::InProcess, peer_management: concur::PeerManagement::Dynamic, ..System::default() };
         let cluster = system.concur_with(|_| NameSet::default()).await.unwrap();
+        wait_until_started(&cluster).await;
         let (member, directory) = (&cluster.members()[0], cluster.members()[0].directory());
         execute(member, "+a").await;
         execute(member, "-first").await;

@@ -1,5 +1,6 @@
 //! The README's example, under the edits that a reader tries next.
 
+use crate::started::wait_until_started;
 use concur::{Cluster, ClusterError, DecisionMaking, Kv, System};
 use concur_testkit::{POLL_INTERVAL, TIMEOUT, TempDir};
 use std::error::Error;
@@ -149,7 +150,7 @@ async fn second_run_keeps_the_data_and_the_strategy() {
 #[tokio::test]
 async fn stopped_members_are_left_out() {
     let mut cluster = System::in_regions(["ireland", "tokyo", "tokyo"]).concur().await.unwrap();
-    cluster.ready().await.unwrap();
+    wait_until_started(&cluster).await;
 
     cluster.stop_member("tokyo").await.unwrap();
     cluster.ready().await.unwrap();

@@ -6,3 +6,4 @@ mod embedded_cluster;
 mod first_example;
 mod golden_diagnostics;
 mod observation;
+mod started;

@@ -1,11 +1,10 @@
 //! A program can observe its member's role and its end.
 
+use crate::started::wait_until_started;
 use concur::membership::Change;
 use concur::{Corrupt, Footprint, GroupObserver, GroupView, Kv, Level, Network, Refused, StateLost, StopReason, System};
-use std::time::Duration;
+use concur_testkit::TIMEOUT;
 use tokio::time::timeout;
-
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 async fn wait_for(observer: &mut GroupObserver, condition: impl Fn(&GroupView) -> bool) -> GroupView {
     loop {
@@ -19,6 +18,7 @@ async fn wait_for(observer: &mut GroupObserver, condition: impl Fn(&GroupView) -
 #[tokio::test]
 async fn observer_sees_the_leader_the_members_and_the_quorum_change() {
     let cluster = System { network: Network::InProcess, ..System::default() }.concur().await.unwrap();
+    wait_until_started(&cluster).await;
     let view = wait_for(&mut cluster.members()[0].observe("default").unwrap(), |view| view.leader.is_some()).await;
     let leader = view.leader.unwrap();
     let id = view.configuration.member_by_name(&leader).unwrap().id;
@@ -42,6 +42,7 @@ async fn observer_sees_the_leader_the_members_and_the_quorum_change() {
 #[tokio::test]
 async fn panic_in_a_read_stops_the_member_only_if_the_state_is_lost() {
     let cluster = System { quorum_size: 1, network: Network::InProcess, ..System::default() }.concur().await.unwrap();
+    wait_until_started(&cluster).await;
     let (member, handle) = (&cluster.members()[0], cluster.members()[0].handle("default").unwrap());
     let read = |closure: fn(&Kv)| handle.read_with(Level::Strong, Footprint::Everything, TIMEOUT, closure);
     assert_eq!(read(|_| panic!("a bug")).await.err(), Some(Refused::Unknown));

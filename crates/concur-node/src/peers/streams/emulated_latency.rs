@@ -47,7 +47,7 @@ impl DeliveryPath {
 mod tests {
     use super::*;
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn delayed_messages_are_in_flight_concurrently() {
         let (inbox, mut receiver) = mpsc::channel(INBOX_MAX);
         let path = DeliveryPath::new(inbox, Duration::from_millis(200));

@@ -404,7 +404,7 @@ mod tests {
         tokio::time::resume();
         for _ in 0..40 {
             assert_eq!(
-                tokio::time::timeout(Duration::from_secs(60), reader.next()).await.unwrap().unwrap(),
+                tokio::time::timeout(concur_testkit::TIMEOUT, reader.next()).await.unwrap().unwrap(),
                 (Tag::ENVELOPE, frame(1).head)
             );
         }
@@ -433,7 +433,7 @@ mod tests {
             outbox.flush();
             let mut received = Vec::new();
             loop {
-                let (tag, body) = tokio::time::timeout(Duration::from_secs(60), reader.next()).await.unwrap().unwrap();
+                let (tag, body) = tokio::time::timeout(concur_testkit::TIMEOUT, reader.next()).await.unwrap().unwrap();
                 received.extend_from_slice(&body);
                 if tag.fragment_flags().is_none_or(|(_, is_last)| is_last) {
                     break;

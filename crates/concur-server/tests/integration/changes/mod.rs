@@ -34,7 +34,7 @@ async fn local_tests_of_all_changes_pass() {
         if tested_names.insert(name) {
             let test = tokio::spawn(test());
             let abort_handle = test.abort_handle();
-            match tokio::time::timeout(4 * test_server::TIMEOUT, test).await {
+            match tokio::time::timeout(2 * test_server::TIMEOUT, test).await {
                 Ok(Ok(())) => {}
                 Ok(Err(panic)) => failures.push(format!("{name}: {panic}")),
                 Err(_) => {

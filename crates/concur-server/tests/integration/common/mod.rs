@@ -20,6 +20,7 @@ use concur_node::handle::{
 use concur_node::monitor::Monitor;
 use concur_node::{GroupEntry, Groups, Identity, group_id};
 use concur_peers::Member;
+use concur_testkit::TIMEOUT;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
@@ -36,7 +37,6 @@ pub struct TestNode {
     pub etcd: Etcd,
 }
 
-#[derive(Default)]
 pub struct TestOptions {
     pub store_config: Config,
     pub watch_limits: WatchLimits,
@@ -46,6 +46,20 @@ pub struct TestOptions {
     pub auth: AuthOptions,
     /// Commands that are applied before the first request.
     pub initial_commands: Vec<Command>,
+}
+
+impl Default for TestOptions {
+    fn default() -> Self {
+        Self {
+            store_config: Config::default(),
+            watch_limits: WatchLimits::default(),
+            etcd_limits: EtcdLimits { request_timeout: TIMEOUT, ..EtcdLimits::default() },
+            serve_limits: ServeLimits::default(),
+            in_flight_budget: InFlightBudget::default(),
+            auth: AuthOptions::default(),
+            initial_commands: Vec::new(),
+        }
+    }
 }
 
 impl TestNode {

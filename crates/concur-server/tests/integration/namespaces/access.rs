@@ -21,6 +21,7 @@ async fn token_opens_only_the_data_of_the_namespace_that_issued_it() {
     // A namespace with the same name is another one. It starts protected, with the operator's password.
     let directory = concur_client::directory::Directory::open(concur_client::Options {
         token: operator_token,
+        timeout: TIMEOUT,
         ..concur_client::Options::new([cluster.address(0)])
     });
     let (directory, mut namespace) = (directory.unwrap(), NewNamespace::new("rival"));

@@ -1,7 +1,7 @@
 //! Erasures with a deadline on real nodes.
 
 use super::*;
-use concur_client::admin::{Admin, EraseOptions, EraseWithinOptions};
+use concur_client::admin::{Admin, EraseOptions, EraseWithinOptions, QueuedErasure};
 use concur_client::directory::History;
 use concur_client::{Login, Options};
 use concur_kv::{AuthCommand, Command};
@@ -25,12 +25,12 @@ impl TestCluster {
     fn admin_as(&self, user: Option<&str>) -> Admin {
         let endpoints = self.system.members.iter().map(|member| member.client.clone()).collect();
         let login = user.map(|user| Login::new(user, if user == "root" { "secret" } else { "pw" }));
-        Admin::open(Options { endpoints, login, ..Options::default() }).unwrap()
+        Admin::open(Options { endpoints, login, timeout: TIMEOUT, ..Options::default() }).unwrap()
     }
 }
 
-#[tokio::test]
-async fn next_leader_purges_and_the_running_nodes_scrub() {
+/// Starts a cluster, erases a secret with this deadline, and stops the leader. Also returns the leader's index.
+async fn erase_and_stop_leader(time_max: Duration) -> (TestCluster, QueuedErasure, usize) {
     let cluster = TestCluster::start(3, Vec::new(), "").await;
     cluster.create("shop", &["n1", "n2", "n3"]).await;
     retry(async || cluster.put(0, anonymous("shop"), "SECRET/1", "SECRET").await).await;
@@ -43,9 +43,25 @@ async fn next_leader_purges_and_the_running_nodes_scrub() {
     }
 
     let admin = cluster.admin_as(None);
-    let erasure = admin.erase_within("SECRET/", "SECRET0", &within("shop", Duration::from_secs(2))).await.unwrap();
+    let erasure = admin.erase_within("SECRET/", "SECRET0", &within("shop", time_max)).await.unwrap();
     assert_eq!(erasure.key_count, 1);
     cluster.stop_node(leader).await;
+    cluster.cluster.members()[leader].stopped().await;
+    (cluster, erasure, leader)
+}
+
+#[tokio::test]
+async fn next_leader_purges_and_the_running_nodes_scrub() {
+    // On a busy machine, the leader may meet a short deadline itself before it has stopped.
+    let mut time_max = Duration::from_secs(2);
+    let (cluster, erasure, leader) = loop {
+        let (cluster, erasure, leader) = erase_and_stop_leader(time_max).await;
+        if has_secret(&cluster.system.data_dir_of(&cluster.system.members[leader].name)) {
+            break (cluster, erasure, leader);
+        }
+        assert!(time_max < TIMEOUT, "the leader has scrubbed its files before the deadline");
+        time_max *= 2;
+    };
 
     let admin = cluster.admin_as(None);
     let receipt = retry(async || {

@@ -15,6 +15,8 @@ mod write_order;
 
 use concur::directory::{DirectoryRequest, NamespaceUpdate, NewNamespace};
 use concur::{Cluster, Member, Namespace, System};
+use concur_client::Options;
+use concur_client::admin::Admin;
 use concur_kv::Kv;
 use concur_proto::concur::v1::concur_client::ConcurClient;
 use concur_proto::concur::v1::{StatusReply, StatusRequest};
@@ -46,7 +48,14 @@ impl TestCluster {
         system.timeouts.stop = Duration::from_secs(2);
         (system.timeouts.heartbeat, system.timeouts.election) = (Duration::from_millis(50), Duration::from_millis(500));
         let cluster = system.clone().concur().await.unwrap();
-        cluster.ready().await.unwrap();
+
+        tokio::time::timeout(TIMEOUT, cluster.ready()).await.expect("the members become ready").unwrap();
+        // Until the cluster has a directory, only the members of the primary namespace list it.
+        let primary = if etcd_namespace.is_empty() { "default" } else { etcd_namespace };
+        for member in cluster.members().iter().filter(|member| member.observe(primary).is_some()) {
+            let admin = Admin::open(Options { timeout: TIMEOUT, ..Options::in_process(member.endpoint()) }).unwrap();
+            admin.wait_until_settled(Some(TIMEOUT)).await.unwrap();
+        }
         Self { cluster, system, _dir: dir }
     }
 
@@ -73,6 +82,12 @@ impl TestCluster {
         let mut namespace = NewNamespace::new(name);
         namespace.members = members.iter().map(|name| name.to_string()).collect();
         self.administer(name, DirectoryRequest::create_namespace(namespace)).await;
+
+        // The directory lists a namespace as ready before its slowest member runs it.
+        for member in members {
+            let member = self.cluster.node(member).unwrap();
+            retry(async || member.observe(name).ok_or("the member does not run the namespace")).await;
+        }
     }
 
     async fn move_to(&self, name: &str, members: &[&str]) {

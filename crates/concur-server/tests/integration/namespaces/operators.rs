@@ -137,7 +137,7 @@ async fn former_password_opens_no_tenant_once_its_copies_are_converted() {
     assert_refused(cluster.log_in(1, "tenant", "root:former").await, "authentication failed");
 
     cluster.get(1, tenant(&root), "k").await.unwrap();
-    let directory = Directory::open(concur_client::Options { token: root.clone(), ..concur_client::Options::new([cluster.address(0)]) });
+    let directory = Directory::open(Options { token: root.clone(), timeout: TIMEOUT, ..Options::new([cluster.address(0)]) });
     let (entries, _) = directory.unwrap().audit_entries().await.unwrap();
     let accesses = entries.iter().filter(|entry| matches!(entry.event, AuditEvent::DataAccessed { .. }));
     assert_eq!(Vec::from_iter(accesses.map(|entry| (&*entry.operator, &*entry.namespace))), [("root", "tenant")]);
