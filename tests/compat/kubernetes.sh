@@ -18,8 +18,7 @@ for i in 1 2 3 4 5; do
 done
 for i in 1 2 3 4 5; do start_member "n$i" "http://127.0.0.$i:$client_port" "${peers[i]}" "$initial_cluster" "$concur" serve; done
 export CONCUR_ENDPOINTS=$servers CONCUR_TIMEOUT=120s
-is_serving() { "$concur" status > /dev/null 2>&1; }
-wait_for is_serving || abort "the cluster did not start"
+wait_until_settled "$concur" 127.0.0.{1..5}":$client_port"
 "$concur" namespace create events --members n1,n2,n3 --etcd-port "$events_port" --move-interval 15s > /dev/null
 
 openssl genrsa -out "$dir/accounts.key" 2048 2> /dev/null

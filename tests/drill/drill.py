@@ -35,6 +35,7 @@ class Drill:
     def __init__(self, cluster: DrillCluster, choices: random.Random) -> None:
         self.cluster, self.choices = cluster, choices
         cluster.bootstrap()
+        cluster.wait_until_settled()
         self.workload = Workload(cluster)
         self.operator = Operator(cluster, self.workload)
         self.settle()

@@ -27,7 +27,8 @@ class DrillCluster(Cluster):
     def bootstrap(self) -> None:
         self.is_bootstrapped = False
         self._must_enable_auth = self.has_regions and self.mode != StartMode.NODES
-        self.start()
+        # The operator of a drill acts as soon as the nodes serve.
+        self.start(settles=False)
         self.is_bootstrapped = True
 
         if self.root_password:

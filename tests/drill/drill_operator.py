@@ -138,7 +138,7 @@ class Operator:
 
         self.cluster.stop(survivor)
         self._run([word.replace("DATA_DIR", data_dir) for word in plan["command"]]).check_returncode()
-        self.cluster.start(survivor)
+        self.cluster.start(survivor, settles=False)
 
     def _restore(self, plan: Json) -> None:
         command, saved_revisions = plan["command"], {}

@@ -65,6 +65,8 @@ class SchedulerCluster(Cluster):
         for node in self._select(names):
             node.spawn(["env", "-C", str(self.directory), str(self.scheduler), "serve", node.name, self.webhook.address])
         self.wait_until_serving(*names)
+        if not names:
+            self.wait_until_settled()
 
     def jobs(self) -> dict[int, dict]:
         return {job["id"]: job for job in json.loads(self.retry("list", program=self.program.parent / "examples/embedded-member"))["jobs"]}

@@ -48,7 +48,7 @@ def measure_resumption(deployment, add_route, shard_count):
         finally:
             command.kill()
     deployment.kill()
-    deployment.start()
+    deployment.start(settles=False)
     started_at = time.monotonic()
     deployment.run(add_route)
     print(f"killed with {interrupted['ready_count']} of {shard_count} shards ready; repeating the command took {time.monotonic() - started_at:.1f} s")

@@ -194,7 +194,7 @@ def check_residency(deployment):
 
 
 def check_restore(deployment, routes, outcomes):
-    deployment.restore_offline("backup restore eu-backup us-backup")
+    deployment.restore_offline("backup restore eu-backup us-backup", settles=False)
 
     def has_routes():
         time.sleep(0.5)

@@ -23,7 +23,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from testkit import Member, free_port, initial_cluster, issue_certificate, wait_for
+from testkit import TIMEOUT_SECONDS, Member, free_port, initial_cluster, issue_certificate, wait_for
 
 Json = dict[str, Any]
 # Longer than the waits of any command.
@@ -107,9 +107,16 @@ class Cluster(contextlib.ExitStack):
         node.is_founder = False
         return node
 
-    def start(self, *names: str, program: str | Path | None = None) -> None:
+    def start(self, *names: str, program: str | Path | None = None, settles: bool = True) -> None:
+        """Starts nodes, and waits until they serve. If they are all the nodes, it also waits until the cluster has settled.
+
+        Pass `settles=False` to race the changes that the cluster makes by itself, or if those may take minutes.
+        """
         self.launch(*names, program=program)
         self.wait_until_serving(*names)
+        if settles and set(names or self.nodes) == set(self.nodes):
+            self.wait_until_settled()
+
         if self._must_enable_auth:
             self.add_user("", "root", self.root_password)
             self.call("auth/enable", {})
@@ -132,6 +139,27 @@ class Cluster(contextlib.ExitStack):
 
         for node in self._select(names):
             wait_for(f"{node.name} to serve", is_serving)
+
+    def wait_until_settled(self) -> None:
+        """Waits until every node passes `/readyz/node`, and then until `concur node list --settled` succeeds at each."""
+
+        def final_status() -> int | None:
+            assert node.is_running(), f"{node.name} has exited"
+            status, _ = self.request(node.name, "GET", "/readyz/node")
+            return status if status in (http.HTTPStatus.OK, http.HTTPStatus.NOT_FOUND) else None
+
+        for node in self.nodes.values():
+            # The first releases lack the probe.
+            if wait_for(f"{node.name} to be ready", final_status) == http.HTTPStatus.NOT_FOUND:
+                return
+
+        variables = {"CONCUR_TIMEOUT": str(TIMEOUT_SECONDS), "CONCUR_WAIT_TIME": str(TIMEOUT_SECONDS)}
+        if self.tls:
+            variables.update(CONCUR_CERT=f"{self.directory}/node.pem", CONCUR_KEY=f"{self.directory}/node.key")
+        if self._must_enable_auth:
+            variables["CONCUR_USER"] = ""
+        for node in self.nodes.values():
+            self.run("node list --settled", node=node.name, program=node.program, **variables)
 
     def wait_for_exit(self, *names: str) -> None:
         nodes = self._select(names)
@@ -163,7 +191,7 @@ class Cluster(contextlib.ExitStack):
             if os.path.exists(node.data_dir):
                 shutil.rmtree(node.data_dir)
 
-    def restore_offline(self, command: str) -> None:
+    def restore_offline(self, command: str, settles: bool = True) -> None:
         """Replaces every disk by means of `backup restore BACKUP` or `snapshot restore FILE`, and starts all nodes as founders."""
         self.lose_disk()
         for node in self.nodes.values():
@@ -173,7 +201,7 @@ class Cluster(contextlib.ExitStack):
         members = f"--config {self._write_config()}" if has_file else f"--initial-cluster {initial_cluster(self._founders)}"
         for node in self.nodes.values():
             self.run(f"{command} {members} --name {node.name} --data-dir {node.data_dir}")
-        self.start()
+        self.start(settles=settles)
 
     def attempt(self, command: str, node: str = "", program: str | Path | None = None, **variables: str) -> subprocess.CompletedProcess[str]:
         """Runs `concur COMMAND` in the cluster's directory, with one node or all as its endpoints. An empty variable is removed."""

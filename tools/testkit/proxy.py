@@ -8,7 +8,7 @@ from collections.abc import Callable
 from typing import Any
 
 from cluster import Cluster
-from testkit import encode, free_port, in_background
+from testkit import TIMEOUT_SECONDS, encode, free_port, in_background
 
 
 class ProxiedCluster(Cluster):
@@ -17,7 +17,7 @@ class ProxiedCluster(Cluster):
     def __init__(self, *arguments: Any, **options: Any) -> None:
         super().__init__(*arguments, **options)
         self.flags += ["--bcrypt-cost", "4", "--log-segment-bytes", "1MiB"]
-        self.environment["CONCUR_TIMEOUT"] = "60"
+        self.environment["CONCUR_TIMEOUT"] = str(TIMEOUT_SECONDS)
         self.proxies = {name: Proxy(node.client) for name, node in self.nodes.items()}
         for name, node in self.nodes.items():
             node.advertised_client = self.proxies[name].address

@@ -7,6 +7,7 @@ dir=$(mktemp -d)
 pids=()
 passed=0
 failed=0
+timeout_seconds=180
 trap 'stop_servers; rm -rf "$dir"' EXIT
 
 # The ports stay reserved while this descriptor is open.
@@ -24,7 +25,8 @@ start_member() {
   pids+=($!)
 }
 
-# start_cluster SIZE COMMAND...: starts n1, n2 and so on, and waits until n1 serves. Sets $cluster, and the ports ${client[i]} and ${peer[i]}.
+# start_cluster SIZE COMMAND...: starts n1, n2 and so on. Sets $cluster, and the ports ${client[i]} and ${peer[i]}.
+# If the command is `concur serve`, it waits until the cluster has settled. Otherwise, as for etcd, it waits until n1 serves.
 start_cluster() {
   local i
   client=() peer=() cluster=""
@@ -34,13 +36,36 @@ start_cluster() {
     cluster+="${cluster:+,}n$i=http://127.0.0.1:${peer[i]}"
   done
   for i in $(seq "$1"); do start_member "n$i" "http://127.0.0.1:${client[i]}" "http://127.0.0.1:${peer[i]}" "$cluster" "${@:2}"; done
-  wait_for first_member_serves || abort "the cluster did not start"
+  if [ "${3:-}" = serve ]; then
+    wait_until_settled "$2" "${client[@]/#/127.0.0.1:}"
+  else
+    wait_for first_member_serves || abort "the cluster did not start"
+  fi
+}
+
+# wait_until_settled CONCUR ADDRESS...: waits until every node passes /readyz/node, and then until the cluster has settled at each.
+wait_until_settled() {
+  local address
+  for address in "${@:2}"; do wait_for node_is_ready "$address" || abort "the node at $address is not ready"; done
+  for address in "${@:2}"; do
+    "$1" node list --settled --endpoints "$address" --timeout "$timeout_seconds" --wait-time "$timeout_seconds" > /dev/null 2>> "$dir/settling.log" ||
+      abort "the cluster has not settled at $address"
+  done
+}
+
+node_is_ready() {
+  check_members_run
+  curl --silent --fail --noproxy '*' --max-time "$timeout_seconds" "http://$1/readyz/node" > /dev/null
 }
 
 first_member_serves() {
+  check_members_run
+  etcdctl --endpoints "127.0.0.1:${client[1]}" get ready > /dev/null 2>&1
+}
+
+check_members_run() {
   local pid
   for pid in "${pids[@]}"; do kill -0 "$pid" 2> /dev/null || abort "a member exited"; done
-  etcdctl --endpoints "127.0.0.1:${client[1]}" get ready > /dev/null 2>&1
 }
 
 stop_servers() {
@@ -52,7 +77,7 @@ stop_servers() {
 
 # wait_for COMMAND...: repeats the command until it succeeds. Fails after three minutes.
 wait_for() {
-  local deadline=$((SECONDS + 180))
+  local deadline=$((SECONDS + timeout_seconds))
   until "$@"; do
     [ $SECONDS -lt $deadline ] || return 1
     sleep 0.05

@@ -156,7 +156,7 @@ def read_final_state(port: int) -> tuple[list[Write], list[int]]:
 
 def run_strategy(cluster: TreeCluster, rounds: int, seed: int) -> Counter[str]:
     strategy, rng = cluster.strategy, random.Random(f"{seed} {cluster.strategy}")
-    cluster.launch()
+    cluster.start()
     cluster.wait_for_tree()
     with closing(Connection(cluster.client_ports[0], TIMEOUT_SECONDS)) as connection:
         connection.handshake(Session(timeout_ms=SESSION_TIMEOUT_MS))
