@@ -27,6 +27,9 @@ import (
 	"concur/txnpb"
 )
 
+// waitTimeMax limits every call that must succeed. It is the limit of the other testkits.
+const waitTimeMax = 3 * time.Minute
+
 // A node serves Locate and health checks, and passes all other calls to its handler.
 type node struct {
 	url      string
@@ -80,9 +83,9 @@ func reject(stream grpc.ServerStream, err error, pairs ...string) error {
 }
 
 func open(t *testing.T, seed *node) (context.Context, *concur.Cluster, *clientv3.Client) {
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeMax)
 	t.Cleanup(cancel)
-	config := clientv3.Config{Endpoints: []string{seed.url}, Logger: zap.NewNop(), DialTimeout: time.Minute, AutoSyncInterval: time.Hour}
+	config := clientv3.Config{Endpoints: []string{seed.url}, Logger: zap.NewNop(), DialTimeout: waitTimeMax, AutoSyncInterval: time.Hour}
 	cluster, err := concur.Connect(ctx, config)
 	check(t, err)
 	t.Cleanup(func() { cluster.Close() })

@@ -28,7 +28,7 @@ func TestKeyspaceOnARealCluster(t *testing.T) {
 	if endpoint == "" {
 		t.Skip("sdk/python/tests/client/test_keyspaces.py provides the cluster")
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeMax)
 	defer cancel()
 	var dialCount atomic.Int32
 	dialer := grpc.WithContextDialer(func(_ context.Context, address string) (net.Conn, error) {

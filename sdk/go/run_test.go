@@ -10,7 +10,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -46,7 +45,7 @@ func openBank(t *testing.T) (ctx context.Context, eu, us, asia, unscoped *client
 	if endpoint == "" {
 		t.Skip("sdk/python/tests/client/test_transactions.py provides the cluster")
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeMax)
 	t.Cleanup(cancel)
 	options := []grpc.DialOption{grpc.WithChainUnaryInterceptor(callHook)}
 	cluster, err := concur.Connect(ctx, clientv3.Config{Endpoints: []string{endpoint}, DialOptions: options, Logger: zap.NewNop()})

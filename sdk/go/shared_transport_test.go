@@ -175,7 +175,7 @@ func concurrently(t *testing.T, faults map[string]fault, calls []string, test fu
 func TestRepeatableCallLeavesAHungVoter(t *testing.T) {
 	calls := []string{"shard get", "get", "weak get", "renewal", "listing", "watch"}
 	concurrently(t, map[string]fault{"hung": hang}, calls, func(t *testing.T, shard *faultyShard, call string) {
-		if _, failures := shard.repeat(t, call, time.Minute); failures != nil || shard.badCalls.Load() != 1 {
+		if _, failures := shard.repeat(t, call, waitTimeMax); failures != nil || shard.badCalls.Load() != 1 {
 			t.Errorf("%v, after %d calls at the hung voter", failures, shard.badCalls.Load())
 		}
 	})
@@ -184,7 +184,7 @@ func TestRepeatableCallLeavesAHungVoter(t *testing.T) {
 func TestRefusedCallSucceedsElsewhere(t *testing.T) {
 	faults := map[string]fault{"cut off": lackLeader, "busy": overload, "outdated": lackMethods}
 	concurrently(t, faults, []string{"shard put", "put", "weak get", "listing"}, func(t *testing.T, shard *faultyShard, call string) {
-		if _, failures := shard.repeat(t, call, time.Minute); failures != nil {
+		if _, failures := shard.repeat(t, call, waitTimeMax); failures != nil {
 			t.Error(failures)
 		}
 	})
@@ -192,7 +192,7 @@ func TestRefusedCallSucceedsElsewhere(t *testing.T) {
 
 func TestWatchLeavesAVoterWithoutALeader(t *testing.T) {
 	shard := openFaultyShard(t, lackLeader)
-	if _, failures := shard.repeat(t, "watch", time.Minute); failures != nil || shard.badCalls.Load() != 1 {
+	if _, failures := shard.repeat(t, "watch", waitTimeMax); failures != nil || shard.badCalls.Load() != 1 {
 		t.Errorf("%v, after %d watches at that voter", failures, shard.badCalls.Load())
 	}
 }

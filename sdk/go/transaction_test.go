@@ -123,7 +123,7 @@ func TestCancellationBeforeTheCommitReleasesParts(t *testing.T) {
 }
 
 func TestUnreachableHomeLeavesNoLocks(t *testing.T) {
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeMax)
 	defer cancel()
 	parts, log := mockParts(t, clientv3.OpPut("k", "v"), func(method string) {
 		if method == "Resolve" {
@@ -160,7 +160,7 @@ func TestRunIsNotRepeatedAfterAnUnknownOutcome(t *testing.T) {
 }
 
 func TestSlowFunctionKeepsItsTurn(t *testing.T) {
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeMax)
 	defer cancel()
 	renewed, reserveCount := make(chan struct{}), 0
 	parts, log := mockParts(t, clientv3.Op{}, func(method string) {
@@ -267,7 +267,7 @@ func TestEachPartUsesItsOwnCredentialsOnARealCluster(t *testing.T) {
 	if endpoint == "" {
 		t.Skip("sdk/python/tests/client/test_transactions.py provides the cluster")
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeMax)
 	defer cancel()
 	logIn := func(name, user, password string, options ...grpc.DialOption) *clientv3.Client {
 		cluster, err := concur.Connect(ctx, clientv3.Config{Endpoints: []string{endpoint}, Username: user, Password: password, DialOptions: options, Logger: zap.NewNop()})

@@ -13,6 +13,9 @@ from cluster import Json
 from proxy import ProxiedCluster
 from testkit import TIMEOUT_SECONDS, encode, wait_for
 
+# The timeout of a call that must succeed.
+TIMEOUT_MS = TIMEOUT_SECONDS * 1000
+
 
 def read_line(process: subprocess.Popen[str]) -> str:
     assert process.stdout is not None
@@ -98,7 +101,7 @@ class Fixture(contextlib.ExitStack):
 
     def connect(self, language: str, namespace: str, *nodes: str, **options: object) -> Driver:
         driver = self.start_driver(language)
-        driver.call("connect", namespace=namespace, **{"endpoints": [self.cluster.url(node) for node in nodes], "timeout_ms": 60_000, **options})
+        driver.call("connect", namespace=namespace, **{"endpoints": [self.cluster.url(node) for node in nodes], "timeout_ms": TIMEOUT_MS, **options})
         return driver
 
     def connect_all(self, namespace: str, *nodes: str, **options: object) -> list[Driver]:

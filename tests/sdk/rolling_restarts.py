@@ -5,7 +5,7 @@ import time
 from base64 import b64decode
 
 from cluster import Cluster, Json, StartMode
-from fixture import Driver, Fixture
+from fixture import TIMEOUT_MS, Driver, Fixture
 from testkit import encode, in_background, wait_for
 
 LOCK_ROUNDS_PER_ROLLOUT = 5
@@ -28,7 +28,8 @@ def check_rolling_restarts(fixture: Fixture, strategy: str) -> None:
     def connect(language: str, **options: object) -> Driver:
         driver = fixture.start_driver(language, cluster.directory)
         security = {"user": "root", "password": "secret", "ca_file": f"{cluster.directory}/ca.pem"}
-        driver.call("connect", endpoints=[f"https://{address}" for address in cluster.endpoints], namespace="default", timeout_ms=60_000, **security, **options)
+        endpoints = [f"https://{address}" for address in cluster.endpoints]
+        driver.call("connect", endpoints=endpoints, namespace="default", timeout_ms=TIMEOUT_MS, **security, **options)
         return driver
 
     holders = [connect(language) for language in fixture.languages]

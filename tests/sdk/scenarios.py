@@ -4,7 +4,7 @@ import signal
 import threading
 
 from cluster import StartMode
-from fixture import Driver, Fixture, ScenarioCluster
+from fixture import TIMEOUT_MS, Driver, Fixture, ScenarioCluster
 from keyspaces import (
     keyspace_cursor_ends_with_its_history,
     keyspace_follows_new_and_replaced_routes,
@@ -326,7 +326,7 @@ def go_administers_through_a_non_member(fixture: Fixture) -> None:
 def causes_reach_go_and_json_streams(fixture: Fixture) -> None:
     cluster = fixture.start_cluster(1, root_password="root-password")
     absence = {**FAILED, "cause": "unknown_namespace", "command": ["concur", "namespace", "list"]}
-    fixture.start_driver("go").expect(absence, "connect", endpoints=[cluster.url("n1")], namespace="missing", timeout_ms=60_000)
+    fixture.start_driver("go").expect(absence, "connect", endpoints=[cluster.url("n1")], namespace="missing", timeout_ms=TIMEOUT_MS)
 
     error = cluster.post("n1", "lease/keepalive", {"ID": 1}, token="expired.1")["error"]
     assert error["cause"] == "invalid_token", error

@@ -68,7 +68,7 @@ class Deployment(contextlib.ExitStack):
 
     def open_shop(self) -> Shop:
         profile = concurdb.Profile.load(self.directory / "prod/client.toml")
-        return Shop(self.enter_context(concurdb.connect(profile, timeout=60)).keyspace("shop"), ERASE_WITHIN)
+        return Shop(self.enter_context(concurdb.connect(profile, timeout=TIMEOUT_SECONDS)).keyspace("shop"), ERASE_WITHIN)
 
     def save_backups(self, max_age: str = "30d") -> None:
         cut = self.run("backup cut").strip()

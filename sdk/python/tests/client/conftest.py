@@ -5,6 +5,8 @@ import concurdb
 import pytest
 from client_support import OnLoop, in_background, running_cluster
 
+from testkit import TIMEOUT_SECONDS
+
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport(item):
@@ -39,7 +41,7 @@ def connect(request):
     join = in_background(loop.run_forever)
     with contextlib.ExitStack() as clusters:
 
-        def connect(endpoints, timeout=60, **options):
+        def connect(endpoints, timeout=TIMEOUT_SECONDS, **options):
             if request.param == "threads":
                 return clusters.enter_context(concurdb.connect(endpoints, timeout=timeout, **options))
             return clusters.enter_context(OnLoop(concurdb.aio.connect(endpoints, timeout=timeout, **options), loop))
@@ -54,7 +56,7 @@ def connect(request):
 @pytest.fixture
 def direct(node):
     """The empty default store, without the proxy."""
-    with concurdb.connect(node.target, timeout=60, endpoints_only=True) as cluster:
+    with concurdb.connect(node.target, timeout=TIMEOUT_SECONDS, endpoints_only=True) as cluster:
         store = cluster.namespace()
         store.delete(prefix="")
         yield store

@@ -11,7 +11,7 @@ from concurdb import ConsentRequired, Difference, OperationFailed, OperationPend
 from concurdb._system_file import read_file
 
 from cluster import Cluster, StartMode
-from testkit import free_port
+from testkit import TIMEOUT_SECONDS, free_port
 
 REGIONS = {"n1": "virginia", "n2": "ohio", "n3": "frankfurt"}
 
@@ -30,7 +30,7 @@ def servers():
 
 @pytest.fixture
 def login(servers):
-    return {"endpoints": servers.endpoints, "user": "root", "password": servers.root_password, "tls": servers.tls, "timeout": 60}
+    return {"endpoints": servers.endpoints, "user": "root", "password": servers.root_password, "tls": servers.tls, "timeout": TIMEOUT_SECONDS}
 
 
 @pytest.fixture
@@ -146,9 +146,9 @@ def test_profile_connects_the_client_and_the_program(servers, connect, tmp_path)
     profile = Profile.load(tmp_path / "client.toml")
 
     assert connect(profile).namespace().get("absent") is None
-    assert not System.from_cluster(profile, timeout=60).apply(profile, timeout=60).changes
+    assert not System.from_cluster(profile, timeout=TIMEOUT_SECONDS).apply(profile, timeout=TIMEOUT_SECONDS).changes
     with pytest.raises(Rejected):
-        System.from_cluster(profile, user="root", password="wrong", timeout=60)
+        System.from_cluster(profile, user="root", password="wrong", timeout=TIMEOUT_SECONDS)
     with pytest.raises(ValueError, match="either a profile or `tls`"):
         connect(profile, tls=servers.tls)
 

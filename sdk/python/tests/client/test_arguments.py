@@ -11,12 +11,14 @@ import pytest
 from concurdb import Compare, Put, Range, Txn
 from concurdb._scenario import encode_scenario
 
+from testkit import TIMEOUT_SECONDS
+
 PAYER = "eu/{ada}"
 
 
 @pytest.fixture(scope="module")
 def bank(shared_node):
-    with concurdb.connect(shared_node.target, timeout=60, endpoints_only=True) as cluster:
+    with concurdb.connect(shared_node.target, timeout=TIMEOUT_SECONDS, endpoints_only=True) as cluster:
         keyspace = cluster.create_keyspace("bank")
         cluster.add_route("bank", "eu/", shards=2, replicas=1)
         yield keyspace
@@ -35,7 +37,7 @@ def test_transfer_applies_both_parts_or_neither(bank, shared_node, api, is_same_
     debit = Txn(iter([Compare.value(PAYER, "==", "100")]), iter([Range(PAYER), Put(PAYER, "70")]))
 
     async def transfer(balance):
-        cluster = api.connect(iter([shared_node.target]), timeout=60, endpoints_only=True)
+        cluster = api.connect(iter([shared_node.target]), timeout=TIMEOUT_SECONDS, endpoints_only=True)
         try:
             keyspace = await resolve(cluster.keyspace("bank"))
             source, target, home = [await resolve(keyspace.shard(key)) for key in (PAYER, payee, payee)]
@@ -62,7 +64,7 @@ def test_scenario_keeps_the_clients_of_an_iterator():
 
 
 def test_raw_call_takes_bytes_and_warns_of_text_that_is_no_base64(shared_node, direct):
-    with concurdb.connect(shared_node.target, timeout=60, endpoints_only=True) as cluster:
+    with concurdb.connect(shared_node.target, timeout=TIMEOUT_SECONDS, endpoints_only=True) as cluster:
         cluster.create_keyspace("raw")
 
         def add_route(prefix):

@@ -10,12 +10,12 @@ import pytest
 from client_support import BINARY, error_response, in_background, running_cluster
 
 from cluster import Cluster, StartMode
-from testkit import wait_for
+from testkit import TIMEOUT_SECONDS, wait_for
 
 
 def test_members_count_requests_under_the_clients_region(connect, monkeypatch):
     monkeypatch.setenv("CONCUR_BINARY", str(BINARY))
-    with concurdb.System("raft", ["paris"]).concur() as local:
+    with concurdb.System("raft", ["paris"]).concur(timeout=TIMEOUT_SECONDS) as local:
         store = connect(local.endpoints, region="tokyo").namespace()
 
         def is_counted():
@@ -133,7 +133,7 @@ def test_write_survives_its_leader_however_the_cluster_was_started(mode):
     with Cluster(BINARY, 3, mode, strategy="multipaxos", has_tls=is_protected, root_password=login.get("password", "")) as servers:
         servers.start()
         assert servers.call("concur/admin/member/list", {})["strategy"] == "multipaxos"
-        with concurdb.connect(servers.endpoints, tls=servers.tls, timeout=60, **login) as cluster:
+        with concurdb.connect(servers.endpoints, tls=servers.tls, timeout=TIMEOUT_SECONDS, **login) as cluster:
             store = cluster.namespace()
             store.put("k", "v")
             servers.kill(servers.leader("default"))

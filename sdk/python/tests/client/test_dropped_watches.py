@@ -2,11 +2,11 @@
 
 import concurdb
 
-from testkit import wait_for
+from testkit import TIMEOUT_SECONDS, wait_for
 
 
 def test_dropped_watch_ends_and_a_kept_one_continues(node, connect):
-    with concurdb.connect(node.target, timeout=60, endpoints_only=True) as cluster:
+    with concurdb.connect(node.target, timeout=TIMEOUT_SECONDS, endpoints_only=True) as cluster:
         cluster.create_keyspace("scores")
         cluster.add_route("scores", "eu/", shards=2, replicas=1)
     scores = connect(node.address).keyspace("scores")

@@ -9,6 +9,7 @@ from client_support import ROOT, error_response, running_cluster
 from concurdb._client import status
 
 from proxy import Proxy
+from testkit import TIMEOUT_SECONDS
 
 NOT_APPLIED = "grpc-metadata-concur-not-applied: true"
 
@@ -63,7 +64,7 @@ def break_first_used(servers, path, answer):
 )
 def test_refused_write_succeeds_elsewhere(pair, answer):
     break_first_used(pair, b"kv/put", answer)
-    with concurdb.connect(pair.endpoints, timeout=60) as cluster:
+    with concurdb.connect(pair.endpoints, timeout=TIMEOUT_SECONDS) as cluster:
         store = cluster.namespace()
         store.put(answer, "")
         assert store.get(answer).version == 1
@@ -73,13 +74,13 @@ def test_first_write_skips_a_hung_endpoint():
     # The shared pair must stay without a directory.
     with running_cluster(2) as servers:
         break_first_used(servers, b"HTTP", b"")
-        with concurdb.connect(servers.endpoints, timeout=60) as cluster:
+        with concurdb.connect(servers.endpoints, timeout=TIMEOUT_SECONDS) as cluster:
             assert cluster.admin("bootstrap")["nodes"]
 
 
 def test_write_after_a_cancelled_one_goes_elsewhere(pair):
     async def main():
-        async with concurdb.aio.connect(pair.endpoints, timeout=60) as cluster:
+        async with concurdb.aio.connect(pair.endpoints, timeout=TIMEOUT_SECONDS) as cluster:
             store = await cluster.namespace()
             with pytest.raises(TimeoutError):
                 await asyncio.wait_for(store.put("cancelled", ""), 1)
@@ -102,7 +103,7 @@ def test_write_after_a_cancelled_one_goes_elsewhere(pair):
 def test_write_behind_a_proxy_is_confirmed_or_warned_of(pair, caplog, answers, warning_count):
     proxy, remaining = Proxy(pair.proxies["n1"].target), iter(answers)
     proxy.on_request = lambda request: next(remaining, None) if request.startswith(b"GET /version") else None
-    with concurdb.connect(proxy.address, timeout=60) as cluster:
+    with concurdb.connect(proxy.address, timeout=TIMEOUT_SECONDS) as cluster:
         cluster.namespace().put("k", "")
 
     assert caplog.text.count("keys and passwords") == warning_count

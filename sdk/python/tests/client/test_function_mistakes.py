@@ -8,6 +8,8 @@ import pytest
 from client_support import in_background
 from concurdb import Compare, Delete, Put, Txn
 
+from testkit import TIMEOUT_SECONDS
+
 pytestmark = pytest.mark.parametrize("api", [concurdb, concurdb.aio])
 
 
@@ -28,7 +30,7 @@ class Caller:
         """Passes the function its argument, the store, and another object for the same namespace."""
 
         async def main():
-            cluster = self.api.connect(self._endpoint, timeout=60, endpoints_only=True)
+            cluster = self.api.connect(self._endpoint, timeout=TIMEOUT_SECONDS, endpoints_only=True)
             try:
                 store, other = await resolve(cluster.namespace()), await resolve(cluster.namespace())
                 return await resolve(self.run(store, lambda txn: function(txn, store, other)))

@@ -9,14 +9,14 @@ from concurdb import Compare, Delete, Put, Range, Txn
 from concurdb._client.messages import Span
 from concurdb._client.routes import RouteMap
 
-from testkit import wait_for
+from testkit import TIMEOUT_SECONDS, wait_for
 
 KEYS = sorted(f"{route}/{number}".encode() for route in ("eu", "us") for number in range(15))
 
 
 @pytest.fixture(scope="module")
 def writer(shared_node):
-    with concurdb.connect(shared_node.target, timeout=60, endpoints_only=True) as cluster:
+    with concurdb.connect(shared_node.target, timeout=TIMEOUT_SECONDS, endpoints_only=True) as cluster:
         keyspace = cluster.create_keyspace("players")
         for prefix, shards in (("eu/", 3), ("us/", 2)):
             cluster.add_route("players", prefix, shards=shards, replicas=1)
@@ -137,7 +137,7 @@ def test_range_beyond_one_route_notices_a_new_route(node, connect):
 
 
 def test_deletion_reports_a_route_that_it_has_missed(node, connect):
-    with concurdb.connect(node.target, timeout=60, endpoints_only=True) as admin:
+    with concurdb.connect(node.target, timeout=TIMEOUT_SECONDS, endpoints_only=True) as admin:
         name = admin.create_keyspace(f"missed-{len(admin.namespaces())}").name
         admin.add_route(name, "a", shards=1, replicas=1)
 
@@ -186,7 +186,7 @@ def test_idle_cursor_advances_and_a_compacted_one_fails(players, writer):
 
 @pytest.fixture(scope="module")
 def copied(shared_cluster, shared_node):
-    with concurdb.connect(shared_node.target, timeout=60) as cluster:
+    with concurdb.connect(shared_node.target, timeout=TIMEOUT_SECONDS) as cluster:
         for name in ("copied", "copy"):
             cluster.create_keyspace(name)
             cluster.add_route(name, "", shards=2, replicas=1)

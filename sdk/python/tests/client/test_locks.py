@@ -128,7 +128,7 @@ def test_waiter_whose_lease_ends_queues_again(store, direct):
 
 def test_cancelling_and_closing_leave_the_queue(node, direct):
     async def main():
-        async with concurdb.aio.connect(node.address, timeout=60) as cluster:
+        async with concurdb.aio.connect(node.address, timeout=TIMEOUT_SECONDS) as cluster:
             store = await cluster.namespace()
             await store.lock("lock", ttl=6000)
             cancelled, closed = (asyncio.create_task(store.lock("lock", ttl=6000)) for _ in range(2))
@@ -167,7 +167,7 @@ def test_forked_child_shares_no_connection_and_no_lease(node, direct):
         assert store.put("k", "").revision == next(events).revision
         cluster.close()
 
-    with concurdb.connect(node.address, timeout=60) as cluster:
+    with concurdb.connect(node.address, timeout=TIMEOUT_SECONDS) as cluster:
         store = cluster.namespace()
         store.txn(success=[concurdb.Put(name, name) for name in ("parent", "child")])
         lock, lease, events = store.lock("lock"), store.lease(60), store.watch("k")

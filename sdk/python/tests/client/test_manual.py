@@ -88,7 +88,7 @@ def test_tutorial_quotes_the_shop():
 def test_tutorial_session_prints_its_results(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.syspath_prepend(ROOT / "examples/shop")
-    with concurdb.testing.TemporaryCluster(ROOT / "examples/shop/system.toml") as servers:
+    with concurdb.testing.TemporaryCluster(ROOT / "examples/shop/system.toml", timeout=TIMEOUT_SECONDS) as servers:
         session = "\n".join(read_blocks("build/shop.md", "pycon")).replace("127.0.0.1:2379", servers.endpoints[0])
         test = doctest.DocTestParser().get_doctest(session, {}, "shop.md", None, 0)
         results = doctest.DocTestRunner().run(test, clear_globs=False)

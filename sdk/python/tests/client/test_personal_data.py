@@ -16,7 +16,7 @@ DENIED = error_response(403, 7, "etcdserver: permission denied")
 
 @pytest.fixture(scope="module")
 def writer(shared_node):
-    with concurdb.connect(shared_node.target, timeout=60, endpoints_only=True) as cluster:
+    with concurdb.connect(shared_node.target, timeout=TIMEOUT_SECONDS, endpoints_only=True) as cluster:
         keyspace = cluster.create_keyspace("users")
         for prefix, shards in (("eu/", 2), ("us/", 1)):
             cluster.add_route("users", prefix, shards=shards, replicas=1)
@@ -187,7 +187,7 @@ def test_invalid_arguments_send_nothing(users, node):
 @pytest.mark.slow
 def test_only_the_root_of_a_namespace_erases_and_waits():
     with running_cluster(1, root_password="root") as servers:
-        with concurdb.connect(servers.endpoints, user="root", password="root", timeout=60) as cluster:
+        with concurdb.connect(servers.endpoints, user="root", password="root", timeout=TIMEOUT_SECONDS) as cluster:
             cluster.create_namespace("tenant", replicas=1).put("k", "")
         servers.add_user("tenant", "owner", "secret")
         servers.call("auth/user/add", {"name": "clerk", "password": "secret"}, "tenant")
@@ -195,7 +195,7 @@ def test_only_the_root_of_a_namespace_erases_and_waits():
         with concurdb.connect(servers.endpoints, user="clerk", password="secret", timeout=600) as cluster:
             with pytest.raises(concurdb.PermissionDenied):
                 cluster.namespace("tenant").erase("k")
-        with concurdb.connect(servers.endpoints, user="owner", password="secret", timeout=60) as cluster:
+        with concurdb.connect(servers.endpoints, user="owner", password="secret", timeout=TIMEOUT_SECONDS) as cluster:
             erasure = cluster.namespace("tenant").erase("k")
             erasure.wait(TIMEOUT_SECONDS)
         assert erasure.count == 1
@@ -207,6 +207,6 @@ def test_stranger_cannot_erase_in_a_namespace_without_users():
         servers.run("namespace create open --replicas 1")
         servers.add_user("", "root", "root")
         servers.call("auth/enable", {})
-        with concurdb.connect(servers.endpoints, user="clerk", password="secret", timeout=60) as cluster:
+        with concurdb.connect(servers.endpoints, user="clerk", password="secret", timeout=TIMEOUT_SECONDS) as cluster:
             with pytest.raises(concurdb.PermissionDenied, match="needs an operator"):
                 cluster.namespace("open").erase("k")

@@ -72,7 +72,7 @@ def test_cache_is_stale_in_an_outage_and_reloads_after_a_compaction(store, node,
 def test_cache_with_a_silent_watch_is_not_confirmed(node, direct, monkeypatch, change):
     monkeypatch.setattr("concurdb._client.cache._LAG_SECONDS_MAX", 0.1)
     direct.put("p/a", "old")
-    with concurdb.connect(node.address, timeout=60) as cluster:
+    with concurdb.connect(node.address, timeout=TIMEOUT_SECONDS) as cluster:
         cache = cluster.namespace().cache("p/", staleness_max=0.2, degrade=True)
         node.on_reply = lambda request, reply: b"1\r\n \r\n" if b'"events"' in reply else reply
         assert cache.wait_for(direct.txn(success=[change]).revision, TIMEOUT_SECONDS)
@@ -209,7 +209,7 @@ def test_cancellation_resigns_and_deregisters(node, direct):
         assert not is_listed()
 
     async def main():
-        async with concurdb.aio.connect(node.address, timeout=60) as cluster:
+        async with concurdb.aio.connect(node.address, timeout=TIMEOUT_SECONDS) as cluster:
             store = await cluster.namespace()
             await cancel_once_listed(store.lead("election", "", lambda lock: lock.wait_lost(), ttl=600), lambda: direct.leader("election"))
             # The reply to the put never arrives.
@@ -243,7 +243,7 @@ def test_stream_tells_idleness_from_an_outage(store, node, connect, kind):
 
 @pytest.mark.slow
 def test_temporary_cluster_is_cleared_between_tests():
-    with concurdb.testing.TemporaryCluster() as servers, servers.connect(timeout=60) as cluster:
+    with concurdb.testing.TemporaryCluster(timeout=TIMEOUT_SECONDS) as servers, servers.connect(timeout=TIMEOUT_SECONDS) as cluster:
         store, players = cluster.namespace(), cluster.create_keyspace("players")
         cluster.add_route("players", "eu/", shards=2, replicas=1)
         players.put("eu/1", "")

@@ -11,12 +11,14 @@ from concurdb import Put
 from concurdb._client.packed_range import parse_packed_range
 from concurdb._client.runtime import TransportError
 
+from testkit import TIMEOUT_SECONDS
+
 KEYS = [f"p/{number:03}" for number in range(130)]
 
 
 @pytest.fixture(scope="module")
 def layout(shared_node):
-    with concurdb.connect(shared_node.target, timeout=60, endpoints_only=True) as cluster:
+    with concurdb.connect(shared_node.target, timeout=TIMEOUT_SECONDS, endpoints_only=True) as cluster:
         cluster.create_namespace("per-key", replicas=1, strategy="epaxos", per_key=True)
         cluster.create_keyspace("sharded")
         cluster.add_route("sharded", "p/", shards=2, replicas=1)
@@ -53,7 +55,7 @@ def test_get_many_makes_one_request_for_each_batch_of_each_store(layout, node, s
 @pytest.mark.parametrize("namespace", ["default", "per-key"])
 def test_large_values_are_read_singly_and_validated(layout, node, namespace):
     value = bytes(140_000)
-    with concurdb.connect(node.address, timeout=60) as cluster:
+    with concurdb.connect(node.address, timeout=TIMEOUT_SECONDS) as cluster:
         store = cluster.namespace(namespace)
         store.txn(success=[Put(key, value) for key in KEYS[:8]])
         node.reset()
@@ -93,7 +95,7 @@ def test_function_sends_no_commit_that_another_of_its_client_dooms(node, store, 
         def hold_first_commit(request):
             if b"txn/commit" in request and not is_committing.is_set():
                 is_committing.set()
-                assert claim_count.acquire(timeout=60) and claim_count.acquire(timeout=60)
+                assert claim_count.acquire(timeout=TIMEOUT_SECONDS) and claim_count.acquire(timeout=TIMEOUT_SECONDS)
 
         def append(txn):
             txn.put("k", (txn.get("k") or b"") + b"x")
@@ -107,7 +109,7 @@ def test_function_sends_no_commit_that_another_of_its_client_dooms(node, store, 
         node.reset()
         node.on_request = hold_first_commit
         first = in_background(run_function, store, append)
-        assert is_committing.wait(60)
+        assert is_committing.wait(TIMEOUT_SECONDS)
         run_function(store, append_second)
         first()
 

@@ -12,9 +12,9 @@ from client_support import BINARY, in_background, run
 from cluster import Cluster
 from testkit import TIMEOUT_SECONDS, wait_for
 
-AT_EXIT = """
+AT_EXIT = f"""
 import atexit, sys, threading, concurdb
-cluster = concurdb.connect(sys.argv[1], timeout=60)
+cluster = concurdb.connect(sys.argv[1], timeout={TIMEOUT_SECONDS})
 store = cluster.namespace()
 store.lock("lock", ttl=6000)
 store._inner._router._refreshed_at -= 60
@@ -25,9 +25,9 @@ def clean_up():
     with cluster, store.lock("last", ttl=6000):
         store.put("done", "")
 """
-GREEN_THREADS = """
+GREEN_THREADS = f"""
 import ssl, sys, threading, concurdb
-cluster = concurdb.connect(sys.argv[1], timeout=60, tls=ssl.create_default_context(cafile=sys.argv[2]))
+cluster = concurdb.connect(sys.argv[1], timeout={TIMEOUT_SECONDS}, tls=ssl.create_default_context(cafile=sys.argv[2]))
 store = cluster.namespace()
 store.put("count", "")
 
@@ -86,7 +86,7 @@ def test_signal_handler_may_call_the_client_or_raise_anywhere(direct, monkeypatc
 @pytest.mark.parametrize("step", ["exit", "release", "close"])
 def test_clean_up_survives_cancellation(node, direct, step, cancel_count):
     async def main():
-        async with concurdb.aio.connect(node.address, timeout=60) as cluster:
+        async with concurdb.aio.connect(node.address, timeout=TIMEOUT_SECONDS) as cluster:
             lock = await (await cluster.namespace()).lock("lock", ttl=6000)
             node.on_request = lambda request: next(dropped, None) if b"session/close" in request else None
             task = asyncio.create_task({"exit": lambda: lock.__aexit__(None), "release": lock.release, "close": cluster.close}[step]())
@@ -107,7 +107,7 @@ def test_client_serves_several_event_loops(node, direct):
     async def write():
         await asyncio.gather(*[store.put("k", "") for _ in range(80)])
 
-    cluster = concurdb.aio.connect(node.address, timeout=120)
+    cluster = concurdb.aio.connect(node.address, timeout=TIMEOUT_SECONDS)
     store = asyncio.run(cluster.namespace())
     lock = asyncio.run(store.lock("lock", ttl=6000))
     asyncio.run(write())

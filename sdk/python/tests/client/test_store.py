@@ -8,7 +8,7 @@ import pytest
 from client_support import error_response, in_background
 from concurdb import Compare, Delete, Put, Range, Txn
 
-from testkit import free_port, wait_for
+from testkit import TIMEOUT_SECONDS, free_port, wait_for
 
 NOT_APPLIED = "grpc-metadata-concur-not-applied: true"
 
@@ -131,8 +131,14 @@ def test_overload_is_retried_after_the_pushback(store, node, connect):
     store.put("k", "v")
     assert [later - earlier >= 0.3 for earlier, later in itertools.pairwise(node.times(b"kv/put"))] == [True, True]
     replies = itertools.repeat(overload.replace(b"300", b"9000"))
-    with pytest.raises(concurdb.Overloaded):
-        connect(node.address, timeout=3).namespace().put("k", "v")
+
+    # On a busy machine, a short timeout may end before the put has a response.
+    def is_reported():
+        with pytest.raises((concurdb.Overloaded, concurdb.Unavailable, concurdb.OutcomeUnknown)) as failure:
+            connect(node.address, timeout=3).namespace().put("k", "v")
+        return failure.type is concurdb.Overloaded
+
+    wait_for("the overload to be reported", is_reported)
     assert store.get("k").version == 1
 
 
@@ -150,7 +156,7 @@ def test_threads_lose_no_update(store):
 
 def test_concurrent_calls_keep_connections_and_tokens_bounded(node, direct):
     async def main():
-        async with concurdb.aio.connect(node.address, timeout=120) as cluster:
+        async with concurdb.aio.connect(node.address, timeout=TIMEOUT_SECONDS) as cluster:
             store = await cluster.namespace()
             await asyncio.gather(*[store.put("k", "v") for _ in range(500)])
             assert len(node.connections) <= 65

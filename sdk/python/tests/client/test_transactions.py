@@ -9,7 +9,7 @@ import pytest
 from client_support import ROOT, OnLoop, error_response, in_background, run, run_function, running_cluster
 from concurdb import Compare, Delete, Put, Range, Txn
 
-from testkit import wait_for
+from testkit import TIMEOUT_SECONDS, wait_for
 
 NAMES = ["eu", "us", "asia"]
 WRITE, READ = Txn(success=[Put("k", "new")]), Txn(success=[Range("k")])
@@ -18,7 +18,7 @@ DENIED = error_response(403, 7, "etcdserver: permission denied")
 
 @pytest.fixture(scope="module")
 def bank(shared_node):
-    with concurdb.connect(shared_node.target, timeout=60, endpoints_only=True) as cluster:
+    with concurdb.connect(shared_node.target, timeout=TIMEOUT_SECONDS, endpoints_only=True) as cluster:
         stores = [cluster.create_namespace(name, replicas=1, strategy="epaxos" if name == "asia" else "raft", per_key=name == "asia") for name in NAMES]
         for name in NAMES:
             cluster.set_txn_scope(name, "bank")
@@ -174,7 +174,7 @@ def test_interrupted_transaction_releases_its_locks(node, bank, method, interrup
         def hold(request):
             if b"txn/" + method in request and len(node.times(b"txn/" + method)) == 1:
                 interrupt()
-                ended.wait(60)
+                ended.wait(TIMEOUT_SECONDS)
                 return b""
 
         node.on_request = hold
@@ -182,10 +182,10 @@ def test_interrupted_transaction_releases_its_locks(node, bank, method, interrup
     async def main():
         task = asyncio.current_task()
         interrupt_at_call(lambda: task.get_loop().call_soon_threadsafe(task.cancel))
-        async with concurdb.aio.connect(node.address) as cluster:
+        async with concurdb.aio.connect(node.address, timeout=TIMEOUT_SECONDS) as cluster:
             await concurdb.aio.transact({await cluster.namespace(name): WRITE for name in NAMES[:2]})
 
-    with pytest.raises(interruption), concurdb.connect(node.address) as cluster:
+    with pytest.raises(interruption), concurdb.connect(node.address, timeout=TIMEOUT_SECONDS) as cluster:
         if interruption is asyncio.CancelledError:
             asyncio.run(main())
         signal.signal(signal.SIGUSR1, signal.default_int_handler)
@@ -305,7 +305,7 @@ def protected_bank():
     """A node, and `root`'s stores. Each has a user of its own name, who may use only the key `k`."""
     with running_cluster(1, root_password="root") as servers:
         node = servers.proxies["n1"]
-        with concurdb.connect(node.target, user="root", password="root", timeout=60, endpoints_only=True) as cluster:
+        with concurdb.connect(node.target, user="root", password="root", timeout=TIMEOUT_SECONDS, endpoints_only=True) as cluster:
             stores = [cluster.create_namespace(name, replicas=1) for name in NAMES[:2]]
             for store in stores:
                 cluster.set_txn_scope(store.name, "bank")
@@ -361,7 +361,7 @@ def test_write_that_is_not_awaited_commits_nothing(bank, shared_node):
         txn.put("credit", "").close()
 
     async def main():
-        async with concurdb.aio.connect(shared_node.target, timeout=60, endpoints_only=True) as cluster:
+        async with concurdb.aio.connect(shared_node.target, timeout=TIMEOUT_SECONDS, endpoints_only=True) as cluster:
             await (await cluster.namespace("eu")).run(transfer)
 
     with pytest.raises(RuntimeError, match="has not awaited"):

@@ -7,7 +7,7 @@ import concurdb
 import pytest
 from client_support import in_background, running_cluster
 
-from testkit import wait_for
+from testkit import TIMEOUT_SECONDS, wait_for
 
 
 def test_watch_resumes_inside_a_transaction_and_inside_a_message(store, node, direct):
@@ -65,7 +65,7 @@ def test_read_that_times_out_loses_nothing(store, direct):
 
 def test_cancelled_read_loses_nothing(node, direct):
     async def main():
-        async with concurdb.aio.connect(node.address, timeout=60) as cluster, await (await cluster.namespace()).watch("k") as events:
+        async with concurdb.aio.connect(node.address, timeout=TIMEOUT_SECONDS) as cluster, await (await cluster.namespace()).watch("k") as events:
             for _ in range(5):
                 with pytest.raises(TimeoutError):
                     await asyncio.wait_for(anext(events), 0.01)
@@ -95,7 +95,7 @@ def test_offline_restore_ends_watches_and_tokens(connect):
 
 def test_reading_a_backlog_lets_other_tasks_run(node, direct):
     async def main():
-        async with concurdb.aio.connect(node.target, timeout=60, endpoints_only=True) as cluster:
+        async with concurdb.aio.connect(node.target, timeout=TIMEOUT_SECONDS, endpoints_only=True) as cluster:
             events = await (await cluster.namespace()).watch("k")
             for _ in range(5):
                 direct.put("k", "")

@@ -13,9 +13,11 @@ from concurdb import ConcurError, ProgramError, Scenario, System, ValidationErro
 from concurdb._display import Page
 from concurdb._program import find_program
 
+from testkit import TIMEOUT_SECONDS
+
 
 def run_client(endpoint, *arguments):
-    return subprocess.check_output([find_program(), *arguments, "--endpoints", endpoint, "--timeout", "60s"], text=True)
+    return subprocess.check_output([find_program(), *arguments, "--endpoints", endpoint, "--timeout", str(TIMEOUT_SECONDS)], text=True)
 
 
 @pytest.mark.slow
@@ -60,12 +62,12 @@ def test_wrong_program_is_reported(script, fragment, tmp_path, monkeypatch):
 def test_cluster_survives_a_kill_and_leaves_nothing(tmp_path, monkeypatch):
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
     monkeypatch.setenv("CONCUR_DATA_DIR", str(tmp_path / "unrelated"))
-    with System("zab", ["a", "b", "c"], observers=["d"]).concur() as cluster:
+    with System("zab", ["a", "b", "c"], observers=["d"]).concur(timeout=TIMEOUT_SECONDS) as cluster:
         name, endpoint = list(cluster.members.items())[2]
         cluster.kill(name)
         run_client(cluster.endpoints[3], "put", "hello", "world")
         cluster.restart(name)
-        cluster.wait_until_ready()
+        cluster.wait_until_ready(TIMEOUT_SECONDS)
         assert "world" in run_client(endpoint, "get", "hello")
     assert not os.listdir(tmp_path)
 
@@ -76,7 +78,7 @@ def test_recommendation_runs_with_its_namespaces_and_distances():
     scenario = Scenario("a", round_trips=pings, n_clients=1, settings={"namespace": [{"name": "orders"}]})
     search = lab.Search(replicas=3, strategies=["raft"], crossovers=False, n_seeds=1).fit(scenario)
     assert list(search.recommendations_.namespace) == ["default", "orders"]
-    with search.concur(distances=True) as cluster:
+    with search.concur(distances=True, timeout=TIMEOUT_SECONDS) as cluster:
         start = time.monotonic()
         run_client(cluster.endpoints[0], "put", "hello", "world", "--namespace", "orders")
         assert time.monotonic() - start >= 0.2
@@ -89,7 +91,7 @@ def test_members_end_when_python_is_killed(tmp_path):
         host, port = python.stdout.readline().split(":")
         socket.create_connection((host, int(port))).close()
         python.kill()
-    deadline = time.monotonic() + 60
+    deadline = time.monotonic() + TIMEOUT_SECONDS
     with pytest.raises(ConnectionError):
         while time.monotonic() < deadline:
             socket.create_connection((host, int(port))).close()
@@ -112,7 +114,7 @@ def test_comparison_names_its_leader_and_refuses_an_unknown_strategy():
 
 def test_local_cluster_warns_of_its_temporary_data_and_kills_by_region():
     with pytest.warns(UserWarning, match="ignores data_dir"):
-        cluster = System(regions=["tokyo"], data_dir="kept").concur()
+        cluster = System(regions=["tokyo"], data_dir="kept").concur(timeout=TIMEOUT_SECONDS)
     with cluster:
         cluster.kill("tokyo")
         with pytest.raises(ValueError, match="restart"):
@@ -120,7 +122,7 @@ def test_local_cluster_warns_of_its_temporary_data_and_kills_by_region():
 
 
 def test_local_cluster_finds_stores_by_region_and_switches():
-    with System(regions=["ireland", "tokyo", "tokyo"]).concur() as cluster:
+    with System(regions=["ireland", "tokyo", "tokyo"]).concur(timeout=TIMEOUT_SECONDS) as cluster:
         cluster.store_at("tokyo").put("hello", "world")
         for _ in range(2):
             cluster.switch("epaxos")
