@@ -313,8 +313,8 @@ impl Directory {
         self.prepare_request(request, environment)
     }
 
-    /// Like [`prepare`](Self::prepare), but a new namespace that lacks just one voter may take an unreachable node, which follows when it
-    /// returns. The result is the same as if that node had failed a moment after the request.
+    /// Like [`prepare`](Self::prepare), but a new namespace of three or more replicas that lacks just one may take an unreachable node,
+    /// which follows when it returns. The result is the same as if that node had failed a moment after the request.
     ///
     /// # Errors
     ///
@@ -326,11 +326,15 @@ impl Directory {
             return self.prepare(request, environment);
         }
 
-        let result = self.prepare(request.clone(), environment);
-        if !matches!(result, Err(Impossible(_))) {
-            return result;
-        }
-        for name in &environment.availability.unreachable {
+        let Availability { unreachable, absent, .. } = &environment.availability;
+        let reason = match self.prepare(request.clone(), environment) {
+            Err(Impossible(reason)) if !unreachable.is_empty() => reason,
+            result => return result,
+        };
+
+        // A node that has just gone down is the most likely to return.
+        let recently_down = unreachable.difference(absent);
+        for name in recently_down.chain(unreachable.intersection(absent)) {
             let mut with_node = environment.clone();
             with_node.availability.unreachable.remove(name);
             with_node.availability.absent.remove(name);
@@ -338,7 +342,9 @@ impl Directory {
                 return Ok(command);
             }
         }
-        result
+
+        let names = Vec::from_iter(unreachable.iter().cloned()).join(", ");
+        Err(Impossible(format!("{reason}. It may help to start the unreachable nodes: {names}")))
     }
 
     pub(crate) fn prepare_request(&self, request: AdminRequest, environment: &Environment) -> Result<Option<Command>, DirectoryError> {

@@ -24,7 +24,7 @@ const PLAN_STEPS_MAX: usize = 4096;
 /// The nodes that the planner cannot use, and the moves that it does not wait for. The encoding has only the first two fields.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Availability {
-    /// The nodes that are unreachable now. They get no new namespace.
+    /// The nodes that are unreachable now. The planner moves no namespace to them.
     pub unreachable: BTreeSet<String>,
     /// Those that have been unreachable for so long that they are replaced.
     pub absent: BTreeSet<String>,

@@ -11,6 +11,7 @@ use crate::directory::{AuditEntry, ClusterView, DirectoryRequest};
 use crate::relay::lock;
 use crate::scope::Scope;
 use concur_directory::Goal;
+use concur_tls::ConnectCause;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::Mutex;
@@ -130,7 +131,8 @@ impl Admin {
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::Unreachable`] if `wait_time` passes, and otherwise as for [`send`](Self::send).
+    /// [`ErrorKind::Unreachable`] if `wait_time` passes, as it does at a mistyped endpoint. A fault of TLS, a node of another cluster
+    /// and the other errors of [`send`](Self::send) end the wait at once.
     pub async fn wait_until_settled(&self, wait_time: Option<Duration>) -> Result<ClusterView> {
         let started_at = Instant::now();
         let time_left = || wait_time.map(|wait_time| wait_time.saturating_sub(started_at.elapsed()));
@@ -140,7 +142,8 @@ impl Admin {
                 Ok(view) => break view,
                 Err(error) => error,
             };
-            if !error.is_transient() || error.has_found_tls_fault() || time_left() == Some(Duration::ZERO) {
+            let is_misconfigured = error.has_found_tls_fault() || error.connect_cause() == Some(ConnectCause::OtherCluster);
+            if !error.is_transient() || is_misconfigured || time_left() == Some(Duration::ZERO) {
                 return Err(error);
             }
 

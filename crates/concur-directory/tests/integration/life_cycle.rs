@@ -33,30 +33,31 @@ fn replayed_creation_does_not_revive_a_removed_namespace() {
     assert!(model.directory.namespaces.is_empty() && model.prepare(request).is_err());
 }
 
-/// The voters of a new namespace in a cluster of this size, or `None` if the request is refused.
-fn voters_beside_down_nodes(size: usize, replicas: u32, down: &[&str]) -> Option<Vec<String>> {
+/// The voters of a new namespace in a cluster of this size, or the refusal. The first node of `down` has been absent for long.
+fn voters_beside_down_nodes(size: usize, replicas: u32, down: &[&str]) -> Result<Vec<String>, DirectoryError> {
     let mut model = Model::with_nodes(&vec!["a"; size]);
     model.availability.unreachable = names(down).into_iter().collect();
-    model.availability.absent = model.availability.unreachable.clone();
+    model.availability.absent = [down[0].into()].into();
 
     let mut namespace = NewNamespace::new("orders");
     namespace.placement = Placement::Planned { replicas, survive: Survival::Node };
     let request = DirectoryRequest::create_namespace(namespace).into_parts(99).0;
-    let command = model.directory.prepare_beside_down_node(request, &model.environment()).ok()?;
+    let command = model.directory.prepare_beside_down_node(request, &model.environment())?;
     model.directory.execute(command.unwrap()).unwrap();
-    Some(Vec::from_iter(model.namespace("orders").voters()))
+    Ok(Vec::from_iter(model.namespace("orders").voters()))
 }
 
 #[test]
 fn new_namespace_takes_a_down_node_only_as_its_last_voter() {
-    assert_eq!(voters_beside_down_nodes(3, 3, &["n0"]), Some(names(&["n0", "n1", "n2"])));
-    assert_eq!(voters_beside_down_nodes(4, 3, &["n0"]), Some(names(&["n1", "n2", "n3"])));
-    assert_eq!(voters_beside_down_nodes(4, 3, &["n0", "n1"]), Some(names(&["n0", "n2", "n3"])));
+    assert_eq!(voters_beside_down_nodes(3, 3, &["n0"]), Ok(names(&["n0", "n1", "n2"])));
+    assert_eq!(voters_beside_down_nodes(4, 3, &["n0"]), Ok(names(&["n1", "n2", "n3"])));
+    assert_eq!(voters_beside_down_nodes(4, 3, &["n0", "n1"]), Ok(names(&["n1", "n2", "n3"])));
 
     // These would have no quorum, or too few nodes.
-    assert_eq!(voters_beside_down_nodes(3, 3, &["n0", "n1"]), None);
-    assert_eq!(voters_beside_down_nodes(2, 2, &["n0"]), None);
-    assert_eq!(voters_beside_down_nodes(3, 4, &["n0"]), None);
+    let refusal = voters_beside_down_nodes(3, 3, &["n0", "n1"]).unwrap_err().to_string();
+    assert!(refusal.ends_with("start the unreachable nodes: n0, n1"), "{refusal}");
+    assert!(voters_beside_down_nodes(2, 2, &["n0"]).is_err());
+    assert!(voters_beside_down_nodes(3, 4, &["n0"]).is_err());
 }
 
 #[test]
