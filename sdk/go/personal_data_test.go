@@ -10,6 +10,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"concur"
+	"concur/concurtest"
 )
 
 func countKeys(ctx context.Context, t *testing.T, users *concur.Keyspace, prefix string) int64 {
@@ -26,7 +27,7 @@ func move(ctx context.Context, users *concur.Keyspace, source, target string) er
 func TestThousandsOfKeysMoveAtOneInstant(t *testing.T) {
 	t.Parallel()
 	// On a busy machine, so large a transaction would outlast a short election timeout.
-	ctx, users := t.Context(), startSettled(t).RoutedKeyspace("users", 1, "eu/", "us/")
+	ctx, users := t.Context(), concurtest.Start(t, 1).RoutedKeyspace("users", 1, "eu/", "us/")
 	const keyCount = 2000
 	var puts []clientv3.Op
 	for number := range keyCount {

@@ -1,13 +1,10 @@
 package concur_test
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"maps"
-	"os"
-	"os/exec"
 	"strings"
 	"testing"
 	"time"
@@ -26,23 +23,7 @@ func startCluster(t *testing.T) (context.Context, *concurtest.Cluster) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), waitTimeMax)
 	t.Cleanup(cancel)
-	return ctx, startSettled(t, "--heartbeat-interval=20", "--election-timeout=200", "--bcrypt-cost=4")
-}
-
-// startSettled starts one node, and waits until it has no change of its own pending.
-func startSettled(t *testing.T, flags ...string) *concurtest.Cluster {
-	t.Helper()
-	cluster := concurtest.Start(t, 1, flags...)
-
-	program := cmp.Or(os.Getenv("CONCUR_BINARY"), "concur")
-	limit := fmt.Sprint(waitTimeMax.Seconds())
-	command := exec.Command(program, "node", "list", "--settled", "--endpoints", cluster.Endpoints[0], "--timeout", limit, "--wait-time", limit)
-	// The developer's own settings would become the command's flags.
-	command.Env = []string{}
-	if output, err := command.CombinedOutput(); err != nil {
-		t.Fatalf("the cluster has not settled: %v\n%s", err, output)
-	}
-	return cluster
+	return ctx, concurtest.Start(t, 1, "--heartbeat-interval=20", "--election-timeout=200", "--bcrypt-cost=4")
 }
 
 func await(t *testing.T, description string, isReached func() bool) {

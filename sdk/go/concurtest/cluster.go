@@ -47,8 +47,8 @@ type Cluster struct {
 	nodes []*node
 }
 
-// Start starts an empty cluster of 1 to 9 nodes, and waits until they serve. Each node also gets
-// the flags of `concur serve` that are given. Most of the wait is for elections, so
+// Start starts an empty cluster of 1 to 9 nodes, and waits until they serve and the cluster has
+// settled. Each node also gets the given flags of `concur serve`. Most of the wait is for elections, so
 // "--heartbeat-interval=20" and "--election-timeout=200" shorten it.
 func Start(t testing.TB, nodeCount int, flags ...string) *Cluster {
 	t.Helper()
@@ -72,6 +72,7 @@ func Start(t testing.TB, nodeCount int, flags ...string) *Cluster {
 		c.StopNodes()
 	}
 	c.check(err)
+	c.check(c.nodes[0].waitUntilSettled())
 
 	for _, n := range c.nodes {
 		c.Endpoints = append(c.Endpoints, n.endpoint)

@@ -17,6 +17,9 @@ import (
 // The ports are below the ephemeral range, so that no connection takes that of a stopped node.
 const firstPort, portCount = 10_000, 10_000
 
+// timeoutExitCode is the exit code of a command whose wait time has passed.
+const timeoutExitCode = 2
+
 var errExited = errors.New("the node has exited")
 
 // A node is one `concur serve`, which may be started repeatedly.
@@ -117,10 +120,7 @@ func (n *node) start() error {
 
 	command := exec.Command(n.program, n.arguments...)
 	command.Stdout, command.Stderr = log, log
-	// The developer's own settings would become the node's flags.
-	command.Env = slices.DeleteFunc(os.Environ(), func(variable string) bool {
-		return strings.HasPrefix(variable, "CONCUR_") || strings.HasPrefix(variable, "ETCD_")
-	})
+	command.Env = cleanEnvironment()
 	// The pipe ends the node if the test's process dies.
 	if _, err := command.StdinPipe(); err != nil {
 		return err
@@ -154,6 +154,27 @@ func (n *node) isReady() bool {
 	}
 	response.Body.Close()
 	return response.StatusCode == http.StatusOK
+}
+
+// waitUntilSettled waits until the cluster has no change of its own pending.
+func (n *node) waitUntilSettled() error {
+	limit := fmt.Sprint(waitTimeMax.Seconds())
+	command := exec.Command(n.program, "node", "list", "--settled", "--endpoints", n.endpoint, "--timeout", limit, "--wait-time", limit)
+	command.Env = cleanEnvironment()
+	output, _ := command.CombinedOutput()
+
+	// Any other failure is a refusal, as from a cluster that the test's flags have protected.
+	if command.ProcessState.ExitCode() == timeoutExitCode {
+		return n.withLog(fmt.Errorf("the cluster has not settled: %s", output))
+	}
+	return nil
+}
+
+// cleanEnvironment leaves out the developer's own settings, which would become the program's flags.
+func cleanEnvironment() []string {
+	return slices.DeleteFunc(os.Environ(), func(variable string) bool {
+		return strings.HasPrefix(variable, "CONCUR_") || strings.HasPrefix(variable, "ETCD_")
+	})
 }
 
 func (n *node) withLog(err error) error {

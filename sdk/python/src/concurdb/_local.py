@@ -1,6 +1,7 @@
 """`LocalCluster` runs a system on this machine, with one process per member."""
 
 import http.client
+import math
 import os
 import shutil
 import subprocess
@@ -15,6 +16,10 @@ from ._apply import RemoteCluster
 from ._client.blocking import Cluster, Store, connect
 from ._program import ProgramError, call, start_program
 
+_TIMEOUT_EXIT_CODE = 2
+# The program accepts no longer timeout.
+_COMMAND_SECONDS_MAX = 24 * 3600
+
 
 class LocalCluster:
     """A real cluster on free loopback ports, with temporary data and without TLS. It runs until `stop`, or until Python exits.
@@ -22,7 +27,8 @@ class LocalCluster:
     Args:
         system_toml: The text of a configuration file. Its addresses are replaced, and its namespaces' own ports are dropped.
         distances: Whether messages between members are delayed by their regions' round trips.
-        timeout: How many seconds to wait until every member is ready, and for each call of `store_at`'s stores and of `switch`.
+        timeout: How many seconds to wait until every member is ready, again until the cluster has settled, and for each call
+            of `store_at`'s stores and of `switch`.
 
     Attributes:
         endpoints: The members' client addresses.
@@ -46,6 +52,7 @@ class LocalCluster:
             for name in self.members:
                 self.restart(name)
             self.wait_until_ready(timeout)
+            self._wait_until_settled()
         except BaseException:
             self.stop()
             raise
@@ -109,6 +116,21 @@ class LocalCluster:
                 self._clients.popitem()[1].close()
         finally:
             self._cleanup()
+
+    def _wait_until_settled(self) -> None:
+        """Waits until the cluster has no change of its own pending. Without a directory, each member knows only its own namespaces."""
+        limit = f"{math.ceil(min(self._timeout, _COMMAND_SECONDS_MAX))}s"
+        for endpoint in self.endpoints:
+            arguments = ["node", "list", "--settled", "--endpoints", endpoint, "--timeout", limit, "--wait-time", limit]
+            with start_program(arguments, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE) as process:
+                try:
+                    _, notes = process.communicate()
+                finally:
+                    process.kill()
+
+            # Any other failure is a refusal, as from a member outside the primary namespace.
+            if process.returncode == _TIMEOUT_EXIT_CODE:
+                raise ProgramError(f"the cluster has not settled after {limit}:\n{notes.decode(errors='replace')}")
 
     def _members_at(self, place: str) -> list[str]:
         if place in self.members:
