@@ -39,11 +39,25 @@ fn describe_checkout() -> Option<String> {
 fn source_paths() -> Vec<String> {
     let is_source = |entry: &String| entry != "tests" && entry != "examples" && !entry.ends_with(".md");
     let mut sources = vec!["Cargo.toml".to_owned(), "Cargo.lock".to_owned()];
-    for package in entry_names("crates") {
-        let entries = entry_names(&format!("crates/{package}")).into_iter().filter(is_source);
-        sources.extend(entries.map(|entry| format!("crates/{package}/{entry}")));
+    for package in package_paths("crates") {
+        let entries = entry_names(&package).into_iter().filter(is_source);
+        sources.extend(entries.map(|entry| format!("{package}/{entry}")));
     }
     sources
+}
+
+/// The packages in a folder, and in its layer folders.
+fn package_paths(folder: &str) -> Vec<String> {
+    let mut packages = Vec::new();
+    for name in entry_names(folder) {
+        let path = format!("{folder}/{name}");
+        if Path::new(WORKSPACE_ROOT).join(&path).join("Cargo.toml").exists() {
+            packages.push(path);
+        } else {
+            packages.extend(package_paths(&path));
+        }
+    }
+    packages
 }
 
 fn watch_path(path: &str) {

@@ -18,6 +18,7 @@ mod layers;
 mod links;
 mod lint;
 mod overload;
+mod packages;
 mod parser_fuzz;
 mod released;
 mod runner;

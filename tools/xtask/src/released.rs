@@ -214,7 +214,7 @@ fn programs_manifest(programs: &Programs, old_crates: &Path) -> Result<String> {
     writeln!(manifest, "[dependencies]")?;
     for name in PUBLIC_CRATES.into_iter().chain(["concur-measure"]) {
         let features = if name == "concur-client" { r#"["admin"]"# } else { "[]" };
-        writeln!(manifest, "{name} = {{ path = {}, features = {features} }}", toml_path(repository_root().join("crates").join(name)))?;
+        writeln!(manifest, "{name} = {{ path = {}, features = {features} }}", toml_path(crate::packages::package_dir(name)?))?;
     }
     Ok(manifest
         + r#"bytes = "1"

@@ -64,7 +64,7 @@ mod tests {
             if !name.starts_with("concur") || settings.get("debug-assertions") != Some(&false.into()) {
                 continue;
             }
-            for file in rust_files(&repository_root().join("crates").join(name)).unwrap() {
+            for file in rust_files(&crate::packages::package_dir(name).unwrap()).unwrap() {
                 assert!(!read_file(&file).unwrap().contains("debug_assert"), "{}: use `concur_core::check_invariant!`", file.display());
             }
         }

@@ -97,9 +97,8 @@ mod tests {
     #[test]
     fn no_crate_of_ours_can_come_from_a_registry() {
         let root = repository_root();
-        let members = ["crates", "examples", "tests", "tools"].into_iter().flat_map(|dir| std::fs::read_dir(root.join(dir)).unwrap());
-        for dir in members.map(|entry| entry.unwrap().path()).chain([root.clone()]) {
-            let Ok(manifest) = read_file(&dir.join("Cargo.toml")) else { continue };
+        for dir in crate::packages::package_dirs(&root).unwrap().into_values().chain([root.clone()]) {
+            let manifest = read_file(&dir.join("Cargo.toml")).unwrap();
             assert!(manifest.contains("\npublish = false") || manifest.contains("\npublish.workspace = true"), "{}", dir.display());
 
             let dependencies = manifest.split("\n[profile.").next().unwrap().lines().filter(|line| line.starts_with("concur"));

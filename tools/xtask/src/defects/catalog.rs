@@ -96,18 +96,16 @@ pub(super) struct Sources {
 impl Sources {
     pub(super) fn read(tree: &Path, defects: &[Defect]) -> Result<Self> {
         let (mut packages, mut all_text) = (BTreeMap::new(), String::new());
-        let [crates, examples, tests] = ["crates", "examples", "tests"].map(|name| std::fs::read_dir(tree.join(name)));
-        for entry in crates?.chain(examples?).chain(tests?) {
-            let dir = entry?.path();
-            let Ok(manifest) = std::fs::read_to_string(dir.join("Cargo.toml")) else { continue };
-            let manifest: toml::Table = manifest.parse()?;
-            let Some(name) = manifest.get("package").and_then(|package| package.get("name")?.as_str()) else { continue };
+        for (name, dir) in crate::packages::package_dirs(tree)? {
+            if dir.starts_with(tree.join("tools")) {
+                continue;
+            }
             for file in rust_files(&dir)? {
                 all_text += &read_file(&file)?;
             }
             let paths = rust_files(&dir)?.into_iter().filter(|path| path.starts_with(dir.join("src")));
             let files = paths.map(|path| Ok((path.clone(), Source::new(read_file(&path)?))));
-            packages.insert(name.to_owned(), files.collect::<Result<_>>()?);
+            packages.insert(name, files.collect::<Result<_>>()?);
         }
 
         let mut sources = Self { packages, all_text };

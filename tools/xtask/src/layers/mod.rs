@@ -7,6 +7,7 @@ mod module_graph;
 mod server;
 mod simulator;
 
+use crate::packages::{package_dir, package_dirs};
 use crate::shell::{repository_root, rust_files};
 use module_graph::ReExports;
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,8 +28,9 @@ fn documented_dependencies() -> BTreeMap<String, BTreeSet<String>> {
 
 /// The directories of the packages that the table lists.
 fn packages() -> Vec<PathBuf> {
-    let entries = ["crates", "examples"].into_iter().flat_map(|dir| std::fs::read_dir(repository_root().join(dir)).unwrap());
-    entries.map(|entry| entry.unwrap().path()).filter(|dir| dir.join("Cargo.toml").exists()).collect()
+    let root = repository_root();
+    let is_listed = |dir: &PathBuf| dir.starts_with(root.join("crates")) || dir.starts_with(root.join("examples"));
+    package_dirs(&root).unwrap().into_values().filter(is_listed).collect()
 }
 
 /// The normal dependencies of each package.
@@ -117,7 +119,7 @@ fn code_without_comments(path: &Path) -> String {
 
 #[test]
 fn protocol_is_referenced_only_in_its_folder_and_the_registry() {
-    let decision_src = repository_root().join("crates/concur-decision/src");
+    let decision_src = package_dir("concur-decision").unwrap().join("src");
     // Shared code also has a folder, but is not a protocol.
     let is_protocol = |p: &PathBuf| std::fs::read_to_string(p.join("mod.rs")).is_ok_and(|text| text.contains("const TRAITS: Traits"));
     let folders = std::fs::read_dir(&decision_src).unwrap().map(|e| e.unwrap().path()).filter(is_protocol);

@@ -1,7 +1,8 @@
 //! Checks that each crate of the server has none of the dependencies that ARCHITECTURE.md forbids.
 
 use super::{code_without_comments, dependencies};
-use crate::shell::{repository_root, rust_files};
+use crate::packages::package_dir;
+use crate::shell::rust_files;
 use std::collections::BTreeSet;
 
 /// A crate; the crates that it must not depend on, even indirectly; and the paths that its code must not reference.
@@ -54,7 +55,7 @@ fn server_crates_have_no_forbidden_dependencies() {
 #[test]
 fn server_crates_do_not_reference_other_apis() {
     for (name, _, paths) in BOUNDARIES {
-        for file in rust_files(&repository_root().join("crates").join(name).join("src")).unwrap() {
+        for file in rust_files(&package_dir(name).unwrap().join("src")).unwrap() {
             let code = code_without_comments(&file);
             for path in paths.iter().flat_map(|paths| paths.split(' ')) {
                 assert!(
