@@ -1,5 +1,7 @@
 //! Small functions that Concur's crates share. They are not part of the public API.
 
+pub mod address;
+
 use std::borrow::Borrow;
 use std::collections::{BTreeMap, VecDeque};
 use std::error::Error;

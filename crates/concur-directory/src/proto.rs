@@ -12,6 +12,7 @@ pub use requests::{creation_to_proto, update_to_proto};
 
 use crate::STORE_KIND;
 use crate::{DirectoryError, NamespaceSettings, RegionRule, Survival};
+use concur_core::internal::address;
 use concur_proto::concur::admin::v1 as pb;
 use pb::rejection::Reason;
 
@@ -42,15 +43,15 @@ pub fn error_from_reason(reason: Reason, message: String) -> Option<DirectoryErr
 
 /// The URL of a stored address. An empty address stays empty.
 pub fn url_of(address: &str) -> String {
-    if address.is_empty() { String::new() } else { concur_tls::url(address) }
+    if address.is_empty() { String::new() } else { address::url(address) }
 }
 
 /// The address of a URL or of `HOST:PORT`, as the cluster stores it; `None` if it is neither.
 pub fn address_of(url: &str) -> Option<String> {
-    let address = concur_tls::address(url);
+    let address = address::address(url);
     let is_host_port = |(host, port): (&str, &str)| !host.is_empty() && !host.contains("//") && port.parse::<u16>().is_ok();
-    let is_socket = concur_tls::unix_path(&address).is_some_and(|path| !path.is_empty());
-    (is_socket || concur_tls::host_port(&address).rsplit_once(':').is_some_and(is_host_port)).then_some(address)
+    let is_socket = address::unix_path(&address).is_some_and(|path| !path.is_empty());
+    (is_socket || address::host_port(&address).rsplit_once(':').is_some_and(is_host_port)).then_some(address)
 }
 
 fn name_list(names: impl IntoIterator<Item = String>) -> pb::NameList {

@@ -75,6 +75,7 @@ mod x509;
 use std::path::PathBuf;
 
 pub use aliases::*;
+pub use concur_core::internal::address::{HTTPS, address, host_port, is_tls, unix_path, url};
 #[cfg(feature = "connections")]
 pub use connect_failure::{ConnectCause, ConnectFailure};
 #[cfg(feature = "connections")]
@@ -103,9 +104,6 @@ pub use self_signed_certificate::self_signed;
 pub use stream::Stream;
 #[cfg(feature = "connections")]
 pub use tcp::connect_tcp;
-
-/// The scheme prefix of a TLS address.
-pub const HTTPS: &str = "https://";
 
 /// The common name of a verified client certificate, or empty if it has none. If the listener authenticates clients by certificate, this is
 /// in the extensions of each request.
@@ -144,49 +142,12 @@ impl TlsOptions {
     }
 }
 
-/// Returns whether an address uses TLS.
-pub fn is_tls(address: &str) -> bool {
-    address.starts_with(HTTPS)
-}
-
-/// Returns the `host:port` part of an address, with or without a scheme.
-pub fn host_port(address: &str) -> &str {
-    let without_scheme = address.strip_prefix(HTTPS).or_else(|| address.strip_prefix("http://")).unwrap_or(address);
-    without_scheme.trim_end_matches('/')
-}
-
 /// The value of [`InProcessEndpoint::ADDRESS`].
 #[cfg(feature = "connections")]
 const IN_PROCESS_ADDRESS: &str = "in-process.invalid:1";
-
-/// Returns the path of a Unix socket address: `unix:PATH`, or `https://unix:PATH` for TLS.
-pub fn unix_path(address: &str) -> Option<&str> {
-    // `unix:PORT` is a TCP address on a host named `unix`.
-    host_port(address).strip_prefix("unix:").filter(|path| path.parse::<u16>().is_err())
-}
 
 /// Whether an address is a Unix socket or a loopback IP address.
 pub fn is_loopback(address: &str) -> bool {
     let host = host_port(address).rsplit_once(':').map_or("", |(host, _)| host).trim_matches(['[', ']']);
     unix_path(address).is_some() || host.parse::<std::net::IpAddr>().is_ok_and(|ip| ip.is_loopback())
-}
-
-/// Converts an address to a URL.
-pub fn url(address: &str) -> String {
-    match (unix_path(address), is_tls(address)) {
-        (Some(path), true) => format!("unixs://{path}"),
-        (Some(path), false) => format!("unix://{path}"),
-        (None, true) => address.to_owned(),
-        (None, false) => format!("http://{}", host_port(address)),
-    }
-}
-
-/// Converts a URL to an address: `host:port` or `unix:PATH`, prefixed with `https://` for TLS.
-pub fn address(url: &str) -> String {
-    match url.split_once("://") {
-        Some(("unix", path)) => format!("unix:{path}"),
-        Some(("unixs", path)) => format!("{HTTPS}unix:{path}"),
-        _ if is_tls(url) => format!("{HTTPS}{}", host_port(url)),
-        _ => host_port(url).to_owned(),
-    }
 }

@@ -9,6 +9,7 @@ use crate::{
     ClusterView, DirectoryError, ErasureBacklog, ErasureView, NamespaceSpec, NamespaceState, NamespaceView, NodeState, NodeView, Outage,
     Placement, PlannedMove, QuorumChoice, RegionView, SuccessionView,
 };
+use concur_core::internal::address;
 use concur_core::{GroupId, Malformed};
 use pb::quorums::Rule;
 
@@ -122,8 +123,8 @@ fn node_from_proto(node: pb::Node) -> Result<NodeView, Malformed> {
             pb::node::State::Leaving => NodeState::Leaving,
             pb::node::State::Unspecified => return Err(Malformed { what: "a node's state is unknown to this release" }),
         },
-        peer: concur_tls::address(&node.peer_url),
-        client: concur_tls::address(&node.client_url),
+        peer: address::address(&node.peer_url),
+        client: address::address(&node.client_url),
         unscrubbed: node.unscrubbed_namespace_ids.into_iter().map(GroupId).collect(),
         name: node.name,
         region: node.region,

@@ -1,6 +1,7 @@
 //! A namespace's [`Configuration`], as far as operators choose it.
 
 use super::{Reason, pb, url_of};
+use concur_core::internal::address;
 use concur_core::{Epoch, Malformed, Phase, REPLICAS_MAX, ReplicaId, Strategy};
 use concur_peers::{ChangeError, Configuration, Member, Role};
 use pb::quorums::Rule;
@@ -59,8 +60,8 @@ pub fn configuration_from_proto(message: &pb::Configuration) -> Result<Configura
                 pb::member::Role::Unspecified => return None,
             },
             weight: member.weight,
-            peer: concur_tls::address(&member.peer_url),
-            client: concur_tls::address(&member.client_url),
+            peer: address::address(&member.peer_url),
+            client: address::address(&member.client_url),
             region: member.region.clone(),
             ..Member::default()
         })
