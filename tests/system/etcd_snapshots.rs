@@ -9,7 +9,7 @@ use pb::maintenance_client::MaintenanceClient;
 use tonic::{Code, Status};
 
 fn etcd_snapshot_path() -> String {
-    repository_path("crates/concur-backup/tests/data/etcd.snapshot").display().to_string()
+    repository_path("crates/services/concur-backup/tests/data/etcd.snapshot").display().to_string()
 }
 
 /// Restores every member from etcd's snapshot and starts it.

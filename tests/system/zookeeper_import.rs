@@ -10,7 +10,7 @@ const ENSEMBLE: &str = "server.1=127.0.0.1:1:2\nserver.2=127.0.0.1:3:4\nserver.3
 /// Copies a fixture, with its logs in a separate directory, and writes a `zoo.cfg` for it.
 fn prepare(fixture: &str, config: &str) -> TempDir {
     let dir = TempDir::new("zookeeper-import");
-    for entry in std::fs::read_dir(repository_path(&format!("crates/concur-zookeeper/tests/fixtures/{fixture}/version-2"))).unwrap() {
+    for entry in std::fs::read_dir(repository_path(&format!("crates/machines/concur-zookeeper/tests/fixtures/{fixture}/version-2"))).unwrap() {
         let entry = entry.unwrap();
         let target = dir.join(if entry.file_name().to_string_lossy().starts_with("log.") { "logs/version-2" } else { "version-2" });
         std::fs::create_dir_all(&target).unwrap();
@@ -34,7 +34,7 @@ fn import(dir: &Path, flags: &str) -> Command {
 }
 
 fn node_count(fixture: &str) -> usize {
-    let nodes = std::fs::read_to_string(repository_path(&format!("crates/concur-zookeeper/tests/fixtures/{fixture}/nodes.txt")));
+    let nodes = std::fs::read_to_string(repository_path(&format!("crates/machines/concur-zookeeper/tests/fixtures/{fixture}/nodes.txt")));
     // The listing omits /zookeeper/config.
     nodes.unwrap().lines().count() + 1
 }

@@ -16,7 +16,7 @@ const OTHER_PAGES: [&str; 8] = [
     "CONTRIBUTING.md",
     "CHANGELOG.md",
     "examples/README.md",
-    "crates/concur-bench/README.md",
+    "crates/tooling/concur-bench/README.md",
     "crates/concur-lab/README.md",
     "crates/concur-sim/README.md",
 ];

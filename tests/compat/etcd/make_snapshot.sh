@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Generates the test fixture crates/concur-backup/tests/data/etcd.snapshot with etcd. Needs etcdctl. Only the lease ids differ between runs.
+# Generates the test fixture crates/services/concur-backup/tests/data/etcd.snapshot with etcd. Needs etcdctl. Only the lease ids differ between runs.
 # The trailing comments give each write's revision.
 set -euo pipefail
 [ $# = 1 ] || { echo "usage: $0 ETCD_BUILD_DIR" >&2; exit 64; }
@@ -27,6 +27,6 @@ etcdctl lease grant 60
 head -c 20000 /dev/zero | tr '\0' v | etcdctl put large  # 13
 etcdctl del d             # 14
 etcdctl alarm list
-mkdir -p "$here/../../../crates/concur-backup/tests/data"
+mkdir -p "$here/../../../crates/services/concur-backup/tests/data"
 etcdctl snapshot save "$dir/snapshot"
-mv "$dir/snapshot" "$here/../../../crates/concur-backup/tests/data/etcd.snapshot"
+mv "$dir/snapshot" "$here/../../../crates/services/concur-backup/tests/data/etcd.snapshot"

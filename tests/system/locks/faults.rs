@@ -108,7 +108,7 @@ async fn commands_survive_a_pause_and_a_restart_of_each_member_and_an_outage() {
 #[tokio::test]
 #[ignore = "outlasts several tokens: cargo xtask full locks"]
 async fn commands_and_waiting_calls_outlast_expiring_tokens() {
-    let key = crate::repository_path("crates/concur-kv-service/tests/keys/ec.pem");
+    let key = crate::repository_path("crates/services/concur-kv-service/tests/keys/ec.pem");
     let jwt = format!("jwt,sign-method=HS256,priv-key={},ttl=3s", key.display());
     let cluster = cluster("locks", 1).with_args(&SHORT_TIMEOUTS).with_args(&["--bcrypt-cost", "4", "--auth-token", &jwt]).start_all();
     cluster.put(0, "ready", "").await;

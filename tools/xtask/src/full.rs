@@ -46,7 +46,7 @@ pub(crate) const PARTS: &[Check] = &[
         .needs(&["shipped"])
         .reads(&[
             PROGRAM,
-            Code(&["tests/compat", "tests/system/certificates", "tools/fuzz", "crates/concur-etcd", "crates/concur-server"]),
+            Code(&["tests/compat", "tests/system/certificates", "tools/fuzz", "crates/concur-etcd", "crates/frontends/concur-server"]),
             Files(&["docs/reference/etcd.md", "docs/reference/limits.md"]),
         ])
         .counts("seconds per run of the differential fuzzer", 60, 10),
@@ -58,7 +58,7 @@ pub(crate) const PARTS: &[Check] = &[
     ),
     Check::new("nodes", Waits(1), run_node_list_tests)
         .needs(&["shipped"])
-        .reads(&[PROGRAM, SYSTEM_TESTS, Code(&["crates/concur-directory"])])
+        .reads(&[PROGRAM, SYSTEM_TESTS, Code(&["crates/machines/concur-directory"])])
         .counts("strategies", 7, 1),
     Check::new("packages", Waits(1), check_packages).needs(&["shipped"]).reads(&[ALL_FILES]).resumes(Never),
     Check::new("buckets", Waits(1), run_bucket_tests)
@@ -110,7 +110,7 @@ pub(crate) const PARTS: &[Check] = &[
     Check::new("targets", Computes, |_| targets::check()).reads(&[RUST_CODE]),
     Check::new("search", Computes, explore_state_space)
         .needs(&["build"])
-        .reads(&[Package("concur-decision"), Files(&["crates/concur-decision/tests"])])
+        .reads(&[Package("concur-decision"), Files(&["crates/consensus/concur-decision/tests"])])
         .counts("states per partial search", 200_000, 10_000),
     Check::new("sweep", Computes, run_seed_sweep).needs(&["build"]).reads(SWEEP_INPUTS).resumes(ByItem).counts(
         "seeds per strategy, at 3 and at 5 replicas",
@@ -137,7 +137,7 @@ pub(crate) const PARTS: &[Check] = &[
         .needs(&["tools", "shipped", "earlier-releases"])
         .reads(&[
             PROGRAM,
-            Code(&["crates/concur-kv-service/tests/keys"]),
+            Code(&["crates/services/concur-kv-service/tests/keys"]),
             SYSTEM_TESTS,
             SDK,
             Code(&["tests/compat", "tests/released", "tests/simulator"]),

@@ -17,8 +17,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 
 /// The files whose `match` arms route plain HTTP requests to a store, and to a node without one.
-const STORE_ROUTERS: &[&str] = &["crates/concur-etcd-api/src/admin_http.rs"];
-const NODE_ROUTERS: &[&str] = &["crates/concur-node/src/monitor.rs", "crates/concur-node/src/monitor/probes.rs"];
+const STORE_ROUTERS: &[&str] = &["crates/frontends/concur-etcd-api/src/admin_http.rs"];
+const NODE_ROUTERS: &[&str] = &["crates/runtime/concur-node/src/monitor.rs", "crates/runtime/concur-node/src/monitor/probes.rs"];
 
 /// One request on one route.
 #[derive(Clone)]

@@ -19,7 +19,7 @@ use std::process::Command;
 use std::time::Instant;
 
 pub(crate) const INPUTS: &[Input] =
-    &[Input::Code(&["crates", "examples", "tests/system", "tools/defects"]), Input::Files(&["crates/concur-decision/tests"])];
+    &[Input::Code(&["crates", "examples", "tests/system", "tools/defects"]), Input::Files(&["crates/consensus/concur-decision/tests"])];
 
 /// The seed that last caught each defect. It is only a hint, because any change to the simulator can change a seed's meaning.
 const SEEDS_FILE: &str = "tools/defect-seeds.json";
