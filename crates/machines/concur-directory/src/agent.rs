@@ -3,9 +3,13 @@
 //! A driver, the node or the simulator, runs a *pass* whenever its copy of the directory, its groups or its connections change. It makes
 //! the pass's [`HostingState`] durable, and only then starts the pass's jobs.
 
+pub(crate) mod hosting;
+pub(crate) mod leader;
+pub(crate) mod operation;
+
+use crate::agent::leader::LeaderView;
+use crate::agent::operation::{Operation, RunningGroup};
 use crate::commands::FINAL_EPOCH;
-use crate::leader::LeaderView;
-use crate::operation::{Operation, RunningGroup};
 use crate::{
     Availability, Command, DIRECTORY_NAME, Directory, GroupReport, HostedRecord, HostingAction, HostingState, Lifecycle, LocalCopy,
     MissingExtensions, Namespace,

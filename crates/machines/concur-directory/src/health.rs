@@ -1,45 +1,12 @@
-//! The health model: a pure function from the reports of the reachable nodes, and the directory, to findings.
+//! Health: the findings that need an operator's attention.
 //!
-//! A node runs it on its peers' reports for `Admin.Status`, and on its own report for its metrics. A client repeats it if it reaches nodes
-//! that the first one did not. A silent node proves nothing, so no rule assumes that it is destroyed.
+//! `concur-node` gathers the reports, and `concur-client` condenses the findings into a verdict.
 
-mod erasures;
-mod keyspaces;
-mod legacy;
-mod namespaces;
-mod nodes;
-mod reports;
-mod restores;
-#[cfg(test)]
-mod tests;
+pub mod alarms;
+pub mod finding;
+#[cfg(feature = "proto")]
+pub(crate) mod model;
+pub(crate) mod outage;
 
-pub use crate::finding::{Cause, Finding, Remedy};
-pub use keyspaces::{missing_shards, unrouted_shards};
-pub use legacy::classify_warnings;
-pub use namespaces::{open_cluster_warning, open_namespace_warning, stalled_move};
-pub use reports::ReportedFinding;
-pub use restores::restore_findings;
-
-use crate::ClusterView;
-use concur_proto::concur::admin::v1::StatusResponse;
-use std::cmp::Reverse;
-
-/// Computes the findings and the namespaces of `status` from its nodes. Without a directory, the namespaces that it already has name the
-/// primary one, and the voters of those that no node has reported.
-pub fn assess_health(status: &mut StatusResponse, directory: Option<&ClusterView>) {
-    status.nodes.iter_mut().for_each(legacy::classify_texts);
-
-    // A client's view of the directory lacks the gaps of restores, so it keeps the node's findings.
-    let mut restores = std::mem::take(&mut status.findings);
-    restores.retain(|finding| matches!(finding.known_cause(), Some(Cause::RestoreIncomplete | Cause::ErasuresUnknown)));
-
-    let known_namespaces = std::mem::take(&mut status.namespaces);
-    let assessed = namespaces::assess(&status.nodes, known_namespaces, directory, status.strict_access());
-    (status.namespaces, status.findings) = (assessed.namespaces, assessed.findings);
-    status.findings.extend(directory.into_iter().flat_map(keyspaces::assess).map(Into::into));
-    status.findings.extend(directory.into_iter().flat_map(erasures::assess).map(Into::into));
-    status.findings.extend(restores);
-    nodes::assess(status, &assessed.cut_off_replicas, directory);
-
-    status.findings.sort_by_key(|finding| Reverse(finding.severity));
-}
+#[cfg(feature = "proto")]
+pub use model::*;

@@ -6,9 +6,13 @@
 
 mod leaders;
 mod requests;
+pub(crate) mod route;
+pub(crate) mod route_origin;
+pub mod shard_names;
+pub(crate) mod txn_scope;
 
 use crate::DirectoryError::{self, Conflict};
-use crate::route::{PREFIX_BYTES_MAX, SHARDS_PER_ROUTE_MAX, ShardName};
+use crate::keyspace::route::{PREFIX_BYTES_MAX, SHARDS_PER_ROUTE_MAX, ShardName};
 use crate::{Author, Command, Directory, KeyspaceStep, KeyspaceView, Lifecycle, Namespace, Route, RouteView};
 use bytes::Bytes;
 use concur_core::GroupId;

@@ -36,66 +36,34 @@
 //!
 //! Every step follows from durable state, so a crash repeats at most one step. The directory holds no key or value of a namespace.
 
-mod admin;
+mod access;
 mod agent;
-pub mod alarms;
 pub mod apply;
 mod audit;
-mod backup_records;
-mod bootstrap;
-mod cluster_identity;
 mod commands;
-mod conditional;
-mod directory_recovery;
-mod erasure_gaps;
+mod erasure;
 mod error;
-mod extensions;
-pub mod finding;
-mod goal;
-#[cfg(feature = "proto")]
 pub mod health;
-mod hosting;
 mod keyspace;
-mod leader;
-mod lineage;
 mod machine;
-mod namespace_change;
-mod node_list;
-mod operation;
-mod operator_changes;
-mod operators;
-mod outage;
-mod planner;
-mod preferred_voters;
+mod placement;
 #[cfg(feature = "proto")]
 pub mod proto;
-mod purge;
-mod quorum_order;
-mod reconcile;
 pub mod recovery;
-mod redaction;
 mod request;
-mod restore_gap;
-mod restore_gap_changes;
-mod restore_plan;
-mod restore_policy;
-mod route;
-mod route_origin;
-mod scrub;
-pub mod shard_names;
+mod restore;
 mod spec;
 mod start;
 mod state;
-mod succession;
-mod txn_scope;
-mod undone_erasures;
 mod view;
-mod voter_step;
-mod votes;
-mod waits;
-mod withdrawal;
 
-pub use admin::{AdminReply, AdminRequest, ConditionalRequest, Environment, KeyspaceChange, NamespaceUpdate};
+pub use access::operator_changes::{OperatorChange, STRICT_ACCESS_LEVEL, checked_grace_s};
+pub use access::operators::{
+    AuthVersion, Credential, OPERATOR_LEVEL, OPERATOR_NAME_BYTES_MAX, OPERATORS_MAX, Operator, OperatorRole, Operators, RootHash, Secret,
+};
+pub use agent::hosting::{HostedRecord, HostingAction, HostingState, LocalCopy, hosting_action, may_join_with_empty_disk};
+pub use agent::leader::LeaderView;
+pub use agent::operation::{Operation, RunningGroup};
 pub use agent::{Agent, Job, JobId, LocalNode, Pass};
 #[cfg(feature = "audit-file")]
 pub use audit::{AuditChain, AuditFileError, AuditLogError, VerifiedLog};
@@ -104,52 +72,48 @@ pub use audit::{
     HoldingPeriod, NamespaceHistory, Origin, RegionChange,
 };
 pub use audit::{BackupRemoval, CopyKind, ErasureTrace, KnownCopy, Revival, SavedState};
-pub use backup_records::record::BackupRecord;
-pub use backup_records::{BACKUP_ID_MIN, REMOVED_BACKUPS_MAX, UNLISTED_BACKUPS_ID, format_backup_id, parse_backup_id};
-pub use bootstrap::{Applicant, BootstrapRecord, EmptyNode, PollReplies, Presence, StartStep};
-pub use cluster_identity::ClusterIdentity;
 pub use commands::{Command, GroupReport, KeyspaceStep};
 pub use concur_peers::TRANSACTION_LEVEL;
-pub use directory_recovery::{DIRECTORY_HISTORY_MAX, DirectoryRecoveryPlan, DirectoryReport, plan_directory_recovery};
+pub use erasure::purge::progress::{ErasureRecord, ErasureReport, PurgeRecord};
+pub use erasure::undone::{RECEIPT_LEVEL, UndoneErasure, UndoneErasures, UnknownErasures, format_utc};
 pub use error::DirectoryError;
-pub use extensions::{
-    DEFAULT_KIND_PREFIX, MissingExtensions, default_kind_extension, kind_extension, strategy_extension, version_extension,
-};
-pub use goal::{Goal, Progress};
-pub use hosting::{HostedRecord, HostingAction, HostingState, LocalCopy, hosting_action, may_join_with_empty_disk};
-pub use leader::LeaderView;
-pub use lineage::{DiskId, ForcedRecovery, HistoryRelation, Lineage};
-pub use namespace_change::{NamespaceChange, replaced_error};
-pub use node_list::{Admission, check_listed_name};
-pub use operation::{Operation, RunningGroup};
-pub use operator_changes::{OperatorChange, STRICT_ACCESS_LEVEL, checked_grace_s};
-pub use operators::{
-    AuthVersion, Credential, OPERATOR_LEVEL, OPERATOR_NAME_BYTES_MAX, OPERATORS_MAX, Operator, OperatorRole, Operators, RootHash, Secret,
-};
-pub use outage::Outage;
-pub use planner::{Availability, Plan, PlannedMove, plan, plan_step};
-pub use purge::progress::{ErasureRecord, ErasureReport, PurgeRecord};
-pub use reconcile::{next_change, next_directory_change};
-pub use request::{DirectoryRequest, NewNamespace, NewNode};
-pub use restore_gap::{RestoreGap, RestoreGapChange, RestoreGapKind};
-pub use restore_plan::{
-    NewClusterPlan, NewClusterPlanner, PlacementGap, PlacementPlanner, RestoredGroup, SavedPlacement, drop_unknown_leaders,
-};
-pub use restore_policy::{PlacementFallback, RestorePolicy, RevisionPolicy, RootPasswordScope};
-pub use route::{
+pub use health::outage::Outage;
+pub use health::{alarms, finding};
+pub use keyspace::route::{
     KEYSPACE_NAME_CHARS_MAX, KEYSPACES_MAX, NewRoute, PREFIX_BYTES_MAX, ROUTES_MAX, Route, SHARDS_PER_ROUTE_MAX, keyspace_of_shard,
 };
-pub use route_origin::RouteOrigin;
+pub use keyspace::route_origin::RouteOrigin;
+pub use keyspace::shard_names;
+pub use keyspace::txn_scope::{StoreFate, check_txn_scope_name};
+pub use placement::extensions::{
+    DEFAULT_KIND_PREFIX, MissingExtensions, default_kind_extension, kind_extension, strategy_extension, version_extension,
+};
+pub use placement::planner::{Availability, Plan, PlannedMove, plan, plan_step};
+pub use placement::reconcile::{next_change, next_directory_change};
+pub use recovery::directory::{DIRECTORY_HISTORY_MAX, DirectoryRecoveryPlan, DirectoryReport, plan_directory_recovery};
+pub use recovery::succession::{
+    CopyPosition, RestoreRequest, Seed, SeedSource, Succession, SuccessionStep, SuccessionView, Successions, restored_revision,
+};
+pub use request::admin::{AdminReply, AdminRequest, ConditionalRequest, Environment, KeyspaceChange, NamespaceUpdate};
+pub use request::goal::{Goal, Progress};
+pub use request::namespace_change::{NamespaceChange, replaced_error};
+pub use request::{DirectoryRequest, NewNamespace, NewNode};
+pub use restore::backup_records::record::BackupRecord;
+pub use restore::backup_records::{BACKUP_ID_MIN, REMOVED_BACKUPS_MAX, UNLISTED_BACKUPS_ID, format_backup_id, parse_backup_id};
+pub use restore::gap::{RestoreGap, RestoreGapChange, RestoreGapKind};
+pub use restore::plan::{
+    NewClusterPlan, NewClusterPlanner, PlacementGap, PlacementPlanner, RestoredGroup, SavedPlacement, drop_unknown_leaders,
+};
+pub use restore::policy::{PlacementFallback, RestorePolicy, RevisionPolicy, RootPasswordScope};
 pub use spec::{NamespaceSettings, NamespaceSpec, Placement, QuorumChoice, RegionRule, Survival};
+pub use start::bootstrap::{Applicant, BootstrapRecord, EmptyNode, PollReplies, Presence, StartStep};
+pub use start::cluster_identity::ClusterIdentity;
+pub use start::lineage::{DiskId, ForcedRecovery, HistoryRelation, Lineage};
+pub use start::node_list::{Admission, check_listed_name};
 pub use start::{Census, DiskState, Founders, MemberReport, StartPolicy, StartingNode};
 pub use state::{
     Boot, Directory, Erasure, Holder, Lifecycle, Namespace, Node, NodeState, QuorumOrder, Region, ScopeOrder, UnscrubbedCopy, peer_address,
 };
-pub use succession::{
-    CopyPosition, RestoreRequest, Seed, SeedSource, Succession, SuccessionStep, SuccessionView, Successions, restored_revision,
-};
-pub use txn_scope::{StoreFate, check_txn_scope_name};
-pub use undone_erasures::{RECEIPT_LEVEL, UndoneErasure, UndoneErasures, UnknownErasures, format_utc};
 pub use view::{ClusterView, ErasureBacklog, ErasureView, KeyspaceView, NamespaceState, NamespaceView, NodeView, RegionView, RouteView};
 
 /// The name of the directory's group. No namespace can have it.

@@ -4,8 +4,10 @@
 //! A plan assumes that the *silent* nodes are lost, which only an operator can know. It follows from the present state alone, so a new
 //! plan continues an interrupted one. `survey` judges the quorums, and `lost_nodes` decides what becomes of the silent nodes.
 
+pub(crate) mod directory;
 mod lost_nodes;
 mod plan;
+pub(crate) mod succession;
 mod survey;
 
 pub use plan::{NamespaceAction, NamespaceRecovery, RecoveryPlan, RecoveryStep};

@@ -1,5 +1,11 @@
 //! [`DirectoryRequest`] is the form in which programs build requests to the directory.
 
+pub(crate) mod admin;
+pub(crate) mod conditional;
+pub(crate) mod goal;
+pub(crate) mod namespace_change;
+pub(crate) mod waits;
+
 use crate::{
     AdminRequest, ClusterView, KeyspaceChange, NamespaceSettings, NamespaceSpec, NamespaceUpdate, Placement, QuorumChoice, QuorumOrder,
     RegionRule,

@@ -3,6 +3,11 @@
 //! A node takes a [`Census`] of the hosts that it knows. Its [`DiskState`], the census and its [`StartPolicy`] then give one [`StartStep`].
 //! The policies differ mainly in when empty nodes may found a cluster.
 
+pub(crate) mod bootstrap;
+pub(crate) mod cluster_identity;
+pub(crate) mod lineage;
+pub(crate) mod node_list;
+
 use crate::{EmptyNode, PollReplies, Presence, StartStep};
 use concur_core::{Phase, QuorumSystem, ReplicaSet};
 use concur_peers::Configuration;

@@ -37,13 +37,13 @@ pub struct Directory {
     /// The erasures of keys that wait for nodes, by id.
     pub erasures: BTreeMap<u64, Erasure>,
     /// How far each store's erasures with a deadline have come. The directory's encoding omits it, because earlier releases decode that.
-    pub(crate) erasure_progress: BTreeMap<GroupId, crate::purge::progress::ErasureProgress>,
+    pub(crate) erasure_progress: BTreeMap<GroupId, crate::erasure::purge::progress::ErasureProgress>,
     /// The recoveries and restores of namespaces. The directory's encoding omits them, because earlier releases decode it.
     pub successions: Successions,
     /// The lost voters that each pinned successor lacks. The directory's encoding omits them, because earlier releases decode it.
     pub(crate) dropped_voters: BTreeMap<GroupId, BTreeSet<String>>,
     /// What restores have not brought back. The directory's encoding omits it, because earlier releases decode that.
-    pub(crate) restore_gaps: crate::restore_gap::RestoreGaps,
+    pub(crate) restore_gaps: crate::restore::gap::RestoreGaps,
     /// The stores' transaction scopes. The directory's encoding omits them, because earlier releases decode it.
     pub(crate) scope_orders: BTreeMap<GroupId, ScopeOrder>,
     /// Each keyspace's routes, in key order. The directory's encoding omits them, because earlier releases decode it.

@@ -1,6 +1,6 @@
 //! [`ClusterView`] is the form in which programs read the directory.
 
-use crate::waits::Waits;
+use crate::request::waits::Waits;
 use crate::{
     AdminReply, Holder, Lifecycle, Namespace, NamespaceSettings, NamespaceSpec, Node, NodeState, Outage, PlannedMove, QuorumChoice,
     RegionRule, RestoreGapKind, SuccessionView,
@@ -365,7 +365,7 @@ impl KeyspaceView {
 
     /// The transaction scope of its shards.
     pub fn txn_scope(&self) -> String {
-        format!("{}{}", crate::route::SCOPE_PREFIX, self.name)
+        format!("{}{}", crate::keyspace::route::SCOPE_PREFIX, self.name)
     }
 }
 

@@ -5,7 +5,7 @@
 use super::spec::{is_live, present_observers};
 use super::{FindStrategy, Layout, Replica, Tolerance};
 use crate::commands::new_namespace;
-use crate::route::ShardName;
+use crate::keyspace::route::ShardName;
 use crate::state::Listing;
 use crate::{
     Availability, ClusterView, Command, Directory, DirectoryError, DirectoryRequest, Environment, GroupReport, Holder, Namespace,

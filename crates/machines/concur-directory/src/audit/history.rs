@@ -4,7 +4,7 @@
 
 use super::sources::SourceRecord;
 use super::{AuditEntry, AuditEvent, HolderCause, Origin};
-use crate::undone_erasures::{UndoneErasure, UnknownErasures};
+use crate::erasure::undone::{UndoneErasure, UnknownErasures};
 use crate::{RegionRule, UNLISTED_BACKUPS_ID, keyspace_of_shard};
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};

@@ -4,8 +4,8 @@
 
 use super::route_copies::route_of_shard;
 use super::{ErasureReceipt, History, NamespaceHistory, Origin, Revival};
+use crate::erasure::undone::{UndoneErasure, UndoneErasures, UnknownErasures};
 use crate::keyspace_of_shard;
-use crate::undone_erasures::{UndoneErasure, UndoneErasures, UnknownErasures};
 use concur_core::GroupId;
 use std::collections::BTreeSet;
 

@@ -1,10 +1,10 @@
 //! Validates the changes of keyspaces, and refuses the changes that would separate a shard from its route.
 
 use crate::DirectoryError::{self, AlreadyExists, Conflict, Impossible, Invalid, NotFound, NotReady};
-use crate::admin::check_name;
-use crate::extensions::NamespaceNeeds;
-use crate::planner::choose_shard_voters;
-use crate::route::{KEYSPACE_NAME_CHARS_MAX, KEYSPACES_MAX, PREFIX_BYTES_MAX, ROUTES_MAX, SHARDS_PER_ROUTE_MAX, ShardName};
+use crate::keyspace::route::{KEYSPACE_NAME_CHARS_MAX, KEYSPACES_MAX, PREFIX_BYTES_MAX, ROUTES_MAX, SHARDS_PER_ROUTE_MAX, ShardName};
+use crate::placement::extensions::NamespaceNeeds;
+use crate::placement::planner::choose_shard_voters;
+use crate::request::admin::check_name;
 use crate::{
     AdminRequest, Command, Directory, Environment, GroupReport, KeyspaceChange, KeyspaceStep, NAMESPACES_MAX, NamespaceSettings,
     NamespaceSpec, NamespaceUpdate, NewRoute, Placement, RegionRule, Route,

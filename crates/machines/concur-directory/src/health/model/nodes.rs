@@ -1,0 +1,109 @@
+//! The rules for nodes. They run after those for namespaces, which decide whether a node without a quorum is the exception.
+
+use super::legacy::SCRUB_ERROR_PREFIX;
+use super::reports::{ReportedFinding, has_cause};
+use crate::ClusterView;
+use crate::health::finding::{Cause, Finding, Remedy};
+use concur_core::internal::pluralise;
+use concur_proto::concur::admin::v1::{self as pb, NamespaceStatus, NodeHealth, NodeStatus, StatusResponse};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The causes that explain why a node is cut off, and have a better remedy.
+const EXCLUSIONS: [Cause; 6] =
+    [Cause::DiskSlow, Cause::ThreadStalled, Cause::DiskRejected, Cause::DiskLost, Cause::NodeSuperseded, Cause::OtherHistory];
+
+/// Adds each node's findings, and sets its health. `cut_off_replicas` has the namespaces that serve without each node.
+pub(super) fn assess(status: &mut StatusResponse, cut_off_replicas: &BTreeMap<String, Vec<String>>, directory: Option<&ClusterView>) {
+    let members = member_names(status, directory);
+    for node in &mut status.nodes {
+        add_scrub_error(node, directory);
+        let mut findings = node.findings.clone();
+        if node.health() == NodeHealth::Unreachable {
+            // The report of such a node has only the reason that its peer has found.
+            let reason = findings.extract_if(.., |finding| finding.known_cause().is_some_and(Cause::is_absence)).last();
+            if members.contains(&node.name) {
+                findings.push(absence(&node.name, reason, directory));
+            }
+        }
+        if node.health() == NodeHealth::Unknown && !has_cause(&findings, Cause::ReportMissing) {
+            let finding = Finding::new(Cause::ReportMissing, "it is connected, but sends no report on a new connection");
+            findings.push(
+                finding.with_advice("check its release, its peer address and DNS record, and the expiry of the peer certificates").into(),
+            );
+        }
+        if !EXCLUSIONS.iter().any(|&cause| has_cause(&findings, cause)) {
+            findings.extend(cut_off_replicas.get(&node.name).map(|namespaces| cut_off(namespaces).into()));
+        }
+
+        if matches!(node.health(), NodeHealth::Healthy | NodeHealth::Degraded) {
+            let is_degraded = findings.iter().any(ReportedFinding::is_error) || is_leaderless(node, &status.namespaces);
+            node.set_health(if is_degraded { NodeHealth::Degraded } else { NodeHealth::Healthy });
+        }
+        status.findings.extend(findings.into_iter().map(|finding| pb::Finding { node: node.name.clone(), ..finding }));
+    }
+}
+
+/// A configuration file may still name nodes that have left.
+fn member_names(status: &StatusResponse, directory: Option<&ClusterView>) -> BTreeSet<String> {
+    if let Some(directory) = directory {
+        return directory.nodes.iter().map(|node| node.name.clone()).collect();
+    }
+    let voters = status.namespaces.iter().flat_map(|namespace| &namespace.voters);
+    let learners = status.nodes.iter().flat_map(|node| &node.replicas).flat_map(|replica| &replica.learners);
+    voters.chain(learners).cloned().collect()
+}
+
+fn add_scrub_error(node: &mut NodeStatus, directory: Option<&ClusterView>) {
+    let error = directory.and_then(|directory| directory.node(&node.name)?.scrub_error.as_ref());
+    if let Some(error) = error.filter(|_| !has_cause(&node.findings, Cause::ScrubFailed)) {
+        let message = format!("{SCRUB_ERROR_PREFIX}{error}");
+        node.findings.push(Finding::new(Cause::ScrubFailed, &message).with_advice("check its disk and its free space").into());
+        node.errors.push(message);
+    }
+}
+
+fn is_leaderless(node: &NodeStatus, namespaces: &[NamespaceStatus]) -> bool {
+    let primary = namespaces.iter().find(|namespace| namespace.is_primary).map(|namespace| &namespace.name);
+    let leaderless: Vec<_> = node.replicas.iter().filter(|replica| replica.leader.is_empty()).collect();
+    leaderless.iter().any(|replica| Some(&replica.namespace) == primary || leaderless.len() == node.replicas.len())
+}
+
+fn absence(name: &str, reason: Option<pb::Finding>, directory: Option<&ClusterView>) -> pb::Finding {
+    let Some(reason) = reason else { return unreachable(name, directory).into() };
+    match reason.known_cause() {
+        Some(Cause::NodeUnreachable) => {
+            let finding = unreachable(name, directory);
+            Finding { message: format!("{} ({})", finding.message, reason.message), ..finding }.into()
+        }
+        Some(Cause::NodeEmpty) => {
+            let remedy = Remedy::destructive("it does not join, and its previous disk is permanently lost", &["recover"]);
+            pb::Finding { remedy: Some(remedy.into()), ..reason }
+        }
+        _ => reason,
+    }
+}
+
+fn unreachable(name: &str, directory: Option<&ClusterView>) -> Finding {
+    if directory.and_then(|directory| directory.node(name)).is_some_and(|node| !node.has_joined) {
+        return Finding::new(Cause::NodeUnreachable, "unreachable, and the cluster waits for it to join")
+            .with_advice("start it, with an empty data directory if its disk was declared lost; if it will never run, remove it");
+    }
+
+    if directory.is_some_and(|directory| directory.has_handed_over(name)) {
+        return Finding::new(Cause::NodeUnreachable, "unreachable, but it has handed over its votes and namespaces")
+            .with_advice("a retired node leaves the cluster within about a minute; start or remove a drained one");
+    }
+
+    let remedy = Remedy::destructive(&format!("{name} is permanently lost"), &["recover"]);
+    Finding::new(Cause::NodeUnreachable, "unreachable, so it may be stopped, destroyed or only cut off")
+        .with_remedy(remedy.as_alternative_to("start it or repair the network"))
+}
+
+fn cut_off(namespaces: &[String]) -> Finding {
+    let subject = match namespaces {
+        [name] => format!("namespace {name}"),
+        _ => pluralise(namespaces.len(), "namespace"),
+    };
+    Finding::new(Cause::NodeCutOff, format!("it is cut off from the other nodes, which have a quorum in {subject}"))
+        .with_advice("no recovery is needed: check its network, its peer certificate and its log")
+}
