@@ -10,7 +10,9 @@ const ENSEMBLE: &str = "server.1=127.0.0.1:1:2\nserver.2=127.0.0.1:3:4\nserver.3
 /// Copies a fixture, with its logs in a separate directory, and writes a `zoo.cfg` for it.
 fn prepare(fixture: &str, config: &str) -> TempDir {
     let dir = TempDir::new("zookeeper-import");
-    for entry in std::fs::read_dir(repository_path(&format!("crates/machines/concur-zookeeper/tests/fixtures/{fixture}/version-2"))).unwrap() {
+    for entry in
+        std::fs::read_dir(repository_path(&format!("crates/machines/concur-zookeeper/tests/fixtures/{fixture}/version-2"))).unwrap()
+    {
         let entry = entry.unwrap();
         let target = dir.join(if entry.file_name().to_string_lossy().starts_with("log.") { "logs/version-2" } else { "version-2" });
         std::fs::create_dir_all(&target).unwrap();

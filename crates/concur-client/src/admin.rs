@@ -20,60 +20,30 @@
 //! The `concur` program consists of these calls, and messages name an option by its flag: `--wait-time` is `wait_time`, and `--user` is
 //! [`Options::login`](crate::Options::login). Dropping a call's future stops its wait, but cancels no change.
 
-mod alarms;
+mod access;
 mod apply;
 mod backup;
-mod backup_coverage;
-mod backup_job;
-mod backup_removal;
-mod call_failover;
 mod certificates;
-mod connect_errors;
 mod connection;
-mod connector;
-mod copy;
-mod copy_fences;
-mod cut;
-mod defragmentation;
-mod directory_recovery;
-mod directory_session;
 mod erasure;
-mod erasure_repetition;
-mod erasure_within;
 mod error;
-mod etcd_kv;
-mod etcd_leases;
-mod etcd_watch;
 mod handle;
+pub(crate) mod health;
 mod keyspace;
-mod login_failover;
-mod measurements;
-mod member_list;
-mod nodes;
-mod operators;
-mod reconfiguration;
+mod placement;
 mod recovery;
-mod recovery_sightings;
-mod recovery_survey;
-mod requests;
-mod response_metadata;
 mod restore;
-mod routing;
-mod shard_messages;
-mod snapshot;
-pub(crate) mod status;
-mod store_client;
-mod tenant;
-mod transactions;
-mod usage;
-mod users;
-mod verdict;
+mod store;
 
-pub use alarms::Alarms;
+pub use access::operators::{Credential, Operator, OperatorList, OperatorRole};
+pub use access::users::{AuthReport, AuthUpdate, Users};
 pub use apply::ApplyOptions;
+pub use backup::cut::CutId;
+pub use backup::job::{BackupDestination, BackupJob, BackupProblem, BackupVerdict};
+pub use backup::removal::BackupToRemove;
+pub use backup::snapshot::files::check_local_path;
+pub use backup::snapshot::{SavedSnapshot, SnapshotFormat, SnapshotOptions};
 pub use backup::{BackupOptions, IncompleteBackup};
-pub use backup_job::{BackupDestination, BackupJob, BackupProblem, BackupVerdict};
-pub use backup_removal::BackupToRemove;
 pub use certificates::NodeCertificates;
 pub use concur::apply::{Consent, Observed, Plan};
 pub use concur::membership::{ChangeError, Configuration, Newcomer};
@@ -89,31 +59,27 @@ pub use concur_measure::ClusterMeasurements;
 pub use concur_proto::concur::admin::v1::{
     Certificate, KeyOperation, LoadedCertificates, RequestRecord, RequestsRequest, UsageGroup, UsageRequest, UsageResponse,
 };
-pub use connector::Notice;
-pub(crate) use connector::{Connector, MEMBER_STATUS_TIMEOUT};
-pub use copy::{CopyOptions, CopyReport};
-pub use cut::CutId;
-pub use defragmentation::Defragmentation;
-pub use directory_recovery::DirectoryRecovery;
+pub use connection::connector::Notice;
+pub(crate) use connection::connector::{Connector, MEMBER_STATUS_TIMEOUT};
+pub use connection::response_metadata::ResponseMetadata;
+pub use erasure::repetition::{ErasedKeys, Repetition, RepetitionOptions, RepetitionReport};
+pub use erasure::within::{EraseWithinOptions, QueuedErasure};
 pub use erasure::{EraseOptions, Erasure};
-pub use erasure_repetition::{ErasedKeys, Repetition, RepetitionOptions, RepetitionReport};
-pub use erasure_within::{EraseWithinOptions, QueuedErasure};
 pub use error::{Error, ErrorKind, Result};
 pub use handle::Admin;
+pub use health::alarms::Alarms;
+pub use health::requests::{GapKind, RequestEvent, RequestGap, RequestStream, SAMPLE_ABOVE_PER_SECOND, TopBy, TopRequests, TopRow};
+pub use health::status::{ClusterStatus, NodeStatus};
+pub use health::verdict::{Issue, Verdict};
+pub use keyspace::copy::{CopyOptions, CopyReport};
+pub use keyspace::transactions::{PartState, PreparedPart, RecoveredPart};
 pub use keyspace::{AuthChange, KeyspaceAdmin, KeyspaceStatus, KeyspaceUsers, ShardResults, ShardStatus};
-pub use member_list::{ListedMember, MemberList};
-pub use operators::{Credential, Operator, OperatorList, OperatorRole};
-pub use reconfiguration::{ChangeResult, QuorumSetting, Reconfiguration, ReconfigureOptions};
-pub use requests::{GapKind, RequestEvent, RequestGap, RequestStream, SAMPLE_ABOVE_PER_SECOND, TopBy, TopRequests, TopRow};
-pub use response_metadata::ResponseMetadata;
+pub use placement::member_list::{ListedMember, MemberList};
+pub use placement::reconfiguration::{ChangeResult, QuorumSetting, Reconfiguration, ReconfigureOptions};
+pub use recovery::directory::DirectoryRecovery;
 pub use restore::{RestoreOptions, RestoreReport};
-pub use snapshot::files::check_local_path;
-pub use snapshot::{SavedSnapshot, SnapshotFormat, SnapshotOptions};
-pub use status::{ClusterStatus, NodeStatus};
-pub use store_client::StoreClient;
-pub use transactions::{PartState, PreparedPart, RecoveredPart};
-pub use users::{AuthReport, AuthUpdate, Users};
-pub use verdict::{Issue, Verdict};
+pub use store::client::StoreClient;
+pub use store::defragmentation::Defragmentation;
 
 /// The parts of [`ClusterMeasurements`].
 pub mod measure {
@@ -125,8 +91,8 @@ pub mod measure {
 
 /// Calls to etcd's API, which Concur and etcd itself serve; see [`Admin::connect`].
 pub mod etcd {
+    pub use super::connection::routing::Target;
     pub use super::connection::{Connection, RequestKind};
-    pub use super::etcd_watch::EtcdWatch;
-    pub use super::routing::Target;
-    pub use crate::headers::RequestHeaders;
+    pub use super::store::etcd_watch::EtcdWatch;
+    pub use crate::connection::headers::RequestHeaders;
 }

@@ -1,18 +1,18 @@
 //! [`Client`]: access to one namespace through any available member.
 
-use crate::attempt::{Attempt, AttemptFailure, QueryCost, RetryPlan, with_timeout};
-use crate::auth_state::AuthState;
-use crate::call_failure::CallFailure;
-use crate::cluster_check::ClusterCheck;
-use crate::distance::Distance;
+use crate::access::auth_state::AuthState;
+use crate::connection::cluster_check::ClusterCheck;
+use crate::connection::distance::Distance;
+use crate::connection::members::{LEVEL_METADATA_KEY, MemberChannels, NodeChannel, namespace_id_of};
+use crate::connection::nearest::{NearestMember, Route};
+use crate::connection::pipeline::Call;
+use crate::connection::scope::Scope;
 use crate::error::{ClientError, ErrorClass, classify};
 use crate::legacy::texts::{Cause, DecodeCause};
-use crate::members::{LEVEL_METADATA_KEY, MemberChannels, NodeChannel, namespace_id_of};
-use crate::nearest::{NearestMember, Route};
 use crate::options::Options;
-use crate::pipeline::Call;
 use crate::retry::RetryBudget;
-use crate::scope::Scope;
+use crate::retry::attempt::{Attempt, AttemptFailure, QueryCost, RetryPlan, with_timeout};
+use crate::retry::call_failure::CallFailure;
 use crate::session::{SequenceGuard, SessionManager};
 use crate::token_tracker::TokenTracker;
 use crate::transaction::{Ticket, WriteClaims};

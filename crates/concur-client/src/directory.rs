@@ -3,12 +3,12 @@
 mod quorum;
 pub(crate) mod transport;
 
-use crate::attempt::{Attempt, AttemptFailure, RetryPlan, with_timeout};
-use crate::auth_state::AuthState;
-use crate::cluster_check::ClusterCheck;
-use crate::members::NodeChannel;
+use crate::access::auth_state::AuthState;
+use crate::connection::cluster_check::ClusterCheck;
+use crate::connection::members::NodeChannel;
+use crate::connection::scope::Scope;
+use crate::retry::attempt::{Attempt, AttemptFailure, RetryPlan, with_timeout};
 use crate::retry::random_nonzero;
-use crate::scope::Scope;
 use crate::{Client, ClientError, Options};
 use concur_directory::{AdminRequest, NamespaceChange, PRIMARY_ALIAS};
 use std::sync::Arc;
@@ -135,7 +135,7 @@ impl Directory {
     pub(crate) async fn call<T, F>(
         &self,
         has_effect: bool,
-        call: impl Fn(crate::members::AdminServiceClient) -> F,
+        call: impl Fn(crate::connection::members::AdminServiceClient) -> F,
     ) -> Result<Option<T>, AdminError>
     where
         F: Future<Output = Result<tonic::Response<T>, tonic::Status>>,

@@ -9,7 +9,7 @@ pub use pages::Pages;
 pub use txn::KeyspaceTxnReply;
 pub use watcher::{KeyspaceWatcher, ShardChange};
 
-use crate::cluster_check::ClusterCheck;
+use crate::connection::cluster_check::ClusterCheck;
 use crate::watch::prefix_range;
 use crate::{ClientError, Freshness, Options, Stamped, Store, Watch};
 use bytes::Bytes;

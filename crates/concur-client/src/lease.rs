@@ -4,6 +4,8 @@
 //! considers a lease lost no later than the store does. This is best effort: a paused process notices nothing. An external resource that a
 //! lease protects must check a [fencing token](crate::FencingToken).
 
+pub(crate) mod keep_alive;
+
 use crate::{ClientError, KeepAlive, Store};
 use concur_kv::{Command, KvError, LeaseId, Reply};
 use std::time::Duration;

@@ -3,6 +3,9 @@
 //! A paused process cannot know that it has lost its lock, so a lock alone does not protect a resource. Each holder has a [`FencingToken`]:
 //! the resource remembers the largest token that it has seen, and rejects requests with a smaller one.
 
+pub(crate) mod election;
+pub(crate) mod queue;
+
 use crate::lease::{Lease, send_revoke};
 use crate::{ClientError, KeepAlive, Level, Stamped, Store, Watch};
 use bytes::Bytes;

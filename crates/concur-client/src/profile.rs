@@ -4,9 +4,9 @@
 //!
 //! Errors name keys and paths, but quote no other text of a file, because a password may have been put in the wrong place.
 
-use crate::address::is_same_address;
-use crate::connections::PING_TIMEOUT;
-use crate::link::LinkDialer;
+use crate::connection::address::is_same_address;
+use crate::connection::link::LinkDialer;
+use crate::connection::pool::PING_TIMEOUT;
 use crate::{ClientError, Login, Options};
 use concur_directory::ClusterIdentity;
 use concur_tls::{Dialer, TlsOptions, TlsPolicy};

@@ -1,5 +1,10 @@
 //! The pace of retries: exponential backoff with jitter, and a budget that prevents retry storms.
 
+pub(crate) mod attempt;
+pub(crate) mod call_failure;
+pub(crate) mod failures;
+pub(crate) mod retry_loop;
+
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};

@@ -1,13 +1,15 @@
 //! [`Store`]: typed commands and queries for a key-value namespace.
 
-use crate::attempt::QueryCost;
+pub(crate) mod undelete;
+
 use crate::client::{Client, ReadOptions, Stamped};
+use crate::connection::scope::Scope;
 use crate::error::ClientError;
-use crate::function_run::record_plain_command;
 use crate::lease::Lease;
 use crate::options::Options;
+use crate::retry::attempt::QueryCost;
 use crate::retry::random_nonzero;
-use crate::scope::Scope;
+use crate::transaction::function_run::record_plain_command;
 use crate::watch::{Watch, Watcher, prefix_range};
 use bytes::Bytes;
 use concur_core::{Confirmation, Freshness, Level, Wire};

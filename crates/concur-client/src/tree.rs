@@ -3,7 +3,7 @@
 //! A native client has no ZooKeeper session, so it cannot create ephemeral nodes. It gets the identities that the member verifies: its IP
 //! address, its certificate, and the credential of a [`digest_token`] in [`Options::token`].
 
-use crate::attempt::QueryCost;
+use crate::retry::attempt::QueryCost;
 use crate::{Client, ClientError, Options, ReadOptions, Stamped, Watcher};
 use bytes::Bytes;
 use concur_core::{Freshness, Wire};

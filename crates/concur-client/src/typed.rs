@@ -6,12 +6,12 @@ mod delivery;
 mod error;
 mod subscription;
 
-use crate::attempt::QueryCost;
 use crate::client::{Client, ReadOptions, Stamped};
 use crate::error::ClientError;
 use crate::keyspace::Keyspace;
 use crate::keyspace::router::{Router, try_join_all};
 use crate::options::Options;
+use crate::retry::attempt::QueryCost;
 use crate::store::MISMATCHED_REPLY;
 use crate::watch::prefix_range;
 use bytes::Bytes;

@@ -7,12 +7,12 @@
 //!
 //! Revisions compare only within one history. A read therefore accompanies each new stream, and its read token identifies the history.
 
-use crate::attempt::{Attempt, AttemptFailure, RetryPlan, with_timeout};
 use crate::client::Client;
+use crate::connection::members::{NodeChannel, WatchPermit};
+use crate::connection::nearest::Route;
 use crate::error::ClientError;
 use crate::legacy::texts::{Cause, DecodeCause, message_with_cause};
-use crate::members::{NodeChannel, WatchPermit};
-use crate::nearest::Route;
+use crate::retry::attempt::{Attempt, AttemptFailure, RetryPlan, with_timeout};
 use crate::retry::backoff;
 use bytes::Bytes;
 use concur_core::{Epoch, GroupId, ReadToken, Wire};

@@ -1,17 +1,23 @@
 //! Saving a whole cluster: one snapshot per namespace, the audit log and a manifest.
 
-use super::backup_coverage::{directory_position, restarting_namespaces, unlisted_namespaces};
-use super::connector::Connector;
-use super::cut::{CutId, PinnedCut};
-use super::directory_session::DirectorySession;
+pub(super) mod coverage;
+pub(super) mod cut;
+pub(super) mod job;
+pub(super) mod removal;
+pub(super) mod snapshot;
+
+use super::connection::connector::Connector;
+use super::connection::directory_session::DirectorySession;
 use super::error::{Error, ErrorKind, Result};
 use super::handle::Admin;
-use super::shard_messages::{fold_shard_messages, join_namespaces, unknown_keyspace};
-use super::snapshot::confirmation::Confirmation;
-use super::snapshot::destination::{Destination, SaveError};
-use super::snapshot::files::{io_failure, write_durably};
-use super::snapshot::source::save_from_any_member;
-use super::snapshot::transfer::{SnapshotFormat, Transfer};
+use super::keyspace::shard_messages::{fold_shard_messages, join_namespaces, unknown_keyspace};
+use crate::admin::backup::coverage::{directory_position, restarting_namespaces, unlisted_namespaces};
+use crate::admin::backup::cut::{CutId, PinnedCut};
+use crate::admin::backup::snapshot::confirmation::Confirmation;
+use crate::admin::backup::snapshot::destination::{Destination, SaveError};
+use crate::admin::backup::snapshot::files::{io_failure, write_durably};
+use crate::admin::backup::snapshot::source::save_from_any_member;
+use crate::admin::backup::snapshot::transfer::{SnapshotFormat, Transfer};
 use crate::directory::{AuditChain, ClusterView, NamespaceView, NodeView, RegionRule};
 use concur::offline::{BackupSeries, BackupUpload, SharedCuts};
 use concur_backup::files::{Access, PendingDirectory, StagingArea};

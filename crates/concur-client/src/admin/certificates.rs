@@ -4,7 +4,7 @@
 //! new one to each of its peers for their reports.
 
 use super::connection::client;
-use super::connector::Connector;
+use super::connection::connector::Connector;
 use super::error::Result;
 use super::handle::Admin;
 use crate::directory::NodeView;

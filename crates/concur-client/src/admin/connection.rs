@@ -1,12 +1,20 @@
 //! [`Connection`] makes single calls to one server, and diagnoses their failures.
 
-use super::connector::Connector;
+pub(super) mod call_failover;
+pub(super) mod connect_errors;
+pub(super) mod connector;
+pub(super) mod directory_session;
+pub(super) mod login_failover;
+pub(super) mod response_metadata;
+pub(super) mod routing;
+
 use super::error::{DIAGNOSIS_TIMEOUT, Error, ErrorKind, Result};
-use crate::auth_state::AuthState;
+use crate::access::auth_state::AuthState;
+use crate::admin::connection::connector::Connector;
+use crate::connection::headers::RequestHeaders;
+use crate::connection::scope::probe_namespace;
 use crate::error::{classify, is_grpc_response, root_cause_message};
-use crate::headers::RequestHeaders;
 use crate::legacy::texts::{Cause, DecodeCause};
-use crate::scope::probe_namespace;
 use concur_directory::PRIMARY_ALIAS;
 use concur_proto::concur::admin::v1::LocateRequest;
 use concur_proto::concur::admin::v1::admin_client::AdminClient;
@@ -33,7 +41,7 @@ pub struct Connection {
     /// The connector that opened it.
     pub(crate) connector: Arc<Connector>,
     pub(crate) endpoint: String,
-    /// See [`Node::is_preferred`](crate::search::Node::is_preferred).
+    /// See [`Node::is_preferred`](crate::connection::search::Node::is_preferred).
     pub(crate) is_preferred: bool,
     /// The addresses of the scope's voters, as far as they are known.
     pub(crate) voters: Vec<String>,

@@ -3,17 +3,20 @@
 //! A member erases the keys from the namespace's state, and the directory then orders the scrubs without learning the keys. If the operation
 //! is interrupted between the two, there is no receipt, and repeating it does both again.
 
+pub(super) mod repetition;
+pub(super) mod within;
+
+use super::access::tenant::list_at;
+use super::connection::connector::{Connector, Purpose};
 use super::connection::{Connection, RequestKind, client};
-use super::connector::{Connector, Purpose};
 use super::error::{Error, Result};
 use super::handle::Admin;
-use super::tenant::list_at;
 use crate::ClientError;
+use crate::connection::scope::Scope;
 use crate::directory::{ClusterView, DirectoryRequest};
 use crate::legacy::lacks_admin_service;
 use crate::legacy::texts::{Cause, DecodeCause};
 use crate::retry::random_nonzero;
-use crate::scope::Scope;
 use bytes::Bytes;
 use concur_proto::concur::admin::v1::EraseRequest;
 use concur_proto::concur::admin::v1::admin_client::AdminClient;

@@ -1,15 +1,15 @@
 //! [`Admin`], and its requests to the directory.
 
-use super::connect_errors::{describe_outage, is_new_reason};
 use super::connection::Connection;
-use super::connector::{Connector, Notice, Purpose};
-use super::directory_session::{DirectorySession, POLL_INTERVAL_MAX};
+use super::connection::connect_errors::{describe_outage, is_new_reason};
+use super::connection::connector::{Connector, Notice, Purpose};
+use super::connection::directory_session::{DirectorySession, POLL_INTERVAL_MAX};
 use super::error::{Error, ErrorKind, Result};
 use crate::Options;
-use crate::cluster_check::ClusterCheck;
+use crate::connection::cluster_check::ClusterCheck;
+use crate::connection::relay::lock;
+use crate::connection::scope::Scope;
 use crate::directory::{AuditEntry, ClusterView, DirectoryRequest};
-use crate::relay::lock;
-use crate::scope::Scope;
 use concur_directory::Goal;
 use concur_tls::ConnectCause;
 use std::sync::Arc;

@@ -1,6 +1,10 @@
 //! [`KeyspaceAdmin`] repeats an operation on the shards of a keyspace. `users` keeps their users alike, and `status` joins their health.
 
+pub(super) mod copy;
+pub(super) mod copy_fences;
+pub(super) mod shard_messages;
 mod status;
+pub(super) mod transactions;
 mod users;
 
 pub use status::{KeyspaceStatus, ShardStatus};
@@ -10,7 +14,7 @@ use super::connection::{RequestKind, client};
 use super::erasure::{EraseOptions, Erasure};
 use super::error::{Error, Result};
 use super::handle::Admin;
-use super::shard_messages::{fold_shard_messages, unknown_keyspace, unrouted_shards};
+use crate::admin::keyspace::shard_messages::{fold_shard_messages, unknown_keyspace, unrouted_shards};
 use crate::legacy::lacks_admin_service;
 use concur_core::internal::pluralise;
 use concur_kv::keyspace::{KeyspaceMap, Route, ShardRange};

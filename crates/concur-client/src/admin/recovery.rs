@@ -1,10 +1,14 @@
 //! Plans the recovery of a running cluster, and carries out a confirmed plan with the ordinary operations.
 
+pub(super) mod directory;
+pub(super) mod sightings;
+pub(super) mod survey;
+
 use super::error::{Error, ErrorKind, Result};
 use super::handle::Admin;
-use super::reconfiguration::{Reconfiguration, ReconfigureOptions};
-use super::recovery_survey::Observation;
-use super::transactions::{PartState, PreparedPart};
+use super::keyspace::transactions::{PartState, PreparedPart};
+use super::placement::reconfiguration::{Reconfiguration, ReconfigureOptions};
+use crate::admin::recovery::survey::Observation;
 use concur_directory::recovery::{NamespaceAction, RecoveryPlan, RecoveryStep, RecoverySurvey, plan_recovery};
 use concur_directory::{
     ClusterView, DIRECTORY_NAME, DirectoryError, DirectoryRequest, Goal, History, Placement, RestoreGap, RestoreGapKind, UnknownErasures,

@@ -11,12 +11,12 @@ mod upload;
 pub use options::RestoreOptions;
 pub use report::RestoreReport;
 
-use super::connector::Purpose;
+use super::connection::connector::Purpose;
 use super::error::{Error, ErrorKind, Result};
 use super::handle::Admin;
-use super::shard_messages::{fold_shard_messages, join_namespaces};
+use super::keyspace::shard_messages::{fold_shard_messages, join_namespaces};
+use crate::connection::scope::Scope;
 use crate::directory::{ClusterView, DirectoryRequest, History, NamespaceSettings, NamespaceUpdate, NamespaceView, RegionRule};
-use crate::scope::Scope;
 use concur_backup::{Backup, MergedBackup, SavedBackup};
 use concur_directory::{PlacementGap, RestoreGap, RestoreGapKind, keyspace_of_shard, parse_backup_id};
 use concur_proto::concur::admin::v1::{OperatorRole, SavedOperator, SavedOperators};

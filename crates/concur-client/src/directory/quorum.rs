@@ -1,7 +1,7 @@
 //! The search for a node that reaches the directory's quorum. A node that is cut off cannot tell that from a lost quorum.
 
 use super::{ClusterView, Directory, transport};
-use crate::members::NodeChannel;
+use crate::connection::members::NodeChannel;
 use concur_directory::AdminRequest;
 use concur_proto::concur::v1::MemberLocation;
 use futures_util::StreamExt;

@@ -2,9 +2,9 @@
 
 use super::{AdminError, AuditEntry, AuditEvent, ClusterView};
 use crate::ClientError;
+use crate::connection::members::{AdminServiceClient, NodeChannel};
 use crate::error::rejection_reason;
 use crate::legacy::{self, lacks_admin_service};
-use crate::members::{AdminServiceClient, NodeChannel};
 use concur_core::Malformed;
 use concur_directory::proto::{creation_to_proto, error_from_reason, route_to_proto, update_to_proto, url_of};
 use concur_directory::{AdminRequest, DirectoryError, KeyspaceChange};

@@ -5,13 +5,13 @@
 //!
 //! A node without the directory's quorum answers from its own copy. Such routes never replace later ones, and serve no atomic request.
 
-use crate::address::is_same_address;
-use crate::attempt::{Attempt, AttemptFailure, RetryPlan, with_timeout};
-use crate::auth_state::AuthState;
-use crate::cluster_check::ClusterCheck;
+use crate::access::auth_state::AuthState;
+use crate::connection::address::is_same_address;
+use crate::connection::cluster_check::ClusterCheck;
+use crate::connection::members::LEVEL_METADATA_KEY;
+use crate::connection::scope::Scope;
 use crate::legacy::lacks_admin_service;
-use crate::members::LEVEL_METADATA_KEY;
-use crate::scope::Scope;
+use crate::retry::attempt::{Attempt, AttemptFailure, RetryPlan, with_timeout};
 use crate::{Client, ClientError, Options, Store};
 use bytes::Bytes;
 use concur_core::Epoch;

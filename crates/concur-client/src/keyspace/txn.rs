@@ -1,8 +1,8 @@
 //! Splits a keyspace's transaction into one part per shard, and merges the parts' reads.
 
 use super::router::{Router, refused, split};
-use crate::call_failure::CallFailure;
 use crate::legacy::texts::{APPLIED_PREFIX, Cause};
+use crate::retry::call_failure::CallFailure;
 use crate::store::MISMATCHED_REPLY;
 use crate::transaction::read_in_pages;
 use crate::{ClientError, Transaction, TransactionOutcome};

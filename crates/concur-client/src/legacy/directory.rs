@@ -1,7 +1,7 @@
 //! A request to the directory through `Administer`, at a release without the `Admin` service.
 
+use crate::connection::members::NodeChannel;
 use crate::directory::transport::{AttemptError, DirectoryReply};
-use crate::members::NodeChannel;
 use concur_core::Wire;
 use concur_directory::{AdminReply, AdminRequest, DirectoryError, STORE_KIND};
 use concur_proto::concur::v1::AdministerRequest;

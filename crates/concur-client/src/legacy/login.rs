@@ -1,8 +1,8 @@
 //! The login at a server without `Admin.Login`: etcd, a namespace's own port, or an earlier release. It has the same results as that call.
 
 use crate::Login;
+use crate::connection::scope::probe_namespace;
 use crate::legacy::texts::{Cause, DecodeCause};
-use crate::scope::probe_namespace;
 use concur_proto::concur::v1::OpenSessionRequest;
 use concur_proto::concur::v1::concur_client::ConcurClient;
 use concur_proto::etcdserverpb::AuthenticateRequest;

@@ -1,7 +1,7 @@
 //! Finds the members that a rolling upgrade has not reached yet.
 
 use crate::admin::{Connector, Result};
-use crate::scope::locate;
+use crate::connection::scope::locate;
 use concur_directory::PRIMARY_ALIAS;
 use tonic::Code;
 

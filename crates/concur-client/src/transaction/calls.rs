@@ -1,12 +1,12 @@
 //! A transaction's calls to one namespace. They are idempotent, so they need no session.
 
 use super::ticket::Ticket;
-use crate::attempt::{Attempt, AttemptFailure, QueryCost, RetryPlan, with_timeout};
-use crate::call_failure::CallFailure;
 use crate::client::Client;
+use crate::connection::pipeline::Call;
 use crate::error::{ClientError, rejection_reason, root_cause_message};
 use crate::legacy::texts::{Cause, DecodeCause};
-use crate::pipeline::Call;
+use crate::retry::attempt::{Attempt, AttemptFailure, QueryCost, RetryPlan, with_timeout};
+use crate::retry::call_failure::CallFailure;
 use concur_core::{Epoch, GroupId};
 use concur_kv::cross_txn::{CrossCommand, CrossError, CrossReply, Guard, StoreId, is_large_part};
 use concur_kv::{Account, Txn};

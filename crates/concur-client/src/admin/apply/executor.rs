@@ -3,10 +3,10 @@
 //! It never repeats a request by itself. After a conflict or a lost reply, the next listing shows whether the step is still needed.
 
 use super::progress::{PollTimer, ProgressLog};
-use crate::admin::directory_session::STALL_TIMEOUT;
+use crate::admin::connection::directory_session::STALL_TIMEOUT;
 use crate::admin::error::{Error, ErrorKind, Result};
 use crate::admin::handle::Admin;
-use crate::admin::reconfiguration::{Reconfiguration, SupersededChange};
+use crate::admin::placement::reconfiguration::{Reconfiguration, SupersededChange};
 use crate::directory::{ClusterView, DirectoryError, DirectoryRequest, NamespaceSettings};
 use concur::apply::{self, Action, Consent, Plan, Step, Subject};
 use concur_directory::apply::{Instruction, Observation, Rollout};

@@ -1,10 +1,10 @@
 //! Reads what the planner must know of a running cluster: the directory's listing, and the nodes' reports.
 
 use super::progress::PollTimer;
-use crate::admin::connector::Connector;
+use crate::admin::access::tenant::list_at;
+use crate::admin::connection::connector::Connector;
 use crate::admin::error::{Error, Result};
 use crate::admin::handle::Admin;
-use crate::admin::tenant::list_at;
 use crate::directory::{ClusterView, DirectoryRequest, NodeView};
 use concur::apply::{Observed, merge_listing};
 use concur_directory::health::stalled_move;

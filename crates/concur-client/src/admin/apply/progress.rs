@@ -1,7 +1,7 @@
 //! `ProgressLog` reports the steps of an apply and its reasons for waiting, each once. `PollTimer` paces its listings.
 
-use crate::admin::connector::Connector;
-use crate::admin::directory_session::{POLL_INTERVAL_MAX, POLL_INTERVAL_MIN};
+use crate::admin::connection::connector::Connector;
+use crate::admin::connection::directory_session::{POLL_INTERVAL_MAX, POLL_INTERVAL_MIN};
 use crate::retry::backoff;
 use concur::apply::{Action, Plan, Step};
 use std::time::{Duration, Instant};

@@ -1,7 +1,7 @@
 //! Waits until a cluster that has just been started, grown or upgraded can take changes.
 
 use super::progress::PollTimer;
-use crate::admin::connect_errors::{describe_outage, is_new_reason};
+use crate::admin::connection::connect_errors::{describe_outage, is_new_reason};
 use crate::admin::error::{Error, Result};
 use crate::admin::handle::Admin;
 use crate::directory::{ClusterView, NodeState};
@@ -146,7 +146,7 @@ fn find_missing_nodes<'a>(desired: &'a System, view: &'a ClusterView) -> Vec<&'a
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::admin::connect_errors::{STARTING_REMEDY, no_connection_error};
+    use crate::admin::connection::connect_errors::{STARTING_REMEDY, no_connection_error};
     use concur_tls::{ConnectCause, ConnectFailure};
 
     #[test]

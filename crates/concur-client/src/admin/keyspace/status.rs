@@ -2,7 +2,7 @@
 
 use crate::admin::error::{Error, ErrorKind, Result};
 use crate::admin::handle::Admin;
-use crate::admin::shard_messages::{fold_shard_messages, missing_shards, unknown_keyspace, unrouted_shards};
+use crate::admin::keyspace::shard_messages::{fold_shard_messages, missing_shards, unknown_keyspace, unrouted_shards};
 use crate::directory::{ClusterView, KeyspaceView};
 use concur_proto::concur::admin::v1::{NamespaceHealth, Problem, ReplicaStatus, problem};
 use std::collections::BTreeMap;

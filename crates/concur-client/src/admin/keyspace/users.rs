@@ -3,14 +3,14 @@
 //! A permission names keys, so only their route gets it. It is never clipped, because different permissions could then replace each other.
 
 use super::{KeyspaceAdmin, ShardResults, run_all};
+use crate::admin::connection::connector::Purpose;
+use crate::admin::connection::routing::Target;
 use crate::admin::connection::{RequestKind, client};
-use crate::admin::connector::Purpose;
-use crate::admin::copy_fences::may_be_restored;
 use crate::admin::error::{Error, ErrorKind, Result};
-use crate::admin::routing::Target;
-use crate::admin::shard_messages::join_namespaces;
+use crate::admin::keyspace::copy_fences::may_be_restored;
+use crate::admin::keyspace::shard_messages::join_namespaces;
+use crate::connection::scope::Scope;
 use crate::directory::ClusterView;
-use crate::scope::Scope;
 use crate::{ClientError, Store};
 use bytes::Bytes;
 use concur_kv::keyspace::KeyspaceMap;

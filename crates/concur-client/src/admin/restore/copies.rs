@@ -5,10 +5,10 @@
 
 use super::plan::RestorePlan;
 use super::report::RestoreReport;
-use crate::admin::copy_fences::{copy_target, is_in_use, origin_of};
 use crate::admin::error::{Error, Result};
 use crate::admin::handle::Admin;
-use crate::admin::shard_messages::fold_shard_messages;
+use crate::admin::keyspace::copy_fences::{copy_target, is_in_use, origin_of};
+use crate::admin::keyspace::shard_messages::fold_shard_messages;
 use concur_backup::Summary;
 use concur_directory::{RestoreGap, RestoreGapKind, RouteOrigin, keyspace_of_shard};
 use concur_kv::cross_txn::{Fence, FenceState};

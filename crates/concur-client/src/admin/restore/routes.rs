@@ -4,7 +4,7 @@ use super::options::RestoreOptions;
 use super::report::RestoreReport;
 use crate::admin::error::{Error, Result};
 use crate::admin::handle::Admin;
-use crate::admin::shard_messages::missing_shards;
+use crate::admin::keyspace::shard_messages::missing_shards;
 use crate::directory::{ClusterView, DirectoryRequest, KeyspaceChange, NewRoute};
 use concur_backup::{MergedBackup, SavedBackup};
 use concur_directory::{Progress, keyspace_of_shard};

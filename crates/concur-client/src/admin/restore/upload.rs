@@ -1,11 +1,11 @@
 //! Sends a snapshot to one of its namespace's future voters, and waits until the cluster has restored it.
 
 use super::plan::RestorePlan;
+use crate::admin::backup::snapshot::files::io_failure;
+use crate::admin::backup::snapshot::transfer;
 use crate::admin::connection::{Connection, RequestKind, client};
 use crate::admin::error::{Error, Result};
 use crate::admin::handle::Admin;
-use crate::admin::snapshot::files::io_failure;
-use crate::admin::snapshot::transfer;
 use crate::directory::{DirectoryRequest, NamespaceView, NodeState};
 use concur_directory::keyspace_of_shard;
 use concur_proto::concur::admin::v1::admin_client::AdminClient;

@@ -1,0 +1,6 @@
+//! Access: a client's login and its token.
+//!
+//! `concur-access` verifies them at the node.
+
+pub(crate) mod auth_state;
+pub(crate) mod login;

@@ -1,0 +1,114 @@
+//! Saving one namespace. The snapshot is streamed to a temporary file, verified, and renamed into place.
+
+pub(in crate::admin) mod confirmation;
+pub(in crate::admin) mod destination;
+pub(in crate::admin) mod files;
+pub(in crate::admin) mod source;
+pub(in crate::admin) mod transfer;
+
+pub use transfer::{SavedSnapshot, SnapshotFormat};
+
+use crate::admin::connection::connector::Purpose;
+use crate::admin::connection::directory_session::DirectorySession;
+use crate::admin::error::Result;
+use crate::admin::handle::Admin;
+use crate::connection::scope::Scope;
+use crate::directory::{NamespaceView, RegionRule};
+use confirmation::Confirmation;
+use destination::Destination;
+use std::path::Path;
+use std::time::Duration;
+use transfer::Transfer;
+
+/// How long the notes about a saved snapshot may take.
+const LISTING_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Options of [`Admin::save_snapshot`].
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct SnapshotOptions {
+    /// The namespace; if empty, the primary one.
+    pub namespace: String,
+    /// The file's format.
+    pub format: SnapshotFormat,
+    /// The region in which the file is stored. A namespace that may not be there is refused.
+    pub region: Option<String>,
+    /// Whether a member without a quorum may serve it if no other can. The snapshot may then lack acknowledged writes.
+    pub allow_stale: bool,
+    /// The password that `root` gets in a file in etcd's format, if it has the operator's by reference.
+    pub root_password: Option<String>,
+}
+
+impl std::fmt::Debug for SnapshotOptions {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let Self { namespace, format, region, allow_stale, root_password: _ } = self;
+        write!(f, "SnapshotOptions {{ namespace: {namespace:?}, format: {format:?}, region: {region:?}, allow_stale: {allow_stale}, .. }}")
+    }
+}
+
+impl Admin {
+    /// Saves a snapshot of one namespace. The file appears once it is verified and durable, and only its owner can read it. Syncing it
+    /// blocks the calling thread.
+    ///
+    /// # Errors
+    ///
+    /// Fails if no member has a quorum, the user is neither its `root` nor an operator who may back up, the residency rule forbids it, or the file cannot be written.
+    pub async fn save_snapshot(&self, file: impl AsRef<Path>, options: &SnapshotOptions) -> Result<SavedSnapshot> {
+        let SnapshotOptions { namespace, format, region, allow_stale, root_password } = options;
+        let (file, root_password) = (file.as_ref(), root_password.as_deref());
+        files::check_local_path(file)?;
+        let destination = region.as_deref().map_or(Destination::Undeclared, Destination::Region);
+        let transfer = Transfer {
+            connector: &self.connector,
+            namespace,
+            format: *format,
+            destination,
+            file,
+            root_password,
+            bytes_max: u64::MAX,
+            cut: None,
+            backup_id: None,
+        };
+        let saved = source::save_from_any_member(&transfer, *allow_stale).await?;
+        Confirmation::new(&transfer, &saved).send().await;
+        self.report_omissions(options, &saved.endpoint).await;
+        Ok(saved)
+    }
+
+    /// Names the namespaces that the file lacks, and an unchecked residency rule. A server that cannot list them does not fail the call.
+    async fn report_omissions(&self, options: &SnapshotOptions, endpoint: &str) {
+        let list = async {
+            // The user may be a tenant, whose credentials must stay at the members.
+            let scope = if options.namespace.is_empty() { Scope::Primary } else { Scope::of(&options.namespace) };
+            let connector = self.connector.preferring(std::iter::once(endpoint.to_owned()));
+            let is_anonymous = connector.options.login.is_none() && connector.options.token.is_empty();
+            let connector = if is_anonymous { connector } else { connector.within(scope, Purpose::Root) };
+            DirectorySession::open(&connector).await?.list().await
+        };
+        let Ok(Ok(view)) =
+            tokio::time::timeout(self.connector.timeout().min(self.connector.check.distance.stretch(LISTING_TIMEOUT)), list).await
+        else {
+            return;
+        };
+        let is_saved = |namespace: &&NamespaceView| match options.namespace.as_str() {
+            "" => namespace.is_primary || !view.has_directory && (namespace.name == "default" || view.namespaces.len() == 1),
+            name => namespace.name == name,
+        };
+        let others = view.serving_namespaces().filter(|namespace| !is_saved(namespace));
+        let others: Vec<_> = others.map(|namespace| namespace.name.as_str()).collect();
+        if !others.is_empty() {
+            let message = format!("this snapshot leaves out {}: `concur backup save` saves every namespace", others.join(", "));
+            self.connector.note(&message);
+        }
+        if let Some(NamespaceView { name, spec, .. }) = view.serving_namespaces().find(is_saved)
+            && spec.regions != RegionRule::Anywhere
+        {
+            let rule = format!("{name} must stay in {}", spec.regions);
+            if options.region.is_none() {
+                self.connector.warn(&format!("{rule}, but this backup is in an undeclared region: pass --region"));
+            }
+            if options.format == SnapshotFormat::Etcd {
+                self.connector.warn(&format!("{rule}, but etcd's format cannot store that rule, so no restore checks it"));
+            }
+        }
+    }
+}

@@ -1,0 +1,172 @@
+//! [`StoreClient`] reads, writes and compacts one store, through the native API or etcd's.
+
+use crate::admin::connection::Connection;
+use crate::admin::connection::response_metadata::ResponseMetadata;
+use crate::admin::error::{Error, Result};
+use crate::admin::handle::Admin;
+use crate::admin::health::alarms::{UNEXPECTED_RESPONSE, read_alarms};
+use crate::{ClientError, ReadOptions, Store, Undeleted};
+use bytes::Bytes;
+use concur_core::{Freshness, ReadToken};
+use concur_kv::{Command, DeleteRange, DeleteReply, KvError, Put, PutReply, RangeAnswer, RangeQuery, Reply, Revision};
+
+/// A client of one store, for tools that must also work against etcd. Applications use a [`Store`], which can repeat writes safely.
+///
+/// Made from a [`Store`], it uses the native API. Made from a [`Connection`], it uses etcd's.
+///
+/// # Examples
+///
+/// ```no_run
+/// # async fn example(admin: concur_client::admin::Admin) -> concur_client::admin::Result {
+/// use concur_client::admin::{StoreClient, etcd::Target};
+///
+/// let store = StoreClient::from(admin.connect(Target::Primary).await?);
+/// store.compact(None).await?;
+/// # Ok(()) }
+/// ```
+#[derive(Debug, Clone)]
+pub struct StoreClient {
+    transport: Transport,
+}
+
+#[derive(Debug, Clone)]
+enum Transport {
+    /// The etcd API of one server.
+    Etcd(Box<Connection>),
+    /// The native API of one namespace, through any member.
+    Native(Store),
+}
+
+impl From<Connection> for StoreClient {
+    fn from(connection: Connection) -> Self {
+        Self { transport: Transport::Etcd(Box::new(connection)) }
+    }
+}
+
+impl From<Store> for StoreClient {
+    fn from(store: Store) -> Self {
+        Self { transport: Transport::Native(store) }
+    }
+}
+
+impl StoreClient {
+    /// Reads a range. At the levels that use a token, the result is at least as recent as `token`. Without a `level`, the native API
+    /// uses the namespace's `reads` setting, and etcd's API uses `strong`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the store is unreachable or rejects the request, or if the token belongs to another history.
+    pub async fn range(&self, level: Option<Freshness>, token: &ReadToken, query: RangeQuery) -> Result<(RangeAnswer, ResponseMetadata)> {
+        match &self.transport {
+            Transport::Etcd(connection) => connection.range(level.unwrap_or(Freshness::Strong), token, query).await,
+            Transport::Native(store) => {
+                store.client().merge_token(token).map_err(|error| Error::invalid(error.to_string()))?;
+                let result = store.range_with(ReadOptions { level, degrade: false }, query).await;
+                let (range, level) = store.client().diagnose(result).await?;
+
+                let metadata = ResponseMetadata::from_native(store, level, range.value.revision, range.stamp);
+                Ok((range.value, metadata))
+            }
+        }
+    }
+
+    /// Writes a key.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the store is unreachable or rejects the request. After a [transient](Error::is_transient) error, it may still be applied.
+    pub async fn put(&self, put: Put) -> Result<(PutReply, ResponseMetadata)> {
+        match &self.transport {
+            Transport::Etcd(connection) => connection.put(put).await,
+            Transport::Native(store) => match write(store, Command::Put(put)).await? {
+                (Reply::Put(reply), metadata) => Ok((reply, metadata)),
+                _ => Err(UNEXPECTED_RESPONSE.into()),
+            },
+        }
+    }
+
+    /// Deletes a key or a range.
+    ///
+    /// # Errors
+    ///
+    /// As for [`put`](Self::put).
+    pub async fn delete_range(&self, delete: DeleteRange) -> Result<(DeleteReply, ResponseMetadata)> {
+        match &self.transport {
+            Transport::Etcd(connection) => connection.delete_range(delete).await,
+            Transport::Native(store) => match write(store, Command::DeleteRange(delete)).await? {
+                (Reply::DeleteRange(reply), metadata) => Ok((reply, metadata)),
+                _ => Err(UNEXPECTED_RESPONSE.into()),
+            },
+        }
+    }
+
+    /// Restores the keys that were deleted at `revision`, as [`Store::undelete`] does.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Store::undelete`]. It needs the native API, so it fails against etcd.
+    pub async fn undelete(&self, key: Bytes, range_end: Bytes, revision: Revision) -> Result<Undeleted> {
+        let store = match &self.transport {
+            Transport::Etcd(connection) => open_native_store(connection).await?,
+            Transport::Native(store) => store.clone(),
+        };
+        store.client().diagnose(store.undelete(key, range_end, revision).await).await
+    }
+
+    /// Discards the history before `revision`, or before the current revision, and returns that revision. A per-key namespace has no
+    /// history: the native API then drops its records of deleted keys, and returns `None`.
+    ///
+    /// # Errors
+    ///
+    /// As for [`put`](Self::put). A given `revision` must be neither compacted nor in the future.
+    pub async fn compact(&self, revision: Option<Revision>) -> Result<Option<Revision>> {
+        match &self.transport {
+            Transport::Etcd(connection) => connection.compact(revision).await.map(Some),
+            Transport::Native(store) => store.client().diagnose(compact(store, revision).await).await,
+        }
+    }
+
+    /// The name of the member that served a response. With etcd's API this takes a request, and falls back to the hexadecimal ID.
+    pub async fn member_name(&self, metadata: &ResponseMetadata) -> String {
+        match (&metadata.stamp, &self.transport) {
+            (Some(stamp), _) => stamp.name.clone(),
+            (None, Transport::Etcd(connection)) => connection.member_name(metadata.member_id).await,
+            (None, Transport::Native(_)) => format!("{:x}", metadata.member_id),
+        }
+    }
+}
+
+/// Applies a put or a deletion.
+async fn write(store: &Store, command: Command) -> Result<(Reply, ResponseMetadata)> {
+    let (reply, confirmation) = store.client().diagnose(store.execute_confirmed(command).await).await?;
+    let revision = match &reply.value {
+        Reply::Put(put) => put.revision,
+        Reply::DeleteRange(delete) => delete.revision,
+        _ => return Err(UNEXPECTED_RESPONSE.into()),
+    };
+
+    let mut metadata = ResponseMetadata::from_native(store, Freshness::Strong, revision, reply.stamp);
+    metadata.unconfirmed = confirmation.map(|confirmation| confirmation.unconfirmed);
+    Ok((reply.value, metadata))
+}
+
+async fn compact(store: &Store, revision: Option<Revision>) -> Result<Option<Revision>, ClientError> {
+    let target = match revision {
+        Some(revision) => revision,
+        None => read_alarms(store).await?.1,
+    };
+    match store.execute(Command::Compact { revision: target }).await {
+        Err(ClientError::Store(KvError::OrderedPerKey)) if revision.is_none() => store.execute(Command::Forget).await.map(|_| None),
+        Err(ClientError::Store(KvError::Compacted)) if revision.is_none() => Ok(Some(target)),
+        result => result.map(|_| Some(target)),
+    }
+}
+
+/// A native client of the namespace whose etcd API a connection reaches.
+async fn open_native_store(connection: &Connection) -> Result<Store> {
+    let Some(namespace) = connection.namespace_name().await else {
+        return Err(Error::failed("this server names no primary namespace; use a node's client port and --namespace"));
+    };
+    let admin = Admin::new(connection.connector.as_ref().clone());
+    admin.store(&namespace).await
+}
