@@ -1,10 +1,10 @@
 //! `concur diff`, `concur apply` and `concur config export`: a running cluster and the file that describes it.
 
-use crate::confirmation::{confirm_at_terminal, is_interactive};
 use crate::connection::{ConnectArgs, block_on, parse_timeout};
-use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
-use crate::output::{Format, OutputArgs, write_stdout};
-use crate::text_file;
+use crate::terminal::confirmation::{confirm_at_terminal, is_interactive};
+use crate::terminal::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
+use crate::terminal::output::{Format, OutputArgs, write_stdout};
+use crate::terminal::text_file;
 use clap::Args;
 use concur::apply::{self, Consent, Observed, Plan};
 use concur::{Document, System, ValidationError};

@@ -1,7 +1,7 @@
 //! `concur bench`: runs a benchmark, and draws the chart of `concur bench flood`.
 
-use crate::exit::{CliResult, MessageKind, from_exit_code, print_message};
-use crate::flag_sources::FlagSources;
+use crate::terminal::exit::{CliResult, MessageKind, from_exit_code, print_message};
+use crate::terminal::flag_sources::FlagSources;
 use clap::Args;
 use concur_bench::{BenchArgs, FloodPhase, FloodReport, PhaseResult, SystemFlood};
 use concur_viz::{FaultTimeline, Line, Palette, Picture, Span, Unit};

@@ -1,9 +1,9 @@
 //! Commands that inspect configuration files: `concur config validate`, `concur explain` and `concur config list`.
 
-use crate::exit::{CliResult, ExitStatus, Failure};
-use crate::output::{OutputArgs, Table};
-use crate::strategies;
-pub(crate) use crate::text_file::read;
+use crate::placement::strategies;
+use crate::terminal::exit::{CliResult, ExitStatus, Failure};
+use crate::terminal::output::{OutputArgs, Table};
+pub(crate) use crate::terminal::text_file::read;
 use clap::{Args, Subcommand};
 use concur::{Document, Finding, Location, Prediction, System};
 use concur_core::internal::pluralise;

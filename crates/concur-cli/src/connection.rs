@@ -2,9 +2,9 @@
 
 mod profile;
 
-use crate::confirmation::warn_and_confirm;
-use crate::exit::{CliResult, ExitStatus, Failure, print_notice};
-use crate::flag_sources::FlagSources;
+use crate::terminal::confirmation::warn_and_confirm;
+use crate::terminal::exit::{CliResult, ExitStatus, Failure, print_notice};
+use crate::terminal::flag_sources::FlagSources;
 use clap::{Args, ValueHint};
 use concur::{TlsOptions, TlsPolicy};
 use concur_client::admin::etcd::{Connection, Target};

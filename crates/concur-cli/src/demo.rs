@@ -12,10 +12,10 @@ mod nodes;
 mod tour;
 mod zookeeper_client;
 
-use crate::exit::{CliResult, ExitStatus, Failure, print_notice};
-use crate::output::write_stdout;
-use crate::serve::{TransportArg, parse_strategy};
-use crate::signals::Signals;
+use crate::start::serve::{TransportArg, parse_strategy};
+use crate::start::signals::Signals;
+use crate::terminal::exit::{CliResult, ExitStatus, Failure, print_notice};
+use crate::terminal::output::write_stdout;
 use clap::Args;
 use concur_client::{Options, admin::Admin};
 use nodes::{DemoCluster, DemoMode};
@@ -93,7 +93,7 @@ impl DemoArgs {
         let all_checks_passed = if self.global {
             crate::version::note_if_unoptimised();
             let admin = Admin::open(Options::new(nodes.borrow().endpoints().split(',')))?.with_listener(print_notice);
-            tour::global::run(nodes, strategy, &crate::console::start(([127, 0, 0, 1], 0).into(), &admin, false).await?).await?
+            tour::global::run(nodes, strategy, &crate::health::console::start(([127, 0, 0, 1], 0).into(), &admin, false).await?).await?
         } else if self.bank {
             tour::bank::run(nodes).await?
         } else if self.zookeeper {

@@ -2,7 +2,7 @@
 
 mod command_reference;
 
-use crate::syntax;
+use crate::terminal::syntax;
 use clap::error::ErrorKind;
 use concur::{Document, System};
 use concur_testkit::golden;

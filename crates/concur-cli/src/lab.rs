@@ -1,12 +1,17 @@
 //! `concur lab` searches for the best system for a scenario, and writes a report and a configuration file. `concur viz` draws one figure
 //! of the report.
 
+pub(crate) mod advise;
+pub(crate) mod api;
+pub(crate) mod check;
+pub(crate) mod csv_table;
+pub(crate) mod learn;
 mod screen;
 
-use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
-use crate::output::{OutputArgs, Table, own_variable, write_stdout};
-use crate::text_file;
-use crate::undelete::quote;
+use crate::data::undelete::quote;
+use crate::terminal::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
+use crate::terminal::output::{OutputArgs, Table, own_variable, write_stdout};
+use crate::terminal::text_file;
 use clap::{Args, ValueEnum};
 use concur::{Document, Objective, Quorums, Scenario, System, ValidationError};
 use concur_backup::files::{Access, PendingFile, write_report};
@@ -307,7 +312,7 @@ impl SearchArgs {
         let mut parsed = ScenarioFile::parse(&text).map_err(|error| Failure::new(ExitStatus::InvalidInput, format!("{name}\n{error}")))?;
         let scenario = &mut parsed.scenario;
         if let Some(file) = &self.topology {
-            concur_lab::add_topology(scenario, &crate::check::topology::read_topology(file, REGIONS_MAX)?);
+            concur_lab::add_topology(scenario, &crate::lab::check::topology::read_topology(file, REGIONS_MAX)?);
         }
         scenario.candidates.objective = self.objective.unwrap_or(scenario.candidates.objective);
         Ok(parsed)

@@ -9,73 +9,36 @@
 //!
 //! The commands only parse arguments, send requests and print results; the libraries do the work.
 
-mod advise;
+mod access;
 mod apply;
-mod auth;
-mod backup_files;
-mod backup_storage;
+mod audit;
+mod backup;
 mod bench;
-mod bundle;
-mod cert;
-mod check;
-mod cluster;
 mod config;
-mod confirmation;
 mod connection;
-mod console;
-mod csv_table;
-mod defrag;
+mod data;
 mod demo;
-mod directory;
+mod deploy;
 #[cfg(test)]
 mod docs_tests;
-mod etcd;
-mod exit;
-mod export;
-mod flag_sources;
-mod help;
-mod import;
-mod init;
-mod insight;
-mod keyspace_copy;
-mod keyspace_tables;
-mod kv;
+mod erasure;
+mod health;
+mod keyspace;
 mod lab;
-mod lab_api;
-mod learn;
-mod lease;
-mod local_paths;
-mod lock;
-mod log_writer;
-mod logs;
 mod loopback;
-mod maintenance;
-mod member;
-mod operator;
-mod output;
-mod password;
+mod placement;
 mod program_registry;
-mod recover;
-mod serve;
-mod shell;
-mod signals;
-mod snapshot;
-mod store;
-mod strategies;
-mod syntax;
-mod text_file;
-mod tree;
-mod txn;
-mod undelete;
+mod recovery;
+mod restore;
+mod start;
+mod terminal;
 mod version;
-mod watch;
-mod zookeeper;
 
-pub use backup_storage::enable_object_storage;
+pub use backup::storage::enable_object_storage;
 
 use clap::{FromArgMatches, Parser, Subcommand};
-use exit::{CliResult, ExitStatus};
 use std::process::ExitCode;
+use terminal::exit::{CliResult, ExitStatus};
 
 /// Both the simulator and the server make many small, short-lived allocations.
 #[global_allocator]
@@ -100,95 +63,95 @@ Exit codes: 0 ok, 1 failure, 2 unreachable or outcome unknown, 3 invalid input,
 #[derive(Debug, Subcommand)]
 enum Command {
     Demo(demo::DemoArgs),
-    Serve(Box<serve::ServeArgs>),
-    Init(init::InitArgs),
+    Serve(Box<start::serve::ServeArgs>),
+    Init(deploy::init::InitArgs),
     #[command(subcommand)]
-    Bundle(bundle::BundleCommand),
-    Zookeeper(zookeeper::ZookeeperArgs),
+    Bundle(deploy::bundle::BundleCommand),
+    Zookeeper(start::zookeeper::ZookeeperArgs),
     Explain(config::ExplainArgs),
-    Get(kv::GetArgs),
-    Put(kv::PutArgs),
-    Del(kv::DelArgs),
-    Undelete(undelete::UndeleteArgs),
-    Erase(directory::EraseArgs),
-    Watch(watch::WatchArgs),
-    Txn(Box<txn::TxnArgs>),
+    Get(data::kv::GetArgs),
+    Put(data::kv::PutArgs),
+    Del(data::kv::DelArgs),
+    Undelete(data::undelete::UndeleteArgs),
+    Erase(erasure::erase::EraseArgs),
+    Watch(data::watch::WatchArgs),
+    Txn(Box<data::txn::TxnArgs>),
     #[command(subcommand)]
-    Tree(Box<tree::TreeCommand>),
+    Tree(Box<data::tree::TreeCommand>),
     #[command(subcommand)]
-    Lease(lease::LeaseCommand),
-    Lock(Box<lock::LockCommand>),
-    Elect(lock::ElectArgs),
+    Lease(data::lease::LeaseCommand),
+    Lock(Box<data::lock::LockCommand>),
+    Elect(data::lock::ElectArgs),
     /// Internal: ends the command of `concur lock` in time
     #[command(hide = true)]
     LockWatchdog,
-    Compact(maintenance::CompactArgs),
-    Defrag(defrag::DefragArgs),
+    Compact(data::maintenance::CompactArgs),
+    Defrag(data::defrag::DefragArgs),
     #[command(subcommand)]
-    Alarm(maintenance::AlarmCommand),
+    Alarm(data::maintenance::AlarmCommand),
     #[command(subcommand)]
-    Operator(operator::OperatorCommand),
+    Operator(access::operator::OperatorCommand),
     #[command(subcommand)]
-    User(auth::UserCommand),
+    User(access::auth::UserCommand),
     #[command(subcommand)]
-    Role(auth::RoleCommand),
+    Role(access::auth::RoleCommand),
     #[command(subcommand)]
-    Auth(auth::AuthCommand),
+    Auth(access::auth::AuthCommand),
     #[command(subcommand)]
-    Cert(cert::CertCommand),
+    Cert(deploy::cert::CertCommand),
     Diff(apply::DiffArgs),
     Apply(apply::ApplyArgs),
     #[command(subcommand)]
-    Member(member::MemberCommand),
+    Member(placement::member::MemberCommand),
     #[command(subcommand)]
-    Strategy(member::StrategyCommand),
+    Strategy(placement::member::StrategyCommand),
     #[command(subcommand)]
-    Quorums(member::QuorumsCommand),
+    Quorums(placement::member::QuorumsCommand),
     #[command(subcommand)]
-    Namespace(Box<directory::NamespaceCommand>),
+    Namespace(Box<placement::namespace::NamespaceCommand>),
     #[command(subcommand)]
-    Keyspace(Box<directory::KeyspaceCommand>),
+    Keyspace(Box<keyspace::KeyspaceCommand>),
     #[command(subcommand)]
-    Node(directory::NodeCommand),
+    Node(placement::node::NodeCommand),
     #[command(subcommand)]
-    Region(directory::RegionCommand),
-    Where(directory::WhereArgs),
+    Region(placement::region::RegionCommand),
+    Where(audit::holders::WhereArgs),
     #[command(subcommand)]
-    Audit(directory::AuditCommand),
-    Status(cluster::StatusArgs),
-    Usage(insight::UsageArgs),
-    Requests(insight::RequestsArgs),
-    Console(console::ConsoleArgs),
+    Audit(audit::AuditCommand),
+    Status(health::status::StatusArgs),
+    Usage(health::insight::UsageArgs),
+    Requests(health::insight::RequestsArgs),
+    Console(health::console::ConsoleArgs),
     #[command(subcommand)]
-    Snapshot(snapshot::SnapshotCommand),
+    Snapshot(backup::snapshot::SnapshotCommand),
     #[command(subcommand)]
-    Backup(snapshot::BackupCommand),
-    Recover(recover::RecoverArgs),
+    Backup(backup::snapshot::BackupCommand),
+    Recover(recovery::recover::RecoverArgs),
     #[command(subcommand)]
-    Import(import::ImportCommand),
+    Import(restore::import::ImportCommand),
     #[command(subcommand)]
-    Export(export::ExportCommand),
+    Export(restore::export::ExportCommand),
     #[command(subcommand)]
     Config(config::ConfigCommand),
     /// Benchmark a Concur, etcd or ZooKeeper cluster
     Bench(Box<bench::BenchCommand>),
-    Advise(advise::AdviseArgs),
+    Advise(lab::advise::AdviseArgs),
     Lab(lab::LabArgs),
     /// For programs: answers one JSON request to the lab or the simulator
     #[command(hide = true)]
     LabApi,
     Viz(lab::VizArgs),
-    Check(check::CheckArgs),
-    Learn(learn::LearnArgs),
-    Completions(shell::CompletionsArgs),
-    Man(shell::ManArgs),
+    Check(lab::check::CheckArgs),
+    Learn(lab::learn::LearnArgs),
+    Completions(terminal::shell::CompletionsArgs),
+    Man(terminal::shell::ManArgs),
 }
 
 impl Command {
     fn run(self) -> CliResult {
         match self {
             Self::Demo(command) => command.run(),
-            Self::Serve(command) => logs::validate_filter().and_then(|()| command.run()),
+            Self::Serve(command) => start::logs::validate_filter().and_then(|()| command.run()),
             Self::Init(command) => command.run(),
             Self::Bundle(command) => command.run(),
             Self::Zookeeper(command) => command.run(),
@@ -204,7 +167,7 @@ impl Command {
             Self::Lease(command) => command.run(),
             Self::Lock(command) => command.run(),
             Self::Elect(command) => command.run(),
-            Self::LockWatchdog => lock::run_watchdog(),
+            Self::LockWatchdog => data::lock::run_watchdog(),
             Self::Compact(command) => command.run(),
             Self::Defrag(command) => command.run(),
             Self::Alarm(command) => command.run(),
@@ -233,25 +196,26 @@ impl Command {
             Self::Recover(command) => command.run(),
             Self::Import(command) => command.run(),
             Self::Export(command) => command.run(),
-            Self::Config(command) => command.run(&syntax::definition()),
+            Self::Config(command) => command.run(&terminal::syntax::definition()),
             Self::Bench(command) => command.run(),
             Self::Advise(command) => command.run(),
             Self::Lab(command) => command.run(),
-            Self::LabApi => lab_api::run(),
+            Self::LabApi => lab::api::run(),
             Self::Viz(command) => command.run(),
             Self::Check(command) => command.run(),
             Self::Learn(command) => command.run(),
-            Self::Completions(command) => command.run(syntax::definition()),
-            Self::Man(command) => command.run(syntax::definition()),
+            Self::Completions(command) => command.run(terminal::syntax::definition()),
+            Self::Man(command) => command.run(terminal::syntax::definition()),
         }
     }
 }
 
 /// Runs `concur` with the arguments of this process.
 pub fn concur() -> ExitCode {
-    let matches = syntax::parse(std::env::args_os());
-    let check_variables =
-        |matches| flag_sources::refuse_ignored_dry_run(matches).and_then(|()| flag_sources::warn_of_risky_variables(matches));
+    let matches = terminal::syntax::parse(std::env::args_os());
+    let check_variables = |matches| {
+        terminal::flag_sources::refuse_ignored_dry_run(matches).and_then(|()| terminal::flag_sources::warn_of_risky_variables(matches))
+    };
     if let Ok(Err(failure)) = matches.as_ref().map(check_variables) {
         return failure.print_and_exit_code();
     }
@@ -264,8 +228,8 @@ pub fn concur() -> ExitCode {
             status.to_exit_code()
         }
     };
-    syntax::suggestions::print_tip(std::env::args_os().collect(), exit_code);
-    log_writer::flush();
+    terminal::syntax::suggestions::print_tip(std::env::args_os().collect(), exit_code);
+    start::log_writer::flush();
     exit_code
 }
 
@@ -273,13 +237,13 @@ pub fn concur() -> ExitCode {
 pub fn main_with(registry: concur::Registry) -> ExitCode {
     match program_registry::install(registry) {
         Ok(()) => concur(),
-        Err(error) => serve::run_failure(error).print_and_exit_code(),
+        Err(error) => start::serve::run_failure(error).print_and_exit_code(),
     }
 }
 
 /// Runs `etcd` with the arguments of this process.
 pub fn etcd() -> ExitCode {
-    let exit_code = etcd::main();
-    log_writer::flush();
+    let exit_code = start::etcd::main();
+    start::log_writer::flush();
     exit_code
 }

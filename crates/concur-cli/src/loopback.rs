@@ -2,7 +2,7 @@
 //!
 //! A [`Site`]'s static files are public. Every other path needs the token, which the page reads from the fragment of the printed URL.
 
-use crate::exit::{CliResult, ExitStatus, Failure};
+use crate::terminal::exit::{CliResult, ExitStatus, Failure};
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, HOST, HeaderValue, ORIGIN};
 use http::{Method, Request, Response, StatusCode};

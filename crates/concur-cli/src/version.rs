@@ -1,6 +1,6 @@
 //! The identity of this build.
 
-use crate::exit::{MessageKind, print_message};
+use crate::terminal::exit::{MessageKind, print_message};
 
 /// The commit that was built, as `build.rs` found it.
 pub(crate) const COMMIT: &str = env!("CONCUR_COMMIT");

@@ -4,7 +4,7 @@
 //! profile's password to another cluster, or to a server that the profile's CA has not verified.
 
 use super::{ClientTlsArgs, ConnectArgs, block_on};
-use crate::exit::{CliResult, ExitStatus, Failure};
+use crate::terminal::exit::{CliResult, ExitStatus, Failure};
 use concur_client::{ClientError, Options, Profile};
 use std::path::Path;
 

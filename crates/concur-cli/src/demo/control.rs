@@ -1,8 +1,8 @@
 //! `concur demo kill` and `concur demo start`: control a running demo through a Unix socket in its directory.
 
 use super::nodes::{DemoCluster, demo_directories, is_alive};
-use crate::exit::{CliResult, ExitStatus, Failure};
-use crate::output::{OutputArgs, own_variable};
+use crate::terminal::exit::{CliResult, ExitStatus, Failure};
+use crate::terminal::output::{OutputArgs, own_variable};
 use clap::{Args, Subcommand};
 use serde_json::json;
 use std::cell::RefCell;

@@ -1,8 +1,8 @@
 //! The nodes of a demo: child processes, their ports and their directory.
 
 use super::geography::{BANK_REGIONS, distance_flags, region_of};
-use crate::exit::{CliResult, ExitStatus, Failure};
-use crate::serve::TransportArg;
+use crate::start::serve::TransportArg;
+use crate::terminal::exit::{CliResult, ExitStatus, Failure};
 use concur::Strategy;
 use std::cell::RefCell;
 use std::fs::File;

@@ -9,8 +9,8 @@ pub(super) mod zookeeper;
 
 use super::client::Client;
 use super::nodes::DemoCluster;
-use crate::exit::{CliResult, ExitStatus, Failure};
-use crate::output::write_stdout;
+use crate::terminal::exit::{CliResult, ExitStatus, Failure};
+use crate::terminal::output::write_stdout;
 use bytes::Bytes;
 use concur::Strategy;
 use concur_core::internal::format_thousands;

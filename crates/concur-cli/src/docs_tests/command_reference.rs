@@ -2,7 +2,7 @@
 //!
 //! Most commands share ten flags, which a general-purpose generator would repeat for each. This one describes shared flags once.
 
-use crate::help;
+use crate::terminal::help;
 use clap::{Arg, Command};
 
 const INTRODUCTION: &str = "\

@@ -1,7 +1,7 @@
 //! The verdict on one terminal screen: the recommendation and its reason, the three answers, the picks, and the next command.
 
 use super::format_millis;
-use crate::output::Table;
+use crate::terminal::output::Table;
 use concur::Objective;
 use concur_core::internal::pluralise;
 use concur_lab::{Pick, PickLabel, Recommendation, SearchResult};

@@ -18,9 +18,9 @@ const EXCEPTIONS: [(&str, &str); 7] = [
     ("concur-client/src/error.rs", "was_applied"),
     ("concur-client/src/admin/error.rs", "error_cause"),
     // It omits its advice about a flag if the message already names that flag.
-    ("concur-cli/src/exit.rs", "from"),
+    ("concur-cli/src/terminal/exit.rs", "from"),
     // It omits the label `error:` if the message begins with its own.
-    ("concur-cli/src/exit.rs", "format_message"),
+    ("concur-cli/src/terminal/exit.rs", "format_message"),
 ];
 
 /// The names of the functions that read an error's text.

@@ -4,7 +4,7 @@ use super::global::ChildGuard;
 use super::{STEP_TIMEOUT, Tour, command_line, print_marked};
 use crate::demo::geography::BANK_REGIONS;
 use crate::demo::nodes::{DemoCluster, own_command};
-use crate::exit::{CliResult, ExitStatus, Failure};
+use crate::terminal::exit::{CliResult, ExitStatus, Failure};
 use concur_client::admin::{self, Admin};
 use concur_client::kv::{Op, Put, RangeQuery, Txn};
 use concur_client::{ClientError, Options, Store, Transaction, TransactionOutcome, TransactionView};

@@ -4,7 +4,7 @@ use super::{CALL_TIMEOUT, STEP_TIMEOUT, Tour, WRITE_TIMEOUT, WRITER_COUNT, WRITE
 use super::{format_millis, number_word};
 use crate::demo::nodes::DemoCluster;
 use crate::demo::zookeeper_client::{Session, is_leader};
-use crate::exit::{CliResult, ExitStatus, Failure};
+use crate::terminal::exit::{CliResult, ExitStatus, Failure};
 use concur::Strategy;
 use concur_core::internal::format_thousands;
 use concur_zookeeper::codec::{EventKind, Request, Response, create_mode};

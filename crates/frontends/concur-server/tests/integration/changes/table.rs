@@ -151,8 +151,8 @@ changes! {
     "3.6.0" "13371" Metrics "etcd_disk_defrag_inflight, etcd_debugging_server_alarms, etcd_server_range_duration_seconds, etcd_server_feature_enabled" => not_applicable("missing: grpc_server_* counts the calls; Status and the health check report alarms");
     "3.7.0" "21038" Metrics "etcd_server_request_duration_seconds, and the send durations of watch streams" => not_applicable("missing: they describe etcd's internals");
     // The server binary, the libraries and the tools.
-    "3.6.0" "" Binary "the flags of the v2 API and its proxy are removed" => external("crates/concur-cli/src/etcd/flags.rs" ignored_flags_warn_and_unsupported_flags_fail);
-    "3.7.0" "19959" Binary "flags that begin with `--experimental-` are removed" => external("crates/concur-cli/src/etcd/flags.rs" ignored_flags_warn_and_unsupported_flags_fail);
+    "3.6.0" "" Binary "the flags of the v2 API and its proxy are removed" => external("crates/concur-cli/src/start/etcd/flags.rs" ignored_flags_warn_and_unsupported_flags_fail);
+    "3.7.0" "19959" Binary "flags that begin with `--experimental-` are removed" => external("crates/concur-cli/src/start/etcd/flags.rs" ignored_flags_warn_and_unsupported_flags_fail);
     "3.6.0" "13635" Binary "members can find each other by a discovery service (`--discovery-*`)" => not_applicable("rejected: list the members explicitly");
     "3.6.0" "15408" Binary "the log is snapshotted more often (`--snapshot-count`)" => not_applicable("internal to etcd; the flag is accepted and ignored");
     "3.7.0" "20187" Binary "the v2 store is no longer read" => not_applicable("Concur does not run on etcd's data directories; `concur import etcd` imports their data");

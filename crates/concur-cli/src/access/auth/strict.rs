@@ -1,0 +1,74 @@
+//! `concur auth strict`.
+
+use crate::connection::{ConnectArgs, block_on, parse_seconds};
+use crate::terminal::confirmation::warn_and_confirm;
+use crate::terminal::exit::{CliResult, ExitStatus, Failure};
+use crate::terminal::flag_sources::FlagSources;
+use crate::terminal::output::OutputArgs;
+use clap::{Args, ValueEnum};
+use concur::shard_names::join_namespaces;
+use concur_client::admin::{Admin, Cause};
+use serde_json::json;
+use std::time::Duration;
+
+const DEFAULT_GRACE: Duration = Duration::from_secs(300);
+
+#[derive(Debug, Args)]
+pub(crate) struct StrictArgs {
+    #[command(flatten)]
+    sources: FlagSources,
+    /// New state; omit it to show the current one
+    state: Option<State>,
+    /// How long a node serves data without a quorum of the directory [default: as before, or 5min]
+    #[arg(long, env = "CONCUR_STRICT_GRACE", value_parser = parse_grace, value_name = "DURATION")]
+    grace: Option<Duration>,
+    #[command(flatten)]
+    connect_args: ConnectArgs,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum State {
+    On,
+    Off,
+}
+
+impl StrictArgs {
+    pub(super) fn run(self) -> CliResult {
+        if self.state != Some(State::On) && self.sources.is_from_command_line("grace") {
+            return Err(Failure::new(ExitStatus::UsageError, "--grace needs `on`"));
+        }
+        block_on(async {
+            let admin = self.connect_args.admin()?;
+            let mut grace = admin.strict_access().await?;
+            if let Some(state) = self.state {
+                if state == State::On && grace.is_none() {
+                    confirm_lockouts(&admin).await?;
+                }
+                grace = (state == State::On).then_some(self.grace.or(grace).unwrap_or(DEFAULT_GRACE));
+                admin.set_strict_access(grace).await?;
+            }
+
+            let grace_s = grace.map(|grace| grace.as_secs());
+            self.output.print(&json!({ "strict": grace.is_some(), "grace_seconds": grace_s }), |_| match grace_s {
+                Some(grace_s) => format!("strict access is on, with a grace period of {grace_s} s\n"),
+                None => "strict access is off\n".into(),
+            })
+        })
+    }
+}
+
+/// Names the namespaces whose clients have needed no login so far.
+async fn confirm_lockouts(admin: &Admin) -> CliResult {
+    let findings = admin.health().await?.findings;
+    let open = findings.iter().filter(|finding| finding.cause == Cause::Open.as_str());
+    match join_namespaces(open.map(|finding| finding.namespace.as_str())).as_str() {
+        "" => Ok(()),
+        names => warn_and_confirm(&format!("the clients of {names} are refused from now on, unless they log in")),
+    }
+}
+
+pub(crate) fn parse_grace(text: &str) -> Result<Duration, String> {
+    parse_seconds(text).ok_or_else(|| "expected seconds or a duration with a unit: 30, 5min".into())
+}

@@ -1,0 +1,94 @@
+//! The flags that take a new password.
+
+use crate::terminal::exit::{CliResult, ExitStatus, Failure};
+use crate::terminal::text_file;
+use clap::Args;
+use std::io::BufRead;
+use std::path::PathBuf;
+
+/// The longest password that bcrypt accepts.
+const PASSWORD_BYTES_MAX: usize = 72;
+
+/// The name and the password of a user or an operator.
+#[derive(Debug, Args)]
+pub(crate) struct NewLoginArgs {
+    /// Name and password
+    #[arg(value_name = "NAME[:PASSWORD]")]
+    login: String,
+    /// Read the password from the first line of standard input
+    #[arg(long, env = "CONCUR_PASSWORD_STDIN")]
+    password_stdin: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct RootPasswordArgs {
+    /// Password for a namespace's root, in place of the operator's
+    #[arg(long, env = "CONCUR_ROOT_PASSWORD", hide_env_values = true, value_name = "PASSWORD")]
+    root_password: Option<String>,
+    /// Read that password from the first line of standard input
+    #[arg(long, env = "CONCUR_ROOT_PASSWORD_STDIN", conflicts_with = "root_password")]
+    pub(crate) root_password_stdin: bool,
+    /// Read that password from the first line of this file
+    #[arg(long, env = "CONCUR_ROOT_PASSWORD_FILE", conflicts_with_all = ["root_password", "root_password_stdin"], value_name = "FILE")]
+    root_password_file: Option<PathBuf>,
+}
+
+impl NewLoginArgs {
+    /// Returns the name and the password, which is empty unless one is needed.
+    pub(crate) fn read(&self, needs_password: bool) -> CliResult<(String, String)> {
+        let (name, password) = self.login.split_once(':').unwrap_or((&self.login, ""));
+        if !password.is_empty() && (self.password_stdin || !needs_password) {
+            return Err(invalid_input("with --password-stdin or --no-password, give only the name"));
+        }
+        let password = if self.password_stdin { read_line(std::io::stdin().lock())? } else { password.to_owned() };
+        if needs_password && password.is_empty() {
+            return Err(invalid_input("the password is missing: write NAME:PASSWORD, or pass --password-stdin"));
+        }
+        Ok((name.to_owned(), check_length(password)?))
+    }
+}
+
+impl RootPasswordArgs {
+    pub(crate) fn read(&self) -> CliResult<Option<String>> {
+        let password = match (&self.root_password, &self.root_password_file) {
+            _ if self.root_password_stdin => read_line(std::io::stdin().lock())?,
+            (_, Some(file)) => {
+                // The error for an invalid encoding quotes the text.
+                let redact = |message: String| invalid_input(message.split(" after `").next().unwrap_or_default());
+                read_line(text_file::read(file).map_err(|failure| redact(failure.into_message()))?.as_bytes())?
+            }
+            (Some(password), _) => password.clone(),
+            (None, None) => return Ok(None),
+        };
+        if password.is_empty() { Err(invalid_input("the password of `root` is empty")) } else { check_length(password).map(Some) }
+    }
+}
+
+fn read_line(input: impl BufRead) -> CliResult<String> {
+    concur_backup::read_password_line(input).map_err(|error| invalid_input(&format!("cannot read the password: {error}")))
+}
+
+fn check_length(password: String) -> CliResult<String> {
+    if password.len() > PASSWORD_BYTES_MAX {
+        return Err(invalid_input(&format!("the password is longer than {PASSWORD_BYTES_MAX} bytes, which is bcrypt's limit")));
+    }
+    Ok(password)
+}
+
+fn invalid_input(message: &str) -> Failure {
+    Failure::new(ExitStatus::InvalidInput, message)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn password_is_the_first_line_with_its_spaces() {
+        for input in [" a:é ", " a:é \n", " a:é \r\nnext\r\n", "\u{feff} a:é \r", " a:é \rnext\r", " a:é \r\r\n"] {
+            assert_eq!(read_line(input.as_bytes()).unwrap(), " a:é ", "{input:?}");
+        }
+        assert!(read_line(&b"a\0b\0"[..]).is_err() && read_line(&b"\xff\xfea\0"[..]).is_err());
+        assert!(read_line(std::io::BufReader::new(std::io::repeat(b'a'))).and_then(check_length).is_err());
+    }
+}

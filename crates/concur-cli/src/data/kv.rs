@@ -1,0 +1,244 @@
+//! `concur get`, `put` and `del`.
+
+use crate::connection::{ConnectArgs, block_on};
+use crate::data::store::{DataArgs, KeyRangeArgs, LevelParser, Stamp, format_lease_id, key_value_json, parse_lease_id};
+use crate::data::undelete::undo_note;
+use crate::terminal::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
+use crate::terminal::flag_sources::looks_like_flag;
+use crate::terminal::output::{OutputArgs, Table, escape_bytes, write_stdout};
+use clap::Args;
+use concur_client::admin;
+use concur_client::kv::{DeleteRange, DeleteReply, KeyValue, LeaseId, Put, RangeAnswer, RangeQuery, Revision};
+use concur_core::{Freshness, ReadToken};
+use serde_json::{Value, json};
+use std::ffi::OsString;
+use std::io::{IsTerminal, Read};
+
+/// Read a key, or a range of keys
+#[derive(Debug, Args)]
+pub(crate) struct GetArgs {
+    #[command(flatten)]
+    keys: KeyRangeArgs,
+    /// Read consistency level [default: strong; with --namespace or a keyspace's single key, the `reads` setting]
+    #[arg(long, env = "CONCUR_LEVEL", value_parser = LevelParser)]
+    level: Option<Freshness>,
+    /// Read token from an earlier read or write, as printed by `-o wide` and `-o json`
+    #[arg(long, env = "CONCUR_SEEN", default_value = "", hide_default_value = true, value_name = "TOKEN")]
+    token: ReadToken,
+    /// Read at this revision
+    #[arg(long, env = "CONCUR_REVISION", default_value = "0", hide_default_value = true, value_parser = clap::value_parser!(i64).range(0..))]
+    revision: i64,
+    /// Read all shards of a keyspace's range at one instant
+    #[arg(long, env = "CONCUR_ATOMIC", requires = "keyspace", conflicts_with_all = ["level", "revision"])]
+    atomic: bool,
+    /// Maximum number of keys to return
+    #[arg(long, env = "CONCUR_LIMIT", default_value = "0", hide_default_value = true, value_parser = clap::value_parser!(i64).range(0..))]
+    limit: i64,
+    /// Return only the keys
+    #[arg(long, env = "CONCUR_KEYS_ONLY")]
+    keys_only: bool,
+    /// Return only the number of keys
+    #[arg(long, env = "CONCUR_COUNT_ONLY", conflicts_with = "keys_only")]
+    count_only: bool,
+    /// Print only the raw value
+    #[arg(long, env = "CONCUR_VALUE_ONLY", conflicts_with_all = ["keys_only", "count_only"])]
+    value_only: bool,
+    #[command(flatten)]
+    data_args: DataArgs,
+    #[command(flatten)]
+    connect_args: ConnectArgs,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+impl GetArgs {
+    pub(crate) fn run(self) -> CliResult {
+        block_on(async {
+            let (key, range_end) = self.keys.to_etcd_range();
+            let (revision, limit) = (Revision(self.revision), self.limit);
+            let (keys_only, count_only) = (self.keys_only, self.count_only);
+            let request = RangeQuery { key, range_end, revision, limit, keys_only, count_only, ..Default::default() };
+            let (response, stamp) = self.read(request).await?;
+            if self.keys.is_single_key() && response.count == 0 && !self.count_only {
+                return Err(Failure::new(ExitStatus::Failure, format!("key {} does not exist", self.keys.display_key())));
+            }
+            if self.value_only {
+                return print_values(&response.kvs, !self.keys.is_single_key() && self.limit != 1);
+            }
+            self.print(&response, stamp.as_ref())
+        })
+    }
+
+    async fn read(&self, request: RangeQuery) -> CliResult<(RangeAnswer, Option<Stamp>)> {
+        if (self.atomic || !self.keys.is_single_key())
+            && let Some(keyspace) = self.data_args.keyspace(&self.connect_args)?
+        {
+            if self.token != ReadToken::default() {
+                return Err(Failure::new(ExitStatus::UsageError, "a read token belongs to one shard, so --token needs a single key"));
+            }
+            let level = self.level.unwrap_or(Freshness::Strong);
+            let result = if self.atomic { keyspace.range_atomic(request).await } else { keyspace.range(level, request).await };
+            return Ok((result.map_err(admin::Error::from)?, None));
+        }
+        let store = self.data_args.store(&self.connect_args, &request.key).await?;
+        let (response, metadata) = store.range(self.level, &self.token, request).await?;
+        Ok((response, Stamp::for_output(&store, &self.output, metadata).await))
+    }
+
+    fn print(&self, response: &RangeAnswer, stamp: Option<&Stamp>) -> CliResult {
+        let value = json!({
+            "kvs": response.kvs.iter().map(key_value_json).collect::<Vec<_>>(),
+            "count": response.count,
+            "more": response.more,
+            "stamp": stamp.map(Stamp::to_json),
+        });
+        self.output.print(&value, |is_wide| {
+            let text = if self.count_only { format!("{}\n", response.count) } else { key_values_text(&response.kvs, is_wide) };
+            text + &stamp.map(Stamp::to_text).unwrap_or_default()
+        })
+    }
+}
+
+/// Prints the raw values. Each ends in a newline if the request allows several, or the output is a terminal.
+fn print_values(kvs: &[KeyValue], is_list: bool) -> CliResult {
+    let terminator: &[u8] = if std::io::stdout().is_terminal() || is_list { b"\n" } else { b"" };
+    write_stdout(kvs.iter().flat_map(|kv| [&kv.value[..], terminator]).collect::<Vec<_>>().concat())
+}
+
+fn key_values_text(kvs: &[KeyValue], is_wide: bool) -> String {
+    let mut table = Table::new(if is_wide { &["KEY", "VALUE", "REVISION", "CREATED", "VERSION", "LEASE"] } else { &["KEY", "VALUE"] });
+    for kv in kvs {
+        let (key, value) = (escape_bytes(&kv.key), escape_bytes(&kv.value));
+        if is_wide {
+            let numbers =
+                [kv.mod_revision.0.to_string(), kv.create_revision.0.to_string(), kv.version.to_string(), format_lease_id(kv.lease.0)];
+            table.add_row([key, value].into_iter().chain(numbers));
+        } else {
+            table.add_row([key, value]);
+        }
+    }
+    table.render()
+}
+
+/// Write a key
+#[derive(Debug, Args)]
+pub(crate) struct PutArgs {
+    /// Key to write
+    key: OsString,
+    /// Value to write [default: read from standard input]
+    #[arg(allow_hyphen_values = true)]
+    value: Option<OsString>,
+    /// Lease to attach the key to
+    #[arg(long, env = "CONCUR_LEASE", value_parser = parse_lease_id, value_name = "ID")]
+    lease: Option<i64>,
+    /// Also print the previous value
+    #[arg(long, env = "CONCUR_PREVIOUS")]
+    previous: bool,
+    #[command(flatten)]
+    data_args: DataArgs,
+    #[command(flatten)]
+    connect_args: ConnectArgs,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+impl PutArgs {
+    pub(crate) fn run(self) -> CliResult {
+        let value = match &self.value {
+            Some(value) => value.as_encoded_bytes().to_vec(),
+            None => read_value(self.key.as_encoded_bytes())?,
+        };
+        if self.value.is_some() && looks_like_flag(&value) && !std::env::args_os().any(|argument| argument == "--") {
+            print_message(MessageKind::Warning, "the value looks like a flag that `put` does not have; write `--` before it if it is data");
+        }
+
+        block_on(async {
+            let key = self.key.as_encoded_bytes().to_vec().into();
+            let (lease, prev_kv) = (LeaseId(self.lease.unwrap_or(0)), self.previous);
+            let request = Put { key, value: value.into(), lease, prev_kv, ..Default::default() };
+            let store = self.data_args.store(&self.connect_args, &request.key).await?;
+            let (response, metadata) = store.put(request).await?;
+            let revision = response.revision.0;
+            let stamp = Stamp::for_output(&store, &self.output, metadata).await;
+            let value = json!({
+                "revision": revision,
+                "previous": response.prev_kv.as_ref().map(key_value_json),
+                "stamp": stamp.as_ref().map(Stamp::to_json),
+            });
+            self.output.print(&value, |is_wide| {
+                let previous_text = response.prev_kv.as_slice();
+                let previous_text = if previous_text.is_empty() { String::new() } else { key_values_text(previous_text, is_wide) };
+                format!("revision {revision}\n{previous_text}{}", stamp.as_ref().map(Stamp::to_text).unwrap_or_default())
+            })
+        })
+    }
+}
+
+/// Reads the value from standard input. `put KEY=VALUE` is a likely mistake, but scripts may use such keys.
+fn read_value(key: &[u8]) -> CliResult<Vec<u8>> {
+    const USAGE: &str = "`concur put KEY VALUE` takes the value as a separate argument";
+    if std::io::stdin().is_terminal() {
+        print_message(MessageKind::Note, &format!("type the value of `{}`, then Ctrl-D; {USAGE}", escape_bytes(key)));
+    }
+
+    let mut value = Vec::new();
+    let read_result = std::io::stdin().read_to_end(&mut value);
+    read_result.map_err(|error| Failure::new(ExitStatus::InvalidInput, format!("cannot read the value from standard input: {error}")))?;
+    if value.is_empty() && key.contains(&b'=') {
+        print_message(MessageKind::Warning, &format!("the key `{}` gets an empty value; {USAGE}", escape_bytes(key)));
+    } else if value.is_empty() {
+        print_message(MessageKind::Warning, "standard input is empty, so the key gets an empty value; pass '' if you mean that");
+    }
+    Ok(value)
+}
+
+/// Delete a key, or a range of keys
+#[derive(Debug, Args)]
+pub(crate) struct DelArgs {
+    #[command(flatten)]
+    keys: KeyRangeArgs,
+    /// Delete a keyspace's range in each shard separately: not atomically, but without limits
+    #[arg(long, env = "CONCUR_PER_SHARD", requires = "keyspace")]
+    per_shard: bool,
+    /// Also print the previous values
+    #[arg(long, env = "CONCUR_PREVIOUS")]
+    previous: bool,
+    #[command(flatten)]
+    data_args: DataArgs,
+    #[command(flatten)]
+    connect_args: ConnectArgs,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+impl DelArgs {
+    pub(crate) fn run(self) -> CliResult {
+        block_on(async {
+            let (key, range_end) = self.keys.to_etcd_range();
+            let request = DeleteRange { key, range_end, prev_kv: self.previous };
+            let (response, stamp) = self.delete(request).await?;
+            if response.deleted > 0 && std::io::stderr().is_terminal() {
+                print_message(MessageKind::Note, &undo_note(&self.keys, &self.data_args, &self.connect_args, response.revision));
+            }
+
+            let previous: Vec<Value> = response.prev_kvs.iter().map(key_value_json).collect();
+            let value = json!({ "deleted": response.deleted, "previous": previous, "stamp": stamp.as_ref().map(Stamp::to_json) });
+            self.output.print(&value, |is_wide| {
+                let previous_text = if response.prev_kvs.is_empty() { String::new() } else { key_values_text(&response.prev_kvs, is_wide) };
+                format!("deleted {}\n{previous_text}{}", response.deleted, stamp.as_ref().map(Stamp::to_text).unwrap_or_default())
+            })
+        })
+    }
+
+    async fn delete(&self, request: DeleteRange) -> CliResult<(DeleteReply, Option<Stamp>)> {
+        if !self.keys.is_single_key()
+            && let Some(keyspace) = self.data_args.keyspace(&self.connect_args)?
+        {
+            let result = if self.per_shard { keyspace.delete_range_per_shard(request).await } else { keyspace.delete_range(request).await };
+            return Ok((result.map_err(admin::Error::from)?, None));
+        }
+        let store = self.data_args.store(&self.connect_args, &request.key).await?;
+        let (response, metadata) = store.delete_range(request).await?;
+        Ok((response, Stamp::for_output(&store, &self.output, metadata).await))
+    }
+}

@@ -1,0 +1,241 @@
+//! The flags and the output that the commands on a store share. They use the etcd API, or the native API if a namespace is given.
+//!
+//! Each response is printed with a *stamp*: metadata about how it was served.
+
+use crate::connection::ConnectArgs;
+use crate::terminal::exit::{CliResult, MessageKind, print_message};
+use crate::terminal::output::{Format, OutputArgs, insert_bytes};
+use clap::Args;
+use clap::builder::{PossibleValue, TypedValueParser};
+use concur_client::admin::{ResponseMetadata, StoreClient};
+use concur_client::kv::KeyValue;
+use concur_client::{ClientError, Keyspace, admin};
+use concur_core::Freshness;
+use concur_core::internal::prefix_end;
+use serde_json::{Map, Value, json};
+use std::ffi::{OsStr, OsString};
+
+/// The parser of `--level`.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct LevelParser;
+
+impl TypedValueParser for LevelParser {
+    type Value = Freshness;
+
+    fn parse_ref(&self, command: &clap::Command, arg: Option<&clap::Arg>, value: &OsStr) -> Result<Freshness, clap::Error> {
+        let parse = |text: &str| {
+            text.parse().map_err(|_| "expected strong, bounded=2s, causal, monotonic, read-your-writes or eventual".to_owned())
+        };
+        TypedValueParser::parse_ref(&parse, command, arg, value)
+    }
+
+    fn possible_values(&self) -> Option<Box<dyn Iterator<Item = PossibleValue> + '_>> {
+        let value = |level: Freshness| {
+            let name = if matches!(level, Freshness::Bounded(_)) { "bounded=2s" } else { level.name() };
+            PossibleValue::new(name).help(match level {
+                Freshness::Strong => "Linearizable: sees every previously acknowledged write",
+                Freshness::Bounded(_) => "Bounded staleness: sees every write acknowledged at least this long ago",
+                Freshness::Causal => "Sees all reads and writes recorded in the token",
+                Freshness::Monotonic => "Sees all reads recorded in the token",
+                Freshness::ReadYourWrites => "Sees all writes recorded in the token",
+                Freshness::Eventual => "Serializable: one member serves committed state, which may be stale",
+            })
+        };
+        Some(Box::new(Freshness::ALL.into_iter().map(value)))
+    }
+}
+
+/// The metadata of a response: its read level and revision, and the member that served it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Stamp {
+    level: Freshness,
+    revision: i64,
+    member: String,
+    /// Additional fields, which depend on the API.
+    extra_fields: Vec<(&'static str, Value)>,
+    /// The members that have not confirmed a write, if the namespace's execution is `everywhere`.
+    unconfirmed: Option<Vec<String>>,
+}
+
+impl Stamp {
+    /// Returns the stamp to print. The `table` format prints none. In every format, a warning names the members that have not confirmed
+    /// a write.
+    pub(crate) async fn for_output(store: &StoreClient, output: &OutputArgs, metadata: ResponseMetadata) -> Option<Self> {
+        if let Some(names) = metadata.unconfirmed.as_ref().filter(|names| !names.is_empty()) {
+            print_message(MessageKind::Warning, &format!("not confirmed by {}: local reads there may miss the write", names.join(", ")));
+        }
+        if output.format == Format::Table {
+            return None;
+        }
+        let member = store.member_name(&metadata).await;
+
+        let mut extra_fields = Vec::new();
+        if let Some(term) = metadata.term {
+            extra_fields.push(("term", json!(term)));
+        }
+        if let Some(stamp) = metadata.stamp {
+            extra_fields.push(("namespace", json!(stamp.namespace)));
+            extra_fields.push(("epoch", json!(stamp.epoch)));
+            extra_fields.push(("position", json!(stamp.position)));
+            if !stamp.region.is_empty() {
+                extra_fields.push(("region", json!(stamp.region)));
+            }
+        }
+        if !metadata.token.is_empty() {
+            extra_fields.push(("token", json!(metadata.token)));
+        }
+        Some(Self { level: metadata.level, revision: metadata.revision.0, member, extra_fields, unconfirmed: metadata.unconfirmed })
+    }
+
+    pub(crate) fn to_json(&self) -> Value {
+        let mut value = json!({ "level": self.level.to_string(), "revision": self.revision, "node": self.member });
+        self.extra_fields.iter().for_each(|(name, field_value)| value[*name] = field_value.clone());
+        self.unconfirmed.iter().for_each(|names| value["unconfirmed"] = json!(names));
+        value
+    }
+
+    pub(crate) fn to_text(&self) -> String {
+        let extra_text = self.extra_fields.iter().map(|(name, value)| match value {
+            Value::String(text) => format!(", {name} {text}"),
+            other => format!(", {name} {other}"),
+        });
+        let extra_text: String = extra_text.collect();
+        let confirmation = if self.unconfirmed.as_ref().is_some_and(Vec::is_empty) { ", confirmed by every member" } else { "" };
+        format!("{}, revision {}, served by {}{extra_text}{confirmation}\n", self.level, self.revision, self.member)
+    }
+}
+
+/// The `--namespace` flag.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct NamespaceArgs {
+    /// Namespace [default: the primary namespace]
+    #[arg(long, short = 'n', env = "CONCUR_NAMESPACE", value_name = "NAME")]
+    pub(crate) namespace: Option<String>,
+}
+
+impl NamespaceArgs {
+    pub(crate) async fn store(&self, connect_args: &ConnectArgs) -> CliResult<StoreClient> {
+        match &self.namespace {
+            Some(namespace) => Ok(connect_args.admin()?.store(namespace).await?.into()),
+            None => Ok(connect_args.connect(None).await?.into()),
+        }
+    }
+}
+
+/// The flags that select a namespace or a keyspace.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct DataArgs {
+    #[command(flatten)]
+    pub(crate) namespace_args: NamespaceArgs,
+    /// Keyspace, in place of a namespace
+    #[arg(long, env = "CONCUR_KEYSPACE", conflicts_with = "namespace", value_name = "NAME")]
+    pub(crate) keyspace: Option<String>,
+}
+
+impl DataArgs {
+    pub(crate) fn keyspace(&self, connect_args: &ConnectArgs) -> CliResult<Option<Keyspace>> {
+        self.keyspace.as_ref().map(|name| Ok(connect_args.admin()?.keyspace(name)?)).transpose()
+    }
+
+    /// The namespace, or the keyspace's shard for this key.
+    pub(crate) async fn store(&self, connect_args: &ConnectArgs, key: &bytes::Bytes) -> CliResult<StoreClient> {
+        match self.keyspace(connect_args)? {
+            Some(keyspace) => Ok(keyspace.shard(key.clone()).await.map_err(admin::Error::from)?.into()),
+            None => self.namespace_args.store(connect_args).await,
+        }
+    }
+}
+
+/// A key or a range of keys.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct KeyRangeArgs {
+    /// Key, or the start of a range
+    key: OsString,
+    /// End of the range (exclusive)
+    #[arg(conflicts_with_all = ["prefix", "from_key"])]
+    range_end: Option<OsString>,
+    /// Select all keys with the given prefix
+    #[arg(long, env = "CONCUR_PREFIX", conflicts_with = "from_key")]
+    prefix: bool,
+    /// Select all keys greater than or equal to the given key
+    #[arg(long, env = "CONCUR_FROM_KEY")]
+    from_key: bool,
+}
+
+impl KeyRangeArgs {
+    /// Returns `key` and `range_end` in etcd's encoding.
+    pub(crate) fn to_etcd_range(&self) -> (bytes::Bytes, bytes::Bytes) {
+        let key = self.key.as_encoded_bytes().to_vec();
+        let end = match &self.range_end {
+            Some(end) => end.as_encoded_bytes().to_vec(),
+            None if self.prefix => prefix_end(&key),
+            None if self.from_key => vec![0],
+            None => Vec::new(),
+        };
+        // Keys cannot be empty, so the smallest key is a single zero byte.
+        let start_key = if key.is_empty() && !end.is_empty() { vec![0] } else { key };
+        (start_key.into(), end.into())
+    }
+
+    /// The last arguments of a command for the same keys.
+    pub(crate) fn to_arguments(&self) -> Vec<OsString> {
+        let keys = std::iter::once(&self.key).chain(&self.range_end);
+        let resembles_flag = keys.clone().any(|key| key.as_encoded_bytes().starts_with(b"-"));
+        let flags = [self.prefix.then_some("--prefix"), self.from_key.then_some("--from-key"), resembles_flag.then_some("--")];
+        flags.into_iter().flatten().map(OsString::from).chain(keys.cloned()).collect()
+    }
+
+    pub(crate) fn is_single_key(&self) -> bool {
+        self.range_end.is_none() && !self.prefix && !self.from_key
+    }
+
+    pub(crate) fn display_key(&self) -> String {
+        crate::terminal::output::escape_bytes(self.key.as_encoded_bytes())
+    }
+}
+
+/// Whether a watch has failed only because of an outage. If so, prints a warning.
+pub(crate) fn warn_if_interrupted<T>(result: &Result<T, ClientError>) -> bool {
+    let Err(ClientError::NotDone(cause)) = result else { return false };
+    print_message(MessageKind::Warning, &format!("the watch is interrupted, and resumes when a member can serve it: {cause}"));
+    true
+}
+
+/// Converts a key-value pair to JSON.
+pub(crate) fn key_value_json(kv: &KeyValue) -> Value {
+    let mut fields = Map::new();
+    insert_bytes(&mut fields, "key", &kv.key);
+    insert_bytes(&mut fields, "value", &kv.value);
+    fields.insert("create_revision".into(), kv.create_revision.0.into());
+    fields.insert("mod_revision".into(), kv.mod_revision.0.into());
+    fields.insert("version".into(), kv.version.into());
+    fields.insert("lease".into(), format_lease_id(kv.lease.0).into());
+    Value::Object(fields)
+}
+
+/// Formats a lease ID in hexadecimal, or as an empty string if there is no lease.
+pub(crate) fn format_lease_id(id: i64) -> String {
+    if id == 0 { String::new() } else { format!("{id:016x}") }
+}
+
+/// Parses a hexadecimal lease ID.
+pub(crate) fn parse_lease_id(text: &str) -> Result<i64, String> {
+    let digits = text.strip_prefix("0x").unwrap_or(text);
+    let id = u64::from_str_radix(digits, 16).ok().map(u64::cast_signed);
+    id.filter(|&id| id > 0 || concur_client::kv::LeaseId(id).is_private()).ok_or_else(|| "expected a hexadecimal lease ID".into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lease_ids_are_hexadecimal() {
+        assert_eq!(parse_lease_id("0x10"), Ok(16));
+        assert_eq!(parse_lease_id(&format_lease_id(0x1234_5678)), Ok(0x1234_5678));
+        assert_eq!(parse_lease_id(&format_lease_id(-(1 << 62))), Ok(-(1 << 62)), "a key with a TTL has such a lease");
+        for text in ["", "0", "-1", "g", "ffffffffffffffff"] {
+            assert!(parse_lease_id(text).is_err(), "{text}");
+        }
+    }
+}

@@ -1,0 +1,168 @@
+//! `concur watch`: prints the changes to a key or a range of keys.
+//!
+//! The watch resumes after any outage, from the revision after the last one received.
+
+use crate::connection::{ConnectArgs, block_on};
+use crate::data::store::{DataArgs, KeyRangeArgs, warn_if_interrupted};
+use crate::terminal::exit::CliResult;
+use crate::terminal::output::{OutputArgs, escape_bytes, insert_bytes, unless_reader_leaves};
+use bytes::Bytes;
+use clap::Args;
+use concur_client::admin::etcd::EtcdWatch;
+use concur_client::{Change, Keyspace, ShardChange, Watch, WatchCursor, admin};
+use concur_proto::etcdserverpb as pb;
+use concur_proto::mvccpb;
+use concur_proto::mvccpb::event::EventType;
+use serde_json::{Map, Value};
+
+/// Watch a key or a range of keys, and print each change
+#[derive(Debug, Args)]
+pub(crate) struct WatchArgs {
+    #[command(flatten)]
+    keys: KeyRangeArgs,
+    /// Start at this revision [default: the next one]
+    #[arg(long, env = "CONCUR_REVISION", default_value = "0", hide_default_value = true, value_parser = clap::value_parser!(i64).range(0..))]
+    revision: i64,
+    /// Resume a keyspace's watch after the change with this `cursor` in `-o json`; '' starts at the beginning
+    #[arg(long, env = "CONCUR_CURSOR", requires = "keyspace", conflicts_with_all = ["revision", "namespace"])]
+    cursor: Option<WatchCursor>,
+    /// Also print the previous value
+    #[arg(long, env = "CONCUR_PREVIOUS")]
+    previous: bool,
+    /// Exit after this many changes
+    #[arg(long, env = "CONCUR_COUNT", value_parser = clap::value_parser!(u64).range(1..), value_name = "N")]
+    count: Option<u64>,
+    #[command(flatten)]
+    data_args: DataArgs,
+    #[command(flatten)]
+    connect_args: ConnectArgs,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+impl WatchArgs {
+    pub(crate) fn run(self) -> CliResult {
+        block_on(async {
+            let (key, range_end) = self.keys.to_etcd_range();
+            let watch =
+                Watch { key: key.clone(), range_end: range_end.clone(), revision: self.revision.unsigned_abs(), previous: self.previous };
+            if let Some(keyspace) = self.data_args.keyspace(&self.connect_args)? {
+                return self.watch_keyspace(&keyspace, watch).await;
+            }
+            let admin = self.connect_args.admin()?;
+            if let Some(namespace) = &self.data_args.namespace_args.namespace {
+                let store = admin.store(namespace).await?;
+                let mut watcher = store.client().diagnose(store.watch(watch).await).await?;
+                let next_changes = async || {
+                    let mut changes = watcher.next().await;
+                    if warn_if_interrupted(&changes) {
+                        changes = watcher.next_retrying().await;
+                    }
+                    Ok(store.client().diagnose(changes).await?)
+                };
+                return self.print_events(next_changes).await;
+            }
+            let request =
+                pb::WatchCreateRequest { key, range_end, start_revision: self.revision, prev_kv: self.previous, ..Default::default() };
+            let mut watch = EtcdWatch::new(&admin, request);
+            self.print_events(async || Ok(watch.next().await?)).await
+        })
+    }
+
+    async fn watch_keyspace(&self, keyspace: &Keyspace, watch: Watch) -> CliResult {
+        let watcher = match self.cursor.clone() {
+            Some(cursor) => keyspace.resume_watch(watch, cursor).await,
+            None => keyspace.watch(watch).await,
+        };
+        let mut watcher = watcher.map_err(admin::Error::from)?;
+        let next_change = async || {
+            let mut change = watcher.next().await;
+            if warn_if_interrupted(&change) {
+                change = watcher.next_retrying().await;
+            }
+            let ShardChange { shard, change } = change.map_err(admin::Error::from)?;
+            Ok(vec![Event { shard_and_cursor: Some((shard, watcher.cursor().to_string())), ..change.into() }])
+        };
+        self.print_events(next_change).await
+    }
+
+    async fn print_events<E: Into<Event>>(&self, mut next_events: impl AsyncFnMut() -> CliResult<Vec<E>>) -> CliResult {
+        let mut remaining_count = self.count;
+        loop {
+            for event in unless_reader_leaves(next_events()).await??.into_iter().map(E::into) {
+                self.output.print_stream_item(&event_json(&event), |is_wide| event_text(&event, is_wide))?;
+                remaining_count = remaining_count.map(|remaining_count| remaining_count - 1);
+                if remaining_count == Some(0) {
+                    return Ok(());
+                }
+            }
+        }
+    }
+}
+
+/// A change from either API. Only etcd's reports versions and empty previous values.
+struct Event {
+    key: Bytes,
+    value: Option<Bytes>,
+    revision: u64,
+    previous: Option<Bytes>,
+    version: i64,
+    shard_and_cursor: Option<(String, String)>,
+}
+
+impl From<Change> for Event {
+    fn from(Change { key, value, revision, previous }: Change) -> Self {
+        Self { key, value, revision, previous: Some(previous).filter(|previous| !previous.is_empty()), version: 0, shard_and_cursor: None }
+    }
+}
+
+impl From<mvccpb::Event> for Event {
+    fn from(event: mvccpb::Event) -> Self {
+        let mvccpb::KeyValue { key, value, mod_revision, version, .. } = event.kv.unwrap_or_default();
+        let value = (event.r#type != EventType::Delete as i32).then_some(value);
+        Self {
+            key,
+            value,
+            revision: mod_revision.unsigned_abs(),
+            previous: event.prev_kv.map(|kv| kv.value),
+            version,
+            shard_and_cursor: None,
+        }
+    }
+}
+
+fn event_json(event: &Event) -> Value {
+    let kind = if event.value.is_some() { "put" } else { "delete" };
+    let mut fields = Map::new();
+    fields.insert("kind".into(), kind.into());
+    insert_bytes(&mut fields, "key", &event.key);
+    if let Some(value) = &event.value {
+        insert_bytes(&mut fields, "value", value);
+    }
+    fields.insert("revision".into(), event.revision.into());
+    if let Some(previous) = &event.previous {
+        insert_bytes(&mut fields, "previous", previous);
+    }
+    if let Some((shard, cursor)) = event.shard_and_cursor.clone() {
+        fields.extend([("shard".into(), shard.into()), ("cursor".into(), cursor.into())]);
+    }
+    Value::Object(fields)
+}
+
+fn event_text(event: &Event, is_wide: bool) -> String {
+    let kind = if event.value.is_some() { "put" } else { "delete" };
+    let mut text = format!("{:<8}  {kind:<6}  {}", event.revision, escape_bytes(&event.key));
+    if let Some(value) = &event.value {
+        text += &format!("  {}", escape_bytes(value));
+    }
+    if let Some(previous) = &event.previous {
+        text += &format!("  was {}", escape_bytes(previous));
+    }
+    if is_wide && event.version > 0 {
+        text += &format!("  version {}", event.version);
+    }
+    if is_wide && let Some((shard, _)) = &event.shard_and_cursor {
+        text += &format!("  in {shard}");
+    }
+    text + "\n"
+}

@@ -1,0 +1,244 @@
+//! `concur bundle`: writes the nodes' bundles on the operator's machine, and installs one on its node's.
+
+use crate::data::undelete::quote;
+use crate::terminal::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
+use crate::terminal::output::{OutputArgs, records_table};
+use clap::{Args, Subcommand};
+use concur_deploy::{Bundle, BundleKind, Deployment, Destination, Installation, Service, ServiceStart};
+use serde_json::json;
+use std::io::IsTerminal;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+
+/// Write a node's bundle, and install it on its machine
+///
+/// A bundle is one file with a node's configuration, certificate and key. `concur init` writes the first ones.
+#[derive(Debug, Subcommand)]
+pub(crate) enum BundleCommand {
+    Create(CreateArgs),
+    Install(InstallArgs),
+    List(ListArgs),
+}
+
+/// Write new bundles from a deployment's system file
+///
+/// Run it after you add or remove a member, or change a setting of the nodes. The bundles can only join a running cluster, unless you pass
+/// --new-cluster or --restore. A node that has left the file retires once it restarts with a new bundle.
+#[derive(Debug, Args)]
+pub(crate) struct CreateArgs {
+    /// Directory from `concur init`
+    directory: PathBuf,
+    /// Names of the nodes [default: all members]
+    #[arg(value_name = "NODE")]
+    nodes: Vec<String>,
+    /// Directory with your own NAME.pem and NAME.key, for the named nodes or else for the new ones
+    #[arg(long, env = "CONCUR_CERTS", value_name = "DIRECTORY")]
+    certs: Option<PathBuf>,
+    /// Include root's password, so that the nodes found an empty cluster if none has data
+    #[arg(long, env = "CONCUR_NEW_CLUSTER", conflicts_with_all = ["nodes", "restore"])]
+    new_cluster: bool,
+    /// Include root's password, so that the nodes found a cluster from these backups if none has data; give the paths on the nodes
+    #[arg(long, env = "CONCUR_BUNDLE_RESTORE", value_name = "BACKUP,…", value_delimiter = ',', conflicts_with = "nodes")]
+    restore: Vec<PathBuf>,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+/// Install a bundle on this machine
+///
+/// Without --dir, it needs root, and sets up the package's systemd service. A running node reloads its certificates by itself. The command
+/// refuses a damaged or older bundle, another node's or cluster's, and one that would hide existing data.
+#[derive(Debug, Args)]
+pub(crate) struct InstallArgs {
+    /// Bundle file; `-` reads standard input
+    bundle: PathBuf,
+    /// Start or restart the service, and wait until a node that has data is ready; with --dir, run the node in the foreground
+    #[arg(long, env = "CONCUR_START")]
+    start: bool,
+    /// Keep the bundle and the node's data in this directory, without root or systemd
+    #[arg(long, env = "CONCUR_INSTALL_DIR", value_name = "DIRECTORY")]
+    dir: Option<PathBuf>,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+/// List a deployment's bundles, and whether each has today's system file and CAs
+#[derive(Debug, Args)]
+pub(crate) struct ListArgs {
+    /// Directory from `concur init`
+    directory: PathBuf,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+impl BundleCommand {
+    pub(crate) fn run(self) -> CliResult {
+        match self {
+            Self::Create(command) => command.run(),
+            Self::Install(command) => command.run(),
+            Self::List(command) => command.run(),
+        }
+    }
+}
+
+impl CreateArgs {
+    fn run(self) -> CliResult {
+        let kind = if self.new_cluster {
+            BundleKind::NewCluster
+        } else if self.restore.is_empty() {
+            BundleKind::Join
+        } else {
+            BundleKind::Restore(self.restore)
+        };
+        let deployment = Deployment::open(&self.directory)?;
+        let names = deployment.write_bundles(&self.nodes, &kind, self.certs.as_deref())?;
+        let retiring = if self.nodes.is_empty() && kind == BundleKind::Join { deployment.write_retiring_bundles()? } else { Vec::new() };
+        let retiring_commands = install_commands(&deployment, &retiring);
+
+        let commands = [install_commands(&deployment, &names), deployment.apply_commands(kind != BundleKind::Join).into()].concat();
+        let effect = match kind {
+            BundleKind::Join => "They can only join. If the cluster has never run, repeat this command with --new-cluster.",
+            BundleKind::Restore(_) => "If no node has data, they restore the backup, which must be on every machine first.",
+            _ => "If no node has data, they found an empty cluster.",
+        };
+        let has_services = names.iter().all(|name| deployment.service_host(name).is_some());
+        let condition = if has_services { "" } else { " Stop a node that runs from a directory before its line." };
+
+        let paths = Vec::from_iter(names.iter().map(|name| deployment.bundle_path(name).display().to_string()));
+        let value = json!({ "kind": kind.name(), "bundles": paths, "commands": commands, "retiring_commands": retiring_commands });
+        self.output.print(&value, |_| {
+            let mut text = format!("Wrote bundles for {}. {effect}\n", names.join(", "));
+            text += &retirement_instructions(&deployment, &retiring);
+            text + &format!("Install the members' bundles one at a time.{condition}\n{}", chained_command_lines(&commands))
+        })
+    }
+}
+
+impl InstallArgs {
+    fn run(self) -> CliResult {
+        let bundle = self.read_bundle()?;
+        let destination = match &self.dir {
+            Some(directory) => Destination::Directory(directory.clone()),
+            None => Destination::Service(Service::find()?),
+        };
+        let installation = concur_deploy::install(&bundle, &destination)?;
+        for warning in &installation.warnings {
+            print_message(MessageKind::Warning, warning);
+        }
+
+        let mut service_start = None;
+        if let Destination::Service(service) = &destination {
+            let result = if self.start { service.start(&installation.bundle).map(Some) } else { service.reload().map(|()| None) };
+            service_start = result.map_err(|error| Failure::from(error).with_context("the bundle is installed, but systemd failed"))?;
+        }
+        self.print(&installation, service_start)?;
+
+        if service_start == Some(ServiceStart::NotReady) {
+            let message =
+                "the node is not ready two minutes after its start. Restart no running node until `concur status` shows it healthy";
+            return Err(Failure::new(ExitStatus::Unhealthy, message));
+        }
+        match &self.dir {
+            Some(directory) if self.start => Err(run_in_foreground(directory)),
+            _ => Ok(()),
+        }
+    }
+
+    fn read_bundle(&self) -> CliResult<Bundle> {
+        if self.bundle != Path::new("-") {
+            return Ok(Bundle::open(&self.bundle)?);
+        }
+        if std::io::stdin().is_terminal() {
+            return Err(Failure::new(ExitStatus::UsageError, "`-` reads the bundle from standard input: add `< NAME.tar` to the command"));
+        }
+        Ok(Bundle::read(std::io::stdin().lock())?)
+    }
+
+    fn print(&self, installation: &Installation, service_start: Option<ServiceStart>) -> CliResult {
+        let start_command = match &self.dir {
+            Some(directory) => format!("concur serve --bundle {}", quote(directory.as_os_str())),
+            None => "systemctl enable --now --no-block concur".into(),
+        };
+        let next_step = match service_start {
+            Some(ServiceStart::Restarted) => "The node has restarted, and is ready.".into(),
+            Some(_) => "The node is starting; `journalctl -u concur` shows its log.".into(),
+            None if self.start => "The node is starting.".into(),
+            None if installation.is_first => format!("Start the node with `{start_command}`."),
+            None if installation.needs_restart => "Restart the node, so that it takes its new settings.".into(),
+            None => "A running node reloads its certificates by itself.".to_owned(),
+        };
+
+        let founding = match installation.bundle.kind() {
+            _ if !installation.bundle.may_found() => "",
+            BundleKind::Restore(_) => " If no listed node has data, the nodes will restore the backup.",
+            _ => " If no listed node has data, the nodes will create an empty cluster.",
+        };
+
+        let node = installation.bundle.node();
+        let data_dir = installation.bundle.data_dir().display().to_string();
+        let value = json!({
+            "node": node,
+            "data_dir": data_dir,
+            "may_found": installation.bundle.may_found(),
+            "needs_restart": installation.needs_restart && !self.start,
+            "started": self.start,
+        });
+        self.output.print(&value, |_| format!("Installed the bundle of {node}, whose data is in {data_dir}. {next_step}{founding}\n"))
+    }
+}
+
+impl ListArgs {
+    fn run(self) -> CliResult {
+        let mut records = Vec::new();
+        for bundle in Deployment::open(&self.directory)?.bundles()? {
+            let kind = bundle.kind.as_ref().map(BundleKind::name);
+            let state = match kind {
+                None => "missing",
+                Some(_) if bundle.is_current => "current",
+                Some(_) => "outdated",
+            };
+            records.push(json!({ "node": bundle.node, "kind": kind, "state": state, "file": bundle.path.display().to_string() }));
+        }
+        self.output.print(&json!(records), |_| records_table(&records, &["node", "kind", "state", "file"]))
+    }
+}
+
+/// The commands that install these nodes' bundles and start them.
+pub(crate) fn install_commands(deployment: &Deployment, nodes: &[String]) -> Vec<String> {
+    nodes.iter().map(|node| deployment.install_command(node, true)).collect()
+}
+
+/// Tells the operator to install the retiring bundles of these nodes.
+pub(crate) fn retirement_instructions(deployment: &Deployment, nodes: &[String]) -> String {
+    let mut text = String::new();
+    for node in nodes {
+        let command = deployment.install_command(node, true);
+        text += &format!("{node} has left the file. If it still runs, retire it first, and stop it once it is ready:\n  {command}\n");
+    }
+    text
+}
+
+/// Indents commands, without a prompt, so that they can be pasted together.
+pub(crate) fn command_lines(commands: &[String]) -> String {
+    commands.iter().map(|command| format!("  {command}\n")).collect()
+}
+
+/// Like [`command_lines`], but a failed command skips the rest, so that one fault does not stop every node.
+pub(crate) fn chained_command_lines(commands: &[String]) -> String {
+    // A command that runs in the background has no result to wait for.
+    if commands.is_empty() || commands.iter().any(|command| command.ends_with('&')) {
+        return command_lines(commands);
+    }
+    format!("  {}\n", commands.join(" &&\n  "))
+}
+
+/// Replaces this process with `concur serve`, which reads its own variables. It returns only if that fails.
+fn run_in_foreground(directory: &Path) -> Failure {
+    let mut flag = std::ffi::OsString::from("--bundle=");
+    flag.push(directory);
+    let error = match std::env::current_exe() {
+        Ok(program) => std::process::Command::new(program).arg0("concur").arg("serve").arg(flag).exec(),
+        Err(error) => error,
+    };
+    Failure::new(ExitStatus::Failure, format!("the bundle is installed, but the node cannot be started: {error}"))
+}

@@ -1,0 +1,7 @@
+//! Health: the commands that show a cluster's state and its load.
+//!
+//! `concur-client` gathers the reports, in `admin/health`.
+
+pub(crate) mod console;
+pub(crate) mod insight;
+pub(crate) mod status;

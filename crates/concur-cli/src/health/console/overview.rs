@@ -1,0 +1,229 @@
+//! [`Overview`] joins the nodes' measurements with the directory's listing and the findings of the health model.
+
+use crate::audit::evidence::{join, rule_text};
+use crate::health::status::DIRECTORY_NAME;
+use crate::terminal::output::state_name;
+use concur_client::admin::{ReportedFinding, Verdict};
+use concur_client::directory::{ClusterView, KeyspaceView, NamespaceState, NamespaceView, NodeState, Placement, Survival};
+use concur_core::MemberState;
+use concur_core::internal::pluralise;
+use concur_measure::ClusterMeasurements;
+use concur_measure::{Latencies, Merge, NamespaceMeasurements, NodeMeasurements};
+use concur_proto::concur::admin::v1::{Finding, NamespaceHealth, StatusResponse};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// The period that rates and latencies cover.
+pub(super) const WINDOW: Duration = Duration::from_secs(10);
+
+/// What the console shows of the directory, and of the cluster's health.
+#[derive(Debug, Default)]
+pub(super) struct Listing {
+    pub(super) findings: Vec<Finding>,
+    pub(super) verdict: Verdict,
+    /// The nodes that are joining, draining or leaving.
+    pub(super) node_states: BTreeMap<String, &'static str>,
+    pub(super) namespaces: BTreeMap<String, ListedNamespace>,
+    pub(super) keyspaces: Vec<KeyspaceView>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct ListedNamespace {
+    pub(super) state: &'static str,
+    pub(super) strategy: String,
+    pub(super) voters: Vec<String>,
+    pub(super) placement: String,
+    /// The present move, and the planned ones.
+    pub(super) moves: Vec<String>,
+    pub(super) health: NamespaceHealth,
+}
+
+/// A cluster at one moment. Nodes and namespaces with a problem come first.
+pub(super) struct Overview<'a> {
+    pub(super) nodes: Vec<Node<'a>>,
+    pub(super) namespaces: Vec<Namespace<'a>>,
+    pub(super) keyspaces: &'a [KeyspaceView],
+    pub(super) verdict: Verdict,
+    pub(super) listing_error: Option<String>,
+}
+
+pub(super) struct Node<'a> {
+    pub(super) name: &'a str,
+    pub(super) region: &'a str,
+    pub(super) state: &'static str,
+    /// `None` if it is unreachable.
+    pub(super) measured: Option<&'a NodeMeasurements>,
+    pub(super) led_count: usize,
+    pub(super) problem: Option<String>,
+}
+
+#[derive(Default)]
+pub(super) struct Namespace<'a> {
+    pub(super) name: &'a str,
+    pub(super) strategy: &'a str,
+    pub(super) epoch: u64,
+    /// Empty if it has none, or its strategy is leaderless.
+    pub(super) leader: &'a str,
+    pub(super) voters: Vec<&'a str>,
+    pub(super) listed: Option<&'a ListedNamespace>,
+    /// The requests by client region.
+    pub(super) clients: BTreeMap<&'a str, Requests>,
+    pub(super) is_unavailable: bool,
+    /// Whether one of its findings is more than a warning.
+    pub(super) has_error: bool,
+    pub(super) problem: Option<String>,
+}
+
+#[derive(Default)]
+pub(super) struct Requests {
+    pub(super) writes: Latencies,
+    pub(super) reads: Latencies,
+    pub(super) per_s: f64,
+    pub(super) failed_per_s: f64,
+}
+
+impl Listing {
+    pub(super) fn of(view: &ClusterView, health: &StatusResponse) -> Self {
+        let verdict = Verdict::of(health, health.nodes.len());
+        let mut listing = Self { verdict, findings: health.findings.clone(), keyspaces: view.keyspaces.clone(), ..Self::default() };
+        for node in &view.nodes {
+            let state = match node.state {
+                NodeState::Active if node.has_joined || !view.has_directory => continue,
+                NodeState::Active => "joining",
+                NodeState::Draining => "draining",
+                _ => "leaving",
+            };
+            listing.node_states.insert(node.name.clone(), state);
+        }
+        let namespaces = view.namespaces.iter().filter(|namespace| namespace.state != NamespaceState::Abandoned);
+        listing.namespaces = namespaces.map(|namespace| (namespace.name.clone(), ListedNamespace::of(namespace))).collect();
+        for planned in &view.moves {
+            let [from, to] = [("from", &planned.from), ("to", &planned.to)].map(|(word, node)| Some(format!(" {word} {}", node.as_ref()?)));
+            let text = format!("planned{}{}: {}", from.unwrap_or_default(), to.unwrap_or_default(), planned.reason);
+            listing.namespaces.entry(planned.namespace.clone()).and_modify(|namespace| namespace.moves.push(text));
+        }
+        for namespace in health.namespaces.iter().filter(|namespace| namespace.name != DIRECTORY_NAME) {
+            let listed = listing.namespaces.entry(namespace.name.clone()).or_default();
+            listed.state = state_name(view.namespace(&namespace.name).map_or(NamespaceState::Ready, |it| it.state), namespace.health());
+            listed.health = namespace.health();
+        }
+        listing
+    }
+}
+
+impl ListedNamespace {
+    fn of(namespace: &NamespaceView) -> Self {
+        let chooser = match namespace.spec.placement {
+            Placement::Planned { replicas, survive: Survival::Region } => format!("{replicas} replicas that survive a region"),
+            Placement::Planned { replicas, .. } => pluralise(replicas as usize, "replica"),
+            _ => "pinned".into(),
+        };
+        Self {
+            state: namespace.state.as_str(),
+            strategy: namespace.strategy.clone(),
+            voters: namespace.voters.clone(),
+            placement: format!("{chooser}, in {}", rule_text(&namespace.spec.regions)),
+            moves: (!namespace.target.is_empty()).then(|| format!("to {}", join(&namespace.target))).into_iter().collect(),
+            ..Self::default()
+        }
+    }
+}
+
+impl<'a> Overview<'a> {
+    pub(super) fn new(measurements: &'a ClusterMeasurements, listing: &'a Listing, listing_error: Option<&str>) -> Self {
+        let mut views = measurements.namespaces();
+        for name in listing.namespaces.keys() {
+            views.entry(name).or_default();
+        }
+        let is_down = |name: &str| measurements.unreachable.iter().any(|node| node.name == name);
+        let namespace = |(name, views): (&'a str, Vec<_>)| {
+            let texts = listing.findings.iter().filter(|finding| finding.namespace == name).map(ReportedFinding::text);
+            let problem = texts.reduce(|first, next| format!("{first}; {next}"));
+            let has_error = listing.findings.iter().any(|finding| finding.namespace == name && finding.is_error());
+            Namespace { problem, has_error, ..Namespace::new(name, &views, listing.namespaces.get(name), is_down) }
+        };
+        let mut namespaces: Vec<_> = views.into_iter().map(namespace).collect();
+        namespaces.sort_by_key(|it| (!it.is_unavailable, it.problem.is_none(), it.listed.is_none_or(|listed| listed.moves.is_empty())));
+        let worst_cause = |name: &String| {
+            let finding = listing.findings.iter().find(|finding| finding.node == *name)?;
+            Some(finding.cause.trim_start_matches("node_").replace('_', " "))
+        };
+        let node = |(name, region, measured): (&'a String, &'a String, Option<&'a NodeMeasurements>)| Node {
+            name,
+            region,
+            state: listing.node_states.get(name).copied().unwrap_or("up"),
+            measured,
+            led_count: namespaces.iter().filter(|namespace| namespace.leader == name).count(),
+            problem: worst_cause(name).or_else(|| measured.is_none().then(|| "unreachable".into())),
+        };
+        let unreachable = measurements.unreachable.iter().map(|node| (&node.name, &node.region, None));
+        let mut nodes: Vec<_> = unreachable.chain(measurements.nodes.iter().map(|it| (&it.name, &it.region, Some(it)))).map(node).collect();
+        nodes.sort_by_key(|node| (node.measured.is_some(), node.problem.is_none(), node.name.len()));
+        let listing_error = listing_error.map(|error| format!("the findings, placements and moves may be old: {error}"));
+        Self { nodes, namespaces, keyspaces: &listing.keyspaces, verdict: listing.verdict.clone(), listing_error }
+    }
+}
+
+impl<'a> Namespace<'a> {
+    fn new(
+        name: &'a str,
+        views: &[(&'a NodeMeasurements, &'a NamespaceMeasurements)],
+        listed: Option<&'a ListedNamespace>,
+        is_down: impl Fn(&str) -> bool,
+    ) -> Self {
+        let mut namespace = Self { name, listed, ..Self::default() };
+        if let Some(listed) = listed {
+            (namespace.strategy, namespace.voters) = (&listed.strategy, listed.voters.iter().map(String::as_str).collect());
+        }
+        let has_leader = |view: &NamespaceMeasurements| !view.leader.is_empty() && !is_down(&view.leader);
+        let newest = views.iter().max_by_key(|(node, view)| (view.epoch, has_leader(view), view.leader == node.name));
+        if let Some((_, view)) = newest {
+            let is_leaderless =
+                crate::start::serve::parse_strategy(Some(&view.strategy)).is_ok_and(|strategy| !strategy.0.traits.has_leader);
+            namespace.strategy = &view.strategy;
+            namespace.epoch = view.epoch;
+            namespace.leader = if has_leader(view) && !is_leaderless { &view.leader } else { "" };
+            namespace.voters =
+                view.members.iter().filter(|member| member.role == MemberState::Voter).map(|member| member.name.as_str()).collect();
+        }
+        for (node, view) in views {
+            let failure_count = view.traffic.refused + view.traffic.failed;
+            if failure_count > 0 {
+                namespace.clients.entry(&node.region).or_default().failed_per_s += per_second(failure_count, view.window_ms);
+            }
+            for row in &view.traffic.regions {
+                let requests = namespace.clients.entry(if row.region.is_empty() { &node.region } else { &row.region }).or_default();
+                requests.writes.merge(&row.writes);
+                requests.reads.merge(&row.reads);
+                requests.per_s += per_second(row.request_count(), view.window_ms);
+            }
+        }
+        namespace.is_unavailable = listed.is_some_and(|listed| matches!(listed.health, NamespaceHealth::NoQuorum | NamespaceHealth::Lost));
+        namespace
+    }
+
+    pub(super) fn state(&self) -> &'static str {
+        match self.listed.map_or("ready", |listed| listed.state) {
+            _ if self.is_unavailable => "unavailable",
+            "ready" if self.has_error => "degraded",
+            state => state,
+        }
+    }
+
+    pub(super) fn requests_per_s(&self) -> f64 {
+        self.clients.values().map(|requests| requests.per_s).sum()
+    }
+}
+
+impl Requests {
+    pub(super) fn add(&mut self, other: &Self) {
+        self.writes.merge(&other.writes);
+        self.reads.merge(&other.reads);
+        self.per_s += other.per_s;
+        self.failed_per_s += other.failed_per_s;
+    }
+}
+
+pub(super) fn per_second(count: u64, window_ms: u64) -> f64 {
+    count as f64 * 1e3 / window_ms.max(1000) as f64
+}

@@ -1,0 +1,125 @@
+//! `concur region`: the regions in which nodes may be.
+
+use crate::connection::block_on;
+use crate::terminal::directory_args::{ListArgs, RequestArgs};
+use crate::terminal::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
+use crate::terminal::flag_sources::FlagSources;
+use crate::terminal::output::{Table, or_dash};
+use clap::{Args, Subcommand};
+use concur::regions;
+use concur_client::admin::Admin;
+use concur_client::directory::{ClusterView, DirectoryRequest, RegionRule, RegionView};
+use serde_json::{Value, json};
+
+/// Add and list the regions of a running cluster
+#[derive(Debug, Subcommand)]
+pub(crate) enum RegionCommand {
+    /// Add a region, or set its jurisdictions
+    Add(AddArgs),
+    /// List the regions with their jurisdictions and nodes
+    List(ListArgs),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct AddArgs {
+    #[command(flatten)]
+    sources: FlagSources,
+    /// Name of the region
+    name: String,
+    /// Jurisdictions that the region is in [default: those of the cloud region of that name]
+    #[arg(long, env = "CONCUR_JURISDICTION", value_delimiter = ',', value_name = "NAME,…")]
+    jurisdiction: Vec<String>,
+    #[command(flatten)]
+    request: RequestArgs,
+}
+
+impl RegionCommand {
+    pub(crate) fn run(self) -> CliResult {
+        match self {
+            Self::Add(args) => block_on(args.run()),
+            Self::List(args) => block_on(list(args)),
+        }
+    }
+}
+
+impl AddArgs {
+    async fn run(self) -> CliResult {
+        let Self { sources, name, jurisdiction: mut jurisdictions, request } = self;
+        if let Some(contradiction) = find_contradiction(&name, &jurisdictions) {
+            if sources.is_from_environment("jurisdiction") {
+                let message = format!("{contradiction}: unset CONCUR_JURISDICTION, or pass --jurisdiction to overrule the catalog");
+                return Err(Failure::new(ExitStatus::UsageError, message));
+            }
+            print_message(MessageKind::Warning, &contradiction);
+        }
+        let admin = request.admin()?;
+        // The catalog must not override jurisdictions that an operator has set.
+        let is_declared = |region: &RegionView| region.name == name && !region.jurisdictions.is_empty();
+        if jurisdictions.is_empty() && !admin.send(DirectoryRequest::list()).await?.regions.iter().any(is_declared) {
+            jurisdictions = infer_jurisdictions(&name)?;
+        }
+        let view = admin.send(request.prepare(DirectoryRequest::add_region(&name, jurisdictions))).await?;
+        if let Some(other) = view.regions.iter().find(|region| region.name != name && region.name.eq_ignore_ascii_case(&name)) {
+            print_message(MessageKind::Warning, &format!("`{name}` and `{}` are two regions; use the spelling of your nodes", other.name));
+        }
+
+        let region = view.regions.iter().find(|region| region.name == name);
+        let jurisdictions = or_dash(&region.map(|region| region.jurisdictions.join(",")).unwrap_or_default());
+        let value = region.map_or(Value::Null, |region| region_json(&view, region));
+        request.print(&view, value, &format!("region {name}   jurisdictions {jurisdictions}"))
+    }
+}
+
+/// Prints a suggestion if a rule names a regulation, unless the cluster has a jurisdiction of that name.
+pub(crate) async fn suggest_jurisdiction(admin: &Admin, rule: Option<&RegionRule>) {
+    if let Some(rule @ RegionRule::Jurisdiction(name)) = rule
+        && let Some(regulation) = concur::Regulation::find(name)
+        && let Ok(view) = admin.send(DirectoryRequest::list()).await
+        && !view.regions.iter().any(|region| rule.allows(&region.name, &region.jurisdictions))
+    {
+        print_message(MessageKind::Note, &regulation.suggestion());
+    }
+}
+
+/// Describes a jurisdiction that the catalog knows, and in which it does not place this region.
+fn find_contradiction(name: &str, jurisdictions: &[String]) -> Option<String> {
+    let region = regions::find(name)?;
+    let is_in_catalog = |jurisdiction: &&String| regions::all().iter().any(|other| other.is_in(jurisdiction));
+    let jurisdiction = jurisdictions.iter().filter(is_in_catalog).find(|jurisdiction| !region.is_in(jurisdiction))?;
+    Some(format!("the catalog has {name} as {region}, which is not in {jurisdiction}"))
+}
+
+/// Returns the catalog's jurisdictions, and prints how the name was understood.
+fn infer_jurisdictions(name: &str) -> CliResult<Vec<String>> {
+    if let Some(ambiguity) = regions::ambiguity(name) {
+        return Err(Failure::new(ExitStatus::InvalidInput, format!("the region {ambiguity}; choose another name, or pass --jurisdiction")));
+    }
+    let Some(region) = regions::find(name) else {
+        print_message(
+            MessageKind::Note,
+            &format!("{name} is not a known cloud region, so it is in no jurisdiction; --jurisdiction sets one"),
+        );
+        return Ok(Vec::new());
+    };
+    print_message(MessageKind::Note, &format!("{name} is taken for {region}; if it is elsewhere, repeat the command with --jurisdiction"));
+    Ok(region.jurisdictions())
+}
+
+async fn list(args: ListArgs) -> CliResult {
+    let view = args.fetch().await?;
+    args.output.print(&view.regions.iter().map(|region| region_json(&view, region)).collect(), |_| {
+        let mut table = Table::new(&["NAME", "JURISDICTIONS", "NODES"]);
+        for region in &view.regions {
+            table.add_row([region.name.clone(), or_dash(&region.jurisdictions.join(",")), or_dash(&nodes_in(&view, region).join(","))]);
+        }
+        table.render()
+    })
+}
+
+fn region_json(view: &ClusterView, region: &RegionView) -> Value {
+    json!({ "name": region.name, "jurisdictions": region.jurisdictions, "nodes": nodes_in(view, region) })
+}
+
+fn nodes_in<'a>(view: &'a ClusterView, region: &RegionView) -> Vec<&'a str> {
+    view.nodes.iter().filter(|node| node.region == region.name).map(|node| node.name.as_str()).collect()
+}

@@ -1,0 +1,135 @@
+//! `concur namespace restore`: brings namespaces back from backups into a running cluster.
+
+pub(crate) mod export;
+pub(crate) mod import;
+
+use crate::backup::files::{BackupReaderArgs, parse_renaming, remove_temporary_files_on_signal};
+use crate::backup::storage::LocationParser;
+use crate::connection::{ConnectArgs, block_on, parse_timeout};
+use crate::terminal::exit::{CliResult, Failure, MessageKind, print_message};
+use crate::terminal::output::OutputArgs;
+use clap::Args;
+use concur::shard_names::fold_shard_messages;
+use concur_backup::BackupLocation;
+use concur_client::admin::{RestoreOptions, RestoreReport, SavedBackup};
+use concur_client::directory::DirectoryRequest;
+use serde_json::{Value, json};
+use std::path::PathBuf;
+use std::time::Duration;
+
+#[derive(Debug, Args)]
+pub(crate) struct NamespaceRestoreArgs {
+    /// Name of the namespace in the backup
+    #[arg(required_unless_present_any = ["all", "keyspace"])]
+    name: Option<String>,
+    /// Restore every namespace, and the regions and operators
+    #[arg(long, env = "CONCUR_RESTORE_ALL", conflicts_with_all = ["name", "new_name"])]
+    all: bool,
+    /// Restore this keyspace's shards and routes
+    #[arg(long, env = "CONCUR_RESTORE_KEYSPACE", conflicts_with_all = ["name", "new_name", "all"], value_name = "NAME")]
+    keyspace: Option<String>,
+    /// URL, directory or tar file that `concur backup save` wrote, or `-` for standard input; repeat it for several backups
+    #[arg(long, env = "CONCUR_RESTORE_FROM", required_unless_present = "accept_gaps", value_parser = LocationParser, value_name = "BACKUP")]
+    from: Vec<BackupLocation>,
+    /// Restore nothing, but accept what earlier restores have not brought back, so that `concur status` no longer reports it
+    #[arg(long, env = "CONCUR_ACCEPT_GAPS", conflicts_with_all = ["from", "new_name"])]
+    accept_gaps: bool,
+    /// Restore it under this name
+    #[arg(long = "as", env = "CONCUR_RESTORE_AS", value_name = "NAME")]
+    new_name: Option<String>,
+    /// Replace the data of existing namespaces
+    #[arg(long, env = "CONCUR_YES")]
+    yes: bool,
+    /// Leave existing namespaces alone
+    #[arg(long, env = "CONCUR_SKIP_EXISTING")]
+    skip_existing: bool,
+    /// Accept snapshots from different cuts, which may have partial transactions or make both keyspaces of a copy writable
+    #[arg(long, env = "CONCUR_ALLOW_MIXED_CUTS")]
+    allow_mixed_cuts: bool,
+    /// Replace a region's name in the saved residency rules
+    #[arg(long, env = "CONCUR_RENAME_REGION", value_delimiter = ',', value_parser = parse_renaming, value_name = "OLD=NEW,…")]
+    rename_region: Vec<(String, String)>,
+    /// Ignore the saved residency rule of these namespaces
+    #[arg(long, env = "CONCUR_LIFT_RESIDENCY_RULE", value_delimiter = ',', value_name = "NAMESPACE,…")]
+    lift_residency_rule: Vec<String>,
+    /// Another cluster's audit log, in which to look for erasures that the restore undoes
+    #[arg(long, env = "CONCUR_AUDIT_LOG", value_name = "FILE")]
+    audit_log: Option<PathBuf>,
+    /// Maximum time to wait for each namespace after its upload, in seconds or with a unit
+    #[arg(long, env = "CONCUR_WAIT_TIME", value_parser = parse_timeout, default_value = "10min", value_name = "DURATION")]
+    wait_time: Duration,
+    #[command(flatten)]
+    reader: BackupReaderArgs,
+    #[command(flatten)]
+    connect_args: ConnectArgs,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+impl NamespaceRestoreArgs {
+    pub(crate) fn run(self) -> CliResult {
+        if self.accept_gaps {
+            return block_on(self.accept());
+        }
+        remove_temporary_files_on_signal();
+        let mut options = self.reader.download_options();
+        (options.namespace, options.keyspace) = (self.name.clone().filter(|_| !self.all), self.keyspace.clone());
+        let backups = self.reader.open(&self.from, &options, false)?;
+        for (location, backup) in self.from.iter().zip(&backups) {
+            if let Some((_, BackupLocation::LATEST)) = location.split() {
+                print_message(MessageKind::Note, &format!("the latest good backup is {}", backup.name));
+            }
+        }
+        block_on(self.restore(backups))
+    }
+
+    async fn accept(self) -> CliResult {
+        let name = self.name.or(self.keyspace).filter(|_| !self.all);
+        let admin = self.connect_args.admin()?;
+        admin.send(DirectoryRequest::accept_restore_gaps(name.clone())).await?;
+
+        let open_receipts = Vec::from_iter(admin.reopened_receipts(name.as_deref()).await?.keys().map(|id| format!("{id:x}")));
+        if !open_receipts.is_empty() {
+            let warning = format!(
+                "erased keys may be live, so these receipts stay open until `concur erase --from` repeats them: {}",
+                open_receipts.join(", ")
+            );
+            print_message(MessageKind::Warning, &warning);
+        }
+        let value = json!({ "accepted": name, "open_receipts": open_receipts });
+        self.output.print(&value, |_| format!("accepted the gaps of {}\n", name.as_deref().unwrap_or("all restores")))
+    }
+
+    async fn restore(self, backups: Vec<SavedBackup>) -> CliResult {
+        let options = RestoreOptions {
+            namespace: self.name.filter(|_| !self.all),
+            keyspace: self.keyspace,
+            new_name: self.new_name,
+            replace: self.yes,
+            skip_existing: self.skip_existing,
+            allow_mixed_cuts: self.allow_mixed_cuts,
+            renamed_regions: self.rename_region.into_iter().collect(),
+            lifted_namespaces: self.lift_residency_rule.into_iter().collect(),
+            audit_log: self.audit_log,
+            wait_time: Some(self.wait_time),
+        };
+        let RestoreReport { restored, failed, operators, warnings, undone_erasures, .. } =
+            self.connect_args.admin()?.restore(&backups, &options).await?;
+        let namespaces: Value = restored
+            .iter()
+            .map(|namespace| json!({ "name": namespace.name, "voters": namespace.voters, "epoch": namespace.epoch }))
+            .collect();
+        let errors: Value = failed.iter().map(|(name, error)| (name.clone(), error.to_string())).collect();
+        let value = json!({
+            "restored": namespaces, "failed": errors, "operators": operators, "warnings": warnings,
+            "undone_erasures": crate::audit::evidence::undone_erasures_json(&undone_erasures),
+        });
+        self.output.print(&value, |_| {
+            let lines = restored.iter().map(|namespace| format!("restored {} on {}\n", namespace.name, namespace.voters.join(", ")));
+            lines.chain(operators.iter().map(|name| format!("restored the operator {name}\n"))).collect()
+        })?;
+        let message =
+            fold_shard_messages(failed.iter().map(|(name, error)| (name.as_str(), format!("{name} is not restored: {error}")))).join("\n");
+        failed.into_values().next().map_or(Ok(()), |first| Err(Failure::from(first).with_message(message)))
+    }
+}

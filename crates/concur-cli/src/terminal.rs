@@ -1,0 +1,12 @@
+//! What all commands share: parsing, help, input, output and exit codes.
+
+pub(crate) mod confirmation;
+pub(crate) mod directory_args;
+pub(crate) mod exit;
+pub(crate) mod flag_sources;
+pub(crate) mod help;
+pub(crate) mod local_paths;
+pub(crate) mod output;
+pub(crate) mod shell;
+pub(crate) mod syntax;
+pub(crate) mod text_file;
