@@ -1,7 +1,14 @@
 //! In-process members. Each runs on its own thread with its own runtime.
 
-use crate::group_observer::GroupObserver;
-use crate::partial_readiness::QuorumLost;
+pub(crate) mod changes;
+pub(crate) mod error;
+pub(crate) mod group_observer;
+pub(crate) mod member_lookup;
+pub(crate) mod partial_readiness;
+pub(crate) mod store;
+
+use crate::cluster::group_observer::GroupObserver;
+use crate::cluster::partial_readiness::QuorumLost;
 use crate::{Registry, RunError, System};
 use concur_core::{Freshness, MemberState, StateMachine};
 use concur_kv_service::StoreHandle;
@@ -324,7 +331,7 @@ impl<M> RunningMember<M> {
         #[cfg(feature = "serve")]
         let client_addresses = node.borrow().client_addresses.clone();
         #[cfg(feature = "serve")]
-        endpoint.set_member(Arc::new(crate::referral_policy::ReferralPolicy::new(&name, &security, node.clone())));
+        endpoint.set_member(Arc::new(crate::start::referral_policy::ReferralPolicy::new(&name, &security, node.clone())));
         Ok(Self {
             name,
             node,

@@ -51,7 +51,7 @@ impl Directory {
         if request.is_creation() {
             let not_a_member = || DirectoryError::NotReady("only a member of the primary namespace can create a namespace".into());
             if let Some(store) = self.0.primary_entry().ok_or_else(not_a_member)?.service::<StoreHandle>() {
-                let deadline = Instant::now() + crate::store::REQUEST_TIMEOUT;
+                let deadline = Instant::now() + crate::cluster::store::REQUEST_TIMEOUT;
                 initial_commands = store.protection_commands(deadline).await.map_err(|_| Refused::Expired)?;
             }
             if !initial_commands.is_empty() && !is_dry_run && self.0.prepare_operators(&request).await? {

@@ -46,70 +46,24 @@
 
 mod aliases;
 pub mod apply;
-mod builder;
-mod byte_machine;
 mod cluster;
-mod cluster_changes;
-mod cluster_error;
-mod comparison;
 pub mod directory;
-mod explanations;
-mod finding;
-mod group_observer;
-mod group_spec;
-mod keyspace;
-mod known_strategies;
-mod launch;
-mod member_lookup;
-mod need;
-mod node_address;
-#[cfg(feature = "serve")]
-mod node_list;
-mod node_options;
-mod node_settings;
+mod file;
 #[cfg(feature = "serve")]
 pub mod offline;
-mod partial_readiness;
-mod placement;
 pub mod places;
 mod prediction;
-mod prices;
-#[cfg(feature = "serve")]
-mod referral_policy;
 pub mod regions;
-mod registry;
-mod regulation;
-mod round_trips;
-mod run_error;
-mod scenario;
-mod schema;
-mod security;
-mod serialize;
-#[cfg(feature = "serve")]
-mod serve_options;
-mod server_plan;
-mod settings;
-mod spelling;
-#[cfg(feature = "serve")]
-mod standalone;
-mod store;
+mod start;
 mod system;
-mod toml_reader;
-mod toml_writer;
 pub mod tree;
 pub mod typed;
 mod validation;
-mod workload_sample;
 
 pub use aliases::*;
 pub use apply::{Observed, Plan, plan};
-#[cfg(feature = "serve")]
-pub use builder::OneMember;
-pub use builder::{AllMembers, Builder};
-pub use byte_machine::{MachineContext, PrivateDirectory};
+pub use cluster::error::ClusterError;
 pub use cluster::{Cluster, RunningMember, StopReason};
-pub use cluster_error::ClusterError;
-pub use comparison::Comparison;
 pub use concur_core::{ApplyContext, Change, Consistency, Corrupt, Footprint, Frontier, ReplicaId, Span, StateMachine, Strategy};
 pub use concur_core::{ApplyStep, EpochContext, Loader, ReplyNeeds, StateLost, StoredState};
 pub use concur_core::{Confirmation, Freshness, HistoryMismatch, Level, ReadToken};
@@ -128,40 +82,45 @@ pub use concur_node::handle::{
     Session, SnapshotSource, Stamp, TokenRefused,
 };
 pub use concur_node::{GroupView, NodeError};
+pub use prediction::comparison::Comparison;
+#[cfg(feature = "serve")]
+pub use start::builder::OneMember;
+pub use start::builder::{AllMembers, Builder};
+pub use start::byte_machine::{MachineContext, PrivateDirectory};
 
+pub use cluster::group_observer::GroupObserver;
+pub use cluster::store::{ReadResponse, Store, StoreError, TokenError};
 #[doc(hidden)]
 pub use concur_directory::shard_names;
 #[cfg(feature = "serve")]
 pub use concur_tls::InProcessEndpoint;
 pub use concur_tls::{TlsError, TlsOptions, TlsPolicy, Version};
-pub use explanations::{Explanation, explain, explanations};
-pub use finding::{Finding, Location, Severity, ValidationError};
-pub use group_observer::GroupObserver;
-pub use keyspace::{Keyspace, Route};
-pub use known_strategies::{all_strategies, find, strategies};
-pub use need::{Need, WriteMethod};
-#[cfg(feature = "serve")]
-pub use node_list::NodeList;
-pub use node_options::NodeOptions;
+pub use file::toml_reader::Document;
+pub use prediction::prices::Prices;
+pub use prediction::round_trips::{RoundTrip, RoundTripSource, RoundTrips};
 pub use prediction::{FailureOutcomes, Latency, Prediction};
-pub use prices::Prices;
-pub use registry::Registry;
-pub use regulation::Regulation;
-pub use round_trips::{RoundTrip, RoundTripSource, RoundTrips};
-pub use run_error::RunError;
-pub use scenario::{
+#[cfg(feature = "serve")]
+pub use start::node_list::NodeList;
+pub use start::node_options::NodeOptions;
+pub use start::run_error::RunError;
+#[cfg(feature = "serve")]
+pub use start::serve_options::ServeOptions;
+pub use system::keyspace::{Keyspace, Route};
+pub use system::known_strategies::{all_strategies, find, strategies};
+pub use system::need::{Need, WriteMethod};
+pub use system::registry::Registry;
+pub use system::regulation::Regulation;
+pub use system::scenario::{
     Api, Bandwidth, Candidates, Design, FailureDomain, FailureScenario, Feature, NamespaceScenario, Objective, Scenario, Workload,
 };
-pub use security::Security;
-#[cfg(feature = "serve")]
-pub use serve_options::ServeOptions;
-pub use settings::Setting;
-pub use store::{ReadResponse, Store, StoreError, TokenError};
+pub use system::security::Security;
+pub use system::settings::Setting;
 pub use system::{
     Execution, Goals, Limits, Link, Member, Namespace, NamespaceKind, Network, Order, PeerManagement, Quorums, Region, System, Timeouts,
     Transport,
 };
-pub use toml_reader::Document;
+pub use validation::explanations::{Explanation, explain, explanations};
+pub use validation::finding::{Finding, Location, Severity, ValidationError};
 pub use validation::{REQUEST_BYTES_MAX, Report};
 
 /// Group membership and online reconfiguration; see [`Handle::reconfigure`].
@@ -191,8 +150,8 @@ pub mod zookeeper {
 /// Watches on a store; see [`Store::watch`].
 pub mod watch {
     #[doc(hidden)]
-    pub use crate::store::WatchStream as Watching;
-    pub use crate::store::{Watch, WatchError, WatchStream};
+    pub use crate::cluster::store::WatchStream as Watching;
+    pub use crate::cluster::store::{Watch, WatchError, WatchStream};
     pub use concur_kv_service::watch::KeyChange;
 }
 

@@ -31,7 +31,7 @@ pub fn find(name: &str) -> Option<&'static Place> {
 
 /// Returns the name closest to a misspelt name, if one is close enough. A short name is close to some place by chance, and gets none.
 pub fn suggest(name: &str) -> Option<&'static str> {
-    crate::spelling::closest_match(name, named_places().map(|(name, _)| name)).filter(|_| name.len() > 5)
+    crate::file::spelling::closest_match(name, named_places().map(|(name, _)| name)).filter(|_| name.len() > 5)
 }
 
 /// Returns the latitude and longitude of a cloud region, an availability zone or a place.

@@ -4,8 +4,12 @@
 //! simulation. It assumes an idle system: no queueing, disk or CPU time, a stable leader, and no conflicts unless stated. Behaviour under
 //! load is not predicted.
 
-use crate::group_spec::GroupSpec;
+pub(crate) mod comparison;
+pub(crate) mod prices;
+pub(crate) mod round_trips;
+
 use crate::regions::canonical_name;
+use crate::system::group_spec::GroupSpec;
 use crate::system::{DURATION_MAX, VOTERS_MAX};
 use crate::{Execution, Fanout, Network, RoundTripSource, RoundTrips, System, Transport};
 use concur_core::{CommitPath, Phase, QuorumSystem, ReplicaId, ReplicaSet, nearest_quorum_rtt};
@@ -145,7 +149,7 @@ fn placement_note(system: &System) -> Option<String> {
 
     let is_planned = |namespace: &crate::Namespace| namespace.members.is_empty() && namespace.name != system.primary_name();
     let has_choice = system.voters.is_empty() || system.primary_name() != "default" || system.namespaces.iter().any(is_planned);
-    let has_spare_nodes = system.members.len() > crate::placement::DEFAULT_REPLICAS as usize;
+    let has_spare_nodes = system.members.len() > crate::validation::placement::DEFAULT_REPLICAS as usize;
     let note = "the cluster chooses the voters that the file does not name, so their predictions are examples";
     (system.node_list && has_choice && has_spare_nodes).then(|| note.into())
 }

@@ -15,5 +15,5 @@ pub(crate) use concur_regions::{Position, distance_km, ignored_word, normalize, 
 
 /// Returns the catalog name closest to a misspelt name, if one is close enough.
 pub fn suggest(name: &str) -> Option<&'static str> {
-    crate::spelling::closest_match(name, all().iter().flat_map(|region| region.aliases.iter().copied().chain([region.id])))
+    crate::file::spelling::closest_match(name, all().iter().flat_map(|region| region.aliases.iter().copied().chain([region.id])))
 }

@@ -1,7 +1,20 @@
 //! The description of a replicated system, as plain data.
 
+pub(crate) mod group_spec;
+pub(crate) mod keyspace;
+pub(crate) mod known_strategies;
+pub(crate) mod need;
+pub(crate) mod node_address;
+pub(crate) mod node_settings;
+pub(crate) mod registry;
+pub(crate) mod regulation;
+pub(crate) mod scenario;
+pub(crate) mod security;
+pub(crate) mod settings;
+pub(crate) mod workload_sample;
+
 use crate::regions::{self, canonical_name};
-use crate::regulation::Regulation;
+use crate::system::regulation::Regulation;
 use crate::{Keyspace, Security};
 use concur_core::internal::CollectMap;
 use concur_core::{Freshness, Level};
@@ -515,7 +528,7 @@ impl System {
         let member_regions = self.members.iter().map(|member| member.region.as_str());
         let routes = self.keyspaces.iter().flat_map(|keyspace| &keyspace.routes);
         let rule_regions = self.namespaces.iter().flat_map(|namespace| &namespace.regions).chain(routes.flat_map(|route| &route.regions));
-        let rule_regions = rule_regions.map(|name| crate::placement::spelling_of(name, &self.members));
+        let rule_regions = rule_regions.map(|name| crate::validation::placement::spelling_of(name, &self.members));
         let names = self.regions.keys().map(String::as_str).chain(member_regions).chain(rule_regions).filter(|name| !name.is_empty());
         let jurisdictions = |name: &str| match self.configured_region(name) {
             Some(configured) => configured.all_jurisdictions().map(str::to_lowercase).collect(),

@@ -3,7 +3,7 @@
 //! The embedding program owns the member's disk, so a [`Tree`] bypasses ACLs unless it is [restricted](Tree::with_identities). It has no
 //! ZooKeeper session, and so cannot create ephemeral nodes.
 
-use crate::store::REQUEST_TIMEOUT;
+use crate::cluster::store::REQUEST_TIMEOUT;
 use crate::{Refused, RunningMember, TokenRefused};
 use bytes::Bytes;
 use concur_core::{Freshness, ReadToken, Wire};

@@ -6,7 +6,7 @@
 mod kind;
 
 use crate::cluster::Cluster;
-use crate::registry::CUSTOM_KIND;
+use crate::system::registry::CUSTOM_KIND;
 use crate::{RunError, System};
 #[doc(hidden)]
 pub use concur_typed::StateField;

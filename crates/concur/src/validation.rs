@@ -4,14 +4,17 @@
 //! value; the disk and the network are checked when a node starts.
 
 mod consensus;
+pub(crate) mod explanations;
+pub(crate) mod finding;
 mod keyspaces;
 mod names;
 mod node_list;
 mod observers;
+pub(crate) mod placement;
 
-use crate::registry::{CUSTOM_KIND, RESERVED_KINDS};
-use crate::schema::{self, Field};
-use crate::spelling::closest_match;
+use crate::file::schema::{self, Field};
+use crate::file::spelling::closest_match;
+use crate::system::registry::{CUSTOM_KIND, RESERVED_KINDS};
 use crate::system::{DURATION_MAX, SHARE_MAX, VOTERS_MAX};
 use crate::{Execution, Finding, NamespaceKind, Network, Order, Prediction, Quorums, RoundTripSource, System, ValidationError};
 use concur_core::{Ordering, Phase, ReplicaId, ReplicaSet, duration_to_string};
@@ -268,7 +271,7 @@ fn check_links(system: &System, findings: &mut Vec<Finding>) {
                 format!("add `[regions.{name}]`, or correct the name"),
             ));
         }
-        if let Some(first_index) = index_by_region_pair.insert(crate::round_trips::region_pair(a, b), i) {
+        if let Some(first_index) = index_by_region_pair.insert(crate::prediction::round_trips::region_pair(a, b), i) {
             let what = format!("the round trip between `{a}` and `{b}` is given twice (entries {} and {})", first_index + 1, i + 1);
             let (c, d) = (&system.links[first_index].between.0, &system.links[first_index].between.1);
             // Duplicate links under different spellings of a region must not prevent a member from starting. The first link wins.

@@ -3,9 +3,9 @@
 //! An omitted key means its default, so defaults become explicit here. The specification has `None` only for what a file cannot say.
 
 use super::{Error, QuorumChoice};
-use crate::group_spec::GroupSpec;
-use crate::placement::{DEFAULT_REPLICAS, spelling_of};
-use crate::registry::CUSTOM_KIND;
+use crate::system::group_spec::GroupSpec;
+use crate::system::registry::CUSTOM_KIND;
+use crate::validation::placement::{DEFAULT_REPLICAS, spelling_of};
 use crate::{Freshness, Keyspace, Member, Namespace, Order, Quorums, Route, System};
 use concur_core::{Ordering, ReplicaSet};
 use concur_directory::apply::{ClusterSpec, DesiredGroup, DesiredKeyspace, DesiredNamespace, DesiredRoute, Voters};
@@ -19,7 +19,7 @@ pub(super) const DEFAULT_NAMESPACE: &str = "default";
 pub(super) fn cluster_spec(system: &System, view: Option<&ClusterView>) -> ClusterSpec {
     // The planner looks strategies up by name.
     for group in system.groups() {
-        crate::known_strategies::find_or_insert(group.strategy.0);
+        crate::system::known_strategies::find_or_insert(group.strategy.0);
     }
 
     let translator = Translator { system, view, members: system.numbered_members() };
@@ -219,7 +219,7 @@ impl Translator<'_> {
 
     fn route(&self, route: &Route) -> DesiredRoute {
         let strategy = route.decision_making.unwrap_or(self.system.decision_making).0;
-        let mut group = DesiredGroup::new(crate::known_strategies::find_or_insert(strategy).traits.name);
+        let mut group = DesiredGroup::new(crate::system::known_strategies::find_or_insert(strategy).traits.name);
         group.voters = Some(planned_voters(route.replicas, route.survive));
         group.regions = Some(rule(self.respell(&route.regions), &route.jurisdiction));
 

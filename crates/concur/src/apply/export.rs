@@ -4,11 +4,11 @@
 
 use super::desired::{DEFAULT_NAMESPACE, holds_default_namespace, is_default_kind, is_node_list};
 use super::{Error, Observed, QuorumChoice};
-use crate::group_spec::ANY_LEADER;
-use crate::node_address::complete_client_address;
-use crate::node_settings::MEMBERS_KEY;
-use crate::placement::DEFAULT_REPLICAS;
-use crate::schema::set_read_level;
+use crate::file::schema::set_read_level;
+use crate::system::group_spec::ANY_LEADER;
+use crate::system::node_address::complete_client_address;
+use crate::system::node_settings::MEMBERS_KEY;
+use crate::validation::placement::DEFAULT_REPLICAS;
 use crate::{DecisionMaking, Freshness, Keyspace, Member, Namespace, NamespaceKind, Order, Quorums, Region, Route, System, regions};
 use concur_directory::apply::{ClusterSpec, DesiredGroup, DesiredKeyspace, DesiredNamespace, DesiredRoute, Subject, Voters};
 use concur_directory::{ClusterView, NamespaceSettings, NamespaceView, NodeState, RegionRule};

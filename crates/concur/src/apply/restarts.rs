@@ -2,7 +2,7 @@
 
 use super::Observed;
 use crate::System;
-use crate::node_settings::{MEMBERS_KEY, overridden_keys};
+use crate::system::node_settings::{MEMBERS_KEY, overridden_keys};
 use concur_directory::NodeState;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};

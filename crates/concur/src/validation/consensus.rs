@@ -1,7 +1,7 @@
 //! Validation rules for the way that each namespace reaches consensus: its quorums, its volume and its execution.
 
 use super::{format_members, has_equal_weights};
-use crate::group_spec::GroupSpec;
+use crate::system::group_spec::GroupSpec;
 use crate::{Execution, Fanout, Finding, Namespace, Quorums, System};
 use concur_core::{Family, Phase, QuorumRule, QuorumSystem, ReplicaSet};
 

@@ -1,7 +1,7 @@
 //! The checks of names that several validation rules share.
 
+use crate::file::spelling::closest_match;
 use crate::regions::canonical_name;
-use crate::spelling::closest_match;
 use crate::{Finding, System};
 
 /// The maximum length of a namespace's name, and of the names in a node list.

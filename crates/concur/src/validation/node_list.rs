@@ -3,10 +3,10 @@
 //! They reject what the cluster's directory would refuse, so that a file fails with a line number before anything changes.
 
 use super::names::{NAMESPACE_CHARS_MAX, invalid_name_finding, is_valid_name, region_table_header};
-use crate::node_address::{complete_client_address, complete_peer_address};
-use crate::placement::{DEFAULT_REPLICAS, resolve_voters, spelling_of, spread_voters};
-use crate::spelling::closest_match;
+use crate::file::spelling::closest_match;
+use crate::system::node_address::{complete_client_address, complete_peer_address};
 use crate::system::{LISTED_NODES_MAX, VOTERS_MAX};
+use crate::validation::placement::{DEFAULT_REPLICAS, resolve_voters, spelling_of, spread_voters};
 use crate::{Finding, Namespace, NamespaceKind, Network, PeerManagement, System};
 use concur_core::internal::pluralise;
 use concur_core::{REPLICAS_MAX, ReplicaId, ReplicaSet};

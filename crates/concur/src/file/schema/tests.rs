@@ -92,7 +92,7 @@ fn every_row_of_a_single_table_can_be_overridden() {
     for (path, table) in TABLES.iter().flat_map(Table::flatten) {
         for (key, value) in table.keys.iter().flat_map(|key| sample_values(key.kind).into_iter().map(move |value| (key, value))) {
             let mut system = System::default();
-            system.set(&format!("{path}.{}", key.name), &crate::toml_writer::format_value(&value)).unwrap();
+            system.set(&format!("{path}.{}", key.name), &crate::file::toml_writer::format_value(&value)).unwrap();
             assert_eq!((key.get)(&system), Some(value), "{path}.{}", key.name);
         }
     }

@@ -3,8 +3,8 @@
 //! The node bootstraps only `default` and the primary namespace. The rest of the file reaches the cluster when an operator applies it.
 
 use super::refusal;
-use crate::group_spec::GroupSpec;
-use crate::placement::spelling_of;
+use crate::system::group_spec::GroupSpec;
+use crate::validation::placement::spelling_of;
 use crate::{Execution, Goals, Member, Namespace, Quorums, RunError, ServeOptions, System};
 use concur_core::Ordering;
 use concur_directory::QuorumChoice;

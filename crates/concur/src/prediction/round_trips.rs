@@ -112,7 +112,7 @@ pub(crate) fn region_pair<'n>(a: &'n str, b: &'n str) -> (&'n str, &'n str) {
 }
 
 const ZONE_ROUND_TRIP: Duration = Duration::from_millis(1);
-const MEASUREMENT_TABLES: [&str; 2] = [include_str!("../regions/aws-2020-19.csv"), include_str!("../regions/gcp-2020-20.csv")];
+const MEASUREMENT_TABLES: [&str; 2] = [include_str!("../../regions/aws-2020-19.csv"), include_str!("../../regions/gcp-2020-20.csv")];
 const MEASUREMENT_DATE: &str = "June 2020";
 
 /// Measured round trips in milliseconds, keyed by [`region_pair`].

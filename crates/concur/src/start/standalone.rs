@@ -1,7 +1,7 @@
 //! Runs a single member with network listeners, either as a standalone process or embedded in an application.
 
 use crate::cluster::RunningMember;
-use crate::node_settings::{MEMBERS_KEY, OVERRIDES_KEY, format_node_list, format_overrides};
+use crate::system::node_settings::{MEMBERS_KEY, OVERRIDES_KEY, format_node_list, format_overrides};
 use crate::{Finding, Member, Network, NodeList, Registry, RunError, Security, ServeOptions, System, Transport};
 use concur_core::StateMachine;
 use concur_kv::Kv;
@@ -78,7 +78,7 @@ impl System {
         // A declared namespace or route may use the program's own strategy, which the directory looks up by name.
         let route_strategies = file.keyspaces.iter().flat_map(|keyspace| &keyspace.routes).filter_map(|route| route.decision_making);
         for strategy in file.groups().map(|group| group.strategy).chain(route_strategies).filter(|_| file.node_list) {
-            crate::known_strategies::find_or_insert(strategy.0);
+            crate::system::known_strategies::find_or_insert(strategy.0);
         }
 
         let make_plan = || {

@@ -1,6 +1,6 @@
 //! `Serialize` for systems and scenarios. It emits the data of the written file, so the two shapes cannot diverge.
 
-use crate::schema::Field;
+use crate::file::schema::Field;
 use crate::{Order, Scenario, System};
 use serde::ser::{Error, Serialize, Serializer};
 use toml::de::{DeTable, DeValue};

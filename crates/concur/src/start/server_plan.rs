@@ -2,22 +2,22 @@
 //!
 //! A new setting of a node goes from its field in `System` or `ServeOptions` straight into the plan here.
 
-use crate::group_spec::GroupSpec;
+#[cfg(feature = "serve")]
+use crate::ServeOptions;
+#[cfg(feature = "serve")]
+use crate::start::node_list::known_jurisdictions;
+use crate::system::group_spec::GroupSpec;
 use crate::{Execution, Finding, Member, PeerManagement, Registry, RunError, System, ValidationError};
 use concur_core::{GroupId, ReplicaId};
 use concur_kv_service::{StoreOptions, store_kinds};
 use concur_node::handle::IN_FLIGHT_BYTES_MAX;
 use concur_node::{GroupOptions, Kinds, NodeConfig, NodeMember, group_id};
+#[cfg(feature = "serve")]
+use concur_server::{FrontendOptions, SPLIT_TXN_OPS_MAX};
 use concur_server::{NodeListeners, ServerPlan};
 use concur_tree_service::{TreeKind, TreeOptions, with_trees};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
-#[cfg(feature = "serve")]
-use {
-    crate::ServeOptions,
-    crate::node_list::known_jurisdictions,
-    concur_server::{FrontendOptions, SPLIT_TXN_OPS_MAX},
-};
 
 /// The log segment size of in-process members. It is small because they are numerous and short-lived.
 pub(crate) const IN_PROCESS_SEGMENT_BYTES: u64 = 4 << 20;
@@ -47,7 +47,7 @@ impl System {
             initial_cluster_only_at_bootstrap: options.described_once,
             jurisdictions: if options.node_list.is_some() { known_jurisdictions(self, &config) } else { self.jurisdictions_by_region() },
             namespace_jurisdictions: self.jurisdictions_by_group(),
-            extensions: crate::known_strategies::extensions(),
+            extensions: crate::system::known_strategies::extensions(),
             slow_request_duration: options.slow_request_duration,
             segment_bytes: options.segment_bytes.unwrap_or(config.segment_bytes),
             log_dsync: options.log_dsync,
@@ -101,7 +101,7 @@ impl System {
             let node = NodeConfig {
                 jurisdictions: self.jurisdictions_by_region(),
                 namespace_jurisdictions: self.jurisdictions_by_group(),
-                extensions: crate::known_strategies::extensions(),
+                extensions: crate::system::known_strategies::extensions(),
                 ..config
             };
             let quota_bytes = self.limits.quota_bytes;
@@ -129,7 +129,7 @@ impl System {
         })?;
         // Joins, reconfigurations and recoveries look a group's strategy up by name.
         for group in self.groups() {
-            crate::known_strategies::find_or_insert(group.strategy.0);
+            crate::system::known_strategies::find_or_insert(group.strategy.0);
         }
 
         let is_dynamic = self.peer_management == PeerManagement::Dynamic;

@@ -3,8 +3,8 @@
 //! The planner and the rollout are those of `concur apply`. This module observes the members for them, and performs their instructions.
 
 use crate::apply::{self, Consent, Instruction, Observed, Plan, Rollout, Step, merge_listing};
+use crate::cluster::member_lookup::first_running;
 use crate::directory::{ClusterView, DirectoryRequest, NamespaceSettings};
-use crate::member_lookup::first_running;
 use crate::{Cluster, ClusterError, DecisionMaking, ReconfigureError, Refused, RunningMember, System};
 use concur_core::{Epoch, StateMachine, Wire};
 use concur_peers::{APPLY_LEVEL, Change, ChangeError, Configuration, Outcome};

@@ -1,6 +1,6 @@
 //! Serialises a system to TOML. Default values are omitted, and parsing the output gives the same system.
 
-use crate::schema::{self, Field, Key, Presence, Table, Value};
+use crate::file::schema::{self, Field, Key, Presence, Table, Value};
 use crate::{Design, FailureScenario, Keyspace, Link, Member, Namespace, Objective, Quorums, Region, Route, Scenario, System, Workload};
 use concur_core::{duration_to_string, parse_duration};
 use std::fmt::Write;

@@ -1,6 +1,6 @@
 //! Lists the effective value of every key of a system.
 
-use crate::schema::{self, Key, Table, Value};
+use crate::file::schema::{self, Key, Table, Value};
 use crate::{Keyspace, Link, Member, Namespace, Region, Route, System};
 
 /// One key of a configuration file, with its effective value.

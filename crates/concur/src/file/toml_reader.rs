@@ -6,9 +6,9 @@
 mod scenario;
 mod values;
 
-use crate::node_address::default_node_name;
-use crate::schema::{self, Kind, Table};
-use crate::spelling::closest_match;
+use crate::file::schema::{self, Kind, Table};
+use crate::file::spelling::closest_match;
+use crate::system::node_address::default_node_name;
 use crate::validation;
 use crate::{
     Bandwidth, Finding, Keyspace, Link, Location, Member, Namespace, Prediction, Quorums, Region, Route, Scenario, System, ValidationError,

@@ -1,8 +1,8 @@
 //! [`Builder`] starts members with a program's own state machines and protocols, beside stores and trees.
 
-use crate::byte_machine::MachineContext;
 use crate::cluster::Cluster;
-use crate::registry::Registry;
+use crate::start::byte_machine::MachineContext;
+use crate::system::registry::Registry;
 use crate::{RunError, System};
 use concur_core::{Protocol, StateMachine};
 use concur_kv::Kv;

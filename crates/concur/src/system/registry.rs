@@ -1,8 +1,8 @@
 //! [`Registry`] lists the protocols and state machines that a program adds to Concur's own.
 
 use crate::RunError;
-use crate::byte_machine::{IsolatedKind, MachineContext, SharedFilesKind};
-use crate::known_strategies::find_or_insert;
+use crate::start::byte_machine::{IsolatedKind, MachineContext, SharedFilesKind};
+use crate::system::known_strategies::find_or_insert;
 #[cfg(feature = "serve")]
 use concur_backup::{RecoveryOptions, RecoveryReport, recover_with_kinds};
 use concur_core::{Ordering, Protocol, StateMachine, Strategy};

@@ -2,8 +2,8 @@
 
 use super::{Section, TomlReader, format_choices};
 use crate::Finding;
-use crate::schema::{Field, Key, Kind, Presence, Value};
-use crate::spelling::closest_match;
+use crate::file::schema::{Field, Key, Kind, Presence, Value};
+use crate::file::spelling::closest_match;
 use concur_core::{Freshness, parse_duration, parse_size};
 use concur_decision::DecisionMaking;
 use toml::de::DeValue;

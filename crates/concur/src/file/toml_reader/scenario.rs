@@ -1,8 +1,8 @@
 //! Parses the scenario tables: clients, candidates, workload and failures.
 
 use super::{Section, TomlReader};
-use crate::need::Need;
-use crate::schema::{Kind, QUORUMS_TABLE, set_read_level};
+use crate::file::schema::{Kind, QUORUMS_TABLE, set_read_level};
+use crate::system::need::Need;
 use crate::{
     Api, Design, FailureDomain, FailureScenario, Feature, Finding, NamespaceScenario, Objective, Order, Scenario, System, Workload,
 };

@@ -1,7 +1,7 @@
 //! *Node settings* are the keys that only a restart changes. Each node reports its own, so that they can be compared with a file.
 
-use crate::schema::{self, Field, Table, Value};
-use crate::toml_writer::format_value;
+use crate::file::schema::{self, Field, Table, Value};
+use crate::file::toml_writer::format_value;
 use crate::{Member, Network, System};
 use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
 //! Finds a node's name and addresses in a list that is the same on every machine.
 
 use super::{NodeList, refusal};
-use crate::node_address::{complete_client_address, complete_peer_address, first_label, parse_ip, split_host_port};
+use crate::system::node_address::{complete_client_address, complete_peer_address, first_label, parse_ip, split_host_port};
 use crate::{Member, RunError, ServeOptions, System, TlsOptions};
 use concur_node::NodeError;
 use std::collections::BTreeMap;

@@ -198,7 +198,7 @@ impl<M> Cluster<M> {
     #[cfg(feature = "serve")]
     async fn spawn_listed_node(&self, index: usize, previous: Option<&RunningMember<M>>) -> Result<RunningMember<M>, RunError> {
         let name = self.system.members[index].name.clone();
-        let segment_bytes = Some(crate::server_plan::IN_PROCESS_SEGMENT_BYTES);
+        let segment_bytes = Some(crate::start::server_plan::IN_PROCESS_SEGMENT_BYTES);
         let options = crate::ServeOptions { registry: self.registry.clone(), segment_bytes, ..Default::default() };
         RunningMember::spawn(self.system.clone(), name, previous, move |system, name, owner| system.serve_until(name, &options, owner))
             .await

@@ -1,0 +1,18 @@
+//! Starts a system's members.
+//!
+//! `concur-server` assembles each node from the plan that this module makes.
+
+pub(crate) mod builder;
+pub(crate) mod byte_machine;
+pub(crate) mod launch;
+#[cfg(feature = "serve")]
+pub(crate) mod node_list;
+pub(crate) mod node_options;
+#[cfg(feature = "serve")]
+pub(crate) mod referral_policy;
+pub(crate) mod run_error;
+#[cfg(feature = "serve")]
+pub(crate) mod serve_options;
+pub(crate) mod server_plan;
+#[cfg(feature = "serve")]
+pub(crate) mod standalone;
