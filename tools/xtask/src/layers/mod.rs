@@ -3,6 +3,7 @@
 
 mod command_line;
 mod error_texts;
+mod folders;
 mod module_graph;
 mod server;
 mod simulator;
