@@ -1,4 +1,6 @@
 //! `concur audit`: exports the audit log, verifies an exported file, follows a receipt, and writes the report.
+//!
+//! `audit` in `concur-directory` replays the log.
 
 pub(crate) mod evidence;
 pub(crate) mod holders;

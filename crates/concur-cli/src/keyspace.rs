@@ -1,4 +1,6 @@
 //! `concur keyspace`: the life cycle of keyspaces and their routes.
+//!
+//! `admin/keyspace` in `concur-client` carries out the operations.
 
 pub(crate) mod copy;
 pub(crate) mod tables;

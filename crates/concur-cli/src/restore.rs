@@ -1,4 +1,6 @@
 //! `concur namespace restore`: brings namespaces back from backups into a running cluster.
+//!
+//! `import` and `export` convert the files of other stores. `admin/restore` in `concur-client` carries out a restore.
 
 pub(crate) mod export;
 pub(crate) mod import;

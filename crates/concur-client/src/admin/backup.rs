@@ -1,4 +1,6 @@
 //! Saving a whole cluster: one snapshot per namespace, the audit log and a manifest.
+//!
+//! `concur-backup` has the formats and the storage.
 
 pub(super) mod coverage;
 pub(super) mod cut;

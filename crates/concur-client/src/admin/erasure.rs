@@ -2,6 +2,8 @@
 //!
 //! A member erases the keys from the namespace's state, and the directory then orders the scrubs without learning the keys. If the operation
 //! is interrupted between the two, there is no receipt, and repeating it does both again.
+//!
+//! `erasure` in `concur-directory` describes the later steps.
 
 pub(super) mod repetition;
 pub(super) mod within;

@@ -1,4 +1,6 @@
 //! Plans the recovery of a running cluster, and carries out a confirmed plan with the ordinary operations.
+//!
+//! `recovery` in `concur-directory` makes the plan.
 
 pub(super) mod directory;
 pub(super) mod sightings;

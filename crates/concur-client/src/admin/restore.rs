@@ -1,4 +1,6 @@
 //! Restoring namespaces into a running cluster. `plan` decides what each becomes, and `upload` sends it to one of its future voters.
+//!
+//! `restore` in `concur-directory` decides the placements, and records the gaps.
 
 mod copies;
 mod gaps;

@@ -2,6 +2,8 @@
 //!
 //! A driver, the node or the simulator, runs a *pass* whenever its copy of the directory, its groups or its connections change. It makes
 //! the pass's [`HostingState`] durable, and only then starts the pass's jobs.
+//!
+//! `directory` in `concur-node` is the node's driver.
 
 pub(crate) mod hosting;
 pub(crate) mod leader;

@@ -4,6 +4,10 @@
 //! The directory appends to it while it applies a command (`recorder`), so the log is replicated with the directory and cannot miss a
 //! change. [`History`] replays it. `file` writes it as a hash chain of JSON lines, and verifies such a file. The log holds no key or value,
 //! and is never truncated. `trace` follows one receipt through it, and `undone` finds the receipts that a restore undoes.
+//!
+//! A receipt lists a namespace if the log does not name the source of its data (`sources`). One reserved id, `unlisted`, stands for all
+//! source backups that are missing from the log. A client records a backup's removal after it has deleted the data, and before it deletes
+//! the backup's mark (`archive/removal.rs` in `concur-backup`).
 
 #[cfg(feature = "audit-file")]
 mod file;

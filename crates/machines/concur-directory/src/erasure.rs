@@ -1,6 +1,18 @@
-//! Erasure: the directory's record of what the nodes must still remove from their files.
+//! Erasure removes keys from the revision history and from every node's files, and proves that with a *receipt*. Nothing records which
+//! keys were erased.
 //!
-//! A store reports its purges, and the directory orders scrubs. `concur-node` carries those out.
+//! An erasure with a deadline takes these steps:
+//!
+//! - The store deletes the keys, and queues the erasure (`purge` in `concur-kv`).
+//! - The store's leader *purges* the history of the queued erasures together, and reports that (`erasure` in `concur-kv-service`).
+//! - The directory merges the reports into orders for the holders (`purge`).
+//! - Each holder *scrubs*: it rewrites its files without the deleted data. `scrub` has the rules, and `concur-node` carries them out.
+//!
+//! Purges and scrubs wait for a backup's cut, as far as their deadlines allow.
+//!
+//! A restore or a recovery can bring erased keys back. Their receipts (`undone`) then stay in a restore gap until the application repeats
+//! the erasures, even if an operator accepts the gap (`gaps`). `audit` finds those receipts, and the copies that an erasure has not
+//! reached.
 
 pub(crate) mod gaps;
 pub(crate) mod purge;

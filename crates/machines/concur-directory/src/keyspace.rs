@@ -3,6 +3,11 @@
 //! One command creates, changes or removes all shards of a route. Each shard's leader then stores the shard's assignment, and confirms
 //! that with its [scope order](crate::ScopeOrder). A shard that the directory does not list, after a restore or a recovery, reports its
 //! assignment, and the directory *adopts* the route.
+//!
+//! A removed route first finishes its transactions. The planner balances each route before the nodes' total loads. Every node derives the
+//! same preferred leaders from the directory, unless an operator has set `lead`.
+//!
+//! `keyspace` in `concur-kv` maps the keys to the shards, and `admin/keyspace` in `concur-client` copies a keyspace to more shards.
 
 mod leaders;
 mod requests;

@@ -1,6 +1,10 @@
 //! Placement: which nodes vote in each namespace, and the single changes that lead there.
 //!
-//! Each namespace's leader proposes those changes, in `concur-node`.
+//! The directory records only the intent. A namespace's own epochs say who its members are, and its leader proposes each change
+//! (`directory/leader_duties.rs` in `concur-node`).
+//!
+//! The directory does not enforce residency. Each group's configuration has its allowed regions, and the sender and the receiver of every
+//! payload check them independently (`residency.rs` in `concur-replica`).
 
 pub(crate) mod extensions;
 pub(crate) mod planner;

@@ -3,6 +3,9 @@
 //!
 //! A plan assumes that the *silent* nodes are lost, which only an operator can know. It follows from the present state alone, so a new
 //! plan continues an interrupted one. `survey` judges the quorums, and `lost_nodes` decides what becomes of the silent nodes.
+//!
+//! `directory` replaces a directory that has lost its quorum, and `succession` replaces a namespace. `admin/recovery` in `concur-client`
+//! carries out a plan.
 
 pub(crate) mod directory;
 mod lost_nodes;

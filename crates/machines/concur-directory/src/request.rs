@@ -1,4 +1,7 @@
 //! [`DirectoryRequest`] is the form in which programs build requests to the directory.
+//!
+//! `admin` validates a request, and turns it into a command. `goal` and `waits` then say how far the nodes have carried it out.
+//! `directory/admin.rs` in `concur-node` receives the requests.
 
 pub(crate) mod admin;
 pub(crate) mod conditional;

@@ -1,6 +1,9 @@
-//! Restores: where a backup's namespaces go, and what a restore has not brought back.
+//! Restores: where a backup's namespaces go, and the *gaps*, which record what a restore has not brought back.
 //!
 //! `concur-backup` writes the state offline. An online restore is a succession, in `recovery`.
+//!
+//! A history that begins offline starts in a *provisional* epoch, which applies no command. Its first reconfiguration skips to an epoch
+//! that it derives from the clock, so that fencing tokens rise (`history.rs` in `concur-peers`).
 
 pub(crate) mod backup_records;
 pub(crate) mod gap;

@@ -2,6 +2,13 @@
 //!
 //! A node takes a [`Census`] of the hosts that it knows. Its [`DiskState`], the census and its [`StartPolicy`] then give one [`StartStep`].
 //! The policies differ mainly in when empty nodes may found a cluster.
+//!
+//! Two clusters from the same flags, two restores of one backup, and a cluster and its forced recovery have the same names and ids, but
+//! different *histories*. A node's `lineage` identifies its history. Handshakes and membership replies carry it, so no snapshot,
+//! configuration or order to erase arrives from another history. `data_dir/lineage.rs` in `concur-node` lists those paths.
+//!
+//! An empty node starts no second history while it can reach a listed member that has data. The servers of a `zoo.cfg` admit such a node
+//! by themselves. `start` in `concur-node` performs all these steps.
 
 pub(crate) mod bootstrap;
 pub(crate) mod cluster_identity;

@@ -22,6 +22,25 @@
 //! From [`LARGE_PART_LEVEL`] on, a part is [limited by its bytes](check_part_size), and its puts may have [TTLs](Guard::ttls).
 //!
 //! Three procedures without I/O send the [`CrossCommand`]s: a client's [`Coordinator`], a leader's [`Resolver`], and a backup's [`Cut`].
+//!
+//! The simulator runs all three, and the coordinators for Python and Go replay the traces of the Rust one. The directory records the
+//! scopes. In `concur-kv-grpc`, `transactions.rs` admits the commands, and `transaction_duties.rs` drives the resolver.
+//!
+//! These rules complete the design:
+//!
+//! - Parts go from the client to their own members. Stores exchange only ids, votes and decisions.
+//! - A participant's leader asks the home about an abandoned part, which aborts an undecided transaction. Timeouts therefore never affect
+//!   safety, and a prepared part never ends by itself.
+//! - The *snapshot locks* of a transaction without writes fix a revision in each store. They may end at any time, because their release
+//!   confirms them.
+//! - After a conflict, a transaction *reserves* its keys against younger ones, and awaits its turn at a member, without the log.
+//! - Plain writes and `strong` reads wait for locks in `lock_waiters.rs` of `concur-replica`, and reserve their keys after 100 ms. A read
+//!   waits by its footprint, so it must name its real keys. `Footprint::Everything` is only a barrier.
+//! - A transaction function reads without locks, and its reads become conditions. One client's functions take turns before they commit,
+//!   which only saves commands (`transaction/write_claims.rs` in `concur-client`).
+//! - A large part, or one with TTLs, has its own command header, so logged commands keep their limit. A put with a TTL gets a *private
+//!   lease*, whose expiry skips prepared keys.
+//! - If a recovery or a restore may have lost the decision, the part is *in doubt*, and stays locked until an operator resolves it.
 
 mod apply;
 mod call;

@@ -3,6 +3,12 @@
 //! A key's shard never changes, and a new route has new shard names, so a cached [`KeyspaceMap`] may be incomplete but is never wrong.
 //! [`RangeMerge`] and [`WatchCursor`] combine the shards' responses. They perform no I/O, so clients and the simulator share them. A
 //! member checks requests against its [`ShardAssignment`].
+//!
+//! Shards are ordinary namespaces in one transaction scope. Clients do the routing, so no node sees another jurisdiction's keys. A cached
+//! map may also name removed shards, so an atomic request beyond one route confirms the map with a quorum.
+//!
+//! Frontends refuse foreign keys and bounds before they propose anything (`keyspaces.rs` in `concur-kv-grpc`). The store's admission check
+//! repeats that for commands from any source. `keyspace` in `concur-directory` has the routes.
 
 mod assignment;
 mod map;
