@@ -49,11 +49,20 @@ pub mod apply;
 mod cluster;
 pub mod directory;
 mod file;
+pub mod kv;
+#[cfg(feature = "serve")]
+#[doc(hidden)]
+pub mod log_loss;
 #[cfg(feature = "serve")]
 pub mod offline;
 pub mod places;
 mod prediction;
 pub mod regions;
+#[cfg(feature = "serve")]
+#[doc(hidden)]
+pub mod restart_risk;
+#[doc(hidden)]
+pub mod shard_names;
 mod start;
 mod system;
 pub mod tree;
@@ -71,7 +80,6 @@ pub use concur_core::{parse_duration, parse_size};
 pub use concur_decision::{Ballots, Classic, DecisionMaking, Leadership, Optimistic};
 #[cfg(feature = "serve")]
 pub use concur_http::{HttpRules, ServeLimits};
-pub use concur_kv as kv;
 pub use concur_kv::{Kv, KvError, Retention};
 pub use concur_kv_service::ETCD_VERSION;
 #[cfg(feature = "serve")]
@@ -90,8 +98,6 @@ pub use start::byte_machine::{MachineContext, PrivateDirectory};
 
 pub use cluster::group_observer::GroupObserver;
 pub use cluster::store::{ReadResponse, Store, StoreError, TokenError};
-#[doc(hidden)]
-pub use concur_directory::shard_names;
 #[cfg(feature = "serve")]
 pub use concur_tls::InProcessEndpoint;
 pub use concur_tls::{TlsError, TlsOptions, TlsPolicy, Version};
@@ -128,9 +134,6 @@ pub mod membership {
     pub use concur_peers::{Change, ChangeError, Configuration, Member, Newcomer, Outcome, Role};
 }
 
-#[cfg(feature = "serve")]
-#[doc(hidden)]
-pub use concur_node::{log_loss, restart_risk};
 #[cfg(feature = "serve")]
 pub use concur_server::{RootResetError, reset_root_password};
 

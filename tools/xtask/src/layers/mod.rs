@@ -5,6 +5,7 @@ mod command_line;
 mod error_texts;
 mod folders;
 mod module_graph;
+mod public_exports;
 mod server;
 mod simulator;
 
