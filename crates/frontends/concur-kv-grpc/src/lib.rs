@@ -6,10 +6,8 @@
 mod backup_metadata;
 pub mod chunked_body;
 mod command_trace;
-mod copy_records;
 mod credentials;
 mod denials;
-mod erasure_duties;
 mod keyspaces;
 mod metadata;
 mod metering;
@@ -27,7 +25,6 @@ pub use backup_metadata::{add_backup_headers, backup_destination};
 pub use command_trace::{CommandTrace, describe_cross_command, describe_cross_reply};
 pub use credentials::credentials_from;
 pub use denials::{denial_status, root_reset_status};
-pub use erasure_duties::{ErasureStore, erasure_report, maintain_erasures};
 pub use keyspaces::{check_shard, locate_keyspace};
 pub use metadata::{
     check_namespace_id, directory_error_status, namespace_response, not_applied, parse_timeout, rejection, requested_namespace_id,
@@ -37,6 +34,6 @@ pub use range_reader::RangeReader;
 pub use response_limit::ResponseLimit;
 pub use revocable_call::guard_call;
 pub use routing::{locate_response, planned_members_message, primary_redirection, redirection};
-pub use status::{auth_status, kv_error_status, oversized_status, paced, rejection_status, token_rejection_status};
+pub use status::{auth_status, erasure_status, kv_error_status, oversized_status, paced, rejection_status, token_rejection_status};
 pub use transaction_duties::maintain_transactions;
 pub use transactions::{TransactionStore, cross_error_status};

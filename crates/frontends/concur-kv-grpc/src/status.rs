@@ -6,6 +6,7 @@ use concur_http::overload::{OverloadCause, PUSHBACK_HEADER, TOO_MANY_REQUESTS, o
 use concur_kv::{KvError, Oversized};
 use concur_kv_service::StoreRequestError;
 use concur_kv_service::auth::AuthError;
+use concur_kv_service::erasure::ErasureError;
 use concur_node::handle::{Refused, TokenRefused};
 use concur_proto::cause::ErrorCause;
 use std::time::Instant;
@@ -34,6 +35,14 @@ pub fn rejection_status(rejection: StoreRequestError) -> Status {
         StoreRequestError::Stopped => ErrorCause::Unavailable.attach(Status::new(Code::Unavailable, "etcdserver: server stopped")),
         StoreRequestError::Interrupted => ErrorCause::OutcomeUnknown.attach(Status::new(Code::Unavailable, "etcdserver: server stopped")),
         StoreRequestError::Unsupported(reason) => Status::unimplemented(reason),
+    }
+}
+
+/// The status for a failed step of an erasure.
+pub fn erasure_status(error: ErasureError) -> Status {
+    match error {
+        ErasureError::Request(rejection) => rejection_status(rejection),
+        ErasureError::MalformedReply => Status::internal(error.to_string()),
     }
 }
 

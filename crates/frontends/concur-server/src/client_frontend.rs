@@ -13,8 +13,9 @@ use concur_http::{
     CallFuture, Dispatch, Http2Service, HttpRules, Listeners, RequestBody, RequestMemoryBudget, Responder, ResponseFuture, ServeLimits,
     client_limits,
 };
-use concur_kv_grpc::{maintain_erasures, maintain_transactions};
+use concur_kv_grpc::maintain_transactions;
 use concur_kv_service::auth::Authenticator;
+use concur_kv_service::erasure::maintain_erasures;
 use concur_native_api::{NativeContext, NativeService, RegionCatalog};
 use concur_node::{AuthSetupError, DirectoryHandle, Frontend, FrontendContext, NodeConfig, NodeError, io};
 use http::{Request, Response};
@@ -116,7 +117,9 @@ impl Frontend for ClientFrontend {
         let data_dir = config.data_dir.clone();
         let (mirror_access, mut mirror_close_signal) = (access.clone(), close_signal.clone());
         tasks.spawn(async move {
-            let store_duties = async { tokio::join!(maintain_transactions(&mirror_access), maintain_erasures(&mirror_access)) };
+            let namespaces = &mirror_access.namespaces;
+            let erasure_duties = maintain_erasures(&namespaces.directory, &namespaces.groups, mirror_access.timeout);
+            let store_duties = async { tokio::join!(maintain_transactions(&mirror_access), erasure_duties) };
             tokio::select! {
                 _ = async { tokio::join!(mirror_access.maintain_operator_mirror(), store_duties, cleanup) } => {}
                 () = serve_root_resets(data_dir, &mirror_access) => {}

@@ -11,6 +11,7 @@
 #[cfg(feature = "auth")]
 pub mod auth;
 mod auth_cache;
+pub mod erasure;
 mod handle;
 mod kind;
 mod lease_expiry;

@@ -10,7 +10,8 @@ use concur_access::{AdminScope, Caller};
 use concur_directory::{AdminRequest, AuditEvent};
 use concur_kv::purge::{ErasureCommand, ErasureReply, ErasureRequest, PURGE_LEVEL, QueuedErasure, Selection};
 use concur_kv::{Account, Kv, Revision};
-use concur_kv_grpc::{ErasureStore, check_shard, denial_status, kv_error_status, namespace_response, rejection};
+use concur_kv_grpc::{check_shard, denial_status, erasure_status, kv_error_status, namespace_response, rejection};
+use concur_kv_service::erasure::ErasureStore;
 use concur_node::GroupEntry;
 use concur_node::handle::Level;
 use std::time::{Duration, Instant, SystemTime};
@@ -40,7 +41,8 @@ impl NativeFrontend {
         let erasure = self.checked_erasure(&group, message, &caller)?;
         let account = self.shared.access.identify(&group, &credentials).await.map_err(denial_status)?;
         let sender = account.clone();
-        store.read(Level::Strong, move |kv| kv.auth().check_root(&sender)).await?.0.map_err(kv_error_status)?;
+        let (root_check, _) = store.read(Level::Strong, move |kv| kv.auth().check_root(&sender)).await.map_err(erasure_status)?;
+        root_check.map_err(kv_error_status)?;
 
         let call = self.directory_call(&request).for_tenant(&group.name);
         let view = call.list().await?;
@@ -51,7 +53,8 @@ impl NativeFrontend {
             return Err(Status::unavailable("the directory is unavailable: it has no quorum; nothing was deleted"));
         }
         if message.dry_run {
-            let ((preview, spared_keys), _) = store.read(Level::Eventual, move |kv| kv.preview_erasure(erasure)).await?;
+            let ((preview, spared_keys), _) =
+                store.read(Level::Eventual, move |kv| kv.preview_erasure(erasure)).await.map_err(erasure_status)?;
             return Ok(namespace_response(group.id, pb::EraseWithinResponse { deadline_ms: 0, ..describe(&preview, spared_keys) }));
         }
         if !view.has_directory {
@@ -126,7 +129,7 @@ impl NativeFrontend {
             let queue = kv.erasure_queue();
             (queue.unpurged().any(|queued| queued.request.id == id), queue.status().purged_number)
         };
-        let ((is_unpurged, purged_number), _) = store.read(Level::Eventual, inspect).await?;
+        let ((is_unpurged, purged_number), _) = store.read(Level::Eventual, inspect).await.map_err(erasure_status)?;
         if is_unpurged {
             return Ok(None);
         }
@@ -143,7 +146,7 @@ impl NativeFrontend {
             Some(has_range) => has_range,
             None => {
                 let erasure = erasure.clone();
-                store.read(Level::Eventual, move |kv| kv.preview_erasure(erasure).0.key_count).await?.0 == 0
+                store.read(Level::Eventual, move |kv| kv.preview_erasure(erasure).0.key_count).await.map_err(erasure_status)?.0 == 0
             }
         };
         if !is_repetition {
@@ -172,7 +175,7 @@ impl NativeFrontend {
         account: Account,
         erasure: ErasureRequest,
     ) -> Result<(u64, pb::EraseWithinResponse), Status> {
-        let (queued, spared_keys) = match store.execute(&ErasureCommand::Queue(account, erasure.clone())).await? {
+        let (queued, spared_keys) = match store.execute(&ErasureCommand::Queue(account, erasure.clone())).await.map_err(erasure_status)? {
             ErasureReply::Queued(queued, spared_keys) => (queued, spared_keys),
             ErasureReply::IdReused => return Err(reused_id()),
             ErasureReply::QueueFull => {

@@ -8,7 +8,7 @@ use concur_directory::{
 };
 use concur_kv::purge::{ErasureCommand, ErasureRequest};
 use concur_kv::{Account, Config, Kv};
-use concur_kv_grpc::erasure_report;
+use concur_kv_service::erasure::erasure_report;
 use concur_peers::{Configuration, Newcomer};
 use concur_proto::concur::admin::v1::StatusResponse;
 use std::collections::BTreeMap;

@@ -3,29 +3,25 @@
 //!
 //! Each step follows from the replicated queue and the directory alone, so a new leader continues wherever the old one stopped.
 
-use crate::copy_records::CopyRecorder;
-use crate::rejection_status;
-use concur_access::AccessControl;
+use super::copy_records::CopyRecorder;
+use crate::{StoreHandle, StoreRequestError};
 use concur_core::{Epoch, GroupId, Wire};
 use concur_directory::{AdminRequest, Command, Directory, ErasureRecord, ErasureReport, PurgeRecord};
 use concur_kv::Kv;
 use concur_kv::purge::{ErasureCommand, ErasureQueue, ErasureReply, PURGE_LEVEL, QueuedErasure, Selection};
-use concur_kv_service::StoreHandle;
 use concur_node::handle::{ClientId, Level};
-use concur_node::{DirectoryHandle, GroupEntry};
+use concur_node::{DirectoryHandle, GroupEntry, Groups};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant, SystemTime};
 use tokio::task::{AbortHandle, JoinSet};
-use tonic::Status;
 
 /// The longest interval between passes. A change of the directory also starts one.
 const PASS_INTERVAL: Duration = Duration::from_millis(500);
 /// The most erasures in one report.
 const REPORTED_ERASURES_MAX: usize = 2048;
 
-/// Runs until the node stops.
-pub async fn maintain_erasures(access: &AccessControl) {
-    let directory = &access.namespaces.directory;
+/// Runs until the node stops. `timeout` limits each request to a store.
+pub async fn maintain_erasures(directory: &DirectoryHandle, groups: &Groups, timeout: Duration) {
     let mut changes = directory.subscribe();
     let mut tasks = JoinSet::new();
     let mut running = BTreeMap::<GroupId, AbortHandle>::new();
@@ -35,9 +31,9 @@ pub async fn maintain_erasures(access: &AccessControl) {
         running.retain(|_, task| !task.is_finished());
 
         let copy = directory.local_copy();
-        for group in access.namespaces.groups.all() {
+        for group in groups.all() {
             let is_due = group.service().is_some_and(|store| has_duties(group.id, store, copy.as_deref()));
-            if is_due && let Some(store) = ErasureStore::of(&group, directory, access.timeout) {
+            if is_due && let Some(store) = ErasureStore::of(&group, directory, timeout) {
                 running.entry(group.id).or_insert_with(|| tasks.spawn(store.perform_duties()));
             }
             if let Some(copy) = &copy {
@@ -70,6 +66,17 @@ fn has_duties(id: GroupId, store: &StoreHandle, directory: Option<&Directory>) -
         || directory.is_some_and(|directory| directory.has_outdated_erasures(id, history))
 }
 
+/// Why a request of an [`ErasureStore`] failed, or why its outcome is unknown.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum ErasureError {
+    /// The store rejected the request, or did not answer in time.
+    #[error(transparent)]
+    Request(#[from] StoreRequestError),
+    /// The store applied the command, but its reply is malformed.
+    #[error("cannot decode the erasure's reply")]
+    MalformedReply,
+}
+
 /// A store on this node, with the directory to which it reports its erasures.
 #[derive(Debug, Clone)]
 pub struct ErasureStore {
@@ -96,13 +103,13 @@ impl ErasureStore {
     }
 
     /// Commits a command. The store must be at [`PURGE_LEVEL`].
-    pub async fn execute(&self, command: &ErasureCommand) -> Result<ErasureReply, Status> {
+    pub async fn execute(&self, command: &ErasureCommand) -> Result<ErasureReply, ErasureError> {
         let result = self.handle.execute(ClientId::default(), command.encode(), Instant::now() + self.timeout).await;
-        ErasureReply::from_bytes(&result.map_err(rejection_status)?.0).map_err(|_| Status::internal("cannot decode the erasure's reply"))
+        ErasureReply::from_bytes(&result?.0).map_err(|_| ErasureError::MalformedReply)
     }
 
     /// Keeps a purge from ending a backup's cut within `ttl`, as far as the erasures' deadlines allow.
-    pub async fn postpone_purge(&self, ttl: Duration) -> Result<(), Status> {
+    pub async fn postpone_purge(&self, ttl: Duration) -> Result<(), ErasureError> {
         let duration_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
         let purge_at_ms = self.handle.serving_state().erasure_status().purge_at_ms;
         let is_due_earlier = purge_at_ms.is_some_and(|time_ms| time_ms < wall_ms().saturating_add(duration_ms));
@@ -114,9 +121,13 @@ impl ErasureStore {
     }
 
     /// Reads the store, and returns the epoch of the read too. A strong read follows every erasure, but not every write of a key.
-    pub async fn read<T: Send + 'static>(&self, level: Level, read: impl FnOnce(&Kv) -> T + Send + 'static) -> Result<(T, Epoch), Status> {
+    pub async fn read<T: Send + 'static>(
+        &self,
+        level: Level,
+        read: impl FnOnce(&Kv) -> T + Send + 'static,
+    ) -> Result<(T, Epoch), ErasureError> {
         let (footprint, deadline) = (self.handle.metadata_footprint(), Instant::now() + self.timeout);
-        self.handle.read_with_epoch(level, footprint, deadline, read).await.map_err(rejection_status)
+        Ok(self.handle.read_with_epoch(level, footprint, deadline, read).await?)
     }
 
     /// Tells the directory what it lacks. Returns the numbers of the last erasure and the last purge that it then has, or `None` if the

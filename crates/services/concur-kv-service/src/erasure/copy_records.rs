@@ -2,16 +2,16 @@
 //!
 //! An earlier release records no copy, and the audit log of a restored cluster begins after the copy.
 
+use crate::StoreHandle;
 use concur_core::GroupId;
 use concur_directory::{Directory, RECEIPT_LEVEL};
-use concur_kv_service::StoreHandle;
 use concur_node::{DirectoryHandle, GroupEntry};
 use std::collections::BTreeSet;
 use tokio::task::JoinSet;
 
 /// Compares each copy with the audit log once, because that reads the whole log.
 #[derive(Default)]
-pub(crate) struct CopyRecorder {
+pub(super) struct CopyRecorder {
     seen: BTreeSet<FencedCopy>,
     /// Each task returns its copy if it has failed.
     tasks: JoinSet<Option<FencedCopy>>,
@@ -27,7 +27,7 @@ struct FencedCopy {
 
 impl CopyRecorder {
     /// Starts to record a copy, if this node leads the first shard of its target.
-    pub(crate) fn check(&mut self, group: &GroupEntry, handle: &DirectoryHandle, directory: &Directory) {
+    pub(super) fn check(&mut self, group: &GroupEntry, handle: &DirectoryHandle, directory: &Directory) {
         while let Some(result) = self.tasks.try_join_next() {
             if let Ok(Some(failed)) = result {
                 self.seen.remove(&failed);
