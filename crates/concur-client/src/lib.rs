@@ -44,14 +44,12 @@ mod access;
 #[cfg(feature = "admin")]
 pub mod admin;
 mod aliases;
-mod cache;
 mod client;
 mod connection;
 pub mod directory;
 mod erasure;
 mod error;
 mod keyspace;
-#[path = "store/kv.rs"]
 pub mod kv;
 mod lease;
 mod legacy;
@@ -63,16 +61,13 @@ pub mod recipes;
 mod retry;
 mod session;
 mod store;
-#[path = "connection/tls.rs"]
 pub mod tls;
-mod token_tracker;
 mod transaction;
 pub mod tree;
 pub mod typed;
 mod watch;
 
 pub use aliases::*;
-pub use cache::{Cache, CacheOptions, Cached};
 pub use client::{Client, ReadOptions, Stamp, Stamped};
 pub use concur_core::{Confirmation, Freshness, HistoryMismatch, Level, ReadToken};
 pub use concur_kv::cross_txn::{PartResult, TxnId};
@@ -92,6 +87,7 @@ pub use member_clients::MemberClients;
 pub use options::{Login, Options};
 pub use profile::Profile;
 pub use store::Store;
+pub use store::cache::{Cache, CacheOptions, Cached};
 pub use store::undelete::Undeleted;
 pub use transaction::{Transaction, TransactionEntry, TransactionOutcome, TransactionView};
 pub use watch::{Change, Watch, Watcher};

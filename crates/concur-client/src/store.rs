@@ -1,5 +1,6 @@
 //! [`Store`]: typed commands and queries for a key-value namespace.
 
+pub(crate) mod cache;
 pub(crate) mod undelete;
 
 use crate::client::{Client, ReadOptions, Stamped};
