@@ -32,6 +32,7 @@ mod pending_orders;
 mod permissions;
 mod pipelined_writes;
 mod protection;
+mod quorum_orders;
 mod recovered_copies;
 mod recovery;
 mod restore_entry_points;

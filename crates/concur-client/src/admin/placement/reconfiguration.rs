@@ -2,11 +2,13 @@
 //!
 //! A member proposes a reconfiguration entry, which ends one epoch and begins the next (`target`). A new member starts as a learner, and
 //! the voters promote it in a second epoch once it has caught up. Each namespace has its own members, so a change of a machine applies to
-//! several namespaces (`scope`), and to the node in the cluster's directory (`node_change`).
+//! several namespaces (`scope`), and to the node in the cluster's directory (`node_change`). Where it can, a change of quorums goes
+//! through the directory (`quorum_order`).
 
 mod group_view;
 mod node_change;
 mod proposal;
+mod quorum_order;
 mod request;
 mod scope;
 mod target;
@@ -125,7 +127,8 @@ impl Admin {
         Ok(results)
     }
 
-    /// Makes a change that is valid only in one epoch of one namespace, such as advice, and returns the next epoch. It does not wait.
+    /// Makes a change that is valid only in one epoch of one namespace, such as advice, and returns the next epoch. It waits only for
+    /// quorums that it has [ordered](Reconfiguration::SetQuorums) through the directory.
     ///
     /// # Errors
     ///
@@ -133,6 +136,13 @@ impl Admin {
     pub async fn reconfigure_in_epoch(&self, change: &Reconfiguration, namespace: &str, epoch: u64) -> Result<u64> {
         let change = &change.with_parsed_addresses()?;
         let target = NamespaceTarget::locate(namespace, change.is_setting(), &self.connector).await?;
+        if matches!(change, Reconfiguration::SetQuorums(_))
+            && let Ok((connection, _)) = target.connect_to_voter().await
+            && quorum_order::order_quorums(&connection, &target.namespace, change, Some(epoch)).await?.is_some()
+        {
+            // The member may be in a later epoch already, for which the caller's next change is not valid.
+            return Ok(epoch + 1);
+        }
         proposal::propose_in_epoch(&target.connector, &target.namespace, change, epoch).await
     }
 

@@ -26,7 +26,7 @@ pub(super) struct AcceptedChange {
 /// The cause of an error that says that the epoch of a change has ended already.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub(in crate::admin) struct SupersededChange(String);
+pub(in crate::admin) struct SupersededChange(pub(super) String);
 
 enum ProposalFailure {
     /// The change had no effect, and another member may accept it.

@@ -38,7 +38,8 @@ pub enum Reconfiguration {
     MoveLeader(String),
     /// Switches to the strategy of this name.
     SwitchStrategy(String),
-    /// Changes which voters form a quorum.
+    /// Changes which voters form a quorum. It is [ordered](crate::directory::DirectoryRequest::order_quorums) through the directory, if
+    /// the cluster has one with a quorum and feature level 7, and the user may change it. Otherwise it goes straight to the namespace.
     SetQuorums(QuorumSetting),
 }
 

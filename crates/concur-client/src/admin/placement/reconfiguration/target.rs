@@ -2,6 +2,7 @@
 
 use super::group_view::{GroupView, PendingVoter};
 use super::proposal::{AcceptedChange, propose_at_member};
+use super::quorum_order::order_quorums;
 use super::request::Reconfiguration;
 use super::warnings::warn_about_quorums;
 use crate::admin::connection::Connection;
@@ -56,9 +57,7 @@ impl NamespaceTarget {
         let (connection, view) = self.connect_to_voter().await?;
         let configuration = match action {
             NamespaceAction::Propose => {
-                let deadline = Instant::now() + AUTOMATIC_CHANGE_WAIT.min(self.connector.timeout() / 2);
-                let AcceptedChange { view_before, change, configuration } =
-                    propose_at_member(&connection, &self.namespace, view, change, deadline).await?;
+                let AcceptedChange { view_before, change, configuration } = self.submit(&connection, view, change).await?;
                 warn_about_quorums(&self.connector, &view_before, &change, &configuration);
                 configuration
             }
@@ -72,6 +71,18 @@ impl NamespaceTarget {
             self.wait_for_leader(&connection, name).await?;
         }
         Ok((ChangeResult { namespace: self.namespace.clone(), configuration, endpoint: connection.endpoint.clone(), pause }, connection))
+    }
+
+    /// Submits a change to the directory if that can order it, and otherwise to the member.
+    async fn submit(&self, connection: &Connection, view: GroupView, change: &Reconfiguration) -> Result<AcceptedChange> {
+        if matches!(change, Reconfiguration::SetQuorums(_))
+            && let Some(accepted) = order_quorums(connection, &self.namespace, change, None).await?
+        {
+            return Ok(accepted);
+        }
+
+        let deadline = Instant::now() + AUTOMATIC_CHANGE_WAIT.min(self.connector.timeout() / 2);
+        propose_at_member(connection, &self.namespace, view, change, deadline).await
     }
 
     /// Waits until the member that proposed the change reaches `epoch`, and returns how long it paused.

@@ -70,15 +70,20 @@ async fn send_typed(
             admin.switch_strategy(with_timeout(connection, pb::SwitchStrategyRequest { namespace, namespace_id, epoch, strategy })).await
         }
         Change::Quorums { counts, by_region } => {
-            let (rule, [prepare, accept, fast]) = match counts.map(<[u64; 3]>::from) {
-                Some(sizes) => (Rule::Sizes, sizes.map(|size| Some(u32::try_from(size).unwrap_or(u32::MAX)))),
-                None => (if by_region { Rule::ByRegion } else { Rule::Majority }, [None; 3]),
-            };
-            let quorums = Some(pb::Quorums { rule: rule.into(), prepare, accept, fast });
+            let quorums = Some(quorums_message(counts, by_region));
             admin.set_quorums(with_timeout(connection, pb::SetQuorumsRequest { namespace, namespace_id, epoch, quorums })).await
         }
         _ => Err(Status::invalid_argument(format!("only the members themselves can {change}"))),
     }
+}
+
+/// The fields of [`Change::Quorums`], as the `Admin` service takes them.
+pub(super) fn quorums_message(counts: Option<(u64, u64, u64)>, by_region: bool) -> pb::Quorums {
+    let (rule, [prepare, accept, fast]) = match counts.map(<[u64; 3]>::from) {
+        Some(sizes) => (Rule::Sizes, sizes.map(|size| Some(u32::try_from(size).unwrap_or(u32::MAX)))),
+        None => (if by_region { Rule::ByRegion } else { Rule::Majority }, [None; 3]),
+    };
+    pb::Quorums { rule: rule.into(), prepare, accept, fast }
 }
 
 fn decode_outcome(reply: &ChangeReply, view: &GroupView, change: &Change) -> Result<ChangeOutcome, Status> {
