@@ -110,7 +110,9 @@ async fn attempt_order(connection: &Connection, namespace: &str, request: &Recon
     let configuration = await_next_epoch(connection, &view).await?;
     if QuorumChoice::of(&configuration) != quorums {
         let message = ChangeError::Superseded { epoch: configuration.epoch }.to_string();
-        return Err(Error::caused_by(ErrorKind::Failed, SupersededChange(message)));
+        let error = Error::caused_by(ErrorKind::Failed, SupersededChange(message));
+        // The order has lapsed. Like a direct proposal, a change that names no epoch waits for the namespace's other changes.
+        return if epoch.is_some() { Err(error) } else { Ok(Attempt::Postponed(Some(error))) };
     }
     Ok(Attempt::InEffect(Box::new(AcceptedChange { view_before: view, change, configuration })))
 }
