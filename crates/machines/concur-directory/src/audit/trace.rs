@@ -289,8 +289,19 @@ impl ErasureTrace {
     /// Adds the successors of a group whose pending erasure ended with its replacement, unless they have the receipt themselves.
     fn add_undoing_successors(&mut self, history: &History, erased: &GroupReceipt<'_>) {
         let GroupReceipt { group, namespace, receipt } = *erased;
-        let is_followed_as_revival = history.revival(&namespace.name, receipt.id).is_some();
-        if !receipt.is_undone || is_followed_as_revival {
+        if !receipt.is_undone {
+            return;
+        }
+
+        // A repetition's revival has the id of the first erasure. It accounts for the successor only if it outlasts the replacement.
+        let revival = history.revival(&namespace.name, receipt.repeats.unwrap_or(receipt.id));
+        let outlasts_group = |revival: &Revival| match (revival.closed_ms, namespace.removed_ms) {
+            (None, _) => true,
+            (Some(closed_ms), Some(removed_ms)) => closed_ms > removed_ms,
+            (Some(_), None) => false,
+        };
+        let is_followed_as_revival = revival.is_some_and(|revival| receipt.repeats.is_none() || outlasts_group(revival));
+        if is_followed_as_revival {
             return;
         }
 
