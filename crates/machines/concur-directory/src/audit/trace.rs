@@ -117,6 +117,7 @@ impl History {
         trace.add_erased_namespaces(self, &receipts);
         trace.add_keyspace_copies(self, id, &receipts);
         trace.add_revivals(self, id);
+        trace.add_inherited_repetitions(self, id);
         trace.add_unknown_sources(self);
         trace.add_omitted_copies(self);
         Some(trace)
@@ -194,6 +195,21 @@ impl ErasureTrace {
         for (name, revivals) in &history.revivals {
             if let Some(revival) = revivals.get(&id) {
                 self.add_revival(history, id, name, revival);
+            }
+        }
+    }
+
+    /// Adds the namespaces that were restored from a backup between a repetition and its purge.
+    ///
+    /// Such a restore undoes nothing, so it has no revival. Its history has the keys until its own purge.
+    fn add_inherited_repetitions(&mut self, history: &History, id: u64) {
+        for (group, namespace) in history.groups() {
+            let revival = history.revival(&namespace.name, id);
+            for receipt in namespace.erasures.iter().filter(|receipt| receipt.repeats == Some(id)) {
+                let is_followed_as_revival = revival.is_some_and(|revival| revival.time_ms <= receipt.time_ms);
+                if !is_followed_as_revival {
+                    self.add_receipt(history, &GroupReceipt { group, namespace, receipt }, namespace.added_ms);
+                }
             }
         }
     }
