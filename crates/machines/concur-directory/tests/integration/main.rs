@@ -5,6 +5,7 @@ mod audit;
 mod bootstrap;
 mod conditional;
 mod directory_recovery;
+mod erasure_trace;
 mod interrupted_recovery;
 mod keyspaces;
 mod life_cycle;
