@@ -5,7 +5,7 @@ use super::protection::{ROOT, enable_auth};
 use concur_client::admin::{Admin, QuorumSetting, Reconfiguration};
 use concur_client::directory::{ClusterView, DirectoryError, DirectoryRequest, NamespaceUpdate};
 use concur_client::{Login, Options};
-use concur_testkit::{CommandExt, TIMEOUT};
+use concur_testkit::{CommandExt, TIMEOUT, text};
 use std::process::Stdio;
 use std::time::Instant;
 
@@ -95,8 +95,11 @@ async fn change_of_quorums_excludes_a_concurrent_change_of_voters() {
     fleet.command("quorums set --prepare 1 --accept 2 -n orders").assert_fails_with(1, &["do not intersect"]);
 
     fleet.cluster.kill(2);
-    fleet.cluster.cli_at(&[0]).retry_until("status", |output| !output.status.success());
-    fleet.command("quorums set --prepare 3 --accept 2 -n orders --timeout 3s").assert_fails_with(4, &["could not form a quorum"]);
+    for survivor in [0, 1] {
+        fleet.cluster.cli_at(&[survivor]).retry_until("node list", |output| text(&output.stdout).contains("unreachable"));
+    }
+    // The refusal is final, so it does not wait for the timeout.
+    fleet.command("quorums set --prepare 3 --accept 2 -n orders --timeout 1h").assert_fails_with(4, &["could not form a quorum"]);
     assert_eq!(admin.list().await.unwrap().namespace("orders").unwrap().ordered_quorums, None);
 }
 

@@ -2,7 +2,7 @@
 //!
 //! The requests go to a voter of the namespace, with the login that a direct proposal would use, so a tenant's credentials reach no other
 //! node. If the directory cannot take the order, the caller proposes the change to the namespace. It also does that with a change that is
-//! invalid or in effect already, so that the namespace explains the rejection.
+//! invalid, impossible or in effect already, so that the namespace explains the rejection.
 
 use super::group_view::GroupView;
 use super::proposal::{AcceptedChange, SupersededChange};
@@ -26,6 +26,8 @@ use tonic::Code;
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// The interval between status requests while the namespace carries out an order.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The most decisions by which a voter may lag, and still count towards the new quorums.
+const LAG_MAX: u64 = 1024;
 
 /// The outcome of one attempt to order quorums.
 enum Attempt {
@@ -75,12 +77,9 @@ async fn attempt_order(connection: &Connection, namespace: &str, request: &Recon
     // The configuration that clients get has no feature level.
     let present = Configuration { level: view.group.feature_level, ..view.configuration.clone() };
     match present.next(&change, concur::find) {
-        Ok(next) => {
-            // The directory would accept such an order, which would block other changes until it lapses.
-            if let Some(error) = find_missing_quorum(&view, &next) {
-                return Ok(Attempt::Postponed(Some(error.into())));
-            }
-        }
+        // The directory would accept such an order, which would block other changes until it lapses. The namespace refuses it at once.
+        Ok(next) if lacks_quorum(&view, &next) => return Ok(Attempt::Declined),
+        Ok(_) => {}
         // The members may support more strategies.
         Err(ChangeError::NoStrategy { .. }) => {}
         Err(_) => return Ok(Attempt::Declined),
@@ -122,11 +121,12 @@ fn takes_orders(cluster: &ClusterView) -> bool {
     cluster.has_directory && !cluster.is_stale && cluster.feature_level >= APPLY_LEVEL && cluster.intent_id != 0
 }
 
-/// The namespace's rejection of `next`, if the voters that the member hears from cannot form its quorums.
-fn find_missing_quorum(view: &GroupView, next: &Configuration) -> Option<ChangeError> {
-    let heard_statuses = view.group.members.iter().filter(|status| status.heard);
-    let heard_members: ReplicaSet = heard_statuses.filter_map(|status| next.member_by_name(&status.name)).map(|member| member.id).collect();
-    next.quorum_error(&concur::find(&next.strategy)?, heard_members)
+/// Whether the voters that are connected and caught up, as the member sees them, cannot form the quorums of `next`.
+fn lacks_quorum(view: &GroupView, next: &Configuration) -> bool {
+    // A member has a lag only if it has reported from the present epoch.
+    let statuses = view.group.members.iter().filter(|status| status.heard && status.lag.is_some_and(|lag| lag <= LAG_MAX));
+    let caught_up: ReplicaSet = statuses.filter_map(|status| next.member_by_name(&status.name)).map(|member| member.id).collect();
+    concur::find(&next.strategy).is_some_and(|strategy| next.quorum_error(&strategy, caught_up).is_some())
 }
 
 /// Waits until the member has left the epoch of `view`, and returns its new configuration.

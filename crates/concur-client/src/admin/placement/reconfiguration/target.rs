@@ -74,11 +74,13 @@ impl NamespaceTarget {
     }
 
     /// Submits a change to the directory if that can order it, and otherwise to the member.
-    async fn submit(&self, connection: &Connection, view: GroupView, change: &Reconfiguration) -> Result<AcceptedChange> {
-        if matches!(change, Reconfiguration::SetQuorums(_))
-            && let Some(accepted) = order_quorums(connection, &self.namespace, change, None).await?
-        {
-            return Ok(accepted);
+    async fn submit(&self, connection: &Connection, mut view: GroupView, change: &Reconfiguration) -> Result<AcceptedChange> {
+        if matches!(change, Reconfiguration::SetQuorums(_)) {
+            if let Some(accepted) = order_quorums(connection, &self.namespace, change, None).await? {
+                return Ok(accepted);
+            }
+            // The attempt may have taken a while, and omitted sizes come from the configuration.
+            view = GroupView::fetch(connection, &self.namespace).await?;
         }
 
         let deadline = Instant::now() + AUTOMATIC_CHANGE_WAIT.min(self.connector.timeout() / 2);
