@@ -226,7 +226,7 @@ fn check_in_browser(options: &Options) -> Result<()> {
 fn check_console_in_browser() -> Result<()> {
     let (dir, concur) = (target_path("console"), shipped_program());
     script("tests/browser/check_console.py").arg(&concur).arg("--shots").arg(&dir).run()?;
-    builds::tests("concur-cli", "lib", "console::tests::large")?.env("CONCUR_CONSOLE_PAGES", &dir).run()?;
+    builds::tests("concur-cli", "lib", "health::console::tests::large")?.env("CONCUR_CONSOLE_PAGES", &dir).run()?;
     for view in ["cluster", "namespaces", "latency", "load", "unmapped", "residency", "advice"] {
         script("tests/browser/check_page.py").arg(dir.join(format!("large-{view}.html"))).arg("--shots").arg(&dir).run()?;
     }
