@@ -74,7 +74,9 @@ async fn run_command(fleet: &Fleet, setting: QuorumSetting, flags: &str) {
 async fn change_of_quorums_excludes_a_concurrent_change_of_voters() {
     let mut fleet = Fleet::start("quorum-orders", 3, [0, 1, 2]);
     let admin = open_admin(&fleet, None);
+    // These quorums could not replace a lost leader, so the test does not keep them.
     fleet.retry("quorums set --prepare 3 --accept 2");
+    fleet.retry("quorums set --by majority");
     assert!(!admin.list().await.unwrap().has_directory, "a change of quorums has founded a directory");
 
     fleet.run("namespace create orders --members n0,n1,n2");
@@ -98,6 +100,10 @@ async fn change_of_quorums_excludes_a_concurrent_change_of_voters() {
     for survivor in [0, 1] {
         fleet.cluster.cli_at(&[survivor]).retry_until("node list", |output| text(&output.stdout).contains("unreachable"));
     }
+    for namespace in ["default", "orders"] {
+        fleet.run(&format!("put key value -n {namespace}"));
+    }
+
     // The refusal is final, so it does not wait for the timeout.
     fleet.command("quorums set --prepare 3 --accept 2 -n orders --timeout 1h").assert_fails_with(4, &["could not form a quorum"]);
     assert_eq!(admin.list().await.unwrap().namespace("orders").unwrap().ordered_quorums, None);
