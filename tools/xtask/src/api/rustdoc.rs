@@ -17,7 +17,7 @@ pub(super) fn list(tree: &Path, build_dir: &Path) -> Result<Api> {
     let output_dir = build_dir.join("doc");
     // Cargo leaves the output of removed crates behind.
     let _ = std::fs::remove_dir_all(&output_dir);
-    let mut cargo_doc = command_line("cargo doc --locked -q --no-deps --lib");
+    let mut cargo_doc = command_line("cargo doc --locked -q --workspace --no-deps --lib");
     // JSON output is unstable, and RUSTC_BOOTSTRAP enables it on the stable toolchain.
     cargo_doc
         .env("RUSTC_BOOTSTRAP", "1")
