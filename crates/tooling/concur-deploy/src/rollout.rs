@@ -29,8 +29,8 @@ use executor::{Executor, Site};
 use remote_site::RemoteSite;
 use std::time::Duration;
 
-/// The default of [`RolloutOptions::ssh_command`]. It asks no questions, because several machines are called at once, and it notices a
-/// dead connection before the machine gives up the rollout's lock.
+/// The default of [`RolloutOptions::ssh_command`]. It asks no questions, because several machines are called at once, and it ends a
+/// command whose connection is dead.
 pub const DEFAULT_SSH_COMMAND: &str = "ssh -o BatchMode=yes -o ConnectTimeout=10 -o ServerAliveInterval=10 -o ServerAliveCountMax=3";
 
 /// The settings of a [`Rollout`].

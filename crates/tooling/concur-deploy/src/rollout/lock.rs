@@ -2,6 +2,9 @@
 //!
 //! A process on each machine holds the lock for as long as its ssh session brings heartbeats. So the lock needs no running cluster, ends at
 //! once with a rollout that is killed, and ends after a minute with a workstation that has vanished.
+//!
+//! A heartbeat is a line with the workstation's time, and the holder echoes it. The last echo therefore tells the rollout how long the lock
+//! is certain to last, even through an ssh program that never notices a dead connection.
 
 use crate::Error;
 use std::fs::{File, TryLockError};
@@ -9,7 +12,7 @@ use std::io::{Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::sync::mpsc;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 /// The file that a rollout locks on each machine. Only root can create or open it.
 pub const MACHINE_LOCK_FILE: &str = "/run/concur-rollout.lock";
@@ -18,11 +21,13 @@ pub const MACHINE_LOCK_FILE: &str = "/run/concur-rollout.lock";
 pub(super) const ACQUIRED_LINE: &str = "the rollout lock is held";
 pub(super) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
 const SILENCE_MAX: Duration = Duration::from_secs(60);
+/// A rollout relies on a heartbeat for this long, which leaves a step time to reach its machine.
+const ECHO_AGE_MAX: Duration = Duration::from_secs(30);
 /// The holder for a rollout that has just ended may need a moment to notice that.
 const RELEASE_WAIT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The machine's side of a rollout's lock. It locks `path`, says so on `output`, and returns once `heartbeats` ends or falls silent.
+/// The machine's side of a rollout's lock. It locks `path`, says so on `output`, and echoes `heartbeats` until they end or fall silent.
 ///
 /// # Errors
 ///
@@ -53,12 +58,33 @@ pub(super) fn hold_until_silent(
     }
 
     let (sender, receiver) = mpsc::sync_channel(1);
-    let reader = std::thread::Builder::new().spawn(move || while heartbeats.read_exact(&mut [0]).is_ok() && sender.send(()).is_ok() {});
+    let reader = std::thread::Builder::new().spawn(move || {
+        let mut byte = [0];
+        while heartbeats.read_exact(&mut byte).is_ok() && sender.send(byte).is_ok() {}
+    });
     reader
         .and_then(|_| writeln!(output, "{ACQUIRED_LINE}"))
         .and_then(|()| output.flush())
         .map_err(|error| Error::io("hold", path, error))?;
 
-    while receiver.recv_timeout(silence_max).is_ok() {}
+    while let Ok(byte) = receiver.recv_timeout(silence_max) {
+        if output.write_all(&byte).and_then(|()| output.flush()).is_err() {
+            break;
+        }
+    }
     Ok(())
+}
+
+/// The heartbeat for this moment. It has the wall clock's time, because only that advances while the workstation is suspended.
+pub(super) fn format_heartbeat(now: SystemTime) -> String {
+    format!("{}\n", now.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs())
+}
+
+/// Whether the holder's `output` shows that it still has the lock that it took at `acquired_at`.
+pub(super) fn is_confirmed(output: &str, acquired_at: SystemTime, now: SystemTime) -> bool {
+    // The last line may be incomplete, and is then a smaller number.
+    let echoes = output.rsplit(ACQUIRED_LINE).next().unwrap_or_default().lines();
+    let seconds = echoes.filter_map(|line| line.trim().parse().ok());
+    let times = seconds.filter_map(|seconds| SystemTime::UNIX_EPOCH.checked_add(Duration::from_secs(seconds)));
+    times.chain([acquired_at]).any(|time| now.duration_since(time).is_ok_and(|age| age <= ECHO_AGE_MAX))
 }

@@ -14,7 +14,7 @@ use concur_client::admin::{self, Admin, ApplyOptions, Certificate, Notice};
 use concur_client::directory::{DirectoryRequest, NodeState, NodeView};
 use futures_util::{StreamExt, stream};
 use std::cell::RefCell;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 const PREVIEW: &[&str] = &["concur", "bundle", "install", "-", "--dry-run", "-o", "json"];
 const INSTALL: &[&str] = &["concur", "bundle", "install", "-", "-o", "json"];
@@ -226,7 +226,7 @@ impl<'a> RemoteSite<'a> {
     }
 
     fn check_locks(&self) -> Result<(), Error> {
-        self.locks.borrow_mut().iter_mut().try_for_each(LockSession::check)
+        self.locks.borrow_mut().iter_mut().try_for_each(|session| session.check(SystemTime::now()))
     }
 
     async fn survey_once(&self) -> Result<Survey, Error> {

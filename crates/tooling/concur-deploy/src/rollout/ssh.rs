@@ -3,14 +3,14 @@
 //! ssh joins a command's words, and hands them to a remote shell. They are therefore constants, and everything that varies travels in
 //! the bundle, on standard input.
 
-use super::lock::{ACQUIRED_LINE, HEARTBEAT_INTERVAL};
+use super::lock::{ACQUIRED_LINE, HEARTBEAT_INTERVAL, format_heartbeat, is_confirmed};
 use crate::Error;
 use std::fs::File;
 use std::io::{self, Write};
 use std::os::unix::fs::FileExt;
 use std::process::{Child, ChildStdin, Command, ExitStatus, Stdio};
 use std::sync::mpsc::{self, RecvTimeoutError};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 const LOCK: &[&str] = &["concur", "bundle", "lock"];
 
@@ -47,6 +47,7 @@ pub(super) struct Output {
 pub(super) struct LockSession {
     host: String,
     process: Process,
+    acquired_at: SystemTime,
     /// The heartbeats end with it.
     _heartbeats: mpsc::Sender<()>,
 }
@@ -86,7 +87,11 @@ impl Ssh {
         // A thread sends them, because a question at the terminal blocks this one.
         let (sender, receiver) = mpsc::channel();
         let mut process = self.spawn(host, LOCK, move |mut stdin| {
-            while receiver.recv_timeout(HEARTBEAT_INTERVAL) == Err(RecvTimeoutError::Timeout) && stdin.write_all(b"\n").is_ok() {}
+            while receiver.recv_timeout(HEARTBEAT_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                if stdin.write_all(format_heartbeat(SystemTime::now()).as_bytes()).is_err() {
+                    break;
+                }
+            }
         })?;
 
         while !read_text(&process.stdout).is_ok_and(|text| text.contains(ACQUIRED_LINE)) {
@@ -94,7 +99,7 @@ impl Ssh {
                 return Err(Error::failed(format!("cannot lock {host}: {}", output.reason)));
             }
         }
-        Ok(LockSession { host: host.into(), process, _heartbeats: sender })
+        Ok(LockSession { host: host.into(), process, acquired_at: SystemTime::now(), _heartbeats: sender })
     }
 
     /// Starts a command, and gives its standard input to `feed`, on another thread.
@@ -133,12 +138,15 @@ impl Ssh {
 }
 
 impl LockSession {
-    /// Fails if the session has ended, so that another rollout may have begun.
-    pub(super) fn check(&mut self) -> Result<(), Error> {
-        match self.process.child.try_wait() {
-            Ok(None) => Ok(()),
-            _ => Err(Error::unreachable(format!("the ssh session that kept other rollouts off {} has ended", self.host))),
-        }
+    /// Fails if the session has ended or fallen silent, so that another rollout may have begun.
+    pub(super) fn check(&mut self, now: SystemTime) -> Result<(), Error> {
+        let output = read_text(&self.process.stdout).unwrap_or_default();
+        let fault = match self.process.child.try_wait() {
+            Ok(None) if is_confirmed(&output, self.acquired_at, now) => return Ok(()),
+            Ok(None) => "no longer answers",
+            _ => "has ended",
+        };
+        Err(Error::unreachable(format!("the ssh session that kept other rollouts off {} {fault}", self.host)))
     }
 }
 
