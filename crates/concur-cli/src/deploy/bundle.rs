@@ -77,6 +77,9 @@ impl CreateArgs {
         };
         let deployment = open_for_change(&self.directory)?;
         print_warnings(&deployment);
+        for warning in deployment.region_warnings() {
+            print_message(MessageKind::Warning, &warning);
+        }
         let names = deployment.write_bundles(&self.nodes, &kind, self.certs.as_deref())?;
         let retiring = if self.nodes.is_empty() && kind == BundleKind::Join { deployment.write_retiring_bundles()? } else { Vec::new() };
         let retiring_commands = install_commands(&deployment, &retiring);

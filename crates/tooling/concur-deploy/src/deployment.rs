@@ -11,7 +11,7 @@ use crate::bundle::{Bundle, BundleKind, CA_FILE, Manifest, SYSTEM_FILE};
 use crate::certificates::{self, CertificateStore, NodeCredentials, NodeIdentity};
 use crate::protected_system::{self, is_loopback_host};
 use crate::{Error, files};
-use concur::{Quorums, System};
+use concur::{Member, Quorums, System};
 use concur_client::{Options, Profile};
 use concur_directory::finding::quote_for_shell;
 use std::path::{Path, PathBuf, absolute};
@@ -233,6 +233,23 @@ impl Deployment {
         self.last_bundled_system(node).is_some_and(|last| {
             last.node_settings() != self.system.node_settings() || last.addressed_members() != self.system.addressed_members()
         })
+    }
+
+    /// A warning for each member whose last bundle has another region. Only its machine knows whether the node has run, and so only the
+    /// installation refuses that change.
+    pub fn region_warnings(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for Member { name, region, .. } in &self.system.members {
+            let last = self.last_bundled_system(name).and_then(|system| system.members.into_iter().find(|member| member.name == *name));
+            if let Some(last) = last.filter(|last| !region.is_empty() && !last.region.is_empty() && last.region != *region) {
+                warnings.push(format!(
+                    "the file moves {name} from the region {} to {region}. If the node has run there, it will refuse this bundle: add a \
+                     node under another name, and retire this one",
+                    last.region
+                ));
+            }
+        }
+        warnings
     }
 
     fn last_bundled_system(&self, node: &str) -> Option<System> {

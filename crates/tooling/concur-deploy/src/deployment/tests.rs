@@ -171,3 +171,16 @@ fn rollout_is_the_next_step_only_if_every_node_has_its_own_host() {
     assert_eq!(command("localhost,localhost,localhost"), None);
     assert_eq!(command("a.test:2380,a.test:2390,b.test"), None);
 }
+
+#[test]
+fn region_that_differs_from_the_last_bundle_gets_a_warning() {
+    let directory = fresh_checkout("paris=db1.internal,london=db2.internal,milan=db3.internal", None);
+    let deployment = Deployment::open(directory.path()).unwrap();
+    deployment.write_bundles(&[], &BundleKind::Join, None).unwrap();
+    assert_eq!(deployment.region_warnings(), [""; 0]);
+
+    edit(directory.path(), SYSTEM_FILE, "region = \"london\"", "region = \"zurich\"");
+    let warnings = Deployment::open(directory.path()).unwrap().region_warnings();
+    assert_eq!(warnings.len(), 1, "{warnings:?}");
+    assert!(warnings[0].contains("from the region london to zurich"), "{warnings:?}");
+}
