@@ -159,6 +159,7 @@ impl Record {
         &self.0
     }
 
+    #[inline]
     pub(crate) fn version_id(&self) -> (Revision, u64) {
         let mut rest = &self.0[1..];
         let next_varint = |rest: &mut &[u8]| take_varint(rest).expect("records are validated on creation");
@@ -176,6 +177,7 @@ impl Record {
     }
 
     /// The revision of this version.
+    #[inline]
     pub fn revision(&self) -> Revision {
         self.version_id().0
     }
