@@ -19,6 +19,8 @@ const UNFINISHED_AGE_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
 const UNFINISHED_AGE_MIN: Duration = Duration::from_secs(24 * 3600);
 /// The number of backups that a listing reads at once.
 const READERS_MAX: usize = 8;
+/// Why the pruning of a series leaves a plain backup alone.
+const PLAIN_REASON: &str = "it is a plain backup, and only a job that saves plain backups prunes those";
 
 /// The result of [`BackupSeries::list`].
 #[derive(Debug, Default)]
@@ -137,11 +139,10 @@ impl BackupSeries {
         result: &mut PrunedBackups,
         emptied: &mut Vec<RemovableBackup>,
     ) -> Result<()> {
-        let SeriesListing { mut backups, unfinished, mut unreadable, .. } = self.list()?;
-        // Only a job that saves plain backups removes them.
-        for plain in backups.extract_if(.., |backup| backup.index.plain_directory.is_some()) {
-            let reason = format!("{} is a plain backup, which has no index", plain.location());
-            unreadable.insert(plain.name, reason);
+        let SeriesListing { mut backups, unfinished, unreadable, .. } = self.list()?;
+        let plain_backups = Vec::from_iter(backups.extract_if(.., |backup| backup.index.plain_directory.is_some()));
+        if plain_backups.iter().any(|backup| backup.name == newest) {
+            return Err(Error::other(format!("{} is a plain backup, which has no index", self.location_of(newest))));
         }
         if let Some(reason) = unreadable.get(newest) {
             return Err(Error::other(reason.clone()));
@@ -154,6 +155,9 @@ impl BackupSeries {
 
         for backup in &renamed {
             retention.pass_over(backup, summary, RENAMED_REASON, result);
+        }
+        for backup in &plain_backups {
+            retention.spare(backup, summary, PLAIN_REASON, result);
         }
         for name in unreadable.keys() {
             retention.spare_unreadable(self.location_of(name).into(), "it has no readable index", result);
@@ -290,6 +294,11 @@ impl BackupSeries {
                 SeriesEntry::Unreadable(invalid(format!("the removal of {} is unfinished", self.location_of(name))))
             }
             Err(error) if error.kind() == ErrorKind::NotFound && etags.contains_key(MARKER_NAME) => SeriesEntry::Unfinished,
+            Err(error) if error.kind() == ErrorKind::NotFound && self.storage.directory().is_some() => {
+                let (location, manifest) = (self.location_of(name), Manifest::FILE_NAME);
+                let remedy = "If it is not a backup, move it out of the series";
+                SeriesEntry::Unreadable(invalid(format!("{location} has neither {manifest} nor {INDEX_NAME}. {remedy}")))
+            }
             Err(error) => SeriesEntry::Unreadable(error),
         })
     }
@@ -353,6 +362,8 @@ impl Prunable for StoredBackup {
 mod tests {
     use super::super::storage::BackupStorage;
     use super::*;
+    use crate::LocalStorage;
+    use concur_testkit::TempDir;
     use serde_json::{Value, json};
     use std::io::{Cursor, Read};
     use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
@@ -614,6 +625,44 @@ mod tests {
         let pruned = series.prune(&name(3), NonZeroUsize::MIN, &BTreeSet::new()).unwrap();
         assert_eq!(pruned.removed, [PathBuf::from(series.location_of(&name(2)))]);
         assert_eq!(Vec::from_iter(pruned.spared.into_keys()), [PathBuf::from(series.location_of(&name(1)))]);
+    }
+
+    /// A folder with a plain backup of each of these days, and an indexed one of day 100.
+    fn mixed_folder(directory: &TempDir, plain_days: &[u64]) -> (BackupSeries, Arc<LocalStorage>) {
+        let (storage, indexed) = (Arc::new(LocalStorage::new(directory.file("series"))), MemoryStorage::default());
+        indexed.add(100, json!({}));
+        indexed.objects.into_inner().unwrap().iter().for_each(|(key, contents)| storage.create(key, contents).unwrap());
+
+        for &day in plain_days {
+            let namespace = json!({ "name": "default", "file": "default.snapshot", "hash": "0", "id": "1", "stale": false, "disks": [1] });
+            let manifest = json!({ "version": 1, "time_ms": day, "region": "frankfurt", "namespaces": [namespace] });
+            storage.create(&format!("{}/{}", name(day), Manifest::FILE_NAME), manifest.to_string().as_bytes()).unwrap();
+        }
+        (BackupSeries::new("series", storage.clone()), storage)
+    }
+
+    #[test]
+    fn plain_backup_beside_indexed_ones_stays_and_is_overdue_only_if_it_is_old() {
+        let directory = TempDir::new("mixed-series");
+        let (series, _) = mixed_folder(&directory, &[1, 99]);
+
+        let pruned = expire(&series, &[]);
+        assert_eq!(pruned.spared, paths(&[1, 99]).into_iter().map(|path| (path, PLAIN_REASON.into())).collect());
+        assert_eq!(Vec::from_iter(pruned.overdue), paths(&[1]));
+        assert_eq!(series.list().unwrap().backups.len(), 3);
+
+        let error = series.prune(&name(99), NonZeroUsize::MIN, &BTreeSet::new()).unwrap_err().to_string();
+        assert!(error.contains("is a plain backup"), "{error}");
+    }
+
+    #[test]
+    fn newer_folder_without_a_manifest_stops_latest_and_is_explained() {
+        let directory = TempDir::new("foreign-folder");
+        let (series, storage) = mixed_folder(&directory, &[99]);
+        storage.create(&format!("{}/notes.txt", name(101)), b"").unwrap();
+
+        let error = series.find("latest").unwrap_err().to_string();
+        assert!(error.contains(&format!("{} has neither manifest.json nor index.json", name(101))), "{error}");
     }
 
     #[test]

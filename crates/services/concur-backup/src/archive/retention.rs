@@ -185,6 +185,11 @@ impl Retention {
         }
     }
 
+    /// Leaves a backup alone, and names it at any age.
+    pub(super) fn spare(&self, backup: &impl Prunable, newest: &Manifest, reason: &str, result: &mut PrunedBackups) {
+        result.spare(backup.path(), reason.into(), self.is_expired(backup.manifest(), newest));
+    }
+
     /// The age of such a backup is unknown, so it counts as too old.
     pub(super) fn spare_unreadable(&self, path: PathBuf, reason: &str, result: &mut PrunedBackups) {
         result.spare(path, reason.into(), self.age_max.is_some());
@@ -200,7 +205,7 @@ impl Retention {
             if !other.manifest().has_same_coverage(newest) {
                 self.pass_over(&other, newest, "it is of another region or keyspace", result);
             } else if !other.manifest().is_same_cluster(newest) {
-                result.spare(other.path(), "nothing shows that it is this cluster's".into(), self.is_expired(other.manifest(), newest));
+                self.spare(&other, newest, "nothing shows that it is this cluster's", result);
             } else {
                 older.push(other);
             }
