@@ -29,6 +29,8 @@ mkdir {WORK_DIR}/killed-$PPID
 ssh "$@"
 echo "$*" >> {WORK_DIR}/sent-commands
 kill -KILL $PPID"""
+RECORDING_SSH = f"""if [[ ! "$*" =~ bundle.install ]]; then exec ssh "$@"; fi
+tee {WORK_DIR}/sent-bundles/$$ | ssh "$@" """
 
 
 def check_first_rollout(hosts: list[SystemdHost]) -> None:
@@ -43,7 +45,7 @@ def check_first_rollout(hosts: list[SystemdHost]) -> None:
         host.run("test ! -e /etc/concur/bundle")
 
     # Nothing waits between these commands.
-    run(rollout)
+    run(record_bundles(rollout))
     status = type_block("operate/deployment.md", "concur status")
     assert "HEALTHY: all 3 nodes are up" in status, status
 
@@ -55,7 +57,8 @@ def check_first_rollout(hosts: list[SystemdHost]) -> None:
     ca_key_line = (WORK_DIR / "prod/secrets/ca.key").read_text().splitlines()[1]
     for host in hosts:
         assert host.run(f"stat -c %U /proc/{host.read_property('MainPID')}") == "concur\n"
-        assert not has_text(host, ca_key_line), f"{host.name} has the CA's key"
+    assert was_sent(read_root_password()), "the recording lacks the founding bundles"
+    assert not was_sent(ca_key_line), "a bundle has the CA's key"
 
     with expect_no_restart(hosts):
         run(rollout)
@@ -190,10 +193,11 @@ def check_unreachable_host(hosts: list[SystemdHost]) -> None:
 def check_added_node(hosts: list[SystemdHost]) -> None:
     check_out()
     run("cp -a prod before-growth")
-    listing = type_block("operate/membership.md", 'name = "db4"')
+    listing = run_with_profile(record_bundles(find_block("operate/membership.md", 'name = "db4"')))
     assert re.search(r"(?m)^db4 .*\bactive\b", listing), listing
     assert "db4.internal" in (WORK_DIR / "prod/client.toml").read_text(), "the profile lacks the new node"
-    assert not has_text(hosts[3], (WORK_DIR / "prod/secrets/root-password").read_text().strip()), "db4 has root's password"
+    assert was_sent("db4.internal"), "the recording lacks the new bundles"
+    assert not was_sent(read_root_password()), "a joining bundle has root's password"
     assert_rolled_out(hosts)
 
     with expect_no_restart(hosts):
@@ -459,9 +463,18 @@ def assert_protected() -> None:
     assert strict_access["grace_seconds"] == 24 * 3600, strict_access
 
 
-def has_text(host: SystemdHost, text: str) -> bool:
-    """Whether any of the host's settings contains `text`."""
-    return text in host.run("find /etc/concur -type f -exec cat {} +")
+def record_bundles(script: str) -> str:
+    """Returns a script whose rollout keeps what it sends, for `was_sent`. The machines cannot show that, because they keep only some of it."""
+    sandbox.add_program("recording-ssh", RECORDING_SSH)
+    return f"rm -rf sent-bundles; mkdir sent-bundles; export CONCUR_SSH=recording-ssh\n{script}"
+
+
+def was_sent(text: str) -> bool:
+    return any(text.encode() in bundle.read_bytes() for bundle in (WORK_DIR / "sent-bundles").iterdir())
+
+
+def read_root_password() -> str:
+    return (WORK_DIR / "prod/secrets/root-password").read_text().strip()
 
 
 def fetch_certificate(host: SystemdHost) -> str:
@@ -480,7 +493,11 @@ def find_block(page: str, text: str) -> str:
 
 
 def type_block(page: str, text: str) -> str:
-    return run(f"export CONCUR_CLIENT_PROFILE=$PWD/prod/client.toml\n{find_block(page, text)}")
+    return run_with_profile(find_block(page, text))
+
+
+def run_with_profile(script: str) -> str:
+    return run(f"export CONCUR_CLIENT_PROFILE=$PWD/prod/client.toml\n{script}")
 
 
 def wait_until_healthy(hosts: list[SystemdHost]) -> None:
