@@ -2,34 +2,33 @@
 
 use super::consent::{Consent, Risk};
 use super::plan::{Action, RolloutPlan};
+use concur::apply::{Plan, Subject};
 use concur_directory::health::quorum_losses;
 use concur_directory::{ClusterView, DIRECTORY_NAME};
 use concur_proto::concur::admin::v1::{NodeStatus, ReplicaStatus, StatusResponse};
 
 /// One risk for each group that has no quorum during one of the plan's restarts.
-pub(super) fn find_certain_outages(plan: &RolloutPlan, view: &ClusterView) -> Vec<Risk> {
+pub(super) fn find_certain_outages(plan: &RolloutPlan, view: &ClusterView, apply: &Plan) -> Vec<Risk> {
     let mut view = view.clone();
     for node in &mut view.nodes {
         node.rebuilding.clear();
     }
+    if plan.has_action(Action::PrepareRetirement) {
+        anticipate(&mut view, &apply.before_retirement());
+    }
     let status = healthy_status(&view);
 
-    // Earlier steps may give a group other voters: one that has every node may take the new ones, and an apply may empty a retiring node.
+    // A group that has every node may take the new ones before the restarts.
     let may_grow = |name: &str| {
         let listed = view.namespaces.iter().find(|listed| listed.name == name);
         plan.has_action(Action::Add) && listed.is_none_or(|listed| listed.voters.len() == view.nodes.len())
     };
-    let retiring = Vec::from_iter(plan.steps.iter().filter(|step| step.action == Action::PrepareRetirement).flat_map(|step| &step.nodes));
-    let may_move = |name: &str| {
-        let listed = view.namespaces.iter().find(|listed| listed.name == name);
-        listed.is_some_and(|listed| retiring.iter().any(|node| listed.voters.contains(*node)))
-    };
-    let is_restart = |action| action == Action::Restart || (action == Action::Retire && retiring.is_empty());
+    let is_restart = |action| matches!(action, Action::Restart | Action::Retire);
 
     let mut risks: Vec<Risk> = Vec::new();
     for node in plan.steps.iter().filter(|step| is_restart(step.action)).flat_map(|step| &step.nodes) {
         for loss in quorum_losses(&status, &view, node, concur::find) {
-            if may_grow(&loss.namespace) || may_move(&loss.namespace) {
+            if may_grow(&loss.namespace) {
                 continue;
             }
             let consent = Consent::Outage(loss.namespace);
@@ -39,6 +38,29 @@ pub(super) fn find_certain_outages(plan: &RolloutPlan, view: &ClusterView) -> Ve
         }
     }
     risks
+}
+
+/// Gives the namespaces the voters that they have after `preparation`. It drops those whose new voters the cluster has yet to choose.
+fn anticipate(view: &mut ClusterView, preparation: &Plan) {
+    for change in &preparation.changes {
+        match (&change.subject, &change.after) {
+            (Subject::Namespace(name), Some(after)) if !after.is_planned => {
+                if let Some(listed) = view.namespaces.iter_mut().find(|listed| listed.name == *name) {
+                    listed.voters = after.voters.iter().map(|voter| voter.name.clone()).collect();
+                    listed.weights = after.voters.iter().map(|voter| (voter.name.clone(), voter.weight)).collect();
+                    listed.quorums = after.quorums;
+                    listed.strategy.clone_from(&after.strategy);
+                }
+            }
+            (Subject::Namespace(name), _) => view.namespaces.retain(|listed| listed.name != *name),
+            (Subject::Route { keyspace, prefix }, _) => {
+                let route = view.keyspace(keyspace).and_then(|keyspace| keyspace.route(prefix));
+                let shards = route.map(|route| route.shards.clone()).unwrap_or_default();
+                view.namespaces.retain(|listed| !shards.contains(&listed.name));
+            }
+            _ => {}
+        }
+    }
 }
 
 /// The reports of nodes whose copies are all up to date.

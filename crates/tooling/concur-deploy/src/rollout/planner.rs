@@ -144,7 +144,7 @@ fn plan_changes(plan: &mut RolloutPlan, survey: &Survey, cluster: &ClusterState)
     if !cluster.apply.is_empty() {
         plan.steps.push(Step { action: Action::Apply, nodes: Vec::new() });
     }
-    plan.risks.extend(find_certain_outages(plan, &cluster.view));
+    plan.risks.extend(find_certain_outages(plan, &cluster.view, &cluster.apply));
     plan.risks.extend(risks_of_apply(&cluster.apply));
     plan.apply = Some(cluster.apply.clone());
     Ok(())

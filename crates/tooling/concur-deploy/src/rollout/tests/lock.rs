@@ -30,6 +30,10 @@ async fn session_that_has_ended_no_longer_holds_its_lock() {
             result = Err(error);
         }
     }
+
+    // The program may end before its line is read.
+    let message = result.unwrap_err().to_string();
+    assert!(message.ends_with("has ended") || message.starts_with("cannot lock db1"), "{message}");
 }
 
 #[test]

@@ -151,13 +151,20 @@ fn plan_has_the_outages_that_healthy_nodes_do_not_prevent() {
 }
 
 #[test]
-fn namespace_that_moves_before_a_retirement_is_not_judged_by_its_old_voters() {
-    let table = |members: &str| format!("[[namespace]]\nname = \"pair\"\nmembers = [{members}]");
-    let applied_tables = table(r#""db1", "db4""#);
-    let world = World { tables: table(r#""db1", "db2", "db3""#), applied_tables, ..World::running("db1 db2 db3 db4") };
+fn namespace_that_moves_before_a_retirement_is_judged_by_its_new_voters() {
+    let outages = |new_members: &str, other_table: &str| {
+        let tables = |members: &str| format!("[[namespace]]\nname = \"pair\"\nmembers = [{members}]\n{other_table}");
+        let applied_tables = tables(r#""db1", "db4""#);
+        let world = World { tables: tables(new_members), applied_tables, ..World::running("db1 db2 db3 db4") };
 
-    let consents = consents_of(&plan_of(world.edit("db1 db2 db3", "timeouts")));
-    assert!(consents.iter().any(|it| it == "retire:db4") && consents.iter().all(|it| it != "outage:pair"), "{consents:?}");
+        let mut consents = consents_of(&plan_of(world.edit("db1 db2 db3", "timeouts")));
+        consents.retain(|consent| consent.starts_with("outage:"));
+        consents
+    };
+    let three_members = r#""db1", "db2", "db3""#;
+    assert_eq!(outages(three_members, ""), [""; 0]);
+    assert_eq!(outages(r#""db1", "db2""#, ""), ["outage:pair"]);
+    assert_eq!(outages(three_members, "[[namespace]]\nname = \"other\"\nreplicas = 2"), ["outage:other"]);
 }
 
 #[test]
