@@ -13,6 +13,7 @@
 mod aliases;
 mod commit_path;
 mod confirmation;
+mod detailed_inspection;
 mod encoded_entries;
 mod footprint;
 mod frontier;
@@ -44,6 +45,7 @@ pub mod wire;
 pub use aliases::*;
 pub use commit_path::*;
 pub use confirmation::Confirmation;
+pub use detailed_inspection::{DetailedInspection, UncommittedEntry};
 pub use encoded_entries::{EncodedEntries, EntriesEncoder};
 pub use footprint::*;
 pub use frontier::*;

@@ -18,8 +18,8 @@
 //! state and reports `Installed` once it is durable; the protocol never sees the state.
 
 use crate::{
-    BatchId, BootCount, CommitPath, Epoch, Frontier, GroupId, Instance, LaneId, LatencyFormula, LinkDelays, Phase, QuorumSystem, ReadId,
-    ReplicaId, ReplicaSet, Rng, Run, Ticket, Time, Value, Wire,
+    BatchId, BootCount, CommitPath, DetailedInspection, Epoch, Frontier, GroupId, Instance, LaneId, LatencyFormula, LinkDelays, Phase,
+    QuorumSystem, ReadId, ReplicaId, ReplicaSet, Rng, Run, Ticket, Time, Value, Wire,
 };
 use std::fmt;
 use std::hash::Hash;
@@ -74,6 +74,12 @@ pub trait Protocol: Sized + Clone + Hash + fmt::Debug + 'static {
 
     /// The protocol's state in a protocol-independent form, for status output and tests.
     fn inspect(&self) -> Inspection;
+
+    /// The uncommitted entries and the election timer, which lessons draw. `deadline_of` returns the deadline of a timer that is armed.
+    /// Only a recorded simulation calls this, so it may be slow. The default reports nothing.
+    fn inspect_in_detail(&self, _deadline_of: impl Fn(Self::Timer) -> Option<Time>) -> DetailedInspection {
+        DetailedInspection::default()
+    }
 
     /// On a leader: the voters that have acknowledged every decided proposal. A quorum of them receives the next proposal immediately, and
     /// sends to the others may be deferred briefly. The default is the empty set, so no send is deferred.

@@ -5,9 +5,9 @@
 //! starts with the epoch in which it was written, and recovery skips the obsolete records of earlier epochs.
 
 use crate::{
-    BatchId, Boot, BootCount, Config, Context, Corrupt, Effect, Epoch, Footprint, Frontier, GroupId, Health, Input, Inspection, Instance,
-    LatencyFormula, LinkDelays, Mark, Phase, Pieces, ProposalRouting, Protocol, QuorumRule, QuorumSystem, ReadId, Reader, Refusal,
-    ReplicaId, ReplicaSet, Rng, Run, Shortcuts, Tail, Ticket, Time, Traits, Urgent, Value, Wire,
+    BatchId, Boot, BootCount, Config, Context, Corrupt, DetailedInspection, Effect, Epoch, Footprint, Frontier, GroupId, Health, Input,
+    Inspection, Instance, LatencyFormula, LinkDelays, Mark, Phase, Pieces, ProposalRouting, Protocol, QuorumRule, QuorumSystem, ReadId,
+    Reader, Refusal, ReplicaId, ReplicaSet, Rng, Run, Shortcuts, Tail, Ticket, Time, Traits, Urgent, Value, Wire,
 };
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
@@ -304,6 +304,10 @@ pub trait AnyProtocol {
     fn set_quorums(&mut self, _quorums: crate::QuorumSystem) {}
     /// The protocol's state, for status output and tests.
     fn inspect(&self) -> Inspection;
+    /// See [`Protocol::inspect_in_detail`].
+    fn inspect_in_detail(&self) -> DetailedInspection {
+        DetailedInspection::default()
+    }
     /// The ticket of the last persisted record.
     fn persisted(&self) -> Ticket;
 }
@@ -530,6 +534,10 @@ impl<P: Protocol> AnyProtocol for ErasedProtocol<P> {
 
     fn inspect(&self) -> Inspection {
         self.protocol.inspect()
+    }
+
+    fn inspect_in_detail(&self) -> DetailedInspection {
+        self.protocol.inspect_in_detail(|timer| self.timers.deadlines.get(&timer).map(|deadline| deadline.scheduled))
     }
 
     fn persisted(&self) -> Ticket {

@@ -96,7 +96,7 @@ pub use concur_core::Rng;
 pub use coverage::Coverage;
 pub use fault::{Episode, Fault};
 pub use machine_check::{MachineCheck, MachineFailure, check_state_machine, check_upgrade};
-pub use observation::{MachineStatus, Observation, ObservationKind, RecordedOutcome, RecordedRun, ReplicaView};
+pub use observation::{EntryView, MachineStatus, Observation, ObservationKind, RecordedOutcome, RecordedRun, ReplicaDetails, ReplicaView};
 pub use outcome::{Outcome, Verdict};
 pub use plan::{ChangeKind, ChangeRecipient, PlannedChange};
 pub use recording::record;

@@ -124,7 +124,7 @@ pub enum ObservationKind {
 pub struct ReplicaView {
     /// The protocol of its epoch.
     pub strategy: &'static str,
-    /// Its role in the protocol, or in the group if it has no vote.
+    /// Its role in the protocol, or in the group if it has no vote. During a pre-vote, that is "pre-candidate".
     pub role: &'static str,
     /// See [`concur_core::Inspection::ballot`].
     pub ballot: u64,
@@ -141,6 +141,35 @@ impl ReplicaView {
     pub fn is_leader(&self) -> bool {
         self.role == "leader"
     }
+}
+
+/// A replica's uncommitted entries and election timer after a step that changed them. Only a [`ScriptedRun`](crate::ScriptedRun) records
+/// these, from the protocol's [`DetailedInspection`](concur_core::DetailedInspection).
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ReplicaDetails {
+    /// Virtual time since the run began.
+    pub at: Duration,
+    /// The number of observations so far, including the step's commits and its resulting state.
+    pub observation_count: usize,
+    /// The replica.
+    pub node: usize,
+    /// The values that it has accepted and does not know to be committed.
+    pub uncommitted_entries: Vec<EntryView>,
+    /// When it will start an election unless a message arrives first, in virtual time since the run began.
+    pub election_deadline: Option<Duration>,
+}
+
+/// An [`UncommittedEntry`](concur_core::UncommittedEntry) with a name for its value.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct EntryView {
+    /// Its place in the log.
+    pub instance: Instance,
+    /// The ballot or term at which it was accepted.
+    pub ballot: u64,
+    /// The value, as in [`ObservationKind::Committed`].
+    pub value: Option<String>,
 }
 
 /// The state of a machine's process.

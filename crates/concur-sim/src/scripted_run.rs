@@ -4,9 +4,10 @@
 
 use crate::checkers::ledger::Violation;
 use crate::cluster::START_TIME;
+use crate::cluster::recorder::Recorder;
 use crate::fault::split_episode;
 use crate::kind::OpId;
-use crate::observation::Observation;
+use crate::observation::{Observation, ReplicaDetails};
 use crate::outcome::Verdict;
 use crate::panic_guard::catch_panic;
 use crate::schedule::{self, Operation, OperationKind, Options, Schedule};
@@ -61,7 +62,7 @@ impl<'a> ScriptedRun<'a> {
     /// Returns a violation that occurs during startup.
     pub fn start(schedule: &'a Schedule) -> Result<Self, Violation> {
         let mut run = Self { world: World::new(&StoreKind, schedule, false) };
-        run.world.recorder = Some(Box::default());
+        run.world.recorder = Some(Box::new(Recorder { details: Some(Vec::new()), ..Recorder::default() }));
         run.perform(World::start_run)?;
         Ok(run)
     }
@@ -74,6 +75,11 @@ impl<'a> ScriptedRun<'a> {
     /// All observations so far, in order.
     pub fn observations(&self) -> &[Observation] {
         self.world.recorder.as_ref().map_or(&[], |recorder| &recorder.observations)
+    }
+
+    /// Every change so far of a replica's uncommitted entries or election timer, in order.
+    pub fn replica_details(&self) -> &[ReplicaDetails] {
+        self.world.recorder.as_ref().and_then(|recorder| recorder.details.as_deref()).unwrap_or_default()
     }
 
     /// Advances virtual time.

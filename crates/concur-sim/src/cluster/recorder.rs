@@ -1,7 +1,7 @@
 //! The state of a recording: undelivered observations, and the last recorded values, so that only changes are recorded.
 
 use crate::kind::OpId;
-use crate::observation::{MachineStatus, Observation, ReplicaView};
+use crate::observation::{MachineStatus, Observation, ReplicaDetails, ReplicaView};
 use bytes::Bytes;
 use concur_core::BatchId;
 use std::collections::BTreeMap;
@@ -16,6 +16,8 @@ pub(crate) struct Recorder {
     pub(crate) message_count: u64,
     /// The last recorded state of each replica, by machine and group.
     pub(crate) views: BTreeMap<(usize, usize), ReplicaView>,
+    /// The changes of the replicas' uncommitted entries and election timers; `None` unless the run is scripted.
+    pub(crate) details: Option<Vec<ReplicaDetails>>,
     pub(crate) machine_statuses: BTreeMap<usize, MachineStatus>,
     /// The cut links, and the machines that clients cannot reach.
     pub(crate) partition: (Vec<(usize, usize)>, Vec<usize>),
@@ -23,8 +25,8 @@ pub(crate) struct Recorder {
     pub(crate) active_episodes: Vec<usize>,
     /// The operation of each request that awaits its reply.
     pub(crate) requests: BTreeMap<RequestKey, OpId>,
-    /// Requested commands that no committed batch has contained yet, by group and operation.
+    /// Requested commands that no recorded batch has contained yet, by group and operation.
     pub(crate) commands: BTreeMap<(usize, OpId), Bytes>,
-    /// The label of each committed value, by group and id.
+    /// The label of each recorded value, by group and id.
     pub(crate) labels: BTreeMap<(usize, BatchId), String>,
 }

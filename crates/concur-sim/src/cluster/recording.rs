@@ -4,9 +4,9 @@
 use crate::cluster::recorder::{Recorder, RequestKey};
 use crate::cluster::{Cluster, Mode, START_TIME};
 use crate::kind::OpId;
-use crate::observation::{MachineStatus, Observation, ObservationKind, ReplicaView};
+use crate::observation::{EntryView, MachineStatus, Observation, ObservationKind, ReplicaDetails, ReplicaView};
 use bytes::Bytes;
-use concur_core::{BatchId, Value};
+use concur_core::{BatchId, UncommittedEntry, Value};
 use concur_network::{Body, Envelope};
 use concur_replica::{Output, Refused};
 use std::time::Duration;
@@ -57,9 +57,14 @@ impl<'a, M: Mode<'a>> Cluster<'a, M> {
             }
             let Some(driver) = world.nodes[node].driver(group) else { return };
             let inspection = driver.replica.inspect();
+            let role = match inspection.role {
+                "" => driver.replica.role().as_str(),
+                "candidate" if driver.replica.inspect_in_detail().is_in_pre_vote => "pre-candidate",
+                role => role,
+            };
             let view = ReplicaView {
                 strategy: driver.replica.settings().strategy.traits.name,
-                role: if inspection.role.is_empty() { driver.replica.role().as_str() } else { inspection.role },
+                role,
                 ballot: inspection.ballot,
                 leader: inspection.leader.and_then(|id| world.run.machine_of(group, node, id)),
                 undecided_count: inspection.undecided,
@@ -70,6 +75,32 @@ impl<'a, M: Mode<'a>> Cluster<'a, M> {
                 events.push(ObservationKind::State { node, view });
             }
         });
+        self.record(Some(group), |world, recorder, _| world.record_details(recorder, group, node));
+    }
+
+    /// Records a replica's uncommitted entries and election timer, if the run is scripted and they have changed.
+    fn record_details(&self, recorder: &mut Recorder, group: usize, node: usize) {
+        let Some(driver) = self.nodes[node].driver(group) else { return };
+        let Some(mut details) = recorder.details.take() else { return };
+
+        let inspection = driver.replica.inspect_in_detail();
+        let view_entry = |entry: &UncommittedEntry| EntryView {
+            instance: entry.instance,
+            ballot: entry.ballot,
+            value: value_label(recorder, group, &entry.value),
+        };
+        let uncommitted_entries: Vec<EntryView> = inspection.uncommitted_entries.iter().map(view_entry).collect();
+        let election_deadline = inspection.election_deadline.map(|due| self.nodes[node].clock.world_time_at(due).since(START_TIME));
+
+        let previous = details.iter().rfind(|previous| previous.node == node);
+        let is_unchanged = previous
+            .is_some_and(|previous| previous.uncommitted_entries == uncommitted_entries && previous.election_deadline == election_deadline);
+        if !is_unchanged {
+            let at = self.now.since(START_TIME);
+            let observation_count = recorder.observations.len();
+            details.push(ReplicaDetails { at, observation_count, node, uncommitted_entries, election_deadline });
+        }
+        recorder.details = Some(details);
     }
 
     /// Records changes of processes, links and fault episodes.

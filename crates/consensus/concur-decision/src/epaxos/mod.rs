@@ -84,10 +84,10 @@ pub use messages::{
 pub use state::EPaxos;
 
 use concur_core::{
-    Boot, CommitPath, Context, Corrupt, Family, Floor, Health, Input, Inspection, Instance, LaneId, Ordering, Phase, ProposalRouting,
-    Protocol, QuorumRule, QuorumSystem, ReplicaId, ReplicaSet, Traits, Value,
+    Boot, CommitPath, Context, Corrupt, DetailedInspection, Family, Floor, Health, Input, Inspection, Instance, LaneId, Ordering, Phase,
+    ProposalRouting, Protocol, QuorumRule, QuorumSystem, ReplicaId, ReplicaSet, Time, Traits, UncommittedEntry, Value,
 };
-use state::{Lane, QuorumSizes};
+use state::{Lane, QuorumSizes, Stage, voted_value};
 
 /// The coordinator's ballot, lower than every other.
 const BALLOT_ZERO: Ballot = Ballot { round: 0, owner: ReplicaId(0) };
@@ -196,6 +196,27 @@ impl Protocol for EPaxos {
                 ("pending reconfigurations", self.pending_reconfigs.len().to_string()),
             ],
         }
+    }
+
+    fn inspect_in_detail(&self, _deadline_of: impl Fn(Timer) -> Option<Time>) -> DetailedInspection {
+        let mut inspection = DetailedInspection::default();
+        for (lane, index) in self.lanes.iter().zip(0..) {
+            for (&number, vote) in &lane.votes {
+                let instance = Instance { lane: LaneId(index), number };
+                let is_uncommitted = match vote.status {
+                    InstanceStatus::Initial => false,
+                    InstanceStatus::PreAccepted | InstanceStatus::Accepted => !self.is_decided(instance),
+                    // A fast commit counts only once it is durable.
+                    InstanceStatus::Committed => {
+                        self.driven_instances.get(&instance).is_some_and(|driven| driven.stage == Stage::AwaitingDurability)
+                    }
+                };
+                if is_uncommitted {
+                    inspection.uncommitted_entries.push(UncommittedEntry::new(instance, vote.accepted_ballot.round, voted_value(vote)));
+                }
+            }
+        }
+        inspection
     }
 }
 

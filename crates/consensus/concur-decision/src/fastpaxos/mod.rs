@@ -81,8 +81,8 @@ pub use messages::{Message, Progress, Record, SlotReport, Timer};
 pub use state::FastPaxos;
 
 use concur_core::{
-    Ballot, Boot, CommitPath, Context, Corrupt, Family, Floor, Health, Input, Inspection, Ordering, Phase, ProposalRouting, Protocol,
-    ReplicaId, ReplicaSet, Traits,
+    Ballot, Boot, CommitPath, Context, Corrupt, DetailedInspection, Family, Floor, Health, Input, Inspection, Ordering, Phase,
+    ProposalRouting, Protocol, ReplicaId, ReplicaSet, Time, Traits,
 };
 use state::Role;
 
@@ -190,6 +190,13 @@ impl Protocol for FastPaxos {
                 ("own proposals", self.proposals.len().to_string()),
             ],
         }
+    }
+
+    fn inspect_in_detail(&self, _deadline_of: impl Fn(Timer) -> Option<Time>) -> DetailedInspection {
+        let mut inspection = DetailedInspection::default();
+        inspection.uncommitted_entries = self.slots.uncommitted_entries(|ballot| ballot.round);
+        inspection.is_in_pre_vote = matches!(self.role, Role::Candidate(_));
+        inspection
     }
 }
 

@@ -69,8 +69,8 @@ pub use messages::{Message, Record, SlotRange, SlotReport, SlotValues, Timer};
 
 use crate::slots::{PeerTracker, QuorumReads, Slot, Slots};
 use concur_core::{
-    Ballot, BatchId, Boot, CommitPath, Context, Corrupt, Family, Floor, Health, Input, Inspection, Instance, Ordering, Protocol, ReplicaId,
-    ReplicaSet, Traits, Value,
+    Ballot, BatchId, Boot, CommitPath, Context, Corrupt, DetailedInspection, Family, Floor, Health, Input, Inspection, Instance, Ordering,
+    Protocol, ReplicaId, ReplicaSet, Time, Traits, Value,
 };
 use revocation::Revocation;
 use std::collections::BTreeMap;
@@ -252,6 +252,14 @@ impl Protocol for Mencius {
                 ("active revocations", self.revocations.len().to_string()),
             ],
         }
+    }
+
+    fn inspect_in_detail(&self, _deadline_of: impl Fn(Timer) -> Option<Time>) -> DetailedInspection {
+        let mut inspection = DetailedInspection::default();
+        inspection.uncommitted_entries = self.slots.uncommitted_entries(|ballot| ballot.round);
+        // A revocation also votes in hundreds of slots that nobody has used.
+        inspection.uncommitted_entries.retain(|entry| entry.instance.number < self.used_below);
+        inspection
     }
 }
 

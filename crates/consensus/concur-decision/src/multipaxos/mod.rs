@@ -82,8 +82,8 @@ pub use state::MultiPaxos;
 use crate::slots::{READ_FORWARDED, READ_SERVED, ReadIndex, shortcuts};
 use crate::timeouts::STEPPED_DOWN;
 use concur_core::{
-    Ballot, Boot, CommitPath, Context, Corrupt, Family, Floor, Health, Input, Inspection, Ordering, Protocol, REPLICAS_MAX, ReplicaId,
-    ReplicaSet, Traits,
+    Ballot, Boot, CommitPath, Context, Corrupt, DetailedInspection, Family, Floor, Health, Input, Inspection, Ordering, Protocol,
+    REPLICAS_MAX, ReplicaId, ReplicaSet, Time, Traits,
 };
 use state::Role;
 
@@ -189,6 +189,20 @@ impl Protocol for MultiPaxos {
             retained_bytes,
             details,
         }
+    }
+
+    fn inspect_in_detail(&self, deadline_of: impl Fn(Timer) -> Option<Time>) -> DetailedInspection {
+        let mut inspection = DetailedInspection::default();
+        inspection.uncommitted_entries = self.slots.uncommitted_entries(ballot_number);
+        inspection.election_deadline = match &self.role {
+            // Messages from the leader postpone the election without rearming the timer.
+            Role::Follower(follower) if !follower.is_leader_down => {
+                deadline_of(Timer::Election).max(Some(follower.last_contact + follower.election_timeout))
+            }
+            _ => deadline_of(Timer::Election),
+        };
+        inspection.is_in_pre_vote = matches!(self.role, Role::PrePrepareState(_));
+        inspection
     }
 }
 

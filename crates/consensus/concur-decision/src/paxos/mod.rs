@@ -58,8 +58,8 @@ pub use messages::{BallotRange, Decision, Message, Proposal, Record, Rejection, 
 
 use crate::slots::{PeerTracker, QuorumReads, Slots};
 use concur_core::{
-    Ballot, BatchId, Boot, CommitPath, Context, Corrupt, Family, Floor, Health, Input, Inspection, Ordering, Protocol, ReplicaId,
-    ReplicaSet, Traits, Value,
+    Ballot, BatchId, Boot, CommitPath, Context, Corrupt, DetailedInspection, Family, Floor, Health, Input, Inspection, Ordering, Protocol,
+    ReplicaId, ReplicaSet, Time, Traits, Value,
 };
 use messages::SLOTS_MAX;
 use proposal::SlotPicker;
@@ -242,6 +242,12 @@ impl Protocol for Paxos {
                 ("lookahead in turns", self.slot_picker.lookahead_turns.to_string()),
             ],
         }
+    }
+
+    fn inspect_in_detail(&self, _deadline_of: impl Fn(Timer) -> Option<Time>) -> DetailedInspection {
+        let mut inspection = DetailedInspection::default();
+        inspection.uncommitted_entries = self.slots.uncommitted_entries(|ballot| ballot.round);
+        inspection
     }
 }
 

@@ -53,7 +53,8 @@ pub(super) mod state;
 use crate::slots::{READ_FORWARDED, READ_SERVED, ReadIndex, shortcuts};
 use crate::timeouts::STEPPED_DOWN;
 use concur_core::{
-    Boot, CommitPath, Context, Corrupt, Family, Floor, Health, Input, Inspection, Ordering, Protocol, ReplicaId, ReplicaSet, Traits,
+    Boot, CommitPath, Context, Corrupt, DetailedInspection, Family, Floor, Health, Input, Inspection, Instance, Ordering, Protocol,
+    ReplicaId, ReplicaSet, Time, Traits, UncommittedEntry, Value,
 };
 use messages::TERM_MAX;
 pub use messages::{Entry, LogPosition, Message, Record, Term, Timer};
@@ -151,6 +152,22 @@ impl Protocol for Raft {
             retained_bytes: self.log.bytes(),
             details,
         }
+    }
+
+    fn inspect_in_detail(&self, deadline_of: impl Fn(Timer) -> Option<Time>) -> DetailedInspection {
+        let mut inspection = DetailedInspection::default();
+        for (entry, index) in self.log.iter_from(self.commit_length).zip(self.commit_length..) {
+            inspection.uncommitted_entries.push(UncommittedEntry::new(Instance::slot(index), entry.term.0, Value::clone(&entry.value)));
+        }
+        inspection.election_deadline = match &self.role {
+            // Messages from the leader postpone the election without rearming the timer.
+            Role::Follower(follower) if !follower.is_leader_down => {
+                deadline_of(Timer::Election).max(Some(follower.last_contact + follower.election_timeout))
+            }
+            _ => deadline_of(Timer::Election),
+        };
+        inspection.is_in_pre_vote = matches!(&self.role, Role::Candidate(candidate) if candidate.is_pre_vote);
+        inspection
     }
 }
 

@@ -1,6 +1,6 @@
 //! The slot log: a replica's promises, votes and decisions from its compaction base on.
 
-use concur_core::{Ballot, Value, wire_enum, wire_struct};
+use concur_core::{Ballot, Instance, UncommittedEntry, Value, wire_enum, wire_struct};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -137,6 +137,15 @@ impl Slots {
             Slot::Open { vote, .. } => vote.as_ref().map(|(ballot, value)| (*ballot, value)),
             Slot::Decided(_) => None,
         }
+    }
+
+    /// The votes in all undecided slots.
+    pub(crate) fn uncommitted_entries(&self, ballot_number: fn(Ballot) -> u64) -> Vec<UncommittedEntry> {
+        let entry_in = |slot: u64| {
+            let (ballot, value) = self.vote(slot)?;
+            Some(UncommittedEntry::new(Instance::slot(slot), ballot_number(ballot), Value::clone(value)))
+        };
+        self.iter_from(self.decided_below).filter_map(|(slot, _)| entry_in(slot)).collect()
     }
 
     /// The highest ballot promised for an undecided slot.

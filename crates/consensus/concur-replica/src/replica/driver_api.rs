@@ -7,7 +7,7 @@ use crate::group_time::MeasuredSkip;
 use crate::storage::truncation::needed_retention;
 use crate::stored_state::MachineStoredState;
 use bytes::Bytes;
-use concur_core::{Change, Inspection, Loader, Mark, Pieces, Records, ReplicaSet, StateMachine, StoredState, Wire};
+use concur_core::{Change, DetailedInspection, Inspection, Loader, Mark, Pieces, Records, ReplicaSet, StateMachine, StoredState, Wire};
 use concur_execution::{Level, Stamp};
 use std::sync::Arc;
 
@@ -44,6 +44,15 @@ impl<M: StateMachine> Replica<M> {
     /// The protocol's view of its state; empty if the replica is not a voter.
     pub fn inspect(&self) -> Inspection {
         self.cx.inspect()
+    }
+
+    /// The protocol's uncommitted entries and election timer, for a recorded simulation; empty if the replica is not a voter.
+    pub fn inspect_in_detail(&self) -> DetailedInspection {
+        let mut inspection = self.cx.lifecycle.protocol().map(|protocol| protocol.inspect_in_detail()).unwrap_or_default();
+        // The protocol's clock stands still while the replica sleeps.
+        let running_deadline = inspection.election_deadline.filter(|_| !self.sleep.is_paused());
+        inspection.election_deadline = running_deadline.map(|at| at + self.cx.paused_for);
+        inspection
     }
 
     /// The number of uncommitted batches in the lane that has the most. [`Settings::batches_in_flight_max`] limits it.
