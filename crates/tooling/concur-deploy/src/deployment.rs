@@ -243,8 +243,8 @@ impl Deployment {
             let last = self.last_bundled_system(name).and_then(|system| system.members.into_iter().find(|member| member.name == *name));
             if let Some(last) = last.filter(|last| !region.is_empty() && !last.region.is_empty() && last.region != *region) {
                 warnings.push(format!(
-                    "the file moves {name} from the region {} to {region}. If the node has run there, it will refuse this bundle: add a \
-                     node under another name, and retire this one",
+                    "the file puts {name} in the region {region}, but its last bundle had {}. A node keeps the region of its first start, \
+                     and refuses a bundle with another. To move it, add a node under another name, and retire this one",
                     last.region
                 ));
             }

@@ -182,5 +182,5 @@ fn region_that_differs_from_the_last_bundle_gets_a_warning() {
     edit(directory.path(), SYSTEM_FILE, "region = \"london\"", "region = \"zurich\"");
     let warnings = Deployment::open(directory.path()).unwrap().region_warnings();
     assert_eq!(warnings.len(), 1, "{warnings:?}");
-    assert!(warnings[0].contains("from the region london to zurich"), "{warnings:?}");
+    assert!(warnings[0].contains("in the region zurich, but its last bundle had london"), "{warnings:?}");
 }

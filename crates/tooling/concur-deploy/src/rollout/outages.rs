@@ -9,6 +9,7 @@ use concur_proto::concur::admin::v1::{NodeStatus, ReplicaStatus, StatusResponse}
 
 /// One risk for each group that has no quorum during one of the plan's restarts.
 pub(super) fn find_certain_outages(plan: &RolloutPlan, view: &ClusterView, apply: &Plan) -> Vec<Risk> {
+    let node_count = view.nodes.len();
     let mut view = view.clone();
     for node in &mut view.nodes {
         node.rebuilding.clear();
@@ -21,7 +22,7 @@ pub(super) fn find_certain_outages(plan: &RolloutPlan, view: &ClusterView, apply
     // A group that has every node may take the new ones before the restarts.
     let may_grow = |name: &str| {
         let listed = view.namespaces.iter().find(|listed| listed.name == name);
-        plan.has_action(Action::Add) && listed.is_none_or(|listed| listed.voters.len() == view.nodes.len())
+        plan.has_action(Action::Add) && listed.is_none_or(|listed| listed.voters.len() == node_count)
     };
     let is_restart = |action| matches!(action, Action::Restart | Action::Retire);
 
@@ -40,25 +41,33 @@ pub(super) fn find_certain_outages(plan: &RolloutPlan, view: &ClusterView, apply
     risks
 }
 
-/// Gives the namespaces the voters that they have after `preparation`. It drops those whose new voters the cluster has yet to choose.
+/// Gives the namespaces the voters that they have after `preparation`, and adds those voters that have yet to join. All shards of a route
+/// get the voters of its weakest one.
 fn anticipate(view: &mut ClusterView, preparation: &Plan) {
     for change in &preparation.changes {
-        match (&change.subject, &change.after) {
-            (Subject::Namespace(name), Some(after)) if !after.is_planned => {
-                if let Some(listed) = view.namespaces.iter_mut().find(|listed| listed.name == *name) {
-                    listed.voters = after.voters.iter().map(|voter| voter.name.clone()).collect();
-                    listed.weights = after.voters.iter().map(|voter| (voter.name.clone(), voter.weight)).collect();
-                    listed.quorums = after.quorums;
-                    listed.strategy.clone_from(&after.strategy);
-                }
-            }
-            (Subject::Namespace(name), _) => view.namespaces.retain(|listed| listed.name != *name),
-            (Subject::Route { keyspace, prefix }, _) => {
+        let Some(after) = &change.after else { continue };
+        let names = match &change.subject {
+            Subject::Namespace(name) => vec![name.clone()],
+            Subject::Route { keyspace, prefix } => {
                 let route = view.keyspace(keyspace).and_then(|keyspace| keyspace.route(prefix));
-                let shards = route.map(|route| route.shards.clone()).unwrap_or_default();
-                view.namespaces.retain(|listed| !shards.contains(&listed.name));
+                route.map(|route| route.shards.clone()).unwrap_or_default()
             }
-            _ => {}
+            _ => continue,
+        };
+
+        for listed in view.namespaces.iter_mut().filter(|listed| names.contains(&listed.name)) {
+            listed.voters = after.voters.iter().map(|voter| voter.name.clone()).collect();
+            listed.weights = after.voters.iter().map(|voter| (voter.name.clone(), voter.weight)).collect();
+            listed.quorums = after.quorums;
+            listed.strategy.clone_from(&after.strategy);
+        }
+        for voter in &after.voters {
+            // The forecast reads only a node's name and region.
+            if let Some(mut node) = view.nodes.first().cloned().filter(|_| view.node(&voter.name).is_none()) {
+                node.name.clone_from(&voter.name);
+                node.region.clone_from(&voter.region);
+                view.nodes.push(node);
+            }
         }
     }
 }

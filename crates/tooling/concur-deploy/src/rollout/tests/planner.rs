@@ -168,6 +168,17 @@ fn namespace_that_moves_before_a_retirement_is_judged_by_its_new_voters() {
 }
 
 #[test]
+fn forecast_counts_new_nodes_and_fewer_replicas() {
+    let has_outage = |before: &str, after: &str, nodes: &str| {
+        let table = |placement: &str| format!("[[namespace]]\nname = \"orders\"\n{placement}");
+        let world = World { tables: table(after), applied_tables: table(before), ..World::running("db1 db2 db3 db4") };
+        consents_of(&plan_of(world.edit(nodes, "timeouts"))).contains(&"outage:orders".into())
+    };
+    assert!(!has_outage(r#"members = ["db1", "db2", "db4"]"#, r#"members = ["db1", "db2", "db5"]"#, "db1 db2 db3 db5"));
+    assert!(has_outage("replicas = 4", "replicas = 2", "db1 db2 db3"));
+}
+
+#[test]
 fn cluster_that_refuses_the_checkout_is_not_called_down() {
     let mut survey = World::running("db1 db2 db3").survey();
     survey.cluster = Err(crate::Error::unreachable("it does not trust the CA"));
