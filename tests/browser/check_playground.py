@@ -3,14 +3,16 @@
 
     check_playground.py CONCUR [--shots DIRECTORY]
 
-Crashes Raft's leader and sees the election, then makes two EPaxos writes conflict and sees the slow path. Also follows the guide through
-every experiment, rewinds, saves a replay, and checks the errors and the layout at a phone's and a laptop's width.
+Crashes Raft's leader and sees the election, then makes two EPaxos writes conflict and sees the slow path. Sees a deposed leader's entry
+appear and be discarded. Also follows the guide through every experiment, rewinds, saves a replay, and checks the errors and the layout at
+a phone's and a laptop's width.
 """
 
 import argparse
 import base64
 import json
 import pathlib
+import re
 import subprocess
 import sys
 import tempfile
@@ -92,12 +94,16 @@ def check_election_and_slow_path(tab: PlaygroundTab, shots: pathlib.Path | None)
     tab.activate("Crash the leader", "Crash r0")
     tab.expect("the button keeps the focus", tab.evaluate(FOCUSED_NAME), "Restart r0")
     tab.expect("nobody leads", tab.text(".replica.leader"), "")
+    tab.step_until("starts a pre-vote")
+    tab.expect_text(".role", "pre-candidate")
     tab.step_until("so a term cannot have two leaders")
     tab.step_until("becomes leader")
     tab.expect("a follower has taken over", tab.text(".replica.leader")[:2] in ["r1", "r2"])
     tab.check_layout("election", shots)
 
     tab.activate("Make writes conflict", "Write at r1", "Write at r2")
+    tab.expect("EPaxos has no election timers", tab.text(".timer"), "")
+    tab.expect_text(".uncommitted", "put x = 1")
     tab.step_until("r1 takes the fast path")
     tab.step_until("r2 completes the slow path")
     tab.expect_text("#guide", "Done.")
@@ -111,6 +117,48 @@ def check_election_and_slow_path(tab: PlaygroundTab, shots: pathlib.Path | None)
     tab.expect_text("#guide", "No write takes the slow path")
     tab.focus("document.activeElement.id == 'key'")
     tab.press("x")
+
+
+def check_deposed_leader(tab: PlaygroundTab, shots: pathlib.Path | None) -> None:
+    old_leader = ".replica:first-child"
+    tab.activate("Cut off the leader", "Cut r0–r1", "Cut r0–r2", "Write at r0")
+    entry = tab.text(".uncommitted")
+    tab.expect("only r0 has the entry, with its term", re.fullmatch(r"○ \d+ put x = 1 term 1", entry) is not None)
+    tab.expect_text(f"{old_leader} .timer", "election timer off")
+    tab.expect("both followers' timers run", tab.text(".timer.running").count(" ms"), 2)
+    tab.check_layout("uncommitted", shots)
+
+    tab.step_until("starts a pre-vote")
+    tab.step_until("becomes leader")
+    tab.activate("Write at r1")
+    tab.step_until("replies to “put x = 2”")
+    tab.expect("the deposed leader keeps its entry", tab.text(f"{old_leader} .uncommitted"), entry)
+    tab.expect_text(".replica.leader .applied", "put x = 2")
+    tab.check_layout("diverged", shots)
+
+    tab.activate("Heal r0–r1", "Heal r0–r2")
+    tab.step_until("r0 no longer has")
+    tab.expect("r0 has discarded it", tab.text(f"{old_leader} .discarded"), entry.replace("○", "×") + ", discarded")
+    tab.check_layout("discarded", shots)
+    tab.press("p")
+    tab.expect("Back restores the entry", (tab.text(".discarded"), tab.text(f"{old_leader} .uncommitted")), ("", entry))
+
+
+def check_background_messages(tab: PlaygroundTab) -> None:
+    def lists_progress() -> bool:
+        tab.press("Home")
+        for _ in range(PRESSES_MAX):
+            if "Progress" in tab.text(".panel"):
+                return True
+            tab.press("ArrowRight")
+        return False
+
+    tab.activate("Follow a write")
+    tab.expect("background messages are hidden", lists_progress(), False)
+    tab.focus("document.activeElement.id == 'background'")
+    tab.press(" ")
+    tab.expect("the checkbox shows them", lists_progress())
+    tab.press(" ")
 
 
 def check_guide_leads_through_every_experiment(tab: PlaygroundTab, shots: pathlib.Path | None) -> None:
@@ -184,6 +232,8 @@ def check(browser: Browser, server: subprocess.Popen[str], scratch: pathlib.Path
     tab.emulate(*VIEWPORTS[-1])
     tab.visit(url)
     check_election_and_slow_path(tab, shots)
+    check_deposed_leader(tab, shots)
+    check_background_messages(tab)
     check_guide_leads_through_every_experiment(tab, shots)
     check_rewind(tab)
     saved_page = check_setup_and_saving(tab, scratch, shots)

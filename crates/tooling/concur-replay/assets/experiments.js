@@ -21,7 +21,7 @@ export const EXPERIMENTS = [
     strategies: ["raft"],
     steps: [
       { button: "crash.0", text: "Raft needs a leader, and r0 is it. Press Crash at r0." },
-      { awaits: isTransition("elected"), text: "Nobody tells the followers. Press Next step until they have elected a new leader." },
+      { awaits: isTransition("elected"), text: "Nobody tells the followers, but their election timers run out. Press Play or Next step until they have elected a new leader." },
       { button: "restart.0", text: "Two of three replicas were enough for an election. Now restart r0." },
       {
         awaits: (event) => event.type === "state" && event.node === 0 && event.leader > 0,
@@ -53,10 +53,15 @@ export const EXPERIMENTS = [
       { button: "cut.0.1", text: "Can there be two leaders? Cut the link between the leader r0 and r1." },
       { button: "cut.0.2", text: "Cut its link to r2 as well." },
       { button: "put.0", text: "r0 still believes that it leads. Write there." },
-      { awaits: isTransition("elected"), text: "Press Next step until the other two have elected a leader." },
-      { button: "heal.0.1", text: "r0 has the write in its log, but could not commit it. Heal its link to r1." },
+      {
+        awaits: isTransition("elected"),
+        text: "r0's log has the write as an uncommitted entry. Press Play to watch the others' election timers run out, or Next step.",
+      },
+      { button: "put.1", text: "r1 and r2 have a leader in a later term. Write at r1." },
+      { awaits: isSuccess, text: "Press Next step until this write has its reply." },
+      { button: "heal.0.1", text: "The logs disagree: where r0 has its entry, the others have committed another. Heal r0's link to r1." },
       { button: "heal.0.2", text: "Heal its link to r2 too." },
-      { awaits: isTransition("suffix truncated"), text: "Press Next step to see what becomes of r0's log." },
+      { awaits: (change) => change.node === 0 && change.discarded?.length, text: "Press Next step to see what becomes of r0's entry." },
     ],
     conclusion: "r0 discarded the entry, which it had never acknowledged: a minority cannot commit. Keep stepping. Is the write lost?",
   },
@@ -80,7 +85,7 @@ const DETOUR = "Step through it, or start over to repeat the experiment.";
 
 /**
  * What to tell the reader at the time `now`, and which button to suggest. `actions` have a `button` and a `time`, and `runs` has the
- * events of each protocol. Both include the future, so the guide follows a rewind, and knows when waiting is useless.
+ * events and log changes of each protocol. Both include the future, so the guide follows a rewind, and knows when waiting is useless.
  */
 export function findGuidance(experiment, actions, runs, now) {
   if (!experiment) return { heading: "Try anything.", text: FREE_PLAY };

@@ -4,10 +4,11 @@
 // Text from the run reaches the document only through textContent.
 
 const FLIGHTS_LISTED = 24;
+const DISCARDED_SHOWN = 3;
+const NO_OPS_SHOWN = 2;
 const MESSAGES_DRAWN = 300;
 // With more messages in view, delivered messages are drawn faintly and without labels.
 const CROWDED_MESSAGES = 40;
-const COLORS = 8;
 // How long the diagram takes to scroll by its own height at normal speed.
 const SPAN_PLAY_MS = 4000;
 
@@ -70,10 +71,20 @@ function recent(list, index, count) {
 const latest = (list, index) => list[countUpTo(list, "index", index) - 1];
 const indexAt = (time) => countUpTo(events, "time", time) - 1;
 
-function buildPanel({ title, machines, captions }, number) {
-  const replicas = Array.from({ length: machines }, () => ({ state: [], committed: [], applied: [], machine: [] }));
+// src/details.rs describes these rows. Only scripted runs have them.
+function decodeDetails([time, node, deadline, uncommitted, discarded]) {
+  const decodeEntry = ([lane, number, ballot, value]) => ({ lane, number, ballot, value: value ?? "no-op" });
+  return { time, index: indexAt(time), node, deadline, uncommitted: uncommitted.map(decodeEntry), discarded: discarded.map(decodeEntry) };
+}
+
+function buildPanel({ title, machines, captions, details, timeoutMax, termName, backgroundKinds }, number) {
+  const replicas = Array.from({ length: machines }, () => ({ state: [], committed: [], applied: [], machine: [], details: [] }));
   const panel = { title, replicas, events: [], sent: [], marks: [], partition: [], faults: [], entries: [], lanes: false, hasLeaders: false };
   panel.captions = captions.map(([time, text]) => ({ time, text, index: indexAt(time) }));
+  Object.assign(panel, { timeoutMax, termName, details: details.map(decodeDetails) });
+  for (const change of panel.details) replicas[change.node].details.push(change);
+  panel.hasTimers = panel.details.some(({ deadline }) => deadline !== null);
+  panel.lanes = panel.details.some(({ uncommitted }) => uncommitted.some(({ lane }) => lane > 0));
   const values = new Map();
   for (const event of events) {
     if (event.panel !== number && event.panel !== -1) continue;
@@ -95,22 +106,15 @@ function buildPanel({ title, machines, captions }, number) {
   for (const message of panel.sent) {
     horizon = Math.max(horizon, message.lost ? message.time : (message.arrival?.time ?? Infinity));
     message.horizon = horizon;
+    message.isBackground = backgroundKinds.includes(message.kind);
   }
+  panel.foregroundEvents = panel.events.filter((event) => !(event.message ?? event).isBackground);
   return panel;
 }
 
 function findTypicalDelay(messages) {
   const delays = Float64Array.from(messages.filter((message) => !message.lost), (message) => message.delay).sort();
   return Math.max(delays[Math.floor(delays.length * 0.6)] ?? 0, 100);
-}
-
-// Message kinds get their colors in order of first use.
-function assignColors(messages) {
-  const assigned = new Map();
-  for (const { kind } of [...messages.filter(({ index }) => index > first), ...messages]) {
-    if (!assigned.has(kind)) assigned.set(kind, `var(--kind-${assigned.size % COLORS})`);
-  }
-  return assigned;
 }
 
 // Highlights are a lesson's captions, or else a run's faults, new leaders and violation.
@@ -135,7 +139,7 @@ function loadRun(run, delay) {
   highlights = findHighlights();
 
   const messages = events.filter((event) => event.type === "sent");
-  colors = assignColors(messages);
+  colors = new Map(Object.entries(settings.colors));
   typicalDelay = delay ?? findTypicalDelay(messages);
   span = typicalDelay * 5;
 
@@ -198,6 +202,8 @@ function element(tag, className, text) {
 
 // ---- Replicas and their logs
 
+const byPlace = (a, b) => a.epoch - b.epoch || a.number - b.number || a.lane - b.lane;
+
 function appliedCount({ lanes }) {
   return lanes.flatMap((bounds) => bounds.map((bound, position) => (position % 2 ? -bound : bound))).reduce((sum, bound) => sum + bound, 0);
 }
@@ -208,8 +214,24 @@ function hasApplied(state, { epoch, lane, number }) {
   return number < below || ranges.some((start, position) => position % 2 === 0 && start <= number && number < ranges[position + 1]);
 }
 
-function drawLog(panel, replica, state, entries, index) {
-  const log = element("ul", "log");
+function drawOwnEntry(panel, entry, className, symbol) {
+  const item = element("li", className);
+  const ballot = `${panel.termName} ${entry.ballot}`;
+  const note = className === "discarded" ? `${ballot}, discarded` : ballot;
+  item.append(element("span", "entry", `${symbol} ${instanceName(panel, entry)} ${entry.value}`), " ", element("span", "ballot", note));
+  return item;
+}
+
+/** `entries` are the latest that any replica has committed, and `details` are this replica's so far. */
+function drawLog(panel, replica, state, entries, details, index) {
+  const rows = [];
+  const addRow = ({ epoch = state.epoch, number, lane }, item) => rows.push({ epoch, number, lane, item });
+  const isSamePlace = (a, b) => a.lane === b.lane && a.number === b.number;
+  let uncommitted = details.at(-1)?.uncommitted ?? [];
+  // A discarded entry stays in view for as long as the entry that took its place.
+  for (const entry of details.flatMap((change) => change.discarded).slice(-DISCARDED_SHOWN)) {
+    if (entry.number >= (entries[0]?.number ?? 0)) addRow(entry, drawOwnEntry(panel, entry, "discarded", "×"));
+  }
   // A restarted replica has to learn its commits again.
   const crash = recent(replica.machine, index, Infinity).findLast((event) => event.status === "down" && event.index < state.index);
   const commits = recent(replica.committed, index, 512);
@@ -221,12 +243,40 @@ function drawLog(panel, replica, state, entries, index) {
     const epoch = entries[0].epoch === entries.at(-1).epoch ? "" : `e${entry.epoch}:`;
     const [name, value] = [epoch + instanceName(panel, entry), (own ?? entry).value];
     const isJustApplied = entry.epoch === state.epoch && justApplied.some(({ lane, number }) => lane === entry.lane && number === entry.number);
-    if (isJustApplied || hasApplied(state, entry)) log.append(element("li", "applied", `✓ ${name} ${value}`));
-    else if (own && own.index > (crash?.index ?? -1)) log.append(element("li", "committed", `● ${name} ${value}`));
-    else log.append(element("li", "", `– ${name}`));
+    if (isJustApplied || hasApplied(state, entry)) addRow(entry, element("li", "applied", `✓ ${name} ${value}`));
+    else if (own && own.index > (crash?.index ?? -1)) addRow(entry, element("li", "committed", `● ${name} ${value}`));
+    else {
+      if (!uncommitted.some((other) => isSamePlace(other, entry))) addRow(entry, element("li", "", `– ${name}`));
+      continue;
+    }
+    // A replica's details follow the events of its step.
+    uncommitted = uncommitted.filter((other) => !isSamePlace(other, entry) || other.value !== value);
   }
-  if (state.undecided) log.append(element("li", "undecided", `${count(state.undecided)} undecided`));
+  // A recovery may fill hundreds of slots at once.
+  const omittedNoOps = uncommitted.filter(({ value }) => value === "no-op").slice(NO_OPS_SHOWN);
+  for (const entry of uncommitted) {
+    if (!omittedNoOps.includes(entry)) addRow(entry, drawOwnEntry(panel, entry, "uncommitted", "○"));
+  }
+  if (omittedNoOps.length) addRow(omittedNoOps[0], element("li", "uncommitted", `○ no-ops: ${count(omittedNoOps.length)} more`));
+
+  const log = element("ul", "log");
+  log.append(...rows.sort(byPlace).map(({ item }) => item));
+  if (state.undecided && !details.at(-1)?.uncommitted.length) log.append(element("li", "undecided", `${count(state.undecided)} undecided`));
   return log;
+}
+
+function drawTimer(panel, deadline, time) {
+  const timer = element("p", "timer");
+  timer.append(element("span", "optional", "election "));
+  if (deadline === null) {
+    timer.append("timer off");
+    return timer;
+  }
+  const remaining = Math.max(deadline - time, 0);
+  timer.append(`timer ${count(Math.round(remaining / 1000))} ms`);
+  timer.classList.add("running");
+  timer.style.setProperty("--remaining", `${Math.min((100 * remaining) / panel.timeoutMax, 100).toFixed(1)}%`);
+  return timer;
 }
 
 /** A replica's last state, unless its machine has given up the group or has restarted without it. */
@@ -237,8 +287,8 @@ function currentState(replica, index) {
   return isGone || (start?.index > first && start.time < timeOf(index) && state?.index < start.index) ? undefined : state;
 }
 
-function drawReplicas(panel, index) {
-  const entries = recent(panel.entries, index, hasMultiplePanels ? 4 : 8).sort((a, b) => a.epoch - b.epoch || a.number - b.number || a.lane - b.lane);
+function drawReplicas(panel, index, time) {
+  const entries = recent(panel.entries, index, hasMultiplePanels ? 4 : 8).sort(byPlace);
   // The title names the strategy, unless there are several groups or epochs.
   const showsStrategy = (hasMultiplePanels && !panel.captions.length) || panel.replicas.some((replica) => replica.state.at(-1)?.epoch > 0);
   panel.cards.replaceChildren(...panel.replicas.map((replica, node) => {
@@ -251,7 +301,11 @@ function drawReplicas(panel, index) {
     card.append(element("p", "", state.ballot));
     if (showsStrategy) card.append(element("p", "", state.strategy), element("p", "", `epoch ${state.epoch}`));
     if (panel.hasLeaders) card.append(element("p", "", state.leader < 0 ? "no leader" : `leader r${state.leader}`));
-    card.append(element("p", "", `${count(appliedCount(state))} applied`), drawLog(panel, replica, state, entries, index));
+    // A timer can change without an event, so the index alone does not tell what has happened.
+    const details = recent(replica.details, index, Infinity).filter((change) => change.time <= time);
+    if (details.length && status !== "up") card.append(element("p", "timer", "its last state:"));
+    else if (panel.hasTimers) card.append(drawTimer(panel, details.at(-1)?.deadline ?? null, time));
+    card.append(element("p", "", `${count(appliedCount(state))} applied`), drawLog(panel, replica, state, entries, details, index));
     const applied = recent(replica.applied, index, 2).map((event) => event.value);
     if (applied.length) card.append(element("p", "", `last applied: ${applied.join(", then ")}`));
     return card;
@@ -260,11 +314,12 @@ function drawReplicas(panel, index) {
 
 // ---- The space-time diagram
 
-/** The messages that were sent by `index` and had not arrived before `since`, newest first. */
+/** The shown messages that were sent by `index` and had not arrived before `since`, newest first. */
 function messagesSince(panel, index, since) {
   const found = [];
   for (let position = countUpTo(panel.sent, "index", index) - 1; position >= 0 && panel.sent[position].horizon >= since; position--) {
     const message = panel.sent[position];
+    if (message.isBackground && !control("background").checked) continue;
     if ((message.lost ? message.time : (message.arrival?.time ?? Infinity)) >= since) found.push(message);
   }
   return found;
@@ -384,7 +439,9 @@ function drawPanel(panel, index, time) {
   if (panel.caption && panel.caption.textContent !== caption) panel.caption.textContent = caption;
   const [faults, partition] = [latest(panel.faults, index)?.active, latest(panel.partition, index)];
   panel.conditions.textContent = [faults && `Active faults: ${faults}.`, partition && describePartition(partition)].filter(Boolean).join(" ");
-  drawReplicas(panel, index);
+  // The runs of a comparison end at different times; a finished one keeps its last picture.
+  const shownTime = panel.caption ? Math.min(time, panel.events.at(-1)?.time ?? time) : time;
+  drawReplicas(panel, index, shownTime);
   const flying = messagesSince(panel, index, timeOf(index)).filter((message) => isInFlight(message, index)).reverse();
   panel.flights.replaceChildren(...flying.slice(0, FLIGHTS_LISTED).map(({ from, to, kind, detail }) => {
     const item = element("li", "", `r${from}→r${to} ${kind}`);
@@ -394,10 +451,9 @@ function drawPanel(panel, index, time) {
   }));
   if (flying.length > FLIGHTS_LISTED) panel.flights.append(element("li", "", `and ${count(flying.length - FLIGHTS_LISTED)} more`));
   if (!flying.length) panel.flights.append(element("li", "", "none"));
-  const steps = recent(panel.events, index, hasMultiplePanels ? 4 : 10).reverse();
+  const steps = recent(control("background").checked ? panel.events : panel.foregroundEvents, index, hasMultiplePanels ? 4 : 10).reverse();
   panel.steps?.replaceChildren(...steps.map((event) => element("li", "", `${clock(event.time)} · ${describe(panel, event)}`)));
-  // The runs of a comparison end at different times; a finished one keeps its last picture.
-  drawDiagram(panel, index, panel.caption ? Math.min(time, panel.events.at(-1)?.time ?? time) : time);
+  drawDiagram(panel, index, shownTime);
 }
 
 // ---- Controls
@@ -481,11 +537,12 @@ const KEYS = {
 
 for (const [id, action] of Object.entries(ACTIONS)) control(id)?.addEventListener("click", action);
 control("slider").addEventListener("input", (event) => show(indexOf(Number(event.target.value))));
+control("background").addEventListener("change", draw);
 control("slider").addEventListener("change", () => player.onRest());
 document.addEventListener("keydown", (event) => {
   const action = KEYS[event.key] ?? KEYS[event.key.toLowerCase()];
   // A focused control keeps the keys that operate it.
-  const isNative = event.target.matches("select, [type=number]") || (event.key === " " && event.target.matches("button, summary"));
+  const isNative = event.target.matches("select, [type=number]") || (event.key === " " && event.target.matches("button, summary, [type=checkbox]"));
   if (!action || !panels || isNative || event.ctrlKey || event.altKey || event.metaKey) return;
   event.preventDefault();
   action();
@@ -505,6 +562,7 @@ function openEmbeddedRun() {
   if (isInNotebook) document.querySelector("nav")?.remove();
   loadRun(JSON.parse(control("run").textContent));
   control("violation").hidden = !settings.violated;
+  control("background").parentElement.hidden = !panels.some((panel) => panel.sent.some((message) => message.isBackground));
 
   const transcript = hasMultiplePanels ? [] : panels[0].captions;
   for (const caption of transcript) {

@@ -223,7 +223,7 @@ function drawSetup() {
 
 function drawGuide() {
   const actions = run.actions.map((action) => ({ time: timeOfAction(action), button: action.command.replace(/\.[a-z]$/, "") }));
-  const guidance = findGuidance(run.experiment, actions, panels.map((panel) => panel.events), player.time);
+  const guidance = findGuidance(run.experiment, actions, panels.map((panel) => [...panel.events, ...panel.details]), player.time);
   const guide = control("guide");
   if (guide.textContent !== `${guidance.heading} ${guidance.text}`) {
     guide.replaceChildren(element("strong", "", guidance.heading), ` ${guidance.text}`);
@@ -284,7 +284,7 @@ function drawHistory(panel) {
 player.isOpenEnded = true;
 player.openingCaption = "The cluster is idle. After you act, each step is explained here.";
 // On a laptop, the replicas' cards should fit below the diagram.
-player.diagramHeight = () => Math.min(Math.max(innerHeight - 480, 220), 340);
+player.diagramHeight = () => Math.min(Math.max(innerHeight - 560, 170), 340);
 player.onDraw = () => {
   drawActionButtons();
   drawGuide();

@@ -16,6 +16,12 @@ pub(crate) fn explanation(strategy: &str, key: &str) -> Option<&'static str> {
     [protocol, "all"].into_iter().find_map(|section| TEXTS.get(section)?.get(key).copied())
 }
 
+/// The kinds of message that are no part of a strategy's protocol, and carry no client's request.
+pub(crate) fn background_kinds(strategy: &str) -> Vec<&'static str> {
+    let lists = ["replica background", "background"].into_iter().filter_map(|key| explanation(strategy, key));
+    lists.flat_map(str::split_whitespace).collect()
+}
+
 /// A strategy's word for a ballot, such as Raft's "term".
 pub(crate) fn ballot_name(strategy: &str) -> &'static str {
     explanation(strategy, "ballot").unwrap_or("ballot")

@@ -5,6 +5,7 @@
 
 mod comparison;
 mod custom;
+mod labels;
 mod message_text;
 mod narration;
 mod playground;

@@ -17,6 +17,7 @@
 //! All pages get the simulator's observations as JSON (`encode`), and one script (`assets/player.js`) renders any moment from them.
 //! The code is protocol-independent: message kinds, roles and transitions come from the run, and their reasons from a text file.
 
+mod details;
 mod encoding;
 mod explanations;
 mod format;

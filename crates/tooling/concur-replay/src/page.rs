@@ -1,9 +1,12 @@
 //! `Page` assembles one HTML file: the text, the style sheet, the player and the encoded run.
 
+use crate::details::DetailsChange;
 use crate::encoding::encode;
-use crate::format::{escape_html, escape_script};
+use crate::format::{escape_html, escape_script, message_kind};
 use crate::window::Window;
+use concur_sim::{Observation, ObservationKind};
 use serde_json::json;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Forbids every request, so that a page cannot load anything regardless of its data.
@@ -34,6 +37,13 @@ pub(crate) struct Panel {
     pub(crate) title: String,
     pub(crate) machines: usize,
     pub(crate) captions: Vec<Caption>,
+    pub(crate) details: Vec<DetailsChange>,
+    /// The time that a full election timer stands for.
+    pub(crate) election_timeout_max: Duration,
+    /// The protocol's word for a ballot.
+    pub(crate) ballot_name: &'static str,
+    /// The kinds of message that are hidden until the reader asks for them.
+    pub(crate) background_kinds: Vec<&'static str>,
 }
 
 /// Text that a lesson shows from a moment on.
@@ -56,10 +66,19 @@ impl Page {
         let context = window.context();
         let panel = |panel: &Panel| {
             let captions: Vec<_> = panel.captions.iter().map(|caption| json!([caption.at.as_micros() as u64, caption.text])).collect();
-            json!({ "title": panel.title, "machines": panel.machines, "captions": captions })
+            json!({
+                "title": panel.title,
+                "machines": panel.machines,
+                "captions": captions,
+                "details": Vec::from_iter(panel.details.iter().map(DetailsChange::encode)),
+                "timeoutMax": panel.election_timeout_max.as_micros() as u64,
+                "termName": panel.ballot_name,
+                "backgroundKinds": panel.background_kinds,
+            })
         };
         let settings = json!({
             "panels": self.panels.iter().map(panel).collect::<Vec<_>>(),
+            "colors": message_colors(context.iter().copied().chain(window.events())),
             "origin": self.time_origin.as_micros() as u64,
             "context": context.len(),
             "skipped": self.skipped_steps,
@@ -69,6 +88,20 @@ impl Page {
         let (rows, strings) = encode(context.into_iter().chain(window.events()));
         format!(r#"{{"settings":{settings},"strings":{strings},"rows":{rows}}}"#)
     }
+}
+
+/// The CSS colour of each kind of message that is sent. The lab's sequence diagrams have the same ones.
+fn message_colors<'a>(observations: impl Iterator<Item = &'a Observation>) -> BTreeMap<&'a str, String> {
+    let mut colors = BTreeMap::new();
+    for observation in observations {
+        if let ObservationKind::Sent { message, .. } = &observation.kind {
+            colors.entry(message_kind(message)).or_insert_with_key(|kind| {
+                let (light, dark) = concur_viz::message_colours(kind);
+                format!("light-dark({light}, {dark})")
+            });
+        }
+    }
+    colors
 }
 
 /// A complete HTML document with a heading and the style sheet.

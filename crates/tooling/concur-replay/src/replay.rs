@@ -158,7 +158,7 @@ impl Recording {
             header_html += &paragraph("notice", &notice);
         }
         let description = escape_html(&format!("{}fingerprint {fingerprint:016x}", self.run.description));
-        let panel = |title: &String| Panel { title: title.clone(), machines: self.run.machine_count, captions: Vec::new() };
+        let panel = |title: &String| Panel { title: title.clone(), machines: self.run.machine_count, ..Panel::default() };
         Page {
             title: title.to_owned(),
             header_html,

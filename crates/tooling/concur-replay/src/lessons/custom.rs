@@ -1,5 +1,6 @@
 //! `CustomScript` is a lesson whose requests and faults come from the user.
 
+use super::labels::Labels;
 use super::narration::Detail;
 use super::script::{Draft, ELECTION_TIMEOUT, LessonError, Script, WARM_UP, cluster_led_by_first_of};
 use crate::format::{format_millis, format_replicas};
@@ -112,9 +113,9 @@ impl CustomScript {
         }
         // Shows the effects of the last step.
         script.run_for(ELECTION_TIMEOUT)?;
-        let recording = script.finish_with("", Detail::Brief, |observation| state.relabel(observation))?;
+        let recording = script.finish_with("", Detail::Brief, &state.labels)?;
         let captions = recording.captions.iter().map(|caption| (caption.at - WARM_UP, caption.text.clone())).collect();
-        let attempts = list_attempts(&recording.observations, &state.labels_by_operation);
+        let attempts = list_attempts(&recording.observations, &state.labels.labels_by_operation);
         let draft = Draft {
             file_name: String::new(),
             title: format!("{} with {}", self.strategy.traits.title, pluralise(replicas, "replica")),
@@ -155,10 +156,7 @@ pub(super) struct Interpreter {
     keys: BTreeMap<String, u8>,
     clients: BTreeMap<String, usize>,
     levels: BTreeMap<String, Freshness>,
-    requests_by_operation: BTreeMap<String, String>,
-    /// The names that the page shows instead of `c1.0`: each request in words, with a number if it is repeated.
-    labels_by_operation: BTreeMap<String, String>,
-    values_by_operation: BTreeMap<String, String>,
+    pub(super) labels: Labels,
 }
 
 impl Interpreter {
@@ -168,12 +166,12 @@ impl Interpreter {
             Step::Put(request, value) => {
                 let operation = self.send(script, schedule, request, None)?;
                 let value = value.clone().unwrap_or_else(|| operation.clone());
-                self.name_operation(operation.clone(), format!("put {} = {value}", request.key));
-                self.values_by_operation.insert(operation, value);
+                self.labels.name_operation(operation.clone(), format!("put {} = {value}", request.key));
+                self.labels.values_by_operation.insert(operation, value);
             }
             Step::Get(request, level) => {
                 let operation = self.send(script, schedule, request, Some(*level))?;
-                self.name_operation(operation, format!("get {} ({level})", request.key));
+                self.labels.name_operation(operation, format!("get {} ({level})", request.key));
             }
             Step::Crash(replica) => {
                 self.crashed_replicas.insert(*replica);
@@ -263,37 +261,6 @@ impl Interpreter {
         };
         script.perform(|run| run.run_until(WAIT_MAX, is_awaited))?;
         Ok(name)
-    }
-
-    fn name_operation(&mut self, operation: String, request: String) {
-        let (mut label, mut number) = (request.clone(), 1);
-        while self.labels_by_operation.values().any(|other| *other == label) {
-            number += 1;
-            label = format!("{request} #{number}");
-        }
-        self.labels_by_operation.insert(operation.clone(), label);
-        self.requests_by_operation.insert(operation, request);
-    }
-
-    pub(super) fn relabel(&self, observation: &mut Observation) {
-        let look_up = |names: &BTreeMap<String, String>, name: &str| names.get(name).map_or(name, String::as_str).to_owned();
-        let label = |operation: &str| look_up(&self.labels_by_operation, operation);
-        match &mut observation.kind {
-            ObservationKind::Request { operation, action, .. } if self.labels_by_operation.contains_key(operation) => {
-                *action = look_up(&self.requests_by_operation, operation);
-                *operation = label(operation);
-            }
-            ObservationKind::Reply { operation, result, .. } => {
-                *operation = label(operation);
-                if let Ok(Some(value)) = result {
-                    *value = look_up(&self.values_by_operation, value);
-                }
-            }
-            ObservationKind::Committed { value: Some(batch), .. } | ObservationKind::Applied { value: batch, .. } => {
-                *batch = Vec::from_iter(batch.split(' ').map(label)).join(", ");
-            }
-            _ => {}
-        }
     }
 }
 

@@ -1,9 +1,12 @@
 //! Turns observations into captions. Repetitions and the periodic messages of an idle cluster are left out.
 
-use crate::explanations::{ballot_name, explanation};
+use super::labels::Labels;
+use crate::details::DetailsChange;
+use crate::explanations::{background_kinds, ballot_name, explanation};
 use crate::format::{format_millis, format_replicas, join_list, message_kind};
 use crate::page::Caption;
-use concur_sim::{MachineStatus, Observation, ObservationKind};
+use concur_core::{Ordering, Strategy};
+use concur_sim::{EntryView, MachineStatus, Observation, ObservationKind, ReplicaDetails};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -24,7 +27,9 @@ pub(super) enum Detail {
 
 /// Captions for the observations from `start` on, each with the index of its observation.
 pub(super) fn narrate(strategy: &'static str, observations: &[Observation], start: Duration, detail: Detail) -> Vec<(usize, Caption)> {
-    let mut narrator = Narrator { strategy, detail, periodic_kinds: periodic_kinds(observations, start), ..Narrator::default() };
+    let mut omitted_kinds = periodic_kinds(observations, start);
+    omitted_kinds.extend(background_kinds(strategy));
+    let mut narrator = Narrator { strategy, detail, omitted_kinds, ..Narrator::default() };
     let mut captions = Vec::new();
     for (index, observation) in observations.iter().enumerate() {
         if observation.at >= start {
@@ -44,6 +49,43 @@ pub(super) fn narrate(strategy: &'static str, observations: &[Observation], star
         }
     }
     captions
+}
+
+/// Captions for the first log that holds each write, and for every discarded entry, each with the number of observations before it.
+pub(super) fn narrate_log_changes(
+    strategy: Strategy,
+    changes: &[DetailsChange],
+    observations: &[Observation],
+    labels: &Labels,
+) -> Vec<(usize, Caption)> {
+    let ballot_name = ballot_name(strategy.traits.name);
+    let describe = |entry: &EntryView| {
+        let place = if strategy.traits.order == Ordering::Partial { entry.instance.to_string() } else { entry.instance.number.to_string() };
+        format!("entry {place} of {ballot_name} {}, {}", entry.ballot, entry.value.as_deref().map_or("a no-op".into(), quote))
+    };
+
+    let mut logged_writes = BTreeSet::new();
+    let mut captions = Vec::new();
+    for DetailsChange { details, discarded_entries } in changes {
+        let node = details.node;
+        let mut add_caption = |index: usize, text: String| captions.push((index, Caption { at: details.at, text }));
+        for entry in discarded_entries {
+            add_caption(index_before_applications(details, observations), format!("r{node} no longer has {}.", describe(entry)));
+        }
+        for entry in &details.uncommitted_entries {
+            if entry.value.as_deref().is_some_and(|batch| labels.has_operation(batch) && logged_writes.insert(batch)) {
+                add_caption(details.observation_count, format!("r{node} now has the uncommitted {}.", describe(entry)));
+            }
+        }
+    }
+    captions
+}
+
+/// The index of the replica's first application at the moment of `details`. It discards an entry before it applies the replacement.
+fn index_before_applications(details: &ReplicaDetails, observations: &[Observation]) -> usize {
+    let first_index = observations.partition_point(|observation| observation.at < details.at);
+    let is_application = |index: &usize| matches!(observations[*index].kind, ObservationKind::Applied { node, .. } if node == details.node);
+    (first_index..details.observation_count).find(is_application).unwrap_or(details.observation_count)
 }
 
 /// The kinds of message that an idle cluster sends before `start`.
@@ -68,7 +110,8 @@ struct Narrator<'a> {
     strategy: &'static str,
     detail: Detail,
     given_reasons: BTreeSet<&'static str>,
-    periodic_kinds: BTreeSet<&'a str>,
+    /// The kinds of message that get no caption.
+    omitted_kinds: BTreeSet<&'a str>,
     roles: BTreeMap<usize, &'static str>,
     /// Each replica's message kinds and transitions that were mentioned since the last request, restart or partition.
     mentioned_events: BTreeSet<(usize, &'a str)>,
@@ -103,7 +146,7 @@ impl<'a> Narrator<'a> {
             ObservationKind::Sent { from, message, .. } => {
                 let kind = message_kind(message);
                 let reason = explanation(self.strategy, &format!("send {kind}"));
-                if reason == Some("") || self.periodic_kinds.contains(kind) || !self.mentioned_events.insert((*from, kind)) {
+                if reason == Some("") || self.omitted_kinds.contains(kind) || !self.mentioned_events.insert((*from, kind)) {
                     return None;
                 }
                 let simultaneous_sends = remaining.iter().take_while(|next| next.at == at).filter_map(sent_message);
@@ -120,7 +163,12 @@ impl<'a> Narrator<'a> {
             }
             ObservationKind::State { node, view } if self.roles.get(node) != Some(&view.role) => {
                 let reason = (self.roles.get(node) == Some(&"leader")).then_some(STEP_DOWN_REASON);
-                Some(self.with_reason(format!("r{node} becomes {} in {} {}.", view.role, ballot_name(self.strategy), view.ballot), reason))
+                let ballot = format!("{} {}", ballot_name(self.strategy), view.ballot);
+                let sentence = match view.role {
+                    "pre-candidate" => format!("r{node} starts a pre-vote, still in {ballot}."),
+                    role => format!("r{node} becomes {role} in {ballot}."),
+                };
+                Some(self.with_reason(sentence, reason))
             }
             ObservationKind::Committed { node, value: Some(value), .. } if self.committed_values.insert(value) => {
                 let elapsed = format_millis(at - *self.request_times.get(value.as_str())?);

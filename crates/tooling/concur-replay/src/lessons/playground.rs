@@ -137,7 +137,7 @@ impl Playground {
         advance(&mut script, self.last_action_time() + SETTLE_TIME)?;
 
         let title = if self.strategies.len() > 1 { schedule.strategy.traits.title } else { "" };
-        script.finish_with(title, Detail::Full, |observation| interpreter.relabel(observation))
+        script.finish_with(title, Detail::Full, &interpreter.labels)
     }
 
     fn last_action_time(&self) -> Duration {

@@ -1,7 +1,10 @@
 //! `Script` is the common base of all lessons: a small cluster that has warmed up, ways to wait for an event, and the captions.
 
+use super::labels::Labels;
 use super::message_text::simplify_message;
-use super::narration::{Detail, narrate};
+use super::narration::{Detail, narrate, narrate_log_changes};
+use crate::details::{DetailsChange, list_changes};
+use crate::explanations::{background_kinds, ballot_name};
 use crate::format::{format_millis, join_list};
 use crate::page::{Caption, Page, Panel, paragraph};
 use crate::window::Window;
@@ -63,9 +66,17 @@ impl Draft {
     pub(super) fn into_page(self, navigation_html: &str) -> (Page, Window) {
         let Self { title, introduction, table_html, runs, .. } = self;
         let (mut panels, mut timeline) = (Vec::new(), Vec::new());
-        for (panel, Recording { title, replicas, observations, captions }) in runs.into_iter().enumerate() {
+        for (panel, Recording { title, strategy, replicas, observations, details, captions }) in runs.into_iter().enumerate() {
             timeline.extend(observations.into_iter().map(|observation| Observation { group: Some(panel), ..observation }));
-            panels.push(Panel { title, machines: replicas, captions });
+            panels.push(Panel {
+                title,
+                machines: replicas,
+                captions,
+                details,
+                election_timeout_max: ELECTION_TIMEOUT * 2,
+                ballot_name: ballot_name(strategy),
+                background_kinds: background_kinds(strategy),
+            });
         }
         timeline.sort_by_key(|observation| observation.at);
         let shown_count = timeline.iter().filter(|observation| observation.at >= WARM_UP).count();
@@ -86,8 +97,10 @@ impl Draft {
 /// A finished script.
 pub(super) struct Recording {
     pub(super) title: String,
+    pub(super) strategy: &'static str,
     pub(super) replicas: usize,
     pub(super) observations: Vec<Observation>,
+    pub(super) details: Vec<DetailsChange>,
     pub(super) captions: Vec<Caption>,
 }
 
@@ -242,28 +255,38 @@ impl<'a> Script<'a> {
 
     /// Checks the run, and merges the script's captions with a narration of the replicas' actions.
     pub(super) fn finish(self, title: &str) -> Result<Recording, LessonError> {
-        self.finish_with(title, Detail::Brief, |_| ())
+        self.finish_with(title, Detail::Brief, &Labels::default())
     }
 
-    /// Like [`finish`](Self::finish), and lets `relabel` change each observation before it is narrated.
-    pub(super) fn finish_with(self, title: &str, detail: Detail, relabel: impl Fn(&mut Observation)) -> Result<Recording, LessonError> {
+    /// Like [`finish`](Self::finish), with the user's names for operations and values.
+    pub(super) fn finish_with(self, title: &str, detail: Detail, labels: &Labels) -> Result<Recording, LessonError> {
         let Self { schedule, run, captions: script_captions } = self;
+        let strategy = schedule.strategy.traits.name;
+        let mut details = run.replica_details().to_vec();
         let mut observations = run.finish().map_err(|violation| violation_error(schedule, violation))?;
         for observation in &mut observations {
             if let ObservationKind::Sent { message, .. } = &mut observation.kind {
                 *message = simplify_message(message);
             }
-            relabel(observation);
+            labels.relabel(observation);
         }
-        let mut sentences = [script_captions, narrate(schedule.strategy.traits.name, &observations, WARM_UP, detail)].concat();
-        sentences.sort_by_key(|(index, _)| *index);
+        let entries = details.iter_mut().flat_map(|details| &mut details.uncommitted_entries);
+        for batch in entries.filter_map(|entry| entry.value.as_mut()) {
+            labels.relabel_batch(batch);
+        }
+        let details = list_changes(&details, &observations, WARM_UP);
+
+        let log_captions =
+            if detail == Detail::Full { narrate_log_changes(schedule.strategy, &details, &observations, labels) } else { Vec::new() };
+        let mut sentences = [log_captions, script_captions, narrate(strategy, &observations, WARM_UP, detail)].concat();
+        sentences.sort_by_key(|(index, caption)| (caption.at, *index));
         let sentences: Vec<Caption> = sentences.into_iter().map(|(_, caption)| caption).collect();
         let merge_captions = |moment: &[Caption]| {
             let texts: Vec<&str> = moment.iter().map(|caption| caption.text.as_str()).collect();
             Caption { at: moment[0].at, text: texts.join(" ") }
         };
         let captions = sentences.chunk_by(|a, b| a.at.as_micros() == b.at.as_micros()).map(merge_captions).collect();
-        Ok(Recording { title: title.to_owned(), replicas: schedule.replicas, observations, captions })
+        Ok(Recording { title: title.to_owned(), strategy, replicas: schedule.replicas, observations, details, captions })
     }
 
     pub(super) fn timeout_error(&self, event: &'static str) -> LessonError {

@@ -80,6 +80,32 @@ fn namespaces_and_trees_have_pages_of_their_unrecorded_runs() {
 }
 
 #[test]
+fn kind_of_message_has_its_colour_in_every_run() {
+    for (strategy, seed) in [(registry()[0], 1), (registry()[0], 2), (registry()[1], 1)] {
+        let data = embedded_data(&Replay::record(&small_schedule(strategy, seed)).html);
+        let sent_rows = Vec::from_iter(data["rows"].as_array().unwrap().iter().filter(|row| row[0] == 0));
+        assert!(!sent_rows.is_empty());
+        for row in sent_rows {
+            let kind = data["strings"][row[5].as_u64().unwrap() as usize].as_str().unwrap();
+            let (light, dark) = concur_viz::message_colours(kind);
+            assert_eq!(data["settings"]["colors"][kind], format!("light-dark({light}, {dark})"), "{kind}");
+        }
+    }
+}
+
+/// `concur-viz` does not depend on the protocols, so it lists them itself.
+#[test]
+fn every_built_in_strategy_has_its_own_colour_by_name_and_by_title() {
+    let colour_of = |name: &str| concur_viz::Palette::default().class(name);
+    let mut colours = BTreeSet::from_iter(('a'..='z').map(|letter| colour_of(&format!("own{letter}"))));
+    for strategy in concur_decision::all_strategies() {
+        let colour = colour_of(strategy.traits.name);
+        assert_eq!(colour_of(strategy.traits.title), colour, "{}", strategy.traits.name);
+        assert!(colours.insert(colour), "{}", strategy.traits.name);
+    }
+}
+
+#[test]
 fn recording_does_not_change_a_run() {
     assert_recording_changes_nothing(&registry()[..2]);
 }
@@ -257,6 +283,19 @@ fn scripted_replay_shows_keys_and_values_instead_of_operation_names() {
     for attempt in &playback.attempts {
         assert!(attempt.result.is_ok() && !shown.contains(&attempt.operation), "{attempt:?}");
     }
+}
+
+#[test]
+fn protocol_that_reports_no_details_is_shown_without_them() {
+    let recover = |boot, start, effects: &mut _| Ok(Box::new(StaleReads((registry()[0].recover)(boot, start, effects)?)) as _);
+    let steps = vec![Step::Put(request(1), None)];
+    let playback = CustomScript { strategy: Strategy { recover, ..registry()[0] }, replicas: 3, seed: 1, steps }.play().unwrap();
+
+    assert!(playback.attempts[0].result.is_ok());
+    let data = embedded_data(&playback.html);
+    let details = data["settings"]["panels"][0]["details"].as_array().unwrap();
+    assert_eq!(details.len(), 3);
+    assert!(details.iter().all(|row| row[2].is_null() && row[3] == serde_json::json!([])), "{details:?}");
 }
 
 #[test]

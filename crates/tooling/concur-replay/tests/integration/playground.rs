@@ -1,8 +1,9 @@
 //! The playground's runs. `tests/browser/check_playground.py` tests its page.
 
 use crate::embedded_data;
+use concur_decision::{all_strategies, registry};
 use concur_replay::{LessonError, Playground};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 fn query(setup: &str, actions: &[&str]) -> String {
     actions.iter().fold(setup.to_owned(), |query, action| format!("{query}&action={action}"))
@@ -25,16 +26,43 @@ fn story(run: &Value, panel: usize) -> String {
     Vec::from_iter(captions(run, panel).iter().map(|caption| caption[1].as_str().unwrap())).join("\n")
 }
 
-/// The rows and captions before a time. Strings are numbered in order of first use, so equal pasts have equal rows.
-fn past(run: &Value, time_ms: u64) -> (Vec<Value>, Vec<Value>) {
-    let end_us = run["settings"]["origin"].as_u64().unwrap() + time_ms * 1000;
+/// A replica's election timer and log after a step. An entry is `[lane, number, ballot, value]`.
+#[derive(Debug, PartialEq)]
+struct Details {
+    at_us: u64,
+    node: u64,
+    deadline_us: Option<u64>,
+    uncommitted: Vec<Value>,
+    discarded: Vec<Value>,
+}
+
+fn details(run: &Value) -> Vec<Details> {
+    let decode = |row: &Value| {
+        let (at_us, node, deadline_us, uncommitted, discarded) = serde_json::from_value(row.clone()).unwrap();
+        Details { at_us, node, deadline_us, uncommitted, discarded }
+    };
+    run["settings"]["panels"][0]["details"].as_array().unwrap().iter().map(decode).collect()
+}
+
+fn time_us(run: &Value, time_ms: u64) -> u64 {
+    run["settings"]["origin"].as_u64().unwrap() + time_ms * 1000
+}
+
+fn details_at(run: &Value, node: u64, time_ms: u64) -> Details {
+    details(run).into_iter().rfind(|details| details.node == node && details.at_us <= time_us(run, time_ms)).unwrap()
+}
+
+/// The rows, captions and details before a time. Strings are numbered in order of first use, so equal pasts have equal rows.
+fn past(run: &Value, time_ms: u64) -> (Vec<Value>, Vec<Value>, Vec<Details>) {
+    let end_us = time_us(run, time_ms);
     let mut time_us = 0;
     let rows = run["rows"].as_array().unwrap().iter().take_while(|row| {
         time_us += row[1].as_u64().unwrap();
         time_us < end_us
     });
     let captions = captions(run, 0).iter().filter(|caption| caption[0].as_u64().unwrap() < end_us);
-    (rows.cloned().collect(), captions.cloned().collect())
+    let details = details(run).into_iter().filter(|details| details.at_us < end_us);
+    (rows.cloned().collect(), captions.cloned().collect(), details.collect())
 }
 
 #[test]
@@ -58,6 +86,99 @@ fn every_election_is_explained() {
     assert!(story.starts_with("r0 loses power"), "{story}");
     assert!(story.matches("becomes leader").count() >= 2, "{story}");
     assert!(story.matches("so a term cannot have two leaders").count() >= 2, "{story}");
+}
+
+#[test]
+fn deposed_leaders_entry_appears_with_its_term_and_is_discarded() {
+    let actions = ["1.cut.0.1", "2.cut.0.2", "3.put.0.x", "1600.put.1.x", "2000.heal.0.1", "2001.heal.0.2"];
+    for strategy in all_strategies().iter().filter(|strategy| strategy.traits.has_leader) {
+        let name = strategy.traits.name;
+        let run = run(&format!("strategy={name}"), &actions);
+        let (details, story) = (details(&run), story(&run, 0));
+
+        let [old_entry] = &details_at(&run, 0, 10).uncommitted[..] else { panic!("{name}: {details:?}") };
+        let ballot_name = run["settings"]["panels"][0]["termName"].as_str().unwrap();
+        assert_eq!(old_entry[3], "put x = 1", "{name}");
+        assert!(story.contains(&format!("r0 becomes follower in {ballot_name} {}.", old_entry[2])), "{name}: {story}");
+        assert_eq!(details_at(&run, 0, 2000).uncommitted, std::slice::from_ref(old_entry), "{name}: it survives the step-down");
+
+        let new_entry = details.iter().flat_map(|details| &details.uncommitted).find(|entry| entry[3] == "put x = 2").unwrap();
+        assert!(new_entry[2].as_u64() > old_entry[2].as_u64(), "{name}: {new_entry} after {old_entry}");
+
+        let discards = Vec::from_iter(details.iter().filter(|details| !details.discarded.is_empty()));
+        let [discard] = discards[..] else { panic!("{name}: {discards:?}") };
+        assert_eq!((discard.node, &discard.discarded[..]), (0, std::slice::from_ref(old_entry)), "{name}");
+        assert!(discard.at_us > time_us(&run, 2000), "{name}");
+
+        let steps = ["r0 now has the uncommitted entry", "“put x = 2” is committed", "r0 no longer has entry", "r0 applies “put x = 2”"];
+        let positions = steps.map(|step| story.find(step).unwrap_or_else(|| panic!("{name} lacks {step:?}: {story}")));
+        assert!(positions.is_sorted(), "{name}: {story}");
+    }
+}
+
+#[test]
+fn healthy_cluster_shows_each_write_until_it_is_committed_and_discards_nothing() {
+    for strategy in registry() {
+        let name = strategy.traits.name;
+        let run = run(&format!("strategy={name}"), &["1.put.1.x", "1000.put.2.x"]);
+        let details = details(&run);
+        for node in 0..3 {
+            let entries = Vec::from_iter(details.iter().filter(|details| details.node == node).flat_map(|details| &details.uncommitted));
+            assert!(entries.iter().any(|entry| entry[3] == "put x = 1"), "{name}, r{node}: {entries:?}");
+            assert_eq!(details_at(&run, node, 5000).uncommitted, [] as [Value; 0], "{name}, r{node}");
+
+            let has_timer = details.iter().any(|details| details.node == node && details.deadline_us.is_some());
+            assert_eq!(has_timer, strategy.traits.has_leader && node != 0, "{name}, r{node}");
+        }
+        assert!(details.iter().all(|details| details.discarded.is_empty()), "{name}: {details:?}");
+
+        let background_kinds = run["settings"]["panels"][0]["backgroundKinds"].as_array().unwrap();
+        assert!(background_kinds.contains(&json!("Progress")), "{name}");
+        assert!(!strategy.traits.has_leader || !background_kinds.contains(&json!("Heartbeat")), "{name}: heartbeats reset the timers");
+    }
+}
+
+#[test]
+fn isolated_proposer_discards_only_an_entry_that_lost_its_slot() {
+    let actions = ["1.cut.0.1", "2.cut.0.2", "3.put.0.x", "1600.put.1.x", "4000.heal.0.1", "4001.heal.0.2"];
+    // Mencius also votes for many no-ops here. Classic Paxos accepts nothing without a quorum, and EPaxos keeps its instance.
+    for (name, discard_count) in [("mencius", 1), ("fastpaxos", 1), ("paxos", 0), ("epaxos", 0)] {
+        let details = details(&run(&format!("strategy={name}"), &actions));
+        let discarded_values = Vec::from_iter(details.iter().flat_map(|details| &details.discarded).map(|entry| &entry[3]));
+        assert_eq!(discarded_values, vec!["put x = 1"; discard_count], "{name}");
+    }
+}
+
+#[test]
+fn first_election_starts_when_the_shown_timer_runs_out() {
+    for name in ["raft", "multipaxos", "zab"] {
+        let run = run(&format!("strategy={name}"), &["1000.crash.0"]);
+        // By then, the last heartbeat has arrived.
+        let deadline_us = [1, 2].map(|node| details_at(&run, node, 1100).deadline_us.unwrap()).into_iter().min().unwrap();
+        let next_step = &captions(&run, 0)[1];
+        assert_eq!(next_step[0], deadline_us, "{name}: {next_step}");
+    }
+}
+
+#[test]
+fn isolated_replica_starts_a_pre_vote_and_is_never_called_a_candidate() {
+    for name in ["raft", "multipaxos", "fastpaxos"] {
+        let run = run(&format!("strategy={name}"), &["1.cut.0.2", "2.cut.1.2", "3.put.2.x"]);
+        let (story, strings) = (story(&run, 0), run["strings"].as_array().unwrap());
+        assert!(story.contains("r2 starts a pre-vote") && !story.contains("candidate"), "{name}: {story}");
+        assert!(strings.contains(&json!("pre-candidate")), "{name}");
+    }
+}
+
+#[test]
+fn entry_that_a_crash_loses_is_not_called_discarded() {
+    // A write that is not synced may or may not reach the disk. With this seed it does not.
+    for (crash, entry_count) in [("2000.crash.0", 1), ("4.crash.0", 0)] {
+        let run = run("strategy=raft&seed=3", &["1.cut.0.1", "2.cut.0.2", "3.put.0.x", crash, "2100.restart.0"]);
+        assert_eq!(details_at(&run, 0, 2099).uncommitted.len(), 1, "{crash}");
+        assert_eq!(details_at(&run, 0, 2200).uncommitted.len(), entry_count, "{crash}");
+        assert!(details(&run).iter().all(|details| details.discarded.is_empty()), "{crash}");
+    }
 }
 
 #[test]
