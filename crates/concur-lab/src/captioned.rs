@@ -8,6 +8,8 @@ pub(crate) struct Captioned {
     pub(crate) footnotes: Vec<String>,
     pub(crate) overview: Vec<(String, String)>,
     pub(crate) names: Vec<String>,
+    /// The protocol behind each name, which decides its colour.
+    pub(crate) protocols: Vec<(String, &'static str)>,
     pub(crate) chapter: Option<String>,
     pub(crate) is_collapsed: bool,
     pub(crate) picture: Box<dyn Picture>,
@@ -26,6 +28,7 @@ impl Captioned {
             footnotes: picture.footnotes(),
             overview: picture.overview(),
             names: picture.names(),
+            protocols: Vec::new(),
             chapter: picture.chapter(),
             is_collapsed: picture.is_collapsed(),
             picture,
@@ -63,10 +66,10 @@ impl Picture for Captioned {
     }
 
     fn draw(&self, width: u32, palette: &Palette) -> String {
-        self.picture.draw(width, palette)
+        self.picture.draw(width, &palette.with_protocols(&self.protocols))
     }
 
     fn fragment(&self, palette: &Palette) -> String {
-        self.picture.fragment(palette)
+        self.picture.fragment(&palette.with_protocols(&self.protocols))
     }
 }

@@ -9,6 +9,8 @@ use crate::{Palette, Picture, Row, Unit};
 /// The width of a bar's label and the height of its row, in pixels.
 const LABEL_WIDTH: f64 = 64.0;
 const ROW_HEIGHT: f64 = 18.0;
+/// The number of tints in the style sheet, including the full colour.
+const TINTS: usize = 3;
 
 /// A bar chart that shows where the recommended system gains and loses against the second one.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -28,6 +30,13 @@ impl LatencyBars {
         Self { measure: measure.into(), groups, rows }
     }
 
+    /// A bar has no dashes, so further systems of one protocol get paler tints of its colour.
+    fn bar_classes(&self, palette: &Palette) -> Vec<String> {
+        let colours = Vec::from_iter(self.rows.iter().map(|row| palette.colour(&row.name)));
+        let tint = |index: usize| colours[..index].iter().filter(|earlier| **earlier == colours[index]).count() % TINTS;
+        colours.iter().enumerate().map(|(index, colour)| format!("{} tint{}", colour.class(), tint(index))).collect()
+    }
+
     fn shown_groups(&self) -> &[String] {
         &self.groups[..self.groups.len().min(ROWS_MAX)]
     }
@@ -41,10 +50,15 @@ impl Picture for LatencyBars {
     fn answer(&self) -> String {
         let [first, second, ..] = &self.rows[..] else { return "No other system was compared.".into() };
         let unit = Unit::Milliseconds;
-        let pairs = self.shown_groups().iter().zip(first.values.iter().copied().zip(second.values.iter().copied()));
-        let mut differences = Vec::from_iter(
-            pairs.filter(|(_, (own, other))| is_drawable(*own) && is_drawable(*other) && unit.compare_shown(*own, *other).is_ne()),
-        );
+        let pairs = self.groups.iter().zip(first.values.iter().copied().zip(second.values.iter().copied()));
+        let mut differences = Vec::from_iter(pairs.filter(|(_, (own, other))| is_drawable(*own) && is_drawable(*other)));
+        let scope = match differences.len() {
+            0 => return "No latency is known for both systems.".into(),
+            count if count < self.groups.len() => ", where both were measured",
+            _ => "",
+        };
+        let most = if differences.len() > 1 { " most" } else { "" };
+        differences.retain(|(_, (own, other))| unit.compare_shown(*own, *other).is_ne());
         differences.sort_by(|(_, a), (_, b)| (a.0 - a.1).total_cmp(&(b.0 - b.1)));
 
         let describe = |(group, (own, other)): &(&String, (f64, f64))| {
@@ -52,11 +66,11 @@ impl Picture for LatencyBars {
         };
         let gain = differences.first().filter(|(_, (own, other))| own < other).map(describe);
         let loss = differences.last().filter(|(_, (own, other))| own > other).map(describe);
-        let subject = format!("Against {}, {}", inline_name(&second.name), inline_name(&first.name));
+        let subject = format!("Against {}{scope}, {}", inline_name(&second.name), inline_name(&first.name));
         match (gain, loss) {
             (Some(gain), Some(loss)) => format!("{subject} gains most {gain}. It loses most {loss}."),
-            (Some(gain), None) => format!("{subject} gains most {gain}."),
-            (None, Some(loss)) => format!("{subject} gains nowhere, and loses most {loss}."),
+            (Some(gain), None) => format!("{subject} gains{most} {gain}."),
+            (None, Some(loss)) => format!("{subject} gains nowhere, and loses{most} {loss}."),
             (None, None) => format!("{subject} is equally fast everywhere."),
         }
     }
@@ -70,7 +84,9 @@ impl Picture for LatencyBars {
             return draw_placeholder(width, self);
         }
         let mut canvas = Canvas::new(width);
-        let legend = Vec::from_iter(self.rows.iter().map(|row| (palette.class(&row.name), row.name.clone(), String::new())));
+        let classes = self.bar_classes(palette);
+        let legend_item = |(row, class): (&Row, &String)| (format!("swatch {class}"), row.name.clone(), String::new());
+        let legend = Vec::from_iter(self.rows.iter().zip(&classes).map(legend_item));
         let mut y = canvas.legend(0.0, &legend) + 16.0;
         canvas.text(0.0, y, Anchor::Start, TextStyle::Muted, &self.measure);
         let longest_ms = self.rows.iter().flat_map(|row| &row.values).copied().filter(|ms| is_drawable(*ms)).fold(1e-9, f64::max);
@@ -79,10 +95,10 @@ impl Picture for LatencyBars {
         for (index, group) in self.shown_groups().iter().enumerate() {
             canvas.text(0.0, y + 24.0, Anchor::Start, TextStyle::Bold, group);
             y += 30.0;
-            for row in &self.rows {
+            for (row, class) in self.rows.iter().zip(&classes) {
                 if let Some(ms) = row.values.get(index).copied().filter(|ms| is_drawable(*ms)) {
                     let (right, label) = (ms.max(0.0) * px_per_ms, Unit::Milliseconds.text(ms));
-                    canvas.rect(&format!("dot {}", palette.class(&row.name)), Rect(0.0, y, right, y + ROW_HEIGHT - 2.0), &row.name);
+                    canvas.rect(&format!("dot {class}"), Rect(0.0, y, right, y + ROW_HEIGHT - 2.0), &row.name);
                     canvas.text(right + 6.0, y + 13.0, Anchor::Start, TextStyle::Plain, &label);
                 }
                 y += ROW_HEIGHT;
@@ -95,6 +111,13 @@ impl Picture for LatencyBars {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn bars_of_one_protocol_differ_in_their_tint() {
+        let rows = ["Raft (recommended)", "Raft with direct votes", "Raft (today)"].map(|name| Row::new(name, [1.0]));
+        let bars = LatencyBars::new("mean latency", vec!["writes".into()], rows.into());
+        assert_eq!(bars.bar_classes(&Palette::new(bars.names())), ["p0 tint0", "p1 tint0", "p0 tint1"]);
+    }
 
     #[test]
     fn answer_names_the_largest_gain_and_loss() {

@@ -19,6 +19,7 @@
 //! | --- | --- |
 //! | [`Map`] | the locations of clients, replicas and quorums |
 //! | [`NamespaceMaps`] | the same for each namespace, with the latency of its clients |
+//! | [`TextTable`] | a verdict, with a row for each namespace |
 //! | [`SystemTable`] | a few systems side by side |
 //! | [`LatencyBars`] | the clients who gain and lose against another system |
 //! | [`Inputs`], [`RoundTripTable`] | the resolved scenario and round-trip times |
@@ -76,6 +77,7 @@ mod system_table;
 mod table;
 mod tail_latency;
 mod text;
+mod text_table;
 mod unit;
 mod validation_curve;
 
@@ -94,7 +96,7 @@ pub use loss_matrix::{Loss, LossMatrix, Outcome};
 pub use map::{Map, Site};
 pub use namespace_maps::{NamespaceMap, NamespaceMaps};
 pub use page::{Page, Section, html, svg, untitled_svg};
-pub use palette::Palette;
+pub use palette::{Palette, message_colours};
 pub use pareto_front::{Candidate, ParetoFront};
 pub use picture::{Line, Picture, Row};
 pub use read_levels::{ReadLevels, RegionReads};
@@ -103,5 +105,6 @@ pub use residency::{Presence, Residency, ResidencySite};
 pub use sequence_diagram::{Message, SequenceDiagram};
 pub use system_table::SystemTable;
 pub use tail_latency::TailLatency;
+pub use text_table::TextTable;
 pub use unit::{Axis, Unit};
 pub use validation_curve::ValidationCurve;

@@ -1,6 +1,7 @@
 //! A sequence diagram of one write, with replicas side by side and time running downwards.
 
 use crate::canvas::{Anchor, Canvas, Rect, draw_placeholder, vector_length};
+use crate::palette::Colour;
 use crate::scale::is_drawable;
 use crate::text::{self, TextStyle, inline_name, join_with_and};
 use crate::{Palette, Picture, Unit};
@@ -77,7 +78,7 @@ impl Picture for SequenceDiagram {
         if self.strategy.is_empty() { Vec::new() } else { vec![self.strategy.clone()] }
     }
 
-    fn draw(&self, width: u32, palette: &Palette) -> String {
+    fn draw(&self, width: u32, _palette: &Palette) -> String {
         if self.replicas.is_empty() {
             return draw_placeholder(width, self);
         }
@@ -104,7 +105,6 @@ impl Picture for SequenceDiagram {
         let path = self.critical_path();
         self.draw_time_labels(&mut canvas, &time, &path);
 
-        let class = palette.class(&self.strategy);
         let valid_messages = self.messages.iter().take(MESSAGES_MAX).filter(|message| message.is_valid(self.replicas.len()));
         let (critical_messages, other_messages): (Vec<&Message>, Vec<&Message>) =
             valid_messages.partition(|message| path.iter().any(|step| std::ptr::eq(*step, *message)));
@@ -112,7 +112,7 @@ impl Picture for SequenceDiagram {
             self.draw_arrow(&mut canvas, message, &time, &lifeline_x, "other");
         }
         for message in &critical_messages {
-            self.draw_arrow(&mut canvas, message, &time, &lifeline_x, &format!("awaited {class}"));
+            self.draw_arrow(&mut canvas, message, &time, &lifeline_x, "awaited");
         }
         for message in &critical_messages {
             draw_label_near_line(
@@ -123,15 +123,10 @@ impl Picture for SequenceDiagram {
             );
         }
         if self.client_at < self.replicas.len() {
-            canvas.circle(
-                &format!("dot {class}"),
-                (lifeline_x(self.client_at), time.position(self.begins_ms)),
-                5.0,
-                "the client's write arrives",
-            );
+            canvas.circle("dot ink", (lifeline_x(self.client_at), time.position(self.begins_ms)), 5.0, "the client's write arrives");
             if let Some(response_ms) = self.answered_ms.filter(|ms| is_drawable(*ms)) {
                 canvas.circle(
-                    &format!("ring {class}"),
+                    "ring ink",
                     (lifeline_x(self.client_at), time.position(response_ms)),
                     5.0,
                     "the client receives the response",
@@ -210,7 +205,7 @@ impl SequenceDiagram {
         let text: String = message.text.chars().take(300).collect();
         let tooltip =
             format!("{} from {} to {} {delay_text}. {text}", message.kind, self.replica_name(message.from), self.replica_name(message.to));
-        canvas.open_group(&format!("message {class}"), tooltip.trim_end());
+        canvas.open_group(&format!("message {class} {}", Colour::of_message(&message.kind).class()), tooltip.trim_end());
         let (x, y) = (to.0 - from.0, to.1 - from.1);
         let length = vector_length(x, y);
         // Stop short of the ring that marks the response.
@@ -310,6 +305,21 @@ mod tests {
         };
         let answer = "With raft, a write in virginia takes 72 ms. It waits for 2 messages in a row: Append to oregon (36 ms) and Appended to virginia (36 ms).";
         assert_eq!(picture.answer(), answer);
+    }
+
+    #[test]
+    fn arrows_have_the_colour_of_their_kind_under_every_protocol() {
+        for (strategy, kinds) in [("raft", ["Append", "Commit"]), ("zab", ["Commit", "Proposal"]), ("own", ["Gossip", "Commit"])] {
+            let messages = kinds.map(|kind| Message { kind: kind.into(), to: 1, received_ms: 5.0, ..Message::default() }).into();
+            let replicas = vec!["ohio".into(), "paris".into()];
+            let svg = crate::svg(&SequenceDiagram { strategy: strategy.into(), replicas, messages, ..SequenceDiagram::default() });
+            let arrows = svg.split("class=\"message other ").skip(1).map(|rest| rest.split_once('"').unwrap().0);
+            assert_eq!(arrows.clone().count(), kinds.len());
+            for (class, kind) in arrows.zip(kinds) {
+                let (light, dark) = crate::message_colours(kind);
+                assert!([light, dark].iter().all(|colour| svg.contains(&format!(".{class}{{color:{colour}}}"))), "{kind}");
+            }
+        }
     }
 
     #[test]

@@ -2,7 +2,7 @@
 //!
 //! Drawings use literal colours and `currentColor` but no CSS variables, because viewers other than browsers must render them too.
 
-use crate::palette::STYLES;
+use crate::palette::{COLOURS, Colour, DASHES};
 
 /// The colours of a light or dark theme.
 struct Theme {
@@ -45,9 +45,10 @@ text.q{font-size:19px;font-weight:600}text.a{font-size:14px}
 .band{fill:currentColor;opacity:.13}.band.faint{opacity:.05}.edge{fill:none;stroke:currentColor;opacity:.45}
 .dot{fill:currentColor;stroke-width:1.2}.ring{stroke:currentColor;stroke-width:2.4}
 .found{stroke-dasharray:2 3}.shade{opacity:.16}.empty{fill:none;stroke-dasharray:4 4}.cell,.chosen{rx:4px}
-text.b tspan.s{font-size:12px;font-weight:400}.beaten text.b{font-weight:400}.lane{opacity:.45}.reach{stroke:transparent;stroke-width:14}.way{stroke-width:1}.other .way{opacity:.55}
+text.b tspan.s{font-size:12px;font-weight:400}.beaten text.b{font-weight:400}.lane{opacity:.45}.reach{stroke:transparent;stroke-width:14}.way{stroke:currentColor;stroke-width:1}.head{fill:currentColor}.other .way,.other .head{opacity:.55}
 .outside{color:#d9363e}.quorum{stroke:currentColor;stroke-width:2}.route{stroke:currentColor;stroke-width:1.6;stroke-dasharray:2 4}.clients{fill:currentColor;opacity:.35}
-.awaited .way{stroke:currentColor;stroke-width:2.6}.awaited .head{fill:currentColor}.message:hover .way{stroke-width:4;opacity:1}
+.line.swatch{stroke-width:12}.tint1{opacity:.55}.tint2{opacity:.25}
+.awaited .way{stroke-width:2.6}.message:hover .way{stroke-width:4;opacity:1}
 ";
 
 const PAGE_CSS: &str = "
@@ -66,8 +67,10 @@ table.grid{width:100%;table-layout:fixed;border-collapse:separate;border-spacing
 .grid th bdi{display:-webkit-box;-webkit-box-orient:vertical;-webkit-line-clamp:4;overflow:hidden}
 figure svg.key{display:block;width:24px;height:6px;margin:0 auto 4px}.grid tbody th:has(.key){position:relative;padding-left:32px}.grid tbody svg.key{position:absolute;left:0;top:50%;margin-top:-3px}.dense{font-size:12.5px}
 footer{margin-top:56px;padding-top:16px;font-size:14px}dl{display:grid;grid-template-columns:max-content 1fr;gap:4px 16px;margin:0}dt{max-width:40vw}dd{margin:0}
-.overview{margin-top:18px;display:grid;grid-template-columns:170px 1fr;gap:8px 16px}.overview>*{margin:0;font-size:15px;line-height:1.4}main:has(.overview) h1{font-size:22px}
+.overview{margin-top:18px;display:grid;grid-template-columns:max-content 1fr;gap:8px 16px}.overview>*{margin:0;font-size:15px;line-height:1.4}main:has(.overview) h1{font-size:22px}
 figcaption{margin-top:8px;font-size:12.5px}
+.text-table{overflow-x:auto;margin-bottom:10px}.text-table table{width:100%;border-collapse:collapse;font-size:14px;line-height:1.35;overflow-wrap:normal}.text-table~figcaption{font-size:14px}
+.text-table th,.text-table td{padding:7px 12px 7px 0;border-bottom:1px solid #8885;text-align:left;vertical-align:top}.text-table td:first-child{font-weight:600}.text-table td:not(:nth-child(-n+4)),.text-table td:first-child{white-space:nowrap}
 main:has(nav){padding-top:0}nav{position:sticky;top:0;z-index:1;display:flex;flex-wrap:wrap;gap:0 18px;margin-bottom:16px;padding:6px 0;font-size:14px}nav a{padding:3px 0;color:inherit}
 .chapter{margin:48px 0 0;font-size:24px;scroll-margin-top:76px}.chapter~section{margin-top:32px}.chapter+section{margin-top:12px}h3{font-size:17px}
 details{margin-top:16px}details[open]{margin-bottom:28px}summary{font-size:17px;font-weight:600;cursor:pointer}
@@ -79,12 +82,12 @@ details{margin-top:16px}details[open]{margin-bottom:28px}summary{font-size:17px;
 
 /// Returns the style sheet for drawings.
 pub(crate) fn drawing_css() -> String {
-    let dashes = STYLES.iter().enumerate().filter(|(_, style)| !style.2.is_empty());
-    let dashes: String = dashes.map(|(index, style)| format!(".line.d{index}{{stroke-dasharray:{}}}", style.2)).collect();
-    let dark_css = theme_css(&DARK, |style| style.1);
+    let dashes = DASHES.iter().enumerate().filter(|(_, pattern)| !pattern.is_empty());
+    let dashes: String = dashes.map(|(index, pattern)| format!(".line.d{index}{{stroke-dasharray:{pattern}}}")).collect();
+    let dark_css = theme_css(&DARK, |colours| colours.2);
     format!(
         "text{{font-family:{FONT}}}{DRAWING_CSS}{dashes}.line.thin{{stroke-width:1.5}}\n{}\n@media screen and (prefers-color-scheme:dark){{\n{dark_css}}}\n",
-        theme_css(&LIGHT, |style| style.0)
+        theme_css(&LIGHT, |colours| colours.1)
     )
 }
 
@@ -104,14 +107,14 @@ pub(crate) fn page_css() -> String {
     )
 }
 
-fn theme_css(theme: &Theme, style: fn(&(&'static str, &'static str, &'static str)) -> &'static str) -> String {
-    let palette: String = STYLES.iter().enumerate().map(|(index, colours)| format!(".p{index}{{color:{}}}", style(colours))).collect();
+fn theme_css(theme: &Theme, shade: fn(&(Colour, &'static str, &'static str)) -> &'static str) -> String {
+    let palette: String = COLOURS.iter().map(|colours| format!(".{}{{color:{}}}", colours.0.class(), shade(colours))).collect();
     let heatmap_css: String =
         theme.heatmap.iter().enumerate().map(|(index, colour)| format!(".h{index}{{background:{colour};fill:{colour}}}")).collect();
     let Theme { background, foreground, muted, border, tint, .. } = theme;
     format!(
         "text{{fill:{foreground};stroke:{background}}}text.s,tspan.s,.beaten text.b{{fill:{muted}}}.paper,.ring{{fill:{background}}}.dot{{stroke:{background}}}.ink{{color:{muted}}}\
-         .grid{{stroke:{border}}}.axis,.tick,.lane,.empty,.given,.other .way{{stroke:{muted}}}.found{{stroke:{foreground}}}.shade,.other .head{{fill:{muted}}}\
+         .grid{{stroke:{border}}}.axis,.tick,.lane,.empty,.given{{stroke:{muted}}}.found{{stroke:{foreground}}}.shade{{fill:{muted}}}\
          .chosen{{fill:{tint}}}.land{{fill:{border}}}.sum{{background:none;fill:none}}.cell~text,.first text{{stroke:none}}{palette}{heatmap_css}"
     )
 }

@@ -2,9 +2,9 @@
 
 use super::reply::{ApiError, ApiResult, check_count, figure, print_progress, table};
 use super::scenario::{ScenarioParams, SystemParams, system_names};
-use concur::Objective;
+use concur::{Objective, Scenario};
 use concur_lab::Evaluation;
-use concur_viz::{Axis, Line, Unit, ValidationCurve};
+use concur_viz::{Axis, Line, Palette, Picture, Unit, ValidationCurve};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -50,6 +50,12 @@ pub(super) fn validation_curve(Params { lines, scenario, parameter, values, seed
 
     let (axis, positions) = build_axis(&parameter, &values);
     let names = system_names(lines.iter().map(|line| (line.name.as_deref(), &line.system)));
+    let common_strategy = |(name, points): (&String, &[Scenario])| {
+        let mut strategies = points.iter().filter_map(|point| Some(point.baseline.as_ref()?.strategy.0.traits.name));
+        let first = strategies.next()?;
+        strategies.all(|other| other == first).then(|| (name.clone(), first))
+    };
+    let protocols = names.iter().zip(scenarios.chunks(values.len())).filter_map(common_strategy).collect();
     let lines = names.into_iter().zip(scores.chunks(values.len())).map(|(name, scores)| build_line(name, &positions, scores));
     let measure = match scenarios[0].candidates.objective {
         Objective::Throughput => Axis::new("throughput", Unit::PerSecond),
@@ -64,7 +70,31 @@ pub(super) fn validation_curve(Params { lines, scenario, parameter, values, seed
     });
     let mut data = table("system value score score_min score_max", rows);
     data["columns"][1] = json!(parameter);
-    Ok(figure(&curve, data))
+    Ok(figure(&ColouredCurve { curve, protocols }, data))
+}
+
+/// A curve whose lines have the colours of their protocols, whatever the user calls them.
+struct ColouredCurve {
+    curve: ValidationCurve,
+    protocols: Vec<(String, &'static str)>,
+}
+
+impl Picture for ColouredCurve {
+    fn question(&self) -> String {
+        self.curve.question()
+    }
+
+    fn answer(&self) -> String {
+        self.curve.answer()
+    }
+
+    fn names(&self) -> Vec<String> {
+        self.curve.names()
+    }
+
+    fn draw(&self, width: u32, palette: &Palette) -> String {
+        self.curve.draw(width, &palette.with_protocols(&self.protocols))
+    }
 }
 
 fn vary_workload(mut scenario: ScenarioParams, parameter: &str, value: &Value) -> ApiResult<ScenarioParams> {
