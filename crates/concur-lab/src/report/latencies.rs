@@ -8,9 +8,10 @@ use crate::distribution::Distribution;
 use crate::parallel::parallel_map;
 use crate::placements::{placement_count, rank_candidates};
 use crate::search_space::SearchSpace;
-use crate::successive_halving::SearchError;
+use crate::successive_halving::{Runner, SearchError};
 use crate::text::{join_list, round_approximately, to_ms};
 use crate::trial::{Conditions, Trial, run_trial};
+use concur::DecisionMaking;
 use concur_viz::{
     Axis as Label, ConfirmedCrossovers, Crossing, Crossovers, Line, LoadCurve, ParetoFront, RegionLatencies, Row, TailLatency, Unit,
     ValidationCurve,
@@ -26,11 +27,14 @@ const EXTRA_PLACEMENTS_MAX: f64 = 60_000.0;
 /// How many evenly spaced quantiles stand for a weighted distribution in the tail latency figure.
 const TAIL_QUANTILES: usize = 1_000;
 
+/// A system, and its runs at each value of a curve.
+type SystemRuns<'a> = (&'a CandidateResult, Vec<Vec<Trial>>);
+
 impl Comparison<'_> {
     /// The candidates by their mean latency when healthy and under their worst fault, and by their traffic between regions.
     pub fn pareto_front(&self) -> ParetoFront {
         let candidate = |result: &CandidateResult| concur_viz::Candidate {
-            name: if self.given_systems.is_empty() { result.ranked.candidate.name().into() } else { self.label(result) },
+            name: if self.given_systems.is_empty() { result.ranked.candidate.strategy.0.traits.title.into() } else { self.label(result) },
             detail: self.space_of(result).describe_placement(&result.ranked.candidate),
             now_ms: result.mean_ms(),
             // A given system is simulated only under the losses that it survives.
@@ -78,10 +82,11 @@ impl Comparison<'_> {
         let scale = if axis == Axis::Load { today } else { 1.0 };
         let position = |at: f64| if axis == Axis::Load { round_approximately(at * scale) } else { at };
         let shown_crossovers = self.flips.iter().filter(|crossover| (crossover.axis, crossover.measure) == (axis, metric));
+        let runs = self.curve_runs(curve, shown_crossovers.clone().map(|crossover| &self.standings[crossover.place]));
         Crossovers {
             axis: label,
             measure: Label::new(format!("{} latency", metric.name()), Unit::Milliseconds),
-            lines: self.curve_lines(curve, |value, trials| (value * scale, metric.of(trials))),
+            lines: self.curve_lines(curve, &runs, |value, trials| (value * scale, metric.of(trials))),
             flips: shown_crossovers
                 .map(|crossover| Crossing { at: position(crossover.at), winner: self.label(&self.standings[crossover.place]) })
                 .collect(),
@@ -97,7 +102,7 @@ impl Comparison<'_> {
         };
         RegionLatencies {
             regions: client_regions().map(|region| self.space.places.names[region].clone()).collect(),
-            rows: self.rows_with_baseline(row),
+            rows: self.drawn_results().into_iter().map(row).collect(),
         }
     }
 
@@ -108,22 +113,33 @@ impl Comparison<'_> {
             let distribution = result.distribution(|sample| sample.is_read == is_read);
             Row::new(self.label(result), (1..=TAIL_QUANTILES).map(|rank| distribution.quantile_ms(rank as f64 / TAIL_QUANTILES as f64)))
         };
-        TailLatency { rows: self.rows_with_baseline(row), goal_ms: self.space.goals.write_latency.filter(|_| !is_read).map(to_ms) }
+        TailLatency {
+            rows: self.drawn_results().into_iter().map(row).collect(),
+            goal_ms: self.space.goals.write_latency.filter(|_| !is_read).map(to_ms),
+        }
     }
 
     /// That distribution, with a caption that names the kind of operation.
     pub(super) fn tail_figure(&self) -> Captioned {
         let kind = if self.space.workload.reads >= 1.0 { "reads" } else { "writes" };
         let figure = self.with_placements(self.tail_latency(), &format!("Only {kind} are drawn."));
-        Captioned { answer: figure.answer.replacen("operations take", &format!("{kind} take"), 1), ..figure }
+        let mut answer = figure.answer.replacen("operations take", &format!("{kind} take"), 1);
+        // The figure has quantiles in place of samples, so it cannot tell that these are few.
+        let samples = self.best().now.iter().flat_map(|trial| &trial.samples);
+        let count = samples.filter(|sample| sample.is_read == (self.space.workload.reads >= 1.0)).count();
+        if count < 100 {
+            answer += &format!(" The sample has only {count} {kind}.");
+        }
+        Captioned { answer, ..figure }
     }
 
     /// The latency by the throughput, up to saturation.
     pub fn load_curve(&self) -> LoadCurve {
         let Some(curve) = self.curves.iter().find(|curve| curve.axis == Axis::Load) else { return LoadCurve::default() };
         let quantile = |trials: &[Trial], share: f64| Distribution::new(trials.iter().flat_map(|trial| &trial.samples)).quantile_ms(share);
-        let mut lines = self.curve_lines(curve, |_, trials| (mean_of(trials, |trial| trial.throughput), quantile(trials, 0.5)));
-        let bands = self.curve_lines(curve, |_, trials| (quantile(trials, 0.5), quantile(trials, 0.99)));
+        let runs = self.curve_runs(curve, []);
+        let mut lines = self.curve_lines(curve, &runs, |_, trials| (mean_of(trials, |trial| trial.throughput), quantile(trials, 0.5)));
+        let bands = self.curve_lines(curve, &runs, |_, trials| (quantile(trials, 0.5), quantile(trials, 0.99)));
         for (line, band) in lines.iter_mut().zip(bands) {
             line.band = band.points;
         }
@@ -143,9 +159,10 @@ impl Comparison<'_> {
     fn saturation_spread(&self) -> Result<Option<String>, SearchError> {
         let Some(curve) = self.curves.iter().find(|curve| curve.axis == Axis::Load) else { return Ok(None) };
         let Some((index, points)) = curve.lines.first().filter(|(_, points)| !points.is_empty()) else { return Ok(None) };
-        let medians_ms = Vec::from_iter(points.iter().map(|trials| trials[0].quantile_ms(0.5)));
-        let lowest_ms = medians_ms.iter().copied().fold(f64::MAX, f64::min);
-        let point = medians_ms.iter().position(|ms| *ms > 2.0 * lowest_ms).unwrap_or(points.len() - 1);
+        let median_ms = |trials: &Vec<Trial>| Distribution::new(trials.iter().flat_map(|trial| &trial.samples)).quantile_ms(0.5);
+        let medians_ms = Vec::from_iter(points.iter().map(median_ms));
+        let knee = (1..points.len()).find(|&point| medians_ms[..point].iter().any(|earlier_ms| medians_ms[point] > 2.0 * earlier_ms));
+        let (point, situation) = knee.map_or((points.len() - 1, "At the highest load"), |point| (point, "Near saturation"));
 
         let (result, mut trials) = (&self.standings[*index], points[point].clone());
         let space = self.space_of(result);
@@ -161,7 +178,7 @@ impl Comparison<'_> {
             if low == high { low } else { format!("{low} to {high}") }
         };
         Ok(Some(format!(
-            "Near saturation, {} seeds give {} {}, with a median of {}.",
+            "{situation}, {} seeds give {} {}, with a median of {}.",
             trials.len(),
             self.label(result),
             range(Unit::PerSecond, |trial| trial.throughput),
@@ -178,16 +195,25 @@ impl Comparison<'_> {
                 candidates.extend(rank_candidates(&space).0);
             }
         }
-        let line = |result: &CandidateResult| {
-            let name = result.ranked.candidate.name();
-            let best =
-                |count: usize| candidates.iter().find(|ranked| ranked.candidate.name() == name && ranked.candidate.replicas.len() == count);
-            Line::new(name, (1..=crate::search_space::MEMBERS_MAX).filter_map(|count| Some((count as f64, best(count)?.now_ms))))
+        let mut strategies = Vec::new();
+        for result in self.drawn_results() {
+            if !strategies.contains(&result.ranked.candidate.strategy) {
+                strategies.push(result.ranked.candidate.strategy);
+            }
+        }
+        let line = |strategy: DecisionMaking| {
+            let best = |count: usize| {
+                candidates.iter().find(|ranked| ranked.candidate.strategy == strategy && ranked.candidate.replicas.len() == count)
+            };
+            Line::new(
+                strategy.0.traits.title,
+                (1..=crate::search_space::MEMBERS_MAX).filter_map(|count| Some((count as f64, best(count)?.now_ms))),
+            )
         };
         ValidationCurve {
             knob: Label::new("number of replicas", Unit::Of("replicas".into())),
             measure: Label::new("idle mean latency", Unit::Milliseconds),
-            lines: self.contender_results().into_iter().map(line).collect(),
+            lines: strategies.into_iter().map(line).filter(|line| !line.points.is_empty()).collect(),
             set: Some(self.best().ranked.candidate.replicas.len() as f64),
         }
     }
@@ -197,22 +223,41 @@ impl Comparison<'_> {
         format!("Each point has its best placement. The search covered {counts} replicas.")
     }
 
-    /// A row for each contender, and one for today's system.
-    fn rows_with_baseline(&self, row: impl Fn(&CandidateResult) -> Row) -> Vec<Row> {
-        let today =
-            self.baseline.iter().filter(|baseline| !baseline.is_kept).map(|baseline| Row { name: "today".into(), ..row(&baseline.result) });
-        self.contender_results().into_iter().map(&row).chain(today).collect()
+    /// The runs of the drawn systems and of `others` along a curve. The search varied only the best candidate of each strategy, so any
+    /// other system is simulated here, and left out if the simulator rejects it.
+    fn curve_runs<'a>(&'a self, curve: &Curve, others: impl IntoIterator<Item = &'a CandidateResult>) -> Vec<SystemRuns<'a>> {
+        let mut results = self.drawn_results();
+        for other in others {
+            if !results.iter().any(|result| std::ptr::eq(*result, other)) {
+                results.push(other);
+            }
+        }
+
+        // The search's own runner would report progress after the search has ended.
+        let mut runner = Runner::new();
+        runner.first_seed = self.runner.first_seed;
+        runner.threads = self.runner.threads;
+        let runs = |result: &'a CandidateResult| {
+            if let Some((_, points)) = curve.lines.iter().find(|(index, _)| std::ptr::eq(&self.standings[*index], result)) {
+                return Some((result, points.clone()));
+            }
+            // The recommended system determines the curve's values.
+            let pair = [self.best(), result];
+            let spaces = pair.map(|result| self.space_of(result).clone());
+            let (_, points) = Curve::simulate(&runner, &spaces, &pair.map(Clone::clone), &[1], curve.axis).ok()?.lines.pop()?;
+            Some((result, points))
+        };
+        results.into_iter().filter_map(runs).collect()
     }
 
-    /// A line for each contender. At the scenario's own value it shows the runs of the search, and so the numbers of the table.
-    fn curve_lines(&self, curve: &Curve, point: impl Fn(f64, &[Trial]) -> (f64, f64)) -> Vec<Line> {
+    /// A line for each system. At the scenario's own value it shows the runs of the search, and so the numbers of the table.
+    fn curve_lines(&self, curve: &Curve, runs: &[SystemRuns<'_>], point: impl Fn(f64, &[Trial]) -> (f64, f64)) -> Vec<Line> {
         let today = curve.axis.scenario_value(&Conditions::of(&self.space));
-        let line = |(index, points): &(usize, Vec<Vec<Trial>>)| {
-            let result = &self.standings[*index];
+        let line = |(result, points): &SystemRuns<'_>| {
             let points =
                 curve.values.iter().zip(points).map(|(&value, trials)| point(value, if value == today { &result.now } else { trials }));
             Line::new(self.label(result), points)
         };
-        curve.lines.iter().map(line).collect()
+        runs.iter().map(line).collect()
     }
 }

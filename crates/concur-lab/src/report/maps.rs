@@ -3,6 +3,7 @@
 use crate::candidate::Candidate;
 use crate::candidate_result::CandidateResult;
 use crate::comparison::Comparison;
+use crate::result::Recommendation;
 use crate::search_space::SearchSpace;
 use concur::Quorums;
 use concur_core::{CommitPath, Phase};
@@ -16,14 +17,21 @@ impl Comparison<'_> {
 
     /// The map of each namespace that the scenario declares and then that of the default one, with the latencies of their clients.
     pub fn namespace_maps(&self) -> NamespaceMaps {
+        // As in the verdict's table, the nodes of other namespaces observe the default one.
+        let observers = self.deployed_observers(&Recommendation::new(&self.space, self.best(), ""));
+        let observers = observers.iter().filter_map(|region| self.space.places.find(region)).collect();
+        let default_space = SearchSpace { stated_observers: Some((self.best().ranked.candidate.clone(), observers)), ..self.space.clone() };
+
         let declared = self.assignments.iter().filter(|assignment| !assignment.is_implicit);
-        let namespaces = declared.map(|assignment| (&assignment.space, &assignment.result)).chain([(&self.space, self.best())]);
+        let namespaces = declared.map(|assignment| (&assignment.space, &assignment.result)).chain([(&default_space, self.best())]);
         NamespaceMaps::new(namespaces.map(|(space, result)| build_namespace_map(space, result)).collect())
     }
 }
 
 fn build_namespace_map(space: &SearchSpace<'_>, result: &CandidateResult) -> NamespaceMap {
-    let mut map = NamespaceMap::new(&space.namespace, build_map(space, &result.ranked.candidate));
+    let candidate = &result.ranked.candidate;
+    let titled_map = Map { strategy: candidate.strategy.0.traits.title.into(), ..build_map(space, candidate) };
+    let mut map = NamespaceMap::new(&space.namespace, titled_map);
     for site in &map.map.sites {
         let median_ms = |is_read: bool| {
             let latencies = result.distribution(|sample| sample.is_read == is_read && space.places.names[sample.place] == site.name);

@@ -34,7 +34,7 @@ impl Comparison<'_> {
             ..build_load(space, candidate, &Conditions::of(space), self.runner.first_seed)
         })?;
         let names: Vec<String> = candidate.replicas.iter().map(|region| space.places.names[*region].clone()).collect();
-        let diagram = SequenceDiagram { strategy: candidate.name().into(), replicas: names.clone(), ..SequenceDiagram::default() };
+        let diagram = SequenceDiagram { strategy: self.label(self.best()), replicas: names.clone(), ..SequenceDiagram::default() };
         let Some(answer) = load_result.answers.first() else { return Ok(diagram) };
         // Times are subtracted in whole nanoseconds: the first message leaves at the very moment at which the write arrives.
         let access_delay = space.places.round_trips[client_region][candidate.replicas[answer.by]] / 2;
@@ -101,8 +101,10 @@ impl Comparison<'_> {
             local_ms: searched_ms(client_region, false).unwrap_or_else(|| median_ms(2 * region_position + 1)),
             stale_ms: space.staleness_ms(candidate, client_region),
         };
-        let caption =
-            format!("Medians with {}; weaker is eventual. Staleness is estimated, and grows with load and faults.", candidate.name());
+        let caption = format!(
+            "Medians with {}; weaker is eventual. Staleness is estimated, and grows with load and faults.",
+            self.label(self.best())
+        );
         Ok(ReadLevels { regions: space.clients.iter().enumerate().map(region).collect(), caption })
     }
 

@@ -81,7 +81,7 @@ fn split_labels(comparison: &Comparison<'_>, mut table: Value) -> Value {
     let Some(columns) = table["columns"].as_array_mut().filter(|columns| columns[0] == "strategy") else { return table };
     columns.push("system".into());
 
-    let strategies = Vec::from_iter(comparison.standings.iter().map(|result| (comparison.label(result), result.ranked.candidate.name())));
+    let strategies = comparison.strategies_by_label();
     for row in table["rows"].as_array_mut().into_iter().flatten().filter_map(Value::as_array_mut) {
         row.push(row[0].clone());
         if let Some((_, strategy)) = strategies.iter().find(|(label, _)| row[0] == *label) {
