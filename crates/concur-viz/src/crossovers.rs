@@ -63,7 +63,7 @@ impl Picture for ConfirmedCrossovers {
         if crossovers.is_empty() {
             let (value, measured) = (|at: f64| self.0.axis.unit.text(at), |y: f64| self.0.measure.unit.text(y));
             return match self.0.largest_lead() {
-                None => format!("No crossover: at every {axis} drawn, {recommended} has the best {metric}."),
+                None => format!("No crossover: at every {axis} drawn, no other has a better {metric} than {recommended}."),
                 Some(Lead { name, at, own, recommended: behind }) => format!(
                     "No crossover was confirmed. At most, {} leads with {} against {}, with the {axis} at {}.",
                     inline_name(&name),
@@ -109,11 +109,16 @@ impl Picture for Crossovers {
             .unwrap_or(crossovers.len());
         let current_winner =
             if next_index == 0 { self.initial_winner(&lines, &crossovers) } else { crossovers[next_index - 1].winner.clone() };
+        // A winner holds only as far as the crossover beyond it.
+        let range = |side: &str, near: &Crossing, far: Option<&Crossing>| match far {
+            Some(far) => format!("between {} and {}", value(near.at.min(far.at)), value(near.at.max(far.at))),
+            None => format!("{side} {}", value(near.at)),
+        };
         let mut sentences = Vec::new();
         if let Some(crossing) = crossovers.get(next_index) {
             sentences.push(format!(
-                "With the {axis} above {}, {} is better than {}.",
-                value(crossing.at),
+                "With the {axis} {}, {} is better than {}.",
+                range("above", crossing, crossovers.get(next_index + 1)),
                 inline_name(&crossing.winner),
                 inline_name(&current_winner)
             ));
@@ -122,14 +127,15 @@ impl Picture for Crossovers {
             let previous_winner =
                 if next_index == 1 { self.initial_winner(&lines, &crossovers) } else { crossovers[next_index - 2].winner.clone() };
             sentences.push(format!(
-                "With the {axis} below {}, {} is better than {}.",
-                value(crossing.at),
+                "With the {axis} {}, {} is better than {}.",
+                range("below", crossing, next_index.checked_sub(2).map(|index| &crossovers[index])),
                 inline_name(&previous_winner),
                 inline_name(&current_winner)
             ));
         }
         if crossovers.is_empty() {
-            let (low, high) = x_range(&lines);
+            let winning_line = lines.iter().find(|line| line.name == current_winner).unwrap_or(first);
+            let (low, high) = x_range(std::slice::from_ref(winning_line));
             if lines.len() == 1 {
                 return format!("Only {} was evaluated.", inline_name(&first.name));
             }
@@ -256,7 +262,9 @@ fn envelope_crossings(lines: &[Line], higher_is_better: bool) -> Vec<Crossing> {
     for pair in xs.windows(2) {
         let Some(next_index) = best_at(lines, pair[1], higher_is_better).filter(|next_index| *next_index != best) else { continue };
         let gap = |at: f64| Some(value_at(&lines[best], at)? - value_at(&lines[next_index], at)?);
-        let (before, after) = (gap(pair[0]).unwrap_or(0.0), gap(pair[1]).unwrap_or(0.0));
+        let after = gap(pair[1]).unwrap_or(0.0);
+        // A line that begins here is not known to be better any earlier.
+        let before = gap(pair[0]).unwrap_or(after);
         if after == 0.0 {
             continue;
         }
@@ -296,7 +304,7 @@ mod tests {
         let mut picture = ConfirmedCrossovers(sample_crossovers());
         assert!(picture.answer().contains("multipaxos leads with 150 ms against 200 ms"), "{}", picture.answer());
         picture.0.lines[1].points = vec![(0.0, 300.0), (0.2, 199.9)];
-        assert!(picture.answer().ends_with("epaxos has the best latency of a write."), "{}", picture.answer());
+        assert!(picture.answer().ends_with("no other has a better latency of a write than epaxos."), "{}", picture.answer());
     }
 
     #[test]

@@ -53,7 +53,8 @@ impl Picture for FaultTimeline {
                 join_with_and(&effects)
             )
         });
-        sentences.collect::<Vec<_>>().join(" ")
+        let remainder = (spans.len() > 3).then(|| format!("These are the first 3 of {} faults.", spans.len()));
+        sentences.chain(remainder).collect::<Vec<_>>().join(" ")
     }
 
     fn names(&self) -> Vec<String> {
@@ -118,40 +119,48 @@ impl FaultTimeline {
         spans
     }
 
-    /// Returns the pause that the picture reports, in seconds: how long after the first fault a line stays below 10% of its earlier
-    /// throughput.
+    /// Returns the pause that the picture reports, in seconds: the longest time without any throughput that overlaps the first fault.
     pub fn pause_s(&self, line: &Line) -> f64 {
         let (lines, spans) = (sorted_lines(std::slice::from_ref(line)), self.spans());
         lines.first().zip(spans.first()).map_or(0.0, |(line, span)| self.describe_effect(line, span).1)
     }
 
-    /// Describes the throughput from the start of a fault to the start of the next, as in "stops for 1.2 s". Also returns the pause in
-    /// seconds.
+    /// Describes the throughput during a fault, as in "stops for 1.2 s". Also returns the pause in seconds.
     fn describe_effect(&self, line: &Line, span: &Span) -> (String, f64) {
         let next_fault_s = self.spans().iter().map(|other| other.from_s).find(|from| *from > span.from_s).unwrap_or(f64::INFINITY);
-        let baseline_rate = line.points.iter().filter(|point| point.0 < span.from_s).map(|point| point.1);
-        let baseline_rate = median(baseline_rate.collect());
-        let fault_samples: Vec<usize> =
-            (0..line.points.len()).filter(|index| (span.from_s..next_fault_s).contains(&line.points[*index].0)).collect();
-        let (Some(baseline_rate), false) = (baseline_rate.filter(|baseline_rate| *baseline_rate > 0.0), fault_samples.is_empty()) else {
+        let end_s = if span.to_s > span.from_s { span.to_s.min(next_fault_s) } else { next_fault_s };
+        let samples = Vec::from_iter(sample_intervals(line).into_iter().zip(line.points.iter().map(|point| point.1)));
+        let overlap_s = |(from_s, to_s): (f64, f64)| (to_s.min(end_s) - from_s.max(span.from_s)).max(0.0);
+
+        let baseline_rate = median(line.points.iter().filter(|point| point.0 < span.from_s).map(|point| point.1).collect());
+        let measured_s: f64 = samples.iter().map(|(interval, _)| overlap_s(*interval)).sum();
+        let Some(baseline_rate) = baseline_rate.filter(|rate| *rate > 0.0 && measured_s > 0.0) else {
             return ("was not measured".into(), 0.0);
         };
-        let relative_rate = |index: &usize| line.points[*index].1 / baseline_rate;
-        let intervals = sample_intervals(line);
-        let stalled_samples: Vec<usize> = fault_samples.iter().copied().filter(|index| relative_rate(index) < 0.1).collect();
-        let pause_s: f64 = stalled_samples.iter().map(|index| intervals[*index].1 - intervals[*index].0).sum();
-        let end_s = if span.to_s > span.from_s { span.to_s } else { f64::INFINITY };
-        let remaining_fraction =
-            median(fault_samples.iter().filter(|index| line.points[**index].0 < end_s).map(relative_rate).collect()).unwrap_or(1.0);
-        let stop_verb = if stalled_samples.iter().all(|index| relative_rate(index) < 0.02) { "stops" } else { "nearly stops" };
-        let effect = match () {
-            () if stalled_samples.len() == fault_samples.len() => stop_verb.into(),
-            () if remaining_fraction < 0.02 && pause_s >= 0.9 * (end_s - span.from_s) => "stops for the duration of the fault".into(),
-            () if !stalled_samples.is_empty() => format!("{stop_verb} for {}", Unit::Milliseconds.text(pause_s * 1e3)),
-            () if remaining_fraction < 0.95 => format!("continues at {} of its throughput", Unit::Share.text(remaining_fraction)),
-            () => "continues".into(),
+
+        // The longest unbroken interval in which the rate is at most `rate_max`.
+        let longest_stall = |rate_max: f64| {
+            let runs = samples.chunk_by(|a, b| (a.1 <= rate_max) == (b.1 <= rate_max)).filter(|run| run[0].1 <= rate_max);
+            let stalls = runs.map(|run| (run[0].0.0, run[run.len() - 1].0.1)).filter(|stall| overlap_s(*stall) > 0.0);
+            stalls.max_by(|a, b| (a.1 - a.0).total_cmp(&(b.1 - b.0)))
         };
-        (effect, pause_s)
+        let describe_stall = |verb: &str, (from_s, to_s): (f64, f64)| match () {
+            () if to_s >= end_s && overlap_s((from_s, to_s)) >= 0.9 * measured_s => format!("{verb} for the duration of the fault"),
+            () if to_s >= samples[samples.len() - 1].0.1 => verb.to_owned(),
+            () => format!("{verb} for {}", Unit::Milliseconds.text((to_s - from_s) * 1e3)),
+        };
+        if let Some(pause) = longest_stall(0.0) {
+            return (describe_stall("stops", pause), pause.1 - pause.0);
+        }
+        if let Some(stall) = longest_stall(0.1 * baseline_rate) {
+            return (describe_stall("nearly stops", stall), 0.0);
+        }
+
+        let operation_count: f64 = samples.iter().map(|(interval, rate)| overlap_s(*interval) * rate).sum();
+        match operation_count / measured_s / baseline_rate {
+            share if share < 0.95 => (format!("continues at {} of its throughput", Unit::Share.text(share)), 0.0),
+            _ => ("continues".into(), 0.0),
+        }
     }
 }
 
@@ -184,7 +193,7 @@ mod tests {
     fn answer_reports_the_outage_duration() {
         let rate = |name: &str, gap: std::ops::Range<i32>, after: f64| {
             let rate = |at: i32| if gap.contains(&at) { 0.0 } else { if at < 50 { 100.0 } else { after } };
-            Line::new(name, (0..100).map(|at| (f64::from(at) / 10.0, rate(at))))
+            Line::new(name, (0..100).map(|at| ((f64::from(at) + 0.5) / 10.0, rate(at))))
         };
         let lines = vec![rate("epaxos", 0..0, 80.0), rate("raft", 50..62, 100.0), rate("paxos", 50..100, 0.0)];
         let spans = vec![Span { name: "virginia is lost".into(), from_s: 5.0, to_s: f64::INFINITY }];

@@ -62,8 +62,10 @@ impl Picture for RoundTripTable {
     }
 
     fn answer(&self) -> String {
-        let pairs = self.rows.iter().enumerate().flat_map(|(index, from)| {
-            from.values.iter().zip(&self.rows).skip(index + 1).filter(|(ms, _)| is_drawable(**ms)).map(move |(ms, to)| (*ms, from, to))
+        // The two directions may differ. Of equal values, the last one counts, which names the pair in the order of the rows.
+        let pairs = self.rows.iter().enumerate().rev().flat_map(|(row, from)| {
+            let cells = from.values.iter().zip(&self.rows).enumerate();
+            cells.filter(move |(column, (ms, _))| *column != row && is_drawable(**ms)).map(move |(_, (ms, to))| (*ms, from, to))
         });
         let longest_sentence = pairs.max_by(|a, b| a.0.total_cmp(&b.0)).map_or("No two regions were compared.".into(), |(ms, from, to)| {
             format!("The longest is {} between {} and {}.", Unit::Milliseconds.text(ms), inline_name(&from.name), inline_name(&to.name))

@@ -58,11 +58,12 @@ impl Picture for LoadCurve {
     }
 }
 
-/// Returns the load at which latency reaches twice its minimum and `true`, or else the highest load and `false`.
+/// Returns the load at which latency reaches twice its minimum so far and `true`, or else the highest load and `false`.
 fn find_knee(line: &Line) -> (f64, bool) {
-    let threshold = 2.0 * line.points.iter().map(|point| point.1).fold(f64::MAX, f64::min);
     let load_max = line.points.iter().map(|point| point.0).fold(0.0, f64::max);
+    let mut threshold = f64::MAX;
     for pair in line.points.windows(2) {
+        threshold = threshold.min(2.0 * pair[0].1);
         if pair[0].1 <= threshold && pair[1].1 > threshold {
             return (pair[0].0 + (pair[1].0 - pair[0].0) * (threshold - pair[0].1) / (pair[1].1 - pair[0].1), true);
         }

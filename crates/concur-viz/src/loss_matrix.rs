@@ -30,7 +30,7 @@ pub struct Outcome {
     pub reads: bool,
     /// Whether writes remain available.
     pub writes: bool,
-    /// The pause before both resume, in ms, such as for an election.
+    /// The longest gap between acknowledged writes, in ms, such as for an election. It is 0 without a pause, and NaN if unknown.
     pub pause_ms: f64,
 }
 
@@ -48,8 +48,10 @@ impl Picture for LossMatrix {
         };
         let names: Vec<String> = outages(0).take(3).map(|loss| inline_name(&loss.name)).collect();
         let count = outages(0).count();
+        let is_complete = |index: usize| self.losses.iter().all(|loss| index < loss.outcomes.len());
+        let scope = if is_complete(0) { "loss" } else { "evaluated loss" };
         let mut answer = match count {
-            0 => format!("With {}, reads and writes survive each loss{}.", inline_name(recommended), self.pause_clause()),
+            0 => format!("With {}, reads and writes survive each {scope}.", inline_name(recommended)),
             1 => format!("With {}, 1 of {} losses stops reads or writes: {}.", inline_name(recommended), self.losses.len(), names[0]),
             2..=3 => format!(
                 "With {}, {count} of {} losses stop reads or writes: {}.",
@@ -66,14 +68,15 @@ impl Picture for LossMatrix {
                 )
             }
         };
-        let other_outage_counts = (1..self.strategies.len()).map(|index| (index, outages(index).count()));
+        let other_outage_counts =
+            (1..self.strategies.len()).filter(|index| is_complete(*index)).map(|index| (index, outages(index).count()));
         if let Some((index, fewest_outages)) =
             other_outage_counts.min_by_key(|(_, count)| *count).filter(|(_, fewest_outages)| *fewest_outages < count)
         {
             let fewest_outages = if fewest_outages == 0 { "none does".into() } else { format!("only {fewest_outages}") };
             answer += &format!(" With {}, {fewest_outages}.", inline_name(&self.strategies[index]));
         }
-        answer
+        answer + &self.pause_sentence(recommended, count > 0)
     }
 
     fn names(&self) -> Vec<String> {
@@ -90,11 +93,15 @@ impl Picture for LossMatrix {
 }
 
 impl LossMatrix {
-    /// Returns a clause on the longest pause of the recommended strategy, if it has any.
-    fn pause_clause(&self) -> String {
-        let outcomes = self.losses.iter().filter_map(|loss| loss.outcomes.first());
+    /// Returns a sentence on the longest pause of the recommended strategy in the losses that it survives, if it has any.
+    fn pause_sentence(&self, recommended: &str, has_outages: bool) -> String {
+        let outcomes = self.losses.iter().filter_map(|loss| loss.outcomes.first()).filter(|outcome| outcome.reads && outcome.writes);
         let longest_ms = outcomes.filter(|outcome| outcome.has_pause()).map(|outcome| outcome.pause_ms).reduce(f64::max);
-        longest_ms.map(|ms| format!(", after a pause of up to {}", Unit::Milliseconds.text(ms))).unwrap_or_default()
+        match longest_ms.map(|ms| Unit::Milliseconds.text(ms)) {
+            None => String::new(),
+            Some(pause) if has_outages => format!(" Other losses pause the writes of {} for up to {pause}.", inline_name(recommended)),
+            Some(pause) => format!(" Writes pause for up to {pause}."),
+        }
     }
 
     fn table(&self) -> Table {
@@ -103,7 +110,7 @@ impl LossMatrix {
             None => Cell { text: "?".into(), shade: "h1", tooltip: "unknown".into() },
         };
         let row = |loss: &Loss| (loss.name.clone(), (0..self.strategies.len()).map(|index| cell(loss, index)).collect());
-        let caption = "A time is the pause of writes and strong reads.";
+        let caption = "A time is the longest gap between acknowledged writes.";
         Table {
             corner_header: "lost".into(),
             columns: self.strategies.clone(),
@@ -121,12 +128,17 @@ impl Outcome {
     fn cell(&self, loss: &str, strategy: &str) -> Cell {
         let (text, shade) = match (self.reads, self.writes) {
             (true, true) if self.has_pause() => (Unit::Milliseconds.text(self.pause_ms), "h2"),
+            (true, true) if !is_drawable(self.pause_ms) => ("?".into(), "h1"),
             (true, true) => ("continue".into(), "h0"),
             (true, false) => ("no writes".into(), "h4"),
             (false, true) => ("no reads".into(), "h4"),
             (false, false) => ("stop".into(), "h5"),
         };
-        let describe = |available: bool| if available { "continue" } else { "stop" };
+        let describe = |available: bool| match available {
+            true if self.pause_ms < 0.5 => "continue",
+            true => "resume",
+            false => "stop",
+        };
         let tooltip = format!("{strategy} without {loss}: reads {}, writes {}", describe(self.reads), describe(self.writes));
         Cell { text, shade, tooltip }
     }
@@ -152,6 +164,6 @@ mod tests {
         let available = Outcome { reads: true, writes: true, pause_ms: 2300.0 };
         let losses = ["tokyo", "virginia"].map(|name| Loss { name: name.into(), outcomes: vec![available] }).into();
         let picture = LossMatrix { strategies: vec!["raft".into()], losses };
-        assert_eq!(picture.answer(), "With raft, reads and writes survive each loss, after a pause of up to 2.3 s.");
+        assert_eq!(picture.answer(), "With raft, reads and writes survive each loss. Writes pause for up to 2.3 s.");
     }
 }

@@ -47,11 +47,7 @@ impl Picture for Map {
         if self.sites.iter().all(|site| site.replica_count == 0) {
             return "No replicas were placed.".into();
         }
-        let mut answer = format!("The replicas are {}.", self.placement_phrase());
-        let observers = self.names_where(|site| site.has_observer);
-        if !observers.is_empty() {
-            answer += &format!(" Observers are in {}.", join_with_and(&observers));
-        }
+        let mut answer = format!("The replicas are {}.{}", self.placement_phrase(), self.observers_sentence());
         let remote_client_sites = self.names_where(|site| site.replica_count == 0 && !site.has_observer && site.client_share > 0.0);
         match remote_client_sites.len() {
             0 => {}
@@ -80,6 +76,12 @@ impl Map {
         let leaders = self.names_where(|site| site.is_leader);
         let leader = leaders.first().map_or("without a leader".into(), |leader| format!("with the leader in {leader}"));
         format!("in {}, {leader}", join_with_and(&self.names_where(|site| site.replica_count > 0)))
+    }
+
+    /// Returns a sentence with a leading space, or nothing if there is no observer.
+    pub(crate) fn observers_sentence(&self) -> String {
+        let observers = self.names_where(|site| site.has_observer);
+        if observers.is_empty() { String::new() } else { format!(" Observers are in {}.", join_with_and(&observers)) }
     }
 
     fn names_where(&self, predicate: fn(&Site) -> bool) -> Vec<String> {

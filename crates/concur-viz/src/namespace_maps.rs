@@ -86,7 +86,9 @@ impl Picture for NamespaceMaps {
             [] => Map::default().answer(),
             [only] => only.answer(),
             maps => {
-                let sentence = |it: &NamespaceMap| format!("`{}` is {}.", inline_name(&it.namespace), it.map.placement_phrase());
+                let sentence = |it: &NamespaceMap| {
+                    format!("`{}` is {}.{}", inline_name(&it.namespace), it.map.placement_phrase(), it.map.observers_sentence())
+                };
                 let mut sentences = Vec::from_iter(self.shown_maps().iter().map(sentence));
                 if maps.len() > MAPS_MAX {
                     sentences.push(format!("Only {MAPS_MAX} of {} namespaces are drawn.", maps.len()));

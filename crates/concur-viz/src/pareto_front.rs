@@ -43,7 +43,7 @@ impl Picture for ParetoFront {
     }
 
     fn answer(&self) -> String {
-        let Some((recommended, others)) = self.shown_candidates().split_first() else { return "No system was compared.".into() };
+        let Some((recommended, others)) = self.candidates.split_first() else { return "No system was compared.".into() };
         let ms = |value: f64| Unit::Milliseconds.text(value);
         let mut answer = match (recommended.now_ms.is_finite(), recommended.after_ms.is_finite()) {
             (true, true) => {
@@ -73,9 +73,11 @@ impl Picture for ParetoFront {
             ("Faster after the failure", |candidate| candidate.after_ms, &Unit::Milliseconds),
             (cost_label, |candidate| candidate.cost, &self.cost.unit),
         ] {
+            is_best_in_all_metrics &= !self.candidates.iter().any(|candidate| value(candidate).is_nan());
             let better_candidates = others.iter().filter(|other| is_lower(unit, value(other), value(recommended)));
             if let Some(other) = better_candidates.min_by(|a, b| value(a).total_cmp(&value(b))) {
-                answer += &format!(" {label}: {} ({}).", self.display_name(other), unit.text(value(other)));
+                let remark = if self.shown_candidates().contains(other) { "" } else { ", not drawn" };
+                answer += &format!(" {label}: {} ({}{remark}).", self.display_name(other), unit.text(value(other)));
                 is_best_in_all_metrics = false;
             }
         }

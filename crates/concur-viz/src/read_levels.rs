@@ -40,23 +40,25 @@ impl Picture for ReadLevels {
 
     fn answer(&self) -> String {
         let saved_ms = |region: &RegionReads| region.strong_ms - region.local_ms;
-        let drawable_regions = self.regions.iter().filter(|region| region.values().into_iter().all(is_drawable));
-        let Some(most_improved) = drawable_regions.max_by(|a, b| saved_ms(a).total_cmp(&saved_ms(b))) else {
+        let measured = Vec::from_iter(self.regions.iter().filter(|region| is_drawable(region.strong_ms) && is_drawable(region.local_ms)));
+        let Some(most_improved) = measured.iter().max_by(|a, b| saved_ms(a).total_cmp(&saved_ms(b))) else {
             return "No read latencies are known.".into();
         };
-        if saved_ms(most_improved) <= most_improved.strong_ms * 0.05 {
-            return "Strong reads are about as fast as weaker reads in every region.".into();
+        if measured.iter().all(|region| saved_ms(region) <= region.strong_ms * 0.05) {
+            let scope = if measured.len() < self.regions.len() { "measured region" } else { "region" };
+            return format!("Strong reads are about as fast as weaker reads in every {scope}.");
         }
         let [strong_text, local_text, staleness_text] = most_improved.values().map(|ms| Unit::Milliseconds.text(ms));
         let staleness_clause = if most_improved.stale_ms > 0.0 {
             format!("may miss the writes of the last {staleness_text}")
+        } else if most_improved.stale_ms.is_nan() {
+            "may miss recent writes".into()
         } else {
             "misses writes only if its replica lags".into()
         };
-        format!(
-            "Clients in {} save most: a weaker read takes {local_text} instead of {strong_text}, and {staleness_clause}.",
-            inline_name(&most_improved.name)
-        )
+        let name = inline_name(&most_improved.name);
+        let opening = if measured.len() > 1 { format!("Clients in {name} save most:") } else { format!("In {name},") };
+        format!("{opening} a weaker read takes {local_text} instead of {strong_text}, and {staleness_clause}.")
     }
 
     fn draw(&self, width: u32, _palette: &Palette) -> String {

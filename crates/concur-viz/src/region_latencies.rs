@@ -26,15 +26,22 @@ impl Picture for RegionLatencies {
         let Some((region, ms)) = self.slowest_region(recommended) else {
             return format!("No latencies are known for {}.", inline_name(&recommended.name));
         };
-        let mut answer = format!(
-            "With {}, clients in {} wait longest: {}.",
-            inline_name(&recommended.name),
-            inline_name(region),
-            Unit::Milliseconds.text(ms)
-        );
+        let (name, region, latency) = (inline_name(&recommended.name), inline_name(region), Unit::Milliseconds.text(ms));
+        let is_as_slow = |other_ms: &&f64| Unit::Milliseconds.text(**other_ms) == latency;
+        let mut answer = match recommended.values.iter().filter(is_as_slow).count() {
+            _ if ms == f64::INFINITY => format!("With {name}, clients in {region} get no reply."),
+            _ if self.regions.len() == 1 => format!("With {name}, clients in {region} wait {latency}."),
+            count if count == self.regions.len() => format!("With {name}, clients in every region wait {latency}."),
+            _ => format!("With {name}, clients in {region} wait longest: {latency}."),
+        };
+
         let others = self.rows[1..].iter().filter_map(|row| Some((row, self.slowest_region(row)?)));
         let Some((row, (region, lowest_ms))) = others.min_by(|a, b| a.1.1.total_cmp(&b.1.1)) else { return answer };
+        let is_complete = (0..self.regions.len()).all(|index| row.values.get(index).is_some_and(|ms| !ms.is_nan()));
         answer += &match Unit::Milliseconds.compare_shown(lowest_ms, ms) {
+            _ if lowest_ms == f64::INFINITY => " With any other, some region gets no reply.".into(),
+            // A region that was not measured may be the slowest.
+            Ordering::Less | Ordering::Equal if !is_complete => String::new(),
             Ordering::Greater if self.rows.len() == 2 => {
                 format!(
                     " With {}, the slowest region is {}: {}.",
@@ -44,7 +51,7 @@ impl Picture for RegionLatencies {
                 )
             }
             Ordering::Greater => {
-                format!(" With any other strategy, the slowest region waits {} or longer.", Unit::Milliseconds.text(lowest_ms))
+                format!(" With any other system shown, the slowest region waits {} or longer.", Unit::Milliseconds.text(lowest_ms))
             }
             Ordering::Less => {
                 format!(
@@ -73,9 +80,9 @@ impl Picture for RegionLatencies {
 }
 
 impl RegionLatencies {
-    /// Returns the region with the highest latency, and that latency.
+    /// Returns the region with the highest latency, and that latency. It is infinite if the region gets no reply.
     fn slowest_region(&self, row: &Row) -> Option<(&str, f64)> {
-        let values = self.regions.iter().zip(&row.values).filter(|(_, ms)| is_drawable(**ms));
+        let values = self.regions.iter().zip(&row.values).filter(|(_, ms)| is_drawable(**ms) || **ms == f64::INFINITY);
         values.max_by(|a, b| a.1.total_cmp(b.1)).map(|(region, ms)| (region.as_str(), *ms))
     }
 

@@ -22,7 +22,8 @@ impl Picture for TailLatency {
     }
 
     fn answer(&self) -> String {
-        let series: Vec<(&str, Vec<f64>)> = self.sorted_latencies();
+        // An operation that never completed is not drawn, but it is the slowest of all.
+        let series = self.sorted_latencies_where(|ms| is_drawable(ms) || ms == f64::INFINITY);
         let Some((recommended, latencies)) = series.first() else { return "No operations were measured.".into() };
         let ms = |latencies: &[f64], share: f64| Unit::Milliseconds.text(quantile(latencies, share));
         let mut answer = format!("With {}, operations take {} (median)", inline_name(recommended), ms(latencies, 0.5));
@@ -41,8 +42,8 @@ impl Picture for TailLatency {
             };
         }
         if let Some(goal) = self.goal_ms.filter(|goal| is_drawable(*goal)) {
-            let is_met = quantile(latencies, 0.99) <= goal;
-            answer += &format!(" The goal of {} is {}.", Unit::Milliseconds.text(goal), if is_met { "met" } else { "missed" });
+            let relation = if quantile(latencies, 0.99) <= goal { "within" } else { "above" };
+            answer += &format!(" The p99 of {} is {relation} the goal of {}.", inline_name(recommended), Unit::Milliseconds.text(goal));
         }
         answer
     }
@@ -82,8 +83,12 @@ impl Picture for TailLatency {
 impl TailLatency {
     /// Returns each strategy's latencies in ascending order, without operations that never completed.
     fn sorted_latencies(&self) -> Vec<(&str, Vec<f64>)> {
+        self.sorted_latencies_where(is_drawable)
+    }
+
+    fn sorted_latencies_where(&self, is_included: fn(f64) -> bool) -> Vec<(&str, Vec<f64>)> {
         let sorted = self.rows.iter().map(|row| {
-            let mut latencies: Vec<f64> = row.values.iter().copied().filter(|ms| is_drawable(*ms)).collect();
+            let mut latencies: Vec<f64> = row.values.iter().copied().filter(|ms| is_included(*ms)).collect();
             latencies.sort_by(f64::total_cmp);
             (row.name.as_str(), latencies)
         });
@@ -126,7 +131,10 @@ mod tests {
     fn answer_reports_median_p99_and_goal() {
         let latencies = (1..=1000).rev().map(f64::from);
         let tail = TailLatency { rows: vec![Row::new("raft", latencies)], goal_ms: Some(900.0) };
-        assert_eq!(tail.answer(), "With raft, operations take 500 ms (median) and 990 ms (p99). The goal of 900 ms is missed.");
+        assert_eq!(
+            tail.answer(),
+            "With raft, operations take 500 ms (median) and 990 ms (p99). The p99 of raft is above the goal of 900 ms."
+        );
     }
 
     #[test]

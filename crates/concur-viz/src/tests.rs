@@ -2,6 +2,8 @@
 //!
 //! With `CONCUR_VIZ_PAGES=DIRECTORY`, the pages are written to that directory for `tests/browser/check_page.py --long-names`.
 
+mod captions;
+
 use crate::text::{self, TextStyle};
 use crate::{
     Axis, Candidate, Crossing, Crossovers, FaultTimeline, Line, LoadCurve, Loss, LossMatrix, Message, Outcome, Page, Palette, ParetoFront,

@@ -26,6 +26,39 @@ impl Picture for ValidationCurve {
     fn answer(&self) -> String {
         let lines = sorted_lines(&self.lines);
         let Some(first) = lines.first() else { return "No values were evaluated.".into() };
+        self.describe_line(first) + &self.describe_better_line(&lines).unwrap_or_default()
+    }
+
+    fn names(&self) -> Vec<String> {
+        self.lines.iter().map(|line| line.name.clone()).collect()
+    }
+
+    fn draw(&self, width: u32, palette: &Palette) -> String {
+        let lines = sorted_lines(&self.lines);
+        let configured = self
+            .set
+            .filter(|configured| is_drawable(*configured))
+            .map(|configured| Marker::configured(configured, format!("configured: {}", self.knob.unit.text(configured))));
+        let best = lines.first().filter(|line| line.points.len() > 1).map(|line| self.best_point(line));
+        let best = best
+            .filter(|best| self.set != Some(best.0))
+            .map(|best| Marker::computed(best.0, format!("{} at {}", self.best_adjective(), self.knob.unit.text(best.0))));
+        let markers = configured.into_iter().chain(best).collect();
+        LineChart {
+            x: &self.knob,
+            y: &self.measure,
+            lines: &lines,
+            legend_values: Vec::new(),
+            markers,
+            y_ticks: Vec::new(),
+            x_scale_kind: None,
+        }
+        .draw(width, palette, self)
+    }
+}
+
+impl ValidationCurve {
+    fn describe_line(&self, first: &Line) -> String {
         let (format_value, format_metric) = (|at: f64| self.knob.unit.text(at), |metric_value: f64| self.measure.unit.text(metric_value));
         let metric = if self.measure.name.trim().is_empty() { "result".into() } else { inline_name(&self.measure.name) };
         let best = self.best_point(first);
@@ -68,35 +101,16 @@ impl Picture for ValidationCurve {
         answer
     }
 
-    fn names(&self) -> Vec<String> {
-        self.lines.iter().map(|line| line.name.clone()).collect()
+    /// Returns a sentence on the best point of the other lines, if it is clearly better than the best of the first.
+    fn describe_better_line(&self, lines: &[Line]) -> Option<String> {
+        let sign = if self.measure.unit.is_higher_better() { -1.0 } else { 1.0 };
+        let best_points = lines.iter().map(|line| (line, self.best_point(line)));
+        let (line, (at, value)) = best_points.min_by(|a, b| (a.1.1 * sign).total_cmp(&(b.1.1 * sign)))?;
+        (!self.is_near_best(self.best_point(lines.first()?).1, value)).then(|| {
+            format!(" With {}, it reaches {} at {}.", inline_name(&line.name), self.measure.unit.text(value), self.knob.unit.text(at))
+        })
     }
 
-    fn draw(&self, width: u32, palette: &Palette) -> String {
-        let lines = sorted_lines(&self.lines);
-        let configured = self
-            .set
-            .filter(|configured| is_drawable(*configured))
-            .map(|configured| Marker::configured(configured, format!("configured: {}", self.knob.unit.text(configured))));
-        let best = lines.first().filter(|line| line.points.len() > 1).map(|line| self.best_point(line));
-        let best = best
-            .filter(|best| self.set != Some(best.0))
-            .map(|best| Marker::computed(best.0, format!("{} at {}", self.best_adjective(), self.knob.unit.text(best.0))));
-        let markers = configured.into_iter().chain(best).collect();
-        LineChart {
-            x: &self.knob,
-            y: &self.measure,
-            lines: &lines,
-            legend_values: Vec::new(),
-            markers,
-            y_ticks: Vec::new(),
-            x_scale_kind: None,
-        }
-        .draw(width, palette, self)
-    }
-}
-
-impl ValidationCurve {
     fn setting_name(&self) -> String {
         if self.knob.name.trim().is_empty() { "setting".into() } else { inline_name(&self.knob.name) }
     }

@@ -29,8 +29,9 @@ fn check_captions(comparison: &Comparison<'_>, context: &str) -> usize {
     let mut count = 0;
     for (name, picture) in comparison.figures().unwrap() {
         let (answer, drawn) = (picture.answer(), drawn_markup(picture.as_ref()));
-        // These sentences are about an absent observer, and about the caption's own threshold.
-        let describes_drawing = |sentence: &&str| !sentence.contains("would shorten") && !sentence.contains("differs by less than");
+        // These sentences are about an absent observer or candidate, and about the caption's own threshold.
+        let describes_drawing =
+            |sentence: &&str| ["would shorten", "not drawn", "differs by less than"].iter().all(|it| !sentence.contains(it));
         let caption: String = answer.split_inclusive(". ").filter(describes_drawing).collect();
 
         let drawn_quantities = quantities(&drawn);
