@@ -156,13 +156,13 @@ class TailLatency(Visualizer):
 
 
 class FaultTimeline(Visualizer):
-    """The throughput during the worst failure."""
+    """The throughput of writes during the worst failure."""
 
     _name = "fault_timeline"
 
 
 class LossMatrix(Visualizer):
-    """The losses of regions that stop reads or writes."""
+    """The losses of regions that stop reads or writes, and the longest gap between acknowledged writes after the others."""
 
     _name = "loss_matrix"
 

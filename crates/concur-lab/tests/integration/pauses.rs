@@ -1,0 +1,82 @@
+//! A pause is the longest gap between acknowledged writes, whatever the workload.
+
+use concur::Scenario;
+use concur_lab::{Comparison, Evaluation};
+use concur_viz::{Outcome, Picture};
+use std::ops::Range;
+
+const RAFT: &str = "{ strategy = 'raft', leader = 'virginia', regions = ['virginia', 'ohio', 'montreal'] }";
+const EPAXOS: &str = "{ strategy = 'epaxos', regions = ['virginia', 'ohio', 'montreal'] }";
+/// An election timeout of 1 s begins at the last heartbeat, and is drawn out to at most twice its length.
+const ELECTION_MS: Range<f64> = 850.0..2_400.0;
+
+fn compare<T>(scenario: &str, systems: &[&str], seeds: Range<u64>, inspect: impl FnOnce(&Comparison<'_>) -> T) -> T {
+    let scenarios = Vec::from_iter(systems.iter().map(|system| Scenario::from_toml(&format!("baseline = {system}\n{scenario}")).unwrap()));
+    let evaluations = scenarios.iter().enumerate().map(|(index, scenario)| (format!("s{index}"), Evaluation::new(scenario).unwrap()));
+    inspect(&Evaluation::compare(evaluations.collect(), seeds.start, seeds.count(), &[], |_| {}).unwrap())
+}
+
+/// The outcome of the first system.
+fn outcome(comparison: &Comparison<'_>, region: &str) -> Outcome {
+    comparison.loss_matrix().losses.iter().find(|loss| loss.name == region).unwrap().outcomes[0]
+}
+
+#[test]
+fn pause_does_not_depend_on_the_workload() {
+    // All clients are in the leader's region.
+    let workloads = ["rate = 100, reads = 0.9", "reads = 1.0, clients = 1", "rate = 0.1", "rate = 20000"];
+    let pauses_ms = workloads.map(|workload| {
+        compare(&format!("clients = {{ virginia = 1 }}\nworkload = {{ {workload} }}"), &[RAFT], 1..2, |comparison| {
+            assert_eq!(outcome(comparison, "ohio"), Outcome { reads: true, writes: true, pause_ms: 0.0 }, "{workload}");
+            outcome(comparison, "virginia").pause_ms
+        })
+    });
+    assert!(ELECTION_MS.contains(&pauses_ms[0]), "{pauses_ms:?}");
+    assert_eq!(pauses_ms, [pauses_ms[0]; 4]);
+}
+
+#[test]
+fn short_pause_shows_beside_a_system_with_a_long_election_timeout() {
+    let scenarios = ["election = '200ms', heartbeat = '20ms'", "election = '20s'"].map(|timeouts| {
+        let text = format!("baseline = {RAFT}\nclients = {{ ohio = 1 }}\nworkload = {{ clients = 1 }}\ntimeouts = {{ {timeouts} }}");
+        Scenario::from_toml(&text).unwrap()
+    });
+    let systems = ["quick", "slow"].into_iter().zip(&scenarios).map(|(name, scenario)| (name.into(), Evaluation::new(scenario).unwrap()));
+    let comparison = Evaluation::compare(systems.collect(), 1, 1, &[], |_| {}).unwrap();
+
+    let (timeline, pause_ms) = (comparison.fault_timeline().unwrap(), outcome(&comparison, "virginia").pause_ms);
+    assert!((170.0..550.0).contains(&pause_ms), "{pause_ms}");
+    assert!((timeline.pause_s(&timeline.lines[0]) * 1e3 - pause_ms).abs() < 1e-6, "{}", timeline.answer());
+    assert!(timeline.pause_s(&timeline.lines[1]) > 17.0, "{}", timeline.answer());
+}
+
+#[test]
+fn writes_that_never_resume_are_not_a_pause() {
+    let system = "{ strategy = 'raft', leader = 'virginia', regions = ['virginia', 'virginia', 'ohio'] }";
+    compare("clients = { ohio = 1 }\nworkload = { clients = 1, reads = 0.9 }", &[system], 1..2, |comparison| {
+        assert_eq!(outcome(comparison, "virginia"), Outcome::default());
+        assert_eq!(comparison.fault_timeline().unwrap().answer(), "When virginia is lost, s0 stops for the duration of the fault.");
+    });
+}
+
+#[test]
+fn timeline_shows_the_longest_pause_of_the_systems_that_lose_a_replica() {
+    let elsewhere = "{ strategy = 'raft', leader = 'ohio', regions = ['ohio', 'montreal', 'oregon'] }";
+    let scenario = "clients = { virginia = 1, ohio = 1, montreal = 1, oregon = 1 }\nworkload = { clients = 4, reads = 0.5 }";
+    compare(scenario, &[RAFT, EPAXOS, elsewhere], 1..2, |comparison| {
+        let (timeline, pause_ms) = (comparison.fault_timeline().unwrap(), outcome(comparison, "virginia").pause_ms);
+        let answer = timeline.answer();
+        assert!(answer.starts_with("When virginia is lost, s0 stops for ") && answer.contains("s1 continues"), "{answer}");
+        assert_eq!(timeline.names(), ["s0", "s1"]);
+        assert!((timeline.pause_s(&timeline.lines[0]) * 1e3 - pause_ms).abs() < 1e-6, "{pause_ms} ms: {answer}");
+    });
+}
+
+#[test]
+fn pause_is_the_longest_of_several_seeds() {
+    let scenario = "clients = { ohio = 1 }\nworkload = { clients = 1 }";
+    let [first_ms, second_ms, both_ms] =
+        [0..1, 1..2, 0..2].map(|seeds| compare(scenario, &[RAFT], seeds, |comparison| outcome(comparison, "virginia").pause_ms));
+    assert!(first_ms < second_ms, "the first seed must not be the worst: {first_ms} ms and {second_ms} ms");
+    assert_eq!(both_ms, second_ms);
+}
