@@ -3,6 +3,8 @@
 //! The lab's costs are those of an optimised build, which `CONCUR_TEST_BINARY` names. A step of the debug build takes several times as long.
 
 mod gallery;
+mod pause;
+mod shards;
 
 use crate::{binary, concur};
 use concur::apply::QuorumChoice;

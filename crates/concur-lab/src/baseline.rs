@@ -1,11 +1,12 @@
 //! `Baseline` is today's system, simulated with the same seeds as the candidates.
 
 use crate::candidate::Candidate;
-use crate::candidate_result::CandidateResult;
+use crate::candidate_result::{CandidateResult, MODEL_ERROR, mean_of};
 use crate::placements::RankedCandidate;
 use crate::search_space::SearchSpace;
+use crate::spread::is_near_saturation;
 use crate::successive_halving::{Runner, SearchError};
-use crate::text::{format_latency, to_ms};
+use crate::text::{format_approximate, format_latency, to_ms};
 use concur::{Design, Order};
 
 #[derive(Debug)]
@@ -37,6 +38,10 @@ impl<'s> Baseline<'s> {
     /// The first constraint of the scenario that it misses, as a predicate.
     pub(crate) fn unmet_constraint(&self) -> Option<String> {
         let (space, candidate): (_, &Candidate) = (&self.space, &self.result.ranked.candidate);
+        let throughput = mean_of(&self.result.now, |trial| trial.throughput);
+        if space.workload.rate.is_some_and(|rate| is_near_saturation(space, &self.result) && throughput < rate * (1.0 - MODEL_ERROR)) {
+            return Some(format!("carries only about {} operations a second", format_approximate(throughput)));
+        }
         if let Some(lost_regions) = space.losses.iter().find(|lost_regions| !candidate.survives(lost_regions)) {
             return Some(format!("does not survive the loss of {}", space.places.join_names(lost_regions, "and")));
         }

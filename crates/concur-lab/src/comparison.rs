@@ -5,10 +5,11 @@ use crate::candidate_result::{CandidateResult, mean_of};
 use crate::cost::MonthlyCost;
 use crate::curve::{AXES, Axis, Crossover, Curve};
 use crate::deployment;
-use crate::namespaces::{Assignment, node_regions};
+use crate::namespaces::{Assignment, node_regions, sized_node_regions};
 use crate::placements::RankedCandidate;
 use crate::search_space::SearchSpace;
 use crate::successive_halving::{Runner, SearchError};
+use std::sync::OnceLock;
 
 /// Every run of a search. It borrows the scenario to render figures; [`Comparison::result`] gives the owned summary.
 #[derive(Debug)]
@@ -38,17 +39,27 @@ pub struct Comparison<'s> {
     pub(crate) with_other_regions: Option<(SearchSpace<'s>, CandidateResult)>,
     /// The simplest candidate without its observers, if it has some and needs none.
     pub(crate) without_observers: Option<(SearchSpace<'s>, CandidateResult)>,
+    /// The keyspace of each namespace whose load needs one, with a single route.
+    pub(crate) sized_keyspaces: Vec<concur::Keyspace>,
+    /// The region of each node of the cluster, if there are such keyspaces.
+    pub(crate) keyspace_nodes: Vec<usize>,
+    pub(crate) suggestions: OnceLock<Vec<String>>,
 }
 
 impl SearchSpace<'_> {
     /// Namespaces share a cluster's nodes, and those with their own clients or workload add traffic.
     pub(crate) fn cluster_cost(&self, default: &CandidateResult, assignments: &[Assignment<'_>]) -> MonthlyCost {
+        let node_count = sized_node_regions(self, &default.ranked.candidate, assignments).len();
+        self.price(node_count, self.cluster_bytes_per_second(default, assignments))
+    }
+
+    fn cluster_bytes_per_second(&self, default: &CandidateResult, assignments: &[Assignment<'_>]) -> f64 {
         let bytes_per_second = |space: &SearchSpace<'_>, result: &CandidateResult| {
             mean_of(&result.now, |trial| trial.far_bytes * space.billed_rate(1.0, trial.throughput))
         };
         let has_own_load = |other: &&Assignment<'_>| self.scenario.namespaces.iter().any(|own| own.name == other.space.namespace);
         let others: f64 = assignments.iter().filter(has_own_load).map(|other| bytes_per_second(&other.space, &other.result)).sum();
-        self.monthly_cost(node_regions(self, &default.ranked.candidate, assignments).len(), bytes_per_second(self, default) + others)
+        bytes_per_second(self, default) + others
     }
 }
 
@@ -89,7 +100,8 @@ impl<'s> Comparison<'s> {
 
     /// The cost of the recommended cluster, with all its namespaces.
     pub fn cost(&self) -> MonthlyCost {
-        self.space.cluster_cost(self.best(), &self.assignments)
+        let node_count = self.node_regions().len().max(self.keyspace_nodes.len());
+        self.space.price(node_count, self.space.cluster_bytes_per_second(self.best(), &self.assignments))
     }
 
     pub(crate) fn node_regions(&self) -> Vec<usize> {
@@ -103,7 +115,9 @@ impl<'s> Comparison<'s> {
 
     /// The space in which one of its results was simulated.
     pub(crate) fn space_of(&self, result: &CandidateResult) -> &SearchSpace<'s> {
-        if let Some((space, _)) = self.without_observers.as_ref().filter(|(_, bare)| std::ptr::eq(bare, result)) {
+        let alternatives = self.without_observers.iter().chain(&self.within_named_regions).map(|(space, other)| (space, other));
+        let today = self.baseline.iter().map(|today| (&today.space, &today.result));
+        if let Some((space, _)) = alternatives.chain(today).find(|(_, other)| std::ptr::eq(*other, result)) {
             return space;
         }
         let given = self.standings.iter().zip(&self.given_systems).find(|(other, _)| std::ptr::eq(*other, result));
@@ -121,10 +135,5 @@ impl<'s> Comparison<'s> {
             self.curves.push(curve);
         }
         Ok(())
-    }
-
-    /// The result of each strategy's best candidate.
-    pub(crate) fn contender_results(&self) -> Vec<&CandidateResult> {
-        self.contenders().into_iter().map(|index| &self.standings[index]).collect()
     }
 }

@@ -22,7 +22,12 @@ pub struct MonthlyCost {
 }
 
 impl SearchSpace<'_> {
-    pub(crate) fn monthly_cost(&self, node_count: usize, bytes_per_second: f64) -> MonthlyCost {
+    /// The cost of a namespace with this many members. A keyspace has them in each of its node sets.
+    pub(crate) fn monthly_cost(&self, member_count: usize, bytes_per_second: f64) -> MonthlyCost {
+        self.price(member_count * self.node_sets, bytes_per_second)
+    }
+
+    pub(crate) fn price(&self, node_count: usize, bytes_per_second: f64) -> MonthlyCost {
         let prices = self.scenario.prices;
         let gigabytes = bytes_per_second * MONTH_S / 1e9;
         let (nodes, traffic) = (node_count as f64 * prices.node_month, gigabytes * prices.gigabyte);

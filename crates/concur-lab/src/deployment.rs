@@ -169,7 +169,7 @@ fn choose_members(space: &SearchSpace<'_>, nodes: &[usize]) -> Vec<Member> {
 
 /// A member on this machine whose name and ports differ from those of all `existing_members`.
 /// Its number has `digits` digits, so that replica ids follow the order in which the members were simulated.
-fn new_member(region: &str, first_index: usize, digits: usize, existing_members: &[Member]) -> Member {
+pub(crate) fn new_member(region: &str, first_index: usize, digits: usize, existing_members: &[Member]) -> Member {
     let region: String = region.chars().take(40).map(|c| if c.is_ascii_alphanumeric() { c.to_ascii_lowercase() } else { '-' }).collect();
     let numbered_member = |index: usize| {
         // 2379, 12379 and 22379, then the ports above them: higher ones may be in use as the source ports of connections.
@@ -190,7 +190,7 @@ fn new_member(region: &str, first_index: usize, digits: usize, existing_members:
 
 /// The leader's region, and then those of its successors, the fastest first. The first successor is the one that the runs after a loss
 /// assume. Empty without a leader.
-fn preferred_leader_regions(space: &SearchSpace<'_>, candidate: &Candidate) -> Vec<String> {
+pub(crate) fn preferred_leader_regions(space: &SearchSpace<'_>, candidate: &Candidate) -> Vec<String> {
     let Some(first) = candidate.leader_region() else { return Vec::new() };
     let latency_ms = |region: &usize| {
         space.mean_ms(&Candidate { leader: candidate.replicas.iter().position(|other| other == region), ..candidate.clone() }, &[])

@@ -3,6 +3,8 @@
 //! A run has about [`CONCURRENCY_MAX`] operations in flight at most, with values of at most [`VALUE_BYTES_MAX`]. Beyond that, one simulated
 //! operation stands for a batch of real ones: it takes their CPU time, disk time and bandwidth, and it conflicts if any of them would. Time
 //! and memory then do not grow with the workload.
+//!
+//! Of a keyspace, the busiest node set is simulated. Its machines do their share of each batch, and its links carry the whole batch.
 
 use crate::candidate::Candidate;
 use crate::search_space::SearchSpace;
@@ -31,6 +33,8 @@ static MACHINE_COST: LazyLock<Cost> = LazyLock::new(Cost::machine);
 pub(crate) struct ScaledWorkload {
     /// How many real operations a simulated one stands for.
     pub(crate) operation_factor: f64,
+    /// How many of those the simulated machines serve.
+    machine_factor: f64,
     /// How many real bytes a simulated byte of one operation stands for.
     pub(crate) value_factor: f64,
     pub(crate) value_bytes: usize,
@@ -70,8 +74,9 @@ impl ScaledWorkload {
         let client_count = |share: f64| (share * clients.min(concurrency)).round().max(1.0);
         // Far beyond capacity, a higher rate only fills the queues sooner.
         let rate = workload.rate.map(|rate| (rate * load_factor).max(RATE_MIN.min(0.1 / service_s)).min(2.0 * replicas / service_s));
-        let operation_factor = (rate.map_or(clients, |rate| rate * slowest_idle_s) / concurrency).max(1.0);
-        let outstanding_max = (space.scenario.system.limits.pending_commands_max as f64 / operation_factor).clamp(8.0, 4.0 * concurrency);
+        let operation_factor = (rate.map_or(clients, |rate| rate * slowest_idle_s) / concurrency).max(1.0 / space.busiest_share());
+        let machine_factor = operation_factor * space.busiest_share();
+        let outstanding_max = (space.scenario.system.limits.pending_commands_max as f64 / machine_factor).clamp(8.0, 4.0 * concurrency);
         let queued_operations = match rate {
             Some(rate) if rate * service_s > 0.5 => outstanding_max * operation_factor * replicas.min(surviving_clients.len() as f64),
             Some(_) => operation_factor,
@@ -86,6 +91,7 @@ impl ScaledWorkload {
         let rate_of = |share: f64| rate.map(|rate| rate / operation_factor * share.max(RATE_SHARE_MIN) / rate_shares);
         Self {
             operation_factor,
+            machine_factor,
             value_factor: (workload.value_bytes as f64 / VALUE_BYTES_MAX as f64).max(1.0),
             value_bytes: workload.value_bytes.min(VALUE_BYTES_MAX),
             clients: surviving_clients.iter().map(|&(region, share)| (region, client_count(share) as usize, rate_of(share))).collect(),
@@ -101,10 +107,8 @@ impl ScaledWorkload {
 
     /// The cost of simulated work.
     pub(crate) fn cost(&self) -> Cost {
-        let (operations, bytes) = (
-            |ns: u64| (ns as f64 * self.operation_factor) as u64,
-            |ns: u64| (ns as f64 * self.operation_factor * self.value_factor) as u64,
-        );
+        let (operations, bytes) =
+            (|ns: u64| (ns as f64 * self.machine_factor) as u64, |ns: u64| (ns as f64 * self.machine_factor * self.value_factor) as u64);
         let Cost { request, apply, kib, sync_kib, card_kib, .. } = *MACHINE_COST;
         Cost {
             request: operations(request),
@@ -135,6 +139,12 @@ impl ScaledWorkload {
 /// The time for which one operation occupies the scarcest resource, if one replica or one link serves all operations. The capacity is
 /// between its inverse and that times the number of replicas.
 pub(crate) fn service_time_s(space: &SearchSpace<'_>, candidate: &Candidate, read_share: f64) -> f64 {
+    let machine_s = machine_time_s(space, space.member_regions(candidate).len(), read_share) * space.busiest_share();
+    machine_s.max(link_time_s(space, candidate, read_share))
+}
+
+/// The time for which one operation occupies the busiest link.
+pub(crate) fn link_time_s(space: &SearchSpace<'_>, candidate: &Candidate, read_share: f64) -> f64 {
     let bytes = space.workload.value_bytes as f64 + OVERHEAD_BYTES;
     let transfer_s = |from: usize, to: usize| match space.bandwidth_table[from][to] {
         0 => 0.0,
@@ -144,15 +154,21 @@ pub(crate) fn service_time_s(space: &SearchSpace<'_>, candidate: &Candidate, rea
     let replication = replicas.iter().flat_map(|&from| replicas.iter().map(move |&to| transfer_s(from, to) * (1.0 - read_share)));
     let access =
         space.clients.iter().map(|&(region, share)| share * transfer_s(region, replicas[space.nearest_replica(replicas, &[], region).1]));
+    replication.chain(access).fold(0.0, f64::max)
+}
 
+/// The time for which one operation occupies the machine that serves it.
+pub(crate) fn machine_time_s(space: &SearchSpace<'_>, member_count: usize, read_share: f64) -> f64 {
+    let bytes = space.workload.value_bytes as f64 + OVERHEAD_BYTES;
     let Cost { request, apply, kib, sync_kib, card_kib, .. } = *MACHINE_COST;
-    let copies_ns = bytes / 1024.0 * replicas.len() as f64 * (kib + card_kib) as f64;
+    let copies_ns = bytes / 1024.0 * member_count as f64 * (kib + card_kib) as f64;
     let storage_ns = (apply as f64 + bytes / 1024.0 * sync_kib as f64) * (1.0 - read_share);
-    replication.chain(access).fold((request as f64 + copies_ns + storage_ns) / 1e9, f64::max)
+    (request as f64 + copies_ns + storage_ns) / 1e9
 }
 
 /// That time if the clients use several replicas. These share the requests, but each stores every write.
 pub(crate) fn shared_service_time_s(space: &SearchSpace<'_>, candidate: &Candidate) -> f64 {
     let used_replicas = candidate.replicas.len().min(space.clients.len()) as f64;
-    service_time_s(space, candidate, space.workload.reads) - MACHINE_COST.request as f64 / 1e9 * (1.0 - 1.0 / used_replicas)
+    service_time_s(space, candidate, space.workload.reads)
+        - MACHINE_COST.request as f64 / 1e9 * space.busiest_share() * (1.0 - 1.0 / used_replicas)
 }

@@ -107,6 +107,7 @@ impl<'s> Evaluation<'s> {
         };
         let mut runner = Runner::new();
         (runner.first_seed, runner.on_progress) = (first_seed, Box::new(on_progress));
+        runner.seed_count = seed_count.max(1) as u64;
         runner.expect_runs(systems.len() * (2 * seed_count + RUNS_PER_STRATEGY * axes.len() / AXES.len()));
 
         let (mut standings, mut given_systems) = (Vec::new(), Vec::new());
@@ -133,6 +134,9 @@ impl<'s> Evaluation<'s> {
             within_named_regions: None,
             with_other_regions: None,
             without_observers: None,
+            sized_keyspaces: Vec::new(),
+            keyspace_nodes: Vec::new(),
+            suggestions: Default::default(),
         };
         comparison.add_curves(&comparison.contenders(), |axis| axes.contains(axis))?;
         Ok(comparison)

@@ -32,6 +32,11 @@ pub(crate) fn is_constrained(scenario: &Scenario, namespace: &Namespace) -> bool
     has_rule || has_own_clients || has_own_sizes(namespace) || namespace.survive == Survival::EitherRegion
 }
 
+/// Whether a namespace's rule lists its regions, and so admits no other.
+pub(crate) fn has_listed_regions(scenario: &Scenario, name: &str) -> bool {
+    scenario.system.namespaces.iter().any(|namespace| namespace.name == name && !namespace.regions.is_empty())
+}
+
 /// Whether a namespace's residency rule allows a region.
 pub(crate) fn allows_region(system: &concur::System, namespace: &Namespace, region: &str) -> bool {
     let is_named = |allowed: &String| canonical_name(allowed) == canonical_name(region);
@@ -88,6 +93,10 @@ pub(crate) fn assign_namespaces<'s>(
             space.strategies.retain(|strategy| strategy.0.traits.has_leader);
             space.strategies.push(concur::System::default().decision_making);
         }
+        if !has_own_load(&space) {
+            // A keyspace has taken the scenario's load, if it is too much for one namespace.
+            space.workload.rate = space.workload.rate.map(|rate| rate * base_space.busiest_share());
+        }
         let ranked =
             if is_constrained(scenario, namespace) || !namespace.members.is_empty() || namespace_scenario(scenario, namespace).is_some() {
                 rank_independently(&space, &node_regions(base_space, default_candidate, &assignments))?
@@ -113,6 +122,22 @@ pub(crate) fn node_regions(space: &SearchSpace<'_>, default_candidate: &Candidat
     let groups: Vec<Vec<usize>> = others.chain([space.member_regions(default_candidate)]).collect();
     let node_count = |region: usize| groups.iter().map(|members| count_in(members, region)).max().unwrap_or_default();
     (0..space.places.names.len()).flat_map(|region| std::iter::repeat_n(region, node_count(region))).collect()
+}
+
+/// The same with the node sets of keyspaces. Each keyspace fills its nodes, so those of several add up.
+pub(crate) fn sized_node_regions(space: &SearchSpace<'_>, default_candidate: &Candidate, assignments: &[Assignment<'_>]) -> Vec<usize> {
+    let others = assignments.iter().map(|assignment| (&assignment.space, &assignment.result.ranked.candidate));
+    let sharded = others.chain([(space, default_candidate)]).filter(|(space, _)| space.is_sharded());
+    let shard_nodes: Vec<usize> = sharded.flat_map(|(space, candidate)| candidate.replicas.repeat(space.node_sets)).collect();
+    let namespace_nodes = node_regions(space, default_candidate, assignments);
+
+    let node_count = |region: usize| count_in(&shard_nodes, region).max(count_in(&namespace_nodes, region));
+    (0..space.places.names.len()).flat_map(|region| std::iter::repeat_n(region, node_count(region))).collect()
+}
+
+/// Whether a namespace has traffic that the default one cannot take: that of its own clients or workload, or of a jurisdiction.
+pub(crate) fn has_own_load(space: &SearchSpace<'_>) -> bool {
+    !space.jurisdiction.is_empty() || space.scenario.namespaces.iter().any(|own_scenario| own_scenario.name == space.namespace)
 }
 
 /// The namespace that the etcd API serves, unless the lab has to add one.
@@ -183,6 +208,7 @@ pub(crate) fn namespace_space<'s>(base_space: &SearchSpace<'s>, namespace: &Name
         },
         stated_quorums: namespace.quorums.or(base_space.stated_quorums.filter(|quorums| inherits_quorums(scenario, namespace, *quorums))),
         stated_observers: None,
+        node_sets: 1,
         shared_key_conflicts: workload.map_or(base_space.shared_key_conflicts, shared_key_conflict_rate),
         ..base_space.clone()
     };

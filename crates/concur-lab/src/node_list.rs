@@ -103,7 +103,8 @@ impl Comparison<'_> {
         notes
     }
 
-    fn cluster_scenario(&self) -> Scenario {
+    /// The node list, with the scenario's names for its regions.
+    pub(crate) fn cluster_system_before_renaming(&self) -> System {
         let stated = &self.space.scenario.system;
         let recommended = self.system();
         let mut system = as_node_list(stated, &recommended);
@@ -113,6 +114,13 @@ impl Comparison<'_> {
         }
         serve_etcd_clients(&mut system, &recommended.etcd_namespace);
         self.set_read_levels(&mut system);
+        self.add_keyspaces(&mut system);
+        system
+    }
+
+    fn cluster_scenario(&self) -> Scenario {
+        let stated = &self.space.scenario.system;
+        let system = self.cluster_system_before_renaming();
 
         let kept_members = if is_deployed(stated) { &stated.members[..] } else { &[] };
         let regions = system.regions.keys().chain(system.members.iter().map(|member| &member.region)).collect();
@@ -162,7 +170,7 @@ fn as_node_list(stated: &System, recommended: &System) -> System {
         namespace.txn_scope.clone_from(&stated_namespace.txn_scope);
         namespace.move_interval = stated_namespace.move_interval;
     }
-    // The lab does not simulate keyspaces, so they must not follow a new strategy.
+    // The lab does not simulate the file's keyspaces, so they must not follow a new strategy.
     if system.decision_making != stated.decision_making {
         for route in system.keyspaces.iter_mut().flat_map(|keyspace| &mut keyspace.routes) {
             route.decision_making.get_or_insert(stated.decision_making);

@@ -32,6 +32,9 @@ pub(crate) fn rename_regions(scenario: &mut Scenario, new_names: &BTreeMap<Strin
     for namespace in &mut system.namespaces {
         names.extend(namespace.lead.iter_mut().chain(&mut namespace.regions));
     }
+    for route in system.keyspaces.iter_mut().flat_map(|keyspace| &mut keyspace.routes) {
+        names.extend(route.lead.iter_mut().chain(&mut route.regions));
+    }
 
     let limited_links = scenario.bandwidths.iter_mut().filter_map(|bandwidth| bandwidth.between.as_mut());
     for (a, b) in system.links.iter_mut().map(|link| &mut link.between).chain(limited_links) {

@@ -4,14 +4,15 @@ use crate::baseline::Baseline;
 use crate::candidate_result::{CandidateResult, MODEL_ERROR, tie_margin_ms};
 use crate::comparison::Comparison;
 use crate::curve::{RUNS_PER_STRATEGY, contenders_within_budget};
-use crate::namespaces::{Assignment, assign_namespaces, check_feasible, is_constrained, node_regions, restrict_to_nodes};
+use crate::layout::overload_finding;
+use crate::namespaces::{Assignment, assign_namespaces, check_feasible, has_own_load, is_constrained, node_regions, restrict_to_nodes};
 use crate::parallel::Progress;
 use crate::placements::{PLACEMENTS_MAX, RankedCandidate, explain_infeasible, placement_count, rank_candidates};
 use crate::search_space::{MEMBERS_MAX, SearchSpace, sorted_unique};
 use crate::successive_halving::{ALTERNATIVE_ROUNDS, Runner, SearchError};
 use crate::text::{format_approximate, limit_error};
 use crate::volume_choice::VolumeChoice;
-use concur::{Objective, Quorums, Scenario, ValidationError};
+use concur::{Finding, Objective, Quorums, Scenario, ValidationError};
 use std::collections::BTreeSet;
 
 /// About how many runs a search takes, for progress reports: for the default namespace, and for each other one.
@@ -150,7 +151,8 @@ impl<'s> Search<'s> {
     /// Simulates the best candidates of each namespace, and finds the crossovers of the default one.
     ///
     /// # Errors
-    /// As [`provisional`](Self::provisional), and C083 if no candidate sustains the workload.
+    /// As [`provisional`](Self::provisional), and C083 if neither a namespace nor a [keyspace](Comparison::keyspaces) sustains the
+    /// workload.
     ///
     /// # Examples
     ///
@@ -202,7 +204,11 @@ impl<'s> Search<'s> {
             within_named_regions,
             with_other_regions,
             without_observers: None,
+            sized_keyspaces: Vec::new(),
+            keyspace_nodes: Vec::new(),
+            suggestions: Default::default(),
         };
+        comparison.place_keyspaces()?;
         comparison.without_observers = comparison.simulate_without_observers()?;
         let contenders = contenders_within_budget(&comparison.standings, comparison.contenders());
         comparison.runner.expect_runs(curve_runs * contenders.len());
@@ -241,9 +247,22 @@ impl<'s> Ranking<'s> {
     }
 
     fn select(self, runner: &Runner<'_>, may_keep_baseline: bool) -> Result<Selection<'s>, SearchError> {
-        let Self { mut space, candidates, evaluated_count } = self;
+        let selection = self.clone().select_layout(runner, may_keep_baseline, None);
+        match selection.as_ref().err().and_then(overload_finding) {
+            Some(overload) => self.select_layout(runner, false, Some(overload)),
+            None => selection,
+        }
+    }
+
+    /// After an `overload` by the scenario's own workload, a keyspace takes that.
+    fn select_layout(self, runner: &Runner<'_>, may_keep_baseline: bool, overload: Option<&Finding>) -> Result<Selection<'s>, SearchError> {
+        let Self { mut space, mut candidates, evaluated_count } = self;
         let stated_space = space.clone();
-        let mut results = runner.run_with_best_volume(&mut space, &candidates)?;
+        let mut results;
+        match overload {
+            Some(overload) => (candidates, results) = runner.run_with_shards(&mut space, overload)?,
+            None => results = runner.run_with_best_volume(&mut space, &candidates)?,
+        }
         let mut baseline =
             space.scenario.baseline.as_ref().map(|design| Baseline::simulate(runner, &stated_space, design, &results)).transpose()?;
         baseline.iter_mut().for_each(|baseline| baseline.is_kept &= may_keep_baseline);
@@ -257,8 +276,15 @@ impl<'s> Ranking<'s> {
             space = kept.space.clone();
         }
 
-        let mut assignments =
-            assign_namespaces(&space, &results[0], |space, ranked| Ok(runner.run_with_best_volume(space, ranked)?.swap_remove(0)))?;
+        let mut assignments = assign_namespaces(&space, &results[0], |own_space, ranked| {
+            let mut results = runner.run_with_best_volume(own_space, ranked);
+            if let Some(overload) = results.as_ref().err().and_then(overload_finding).filter(|_| has_own_load(own_space)) {
+                // Shards have the volume of the default namespace.
+                own_space.volume = space.volume;
+                results = runner.run_with_shards(own_space, overload).map(|(_, results)| results);
+            }
+            Ok(results?.swap_remove(0))
+        })?;
         space.cluster_diameter = space.places.diameter(&node_regions(&space, &results[0].ranked.candidate, &assignments));
         assignments.iter_mut().for_each(|assignment| assignment.space.cluster_diameter = space.cluster_diameter);
         Ok(Selection { ranking: Self { space, candidates, evaluated_count }, results, baseline, assignments })
@@ -294,13 +320,13 @@ impl Selection<'_> {
 }
 
 /// Whether a scenario describes existing machines or its own network, so that other regions are only suggested.
-fn keeps_regions(scenario: &Scenario) -> bool {
+pub(crate) fn keeps_regions(scenario: &Scenario) -> bool {
     let has_links = !scenario.system.links.is_empty() || scenario.bandwidths.iter().any(|link| link.between.is_some());
     has_links || !scenario.system.members.is_empty()
 }
 
 /// The space with as many useful other regions as the limits allow, if there are any.
-fn widen<'s>(space: &SearchSpace<'s>) -> Option<SearchSpace<'s>> {
+pub(crate) fn widen<'s>(space: &SearchSpace<'s>) -> Option<SearchSpace<'s>> {
     let names = space.useful_neighbours();
     let mut spaces = (1..=names.len()).rev().map(|count| space.with_regions(&names[..count]));
     spaces.find(|wide_space| wide_space.places.names.len() <= crate::region_table::REGIONS_MAX && check_size(wide_space).is_ok())

@@ -21,7 +21,7 @@ const DEFAULT_REPLICA_COUNTS: [usize; 2] = [3, 5];
 pub(crate) const MEMBERS_MAX: usize = 9;
 const FAILURES_MAX: usize = 8;
 const KEYS_MAX: usize = 1_000_000;
-const NAMESPACES_MAX: usize = 12;
+pub(crate) const NAMESPACES_MAX: usize = 12;
 pub(crate) const DEFAULT_NAMESPACE: &str = "default";
 /// The weight of the healthy latency in a [`score`].
 const HEALTHY_WEIGHT: f64 = 0.75;
@@ -67,6 +67,8 @@ pub struct SearchSpace<'s> {
     pub(crate) stated_quorums: Option<Quorums>,
     /// By region, how many nodes there are, if the namespace must use existing ones.
     pub(crate) member_counts: Option<Vec<usize>>,
+    /// Over how many copies of a candidate's voters a keyspace spreads the load; 1 for a single namespace.
+    pub(crate) node_sets: usize,
     /// The [`correlated_zones`](Self::correlated_zones).
     pub(crate) zone_groups: Vec<Vec<usize>>,
     /// A candidate whose observers are given, and their regions.
@@ -142,6 +144,7 @@ impl<'s> SearchSpace<'s> {
             stated_quorums,
 
             member_counts: None,
+            node_sets: 1,
             zone_groups: Vec::new(),
             stated_observers: None,
             cluster_diameter: Duration::ZERO,
@@ -191,6 +194,22 @@ impl<'s> SearchSpace<'s> {
     /// The regions of a candidate's members that the search added, each once.
     pub(crate) fn added_regions(&self, candidate: &Candidate) -> Vec<usize> {
         sorted_unique(self.member_regions(candidate).into_iter().filter(|&region| self.is_added(region)).collect())
+    }
+
+    /// Whether a keyspace takes the namespace's load.
+    pub(crate) fn is_sharded(&self) -> bool {
+        self.node_sets > 1
+    }
+
+    /// The share of the operations that go to one key, which shards cannot spread. For shared keys it is an upper bound.
+    pub(crate) fn hot_share(&self) -> f64 {
+        let conflict_rate = self.workload.conflict_rate();
+        conflict_rate + (1.0 - conflict_rate) * self.shared_key_conflicts
+    }
+
+    /// The share of the operations that the node set with the hot key serves.
+    pub(crate) fn busiest_share(&self) -> f64 {
+        if self.is_sharded() { self.hot_share() + (1.0 - self.hot_share()) / self.node_sets as f64 } else { 1.0 }
     }
 
     pub(crate) fn objective(&self) -> Objective {

@@ -18,8 +18,10 @@ use crate::text::{error_finding, format_approximate};
 use crate::trial::{Conditions, Trial, run_trial};
 use concur::{Objective, ValidationError};
 use concur_sim::load::LoadError;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Range;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// How many candidates run in each round, and the most seeds with which they have run by its end.
@@ -62,6 +64,8 @@ pub(crate) struct Runner<'s> {
     pub(crate) seed_count: u64,
     pub(crate) threads: usize,
     pub(crate) on_progress: Box<dyn Fn(Progress) + Sync + 's>,
+    /// The pauses of writes that have been simulated, each under the text of its load.
+    pub(crate) pauses_ms: Mutex<BTreeMap<String, f64>>,
     done_count: AtomicUsize,
     expected_count: AtomicUsize,
 }
@@ -72,7 +76,15 @@ pub(crate) type TrialSpec<'a> = (&'a Candidate, Conditions, u64);
 impl Runner<'_> {
     pub(crate) fn new() -> Self {
         let threads = std::thread::available_parallelism().map_or(1, usize::from);
-        Self { first_seed: 1, seed_count: 10, threads, on_progress: Box::new(|_| ()), done_count: 0.into(), expected_count: 0.into() }
+        Self {
+            first_seed: 1,
+            seed_count: 10,
+            threads,
+            on_progress: Box::new(|_| ()),
+            pauses_ms: Mutex::default(),
+            done_count: 0.into(),
+            expected_count: 0.into(),
+        }
     }
 
     /// Sets how many more runs the progress reports announce.
@@ -309,7 +321,7 @@ impl Runner<'_> {
             let slowest_s = ScaledWorkload::new(space, &ranked.candidate, 1.0, workload.reads, &[]).slowest_s;
             let capacity = match workload.rate {
                 _ if service_s * workload.rate.map_or(workload.clients as f64, |_| 1.0) > QUEUEING_MAX_S => Some(1.0 / service_s),
-                Some(rate) if rate * service_s > 0.5 || rate * slowest_s > pending_max / 2.0 => {
+                Some(rate) if rate * service_s > 0.5 || rate * space.busiest_share() * slowest_s > pending_max / 2.0 => {
                     let overload = Conditions { load: OVERLOAD_FACTOR, answers_max: 2_000, ..Conditions::of(space) };
                     Some(self.run(space, &[(&ranked.candidate, overload, 0)])?[0].throughput).filter(|capacity| *capacity < rate)
                 }

@@ -1,0 +1,12 @@
+//! The layout of the data: a keyspace for a load that one namespace cannot carry, and suggestions that the lab never chooses unasked.
+//!
+//! Shards on one machine share its capacity, so `sizing` counts nodes. It repeats a candidate's voters in several *node sets*, each of
+//! which carries an equal part of the load. `keyspaces` then writes the shards into the node list, and asks the cluster's planner whether
+//! it would spread them in that way.
+
+mod keyspaces;
+mod sizing;
+mod suggestions;
+
+pub use keyspaces::SizedKeyspace;
+pub(crate) use sizing::overload_finding;

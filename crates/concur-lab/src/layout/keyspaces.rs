@@ -1,0 +1,225 @@
+//! Turns the sized loads into keyspaces of the node list, and checks their placement with the planner behind `concur apply`.
+
+use super::sizing::{TOO_MANY_NODES_FIX, refusal};
+use crate::candidate_result::CandidateResult;
+use crate::commands::ClusterCommands;
+use crate::comparison::Comparison;
+use crate::deployment::{new_member, preferred_leader_regions};
+use crate::namespaces::sized_node_regions;
+use crate::result::Recommendation;
+use crate::search_space::SearchSpace;
+use crate::successive_halving::SearchError;
+use crate::survival::recommended_survival;
+use crate::text::{format_approximate, join_list};
+use concur::{Freshness, Keyspace, Member, NodeList, Observed, Route, System};
+use std::collections::BTreeMap;
+
+/// A node's load is a sum of fractions, which may exceed a whole by a rounding error.
+const ROUNDING_ERROR: f64 = 1e-9;
+
+/// A keyspace that takes a load which one namespace cannot carry. Each shard has the strategy and the regions of that namespace's
+/// [`Recommendation`], whose latencies and cost are those of the keyspace under this load.
+#[derive(Debug, Clone, PartialEq, serde::Serialize)]
+#[non_exhaustive]
+pub struct SizedKeyspace {
+    /// The name by which clients select it.
+    pub name: String,
+    /// The namespace whose load it takes.
+    pub namespace: String,
+    /// The number of its shards.
+    pub shards: u32,
+    /// The number of nodes that its load needs.
+    pub node_count: usize,
+    /// Its load, in operations per second.
+    pub rate: f64,
+    /// The share of that load which passes through the busiest node, and which the simulator has carried.
+    pub busiest_share: f64,
+}
+
+/// What the planner would do with the keyspaces.
+enum Placement {
+    AsSized,
+    /// A node in this region would have more shards than it was sized for.
+    Crowded(usize),
+    /// The shards of the keyspace with this index would have voters in other regions.
+    Elsewhere(usize),
+}
+
+impl<'s> Comparison<'s> {
+    /// The keyspaces that the lab has sized. Only [`cluster_system`](Self::cluster_system) has them.
+    pub fn keyspaces(&self) -> Vec<SizedKeyspace> {
+        let describe = |((space, result), keyspace): ((&SearchSpace<'_>, &CandidateResult), &Keyspace)| SizedKeyspace {
+            name: keyspace.name.clone(),
+            namespace: space.namespace.clone(),
+            shards: keyspace.routes[0].shards,
+            node_count: space.node_sets * result.ranked.candidate.replicas.len(),
+            rate: space.workload.rate.unwrap_or_default(),
+            busiest_share: space.busiest_share(),
+        };
+        self.sharded_groups().into_iter().zip(&self.sized_keyspaces).map(describe).collect()
+    }
+
+    /// Why there are keyspaces, how to use them, and what their clients give up.
+    pub(crate) fn keyspace_note(&self) -> Option<String> {
+        let keyspaces = self.keyspaces();
+        let instruction = |keyspace: &SizedKeyspace| {
+            let SizedKeyspace { name, namespace, rate, .. } = keyspace;
+            format!("the {} operations a second of `{namespace}` to the keyspace `{name}`", format_approximate(*rate))
+        };
+        let instructions = join_list(keyspaces.iter().map(instruction), "and");
+        Some(format!(
+            "One namespace cannot carry such a load, so send {instructions}, as in `--keyspace {}`. Only cluster.toml has shards. An \
+             etcd client can use just one shard at a time. Revisions, leases and the order of a watch hold within a shard, a transaction \
+             across shards is slower than the table says, and shards do not speed up a hot key.",
+            keyspaces.first()?.name
+        ))
+    }
+
+    /// Says that the commands leave out the keyspaces, which need more nodes too.
+    pub(crate) fn note_keyspaces(&self, commands: &mut ClusterCommands) {
+        for SizedKeyspace { name, namespace, .. } in self.keyspaces() {
+            if let Some(own_commands) = commands.namespaces.iter_mut().find(|commands| commands.namespace == namespace) {
+                own_commands.limits.push(format!("the keyspace {name} and its nodes come only from cluster.toml, by `concur apply`"));
+            }
+        }
+    }
+
+    /// Chooses the routes and the nodes, and adds nodes until the planner gives none of them more load than was simulated.
+    pub(crate) fn place_keyspaces(&mut self) -> Result<(), SearchError> {
+        let keyspaces = self.sharded_groups().into_iter().map(|(space, result)| build_keyspace(space, result));
+        self.sized_keyspaces = keyspaces.collect::<Result<_, _>>()?;
+        if self.sized_keyspaces.is_empty() {
+            return Ok(());
+        }
+        self.keyspace_nodes = sized_node_regions(&self.space, &self.best().ranked.candidate, &self.assignments);
+
+        loop {
+            match self.predict_placement()? {
+                Placement::AsSized => return Ok(()),
+                Placement::Crowded(region) => self.keyspace_nodes.push(region),
+                Placement::Elsewhere(index) => {
+                    let (space, result) = self.sharded_groups()[index];
+                    let regions = region_names(space, result);
+                    let Keyspace { name, routes, .. } = &mut self.sized_keyspaces[index];
+                    if routes[0].jurisdiction.is_empty() {
+                        let problem = format!("the cluster would not place the voters of `{name}` as the lab has simulated them");
+                        let reason = "a route names its regions, but not how many voters each one gets";
+                        return Err(refusal(&problem, reason, "allow as many `regions` under `[candidates]` as there are `replicas`"));
+                    }
+
+                    // Other nodes in the jurisdiction attract shards. The voters' own regions are a stricter rule.
+                    routes[0].jurisdiction.clear();
+                    routes[0].regions = regions;
+                }
+            }
+        }
+    }
+
+    /// Adds the sized keyspaces to a node list, and the nodes that it lacks for them.
+    pub(crate) fn add_keyspaces(&self, system: &mut System) {
+        if self.sized_keyspaces.is_empty() {
+            return;
+        }
+        for keyspace in &self.sized_keyspaces {
+            match system.keyspaces.iter_mut().find(|stated| stated.name == keyspace.name) {
+                Some(stated) => stated.clone_from(keyspace),
+                None => system.keyspaces.push(keyspace.clone()),
+            }
+        }
+
+        let places = &self.space.places;
+        for (index, &region) in self.keyspace_nodes.iter().enumerate() {
+            let needed_count = self.keyspace_nodes[..=index].iter().filter(|other| **other == region).count();
+            let present = Vec::from_iter(system.members.iter().filter(|member| places.find(&member.region) == Some(region)));
+            if present.len() < needed_count {
+                let label = present.first().map_or(&places.names[region], |member| &member.region).clone();
+                let member = new_member(&label, system.members.len(), 1, &system.members);
+                system.members.push(Member { region: label, ..member });
+            }
+        }
+        system.quorum_size = system.members.len();
+
+        // A node that prefers a leader does not spread those of the shards, and in one region the preference means nothing.
+        if system.members.iter().all(|member| member.region == system.members[0].region) {
+            system.lead.clear();
+        }
+    }
+
+    fn sharded_groups(&self) -> Vec<(&SearchSpace<'s>, &CandidateResult)> {
+        let others = self.assignments.iter().map(|assignment| (&assignment.space, &assignment.result));
+        std::iter::once((&self.space, self.best())).chain(others).filter(|(space, _)| space.is_sharded()).collect()
+    }
+
+    fn predict_placement(&self) -> Result<Placement, SearchError> {
+        // The file may rename regions, but it keeps the names of the nodes.
+        let listed = self.cluster_system_before_renaming();
+        let region_of = |node: &String| {
+            let member = listed.members.iter().find(|member| member.name == *node)?;
+            self.space.places.find(&member.region)
+        };
+        if listed.members.len() > NodeList::NODES_MAX {
+            let problem = format!("the namespaces and their shards need {} nodes", listed.members.len());
+            return Err(refusal(&problem, &format!("a node list has at most {}", NodeList::NODES_MAX), TOO_MANY_NODES_FIX));
+        }
+        let observed = Observed::of(&self.cluster_system()).map_err(|error| {
+            refusal("the load needs a keyspace, which the cluster would refuse", &error.to_string(), "correct that in the scenario")
+        })?;
+
+        // 1 is the load for which a node was sized.
+        let mut node_loads = BTreeMap::<&String, f64>::new();
+        for (index, ((space, result), keyspace)) in self.sharded_groups().into_iter().zip(&self.sized_keyspaces).enumerate() {
+            for shard in observed.view.namespaces.iter().filter(|shard| shard.keyspace.as_ref() == Some(&keyspace.name)) {
+                let mut regions: Vec<usize> = shard.voters.iter().filter_map(region_of).collect();
+                regions.sort_unstable();
+                if regions != result.ranked.candidate.replicas {
+                    return Ok(Placement::Elsewhere(index));
+                }
+                for node in &shard.voters {
+                    *node_loads.entry(node).or_default() += space.node_sets as f64 / f64::from(keyspace.routes[0].shards);
+                }
+            }
+        }
+
+        let crowded_node = node_loads.into_iter().find(|(_, load)| *load > 1.0 + ROUNDING_ERROR);
+        Ok(crowded_node.and_then(|(node, _)| region_of(node)).map_or(Placement::AsSized, Placement::Crowded))
+    }
+}
+
+/// A keyspace with one route for all keys. If an earlier verdict has put it into the scenario, it keeps its shards and its other settings.
+fn build_keyspace(space: &SearchSpace<'_>, result: &CandidateResult) -> Result<Keyspace, SearchError> {
+    let stated = &space.scenario.system;
+    let candidate = &result.ranked.candidate;
+    let mut keyspace = Keyspace::new(format!("{}-sharded", space.namespace));
+    let name = &keyspace.name;
+
+    let is_same_data =
+        |route: &Route| route.prefix.is_empty() && (route.jurisdiction.is_empty() || route.jurisdiction == space.jurisdiction);
+    let mut route = match stated.keyspaces.iter().find(|other| other.name == *name).map(|other| &other.routes[..]) {
+        // With one shard for each node, the same keyspace can later spread over as many times the nodes as a shard has voters.
+        None => Route::new("", (space.node_sets * candidate.replicas.len()) as u32),
+        Some([route]) if is_same_data(route) => route.clone(),
+        Some(_) => {
+            let problem = format!("`{}` needs a keyspace, and the file's `{name}` has other routes", space.namespace);
+            return Err(refusal(&problem, "the lab sizes one route for all keys", "leave that keyspace out of the scenario"));
+        }
+    };
+    if (route.shards as usize) < space.node_sets {
+        let problem = format!("`{name}` has {} shards, and this load needs at least {}", route.shards, space.node_sets);
+        let fix = "leave it out of the scenario to size a new one, rename that, and move the keys with `concur keyspace copy`";
+        return Err(refusal(&problem, "the number of a route's shards never changes", fix));
+    }
+
+    route.decision_making = Some(candidate.strategy);
+    route.replicas = Some(candidate.replicas.len() as u32);
+    route.survive = recommended_survival(stated, &Recommendation::new(space, result, ""));
+    route.jurisdiction.clone_from(&space.jurisdiction);
+    route.regions = if space.jurisdiction.is_empty() { region_names(space, result) } else { Vec::new() };
+    route.lead = if candidate.regions().len() > 1 { preferred_leader_regions(space, candidate) } else { Vec::new() };
+    route.reads = route.reads.or(Some(space.workload.read_level()).filter(|level| *level != Freshness::Strong));
+    keyspace.routes.push(route);
+    Ok(keyspace)
+}
+
+fn region_names(space: &SearchSpace<'_>, result: &CandidateResult) -> Vec<String> {
+    result.ranked.candidate.regions().into_iter().map(|region| space.places.names[region].clone()).collect()
+}

@@ -1,0 +1,213 @@
+//! The layouts that the lab proposes, each against its outcome: in the planner, in the simulator, or in the search that follows it.
+
+use crate::verdicts::{RAFT, parse_restricted, rejection, search};
+use concur::directory::{NamespaceView, RegionRule};
+use concur::{Design, Observed, Scenario, System};
+use concur_lab::{Evaluation, Search, SearchResult, SizedKeyspace, Trial};
+use std::collections::BTreeMap;
+use std::sync::LazyLock;
+
+const CLIENTS: &str = "clients = { virginia = 3, ireland = 2, tokyo = 1 }\n";
+const HEAVY: &str = "workload = { rate = 100000, reads = 0.5, value_bytes = 1000 }\n";
+
+const TODAY: &str = "baseline = { strategy = 'raft', regions = ['virginia', 'ireland', 'tokyo'] }\n";
+
+static SHOP: LazyLock<SearchResult> = LazyLock::new(|| search(&format!("{CLIENTS}{RAFT}{HEAVY}{TODAY}")));
+
+/// The shards as the planner places them, and the region of each node.
+fn planned_shards(result: &SearchResult, keyspace: &SizedKeyspace) -> (Vec<NamespaceView>, BTreeMap<String, String>) {
+    let view = Observed::of(&System::from_toml(&result.cluster_toml).unwrap()).unwrap().view;
+    let shards = view.namespaces.into_iter().filter(|shard| shard.keyspace.as_ref() == Some(&keyspace.name)).collect();
+    (shards, view.nodes.into_iter().map(|node| (node.name, node.region)).collect())
+}
+
+/// Checks that each shard has the recommended regions. Returns the share of the shards that each node holds.
+#[track_caller]
+fn planned_shares(result: &SearchResult, keyspace: &SizedKeyspace) -> BTreeMap<String, f64> {
+    let recommendation = result.recommendations.iter().find(|recommendation| recommendation.namespace == keyspace.namespace).unwrap();
+    let mut recommended_regions = Vec::from_iter(&recommendation.regions);
+    recommended_regions.sort_unstable();
+    let (shards, regions) = planned_shards(result, keyspace);
+    assert_eq!(shards.len(), keyspace.shards as usize);
+    assert_eq!(regions.len(), result.cost.node_count, "the price covers every node");
+
+    let mut shares = BTreeMap::new();
+    for shard in &shards {
+        let mut voter_regions = Vec::from_iter(shard.voters.iter().map(|voter| &regions[voter]));
+        voter_regions.sort_unstable();
+        assert_eq!(voter_regions, recommended_regions);
+        assert_eq!(shard.strategy, recommendation.strategy);
+        for voter in &shard.voters {
+            *shares.entry(voter.clone()).or_default() += 1.0 / shards.len() as f64;
+        }
+    }
+    shares
+}
+
+/// The numbers in a text that are followed by " ms".
+fn milliseconds(text: &str) -> Vec<f64> {
+    text.split(" ms").filter_map(|part| part.rsplit([' ', '"']).next()?.parse().ok()).collect()
+}
+
+fn suggestion<'r>(result: &'r SearchResult, fragment: &str) -> Option<&'r String> {
+    result.suggestions.iter().find(|suggestion| suggestion.contains(fragment))
+}
+
+#[test]
+fn busiest_node_carries_its_share_after_the_loss_of_a_neighbour() {
+    let [keyspace] = &SHOP.keyspaces[..] else { panic!("{:?}", SHOP.keyspaces) };
+    let recommendation = &SHOP.recommendations[0];
+    let share = planned_shares(&SHOP, keyspace).into_values().fold(0.0, f64::max);
+    assert!(share <= keyspace.busiest_share + 1e-9, "{share} {keyspace:?}");
+
+    // One plain namespace on three machines, so that none of the lab's arithmetic for shards is involved.
+    let simulate = |rate: f64| -> Trial {
+        let mut scenario = parse_restricted(&format!("{CLIENTS}{RAFT}{HEAVY}"));
+        scenario.workload.rate = Some(rate);
+        scenario.baseline =
+            Some(Design { regions: recommendation.regions.clone(), leader: recommendation.leader.clone(), ..Design::default() });
+        Evaluation::new(&scenario).unwrap().simulate(7).unwrap()
+    };
+    let nodes_per_region = (keyspace.node_count / 3) as f64;
+    for rate in [keyspace.rate * share, keyspace.rate / (nodes_per_region - 1.0)] {
+        let trial = simulate(rate);
+        assert!(trial.throughput > 0.9 * rate, "{} of {rate}", trial.throughput);
+        assert!((trial.mean_ms / SHOP.rows[0].mean_ms - 1.0).abs() < 0.15, "{} and {} ms", trial.mean_ms, SHOP.rows[0].mean_ms);
+    }
+    assert!(simulate(keyspace.rate).throughput < 0.7 * keyspace.rate, "one namespace cannot carry the load");
+}
+
+#[test]
+fn table_has_the_keyspace_and_the_price_of_its_nodes_and_traffic() {
+    assert_eq!(SHOP.table.rows[1][0], "default-sharded§\n15 shards\n15 nodes");
+    assert_eq!(SHOP.table.notes.iter().filter(|note| note.contains("--keyspace default-sharded")).count(), 1);
+    assert!(SHOP.table.total.contains("15 nodes"), "{}", SHOP.table.total);
+    assert!(SHOP.table.notes.iter().any(|note| note.contains("It carries only about")), "{:?}", SHOP.table.notes);
+    assert!(SHOP.commands.to_string().contains("the keyspace default-sharded"));
+
+    let light = search(&format!("{CLIENTS}{RAFT}{}", HEAVY.replace("100000", "10000")));
+    assert_eq!(light.keyspaces, []);
+    assert_eq!(SHOP.cost.nodes, 5.0 * light.cost.nodes);
+    assert!((8.0..12.0).contains(&(SHOP.cost.traffic / light.cost.traffic)), "{:?} {:?}", SHOP.cost, light.cost);
+}
+
+#[test]
+#[ignore = "cargo xtask full lab"]
+fn written_file_keeps_its_shards_as_the_load_grows() {
+    let rerun = |text: &str| {
+        let scenario = Scenario::from_toml(text).unwrap();
+        let comparison = Search::new(&scenario).unwrap().seeds(1).crossovers(false).run()?;
+        assert_eq!(System::from_toml(&comparison.edit_cluster_toml(text).unwrap()).unwrap(), comparison.cluster_system());
+        Ok::<_, concur_lab::SearchError>(comparison.result())
+    };
+    let text = format!("{}\n[[keyspace]]\nname = 'other'\nroute = [{{ prefix = 'a/', shards = 2 }}]\n", SHOP.cluster_toml);
+    assert_eq!(System::from_toml(&rerun(&text).unwrap().cluster_toml).unwrap(), System::from_toml(&text).unwrap());
+
+    // Seven nodes in a region would leave one of them three of the fifteen shards.
+    let grown = rerun(&text.replace("rate = 100000", "rate = 140000")).unwrap();
+    let shares = planned_shares(&grown, &grown.keyspaces[0]);
+    assert_eq!(grown.keyspaces[0].shards, 15);
+    assert_eq!(grown.cost.node_count, 24);
+    assert!(shares.values().all(|share| *share <= grown.keyspaces[0].busiest_share), "{shares:?}");
+
+    let too_few = rerun(&text.replace("shards = 15", "shards = 4")).unwrap_err().to_string();
+    assert!(too_few.contains("has 4 shards, and this load needs at least 5"), "{too_few}");
+}
+
+#[test]
+#[ignore = "cargo xtask full lab"]
+fn shards_stay_in_their_jurisdiction_and_share_no_capacity_with_another_keyspace() {
+    let result = search(
+        "
+        clients = { ireland = 1, virginia = 1 }
+        workload = { rate = 70000, value_bytes = 1000 }
+        candidates = { strategies = 'raft', replicas = 3, regions = ['virginia', 'ireland', 'paris', 'frankfurt'] }
+        namespace = [{ name = 'flags' }, { name = 'eu', jurisdiction = 'EU', workload = { rate = 60000, value_bytes = 1000 } }]
+        ",
+    );
+    let [default, regulated] = &result.keyspaces[..] else { panic!("{:?}", result.keyspaces) };
+    let (shards, _) = planned_shards(&result, regulated);
+    assert!(shards.iter().all(|shard| shard.spec.regions == RegionRule::Jurisdiction("EU".into())), "{shards:?}");
+
+    let mut loads = BTreeMap::<String, f64>::new();
+    for keyspace in [default, regulated] {
+        for (node, share) in planned_shares(&result, keyspace) {
+            *loads.entry(node).or_default() += share / keyspace.busiest_share;
+        }
+    }
+    assert!(loads.values().all(|load| *load < 1.0 + 1e-9), "{loads:?}");
+}
+
+#[test]
+fn load_that_shards_cannot_carry_is_refused_with_the_reason() {
+    let cases = [
+        ("workload = { rate = 200000, conflicts = 0.5 }", "shards do not help a hot key, and up to 50"),
+        ("workload = { rate = 200000, api = 'zookeeper' }", "ZooKeeper's tree"),
+        ("workload = { rate = 1000000 }", "a node list has at most 32"),
+        ("workload = { rate = 200000 }\nlink = [{ bandwidth = '100 Mbit/s' }]", "a link between regions is saturated"),
+        ("workload = { rate = 2000 }\nlimits = { pending_commands_max = 16 }", "the machines are not the limit"),
+        ("namespace = [{ name = 'a', local_reads = '300 ms', workload = { rate = 200000 } }]", "the `local_reads` of `a`"),
+    ];
+    for (tables, reason) in cases {
+        let error = rejection(&format!("{CLIENTS}{RAFT}{tables}"));
+        assert!(error.contains("no candidate sustains") && error.contains(reason), "{tables}: {error}");
+    }
+
+    let fixed_members = rejection(&SHOP.system_toml);
+    assert!(fixed_members.contains("a file with fixed members"), "{fixed_members}");
+}
+
+#[test]
+#[ignore = "cargo xtask full lab"]
+fn regional_namespaces_gain_what_was_suggested() {
+    let run = |namespaces: &str| {
+        let scenario = Scenario::from_toml(&format!("{CLIENTS}{RAFT}workload = {{ clients = 6 }}\n{namespaces}")).unwrap();
+        Search::new(&scenario).unwrap().seeds(1).crossovers(false).run().unwrap().result()
+    };
+    let shared = run("");
+    let text = suggestion(&shared, "divided by region").unwrap();
+    let is_close = |simulated_ms: f64, suggested_ms: f64| (simulated_ms - suggested_ms).abs() <= (0.1 * suggested_ms).max(4.0);
+    assert!(is_close(shared.recommendations[0].writes.unwrap().mean_ms, milliseconds(text)[0]), "{text}");
+
+    let regions = ["virginia", "ireland", "tokyo"];
+    let divided = run(&regions.map(|region| format!("[[namespace]]\nname = '{region}'\nclients = {{ \"{region}\" = 1 }}\n")).concat());
+    for (region, recommendation) in regions.iter().zip(&divided.recommendations[1..]) {
+        let suggested_ms = *milliseconds(text.split_inclusive(&format!(" for {region}")).next().unwrap()).last().unwrap();
+        assert!(is_close(recommendation.writes.unwrap().mean_ms, suggested_ms), "{text} {recommendation:?}");
+    }
+    assert_eq!(divided.suggestions, [""; 0]);
+    assert_eq!(search(&format!("{RAFT}clients = {{ ireland = 1, paris = 1, frankfurt = 1 }}")).suggestions, [""; 0]);
+}
+
+#[test]
+fn local_reads_are_named_with_the_price_that_diff_shows_and_never_chosen() {
+    let run = |workload: &str, key: &str| {
+        search(&format!("{CLIENTS}{RAFT}workload = {{ clients = 3 }}\n[[namespace]]\nname = 'flags'\nworkload = {{ {workload} }}\n{key}"))
+    };
+    let result = run("rate = 500, reads = 0.999", "");
+    let text = suggestion(&result, "In `flags`, `local_reads").unwrap();
+    let [lease_ms, strong_ms, local_ms, wait_ms] = milliseconds(text)[..] else { panic!("{text}") };
+    assert!(!result.cluster_toml.contains("local_reads") && !result.system_toml.contains("local_reads"));
+
+    let system = System::from_toml(&result.cluster_toml).unwrap();
+    let mut leased = system.clone();
+    leased.namespaces[0].local_reads = Some(std::time::Duration::from_millis(lease_ms as u64));
+    let plan = concur::plan(&leased, &Observed::of(&system).unwrap()).unwrap();
+    assert_eq!(plan.warnings, [""; 0], "the lease is long enough");
+
+    let mean_ms = |by_region: &BTreeMap<String, std::time::Duration>| {
+        let regions = result.recommendations[1].by_region.iter();
+        regions.map(|region| region.share * by_region[&region.region].as_secs_f64() * 1e3).sum::<f64>()
+    };
+    let (before, after) = (plan.latencies[0].before.as_ref().unwrap(), plan.latencies[0].after.as_ref().unwrap());
+    assert!((mean_ms(&after.regions) - mean_ms(&before.regions) - wait_ms).abs() <= 1.0, "{text} {plan}");
+    assert!((mean_ms(&before.strong_reads) - strong_ms).abs() <= 3.0, "{text} {plan}");
+    assert!((mean_ms(&after.strong_reads) - local_ms).abs() <= 1.0, "{text} {plan}");
+
+    for workload in ["rate = 500, reads = 0.99", "rate = 1, reads = 0.5", "rate = 500, reads = 0.999, level = 'eventual'"] {
+        assert_eq!(suggestion(&run(workload, ""), "local_reads"), None, "{workload}");
+    }
+    let stated = run("rate = 500, reads = 0.999", "local_reads = '300 ms'");
+    assert_eq!(suggestion(&stated, "local_reads"), None);
+    assert!(stated.explanations().iter().any(|(_, text)| text.contains("leave out its `local_reads`")), "{:?}", stated.warnings);
+}
