@@ -15,7 +15,7 @@ use crate::terminal::text_file;
 use clap::{Args, ValueEnum};
 use concur::{Document, Objective, Quorums, Scenario, System, ValidationError};
 use concur_backup::files::{Access, PendingFile, write_report};
-use concur_lab::{Comparison, EXAMPLE, FIGURES, LatencySummary, Progress, REGIONS_MAX, ResultRow, Search, SearchError, SearchResult};
+use concur_lab::{Comparison, EXAMPLE, FIGURES, Progress, REGIONS_MAX, ResultRow, Search, SearchError, SearchResult};
 use serde_json::json;
 use std::io::{IsTerminal, Write};
 use std::path::{Path, PathBuf};
@@ -182,10 +182,11 @@ impl LabArgs {
         value["flips"] = json!(result.crossovers);
         let apply_file_name = comparison.apply_file_name();
         self.output.print(&value, |is_wide| {
-            let text = match is_wide {
-                true => full_text(&result) + &self.all_next_steps(&result, apply_file_name),
-                false => screen::render(&result, &self.next_command(&scenario.scenario, &result, apply_file_name)),
+            let details = match is_wide {
+                true => details_text(&comparison, &result) + &self.all_next_steps(&result, apply_file_name),
+                false => self.next_command(&scenario.scenario, &result, apply_file_name),
             };
+            let text = format!("{}\n{details}", screen::render(&result));
             if self.commands { format!("{text}\n{}", result.commands) } else { text }
         })
     }
@@ -223,7 +224,7 @@ impl LabArgs {
     /// [`all_next_steps`](Self::all_next_steps), no line begins with `concur`.
     fn next_command(&self, scenario: &Scenario, result: &SearchResult, apply_file_name: &str) -> String {
         let path = |name: &str| quote(self.dir.join(name).as_os_str());
-        let details = format!("Details: {}. Pass -o wide for all candidates and further steps.\n", path("report.html"));
+        let details = format!("Details: {}. Pass -o wide for alternatives and further steps.\n", path("report.html"));
         let has_machines = scenario.system.members.iter().any(|member| !concur_tls::is_loopback(&member.peer));
         let lists_nodes = scenario.system.node_list && !scenario.system.members.is_empty();
         if result.commands.is_empty() {
@@ -234,7 +235,7 @@ impl LabArgs {
             let caveat = if notes > 0 { ", after the notes of -o wide" } else { "" };
             format!("{details}Review it: concur diff {file}\nApply it{caveat}: concur apply {file}\n")
         } else {
-            let hosts = host_placeholders(&result.cluster_toml);
+            let hosts = host_placeholders(&result.cluster_toml, &result.system_toml);
             let deploy = hosts.map(|hosts| format!("Deploy it: concur init {} --out prod --hosts {hosts}\n", path("cluster.toml")));
             format!("{details}Run it: concur serve --config {}\n{}", path("system.toml"), deploy.unwrap_or_default())
         }
@@ -248,7 +249,7 @@ impl LabArgs {
 
         if !result.commands.is_empty() {
             let file = quote(self.dir.join(apply_file_name).as_os_str());
-            match host_placeholders(&result.cluster_toml).filter(|_| apply_file_name == "cluster.toml") {
+            match host_placeholders(&result.cluster_toml, &result.system_toml).filter(|_| apply_file_name == "cluster.toml") {
                 Some(hosts) => {
                     text += &format!("To deploy it, name your machines:\n  $ concur init {file} --out prod --hosts {hosts}\n");
                     text += "To change a running cluster";
@@ -271,15 +272,18 @@ impl LabArgs {
 }
 
 /// The `--hosts` of `concur init` for a node list, unless it has real machines already.
-fn host_placeholders(cluster_toml: &str) -> Option<String> {
+fn host_placeholders(cluster_toml: &str, system_toml: &str) -> Option<String> {
     let members = concur::System::from_toml(cluster_toml).ok()?.addressed_members();
     if !members.iter().all(|member| concur_tls::is_loopback(&member.peer)) {
         return None;
     }
 
+    // A node list may call `San Francisco` `us-west-1`. The node's name spares the verdict a second name for that place.
+    let verdict_members = System::from_toml(system_toml).map(|system| system.members).unwrap_or_default();
     let mut entries = Vec::new();
     for (index, member) in members.iter().enumerate() {
-        let key = if member.region.is_empty() { &member.name } else { &member.region };
+        let is_renamed = verdict_members.iter().any(|own| own.name == member.name && !own.region.eq_ignore_ascii_case(&member.region));
+        let key = if member.region.is_empty() || is_renamed { &member.name } else { &member.region };
         entries.push(format!("{}=HOST{}", quote(key.as_ref()), index + 1));
     }
     Some(entries.join(","))
@@ -398,8 +402,8 @@ impl ProgressLine {
     }
 }
 
-/// The whole verdict, with every simulated candidate.
-fn full_text(result: &SearchResult) -> String {
+/// What `-o wide` adds to the verdict: its notes, the picks, every simulated candidate, and the answers.
+fn details_text(comparison: &Comparison<'_>, result: &SearchResult) -> String {
     let shows_cost = result.objective == Objective::Cost.name();
     let mut headers = vec!["", "STRATEGY", "REPLICAS", "LEADER", "MEDIAN", "P99", "MEAN", "MEAN AFTER FAILURE"];
     headers.extend(shows_cost.then_some("NAMESPACE COST"));
@@ -428,31 +432,9 @@ fn full_text(result: &SearchResult) -> String {
     let is_mixed = result.recommendations[0].writes.and(result.recommendations[0].reads).is_some();
     let note = if is_mixed { "The table counts reads and writes together.\n" } else { "" };
     let answers: String = result.answers.iter().map(|answer| format!("{}\n  {}\n", answer.question, answer.answer)).collect();
+    let notes = String::from_iter(comparison.notes().iter().map(|(topic, text)| screen::paragraph(&format!("{topic}: {text}"))));
 
-    format!("{}\n\n{}{}{note}\n{answers}\n", result.verdict.join("\n"), namespaces_text(result), table.render())
-}
-
-/// Formats the table of namespaces, if there are several.
-fn namespaces_text(result: &SearchResult) -> String {
-    if result.recommendations.len() < 2 {
-        return String::new();
-    }
-    let mut table = Table::new(&["NAMESPACE", "STRATEGY", "ORDER", "ETCD DEFAULT", "LEADER", "WRITE MEDIAN", "READ MEDIAN"]);
-    for namespace in &result.recommendations {
-        let median = |summary: Option<LatencySummary>| format_millis(summary.map_or(f64::NAN, |summary| summary.median_ms));
-        let api = if namespace.serves_etcd_api { "yes" } else { "no" };
-        let (name, leader) = (namespace.namespace.clone(), namespace.leader.clone().unwrap_or_else(|| "-".into()));
-        table.add_row([
-            name,
-            namespace.strategy.into(),
-            namespace.order.into(),
-            api.into(),
-            leader,
-            median(namespace.writes),
-            median(namespace.reads),
-        ]);
-    }
-    table.render() + "\n"
+    format!("{notes}\n{}\n{}{note}\n{answers}\n", screen::render_picks(&comparison.picks_table()), table.render())
 }
 
 fn search_failure(error: SearchError) -> Failure {
@@ -479,7 +461,8 @@ mod tests {
             security = { insecure = true }
             members = [{ name = "a", peer = "127.0.0.1:2380", region = "ohio" }, { name = "b", peer = "127.0.0.1:12380", region = "oregon" }]
         "#;
-        assert_eq!(host_placeholders(file).as_deref(), Some("ohio=HOST1,oregon=HOST2"));
-        assert_eq!(host_placeholders(&file.replace("127.0.0.1", "192.0.2.1")), None);
+        assert_eq!(host_placeholders(file, file).as_deref(), Some("ohio=HOST1,oregon=HOST2"));
+        assert_eq!(host_placeholders(file, &file.replace("ohio", "US East (Ohio)")).as_deref(), Some("a=HOST1,oregon=HOST2"));
+        assert_eq!(host_placeholders(&file.replace("127.0.0.1", "192.0.2.1"), file), None);
     }
 }

@@ -1,7 +1,8 @@
 //! Cities and countries have clients but no machines. This module finds the cloud regions that serve them.
 
+use concur::directory::Survival;
 use concur::regions::{self, CloudRegion};
-use concur::{FailureDomain, RoundTrips, Scenario, places};
+use concur::{FailureDomain, Namespace, RoundTrips, Scenario, places};
 
 /// The fewest regions that survive the loss of one.
 const HOSTS_MIN: usize = 3;
@@ -23,7 +24,8 @@ pub(crate) fn is_client_only(scenario: &Scenario, name: &str) -> bool {
 
     let links = RoundTrips::new(&system.links);
     let survives_region = scenario.candidates.survive == Some(FailureDomain::Region) || system.goals.regions_lost > 0;
-    let needs_regions = survives_region || !scenario.regulations.is_empty();
+    let has_placement = |namespace: &Namespace| !namespace.jurisdiction.is_empty() || namespace.survive == Survival::EitherRegion;
+    let needs_regions = survives_region || system.namespaces.iter().any(has_placement);
     (needs_regions && system.links.is_empty()) || scenario.region_names().any(|other| other != name && links.between(name, other).is_none())
 }
 

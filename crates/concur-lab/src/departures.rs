@@ -52,7 +52,7 @@ impl Comparison<'_> {
 
     pub(crate) fn declined_contrasts(&self) -> Vec<Contrast<'_>> {
         let objective = self.space.objective();
-        let mut contrasts = self.contrasts(self.fastest());
+        let mut contrasts = self.contrasts(self.clearly_fastest());
         contrasts.retain(|Contrast { with, without, .. }| without.is_some_and(|without| !with.beats(without, objective)));
         contrasts
     }

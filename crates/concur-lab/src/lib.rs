@@ -55,6 +55,7 @@ mod downscale;
 mod evaluation;
 mod fault;
 mod file_edit;
+mod layout;
 mod namespaces;
 mod neighbours;
 mod node_list;
@@ -101,6 +102,7 @@ pub use distribution::Sample;
 pub use evaluation::Evaluation;
 pub use fault::Fault;
 pub use file_edit::EditError;
+pub use layout::SizedKeyspace;
 pub use objective::objective_value;
 pub use parallel::Progress;
 pub use picks::{Pick, PickLabel};
@@ -115,6 +117,7 @@ pub use search_space::{SearchSpace, score};
 pub use spread::Spread;
 pub use successive_halving::SearchError;
 pub use trial::{Conditions, Trial, build_load, run_trial};
+pub use verdict::table::VerdictTable;
 
 /// An example scenario: five regions, and the loss of the largest.
 pub const EXAMPLE: &str = include_str!("example.toml");

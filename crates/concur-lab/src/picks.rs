@@ -4,7 +4,7 @@ use crate::candidate_result::{CandidateResult, mean_of, tie_margin_ms};
 use crate::choice::{is_latency, is_noticeable, simplicity};
 use crate::comparison::Comparison;
 use crate::namespaces::etcd_namespace;
-use crate::objective::{convert_score, objective_value};
+use crate::objective::{convert_score, format_objective, objective_value};
 use crate::placements::RankedCandidate;
 use crate::result::Recommendation;
 use crate::search_space::SearchSpace;
@@ -18,7 +18,7 @@ use serde::Serialize;
 pub struct Pick {
     /// The respects in which it is best. Each label belongs to exactly one pick.
     pub labels: Vec<PickLabel>,
-    /// The rank of its [row](crate::ResultRow). `None` for the simplest candidate without its observers, which has no row.
+    /// The rank of its [row](crate::ResultRow). `None` for a system without a row, such as the simplest without its observers.
     pub rank: Option<usize>,
     /// The system and its latencies.
     pub system: Recommendation,
@@ -64,6 +64,11 @@ impl PickLabel {
 impl<'s> Comparison<'s> {
     /// The recommended, the simplest, the fastest and the cheapest system of the default namespace, in that order and each only once.
     pub fn picks(&self) -> Vec<Pick> {
+        self.picked_results().into_iter().map(|(result, labels)| self.pick(result, labels)).collect()
+    }
+
+    /// The result and the labels of each of the [`picks`](Self::picks).
+    pub(crate) fn picked_results(&self) -> Vec<(&CandidateResult, Vec<PickLabel>)> {
         let simplest = self.without_observers.as_ref().map_or_else(|| self.simplest(), |(_, result)| result);
         let fastest = self.fastest();
         let cheapest = self.cheapest([self.best(), simplest, fastest]);
@@ -75,7 +80,7 @@ impl<'s> Comparison<'s> {
                 None => picks.push((result, vec![label])),
             }
         }
-        picks.into_iter().map(|(result, labels)| self.pick(result, labels)).collect()
+        picks
     }
 
     /// The simplest of the `standings`, with its observers.
@@ -83,12 +88,28 @@ impl<'s> Comparison<'s> {
         self.feasible_results().min_by_key(|result| simplicity(&result.ranked.candidate)).unwrap_or(self.best())
     }
 
-    pub(crate) fn fastest(&self) -> &CandidateResult {
+    /// The fastest of the systems that meet the constraints, including those that the verdict names beside the `standings`.
+    fn fastest(&self) -> &CandidateResult {
+        let today = self.baseline.iter().filter(|today| today.unmet_constraint().is_none()).map(|today| &today.result);
+        let alternatives = self.within_named_regions.iter().chain(&self.without_observers).map(|(_, result)| result);
+        let results = self.feasible_results().chain(alternatives).chain(today);
+        let fastest = results.min_by(|a, b| self.healthy_time(a).total_cmp(&self.healthy_time(b))).unwrap_or(self.best());
+
         let objective = self.space.speed_objective();
-        let time = |result: &CandidateResult| convert_score(objective, objective_value(objective, &result.now));
-        let fastest = self.feasible_results().min_by(|a, b| time(a).total_cmp(&time(b))).unwrap_or(self.best());
-        let is_tie = time(self.best()) <= time(fastest) + tie_margin_ms(time(fastest));
+        let shown_value = |result: &CandidateResult| format_objective(objective, objective_value(objective, &result.now));
+        if shown_value(fastest) == shown_value(self.best()) { self.best() } else { fastest }
+    }
+
+    /// The fastest system, or the recommendation if the difference is too small to need an explanation.
+    pub(crate) fn clearly_fastest(&self) -> &CandidateResult {
+        let fastest = self.fastest();
+        let is_tie = self.healthy_time(self.best()) <= self.healthy_time(fastest) + tie_margin_ms(self.healthy_time(fastest));
         if is_tie { self.best() } else { fastest }
+    }
+
+    fn healthy_time(&self, result: &CandidateResult) -> f64 {
+        let objective = self.space.speed_objective();
+        convert_score(objective, objective_value(objective, &result.now))
     }
 
     /// The `standings` that meet `p99_max`.

@@ -1,6 +1,7 @@
 //! The report: the verdict, and the figures that support it.
 
 mod failures;
+mod gains;
 mod inputs;
 mod labels;
 mod latencies;
@@ -13,9 +14,13 @@ pub use needs::needs_figure;
 
 use crate::captioned::Captioned;
 use crate::comparison::Comparison;
+use crate::curve::Axis;
 use crate::requirements::Requirements;
+use crate::search_result::SearchResult;
 use crate::successive_halving::SearchError;
-use concur_viz::{Annotated, Inputs, Listing, Page, Picture, Section};
+use crate::text::join_list;
+use concur_core::internal::pluralise;
+use concur_viz::{Annotated, Inputs, Listing, Page, Picture, Section, TextTable};
 
 /// Builds one figure of a comparison.
 type FigureBuilder = fn(&Comparison<'_>) -> Result<Box<dyn Picture>, SearchError>;
@@ -24,7 +29,7 @@ type FigureBuilder = fn(&Comparison<'_>) -> Result<Box<dyn Picture>, SearchError
 pub const FIGURES: &[(&str, FigureBuilder)] = &{
     let [pareto_front, crossovers, region_latencies, tail_latency, fault, load_curve, sequence_diagram, replicas, losses, levels] =
         PICTURES;
-    let map: (&str, FigureBuilder) = ("map", |comparison| Ok(Box::new(comparison.namespace_maps())));
+    let map: (&str, FigureBuilder) = ("map", |comparison| Ok(Box::new(comparison.with_colours(comparison.namespace_maps()))));
     let scenario: (&str, FigureBuilder) = ("scenario", |comparison| Ok(Box::new(comparison.inputs())));
     let round_trips: (&str, FigureBuilder) = ("round-trips", |comparison| Ok(Box::new(comparison.round_trips())));
     [
@@ -49,7 +54,7 @@ pub const FIGURES: &[(&str, FigureBuilder)] = &{
 /// Ten of the [`FIGURES`], for programs that rely on the length of this array.
 #[doc(hidden)]
 pub const PICTURES: [(&str, FigureBuilder); 10] = [
-    ("front", |comparison| Ok(Box::new(comparison.pareto_front()))),
+    ("front", |comparison| Ok(Box::new(comparison.with_colours(comparison.pareto_front())))),
     ("flip", |comparison| Ok(Box::new(comparison.crossover_figure()))),
     ("who-pays", |comparison| Ok(Box::new(comparison.with_placements(comparison.region_latencies(), "")))),
     ("tail", |comparison| Ok(Box::new(comparison.tail_figure()))),
@@ -58,8 +63,10 @@ pub const PICTURES: [(&str, FigureBuilder); 10] = [
     ("lanes", |comparison| {
         Ok(Box::new(Annotated { picture: comparison.sequence_diagram()?, note: "This is only the delay between replicas.".into() }))
     }),
-    ("replicas", |comparison| Ok(Box::new(Annotated { picture: comparison.replica_count_curve(), note: comparison.replicas_note() }))),
-    ("losses", |comparison| Ok(Box::new(comparison.with_placements(comparison.loss_matrix(), "")))),
+    ("replicas", |comparison| {
+        Ok(Box::new(comparison.with_colours(Annotated { picture: comparison.replica_count_curve(), note: comparison.replicas_note() })))
+    }),
+    ("losses", |comparison| Ok(Box::new(comparison.with_placements(comparison.loss_matrix(), comparison.losses_note())))),
     ("levels", |comparison| {
         Ok(Box::new(Annotated { picture: comparison.read_levels()?, note: comparison.observers_note().unwrap_or_default() }))
     }),
@@ -68,7 +75,7 @@ pub const PICTURES: [(&str, FigureBuilder); 10] = [
 /// The chapters of the report. Each has the names of its figures, and of those that the reader expands on demand.
 const CHAPTERS: [(&str, &[&str], &[&str]); 7] = [
     ("Placement", &["map"], &["replicas"]),
-    ("Latency", &["why", "who-pays", "tail"], &["levels", "lanes"]),
+    ("Latency", &["picks", "why", "who-pays", "tail"], &["levels", "lanes"]),
     ("Failures", &["fault", "losses"], &[]),
     ("Load", &["knee", "flip"], &[]),
     ("Alternatives", &[], &["front", "needs"]),
@@ -80,7 +87,7 @@ const CHAPTERS: [(&str, &[&str], &[&str]); 7] = [
 type NamedFigures = Vec<(&'static str, Box<dyn Picture>)>;
 
 impl Comparison<'_> {
-    /// The report. Its headline and its maps cover the declared namespaces; the other figures are those of the default one.
+    /// The report. Its table and its maps cover the namespaces; the other figures are those of the default one.
     ///
     /// # Errors
     ///
@@ -101,27 +108,30 @@ impl Comparison<'_> {
     /// The [`report`](Self::report), for a caller that has already built the [`figures`](Self::figures).
     pub fn report_with(&self, title: &str, mut figures: NamedFigures) -> Page {
         figures.retain(|(name, _)| self.is_informative(name));
+        if self.picked_results().len() > 1 {
+            figures.push(("picks", Box::new(Captioned { answer: String::new(), ..Captioned::new(self.picks_table()) })));
+        }
         figures.push(("notes", Box::new(self.notes_figure())));
         figures.extend(self.change_commands().map(|listing| ("commands", Box::new(listing) as Box<dyn Picture>)));
 
-        let contenders = Vec::from_iter(self.contender_results().into_iter().map(|result| self.label(result)));
-        let overview = self.answers().into_iter().map(|answer| (answer.question.into(), answer.answer)).collect();
+        let names = Vec::from_iter(self.drawn_results().into_iter().map(|result| self.label(result)));
+        let result = self.result();
+        let table = TextTable::new(result.table.columns.clone(), result.table.rows.clone(), &result.table.total);
         // The first name of a page gets the solid line.
-        let opening = Captioned { overview, names: contenders.clone(), ..Captioned::new(self.picks_table()) };
+        let opening = Captioned {
+            question: "What should I run?".into(),
+            footnotes: result.table.notes.clone(),
+            overview: result.explanations(),
+            names: names.clone(),
+            ..Captioned::new(table)
+        };
         let mut sections: Vec<Section> = vec![opening.into()];
-        sections.extend(arrange_chapters(figures, &self.placement_footnotes(&contenders)));
+        sections.extend(arrange_chapters(figures, &self.placement_footnotes(&names)));
 
-        let mut headline = self.headline().into_iter();
-        let recommendation = headline.next().unwrap_or_default();
-        let (verdict, tolerance) = recommendation.split_at(recommendation.find(". ").map_or(recommendation.len(), |end| end + 1));
-        // The first declared namespace joins the headline, and the others follow it.
-        let verdict = headline.next().map_or(verdict.into(), |namespace| format!("{verdict} {namespace}"));
-        let reason = format!("{tolerance} {}", self.reason()).trim().to_owned();
-        let summary = headline.chain([reason]).chain(self.warnings()).filter(|text| !text.is_empty()).collect();
         Page {
             title: title.into(),
-            verdict,
-            summary,
+            verdict: self.report_heading(&result),
+            summary: Vec::new(),
             run: Vec::from_iter((!self.commands().is_empty()).then(|| "concur serve --config system.toml".into())),
             sections,
             made: vec![
@@ -133,12 +143,26 @@ impl Comparison<'_> {
         }
     }
 
+    /// A sentence such as "Run EPaxos and Raft on 5 nodes."
+    fn report_heading(&self, result: &SearchResult) -> String {
+        if result.commands.is_empty() {
+            return "Keep today's system.".into();
+        }
+        let mut protocols = Vec::from_iter(self.namespace_results().map(|(_, result)| result.ranked.candidate.strategy.0.traits.title));
+        protocols.sort_unstable();
+        protocols.dedup();
+        format!("Run {} on {}.", join_list(protocols, "and"), pluralise(result.cost.node_count, "node"))
+    }
+
     /// Whether a figure has anything to say about this scenario.
     fn is_informative(&self, figure: &str) -> bool {
         match figure {
             "why" => self.simpler_system().is_some(),
-            "knee" => !self.load_curve().lines.is_empty(),
-            "flip" => self.first_crossover().lines.len() > 1,
+            "knee" => self.curves.iter().any(|curve| curve.axis == Axis::Load),
+            "flip" => {
+                let has_curve = self.curves.iter().any(|curve| curve.axis == Axis::Conflicts);
+                !self.flips.is_empty() || (has_curve && self.drawn_results().len() > 1)
+            }
             "needs" => Requirements::of(self.space.scenario).iter().any(|namespace| !namespace.needs.is_empty()),
             _ => true,
         }
@@ -146,7 +170,8 @@ impl Comparison<'_> {
 
     /// The parts of the verdict that no figure shows.
     fn notes_figure(&self) -> Captioned {
-        let mut entries = Vec::from_iter(self.notes().into_iter().map(|(topic, note)| (topic.into(), note)));
+        let mut entries = Vec::from_iter(self.answers().into_iter().map(|answer| (answer.question.into(), answer.answer)));
+        entries.extend(self.notes().into_iter().map(|(topic, note)| (topic.into(), note)));
         entries.extend(self.cluster_notes().into_iter().map(|note| ("cluster.toml".into(), note)));
         let question = "What does it cost, and how is it set up?".into();
         Captioned { question, answer: String::new(), ..Captioned::new(Inputs { entries }) }
@@ -172,7 +197,11 @@ fn arrange_chapters(mut figures: NamedFigures, placements: &[String]) -> Vec<Sec
             let Some(index) = figures.iter().position(|(other, _)| other == name) else { continue };
             let picture = Captioned::from_box(figures.swap_remove(index).1);
             let mut figure = Captioned { chapter: chapter.take(), is_collapsed: collapsed.contains(name), ..picture };
-            // The table at the top describes the systems of `why`.
+            if *name == "map" {
+                // The verdict's table, just above it, lists the regions.
+                figure.answer.clear();
+            }
+            // The table of picks describes the systems of `why`.
             figure.footnotes.retain(|footnote| *name != "why" && !stated_placements.contains(footnote));
             if !figure.is_collapsed {
                 stated_placements.extend(figure.footnotes.iter().filter(|footnote| placements.contains(footnote)).cloned());

@@ -3,6 +3,7 @@
 use crate::namespaces::namespace_workload;
 use crate::search_space::DEFAULT_NAMESPACE;
 use crate::text::join_list;
+use crate::verdict::subjects::SUBJECT;
 use concur::{Api, NamespaceKind, Need, Regulation, Scenario, Workload, WriteMethod};
 use serde::Serialize;
 
@@ -21,6 +22,9 @@ pub struct Requirements {
     /// Its needs, which [`demonstrate`](crate::demonstrate) takes.
     #[serde(skip)]
     pub needs: Vec<Need>,
+    /// `consistency` with a placeholder for the namespace.
+    #[serde(skip)]
+    pub(crate) consistency_template: String,
 }
 
 impl Requirements {
@@ -28,7 +32,8 @@ impl Requirements {
     pub fn of(scenario: &Scenario) -> Vec<Self> {
         let describe = |name: &str, workload: Workload, jurisdiction: &str| Self {
             namespace: name.into(),
-            consistency: describe_consistency(name, &workload),
+            consistency: describe_consistency(&format!("`{name}`"), &workload),
+            consistency_template: describe_consistency(SUBJECT, &workload),
             residency: describe_residency(name, jurisdiction, scenario.regulations.get(name)),
             is_stated: !workload.needs.is_empty() || scenario.regulations.contains_key(name),
             needs: workload.needs,
@@ -44,11 +49,11 @@ impl Requirements {
     }
 }
 
-fn describe_consistency(namespace: &str, workload: &Workload) -> String {
+fn describe_consistency(subject: &str, workload: &Workload) -> String {
     let (needs, level) = (&workload.needs, workload.read_level());
     let is_tree = workload.api == Some(Api::ZooKeeper);
     let writes = match needs.iter().map(|need| need.write_method()).max() {
-        None => return format!("Clients of `{namespace}` read at `{level}`; state your `needs` to get the cheapest sufficient level."),
+        None => return format!("Clients of {subject} read at `{level}`; state your `needs` to get the cheapest sufficient level."),
         Some(WriteMethod::Put) if is_tree => "plain `setData`",
         Some(WriteMethod::Transaction) if is_tree => "`multi`",
         Some(_) if is_tree => "`multi` or `setData`, passing the version that was read",
@@ -64,9 +69,9 @@ fn describe_consistency(namespace: &str, workload: &Workload) -> String {
     let reads = match workload.api {
         Some(Api::ZooKeeper) if needs.iter().all(|need| need.allows(concur::Freshness::Causal)) => "the tree without `sync`".into(),
         Some(Api::ZooKeeper) => "the tree after a `sync`".into(),
-        Some(Api::Etcd) if cheapest.uses_token() => format!("`{namespace}` at `{cheapest}` (metadata `concur-level` and `concur-token`)"),
-        Some(Api::Etcd) if cheapest != concur::Freshness::Strong => format!("`{namespace}` at `{cheapest}` (metadata `concur-level`)"),
-        _ => format!("`{namespace}` at `{cheapest}`"),
+        Some(Api::Etcd) if cheapest.uses_token() => format!("{subject} at `{cheapest}` (metadata `concur-level` and `concur-token`)"),
+        Some(Api::Etcd) if cheapest != concur::Freshness::Strong => format!("{subject} at `{cheapest}` (metadata `concur-level`)"),
+        _ => format!("{subject} at `{cheapest}`"),
     };
     format!("For {phrases}, read {reads}{grouping} and write with {writes}{remark}.")
 }

@@ -4,14 +4,19 @@ use crate::commands::ClusterCommands;
 use crate::cost::MonthlyCost;
 use crate::curve::Crossover;
 use crate::departures::Departure;
+use crate::layout::SizedKeyspace;
 use crate::picks::Pick;
 use crate::result::{Answer, BaselineGain, Recommendation, RecommendedTimeouts, ResultRow};
+use crate::search_space::DEFAULT_NAMESPACE;
+use crate::verdict::table::VerdictTable;
 use serde::Serialize;
 
 /// The result of a search. It borrows nothing.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct SearchResult {
+    /// The verdict as a table, with a row for each namespace.
+    pub table: VerdictTable,
     /// What to run: for the default namespace, and then for each one that the scenario declares.
     pub headline: Vec<String>,
     /// Why the default namespace gets this system.
@@ -28,6 +33,10 @@ pub struct SearchResult {
     pub verdict: Vec<String>,
     /// The recommendation for each namespace, the default one first.
     pub recommendations: Vec<Recommendation>,
+    /// The keyspaces that take the loads which one namespace cannot carry.
+    pub keyspaces: Vec<SizedKeyspace>,
+    /// What other layouts would gain and cost. The lab has not chosen them.
+    pub suggestions: Vec<String>,
     /// The confirmed crossovers of the default namespace.
     pub crossovers: Vec<Crossover>,
     /// The simulated candidates of the default namespace.
@@ -58,4 +67,15 @@ pub struct SearchResult {
     pub within_named_regions: Option<Recommendation>,
     /// A better default namespace in other regions, if the scenario keeps its own, as one with members or links does.
     pub with_other_regions: Option<Recommendation>,
+}
+
+impl SearchResult {
+    /// The prose that follows the [`table`](Self::table), each paragraph with its label: the reason, the warnings and the suggestions.
+    pub fn explanations(&self) -> Vec<(String, String)> {
+        let label = if self.recommendations.len() > 1 { format!("Why, for `{DEFAULT_NAMESPACE}`") } else { "Why".into() };
+        let mut explanations = Vec::from_iter((!self.reason.is_empty()).then(|| (label, self.reason.clone())));
+        explanations.extend(self.warnings.iter().map(|warning| ("Warning".into(), warning.clone())));
+        explanations.extend(self.suggestions.iter().map(|suggestion| ("Option".into(), suggestion.clone())));
+        explanations
+    }
 }

@@ -5,6 +5,7 @@ use crate::choice::is_noticeable;
 use crate::downscale::shared_service_time_s;
 use crate::objective::{convert_score, format_objective, objective_noun, objective_value};
 use crate::search_space::SearchSpace;
+use crate::verdict::subjects::SUBJECT;
 use concur::Objective;
 
 /// From this utilisation of the scarcest resource, a system counts as near saturation.
@@ -45,17 +46,17 @@ pub(crate) fn is_near_saturation(space: &SearchSpace<'_>, result: &CandidateResu
 /// The spread of a result that is near saturation, or whose seeds differ noticeably for another reason.
 pub(crate) fn spread_sentence(space: &SearchSpace<'_>, result: &CandidateResult) -> Option<String> {
     let (objective, is_saturated) = (space.speed_objective(), is_near_saturation(space, result));
-    let (namespace, noun) = (&space.namespace, objective_noun(objective));
+    let noun = objective_noun(objective);
     let Some(Spread { min, max, seeds }) = Spread::of(space, result) else {
-        return is_saturated.then(|| format!("Near saturation, results vary between seeds, and `{namespace}` ran with only one."));
+        return is_saturated.then(|| format!("Near saturation, results vary between seeds, and {SUBJECT} ran with only one."));
     };
 
     let [low, high] = [min, max].map(|value| format_objective(objective, value));
     let range = if low == high { format!("is {low} with each of") } else { format!("ranges from {low} to {high} over") };
     if is_saturated {
-        return Some(format!("Near saturation, the {noun} of `{namespace}` {range} {seeds} seeds."));
+        return Some(format!("Near saturation, the {noun} of {SUBJECT} {range} {seeds} seeds."));
     }
     // The seeds must differ by the model's error on either side of their middle.
     let is_wide = is_noticeable(objective, convert_score(objective, min) / (1.0 - MODEL_ERROR), convert_score(objective, max));
-    is_wide.then(|| format!("The {noun} of `{namespace}` {range} {seeds} seeds."))
+    is_wide.then(|| format!("The {noun} of {SUBJECT} {range} {seeds} seeds."))
 }

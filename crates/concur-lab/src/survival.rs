@@ -4,9 +4,11 @@
 //! voters in each of two regions, and predicts its healthy latency. The tie-break after the loss of a region is not simulated.
 
 use crate::candidate::Candidate;
+use crate::client_places::{provider, public_regions};
 use crate::placements::EITHER_REGION_ADVICE;
 use crate::result::Recommendation;
 use crate::search_space::SearchSpace;
+use crate::verdict::subjects::SUBJECT;
 use concur::{Namespace, Quorums, System};
 use concur_directory::Survival;
 
@@ -36,6 +38,20 @@ impl SearchSpace<'_> {
     pub(crate) fn may_need_either_region(&self) -> bool {
         let region_count = self.region_groups.len();
         region_count == 2 || (region_count == 1 && !self.jurisdiction.is_empty())
+    }
+
+    /// The country of all clients, if the provider has exactly two regions there, as AWS has in Japan.
+    pub(crate) fn country_with_two_regions(&self) -> Option<&'static str> {
+        let country = self.country(self.clients.first()?.0)?;
+        let has_all_clients = self.clients.iter().all(|&(place, _)| self.country(place) == Some(country));
+        let region_count = public_regions(provider(self.scenario)).filter(|region| region.country == country).count();
+        (has_all_clients && region_count == 2).then_some(country)
+    }
+
+    /// The country of a cloud region, a zone or a city.
+    pub(crate) fn country(&self, place: usize) -> Option<&'static str> {
+        let of_city = || concur::places::find(&self.places.names[place]).map(|city| city.country);
+        self.places.cloud_region(place).map(|region| region.country).or_else(of_city)
     }
 
     /// The places whose loss alone stops a candidate.
@@ -89,7 +105,7 @@ pub(crate) fn unmet_survival_warning(space: &SearchSpace<'_>, recommendation: &R
         (Survival::Zone, Survival::Node) => "To keep it, list three zones as `regions` under `[candidates]`".into(),
         _ => return None,
     };
-    Some(format!("`{name}` does not get its `survive = \"{}\"`, and cluster.toml omits the key. {remedy}.", survive.name()))
+    Some(format!("{SUBJECT} does not get its `survive = \"{}\"`, and cluster.toml omits the key. {remedy}.", survive.name()))
 }
 
 /// What the user must do so that voters in one region survive the loss of a zone, if the recommendation does not name their zones.

@@ -4,8 +4,11 @@ mod alternatives;
 mod answers;
 mod headline;
 mod reason;
+pub(crate) mod subjects;
+pub(crate) mod table;
 mod tradeoffs;
 
+use crate::candidate::Candidate;
 use crate::candidate_result::{CandidateResult, MODEL_ERROR, choose_result};
 use crate::choice::tolerance_of_majorities;
 use crate::comparison::Comparison;
@@ -18,14 +21,16 @@ use crate::text::{capitalise, contrast_values, format_approximate, format_latenc
 use crate::volume_choice::VolumeChoice;
 use concur::{Execution, Fanout, Member, Objective, Order, RoundTripSource};
 use concur_core::internal::pluralise;
+use subjects::{SUBJECT, merge_sentences};
 
 /// The most regions that a sentence lists as estimated.
 const ESTIMATES_LISTED_MAX: usize = 4;
 
-impl Comparison<'_> {
+impl<'s> Comparison<'s> {
     /// The owned summary, which implements `Serialize`.
     pub fn result(&self) -> SearchResult {
         SearchResult {
+            table: self.table(),
             headline: self.headline(),
             reason: self.reason(),
             warnings: self.warnings(),
@@ -34,6 +39,8 @@ impl Comparison<'_> {
             answers: self.answers(),
             verdict: self.verdict(),
             recommendations: self.recommendations(),
+            keyspaces: self.keyspaces(),
+            suggestions: self.suggestions(),
             crossovers: self.flips.clone(),
             rows: self.rows(),
             candidates: self.seen,
@@ -57,6 +64,7 @@ impl Comparison<'_> {
         let mut verdict = Vec::from_iter(self.baseline_sentence());
         verdict.extend(self.warnings());
         verdict.push(self.recommendation_sentence(&self.recommendations()));
+        verdict.extend(self.keyspace_note());
         verdict.extend(self.paragraphs().into_iter().map(|(_, text)| text));
         verdict
     }
@@ -65,15 +73,36 @@ impl Comparison<'_> {
     /// [reason](Self::reason), the [warnings](Self::warnings), the [answers](Self::answers) and the figures.
     pub fn notes(&self) -> Vec<(&'static str, String)> {
         let mut notes = Vec::from_iter(self.paragraphs().into_iter().filter_map(|(topic, text)| Some((topic?, text))));
-        for (assignment, recommendation) in self.assignments.iter().zip(&self.recommendations()[1..]) {
-            let settings = namespace_settings(&assignment.space, &assignment.result, recommendation);
-            if !recommendation.is_declared {
-                notes.push(("Namespace", namespace_sentence(&assignment.space, &assignment.result, recommendation)));
-            } else if !settings.is_empty() {
-                notes.push(("Namespace", format!("`{}`:{settings}", recommendation.namespace)));
-            }
-        }
+        let recommendations = self.recommendations();
+        let settings = self.assignments.iter().zip(&recommendations[1..]).filter_map(|(other, recommendation)| {
+            let settings = namespace_settings(&other.space, &other.result, recommendation);
+            (!settings.is_empty()).then(|| (other.space.namespace.as_str(), format!("{SUBJECT}:{settings}")))
+        });
+        notes.extend(merge_sentences(settings, recommendations.len()).into_iter().map(|text| ("Namespace", text)));
         notes
+    }
+
+    /// The space and the chosen candidate of each namespace, the default one first.
+    pub(crate) fn namespace_results(&self) -> impl Iterator<Item = (&SearchSpace<'s>, &CandidateResult)> {
+        let others = self.assignments.iter().map(|assignment| (&assignment.space, &assignment.result));
+        std::iter::once((&self.space, self.best())).chain(others)
+    }
+
+    /// The sentences of all namespaces, [merged](merge_sentences) where they are equal.
+    pub(crate) fn merge_for_namespaces<I: IntoIterator<Item = String>>(
+        &self,
+        sentences_of: impl Fn(&SearchSpace<'s>, &CandidateResult) -> I,
+    ) -> Vec<String> {
+        let mut sentences = Vec::new();
+        for (space, result) in self.namespace_results() {
+            sentences.extend(sentences_of(space, result).into_iter().map(|sentence| (space.namespace.as_str(), sentence)));
+        }
+        merge_sentences(sentences, self.assignments.len() + 1)
+    }
+
+    /// Whether the lab chose a region that the scenario does not name: a neighbour, or the host for a city or a country.
+    pub(crate) fn is_unnamed(&self, region: usize) -> bool {
+        self.space.scenario.region_names().all(|name| self.space.places.find(name) != Some(region))
     }
 
     /// The verdict after its recommendation. A paragraph has a topic if it is one of the [notes](Self::notes).
@@ -138,22 +167,8 @@ impl Comparison<'_> {
     pub(crate) fn recommendation_sentence(&self, recommendations: &[Recommendation]) -> String {
         let has_same_regions = recommendations.iter().all(|other| other.regions == recommendations[0].regions);
         let subject = if has_same_regions { "It" } else { "The default namespace" };
-        let candidate = &self.best().ranked.candidate;
-        let tolerance_phrase = match candidate.quorum_system().tolerated_failures() {
-            0 => "tolerates no failed replica".into(),
-            _ if self.space.depends_on_a_region(candidate)
-                && (self.space.needs_only_zones() || candidate.critical_regions().is_empty()) =>
-            {
-                "survives the loss of any one availability zone, but not that of a whole region".into()
-            }
-            count if !candidate.critical_regions().is_empty() => format!("tolerates {}", pluralise(count, "failed replica")),
-            count if self.space.goals.regions_lost > 1 => {
-                format!("survives the loss of any {} regions, or of any {count} replicas", self.space.goals.regions_lost)
-            }
-            1 => "survives the loss of any one region".into(),
-            count => format!("survives the loss of any one region, or of any {count} replicas"),
-        };
-        format!("Run {}. {subject} {tolerance_phrase}.", system_phrase(&self.space, self.best()))
+        let tolerance = tolerance_phrase(&self.space, &self.best().ranked.candidate);
+        format!("Run {}. {subject} {tolerance}.", system_phrase(&self.space, self.best()))
     }
 
     fn latency_sentences(&self, recommendation: &Recommendation) -> String {
@@ -210,7 +225,8 @@ impl Comparison<'_> {
                 )
             }
         };
-        (added_count > 0).then(|| format!("The cluster has {node_count} nodes, {added_count} of them for other namespaces. In system.toml those observe `default` without voting.{effect}"))
+        let subject = if self.sized_keyspaces.is_empty() { "The cluster" } else { "Without its shards, the cluster" };
+        (added_count > 0).then(|| format!("{subject} has {node_count} nodes, {added_count} of them for other namespaces. In system.toml those observe `default` without voting.{effect}"))
     }
 
     fn timeouts(&self) -> RecommendedTimeouts {
@@ -312,6 +328,30 @@ fn system_phrase(space: &SearchSpace<'_>, result: &CandidateResult) -> String {
     format!("{} {}", candidate.strategy.0.traits.title, space.describe_placement(candidate))
 }
 
+/// A predicate such as "survives the loss of any one region".
+fn tolerance_phrase(space: &SearchSpace<'_>, candidate: &Candidate) -> String {
+    match candidate.quorum_system().tolerated_failures() {
+        _ if space.survives_either_region => "survives the loss of either region, after a pause for the tie-break".into(),
+        0 => "tolerates no failed replica".into(),
+        _ if space.depends_on_a_region(candidate) && (space.needs_only_zones() || candidate.critical_regions().is_empty()) => {
+            "survives the loss of any one availability zone, but not that of a whole region".into()
+        }
+        count if !candidate.critical_regions().is_empty() => format!("tolerates {}", pluralise(count, "failed replica")),
+        count if space.goals.regions_lost > 1 => {
+            format!("survives the loss of any {} regions, or of any {count} replicas", space.goals.regions_lost)
+        }
+        1 => "survives the loss of any one region".into(),
+        count => format!("survives the loss of any one region, or of any {count} replicas"),
+    }
+}
+
+/// Advice for the voters that share a region, unless the scenario names their zones.
+fn crowded_regions_sentence(space: &SearchSpace<'_>, candidate: &Candidate) -> Option<String> {
+    let crowded = candidate.replicas.chunk_by(PartialEq::eq).filter(|group| group.len() > 1 && !space.is_zone(group[0]));
+    let names = space.places.join_names(&Vec::from_iter(crowded.map(|group| group[0])), "and");
+    (!names.is_empty()).then(|| format!("Spread the replicas in {names} over separate availability zones."))
+}
+
 /// A phrase such as "writes take 75 ms (median) and 188 ms (p99)".
 fn latency_phrase(recommendation: &Recommendation) -> String {
     let phrase = |(kind, summary): (&str, Option<LatencySummary>)| {
@@ -334,17 +374,8 @@ fn slowest_region_phrase(recommendation: &Recommendation) -> Option<String> {
 
 /// The effects of a namespace's zones, observers, execution, volume and quorums, where they are not the defaults.
 fn setting_sentences(space: &SearchSpace<'_>, result: &CandidateResult) -> Vec<String> {
-    let (candidate, mut sentences) = (&result.ranked.candidate, Vec::new());
-    let crowded_regions: Vec<usize> = candidate
-        .replicas
-        .chunk_by(PartialEq::eq)
-        .filter(|group| group.len() > 1 && !space.is_zone(group[0]))
-        .map(|group| group[0])
-        .collect();
-    if !crowded_regions.is_empty() {
-        sentences
-            .push(format!("Spread the replicas in {} over separate availability zones.", space.places.join_names(&crowded_regions, "and")));
-    }
+    let candidate = &result.ranked.candidate;
+    let mut sentences = Vec::from_iter(crowded_regions_sentence(space, candidate));
     let farthest_ms =
         space.observers(candidate).into_iter().map(|region| space.nearest_replica(&candidate.replicas, &[], region).0).reduce(f64::max);
     if let Some(farthest_ms) =
@@ -392,7 +423,7 @@ fn setting_sentences(space: &SearchSpace<'_>, result: &CandidateResult) -> Vec<S
 fn namespace_sentence(space: &SearchSpace<'_>, result: &CandidateResult, recommendation: &Recommendation) -> String {
     let (name, system, latencies) = (&recommendation.namespace, system_phrase(space, result), latency_phrase(recommendation));
     let text = match recommendation.serves_etcd_api {
-        true => format!("Clients of the etcd API, `concur put` among them, get the namespace `{name}`, with {system}: {latencies}."),
+        true => format!("With system.toml, etcd's clients and `concur put` get the namespace `{name}`, with {system}: {latencies}."),
         false => format!("For `{name}`, run {system}: {latencies}."),
     };
     text + &namespace_settings(space, result, recommendation)

@@ -1,31 +1,73 @@
 //! The verdict's warnings: the ways in which a recommendation defeats the scenario's purpose.
 
 use crate::candidate_result::CandidateResult;
+use crate::client_places::familiar_name;
 use crate::comparison::Comparison;
 use crate::curve::Metric;
+use crate::namespaces::has_listed_regions;
 use crate::neighbours::{NEIGHBOURHOOD_KM, partition};
 use crate::placements::EITHER_REGION_ADVICE;
 use crate::placements::rank_candidates;
 use crate::result::Recommendation;
-use crate::search_space::{DEFAULT_NAMESPACE, SearchSpace};
+use crate::search::keeps_regions;
+use crate::search_space::{SearchSpace, needs_third_site};
 use crate::spread::{SATURATION_UTILISATION, spread_sentence, utilisation};
 use crate::survival::unmet_survival_warning;
-use crate::text::{capitalise, format_latency, format_latency_difference, format_percent, to_ms};
+use crate::text::{format_latency, format_latency_difference, format_percent, to_ms};
+use crate::verdict::subjects::SUBJECT;
+use crate::verdict::table::stops_with_a_region;
 use concur::regions::{self, CloudRegion};
-use concur::{Api, Candidates, RoundTripSource, RoundTrips, Scenario, System};
+use concur::{Api, Candidates, Namespace, Quorums, RoundTripSource, RoundTrips, Scenario, System};
+use concur_core::internal::pluralise;
 use std::collections::BTreeMap;
 
 impl Comparison<'_> {
     /// The members that the recommendation replaces, the ways in which it defeats the scenario's purpose, and the spread of results near
     /// saturation.
     pub fn warnings(&self) -> Vec<String> {
-        let others = self.assignments.iter().map(|assignment| (&assignment.space, &assignment.result));
-        let groups = Vec::from_iter(std::iter::once((&self.space, self.best())).chain(others).zip(self.recommendations()));
+        let etcd_namespace = self.etcd_namespace();
+        let recommend = |space: &SearchSpace<'_>, result: &CandidateResult| Recommendation::new(space, result, &etcd_namespace);
 
-        // An unmet requirement comes first, because the screen shows only the first warnings.
-        let unmet_requirements = groups.iter().filter_map(|((space, _), recommendation)| unmet_survival_warning(space, recommendation));
-        let namespace_warnings = groups.iter().flat_map(|((space, result), recommendation)| warnings(space, result, recommendation));
-        unmet_requirements.chain(self.member_changes_sentence()).chain(namespace_warnings).chain(self.combined_load_warning()).collect()
+        let mut all = self.merge_for_namespaces(|space, result| unmet_survival_warning(space, &recommend(space, result)));
+        all.extend(self.member_changes_sentence());
+        let subject = if self.assignments.is_empty() { "the system" } else { SUBJECT };
+        all.extend(self.merge_for_namespaces(|space, result| {
+            warnings(space, result, &recommend(space, result)).into_iter().map(|warning| warning.replace(SUBJECT, subject))
+        }));
+        all.extend(self.lower_tolerance_warning());
+        all.extend(self.abroad_warning());
+        all.extend(self.combined_load_warning());
+        all
+    }
+
+    /// The failures that today's system survives, and the recommendation does not.
+    fn lower_tolerance_warning(&self) -> Option<String> {
+        let today = self.baseline.as_ref()?;
+        let [before, after] = [&today.result, self.best()].map(|result| result.ranked.candidate.quorum_system().tolerated_failures());
+
+        let mut sentences = Vec::new();
+        if after < before {
+            let failures = pluralise(before, "failed replica");
+            sentences.push(format!("Today's system tolerates {failures}, but the recommendation tolerates {after}."));
+            if self.space.stated_quorums.is_none_or(|quorums| quorums == Quorums::Majority) {
+                sentences.push(format!("To keep that, write `replicas = {}` under `[candidates]`.", 2 * before + 1));
+            }
+        }
+        if stops_with_a_region(&self.space, self.best()) && !stops_with_a_region(&today.space, &today.result) {
+            sentences.push("Today's system survives the loss of any one region, but the recommendation does not.".into());
+        }
+        (!sentences.is_empty()).then(|| sentences.join(" "))
+    }
+
+    /// A majority survives the loss of a region only with three, so the lab leaves a country that has two.
+    fn abroad_warning(&self) -> Option<String> {
+        let space = &self.space;
+        let country = unprotected_country(space)?;
+
+        let mut abroad = self.best().ranked.candidate.regions();
+        abroad.retain(|&region| self.is_unnamed(region) && space.country(region) != Some(country));
+        let names = space.places.join_names(&abroad, "and");
+        (!abroad.is_empty()).then(|| format!("All clients are in {country}, but data also lies in {names}. {}", domestic_advice(country)))
     }
 
     /// Each namespace is simulated by itself, so the sum of their loads is checked here.
@@ -38,7 +80,7 @@ impl Comparison<'_> {
         let total = others + utilisation(&self.space, self.best());
         (others > 0.0 && total > SATURATION_UTILISATION).then(|| {
             format!(
-                "Together the namespaces need about {} of a simulated machine. The latencies below are those of each one alone.",
+                "Together the namespaces need about {} of a simulated machine. The latencies are those of each one alone.",
                 format_percent(total)
             )
         })
@@ -46,18 +88,18 @@ impl Comparison<'_> {
 }
 
 /// The closed forms and the simulated load rank candidates by their consensus rounds, which local reads do not change.
-fn local_reads_warning(space: &SearchSpace<'_>, subject: &str) -> Option<String> {
+fn local_reads_warning(space: &SearchSpace<'_>) -> Option<String> {
     let namespace = space.scenario.system.namespaces.iter().find(|namespace| namespace.name == space.namespace)?;
     let wait = concur_directory::local_reads_wait(namespace.local_reads?);
     Some(format!(
-        "The latencies of {subject} leave out its `local_reads`, which make each write {} slower and most strong reads immediate. \
+        "The latencies of {SUBJECT} leave out its `local_reads`, which make each write {} slower and most strong reads immediate. \
          `concur config validate` predicts them with the setting.",
         format_latency(to_ms(wait))
     ))
 }
 
 /// A city's name selects the region of any provider that has one there, which its user may not expect.
-fn provider_warning(space: &SearchSpace<'_>, result: &CandidateResult, subject: &str) -> Option<String> {
+fn provider_warning(space: &SearchSpace<'_>, result: &CandidateResult) -> Option<String> {
     let mut regions_by_provider = BTreeMap::<&str, Vec<usize>>::new();
     for index in result.ranked.candidate.regions() {
         if let Some(region) = space.places.cloud_region(index) {
@@ -71,31 +113,30 @@ fn provider_warning(space: &SearchSpace<'_>, result: &CandidateResult, subject: 
 
     let describe = |(provider, regions): (&&str, &Vec<usize>)| format!("{} at {provider}", space.places.join_names(regions, "and"));
     let places = Vec::from_iter(regions_by_provider.iter().map(describe)).join("; ");
-    Some(format!("{} spans providers: {places}. To choose, list `regions` under `[candidates]`.", capitalise(subject)))
+    Some(format!("{SUBJECT} spans providers: {places}. To choose, list `regions` under `[candidates]`."))
 }
 
 /// The warnings for one namespace.
 fn warnings(space: &SearchSpace<'_>, result: &CandidateResult, recommendation: &Recommendation) -> Vec<String> {
     let candidate = &result.ranked.candidate;
-    let subject = if space.namespace == DEFAULT_NAMESPACE { "the system".into() } else { format!("`{}`", space.namespace) };
     let mut warnings = Vec::new();
     let critical_regions = space.critical_places(candidate);
     if !critical_regions.is_empty() && !space.needs_only_zones() {
         warnings.push(format!(
-            "Losing {} stops {subject}: {}",
+            "Losing {} stops {SUBJECT}: {}",
             space.places.join_names(&critical_regions, "or"),
             cause_and_remedy(space, result)
         ));
     }
     if space.survives_either_region {
-        warnings.push(format!("Only cluster.toml lets {subject} survive either region, because system.toml cannot have `survive`."));
+        warnings.push(format!("Only cluster.toml lets {SUBJECT} survive either region, because system.toml cannot have `survive`."));
     }
     for lost_regions in space
         .losses
         .iter()
         .filter(|lost_regions| !candidate.survives(lost_regions) && !lost_regions.iter().any(|region| critical_regions.contains(region)))
     {
-        warnings.push(format!("Losing {} together stops {subject}.", space.places.join_names(lost_regions, "and")));
+        warnings.push(format!("Losing {} together stops {SUBJECT}.", space.places.join_names(lost_regions, "and")));
     }
     let region = |region_index: usize| space.places.cloud_region(region_index);
     let are_neighbours = |a: usize, b: usize| region(a).zip(region(b)).is_some_and(|(a, b)| a.distance_km(b) < NEIGHBOURHOOD_KM);
@@ -108,13 +149,11 @@ fn warnings(space: &SearchSpace<'_>, result: &CandidateResult, recommendation: &
     };
     if let Some(area) = areas.find(|area| survives_region && stops_without(area)) {
         let names = space.places.join_names(&area, "and");
-        warnings.push(format!("One disaster can stop {subject}: {names} lie within {NEIGHBOURHOOD_KM} km. List them under `lose` in a `[[failure]]` to rule that out."));
+        warnings.push(format!("One disaster can stop {SUBJECT}: {names} lie within {NEIGHBOURHOOD_KM} km. List them under `lose` in a `[[failure]]` to rule that out."));
     }
     if let Some(goal_ms) = space.goals.write_latency.map(to_ms) {
-        let (idle_ms, goal_phrase) = (
-            space.slowest_write_ms(candidate),
-            format!("{} misses the write latency of {}", capitalise(&subject), format_latency(goal_ms)),
-        );
+        let (idle_ms, goal_phrase) =
+            (space.slowest_write_ms(candidate), format!("{SUBJECT} misses the write latency of {}", format_latency(goal_ms)));
         match recommendation.writes {
             _ if idle_ms > goal_ms => {
                 warnings.push(format!("{goal_phrase}: with these members, its slowest region needs {}.", format_latency(idle_ms)))
@@ -127,30 +166,37 @@ fn warnings(space: &SearchSpace<'_>, result: &CandidateResult, recommendation: &
     }
     let timeout_ms = to_ms(space.request_timeout(candidate));
     if result.quantile_ms(0.99) > timeout_ms {
-        warnings.push(format!("This workload overloads {subject}: its p99 exceeds the request timeout of {}.", format_latency(timeout_ms)));
+        warnings.push(format!("This workload overloads {SUBJECT}: its p99 exceeds the request timeout of {}.", format_latency(timeout_ms)));
     } else if let Some((fault, _)) =
         result.worst_fault().filter(|(_, trials)| !trials[0].samples.is_empty() && Metric::P99.of(trials) > timeout_ms)
     {
         warnings.push(format!(
-            "When {}, the p99 of {subject} exceeds the request timeout of {}.",
+            "When {}, the p99 of {SUBJECT} exceeds the request timeout of {}.",
             fault.describe(&space.places),
             format_latency(timeout_ms)
         ));
     }
     if space.workload.api == Some(Api::Etcd) && !recommendation.serves_etcd_api {
-        warnings.push(format!(
-            "Clients of the etcd API reach `{}` only with the metadata `concur-namespace`, or at its `etcd_port`.",
-            space.namespace
-        ));
+        warnings.push(format!("Clients of the etcd API reach {SUBJECT} only with the metadata `concur-namespace`, or at its `etcd_port`."));
     }
     warnings.extend(spread_sentence(space, result));
-    warnings.extend(local_reads_warning(space, &subject));
-    warnings.extend(provider_warning(space, result, &subject));
+    warnings.extend(local_reads_warning(space));
+    warnings.extend(provider_warning(space, result));
     warnings
 }
 
 fn cause_and_remedy(space: &SearchSpace<'_>, result: &CandidateResult) -> String {
-    match result.ranked.candidate.regions()[..] {
+    let regions = result.ranked.candidate.regions();
+    if let Some(country) = unprotected_country(space).filter(|_| regions.len() < 3) {
+        let cause = if regions.len() == 1 { "all its replicas are there" } else { "the other region is not a quorum" };
+        let ending = match space.scenario.candidates.regions.is_empty() && !keeps_regions(space.scenario) {
+            true => "If the data may go abroad, write `survive = \"region\"` under `[candidates]` instead.",
+            false => "List all three places as `regions` under `[candidates]`.",
+        };
+        return format!("{cause}. {} {ending}", domestic_advice(country));
+    }
+
+    match regions[..] {
         [_] if space.may_need_either_region() => {
             format!("all its replicas are there. To survive that with only two regions, {EITHER_REGION_ADVICE}.")
         }
@@ -161,7 +207,7 @@ fn cause_and_remedy(space: &SearchSpace<'_>, result: &CandidateResult) -> String
                     "With a voter in a third region, {region}, it would survive the loss of any one, at {} on the mean.",
                     format_latency_difference(cost_ms)
                 ),
-                None if !space.jurisdiction.is_empty() || has_listed_regions(space) => {
+                None if !space.jurisdiction.is_empty() || has_listed_regions(space.scenario, &space.namespace) => {
                     format!("To survive the loss of either within its rule, {EITHER_REGION_ADVICE}.")
                 }
                 None => format!("Add a third region under `[candidates]`. To keep the data in these two, {EITHER_REGION_ADVICE}."),
@@ -172,18 +218,32 @@ fn cause_and_remedy(space: &SearchSpace<'_>, result: &CandidateResult) -> String
     }
 }
 
-/// Whether a namespace's rule lists its regions, and so admits no other.
-fn has_listed_regions(space: &SearchSpace<'_>) -> bool {
-    space.scenario.system.namespaces.iter().any(|namespace| namespace.name == space.namespace && !namespace.regions.is_empty())
+/// The clients' country, if it has two regions and no namespace says yet where its data must lie.
+fn unprotected_country(space: &SearchSpace<'_>) -> Option<&'static str> {
+    let has_rule = |namespace: &Namespace| !namespace.jurisdiction.is_empty() || !namespace.regions.is_empty();
+    let is_decided = needs_third_site(space.scenario) || space.scenario.system.namespaces.iter().any(has_rule);
+    space.country_with_two_regions().filter(|_| !is_decided)
+}
+
+/// How to survive the loss of a region within a country that has only two.
+fn domestic_advice(country: &str) -> String {
+    format!(
+        "To keep data in {country} and survive the loss of either of its two regions, put it into a `[[namespace]]` with a `name`, \
+         `jurisdiction = \"{country}\"` and `survive = \"either-region\"`, and write `node_list = true` under `[system]`. That needs two \
+         nodes in each region, and one at a third site that holds none of its data."
+    )
 }
 
 /// The best third region of the same provider and jurisdiction, and by how many ms it changes the mean latency.
-fn best_third_region(space: &SearchSpace<'_>, result: &CandidateResult, used_regions: [usize; 2]) -> Option<(&'static str, f64)> {
+fn best_third_region(space: &SearchSpace<'_>, result: &CandidateResult, used_regions: [usize; 2]) -> Option<(String, f64)> {
     let (names, candidate, links) = (&space.places.names, &result.ranked.candidate, &space.scenario.system.links);
     let [first, second] = [regions::find(&names[used_regions[0]])?, regions::find(&names[used_regions[1]])?];
     let is_allowed = |region: &&CloudRegion| {
         let is_in_jurisdiction = space.jurisdiction.is_empty() || region.is_in(&space.jurisdiction);
-        partition(region) == partition(first) && ![first, second].contains(region) && is_in_jurisdiction && !has_listed_regions(space)
+        partition(region) == partition(first)
+            && ![first, second].contains(region)
+            && is_in_jurisdiction
+            && !has_listed_regions(space.scenario, &space.namespace)
     };
     let evaluate = |third: &'static CloudRegion| {
         let regions = [first.id, second.id, third.id].map(String::from).to_vec();
@@ -202,9 +262,16 @@ fn best_third_region(space: &SearchSpace<'_>, result: &CandidateResult, used_reg
         };
         let best = rank_candidates(&SearchSpace::new(&scenario).ok()?).0.into_iter().next()?;
         let is_estimate = matches!(RoundTrips::new(links).between(first.id, third.id)?.source, RoundTripSource::Estimated { .. });
-        Some((is_estimate, best, third.id))
+        Some((is_estimate, best, third))
     };
     let options = regions::all().iter().filter(is_allowed).filter_map(evaluate);
-    let (_, best, id) = options.min_by(|a, b| a.0.cmp(&b.0).then(a.1.score().total_cmp(&b.1.score())))?;
-    Some((id, best.now_ms - result.ranked.now_ms))
+    let (_, best, third) = options.min_by(|a, b| a.0.cmp(&b.0).then(a.1.score().total_cmp(&b.1.score())))?;
+
+    // The region is named as the rest of the verdict would name it.
+    let name = match space.places.find(third.id) {
+        Some(index) => names[index].clone(),
+        None if names[used_regions[0]] == first.id => third.id.into(),
+        None => familiar_name(third),
+    };
+    Some((name, best.now_ms - result.ranked.now_ms))
 }

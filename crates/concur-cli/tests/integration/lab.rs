@@ -54,7 +54,7 @@ fn lab_output_is_valid_and_deterministic() {
     let dir = write_scenario("found", SCENARIO);
     let (code, text) = code_and_output(&concur(&dir, &["lab", "shop.toml", "--seeds", "1"]));
     assert_eq!(code, Some(0), "{text}");
-    assert!(text.contains("Run ") && text.contains("(median) and") && text.contains("concur serve --config lab/system.toml"), "{text}");
+    assert!(text.starts_with("NAMESPACE") && text.contains("a month.") && text.contains("concur serve --config lab/system.toml"), "{text}");
     assert_eq!(text.matches("cargo run --release").count(), usize::from(env!("CONCUR_OPT_LEVEL") == "0"), "{text}");
     assert!(text.contains("Deploy it: concur init lab/cluster.toml --out prod --hosts virginia=HOST1,"), "{text}");
     for file in ["lab/system.toml", "lab/cluster.toml"] {
@@ -84,7 +84,7 @@ fn node_list_without_members_is_deployed_with_init() {
 }
 
 #[test]
-fn verdict_fits_one_screen_and_wide_output_has_the_rest() {
+fn verdict_has_a_row_for_every_namespace_and_wide_output_has_the_rest() {
     let namespace = |name: &str| format!("[[namespace]]\nname = '{name}'\nworkload = {{ reads = 0.5, needs = ['see-own-edits'] }}\n");
     let namespaces = String::from_iter(["customers", "orders", "sessions", "stock"].map(namespace));
     let scenario =
@@ -93,14 +93,35 @@ fn verdict_fits_one_screen_and_wide_output_has_the_rest() {
     let screen = String::from_utf8(concur(&dir, &["lab", "shop.toml", "--seeds", "1"]).stdout).unwrap();
     assert!(screen.lines().count() <= 30, "{screen}");
     assert!(screen.lines().all(|line| line.chars().count() <= 100), "{screen}");
-    for fragment in ["Run Raft", "Why: ", "For `customers`", "all 4 namespaces", "Warning: Losing ohio", "CHEAPEST", "ohio ×3", "Run it: "]
-    {
-        assert!(screen.contains(fragment), "{fragment}: {screen}");
+    for name in ["default", "customers", "orders", "sessions", "stock"] {
+        assert!(screen.lines().any(|line| line.starts_with(name) && line.contains("ohio ×3")), "{name}: {screen}");
     }
+    for fragment in ["Why", "Warning: Losing ohio", "read-your-writes", "availability zones", "Run it: "] {
+        assert_eq!(screen.matches(fragment).count(), 1, "{fragment}: {screen}");
+    }
+    assert!(!screen.contains('…'), "{screen}");
 
     std::fs::write(dir.join("shop.toml"), scenario).unwrap();
     let (_, wide) = code_and_output(&concur(&dir, &["lab", "shop.toml", "--seeds", "1", "-o", "wide"]));
+    assert!(wide.starts_with("NAMESPACE") && wide.contains("CHEAPEST"), "{wide}");
     assert!(wide.contains("election timeout") && wide.contains("$ concur apply lab/cluster.toml"), "{wide}");
+}
+
+#[test]
+fn init_takes_the_verdicts_last_line() {
+    let either_region = "clients = { Japan = 1 }\nsystem = { node_list = true }\n\
+                         namespace = [{ name = 'orders', jurisdiction = 'JP', survive = 'either-region' }]";
+    let renamed_region = "clients = { 'San Francisco' = 1, oregon = 1 }";
+    for scenario in [either_region, renamed_region] {
+        let text = format!("{scenario}\nworkload = {{ clients = 2 }}\ncandidates = {{ replicas = 3, strategies = 'raft' }}");
+        let dir = write_scenario("init", &text);
+        let (_, verdict) = code_and_output(&concur(&dir, &["lab", "shop.toml", "--seeds", "1"]));
+        assert!(!verdict.contains("us-west-1"), "{verdict}");
+
+        let command = verdict.lines().find_map(|line| line.strip_prefix("Deploy it: concur ")).expect(&verdict).replace("HOST", "192.0.2.");
+        let (code, text) = code_and_output(&concur(&dir, &Vec::from_iter(command.split(' '))));
+        assert_eq!(code, Some(0), "{command}: {text}");
+    }
 }
 
 #[test]

@@ -50,7 +50,7 @@ impl Comparison<'_> {
 
     fn added_regions_sentence(&self) -> Option<String> {
         let mut added_regions = self.node_regions();
-        added_regions.retain(|&region| self.space.is_added(region));
+        added_regions.retain(|&region| self.is_unnamed(region));
         added_regions.dedup();
         let scenario = self.space.scenario;
         let own = if scenario.region_names().all(|name| is_client_only(scenario, name)) { "nearest" } else { "named" };

@@ -1,16 +1,15 @@
 //! The short answers to the three questions with which people come to the lab.
 
+use super::subjects::{SUBJECT, merge_sentences};
 use super::{latency_phrase, slowest_region_phrase};
 use crate::comparison::Comparison;
 use crate::cost::format_dollars;
+use crate::namespaces::has_listed_regions;
 use crate::requirements::Requirements;
 use crate::result::{Answer, Recommendation};
 use crate::search_space::SearchSpace;
 use crate::text::{capitalise, join_list};
 use concur::RoundTripSource;
-
-/// The most namespaces in one answer. The verdict covers all of them.
-const NAMESPACES_MAX: usize = 3;
 
 impl Comparison<'_> {
     /// The consistency that the application needs, the places of its data, and the latency that its users get.
@@ -25,38 +24,46 @@ impl Comparison<'_> {
 
     /// The advice for each stated need and regulation.
     pub(super) fn requirement_sentences(&self) -> impl Iterator<Item = String> {
-        let stated = Requirements::of(self.space.scenario).into_iter().filter(|namespace| namespace.is_stated);
-        stated.map(|namespace| format!("{} {}", namespace.consistency, namespace.residency))
+        let requirements = Requirements::of(self.space.scenario);
+        let stated = requirements.iter().filter(|own| own.is_stated);
+        let sentences = stated.map(|own| {
+            let residency = own.residency.replacen(&format!("`{}`", own.namespace), SUBJECT, 1);
+            (own.namespace.as_str(), format!("{} {residency}", own.consistency_template))
+        });
+        merge_sentences(sentences, self.assignments.len() + 1).into_iter()
     }
 
     fn consistency_answer(&self) -> String {
         let requirements = Requirements::of(self.space.scenario);
-        let stated = requirements.iter().filter(|namespace| !namespace.needs.is_empty());
-        let sentences: Vec<&str> = stated.map(|namespace| namespace.consistency.as_str()).take(NAMESPACES_MAX).collect();
+        let stated = requirements.iter().filter(|own| !own.needs.is_empty());
+        let sentences = stated.map(|own| (own.namespace.as_str(), own.consistency_template.clone()));
+        let sentences = merge_sentences(sentences, self.assignments.len() + 1);
         if sentences.is_empty() { requirements[0].consistency.clone() } else { sentences.join(" ") }
     }
 
     fn residency_answer(&self, recommendations: &[Recommendation]) -> String {
-        let describe = |Recommendation { namespace, jurisdiction, regions, observers, .. }: &Recommendation| {
-            let rule = match (jurisdiction, self.space.scenario.regulations.get(namespace)) {
+        let describe = |recommendation: &Recommendation| {
+            let rule = match (&recommendation.jurisdiction, self.space.scenario.regulations.get(&recommendation.namespace)) {
+                (None, _) if has_listed_regions(self.space.scenario, &recommendation.namespace) => "must stay within its `regions`".into(),
                 (None, _) => "may lie anywhere".into(),
                 (Some(jurisdiction), None) => format!("must stay within {jurisdiction}"),
                 (Some(jurisdiction), Some(law)) => format!("stays within {jurisdiction} (suggested for {}, not legal advice)", law.name),
             };
-            let mut hosts = Vec::from_iter(regions.iter().chain(observers));
+            let mut hosts = recommendation.regions.clone();
+            hosts.extend(self.deployed_observers(recommendation).into_iter().filter(|region| !recommendation.regions.contains(region)));
             hosts.dedup();
-            format!("`{namespace}` {rule} and is placed in {}", join_list(hosts, "and"))
+            format!("The data of {SUBJECT} {rule} and is placed in {}.", join_list(hosts, "and"))
         };
 
-        let restricted = recommendations[1..].iter().filter(|recommendation| recommendation.jurisdiction.is_some());
-        let clauses: Vec<String> = recommendations[..1].iter().chain(restricted).take(NAMESPACES_MAX).map(describe).collect();
-        format!("The namespace {}; the whole cluster costs about {} a month.", clauses.join("; "), format_dollars(self.cost().total))
+        let sentences = recommendations.iter().map(|recommendation| (recommendation.namespace.as_str(), describe(recommendation)));
+        let places = merge_sentences(sentences, recommendations.len()).join(" ");
+        format!("{places} The whole cluster costs about {} a month.", format_dollars(self.cost().total))
     }
 
     /// The latencies of the namespaces that the scenario declares, and then those of the default one.
     fn experience_answer(&self, recommendations: &[Recommendation]) -> String {
         let others = self.assignments.iter().map(|assignment| &assignment.space).zip(&recommendations[1..]);
-        let declared = others.filter(|(_, recommendation)| recommendation.is_declared).take(NAMESPACES_MAX - 1);
+        let declared = others.filter(|(_, recommendation)| recommendation.is_declared);
 
         let mut sentences = Vec::new();
         let mut mentions_estimates = false;
@@ -73,7 +80,7 @@ impl Comparison<'_> {
 }
 
 /// Whether some round trip between a namespace's members and clients is estimated from distance.
-fn uses_estimates(space: &SearchSpace<'_>, recommendation: &Recommendation) -> bool {
+pub(super) fn uses_estimates(space: &SearchSpace<'_>, recommendation: &Recommendation) -> bool {
     let members = recommendation.regions.iter().chain(&recommendation.observers).filter_map(|name| space.places.find(name));
     let used_regions: Vec<usize> = members.chain(space.clients.iter().map(|(region, _)| *region)).collect();
     let sources = space.places.sources(&space.scenario.system.links);

@@ -67,16 +67,28 @@ impl Comparison<'_> {
     }
 
     fn declined_sentence(&self) -> Option<String> {
-        let fastest = Some(self.fastest()).filter(|fastest| !std::ptr::eq(*fastest, self.best()))?;
+        let fastest = Some(self.clearly_fastest()).filter(|fastest| !std::ptr::eq(*fastest, self.best()))?;
         let (objective, candidate) = (self.space.objective(), &fastest.ranked.candidate);
         if objective == Objective::Cost {
             return Some("The fastest system is not recommended, because the objective is cost.".into());
         }
+        let critical_regions = self.space.places.join_names(&candidate.critical_regions(), "or");
+        if !critical_regions.is_empty() && self.best().ranked.candidate.critical_regions().is_empty() {
+            return Some(format!("The fastest system is not chosen, because losing {critical_regions} stops it."));
+        }
         if sacrifices_tolerance(&self.space, candidate) {
+            let tolerated = candidate.quorum_system().tolerated_failures();
+            // The recommendation tolerates no more, so the objection is to the voters that buy nothing.
+            if tolerated >= self.best().ranked.candidate.quorum_system().tolerated_failures() {
+                let (voters, needed) = (candidate.replicas.len(), 2 * tolerated + 1);
+                return Some(format!(
+                    "The fastest system is not chosen, because its {voters} voters tolerate no more failures than {needed} would."
+                ));
+            }
             return Some(format!(
                 "The fastest system is not chosen, because its quorums let {} voters tolerate only {}; majorities would tolerate {}.",
                 candidate.replicas.len(),
-                pluralise(candidate.quorum_system().tolerated_failures(), "failure"),
+                pluralise(tolerated, "failure"),
                 tolerance_of_majorities(candidate)
             ));
         }

@@ -3,7 +3,7 @@
 use crate::verdicts::{assert_verdict_contains, search};
 use concur::Scenario;
 use concur_lab::{Axis, Comparison, Evaluation, FIGURES, Search};
-use concur_viz::{Picture, Unit};
+use concur_viz::{Palette, Picture, Unit};
 
 const DISTANT_CLIENTS: &str = r#"
     clients = { virginia = 5, frankfurt = 3, mumbai = 1 }
@@ -44,24 +44,63 @@ fn read_levels_repeat_the_verdict_and_name_a_missing_observer() {
     assert_verdict_contains(&result, &format!("`score` of {}", Unit::Milliseconds.text(result.rows[0].score)));
 }
 
-#[test]
-fn series_name_their_placements() {
-    let scenario = Scenario::from_toml(&format!("{DISTANT_CLIENTS}strategies = [\"raft\", \"epaxos\"]")).unwrap();
-    let mut comparison = Search::new(&scenario).unwrap().seeds(1).crossovers(false).run().unwrap();
-    let runner_up = comparison.contenders()[1];
-    comparison.standings[runner_up].ranked.candidate.replicas = vec![0, 0, 0];
+/// The classes of the colours of a drawing's lines and bars, in the order of its legend.
+fn legend_colours(picture: &dyn Picture) -> Vec<String> {
+    let drawing = picture.draw(720, &Palette::new(picture.names()));
+    let classes = drawing.split("class=\"line ").skip(1).take(picture.names().len());
+    classes.map(|rest| rest.split(' ').find(|class| class.starts_with('p')).unwrap().to_owned()).collect()
+}
 
-    let row = &comparison.rows()[runner_up];
-    let label = format!("{} #{}", row.param_strategy, row.rank);
-    for name in ["who-pays", "tail"] {
-        let picture = figure(&comparison, name);
-        assert_eq!(picture.names()[1], label);
-        assert!(concur_viz::svg(picture.as_ref()).contains(&format!("{label} runs in {} (3 replicas)", row.param_regions[0])));
-    }
+fn colour_of(name: &str) -> String {
+    Palette::default().class(name).split_once(' ').unwrap().0.to_owned()
 }
 
 #[test]
-fn report_begins_with_the_table_the_answers_and_the_declared_namespace() {
+fn figures_draw_the_systems_of_the_table_under_their_plain_names() {
+    let text = r#"
+        clients = { virginia = 1, ireland = 1, oregon = 1 }
+        workload = { clients = 3 }
+        baseline = { strategy = "raft", regions = ["ireland", "oregon", "virginia"] }
+        [candidates]
+        regions = ["virginia", "ireland", "oregon"]
+        replicas = 3
+        strategies = ["raft", "raft-direct", "paxos"]
+    "#;
+    let scenario = Scenario::from_toml(text).unwrap();
+    let comparison = Search::new(&scenario).unwrap().seeds(1).run().unwrap();
+    assert!(comparison.standings.iter().any(|result| result.ranked.candidate.name() == "paxos"));
+    assert_eq!(Vec::from_iter(comparison.picks().iter().map(|pick| pick.system.strategy)), ["raft-direct", "raft"]);
+
+    let names = ["Raft with direct votes", "Raft (simplest)", "Raft (today)"];
+    for name in ["who-pays", "tail", "fault", "losses", "knee", "flip"] {
+        let picture = figure(&comparison, name);
+        assert_eq!(picture.names(), names, "{name}");
+        let today = picture.footnotes().pop().unwrap();
+        assert!(today.starts_with("Raft (today) runs in") && today.ends_with("led from ireland."), "{name}: {today}");
+    }
+    assert_eq!(legend_colours(figure(&comparison, "tail").as_ref()), ["raft-direct", "raft", "raft"].map(colour_of));
+    assert_eq!(figure(&comparison, "why").names(), names[..2]);
+    assert_eq!(figure(&comparison, "replicas").names(), ["Raft with direct votes", "Raft"]);
+}
+
+#[test]
+fn given_systems_keep_their_names_and_have_the_colours_of_their_protocols() {
+    let strategies = ["epaxos", "raft", "raft"];
+    let scenarios = strategies.map(|strategy| {
+        let baseline = format!("baseline = {{ strategy = '{strategy}', regions = ['ohio'] }}");
+        Scenario::from_toml(&format!("clients = {{ ohio = 1 }}\nworkload = {{ clients = 1 }}\n{baseline}")).unwrap()
+    });
+    let names = ["raft or not", "near", "far"];
+    let systems = names.iter().zip(&scenarios).map(|(name, scenario)| ((*name).into(), Evaluation::new(scenario).unwrap()));
+    let comparison = Evaluation::compare(systems.collect(), 1, 1, &[], |_| {}).unwrap();
+
+    let picture = figure(&comparison, "tail");
+    assert_eq!(picture.names(), names);
+    assert_eq!(legend_colours(picture.as_ref()), strategies.map(colour_of));
+}
+
+#[test]
+fn report_begins_with_the_verdicts_table_and_the_map() {
     let text = r#"
         clients = { "New York" = 3, Lagos = 1 }
         workload = { clients = 2, api = "etcd", needs = ["see-own-edits"], reads = 0.5 }
@@ -75,24 +114,21 @@ fn report_begins_with_the_table_the_answers_and_the_declared_namespace() {
 
     let html = comparison.report("shop").unwrap().html();
     let (first_screen, details) = html.split_once("<h2 class=\"chapter\"").unwrap();
-    for fragment in [
-        "simplest",
-        "cheapest",
-        "For <code>customers</code>",
-        "read-your-writes",
-        "within EEA (suggested for GDPR",
-        "Run Raft",
-        "estimated distances",
-        "Lagos",
-    ] {
-        assert!(first_screen.contains(fragment), "{fragment}: {:#?}", comparison.answers());
+    let table = comparison.table();
+    let first_screen = first_screen.replace('\u{a0}', " ").replace("<br>", "\n");
+    for text in table.rows.iter().flatten().chain([&table.total]) {
+        assert!(first_screen.contains(text), "{text}");
     }
+    for fragment in ["Run Raft on", "read-your-writes", "EEA (GDPR)", "estimated from distance", "Why"] {
+        assert!(first_screen.contains(fragment), "{fragment}: {table:#?}");
+    }
+    assert!(details.contains("Where may the data lie?"));
     let first_map = details.split_once("</svg>").unwrap().0;
     assert!(first_map.contains("namespace customers"), "{first_map}");
 
     let targets = Vec::from_iter(html.split("href=\"#chapter").skip(1).map(|rest| rest.split_once('"').unwrap().0));
     assert!(targets.len() >= 5 && targets.iter().all(|target| html.contains(&format!("id=\"chapter{target}\""))), "{targets:?}");
-    assert_eq!(html.matches("raft runs in").count(), 1, "a placement is stated once");
+    assert_eq!(html.matches(&format!("{} runs in", comparison.label(comparison.best()))).count(), 1, "a placement is stated once");
 }
 
 #[test]

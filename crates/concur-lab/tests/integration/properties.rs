@@ -93,12 +93,20 @@ fn check_constraints(scenario: &Scenario, system: &System) {
 
 fn check_loss_sentences(verdict: &[String], system: &System) {
     let critical_regions = system.predict().regions_needed;
-    let stated_regions = verdict.iter().find_map(|sentence| Some(sentence.strip_prefix("Losing ")?.split_once(" stops the system")?.0));
+    // The regions of the warning that names a namespace, alone or with others.
+    let regions_stopping = |namespace: &str| {
+        verdict.iter().find_map(|sentence| {
+            let (regions, rest) = sentence.strip_prefix("Losing ")?.split_once(" stops ")?;
+            let subject = rest.split_once(": ")?.0;
+            (["the system", "every namespace"].contains(&subject) || subject.contains(&format!("`{namespace}`"))).then_some(regions)
+        })
+    };
+    let stated_regions = regions_stopping("default");
     let stated_regions = stated_regions.into_iter().flat_map(|names| names.split(" or ")).flat_map(|names| names.split(", "));
     assert_eq!(identities(stated_regions), identities(critical_regions.iter().map(String::as_str)));
     assert_eq!(verdict.iter().any(|sentence| sentence.contains(" survives the loss of any one region")), critical_regions.is_empty());
     for (namespace, regions) in system.predict().namespaces_needing {
-        let sentence = verdict.iter().find(|sentence| sentence.contains(&format!(" stops `{namespace}`"))).unwrap();
+        let sentence = regions_stopping(&namespace).unwrap();
         assert!(regions.iter().all(|region| sentence.contains(region)), "{sentence}");
     }
     assert!(critical_regions.is_empty() || verdict[0].starts_with("Losing "));

@@ -1,23 +1,17 @@
 //! What the lab says about zones and about two regions, and whether the cluster's planner keeps its placements.
 
 use crate::node_lists::{assert_realised, deploy};
-use crate::verdicts::{assert_verdict_contains, rejection, search};
+use crate::verdicts::{assert_verdict_contains, rejection, search, search_widely};
 use concur::apply::Observed;
 use concur::directory::{Placement, Survival};
-use concur::{Member, Scenario, System};
-use concur_lab::{Search, SearchResult};
+use concur::{Member, System};
+use concur_lab::SearchResult;
 
 const RAFT: &str = "workload.clients = 2\n[candidates]\nstrategies = 'raft'\nreplicas = 3\n";
 const SETTING: &str = "`survive = \"either-region\"`";
 const NODE_LIST: &str = "system.node_list = true\n";
 const JAPAN: &str = "[[namespace]]\nname = 'orders'\njurisdiction = 'JP'\n";
 const TWO_DATA_CENTRES: &str = "clients = { east = 2, west = 1 }\nlink = [{ between = ['east', 'west'], round_trip = '8 ms' }]\n";
-
-/// Searches with the regions that the lab adds by itself.
-fn search_widely(text: &str) -> SearchResult {
-    let scenario = Scenario::from_toml(text).unwrap();
-    Search::new(&scenario).unwrap().seeds(1).crossovers(false).run().unwrap().result()
-}
 
 fn survival_of(result: &SearchResult, name: &str) -> Survival {
     match deploy(result).namespace(name).unwrap().spec.placement {

@@ -25,6 +25,11 @@ pub(crate) fn search(text: &str) -> SearchResult {
     try_search(&parse_restricted(text)).unwrap()
 }
 
+/// Searches with the regions that the lab adds by itself.
+pub(crate) fn search_widely(text: &str) -> SearchResult {
+    try_search(&Scenario::from_toml(text).unwrap()).unwrap()
+}
+
 pub(crate) fn rejection(text: &str) -> String {
     try_search(&parse_restricted(text)).unwrap_err().to_string()
 }
@@ -214,7 +219,7 @@ fn figures_agree_with_the_verdict_and_with_each_other() {
     assert!(comparison.tail_latency().answer().contains(&latencies), "{latencies}: {}", comparison.tail_latency().answer());
     let (fault, losses) = (comparison.fault_timeline().unwrap(), comparison.loss_matrix());
     let pause_ms = losses.losses.iter().find(|loss| loss.name == "virginia").unwrap().outcomes[0].pause_ms;
-    assert!(pause_ms > 0.0 && pause_ms == fault.pause_s(&fault.lines[0]) * 1e3);
+    assert!(pause_ms > 0.0 && (pause_ms - fault.pause_s(&fault.lines[0]) * 1e3).abs() < 1e-6);
     let diagram_summary = comparison.sequence_diagram().unwrap().answer();
     assert!(diagram_summary.contains("messages in a row"), "{diagram_summary}");
     assert!(comparison.load_curve().answer().starts_with("Load doubles the median latency at"));
@@ -247,5 +252,5 @@ fn percentages_are_shares_beside_weights() {
 fn fatal_loss_is_not_shown_as_a_pause() {
     let scenario = parse_restricted(&format!("{RAFT}clients = {{ ireland = 2, virginia = 1 }}"));
     let answer = Search::new(&scenario).unwrap().seeds(1).crossovers(false).run().unwrap().fault_timeline().unwrap().answer();
-    assert_eq!(answer, "When ireland is lost, raft stops for the duration of the fault.");
+    assert_eq!(answer, "When ireland is lost, Raft stops for the duration of the fault.");
 }

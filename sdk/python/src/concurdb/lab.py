@@ -108,6 +108,19 @@ class Search(Params):
         return dict(self._fitted("cost"))
 
     @property
+    def keyspaces_(self) -> list[dict[str, Any]]:
+        """The keyspaces that take the loads which one namespace cannot carry. Only `cluster_toml_` has them.
+
+        Each has a `name`, the `namespace` whose `rate` it takes, its `shards`, its `node_count`, and the `busiest_share` of one node.
+        """
+        return [dict(keyspace) for keyspace in self._fitted("keyspaces")]
+
+    @property
+    def suggestions_(self) -> list[str]:
+        """What a namespace per region and `local_reads` would gain and cost, where they would pay. The search chooses neither."""
+        return list(self._fitted("suggestions"))
+
+    @property
     def best_score_(self) -> float:
         """The objective's value for `best_system_` without faults, as in the column `objective_value` of `results_`.
 
@@ -123,8 +136,16 @@ class Search(Params):
         return score
 
     @property
+    def table_(self) -> DataFrame:
+        """The verdict's table as text, with a row for each namespace. `attrs` has its `total` and the `notes` that explain its marks."""
+        table = self._fitted("table")
+        frame = to_frame({"columns": table["columns"], "rows": [[cell.replace("\n", "; ") for cell in row] for row in table["rows"]]})
+        frame.attrs.update(total=table["total"], notes=table["notes"])
+        return frame
+
+    @property
     def answers_(self) -> dict[str, str]:
-        """The three questions that open the report, with their answers."""
+        """The lab's three questions, on consistency, residency and latency, with their answers."""
         return {item["question"]: item["answer"] for item in self._fitted("answers")}
 
     @property

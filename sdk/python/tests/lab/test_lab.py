@@ -41,6 +41,9 @@ def test_search_equals_the_command_for_the_same_seed(search, tmp_path):
     expected = json.loads(subprocess.check_output([_program.find_program(), "lab", file, "--seed=7", "--seeds=2", "-ojson"], cwd=tmp_path))
     assert search.verdict_ == "\n".join(expected["verdict"])
     assert len(search.answers_) == 3 and all(question in search.report_.html for question in search.answers_)
+    assert list(search.table_.columns) == expected["table"]["columns"]
+    assert list(search.table_.namespace) == list(search.recommendations_.namespace)
+    assert search.table_.attrs["total"] == expected["table"]["total"] and expected["table"]["total"] in search._repr_html_()
     assert search.headline_ == "\n".join(expected["headline"])
     assert (search.reason_, search.warnings_) == (expected["reason"], expected["warnings"])
     assert list(search.picks_.label) == ["recommended", "simplest", "fastest", "cheapest"]
@@ -241,3 +244,14 @@ def test_script_is_deterministic_and_keeps_text_as_text():
     assert run.html == script.play().html
     assert run.transcript.caption.str.contains("becomes leader in term").any()
     assert list(sim.lessons("epaxos")) == ["write", "failure", "conflict", "compare-write", "read-levels"]
+
+
+@pytest.mark.slow
+def test_large_load_gets_a_keyspace_and_distant_writers_a_suggestion():
+    small = lab.Search(replicas=3, strategies=["raft"], n_seeds=1, crossovers=False).fit(SMALL)
+    assert small.keyspaces_ == [] and "divided by region" in small.suggestions_[0]
+
+    large = lab.Search(replicas=3, strategies=["raft"], regions=REGIONS, n_seeds=1, crossovers=False).fit(Scenario(REGIONS, rate=100_000))
+    [keyspace] = large.keyspaces_
+    assert keyspace["node_count"] == large.cost_["node_count"] > 3
+    assert tomllib.loads(large.cluster_toml_)["keyspace"][0]["route"][0]["shards"] == keyspace["shards"]

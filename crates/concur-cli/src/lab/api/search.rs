@@ -31,10 +31,13 @@ pub(super) fn search(params: Params) -> ApiResult {
     let report = comparison.report_with("Consensus strategy comparison", pictures);
     let best = &result.recommendations[0];
     Ok(json!({
+        "table": result.table,
         "verdict": result.verdict,
         "headline": result.headline,
         "reason": result.reason,
         "warnings": result.warnings,
+        "keyspaces": result.keyspaces,
+        "suggestions": result.suggestions,
         "picks": result.picks,
         "departures": result.departures,
         "answers": comparison.answers(),
