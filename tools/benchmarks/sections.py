@@ -31,11 +31,16 @@ class Page:
     data: dict[str, Json]
     against_rivals: list[Metric] = field(default_factory=list)
     headlines: list[str] = field(default_factory=list)
+    # Blocks that only a benchmarker needs. They go to the page of the method, and not into the manual.
+    details: list[str] = field(default_factory=list)
     charts: dict[str, str] = field(default_factory=dict)
 
     def compare(self, title: str, metrics: Sequence[Metric]) -> str:
         self.against_rivals += metrics
         return comparison_table(title, metrics)
+
+    def add_details(self, title: str, report: Json, tables: Sequence[str]) -> None:
+        self.details += [f"### {title}", f"```console\n$ {report['command']}\n```", *tables]
 
     def add_chart(self, name: str, description: str, svg: str) -> str:
         self.charts[name] = svg
@@ -88,7 +93,7 @@ def render_etcd(page: Page, report: Json) -> Iterator[str]:
     for quantity, labels in (RATE, busy), (CPU, busy), (P50, list(cases)), (P99, list(cases)):
         metrics = [load_metric(cases[label], quantity, f"{'concurrent' if label in busy else 'single'} {label[:3]}s", label) for label in labels]
         yield page.compare(quantity, metrics)
-    yield page.compare(MEMORY, [load_metric(cases["put, 256 clients"], MEMORY, "under load", "put, 256 clients")])
+    yield page.compare(MEMORY, [load_metric(cases["put, 256 clients"], MEMORY, "loads of small writes", "put, 256 clients")])
     yield from note_load_failures(cases)
     puts, gets = rates["put, 256 clients"], rates["get, 256 clients"]
     put_ratio, get_ratio = (median(rate.ratios(rate.best_rival) or [float("inf")]) for rate in (puts, gets))
@@ -100,13 +105,13 @@ def render_etcd(page: Page, report: Json) -> Iterator[str]:
 
 def render_open_loop(page: Page, report: Json) -> Iterator[str]:
     [runs] = read_cases(report, "open_loop").values()
-    metrics = [*(load_metric(runs, quantity, "paced puts") for quantity in (P50, P99, CPU)), load_metric(runs, MEMORY, "under load")]
+    metrics = [*(load_metric(runs, quantity, "paced puts") for quantity in (P50, P99, CPU)), load_metric(runs, MEMORY, "loads of small writes")]
     yield page.compare(f"{runs[CONCUR][0]['rate']:,.0f} puts per second", metrics)
     yield from note_load_failures({"put": runs})
     if report["syncs"]:
         syncs = {system_name(pairing[side]): pairing["syncs"][side] for pairing in (report, *report["others"]) for side in ("ours", "theirs")}
         rows = [[system, number(count["puts_per_sync"]), number(count["sync_p50_us"] / 1000)] for system, count in sorted(syncs.items())]
-        yield table(["disk syncs with 64 writers", "puts per sync of a member", "median sync, ms"], rows)
+        page.add_details("Disk syncs", report, [table(["disk syncs with 64 writers", "puts per sync of a member", "median sync, ms"], rows)])
 
 
 def render_native(page: Page, report: Json) -> Iterator[str]:
@@ -146,9 +151,10 @@ def zookeeper_results(page: Page, results: Json) -> Json:
     return {CONCUR: results["Concur"], f"ZooKeeper {page.data['run']['zookeeper']['version']}": results["ZooKeeper"]}
 
 
-def tree_memory(results: Json, topic: str) -> list[Metric]:
+def tree_memory(results: Json, workload: str) -> list[Metric]:
     live = {system: [result.get("heap_mib", result["resident_mib"])] for system, result in results.items()}
-    return [single_metric("memory of the largest server, MiB", topic, results, "resident_mib"), Metric("the same, beside the JVM's live heap", topic, live)]
+    resident = single_metric("memory of the largest server, MiB", f"memory: {workload}", results, "resident_mib")
+    return [resident, Metric("the same, beside the JVM's live heap", f"heap size: {workload}", live)]
 
 
 def render_zookeeper(page: Page, report: Json) -> Iterator[str]:
@@ -156,7 +162,7 @@ def render_zookeeper(page: Page, report: Json) -> Iterator[str]:
     for quantity in RATE, CPU, P99:
         yield page.compare(quantity, [load_metric(runs, quantity, f"{label[:3]}s", label) for label, runs in cases.items()])
     results = zookeeper_results(page, report["memory"])
-    yield page.compare(f"{results[CONCUR]['nodes']:,} nodes", tree_memory(results, "memory: large trees"))
+    yield page.compare(f"{results[CONCUR]['nodes']:,} nodes", tree_memory(results, "large trees"))
 
 
 def render_sessions(page: Page, report: Json) -> Iterator[str]:
@@ -165,7 +171,7 @@ def render_sessions(page: Page, report: Json) -> Iterator[str]:
         single_metric("CPU of all servers, ms/s", "CPU time: idle sessions", results, "cpu_ms_per_second"),
         single_metric("disk writes per server, KiB/s", "disk writes: idle sessions", results, "written_kib_per_second"),
     ]
-    yield page.compare(f"{results[CONCUR]['sessions']:,} idle sessions", [*rates, *tree_memory(results, "memory: idle sessions")])
+    yield page.compare(f"{results[CONCUR]['sessions']:,} idle sessions", [*rates, *tree_memory(results, "idle sessions")])
     yield " ".join(f"{system} lost {result['lost'] or 'none'} of them." for system, result in results.items())
 
 
@@ -173,7 +179,7 @@ def render_strategies(page: Page, report: Json) -> Iterator[str]:
     pairings = {pairing["ours"]["name"].removeprefix("Concur (").removesuffix(")"): pairing["cases"][0] for pairing in (report, *report["others"])}
     cases = {strategy: {CONCUR: case["ours"], "raft": case["theirs"]} for strategy, case in pairings.items()}
     bars = {strategy: {CONCUR: load_metric(runs, RATE).value()} for strategy, runs in cases.items()}
-    yield page.add_chart("strategies", "Throughput of each strategy", bar_chart("Puts per second by strategy", bars))
+    yield page.add_chart("strategies", "Throughput of each protocol", bar_chart("Puts per second by protocol", bars))
     rows = (
         [f"`{strategy}`", load_metric(runs, RATE).ratio_cell("raft"), load_metric(runs, P50).ratio_cell("raft"), load_metric(runs, CPU).ratio_cell("raft")]
         for strategy, runs in cases.items()
@@ -200,7 +206,7 @@ def render_scale(page: Page, report: Json) -> Iterator[str]:
     for index, workload in enumerate(["many connections", "watch events", "lease grants", "expiring leases"]):
         steps = {system: result["steps"][index] for system, result in systems.items()}
         metrics += latency_metrics(f"{steps[CONCUR]['what']}: {steps[CONCUR]['measured']}", workload, steps)
-    metrics.append(single_metric("memory of the largest member afterwards, MiB", "memory: under load", steps, "resident_mib"))
+    metrics.append(single_metric("memory of the largest member afterwards, MiB", "memory: loads of small writes", steps, "resident_mib"))
     metrics.append(single_metric("disk space of the largest member afterwards, MiB", "disk space: small stores", steps, "disk_mib"))
     yield page.compare("scenario", metrics)
     yield from note_failures({f"{system}: {step['what']}": step["errors"] for system, result in systems.items() for step in result["steps"]})
@@ -229,11 +235,12 @@ def render_overload(page: Page, report: Json) -> Iterator[str]:
     floods = {system: result["phases"][2] for system, result in systems.items()}
     period = floods[CONCUR]["start_seconds"], floods[CONCUR]["start_seconds"] + floods[CONCUR]["seconds"]
     lines = {system: result["goodput_timeline"] for system, result in systems.items()}
-    yield page.add_chart("overload", "Goodput before, in and after a flood", line_chart("Successful puts per second; the flood is shaded", lines, period))
+    chart = line_chart("Successful puts per second; the flood is shaded", lines, period)
+    yield page.add_chart("overload", "Successful puts before, in and after a flood", chart)
     capacity = single_metric("capacity, puts/s", "throughput: slow links", systems, "capacity")
     goodput = single_metric("successful puts/s in the flood", "throughput: floods", floods, "goodput")
     capacity.is_higher_better = goodput.is_higher_better = True
-    yield page.compare("", [capacity, goodput, single_metric("peak memory of a member, MiB", "memory: under load", systems, "peak_resident_mib")])
+    yield page.compare("", [capacity, goodput, single_metric("peak memory of a member, MiB", "memory: floods", systems, "peak_resident_mib")])
     rows = []
     for system, result in systems.items():
         flood, recovery = floods[system], result["recovery_seconds"]
@@ -245,7 +252,7 @@ def render_overload(page: Page, report: Json) -> Iterator[str]:
     yield table(["", "load offered, of the target", "a quiet client's failed puts", "leases lost or unconfirmed", "leader changes", "recovery, s"], rows)
 
 
-def render_hot_keys(_: Page, report: Json) -> Iterator[str]:
+def render_hot_keys(page: Page, report: Json) -> Iterator[str]:
     if report["note"]:
         yield report["note"]
 
@@ -261,13 +268,17 @@ def render_hot_keys(_: Page, report: Json) -> Iterator[str]:
         cases.setdefault(f"{run['system']}: {methods[run['method']]}", {}).setdefault(run["clients"], []).append(run)
 
     columns = [f"{count} client{'s' * (count > 1)}" for count in next(iter(cases.values()))]
+    tables = []
     for key, title in (("rate", "commits/s"), ("commands_per_commit", "replicated commands per commit"), ("fewest_commits", "fewest commits of any client")):
         format_cell = "{:,.0f}".format if key == "fewest_commits" else number
         rows = ([label, *(format_cell(median(run[key] for run in rounds)) for rounds in case.values())] for label, case in cases.items())
-        yield table([title, *columns], rows)
+        tables.append(table([title, *columns], rows))
+    rates, *others = tables
+    yield rates
+    page.add_details("The cost and fairness of transactions on hot keys", report, others)
 
 
-def render_regions(_: Page, report: Json) -> Iterator[str]:
+def render_regions(page: Page, report: Json) -> Iterator[str]:
     results, regions = [report, *report["others"]], report["regions"]
     names = [region["name"] for region in regions]
 
@@ -278,16 +289,18 @@ def render_regions(_: Page, report: Json) -> Iterator[str]:
             rows.append([operation, result["system"]["name"], *(f"{number(median)} ({median / floor:.2f})" for median, floor in medians)])
     yield table(["one client alone, ms (times the floor)", "system", *names], rows)
 
-    rows = []
+    rows, weaker_medians_us = [], []
     # A baseline reads at one level, so its clients write at another rate.
     for result in (result for result in results if len(result["regions"][0]["reads"]) > 1):
         columns = []
         for region in result["regions"]:
             weaker = max(latency["p50_us"] for level, latency in region["reads"].items() if level != "strong")
+            weaker_medians_us.append(weaker)
             columns.append([number(us / 1000) for us in (region["put"]["p50_us"], region["reads"]["strong"]["p50_us"], weaker)])
         for index, operation in enumerate(("put", "`strong` read", "the slowest weaker level")):
             rows.append([operation, result["system"]["name"], *(column[index] for column in columns)])
-    yield table(["all three clients at once, ms", "system", *names], rows)
+    page.add_details("Clients in three regions at once", report, [table(["all three clients at once, ms", "system", *names], rows)])
+    yield f"With all three clients at once, the median of each weaker read level is at most {number(max(weaker_medians_us) / 1000)} ms in every region."
 
     # A report from a release without local reads has no such measurement.
     if "paced" in regions[0]:
@@ -367,8 +380,7 @@ def render_distances(page: Page, report: Json) -> Iterator[str]:
     chart = range_chart("Latency as a multiple of the floor: the dot is the median, and the line ends at the p99", rows, "round trip, ms")
     yield page.add_chart("distances", "Median and p99 latency at each distance, against the floor", chart)
 
-    for voters, operations in clusters.items():
-        yield distance_table(voters, operations)
+    page.add_details("Latency between zones", report, [distance_table(voters, operations) for voters, operations in clusters.items()])
     cells = [cell for operations in clusters.values() for latencies in operations.values() for cell in latencies.values()]
     yield describe_distance_losses(cells)
 

@@ -32,7 +32,7 @@ class Metric:
     """One quantity, for each system and round."""
 
     label: str
-    # "QUANTITY: WORKLOAD", for the list of results where Concur is not ahead. Related metrics share one.
+    # "QUANTITY: WORKLOAD", for the README's sentences on where Concur is not ahead. The workload follows "for". Related metrics share one.
     topic: str
     rounds: dict[str, list[float]]
     is_higher_better: bool = False
@@ -57,6 +57,14 @@ class Metric:
         if not (ratios := self.ratios(self.best_rival)) or CONCUR in self.lower_bounds:
             return self.is_higher_better and self.value() > 0
         return median(ratios) >= ADVANTAGE_MIN if self.is_higher_better else median(ratios) <= 1 / ADVANTAGE_MIN
+
+    def is_behind(self) -> bool:
+        """Whether the best rival is ahead, by the same margin. If neither system is ahead, they are about equal."""
+        if CONCUR in self.lower_bounds:
+            return self.best_rival not in self.lower_bounds
+        if not (ratios := self.ratios(self.best_rival)):
+            return not self.is_higher_better and self.value() > 0
+        return median(ratios) <= 1 / ADVANTAGE_MIN if self.is_higher_better else median(ratios) >= ADVANTAGE_MIN
 
     def value_cell(self, system: str = CONCUR) -> str:
         return ("over " if system in self.lower_bounds else "") + number(self.value(system))
