@@ -3,7 +3,8 @@
 /// Each node's region, as an index into [`REGIONS`]. A majority survives the loss of any region.
 pub(super) const NODE_REGIONS: [usize; 5] = [0, 0, 1, 1, 2];
 pub(super) const REGIONS: [&str; 3] = ["virginia", "ireland", "tokyo"];
-const ROUND_TRIPS_MS: [[u64; 3]; 3] = [[0, 68, 148], [68, 0, 202], [148, 202, 0]];
+/// Those of the catalog of regions, so that the demo agrees with the lab.
+const ROUND_TRIPS_MS: [[u64; 3]; 3] = [[0, 70, 152], [70, 0, 205], [152, 205, 0]];
 
 /// Each node's region in the bank's tour, which emulates no distances.
 pub(super) const BANK_REGIONS: [&str; 6] = ["ireland", "ireland", "ireland", "virginia", "virginia", "virginia"];

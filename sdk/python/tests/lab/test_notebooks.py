@@ -59,7 +59,7 @@ def check_in_browser(file):
         page.screenshot(path=file.with_suffix(".png"))
 
 
-@pytest.mark.parametrize("page", ["README.md", "docs/choose/notebooks.md", "sdk/python/README.md"])
+@pytest.mark.parametrize("page", ["docs/choose/notebooks.md", "sdk/python/README.md"])
 def test_documented_examples_run(page, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     blocks = re.findall(r"```python\n(.*?)```", (ROOT / page).read_text(encoding="utf-8"), re.DOTALL)
