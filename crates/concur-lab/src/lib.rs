@@ -112,12 +112,11 @@ pub use report::{FIGURES, PICTURES, needs_figure};
 pub use requirements::Requirements;
 pub use result::{Answer, BaselineGain, LatencySummary, Recommendation, RecommendedTimeouts, RegionLatency, ResultRow};
 pub use search::Search;
-pub use search_result::SearchResult;
+pub use search_result::{SearchResult, VerdictTable};
 pub use search_space::{SearchSpace, score};
 pub use spread::Spread;
 pub use successive_halving::SearchError;
 pub use trial::{Conditions, Trial, build_load, run_trial};
-pub use verdict::table::VerdictTable;
 
 /// An example scenario: five regions, and the loss of the largest.
 pub const EXAMPLE: &str = include_str!("example.toml");

@@ -198,7 +198,9 @@ impl Comparison<'_> {
     pub fn commands(&self) -> ClusterCommands {
         let stated = &self.space.scenario.system;
         let is_unchanged = |name: &str| self.keeps_baseline() && name == DEFAULT_NAMESPACE;
-        ClusterCommands::for_cluster(&self.system(), &self.recommendations(), Some(stated), is_unchanged)
+        let mut commands = ClusterCommands::for_cluster(&self.system(), &self.recommendations(), Some(stated), is_unchanged);
+        self.note_keyspaces(&mut commands);
+        commands
     }
 
     /// The gain over today's system, if the scenario names one.

@@ -8,7 +8,6 @@ use crate::layout::SizedKeyspace;
 use crate::picks::Pick;
 use crate::result::{Answer, BaselineGain, Recommendation, RecommendedTimeouts, ResultRow};
 use crate::search_space::DEFAULT_NAMESPACE;
-use crate::verdict::table::VerdictTable;
 use serde::Serialize;
 
 /// The result of a search. It borrows nothing.
@@ -67,6 +66,20 @@ pub struct SearchResult {
     pub within_named_regions: Option<Recommendation>,
     /// A better default namespace in other regions, if the scenario keeps its own, as one with members or links does.
     pub with_other_regions: Option<Recommendation>,
+}
+
+/// The recommended cluster, as text for people. [`Recommendation`] has the same figures as numbers.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct VerdictTable {
+    /// The headers: the namespace, its rule, its protocol, its voters and observers, its write and read latency, and its pause.
+    pub columns: Vec<String>,
+    /// One row for each namespace, the default one first, and for each sized keyspace. A cell may have several lines.
+    pub rows: Vec<Vec<String>>,
+    /// The size and the price of the whole cluster.
+    pub total: String,
+    /// The meaning of the cells and of their marks.
+    pub notes: Vec<String>,
 }
 
 impl SearchResult {

@@ -1,4 +1,4 @@
-//! `VerdictTable` is the verdict as one table, which the terminal, the report and Python all show.
+//! Builds the [`VerdictTable`], which the terminal, the report and Python all show.
 
 use super::answers::uses_estimates;
 use super::subjects::SUBJECT;
@@ -10,28 +10,14 @@ use crate::cost::format_dollars;
 use crate::objective::{format_objective, objective_noun, objective_value};
 use crate::requirements::Requirements;
 use crate::result::{LatencySummary, Recommendation};
+use crate::search_result::VerdictTable;
 use crate::search_space::{DEFAULT_NAMESPACE, SearchSpace};
 use crate::text::{format_latency, join_list};
 use concur::{Execution, Fanout, Objective, Order, Quorums};
 use concur_core::internal::pluralise;
-use serde::Serialize;
 
 /// A cell without a value.
 const EMPTY_CELL: &str = "-";
-
-/// The recommended cluster, as text for people. [`Recommendation`] has the same figures as numbers.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-#[non_exhaustive]
-pub struct VerdictTable {
-    /// The headers: the namespace, its rule, its protocol, its voters and observers, its write and read latency, and its pause.
-    pub columns: Vec<String>,
-    /// One row for each namespace, the default one first, and for each sized keyspace. A cell may have several lines.
-    pub rows: Vec<Vec<String>>,
-    /// The size and the price of the whole cluster.
-    pub total: String,
-    /// The meaning of the cells and of their marks.
-    pub notes: Vec<String>,
-}
 
 impl Comparison<'_> {
     /// The verdict as a table.
