@@ -316,3 +316,15 @@ fn lead_without_a_voter_is_named() {
     assert_eq!(finding.message, "its `lead` prefers paris, where it has no voter");
     assert_eq!(finding.remedy.as_ref().unwrap().command.join(" "), "concur namespace set orders --lead paris,london");
 }
+
+#[test]
+fn scrub_is_a_finding_only_once_it_fails() {
+    let (mut model, _) = start();
+    let epoch = model.namespace("orders").configuration.epoch.0;
+    model.send(DirectoryRequest::scrub_erased_keys(1, "orders", epoch, 1, 5)).unwrap();
+    assert!(model.view().node_waits().iter().any(|wait| wait.contains("n0 waits: it is scrubbing")));
+    assert!(status(&mut model, &[]).findings.iter().all(|finding| !finding.text().contains("scrub")));
+
+    model.directory.execute(Command::ReportScrubError { node: "n0".into(), reason: "the disk is too full".into() }).unwrap();
+    assert!(status(&mut model, &[]).findings.iter().any(|finding| finding.cause == "scrub_failed"));
+}

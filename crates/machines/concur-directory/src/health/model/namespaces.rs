@@ -7,7 +7,7 @@ use super::reports::{ReportedFinding, has_cause};
 use crate::health::alarms::DIVERGED_ALARM;
 use crate::health::finding::{Cause, Finding, Remedy};
 use crate::health::surviving_pair::EpochVoters;
-use crate::{ClusterView, DIRECTORY_NAME, NamespaceState, NamespaceView, NodeState};
+use crate::{ClusterView, DIRECTORY_NAME, NamespaceState, NamespaceView, NodeState, NodeView};
 use concur_core::MemberState;
 use concur_proto::concur::admin::v1::{self as pb, NamespaceHealth, NamespaceStatus, NodeHealth, NodeStatus, ReplicaStatus};
 use std::cmp::Reverse;
@@ -95,6 +95,12 @@ pub(super) fn assess(
     }
     result.namespaces.sort_by(|a, b| a.name.cmp(&b.name));
     result
+}
+
+/// Whether a node only scrubs its files, as after each erasure. A scrub that fails, or that delays a removal, still needs attention.
+fn is_in_routine_scrub(directory: &ClusterView, node: &NodeView) -> bool {
+    let is_serving = node.state == NodeState::Active && node.has_joined && directory.planner_pause.is_none();
+    is_serving && node.awaits_scrub && directory.scrub_obstacle(&node.name).is_none()
 }
 
 /// The directory's namespaces, and the directory itself.
@@ -463,7 +469,11 @@ impl Assessment<'_> {
         }
         // These waits advise commands that need the directory's quorum.
         if let Some(directory) = self.directory.filter(|directory| self.namespace.name == DIRECTORY_NAME && !directory.is_stale) {
-            directory.node_waits().into_iter().for_each(|wait| self.add(Finding::new(Cause::MoveWaiting, wait)));
+            let scrubbing_nodes = directory.nodes.iter().filter(|node| is_in_routine_scrub(directory, node));
+            let routine_waits = BTreeSet::from_iter(scrubbing_nodes.filter_map(NodeView::wait_line));
+            for wait in directory.node_waits().into_iter().filter(|wait| !routine_waits.contains(wait)) {
+                self.add(Finding::new(Cause::MoveWaiting, wait));
+            }
         }
     }
 
