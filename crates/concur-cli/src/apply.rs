@@ -18,16 +18,11 @@ use std::time::{Duration, Instant};
 /// How long the steps may take without `--wait-time`, as in the commands that make one change.
 const DEFAULT_WAIT_TIME: Duration = Duration::from_secs(600);
 
-const EXAMPLE: &str = "\
-Run `concur config export > system.toml`, and edit that file.
-Then `concur diff system.toml` shows the plan, and `concur apply system.toml` carries it out.";
-
 /// Show how the cluster differs from a configuration file
 ///
 /// It prints the steps that `concur apply` would take, and their effect on fault tolerance, residency and latency. It changes nothing, and a
-/// viewer may run it. The exit code is 0 if nothing differs, and 6 otherwise.
+/// viewer may run it. The exit code is 0 if nothing differs, 6 if something does, and 1 if the cluster has no quorum.
 #[derive(Debug, Args)]
-#[command(after_help = EXAMPLE)]
 pub(crate) struct DiffArgs {
     /// Configuration file (TOML); `-` reads standard input
     file: PathBuf,
@@ -45,13 +40,15 @@ pub(crate) struct DiffArgs {
 /// It prints the plan, asks for confirmation, and takes the steps while clients run. It removes no namespace. After any interruption, repeat
 /// the command to continue. The exit code is 6 if differences remain, such as settings that only a restart changes.
 #[derive(Debug, Args)]
-#[command(after_help = EXAMPLE)]
 pub(crate) struct ApplyArgs {
     /// Configuration file (TOML); `-` reads standard input
     file: PathBuf,
     /// Do not ask for confirmation; needed without a terminal
     #[arg(long, env = "CONCUR_YES")]
     yes: bool,
+    /// Print the plan, check its consents, and change nothing. It has no variable
+    #[arg(long = "dry-run")]
+    is_preview: bool,
     /// Consent to a risk that the plan names: residency:NAME=REGION, tolerance:NAME or clients:NAME. It may be repeated, and has no variable
     #[arg(long, value_name = "CONSENT")]
     allow: Vec<Consent>,
@@ -66,7 +63,6 @@ pub(crate) struct ApplyArgs {
 
 /// Print the running cluster as a configuration file, without secrets
 #[derive(Debug, Args)]
-#[command(after_help = EXAMPLE)]
 pub(crate) struct ExportArgs {
     #[command(flatten)]
     connect_args: ConnectArgs,
@@ -116,6 +112,10 @@ impl ApplyArgs {
             let started_at = Instant::now();
             let plan = file.plan(&admin.observe_when_ready(&file.system, self.wait_time).await?)?;
             *reported_plan = Some(plan.clone());
+            if self.is_preview {
+                return self.preview(&file.label, &plan);
+            }
+
             // The time that a person takes to answer does not count.
             let time_left = self.wait_time.map_or(DEFAULT_WAIT_TIME, |wait_time| wait_time.saturating_sub(started_at.elapsed()));
 
@@ -134,9 +134,27 @@ impl ApplyArgs {
         })
     }
 
-    /// Shows the plan, and fails unless it has every consent and is confirmed.
+    /// Shows what `apply` would do, and fails where it would.
+    fn preview(&self, label: &str, plan: &Plan) -> CliResult {
+        let step_count = plan.steps().count();
+        if step_count > 0 {
+            self.review(plan)?;
+        }
+
+        let would_differ = if step_count == 0 { plan.has_differences(false) } else { nodes_differ(plan) };
+        self.output.print(&json!({ "plan": plan, "dry_run": true }), |_| match step_count {
+            0 => summary_text(label, 0, plan),
+            _ if would_differ => format!("{} The cluster's nodes would still differ from {label}.\n", preview_summary(step_count)),
+            _ => format!("{}\n", preview_summary(step_count)),
+        })?;
+        suggest_rollout(&self.file, plan);
+        if would_differ { Err(Failure::without_message(ExitStatus::Differences)) } else { Ok(()) }
+    }
+
+    /// Shows the plan, and fails unless it has every consent and is confirmed. A dry run needs no confirmation.
     fn review(&self, plan: &Plan) -> CliResult {
-        let asks = !self.yes && is_interactive();
+        let is_confirmed = self.yes || self.is_preview;
+        let asks = !is_confirmed && is_interactive();
         if matches!(self.output.format, Format::Table | Format::Wide) {
             self.output.print(&json!(plan), |_| format!("{plan}\n\n"))?;
         } else if asks {
@@ -149,7 +167,7 @@ impl ApplyArgs {
         if asks {
             return confirm_at_terminal(&format!("This takes {}", pluralise(plan.steps().count(), "step")));
         }
-        if !self.yes {
+        if !is_confirmed {
             return Err(Failure::new(ExitStatus::UsageError, "nothing was changed: without a terminal, pass --yes to confirm the plan"));
         }
         Ok(())
@@ -209,8 +227,7 @@ fn warn_of_outages(observed: &Observed) {
 
 /// The plan says what each node needs. If the file belongs to a deployment, one command does all of that.
 fn suggest_rollout(file: &Path, plan: &Plan) {
-    let nodes_differ = !plan.restarts.is_empty() || !plan.node_differences.is_empty();
-    if !nodes_differ || file.file_name().is_none_or(|name| name != "system.toml") {
+    if !nodes_differ(plan) || file.file_name().is_none_or(|name| name != "system.toml") {
         return;
     }
 
@@ -218,6 +235,15 @@ fn suggest_rollout(file: &Path, plan: &Plan) {
     if let Some(command) = Deployment::open(directory).ok().and_then(|deployment| deployment.rollout_command(false)) {
         print_message(MessageKind::Note, &format!("`{command}` starts, retires and restarts the nodes, in the right order."));
     }
+}
+
+/// Whether a plan has differences that no step removes.
+fn nodes_differ(plan: &Plan) -> bool {
+    !plan.restarts.is_empty() || !plan.node_differences.is_empty()
+}
+
+fn preview_summary(step_count: usize) -> String {
+    format!("Dry run: {} would be applied, and nothing was changed.", pluralise(step_count, "step"))
 }
 
 fn invalid_file(headline: &str, error: &ValidationError) -> Failure {

@@ -38,7 +38,7 @@ pub(crate) enum AuditCommand {
     /// Lists nodes that have not scrubbed, lost disks, former and restored copies, and the backups from before the purge. Exits with 5 while
     /// there is any.
     Receipt(ReceiptArgs),
-    /// State from which namespace's backup an earlier release has restored a namespace
+    /// State from which namespace's backup a namespace was restored
     ///
     /// Until then, the receipts of other namespaces list it as an `unknown source`, because it may have their keys.
     Source(SourceArgs),

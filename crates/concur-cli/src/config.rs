@@ -132,7 +132,7 @@ impl ExplainArgs {
             return self.output.print(&strategies::strategy_json(&strategy), |_| strategies::guidance_text(&strategy, true));
         }
         let Some(explanation) = concur::explain(&code) else {
-            let lists = "`concur explain` lists the codes, `concur strategy list` the strategies, and `concur help` the commands";
+            let lists = "`concur explain` lists the codes, `concur strategy list` the strategies, and `concur help --all` the commands";
             return Err(Failure::new(ExitStatus::InvalidInput, format!("unknown code `{code}`: {lists}")));
         };
         self.output.print(&value(explanation), |_| explanation_text(explanation))

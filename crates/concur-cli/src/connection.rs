@@ -35,10 +35,10 @@ pub(crate) struct ConnectArgs {
     #[arg(long, env = "CONCUR_ENDPOINTS", value_delimiter = ',', value_parser = validate_endpoint_or_socket, value_name = "HOST:PORT,…")]
     endpoints: Vec<String>,
     /// Request timeout, in seconds or with a unit (5, 500ms, 2min) [default: 5s, and up to 40s for a distant cluster]
-    #[arg(long, env = "CONCUR_TIMEOUT", value_parser = parse_timeout, value_name = "DURATION")]
+    #[arg(long, env = "CONCUR_TIMEOUT", value_parser = parse_timeout, value_name = "DURATION", hide_short_help = true)]
     timeout: Option<Duration>,
     /// User name and password for authentication
-    #[arg(long, env = "CONCUR_USER", hide_env_values = true, value_name = "NAME:PASSWORD")]
+    #[arg(long, env = "CONCUR_USER", hide_env_values = true, value_name = "NAME:PASSWORD", hide_short_help = true)]
     user: Option<String>,
     /// Digest or SASL credential for a tree's ACLs, or of its super user
     #[arg(long, env = "CONCUR_DIGEST", hide_env_values = true, value_name = "USER:PASSWORD", hide_short_help = true)]

@@ -2,7 +2,9 @@
 
 mod command_reference;
 
-use crate::terminal::syntax;
+use crate::Cli;
+use crate::terminal::{help, syntax};
+use clap::FromArgMatches;
 use clap::error::ErrorKind;
 use concur::{Document, System};
 use concur_testkit::golden;
@@ -53,7 +55,7 @@ fn split_shell_commands(line: &str) -> Vec<Vec<String>> {
                 word.get_or_insert_default();
             }
             '#' if word.is_none() => break,
-            ' ' | '\n' | ';' | '|' | '&' | '>' => {
+            ' ' | '\n' | ';' | '|' | '&' | '>' | '<' => {
                 commands.last_mut().unwrap().extend(word.take());
                 if !matches!(character, ' ' | '\n') {
                     commands.push(Vec::new());
@@ -110,6 +112,45 @@ fn documented_commands_parse() {
     }
     assert!(command_count >= 100, "expected at least 100 documented commands, found {command_count}");
     assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
+#[test]
+fn every_example_in_the_help_parses_and_fits_in_80_columns() {
+    let mut definition = syntax::definition();
+    for example in help::EXAMPLES.lines().filter(|line| !line.is_empty()) {
+        let words = split_shell_commands(example).swap_remove(0);
+        let matches = syntax::parse_with(&mut definition, words.iter().map(Into::into).collect());
+        Cli::from_arg_matches(&matches.unwrap_or_else(|error| panic!("{example}\n{error}"))).unwrap();
+        assert!(example.len() <= 78, "{example}");
+    }
+}
+
+#[test]
+fn reference_gives_a_command_only_the_flags_and_variables_that_it_has() {
+    let page = command_reference::render(syntax::definition());
+    let section = |title: &str| page.split_once(&format!("# {title}\n")).unwrap().1.split("\n#").next().unwrap();
+
+    assert!(!section("Connection flags").contains("--namespace") && !section("Connection flags").contains("--keyspace"));
+    assert!(section("concur status").contains("CONCUR_ONLY_KEYSPACE"));
+    assert!(section("concur lease").contains("CONCUR_LEASE_NAMESPACE"));
+    assert!(section("concur put").contains("- `--namespace`, `--keyspace`: see [`get`]"));
+    assert!(section("concur bench").contains("*Standalone.*") && section("concur bench").contains("CONCUR_BENCH_ENDPOINTS"));
+}
+
+#[test]
+fn reference_names_every_flag_of_each_command() {
+    let page = command_reference::render(syntax::definition());
+    let section = |title: &str| page.split_once(&format!("# {title}\n")).unwrap().1.split("\n#").next().unwrap();
+
+    for noun in syntax::definition().get_subcommands().filter(|noun| !noun.is_hide_set()) {
+        let verbs = noun.get_subcommands().filter(|verb| !verb.is_hide_set()).map(|verb| (format!("concur {noun} {verb}"), verb));
+        for (title, command) in verbs.chain([(format!("concur {noun}"), noun)]) {
+            let text = [&title, &format!("concur {noun}"), "Connection flags", "Output"].map(section).concat();
+            for long in command.get_arguments().filter(|flag| !flag.is_hide_set()).filter_map(clap::Arg::get_long) {
+                assert!(['`', ' '].iter().any(|end| text.contains(&format!("`--{long}{end}"))), "{title} --{long}");
+            }
+        }
+    }
 }
 
 #[test]

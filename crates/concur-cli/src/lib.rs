@@ -2,7 +2,8 @@
 //!
 //! This crate is internal: only the items that public crates such as `concur` re-export are stable.
 //!
-//! Each family of subcommands has its own module, and a line in `help::GROUPS`. `syntax/tests.rs` enforces their conventions.
+//! Each family of subcommands has its own module, a line in `help::GROUPS`, and examples in `terminal/help/examples.txt`.
+//! `syntax/tests.rs` enforces their conventions.
 //! A command prints data to standard output, in the format that `-o` selects, and messages
 //! to standard error. It exits with one of the codes in `exit::ExitStatus`. A flag's value comes from the command line, then its `CONCUR_*`
 //! variable, then its default.
@@ -46,19 +47,11 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Run and operate replicated systems with a choice of consensus protocols.
 #[derive(Debug, Parser)]
-#[command(name = "concur", version = version::VERSION, propagate_version = true, after_help = CONVENTIONS)]
+#[command(name = "concur", version = version::VERSION, propagate_version = true)]
 pub(crate) struct Cli {
     #[command(subcommand)]
     command: Command,
 }
-
-const CONVENTIONS: &str = "\
-`concur help COMMAND` describes a command, and `concur NOUN list` lists objects.
-`-o json` prints a result as JSON, and `--out` names the path to write.
-A flag that is absent takes the value of its CONCUR_* variable.
-
-Exit codes: 0 ok, 1 failure, 2 unreachable or outcome unknown, 3 invalid input,
-4 no quorum, 5 unhealthy, 6 differences remain, 64 usage error.";
 
 #[derive(Debug, Subcommand)]
 enum Command {
@@ -127,6 +120,7 @@ enum Command {
     Snapshot(backup::snapshot::SnapshotCommand),
     #[command(subcommand)]
     Backup(backup::snapshot::BackupCommand),
+    Restore(Box<restore::RestoreArgs>),
     Recover(recovery::recover::RecoverArgs),
     #[command(subcommand)]
     Import(restore::import::ImportCommand),
@@ -195,6 +189,7 @@ impl Command {
             Self::Console(command) => command.run(),
             Self::Snapshot(command) => command.run(),
             Self::Backup(command) => command.run(),
+            Self::Restore(command) => command.run(),
             Self::Recover(command) => command.run(),
             Self::Import(command) => command.run(),
             Self::Export(command) => command.run(),
@@ -207,7 +202,7 @@ impl Command {
             Self::Check(command) => command.run(),
             Self::Learn(command) => command.run(),
             Self::Completions(command) => command.run(terminal::syntax::definition()),
-            Self::Man(command) => command.run(terminal::syntax::definition()),
+            Self::Man(command) => command.run(terminal::help::add_examples(terminal::syntax::definition())),
         }
     }
 }

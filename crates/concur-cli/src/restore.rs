@@ -1,4 +1,4 @@
-//! `concur namespace restore`: brings namespaces back from backups into a running cluster.
+//! `concur restore`: brings namespaces back from backups into a running cluster.
 //!
 //! `import` and `export` convert the files of other stores. `admin/restore` in `concur-client` carries out a restore.
 
@@ -8,9 +8,9 @@ pub(crate) mod import;
 use crate::backup::files::{BackupReaderArgs, parse_renaming, remove_temporary_files_on_signal};
 use crate::backup::storage::LocationParser;
 use crate::connection::{ConnectArgs, block_on, parse_timeout};
-use crate::terminal::exit::{CliResult, Failure, MessageKind, print_message};
+use crate::terminal::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::terminal::output::OutputArgs;
-use clap::Args;
+use clap::{Arg, ArgGroup, Args};
 use concur::shard_names::fold_shard_messages;
 use concur_backup::BackupLocation;
 use concur_client::admin::{RestoreOptions, RestoreReport, SavedBackup};
@@ -19,10 +19,24 @@ use serde_json::{Value, json};
 use std::path::PathBuf;
 use std::time::Duration;
 
+const NEW_NAME_VARIABLE: &str = "CONCUR_RESTORE_AS";
+
+/// Bring a namespace, a keyspace or everything back from a backup into the running cluster
+///
+/// Each snapshot goes only to nodes inside its namespace's residency rule. An interrupted restore leaves the old data or the new. Only the
+/// command line chooses what is replaced, so --all, --keyspace and --as have no variables.
 #[derive(Debug, Args)]
+#[command(mut_args(remove_target_variable))]
+pub(crate) struct RestoreArgs {
+    #[command(flatten)]
+    args: NamespaceRestoreArgs,
+}
+
+// The same arguments under their released name, `concur namespace restore`, where each flag keeps its variable.
+#[derive(Debug, Args)]
+#[command(group = ArgGroup::new("target").args(["name", "keyspace", "all"]).required(true).multiple(true))]
 pub(crate) struct NamespaceRestoreArgs {
     /// Name of the namespace in the backup
-    #[arg(required_unless_present_any = ["all", "keyspace"])]
     name: Option<String>,
     /// Restore every namespace, and the regions and operators
     #[arg(long, env = "CONCUR_RESTORE_ALL", conflicts_with_all = ["name", "new_name"])]
@@ -37,11 +51,14 @@ pub(crate) struct NamespaceRestoreArgs {
     #[arg(long, env = "CONCUR_ACCEPT_GAPS", conflicts_with_all = ["from", "new_name"])]
     accept_gaps: bool,
     /// Restore it under this name
-    #[arg(long = "as", env = "CONCUR_RESTORE_AS", value_name = "NAME")]
+    #[arg(long = "as", env = NEW_NAME_VARIABLE, value_name = "NAME")]
     new_name: Option<String>,
     /// Replace the data of existing namespaces
     #[arg(long, env = "CONCUR_YES")]
     yes: bool,
+    /// Check the backup, show what would be replaced or created, and change nothing. It has no variable
+    #[arg(long = "dry-run", conflicts_with = "accept_gaps")]
+    is_preview: bool,
     /// Leave existing namespaces alone
     #[arg(long, env = "CONCUR_SKIP_EXISTING")]
     skip_existing: bool,
@@ -68,8 +85,23 @@ pub(crate) struct NamespaceRestoreArgs {
     output: OutputArgs,
 }
 
+impl RestoreArgs {
+    pub(crate) fn run(self) -> CliResult {
+        // Ignoring the variable would replace the original where a copy was meant.
+        if self.args.new_name.is_none() && !self.args.accept_gaps && std::env::var_os(NEW_NAME_VARIABLE).is_some() {
+            let message = format!("nothing was changed: {NEW_NAME_VARIABLE} does not apply to `concur restore`; pass --as, or unset it");
+            return Err(Failure::new(ExitStatus::UsageError, message));
+        }
+        self.args.run()
+    }
+}
+
 impl NamespaceRestoreArgs {
     pub(crate) fn run(self) -> CliResult {
+        // The parser counts CONCUR_RESTORE_ALL=false as a choice.
+        if self.name.is_none() && self.keyspace.is_none() && !self.all {
+            return Err(Failure::new(ExitStatus::UsageError, "nothing was changed: name a namespace, or pass --keyspace or --all"));
+        }
         if self.accept_gaps {
             return block_on(self.accept());
         }
@@ -115,30 +147,69 @@ impl NamespaceRestoreArgs {
             audit_log: self.audit_log,
             wait_time: Some(self.wait_time),
         };
-        let RestoreReport { restored, failed, operators, warnings, undone_erasures, .. } =
-            self.connect_args.admin()?.restore(&backups, &options).await?;
-        let namespaces: Value = restored
-            .iter()
-            .map(|namespace| json!({ "name": namespace.name, "voters": namespace.voters, "epoch": namespace.epoch }))
-            .collect();
-        let errors: Value = failed.iter().map(|(name, error)| (name.clone(), error.to_string())).collect();
-        let value = json!({
-            "restored": namespaces, "failed": errors, "operators": operators, "warnings": warnings,
-            "undone_erasures": crate::audit::evidence::undone_erasures_json(&undone_erasures),
-        });
-        self.output.print(&value, |_| {
-            let lines = restored.iter().map(|namespace| format!("restored {} on {}\n", namespace.name, namespace.voters.join(", ")));
-            let mut text: String = lines.chain(operators.iter().map(|name| format!("restored the operator {name}\n"))).collect();
-            // No application has opened a new copy under another name.
-            let is_new_copy = options.new_name.is_some() && !options.replace;
-            if !restored.is_empty() && !is_new_copy {
-                text += concur_backup::EFFECT_ON_APPLICATIONS;
-                text += "applications that ran while their namespace was missing, or was created again, may also need a restart\n";
-            }
-            text
-        })?;
-        let message =
-            fold_shard_messages(failed.iter().map(|(name, error)| (name.as_str(), format!("{name} is not restored: {error}")))).join("\n");
-        failed.into_values().next().map_or(Ok(()), |first| Err(Failure::from(first).with_message(message)))
+        let admin = self.connect_args.admin()?;
+        let report = if self.is_preview {
+            Box::pin(admin.preview_restore(&backups, &options)).await?
+        } else {
+            Box::pin(admin.restore(&backups, &options)).await?
+        };
+
+        let to_text = if self.is_preview { preview_text } else { restored_text };
+        self.output.print(&report_json(&report, self.is_preview), |_| to_text(&report, &options))?;
+
+        let outcome = if self.is_preview { "would not be restored" } else { "is not restored" };
+        let failures = report.failed.iter().map(|(name, error)| (name.as_str(), format!("{name} {outcome}: {error}")));
+        let message = fold_shard_messages(failures).join("\n");
+        report.failed.into_values().next().map_or(Ok(()), |first| Err(Failure::from(first).with_message(message)))
     }
+}
+
+fn remove_target_variable(flag: Arg) -> Arg {
+    if ["all", "keyspace", "new_name"].contains(&flag.get_id().as_str()) { flag.env(None) } else { flag }
+}
+
+fn report_json(report: &RestoreReport, is_preview: bool) -> Value {
+    let restored = report.restored.iter().map(|it| json!({ "name": it.name, "voters": it.voters, "epoch": it.epoch }));
+    let errors = report.failed.iter().map(|(name, error)| (name.clone(), error.to_string()));
+    let mut value = json!({
+        "restored": Value::from_iter(restored), "failed": Value::from_iter(errors), "operators": report.operators,
+        "regions": report.regions, "warnings": report.warnings, "dry_run": is_preview,
+        "undone_erasures": crate::audit::evidence::undone_erasures_json(&report.undone_erasures),
+    });
+    if is_preview {
+        value["planned"] =
+            report.planned.iter().map(|it| json!({ "name": it.name, "voters": it.voters, "replaces": it.replaces })).collect();
+    }
+    value
+}
+
+fn restored_text(report: &RestoreReport, options: &RestoreOptions) -> String {
+    let lines = report.restored.iter().map(|namespace| format!("restored {} on {}\n", namespace.name, namespace.voters.join(", ")));
+    let mut text: String = lines.chain(report.operators.iter().map(|name| format!("restored the operator {name}\n"))).collect();
+
+    // No application has opened a new copy under another name.
+    let is_new_copy = options.new_name.is_some() && !options.replace;
+    if !report.restored.is_empty() && !is_new_copy {
+        text += concur_backup::EFFECT_ON_APPLICATIONS;
+        text += "applications that ran while their namespace was missing, or was created again, may also need a restart\n";
+    }
+    text
+}
+
+fn preview_text(report: &RestoreReport, options: &RestoreOptions) -> String {
+    let mut text = String::from("dry run; nothing was changed\n");
+    text.extend(report.regions.iter().map(|name| format!("would restore the region {name}\n")));
+    for namespace in &report.planned {
+        let (name, voters) = (&namespace.name, namespace.voters.join(", "));
+        text += &match namespace.replaces {
+            true => format!("would replace {name} on {voters}, and lose every later write\n"),
+            false => format!("would create {name}, on nodes such as {voters}\n"),
+        };
+    }
+    text.extend(report.operators.iter().map(|name| format!("would restore the operator {name}\n")));
+
+    if !options.replace && report.planned.iter().any(|namespace| namespace.replaces) {
+        text += "the restore needs --yes\n";
+    }
+    text
 }

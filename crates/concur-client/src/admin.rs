@@ -78,7 +78,7 @@ pub use keyspace::{AuthChange, KeyspaceAdmin, KeyspaceStatus, KeyspaceUsers, Sha
 pub use placement::member_list::{ListedMember, MemberList};
 pub use placement::reconfiguration::{ChangeResult, QuorumSetting, Reconfiguration, ReconfigureOptions};
 pub use recovery::directory::DirectoryRecovery;
-pub use restore::{RestoreOptions, RestoreReport};
+pub use restore::{PlannedRestore, RestoreOptions, RestoreReport};
 pub use store::client::StoreClient;
 pub use store::defragmentation::Defragmentation;
 

@@ -74,6 +74,7 @@ fn edited_export_changes_a_protected_cluster_under_writers() {
     cli.retry("operator add ci:secret --role viewer");
     cli.run("operator add deploy:secret --role admin");
     cli.run("node list --settled");
+    cli.command("ls").assert_fails_with(1, &["the cluster has none", "--keys-only"]);
 
     // A viewer exports and compares, but only an admin applies.
     let exported = cli.run(&format!("config export {VIEWER}"));
@@ -83,12 +84,21 @@ fn edited_export_changes_a_protected_cluster_under_writers() {
     cli.command(&format!("apply desired.toml --yes {VIEWER}")).assert_fails_with(1, &["permission denied"]);
     cli.command(&format!("apply desired.toml {ADMIN}")).assert_fails_with(64, &["--yes"]);
     cli.command("apply desired.toml --yes").env("CONCUR_DRY_RUN", "true").assert_fails_with(64, &["CONCUR_DRY_RUN"]);
+    let preview = cli.run(&format!("apply desired.toml --yes --dry-run {ADMIN}"));
+    assert!(preview.contains("orders") && preview.ends_with("steps would be applied, and nothing was changed.\n"), "{preview}");
     assert_eq!(cli.json("namespace list").as_array().unwrap().len(), 1);
 
     let output = cluster.assert_success(&mut cli.command(&format!("apply desired.toml --yes {ADMIN}")));
     assert!(text(&output.stderr).contains("step 2 of "), "{}", text(&output.stderr));
     assert!(text(&output.stdout).ends_with("the cluster matches desired.toml.\n"), "{}", text(&output.stdout));
     cli.run("put eu/ada 1 --keyspace players");
+    for target in ["", "--keyspace players"] {
+        assert_eq!(cli.run(&format!("put eu/session 1 --ttl 1h {target}")), "expires in 3600 seconds\n");
+        assert_ne!(cli.json(&format!("get eu/session {target}"))["kvs"][0]["lease"], "");
+    }
+    cli.run("put eu/brief 1 --ttl 1 --keyspace players");
+    cluster.wait_for("the expiry", || (cli.run("get eu/brief --count-only --keyspace players") == "0\n").then_some(()));
+    cli.command("ls").assert_fails_with(1, &["choose a tree with --namespace: locks"]);
 
     // The operator also changes a namespace that has its own users.
     cli.run("user add shop:tenant -n orders");

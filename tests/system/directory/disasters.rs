@@ -114,7 +114,7 @@ fn open_cluster_survives_the_loss_of_its_primary_namespace_and_its_directory() {
     (0..2).for_each(|i| cluster.lose_disk(i));
 
     cluster.cli().retry_until("status", |output| output.status.code() == Some(4));
-    cluster.cli().command(&advice(&plan(&cluster, 64))).assert_fails_with(4, &["namespace restore default"]);
+    cluster.cli().command(&advice(&plan(&cluster, 64))).assert_fails_with(4, &["concur restore default"]);
     cluster.cli().retry("namespace restore default --from monday --yes");
     assert!(cluster.cli().retry("get key").contains("saved") && cluster.cli().run("get key -n orders").contains("kept"));
 }

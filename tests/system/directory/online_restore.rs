@@ -1,4 +1,4 @@
-//! `concur namespace restore` brings namespaces back into a running cluster.
+//! `concur restore` brings namespaces back into a running cluster.
 
 use super::backup_residency::{MARK, has_mark};
 use super::protection::{ROOT, enable_auth};
@@ -32,9 +32,18 @@ async fn namespace_returns_whole_confirmed_and_inside_its_rule() {
     fleet.run(&format!("backup save {backup} --region paris"));
     fleet.run("erase key -n orders");
     fleet.run("put later write -n orders");
-    let restore = format!("namespace restore orders --from {backup}");
+    let restore = format!("restore orders --from {backup}");
     fleet.command(&restore).assert_fails_with(64, &["--yes", "later erasure"]);
     fleet.command(&format!("{restore} --as default --yes")).assert_fails_with(1, &["must stay in jurisdiction eu"]);
+
+    let entries = fleet.json("audit list");
+    fleet.command(&format!("{restore} --as default --dry-run")).assert_fails_with(1, &["would not be restored", "must stay in"]);
+    let preview = fleet.run(&format!("{restore} --dry-run"));
+    assert!(preview.ends_with("would replace orders on n1, n2, and lose every later write\nthe restore needs --yes\n"), "{preview}");
+    assert!(fleet.run(&format!("{restore} --as copy --dry-run")).ends_with("would create copy, on nodes such as n1, n2\n"));
+    assert!(!fleet.run(&format!("restore --all --from {backup} --yes --dry-run")).contains("--yes"));
+    assert_eq!(fleet.json("audit list"), entries);
+    assert_eq!(value(&fleet, "later -n orders"), "write");
 
     let snapshot = std::fs::read(format!("{backup}/0001-orders.snapshot")).unwrap();
     for (i, missing_bytes, reason) in [(0, 0, "may not receive"), (1, 1, "nothing was changed")] {
@@ -112,7 +121,16 @@ fn empty_cluster_is_restored_from_released_backups_of_two_jurisdictions() {
     let (fixture, dir) =
         (crate::repository_path("tests/released/data/87b69355/directory/jurisdictions.txz"), fleet.cluster.dir().join("copy"));
     crate::released_data::unpack(fixture.to_str().unwrap(), &dir);
-    fleet.assert_success(fleet.command("namespace restore --all --from in-eu --from in-us --yes").current_dir(&dir));
+    let restore = "restore --all --from in-eu --from in-us --yes";
+    let namespaces = fleet.json("namespace list");
+    let preview = fleet.command(&format!("{restore} --dry-run")).current_dir(&dir).json_output();
+    assert_eq!(fleet.json("namespace list"), namespaces);
+
+    let report = fleet.command(restore).current_dir(&dir).json_output();
+    let placements =
+        |list: &serde_json::Value| Vec::from_iter(list.as_array().unwrap().iter().map(|it| format!("{} {}", it["name"], it["voters"])));
+    assert_eq!(placements(&preview["planned"]), placements(&report["restored"]));
+    assert_eq!(preview["regions"], report["regions"]);
     assert_eq!(["a", "customer -n shop-eu", "customer -n shop-us"].map(|key| value(&fleet, key)), ["newer", "eu", "us"]);
     assert_eq!([fleet.voters("shop-us"), fleet.voters("shop-eu")], [["n0"], ["n1"]]);
     assert_eq!(
@@ -145,7 +163,11 @@ async fn protected_cluster_returns_with_every_kind_and_its_operators() {
     new.command(&restore).assert_fails_with(1, &["auth enable"]);
     enable_auth(&new).await;
     new.run(&format!("user passwd root:present {ROOT}"));
+    let preview = format!("{restore} --dry-run --user root:present");
+    assert_eq!(new.json(&preview)["operators"], serde_json::json!(["nightly"]));
+    assert!(!new.run("operator list --user root:present").contains("nightly"));
     new.run(&format!("{restore} --user root:present"));
+    assert!(!new.retry(&preview).contains("the operator"));
     for read in ["get key --user root:present", "get key -n sessions --user root:tenant", "tree get /key -n forest"] {
         assert!(new.retry(read).contains("kept"), "{read}");
     }

@@ -29,12 +29,13 @@ use summary::{concur_details, concur_headline, concur_json, recovery_json, recov
 pub(crate) enum SnapshotCommand {
     /// Save a snapshot of a member's state
     Save(SaveArgs),
-    /// List the snapshots that were saved, alone or in a backup, according to the audit log
+    /// The same as `concur backup list`
+    #[command(hide = true)]
     List(crate::audit::list::AuditListArgs),
     /// Verify a snapshot and show its contents
     #[command(alias = "verify")]
     Status(SnapshotStatusArgs),
-    /// Create a new cluster member's data directory from snapshots
+    /// Create a new cluster member's data directory from snapshots; for a running cluster, see `concur restore`
     ///
     /// Accepts Concur snapshots and etcd snapshots (`etcdctl snapshot save`). Restore every member of the new cluster from the same files,
     /// each with its own name and directory, then start them with `concur serve` and the same member list. The new cluster gets a new
@@ -231,9 +232,12 @@ impl RestoreArgs {
                 .for_each(|text| print_message(MessageKind::Warning, &text));
         }
         print_message(MessageKind::Note, "a snapshot has no audit log, so any later erasures are unknown, and their keys return");
+        print_message(MessageKind::Note, ONLINE_RESTORE_HINT);
         self.output.print(&member.to_json(), |_| member.to_text() + concur_backup::EFFECT_ON_APPLICATIONS + RESTORE_NEXT_STEPS)
     }
 }
+
+const ONLINE_RESTORE_HINT: &str = "this changes no running cluster; `concur restore` brings a backup back into one";
 
 const RESTORE_NEXT_STEPS: &str = "next: restore every other member from the same files, then start all of them with the same members, by `concur serve` or `concur zookeeper`\n\
     note: the members then take a later epoch from the clock, so that locks' fencing tokens increase; if a clock is or was wrong, restore with --min-epoch\n";

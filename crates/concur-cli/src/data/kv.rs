@@ -1,18 +1,22 @@
 //! `concur get`, `put` and `del`.
 
 use crate::connection::{ConnectArgs, block_on};
+use crate::data::lease::parse_ttl;
 use crate::data::store::{DataArgs, KeyRangeArgs, LevelParser, Stamp, format_lease_id, key_value_json, parse_lease_id};
 use crate::data::undelete::undo_note;
 use crate::terminal::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::terminal::flag_sources::looks_like_flag;
 use crate::terminal::output::{OutputArgs, Table, escape_bytes, write_stdout};
+use bytes::Bytes;
 use clap::Args;
 use concur_client::admin;
 use concur_client::kv::{DeleteRange, DeleteReply, KeyValue, LeaseId, Put, RangeAnswer, RangeQuery, Revision};
+use concur_core::internal::pluralise;
 use concur_core::{Freshness, ReadToken};
 use serde_json::{Value, json};
 use std::ffi::OsString;
 use std::io::{IsTerminal, Read};
+use std::time::Duration;
 
 /// Read a key, or a range of keys
 #[derive(Debug, Args)]
@@ -128,6 +132,9 @@ pub(crate) struct PutArgs {
     /// Value to write [default: read from standard input]
     #[arg(allow_hyphen_values = true)]
     value: Option<OsString>,
+    /// Delete the key after this time, in seconds or with a unit; a later write replaces or ends the expiry
+    #[arg(long, env = "CONCUR_PUT_TTL", value_parser = parse_ttl, conflicts_with_all = ["lease", "previous"], value_name = "DURATION")]
+    ttl: Option<i64>,
     /// Lease to attach the key to
     #[arg(long, env = "CONCUR_LEASE", value_parser = parse_lease_id, value_name = "ID")]
     lease: Option<i64>,
@@ -154,6 +161,10 @@ impl PutArgs {
 
         block_on(async {
             let key = self.key.as_encoded_bytes().to_vec().into();
+            if let Some(ttl_s) = self.ttl {
+                return self.put_with_ttl(key, value.into(), ttl_s.unsigned_abs()).await;
+            }
+
             let (lease, prev_kv) = (LeaseId(self.lease.unwrap_or(0)), self.previous);
             let request = Put { key, value: value.into(), lease, prev_kv, ..Default::default() };
             let store = self.data_args.store(&self.connect_args, &request.key).await?;
@@ -171,6 +182,16 @@ impl PutArgs {
                 format!("revision {revision}\n{previous_text}{}", stamp.as_ref().map(Stamp::to_text).unwrap_or_default())
             })
         })
+    }
+
+    /// The write is a transaction, which reports no revision.
+    async fn put_with_ttl(&self, key: Bytes, value: Bytes, ttl_s: u64) -> CliResult {
+        let ttl = Duration::from_secs(ttl_s);
+        match self.data_args.keyspace(&self.connect_args)? {
+            Some(keyspace) => keyspace.put_with_ttl(key, value, ttl).await.map_err(admin::Error::from)?,
+            None => self.data_args.namespace_args.store(&self.connect_args).await?.put_with_ttl(key, value, ttl).await?,
+        }
+        self.output.print(&json!({ "seconds": ttl_s }), |_| format!("expires in {}\n", pluralise(ttl_s as usize, "second")))
     }
 }
 

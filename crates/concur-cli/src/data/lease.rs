@@ -70,7 +70,8 @@ pub(crate) struct GrantArgs {
 }
 
 /// Parses a TTL, rounding up to whole seconds.
-fn parse_ttl(text: &str) -> Result<i64, String> {
+/// Parses a time to live, and rounds it up to whole seconds.
+pub(super) fn parse_ttl(text: &str) -> Result<i64, String> {
     let whole_seconds = text.parse().ok().filter(|seconds| *seconds > 0);
     let rounded_up = || i64::try_from(parse_seconds(text)?.as_millis().div_ceil(1000)).ok().filter(|seconds| *seconds > 0);
     whole_seconds.or_else(rounded_up).ok_or_else(|| "expected a positive number of seconds, or a duration such as 60s or 2min".into())

@@ -11,8 +11,10 @@ use crate::terminal::exit::{CliResult, ExitStatus, Failure, MessageKind, print_m
 use crate::terminal::output::{OutputArgs, Table, escape_bytes, insert_bytes, unless_reader_leaves, write_stdout};
 use bytes::Bytes;
 use clap::{Args, Subcommand};
+use concur_client::admin::{self, Admin};
+use concur_client::directory::DirectoryError;
 use concur_client::tree::{Acl, Error, EventKind, Identity, NewNode, Outcome, Permissions, Read, Stat, Tree, TreeError};
-use concur_client::{ReadOptions, Stamped};
+use concur_client::{ErrorCause, ReadOptions, Stamped};
 use concur_core::{Freshness, ReadToken};
 use serde_json::{Map, Value, json};
 use std::ffi::OsString;
@@ -302,13 +304,37 @@ impl WatchArgs {
 /// A tree's client, whose errors become exit codes.
 struct TreeClient {
     tree: Tree,
+    namespace: String,
+    admin: Admin,
 }
 
 impl TreeArgs {
     async fn open(&self) -> CliResult<TreeClient> {
-        let store = self.connect_args.admin()?.store(&self.namespace).await?;
-        Ok(TreeClient { tree: store.client().clone().into() })
+        let admin = self.connect_args.admin()?;
+        match admin.store(&self.namespace).await {
+            Ok(store) => Ok(TreeClient { tree: store.client().clone().into(), namespace: self.namespace.clone(), admin }),
+            Err(error) => Err(explain_missing_tree(&admin, &self.namespace, error).await),
+        }
     }
+}
+
+/// Rewords the error about a missing default tree, whose name the user may never have seen.
+async fn explain_missing_tree(admin: &Admin, namespace: &str, error: admin::Error) -> Failure {
+    let is_missing =
+        error.error_cause() == ErrorCause::UnknownNamespace || matches!(error.downcast_ref(), Some(DirectoryError::NotFound(_)));
+    let failure = Failure::from(error);
+    if !is_missing || namespace != TREE_NAMESPACE {
+        return failure;
+    }
+    let Ok(view) = admin.list().await else { return failure };
+
+    let trees = view.namespaces.iter().filter(|namespace| namespace.kind == concur_tree::KIND);
+    let names = concur::shard_names::join_namespaces(trees.map(|tree| tree.name.as_str()));
+    failure.with_message(if names.is_empty() {
+        "this command is for trees, and the cluster has none; `concur get --prefix '' --keys-only` lists the keys of its store".into()
+    } else {
+        format!("choose a tree with --namespace: {names}")
+    })
 }
 
 impl TreeClient {
@@ -326,7 +352,12 @@ impl TreeClient {
     async fn check<T>(&self, path: &str, result: Result<T, Error>) -> CliResult<T> {
         let error = match result {
             Ok(value) => return Ok(value),
-            Err(Error::Client(error)) => return Ok(self.tree.client().diagnose(Err(error)).await?),
+            Err(Error::Client(error)) => {
+                return match self.tree.client().diagnose(Err(error)).await {
+                    Ok(value) => Ok(value),
+                    Err(error) => Err(explain_missing_tree(&self.admin, &self.namespace, error).await),
+                };
+            }
             Err(error) => error,
         };
         let (status, hint) = match error.tree_error() {

@@ -51,7 +51,6 @@ pub(crate) struct TxnArgs {
 const SYNTAX_HELP: &str = "Conditions:  value KEY = VALUE    version KEY > N    create KEY != N    mod KEY < N    lease KEY = ID\n\
                      Operations:  put KEY VALUE        get KEY [END]      del KEY [END]\n\
                      Put arguments that contain spaces in double quotes, which allow escapes such as \\n and \\xff. Each flag may be repeated.\n\n\
-                     Example: concur txn --if 'version lock = 0' --then 'put lock \"held by a\"' --else 'get lock'\n\n\
                      Across the namespaces of a scope, each item begins with its namespace, reads precede writes, and there is no --else:\n\
                      concur txn --if 'eu: value ada = 100' --then 'eu: put ada 70' --then 'us: put credit/9 30'";
 

@@ -9,12 +9,6 @@ use concur_deploy::{Deployment, InitOptions};
 use serde_json::{Value, json};
 use std::path::PathBuf;
 
-const EXAMPLES: &str = "\
-Examples:
-  concur init --out prod --hosts db1.internal,db2.internal,db3.internal
-  concur init lab/cluster.toml --hosts virginia=db1,ohio=db2,oregon=db3
-  concur init --out trial --hosts localhost,localhost,localhost";
-
 const KEYS_ARE_NAMES: &str = "\
 the words before `=` are taken as the nodes' names, because none is a known region. A node's region cannot change later. If you meant \
 regions, remove the directory, and run init with names such as virginia or eu-west-1, or with a file that declares each as [regions.NAME]";
@@ -24,7 +18,6 @@ regions, remove the directory, and run init with names such as virginia or eu-we
 /// It writes a system file, a CA, root's password, a bundle for each node and a client profile, and prints how to start the
 /// cluster. It contacts no host, and overwrites nothing.
 #[derive(Debug, Args)]
-#[command(after_help = EXAMPLES)]
 pub(crate) struct InitArgs {
     /// Configuration file to start from, such as the lab's cluster.toml; `-` reads standard input
     file: Option<PathBuf>,

@@ -14,17 +14,12 @@ use serde_json::{Value, json};
 use std::path::PathBuf;
 use std::time::Duration;
 
-const EXAMPLE: &str = "\
-After `concur init --out prod`, start the cluster with `concur rollout prod --new-cluster`.
-For every later change, edit prod/system.toml, and run `concur rollout prod`.";
-
 /// Bring a deployment's machines and its cluster in line with its file
 ///
 /// It prints its plan, asks, installs the bundles that differ through ssh, and applies the file. It starts the nodes that are down, adds and
 /// retires nodes, and restarts the others one at a time, if they need it and every quorum stays. It stops at the first failure; repeat the
 /// command to continue. Only one rollout runs at a time. The exit code is 6 if differences remain.
 #[derive(Debug, Args)]
-#[command(after_help = EXAMPLE)]
 pub(crate) struct RolloutArgs {
     /// Deployment directory, from `concur init`
     #[arg(value_name = "DIR")]

@@ -1,6 +1,7 @@
 //! Generates `docs/reference/commands.md` from the definitions of the commands.
 //!
-//! Most commands share ten flags, which a general-purpose generator would repeat for each. This one describes shared flags once.
+//! Most commands share ten flags, which a general-purpose generator would repeat for each. This one describes shared flags once. A flag is
+//! shared only where its whole description is the same, including its default and its variable.
 
 use crate::terminal::help;
 use clap::{Arg, Command};
@@ -10,82 +11,149 @@ const INTRODUCTION: &str = "\
 
 <!-- `cargo xtask bless` generates this page from the program's help. -->
 
-A noun's `list` command lists its objects, and so does its plural, as in `concur nodes`. The usual synonyms work too, such as `ls`, `create` for `add`, and `delete` or `rm` for `remove`.
-`-o json` prints a result as JSON, or a stream as JSON lines; messages go to standard error. `--out` names the file or directory to write.
+`concur COMMAND --help` adds examples and details. A noun's `list` command lists its objects, and so does its plural, as in `concur nodes`. The usual synonyms work too, such as `ls`, `create` for `add`, and `delete` or `rm` for `remove`.
 
-Each flag can also be set by a variable, such as `CONCUR_DATA_DIR` for `--data-dir`; a flag's description names any other variable.
+Each flag can also be set by a variable, such as `CONCUR_DATA_DIR` for `--data-dir`, unless its description names another variable or none.
 [Configuration](configuration.md) has the formats of values, and the [exit codes](configuration.md#exit-codes).
 ";
-const PROFILE_NOTE: &str =
-    "\nA [client profile](configuration.md#client-profiles) replaces the flags for the endpoints, the login and TLS with one file.\n";
-/// A command refers to an earlier one if they share this many flags. Fewer are easier to read in place.
-const SHARED_FLAGS_MIN: usize = 5;
+const CONNECTION_NOTE: &str = "\
+Every command takes these flags, unless it is marked as *standalone*. A [client profile](configuration.md#client-profiles) replaces the \
+flags for the endpoints, the login and TLS with one file.";
+const OUTPUT_NOTE: &str = "\
+Every command takes this flag, unless it says otherwise. `-o json` prints a result as JSON, or a stream as JSON lines; messages go to \
+standard error.";
+
+/// A command refers to an earlier one for several flags with this many words. Fewer are easier to read in place.
+const SHARED_WORDS_MIN: usize = 14;
+/// The subcommands of this one repeat the project's own measurements, so the page only names their flags.
+const BENCHMARKS: &str = "concur bench ";
+/// The commands whose long description repeats a guide, so that the page has only their summary.
+const COMMANDS_WITH_GUIDES: &[&str] = &[
+    "concur init",
+    "concur bundle create",
+    "concur bundle install",
+    "concur auth strict",
+    "concur cert rotate-ca",
+    "concur cert issue",
+    "concur import etcd",
+    "concur import zookeeper",
+    "concur export zookeeper",
+    "concur lab",
+];
 
 #[derive(Clone, PartialEq)]
 struct Row {
+    /// The flag in backticks, or empty for a positional argument.
     name: String,
     text: String,
 }
 
 struct Reference {
     page: String,
-    /// The sets of flags that the top of the page describes, each with its link.
-    common_flags: [(&'static str, Vec<Row>); 2],
-    /// The link to each command so far, and the rows of its table.
-    tables: Vec<(String, Vec<Row>)>,
+    connection_flags: Vec<Row>,
+    output_flag: Row,
+    /// The link to each command so far, and the flags that it describes.
+    lists: Vec<(String, Vec<Row>)>,
 }
 
 pub(super) fn render(root: Command) -> String {
     let mut root = root.disable_help_subcommand(true);
     root.build();
-    let (output, connection): (Vec<_>, Vec<_>) =
-        rows(root.find_subcommand("status").unwrap()).into_iter().partition(|row| row.name == "`--output`");
-    let page =
-        format!("{INTRODUCTION}{}\n## Connection flags\n{PROFILE_NOTE}{}\n## Output\n{}", index(&root), table(&connection), table(&output));
-    let common_flags = [("the [connection flags](#connection-flags)", connection), ("[`--output`](#output)", output)];
-    let mut reference = Reference { page, common_flags, tables: Vec::new() };
-    help::command_names().for_each(|name| reference.add_command(root.find_subcommand(name).unwrap(), "##"));
+
+    // These commands have no flags of their own.
+    let flags_of = |noun, verb| rows(root.find_subcommand(noun).unwrap().find_subcommand(verb).unwrap());
+    let connection_flags = flags_of("config", "export");
+    let [output_flag] = <[Row; 1]>::try_from(flags_of("strategy", "list")).ok().expect("only --output");
+
+    let mut page = format!("{INTRODUCTION}{}", index(&root));
+    page += &format!("\n## Connection flags\n\n{CONNECTION_NOTE}\n{}", list(&connection_flags));
+    page += &format!("\n## Output\n\n{OUTPUT_NOTE}\n\n{}", output_flag.text);
+    let mut reference = Reference { page, connection_flags, output_flag, lists: Vec::new() };
+    help::command_names().for_each(|name| reference.add_command(root.find_subcommand(name).unwrap(), "##", &[]));
     reference.page
 }
 
 impl Reference {
-    fn add_command(&mut self, command: &Command, heading: &str) {
-        let about = command.get_long_about().or(command.get_about()).expect("every command has help").to_string();
+    /// `inherited` are the flags that the command's noun has described.
+    fn add_command(&mut self, command: &Command, heading: &str, inherited: &[Row]) {
+        let name = command.get_bin_name().unwrap();
+        let long_about = command.get_long_about().filter(|_| !COMMANDS_WITH_GUIDES.contains(&name));
+        let about = long_about.or(command.get_about()).expect("every command has help").to_string();
         let paragraphs: Vec<String> = about.split("\n\n").map(sentence).collect();
-        self.page += &format!("\n{heading} {}\n\n{}\n", command.get_bin_name().unwrap(), paragraphs.join("\n\n"));
-        if !command.is_subcommand_required_set() {
-            let usage = command.clone().render_usage().to_string();
-            let notes = command.get_after_help().map(|notes| format!("\n\n{notes}")).unwrap_or_default();
-            self.page += &format!("\n```text\n{}{notes}\n```\n", usage.lines().next().unwrap().trim_start_matches("Usage: "));
-            self.add_arguments(command);
+        self.page += &format!("\n{heading} {name}\n\n{}", paragraphs.join(" "));
+
+        let mut verb_flags = Vec::new();
+        if command.is_subcommand_required_set() {
+            verb_flags = self.flags_of_all_verbs(command);
+            self.page += if verb_flags.is_empty() { "\n" } else { " These flags apply to each subcommand.\n" };
+            self.add_rows(command, verb_flags.clone());
+        } else {
+            let mut rows = self.remove_common_flags(command);
+            rows.retain(|row| !inherited.contains(row));
+            self.add_usage(command);
+            if name.starts_with(BENCHMARKS) {
+                self.page += &format!("\nIts `--help` describes {}.\n", join_names(&rows));
+            } else {
+                self.add_rows(command, rows);
+            }
         }
-        subcommands(command).for_each(|command| self.add_command(command, "###"));
+        subcommands(command).for_each(|verb| self.add_command(verb, "###", &verb_flags));
     }
 
-    fn add_arguments(&mut self, command: &Command) {
-        let (mut rows, mut references) = (rows(command), Vec::new());
-        for (link, flags) in &self.common_flags {
-            if flags.iter().all(|flag| rows.contains(flag)) {
-                rows.retain(|row| !flags.contains(row));
-                references.push((*link).to_owned());
-            }
+    fn flags_of_all_verbs(&self, noun: &Command) -> Vec<Row> {
+        let verbs: Vec<Vec<Row>> = subcommands(noun).map(rows).collect();
+        let is_own_flag = |row: &Row| !row.name.is_empty() && !self.connection_flags.contains(row) && *row != self.output_flag;
+        let is_shared = |row: &Row| verbs.len() > 1 && verbs.iter().all(|rows| rows.contains(row));
+        verbs[0].iter().filter(|row| is_own_flag(row) && is_shared(row)).cloned().collect()
+    }
+
+    /// Returns a command's own arguments, and ends its description with the common flags that it lacks.
+    fn remove_common_flags(&mut self, command: &Command) -> Vec<Row> {
+        let mut rows = rows(command);
+        if self.connection_flags.iter().all(|flag| rows.contains(flag)) {
+            rows.retain(|row| !self.connection_flags.contains(row));
+        } else {
+            self.page += " *Standalone.*";
         }
-        for (link, earlier_rows) in &self.tables {
-            let is_shared = |row: &Row| row.name.starts_with("`--") && earlier_rows.contains(row);
-            let names: Vec<&str> = rows.iter().filter(|row| is_shared(row)).map(|row| row.name.as_str()).collect();
-            if names.len() >= SHARED_FLAGS_MIN {
-                references.push(format!("these flags of {link}: {}", names.join(", ")));
-                rows.retain(|row| !is_shared(row));
-            }
+        if rows.iter().all(|row| row.name != self.output_flag.name) {
+            self.page += " It has no `--output`.";
         }
-        if !rows.is_empty() {
-            self.page += &table(&rows);
+        self.page += "\n";
+        rows.retain(|row| *row != self.output_flag);
+        rows
+    }
+
+    /// The list of arguments shows their order, so the usage line matters only if it has required flags or `--`.
+    fn add_usage(&mut self, command: &Command) {
+        let usage = command.clone().render_usage().to_string();
+        let usage = usage.lines().next().unwrap().trim_start_matches("Usage: ").replace(" [OPTIONS]", "");
+        let parts = usage.contains("--").then_some(usage).into_iter().chain(command.get_after_help().map(ToString::to_string));
+        let text = Vec::from_iter(parts).join("\n\n");
+        if !text.is_empty() {
+            self.page += &format!("\n```text\n{text}\n```\n");
         }
-        if let Some(last) = references.pop() {
-            let conjunction = if references.is_empty() { "" } else { " and " };
-            self.page += &format!("\nTakes {}{conjunction}{last}.\n", references.join(", "));
+    }
+
+    fn add_rows(&mut self, command: &Command, mut rows: Vec<Row>) {
+        let mut references = Vec::new();
+        while let Some((link, shared)) = self.largest_shared_group(&rows) {
+            references.push(Row { name: String::new(), text: format!("- {}: see {link}.\n", join_names(&shared)) });
+            rows.retain(|row| !shared.contains(row));
         }
-        self.tables.push((link(command), rows));
+
+        self.page += &list(&[&rows[..], &references[..]].concat());
+        self.lists.push((link(command), rows));
+    }
+
+    /// The earlier command that describes the most of these flags, and those flags.
+    fn largest_shared_group(&self, rows: &[Row]) -> Option<(&str, Vec<Row>)> {
+        let word_count = |rows: &[Row]| rows.iter().map(|row| row.text.split(' ').count()).sum::<usize>();
+        let groups = self.lists.iter().rev().map(|(link, described)| {
+            let shared = rows.iter().filter(|row| !row.name.is_empty() && described.contains(row));
+            (link.as_str(), Vec::from_iter(shared.cloned()))
+        });
+        let groups = groups.filter(|(_, shared)| shared.len() > 1);
+        groups.max_by_key(|(_, shared)| word_count(shared)).filter(|(_, shared)| word_count(shared) >= SHARED_WORDS_MIN)
     }
 }
 
@@ -99,17 +167,21 @@ fn link(command: &Command) -> String {
 }
 
 fn index(root: &Command) -> String {
-    let mut table = String::from("\n| task | command | purpose |\n| --- | --- | --- |\n");
+    let mut table = String::from("\n| task | commands |\n| --- | --- |\n");
     for (task, commands) in help::GROUPS {
-        for (index, (name, summary)) in commands.iter().enumerate() {
-            table += &format!("| {} | {} | {summary} |\n", if index == 0 { task } else { "" }, link(root.find_subcommand(name).unwrap()));
-        }
+        let links = Vec::from_iter(commands.iter().map(|(name, _)| link(root.find_subcommand(name).unwrap())));
+        table += &format!("| {task} | {} |\n", links.join(", "));
     }
     table
 }
 
-fn table(rows: &[Row]) -> String {
-    rows.iter().fold("\n| argument | description |\n| --- | --- |\n".to_owned(), |table, row| table + &row.text)
+fn join_names(rows: &[Row]) -> String {
+    Vec::from_iter(rows.iter().map(|row| row.name.as_str())).join(", ")
+}
+
+fn list(rows: &[Row]) -> String {
+    let items: String = rows.iter().map(|row| row.text.as_str()).collect();
+    if items.is_empty() { items } else { format!("\n{items}") }
 }
 
 fn rows(command: &Command) -> Vec<Row> {
@@ -120,6 +192,8 @@ fn rows(command: &Command) -> Vec<Row> {
 fn row(argument: &Arg) -> Row {
     let help = argument.get_long_help().or(argument.get_help()).unwrap_or_else(|| panic!("{argument} has no help")).to_string();
     let (help, stated_default) = help.split_once(" [default: ").map_or((&*help, None), |(help, rest)| (help, rest.rsplit_once(']')));
+    // The page on configuration has the formats of values.
+    let help = help.replace(", in seconds or with a unit", "").replace(", in bytes or with a unit", "");
     let mut sentences = vec![sentence(&help.replace("\n\n", ". "))];
     let mut add_list = |label: &str, values: Vec<String>| {
         sentences.extend((!values.is_empty()).then(|| format!("{label}: `{}`.", values.join("`, `"))));
@@ -136,8 +210,9 @@ fn row(argument: &Arg) -> Row {
     sentences.extend(argument.get_env().filter(|name| **name != *usual_variable).map(|name| format!("Variable: `{}`.", name.display())));
 
     let short = argument.get_short().map(|short| format!("`-{short}`, ")).unwrap_or_default();
-    let cells = [format!("{short}`{argument}`").replace(['<', '>'], ""), sentences.join(" ")].map(|cell| cell.replace('|', "\\|"));
-    Row { name: argument.get_long().map(|long| format!("`--{long}`")).unwrap_or_default(), text: format!("| {} |\n", cells.join(" | ")) }
+    let label = format!("{short}`{argument}`").replace(['<', '>'], "");
+    let name = argument.get_long().map(|long| format!("`--{long}`")).unwrap_or_default();
+    Row { name, text: format!("- {label}: {}\n", sentences.join(" ")) }
 }
 
 fn sentence(text: &str) -> String {

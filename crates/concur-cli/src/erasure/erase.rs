@@ -46,7 +46,7 @@ pub(crate) struct EraseArgs {
     /// Operator who orders the scrubs, if the cluster does not accept --user for that [default: --user]
     #[arg(long, env = "CONCUR_CLUSTER_USER", hide_env_values = true, value_name = "NAME:PASSWORD")]
     cluster_user: Option<String>,
-    /// Do not ask for confirmation at a terminal
+    /// Do not ask at a terminal; in a script, the command deletes even without this flag
     #[arg(long, env = "CONCUR_YES")]
     yes: bool,
     #[command(flatten)]

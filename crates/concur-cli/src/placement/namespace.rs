@@ -42,9 +42,8 @@ pub(crate) enum NamespaceCommand {
     Set(SetArgs),
     /// Move a namespace to other regions, and wait until the former holders outside have scrubbed their files
     Move(MoveArgs),
-    /// Bring one namespace, or all, back from backups into the running cluster
-    ///
-    /// Each snapshot goes only to nodes inside its namespace's residency rule. An interrupted restore leaves the old data or the new.
+    /// The same as `concur restore`
+    #[command(hide = true)]
     Restore(crate::restore::NamespaceRestoreArgs),
     /// Withdraw a pending `move`, `set`, `recover` or `restore`
     Cancel(CancelArgs),
@@ -137,7 +136,7 @@ pub(crate) struct RemoveArgs {
     /// Free the name although some nodes are unreachable, or transactions may be unfinished; the nodes erase their copies when they return
     #[arg(long, env = "CONCUR_FORCE")]
     force: bool,
-    /// Do not ask for confirmation at a terminal
+    /// Do not ask at a terminal; in a script, the command deletes even without this flag
     #[arg(long, env = "CONCUR_YES")]
     yes: bool,
     #[command(flatten)]

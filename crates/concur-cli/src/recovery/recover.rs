@@ -18,7 +18,7 @@ const OFFLINE_FIELDS: [&str; 7] =
 /// Bring a cluster back after it has lost nodes
 ///
 /// Asks every node, and prints a plan. Nothing changes until you name the silent nodes as lost. Acknowledged writes that only they have are
-/// then lost too.
+/// then lost too. To go back to a backup, see `concur restore`.
 #[derive(Debug, Args)]
 pub(crate) struct RecoverArgs {
     #[command(flatten)]
@@ -122,7 +122,7 @@ impl RecoverArgs {
     fn explain_missing_plan(&self, error: admin::Error) -> CliResult {
         let (condition, command) = match error.kind() {
             ErrorKind::Unreachable if !error.has_found_tls_fault() => {
-                ("If every disk is lost, start an empty cluster", "concur namespace restore --all --from BACKUP --yes")
+                ("If every disk is lost, start an empty cluster", "concur restore --all --from BACKUP --yes")
             }
             // Only a cluster without a directory needs a quorum for a correct login.
             ErrorKind::NoQuorum => (

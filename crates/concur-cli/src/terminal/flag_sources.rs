@@ -13,6 +13,8 @@ const DESTRUCTIVE_VERBS: &[&str] =
     &["apply", "compact", "del", "multi", "recover", "remove", "replace", "reset-root", "resolve", "restore", "revoke", "txn"];
 
 /// Fails if `CONCUR_DRY_RUN` is set for a destructive command that has no dry run. Other commands ignore it, as they did when released.
+///
+/// `apply` and `restore` were released without a dry run, so their flag has no variable: a script must not succeed without having acted.
 pub(crate) fn refuse_ignored_dry_run(matches: &ArgMatches) -> CliResult {
     let is_set = std::env::var_os("CONCUR_DRY_RUN").is_some_and(|value| !["", "false", "0"].iter().any(|off| value == *off));
     let Some((verb, flags)) = std::iter::successors(matches.subcommand(), |(_, matches)| matches.subcommand()).last() else {
@@ -22,10 +24,13 @@ pub(crate) fn refuse_ignored_dry_run(matches: &ArgMatches) -> CliResult {
     let has_flag = |name: &str| flags.ids().any(|id| id == name);
     let prunes_backups = verb == "save" && has_flag("keep");
     let switches_access = verb == "strict" && has_flag("state");
-    if !is_set || has_flag("dry_run") || !(prunes_backups || switches_access || DESTRUCTIVE_VERBS.contains(&verb)) {
+    let is_dry_run = has_flag("dry_run") || matches!(flags.try_get_one("is_preview"), Ok(Some(true)));
+    if !is_set || is_dry_run || !(prunes_backups || switches_access || DESTRUCTIVE_VERBS.contains(&verb)) {
         return Ok(());
     }
-    Err(Failure::new(ExitStatus::UsageError, "nothing was changed: CONCUR_DRY_RUN is set, but this command has no dry run; unset it"))
+
+    let reason = if has_flag("is_preview") { "does not read it; pass --dry-run, or unset it" } else { "has no dry run; unset it" };
+    Err(Failure::new(ExitStatus::UsageError, format!("nothing was changed: CONCUR_DRY_RUN is set, but this command {reason}")))
 }
 
 /// Warns if a variable that several commands share widens a deletion or a permission, or overrides a safety check.

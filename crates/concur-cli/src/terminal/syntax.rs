@@ -49,6 +49,11 @@ pub(crate) fn parse(arguments: impl IntoIterator<Item = impl Into<OsString>>) ->
 
 /// Like [`parse`], with a [`definition`] that the caller reuses, because building it takes longer than parsing.
 pub(crate) fn parse_with(definition: &mut Command, mut arguments: Vec<OsString>) -> Result<ArgMatches, clap::Error> {
+    if arguments.get(1..).is_some_and(|words| words == ["help", "--all"]) {
+        arguments.splice(1.., ["--help".into()]);
+        return help::list_all_commands(self::definition()).try_get_matches_from(arguments);
+    }
+
     let is_command = |name: &str| arguments.get(1).is_some_and(|word| word == name);
     let has_word = |word: &str| arguments.iter().any(|argument| argument == word);
     // `concur lock list -- COMMAND` takes the lock named "list".
@@ -60,6 +65,9 @@ pub(crate) fn parse_with(definition: &mut Command, mut arguments: Vec<OsString>)
     let may_want_listing = (is_command("lock") || is_command("elect")) && !has_word("--");
     respell(root, &mut arguments);
     let matches = root.try_get_matches_from_mut(&arguments).map_err(|mut error| {
+        if matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand) {
+            return complete_help(&arguments).unwrap_or(error);
+        }
         // A PEM key begins with hyphens, so clap would quote it as an unknown flag.
         if error.get(ContextKind::InvalidArg).is_some_and(|flag| flag.to_string().contains("PRIVATE KEY-----")) {
             let message = "a private key was given in place of a file's name; save it in a file, and name that file\n";
@@ -79,6 +87,12 @@ pub(crate) fn parse_with(definition: &mut Command, mut arguments: Vec<OsString>)
             error.remove(ContextKind::SuggestedSubcommand);
         }
         suggestions::drop_destructive_spellings(&mut error);
+        suggestions::translate_etcdctl_flag(find_command(root, &arguments).1, &mut error);
+        if error.kind() == ErrorKind::UnknownArgument && matches!(find_command(root, &arguments).0[..], ["backup" | "snapshot", "restore"])
+        {
+            let tip = "this command writes a new data directory; `concur restore` brings a backup back into a running cluster";
+            error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+        }
         if may_want_listing {
             let tip = "`concur lock list [NAME]` lists the holders and waiters of locks and elections";
             error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
@@ -98,6 +112,14 @@ pub(crate) fn parse_with(definition: &mut Command, mut arguments: Vec<OsString>)
         return Err(keyspace_refusal(root, &arguments, &format!("{KEYSPACE_VARIABLE} is set, but this command does not take a keyspace")));
     }
     Ok(matches)
+}
+
+/// The help that the arguments ask for, with its examples. Only now are they added, so that other commands start no later.
+fn complete_help(arguments: &[OsString]) -> Option<clap::Error> {
+    let is_summary = arguments.iter().find(|word| *word == "-h" || *word == "--help").is_some_and(|word| word == "-h");
+    let root = help::add_examples(definition());
+    let root = if is_summary { help::summarise(root) } else { root };
+    root.try_get_matches_from(arguments).err()
 }
 
 /// The command that the leading arguments name, with its path.
@@ -122,7 +144,7 @@ fn keyspace_refusal(root: &Command, arguments: &[OsString], reason: &str) -> cla
         ["namespace" | "recover", ..] => {
             "use the same verb of `concur keyspace`, such as `concur keyspace set` or `concur keyspace recover`"
         }
-        ["backup" | "snapshot", ..] => "use `concur backup save --keyspace` and `concur namespace restore --keyspace`",
+        ["backup" | "snapshot", ..] => "use `concur backup save --keyspace` and `concur restore --keyspace`",
         _ if command.get_arguments().any(|flag| flag.get_long() == Some("namespace")) => {
             "pass one shard as --namespace, which `concur keyspace show` lists"
         }

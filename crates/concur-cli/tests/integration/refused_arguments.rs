@@ -43,15 +43,12 @@ fn remote_location_is_not_taken_for_a_local_path() {
 #[test]
 fn dry_run_variable_stops_a_destructive_command_without_a_dry_run() {
     let dir = TempDir::new("dry-run");
-    for line in [
-        "namespace restore orders --from saved --yes",
-        "recover --lost n2 --yes",
-        "backup save series --keep 1",
-        "member remove n1",
-        "del key",
-        "txn",
-    ] {
+    for line in ["recover --lost n2 --yes", "backup save series --keep 1", "member remove n1", "del key", "txn"] {
         command(&dir, line).env("CONCUR_DRY_RUN", "true").assert_fails_with(64, &["has no dry run"]);
+    }
+    for line in ["restore orders --from saved --yes", "namespace restore orders --from saved --yes", "apply system.toml --yes"] {
+        command(&dir, line).env("CONCUR_DRY_RUN", "true").assert_fails_with(64, &["pass --dry-run"]);
+        command(&dir, &format!("{line} --dry-run")).env("CONCUR_DRY_RUN", "true").assert_fails_with(3, &[]);
     }
     for (line, value) in [
         ("namespace remove orders", "true"),
@@ -63,6 +60,27 @@ fn dry_run_variable_stops_a_destructive_command_without_a_dry_run() {
     ] {
         command(&dir, line).env("CONCUR_DRY_RUN", value).assert_fails_with(2, &[]);
     }
+}
+
+#[test]
+fn no_variable_chooses_what_a_restore_replaces() {
+    let dir = TempDir::new("restore-target");
+    for name in ["NAMESPACE", "KEYSPACE", "ALL", "RESTORE_NAMESPACE", "RESTORE_KEYSPACE", "RESTORE_ALL"] {
+        let mut restore = command(&dir, "restore --from saved --yes");
+        restore.env(format!("CONCUR_{name}"), "true").assert_fails_with(64, &["NAME|--keyspace <NAME>|--all"]);
+    }
+    command(&dir, "restore orders --from saved --yes").env("CONCUR_RESTORE_AS", "copy").assert_fails_with(64, &["pass --as"]);
+
+    // The released spelling keeps its variables, and gets as far as the missing backup.
+    command(&dir, "namespace restore --from saved --yes").env("CONCUR_RESTORE_ALL", "true").assert_fails_with(3, &["saved"]);
+    command(&dir, "namespace restore --from saved --yes").env("CONCUR_RESTORE_ALL", "false").assert_fails_with(64, &["name a namespace"]);
+}
+
+#[test]
+fn completions_have_the_flags_of_hidden_duplicates() {
+    let script = command(&TempDir::new("completions"), "completions fish").output().unwrap().stdout;
+    let is_hidden_restore = |line: &str| line.contains("subcommand namespace;") && line.contains("seen_subcommand_from restore");
+    assert!(String::from_utf8(script).unwrap().lines().any(|line| is_hidden_restore(line) && line.contains("-l skip-existing")));
 }
 
 #[test]

@@ -11,20 +11,27 @@ mod routes;
 mod upload;
 
 pub use options::RestoreOptions;
-pub use report::RestoreReport;
+pub use report::{PlannedRestore, RestoreReport};
 
 use super::connection::connector::Purpose;
 use super::error::{Error, ErrorKind, Result};
 use super::handle::Admin;
 use super::keyspace::shard_messages::{fold_shard_messages, join_namespaces};
 use crate::connection::scope::Scope;
-use crate::directory::{ClusterView, DirectoryRequest, History, NamespaceSettings, NamespaceUpdate, NamespaceView, RegionRule};
+use crate::directory::{AuditEvent, ClusterView, DirectoryRequest, History, NamespaceSettings, NamespaceUpdate, NamespaceView, RegionRule};
 use concur_backup::{Backup, MergedBackup, SavedBackup};
 use concur_directory::{PlacementGap, RestoreGap, RestoreGapKind, keyspace_of_shard, parse_backup_id};
-use concur_proto::concur::admin::v1::{OperatorRole, SavedOperator, SavedOperators};
+use concur_proto::concur::admin::v1::{OperatorRole, RestoreTarget, SavedOperator, SavedOperators};
 use copies::CopyChecker;
 use plan::{RestorePlan, latest_rule};
 use std::collections::BTreeSet;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Mode {
+    Restore,
+    /// Makes the same checks, and sends no change.
+    Preview,
+}
 
 impl Admin {
     /// Restores namespaces into the running cluster, each from its newest snapshot in the backups. Each has its old data or the new at every
@@ -47,6 +54,20 @@ impl Admin {
     /// # Ok(()) }
     /// ```
     pub async fn restore(&self, backups: &[SavedBackup], options: &RestoreOptions) -> Result<RestoreReport> {
+        self.run_restore(backups, options, Mode::Restore).await
+    }
+
+    /// Makes the checks of [`restore`](Self::restore), and changes nothing. The report lists the namespaces as
+    /// [`planned`](RestoreReport::planned) or `failed`, and has the regions and operators that would be added.
+    ///
+    /// # Errors
+    ///
+    /// As for [`restore`](Self::restore), but it needs no consent to replace a namespace.
+    pub async fn preview_restore(&self, backups: &[SavedBackup], options: &RestoreOptions) -> Result<RestoreReport> {
+        self.run_restore(backups, &RestoreOptions { replace: true, ..options.clone() }, Mode::Preview).await
+    }
+
+    async fn run_restore(&self, backups: &[SavedBackup], options: &RestoreOptions, mode: Mode) -> Result<RestoreReport> {
         let (connector, identity) = self.connector.pinned().await?;
         let (admin, mut report) = (Self::new(connector), RestoreReport::default());
         let (merged, history) = admin.select_snapshots(backups, options, &mut report).await?;
@@ -60,12 +81,12 @@ impl Admin {
             report.warn(self, "the backup's cluster had strict access, but this one does not; `concur auth strict on` turns it on");
         }
         let mut view = admin.send(DirectoryRequest::list()).await?;
-        if !view.has_directory {
+        if !view.has_directory && mode == Mode::Restore {
             view = admin.send(DirectoryRequest::bootstrap()).await?;
         }
         if options.namespace.is_none() && options.keyspace.is_none() {
-            view = admin.restore_regions(&backup, view).await?;
-            admin.restore_operators(&backup, &mut report).await?;
+            view = admin.restore_regions(&backup, view, mode, &mut report).await?;
+            admin.restore_operators(&backup, mode, &mut report).await?;
         }
         let mut plans = Vec::from_iter(merged.snapshots().zip(&backup.namespaces).map(|((source, entry), saved)| {
             let name = options.new_name.as_ref().unwrap_or(&entry.name);
@@ -106,6 +127,10 @@ impl Admin {
         plans.sort_by_key(|plan| plan.replaced.is_none());
         Box::pin(admin.remove_refused_plans(&mut plans, options.allow_mixed_cuts, &mut report)).await;
         if plans.is_empty() && !report.failed.is_empty() {
+            return Ok(report);
+        }
+        if mode == Mode::Preview {
+            Box::pin(admin.preview_namespaces(&plans, options, &mut report)).await;
             return Ok(report);
         }
 
@@ -210,39 +235,66 @@ impl Admin {
     }
 
     /// Adds the saved regions. Jurisdictions that the cluster knows take precedence.
-    async fn restore_regions(&self, backup: &Backup, mut view: ClusterView) -> Result<ClusterView> {
+    async fn restore_regions(&self, backup: &Backup, mut view: ClusterView, mode: Mode, report: &mut RestoreReport) -> Result<ClusterView> {
         for (name, jurisdictions) in backup.renamed_regions() {
             let known = view.regions.iter().find(|region| region.name == name);
-            if !name.is_empty() && known.is_none_or(|region| region.jurisdictions.is_empty() && !jurisdictions.is_empty()) {
-                view = self.send(DirectoryRequest::add_region(name, jurisdictions.into_iter().collect())).await?;
+            let is_missing = known.is_none_or(|region| region.jurisdictions.is_empty() && !jurisdictions.is_empty());
+            if name.is_empty() || !is_missing {
+                continue;
             }
+
+            if mode == Mode::Restore {
+                view = self.send(DirectoryRequest::add_region(name.clone(), jurisdictions.into_iter().collect())).await?;
+            } else if known.is_some() {
+                let limit = "so it may accept a namespace that this dry run refuses";
+                report.warn(self, &format!("the restore first gives {name} its saved jurisdictions, {limit}"));
+            }
+            report.regions.push(name.to_string());
         }
         Ok(view)
     }
 
-    async fn restore_operators(&self, backup: &Backup, report: &mut RestoreReport) -> Result {
+    async fn restore_operators(&self, backup: &Backup, mode: Mode, report: &mut RestoreReport) -> Result {
+        let entries = if mode == Mode::Preview { self.audit_entries().await?.0 } else { Vec::new() };
         for (name, (role, password_hash)) in backup.operators.clone() {
-            let role = OperatorRole::from_str_name(&role.as_str().to_uppercase()).unwrap_or_default().into();
-            let request = SavedOperators { operators: vec![SavedOperator { name: name.clone(), role, password_hash }] };
-            let added = self.call(true, request, |mut admin, request| async move { admin.import_operators(request).await }).await?;
-            if added.operators.is_empty() {
-                self.connector.note(&format!("the operator {name} is skipped: the cluster has or had one of that name"));
+            let is_added = if mode == Mode::Preview {
+                !entries.iter().any(|entry| matches!(&entry.event, AuditEvent::OperatorSet { name: taken, .. } if *taken == name))
             } else {
+                let role = OperatorRole::from_str_name(&role.as_str().to_uppercase()).unwrap_or_default().into();
+                let request = SavedOperators { operators: vec![SavedOperator { name: name.clone(), role, password_hash }] };
+                let added = self.call(true, request, |mut admin, request| async move { admin.import_operators(request).await }).await?;
+                !added.operators.is_empty()
+            };
+
+            if is_added {
                 report.operators.push(name);
+            } else {
+                self.connector.note(&format!("the operator {name} is skipped: the cluster has or had one of that name"));
             }
         }
         Ok(())
     }
 
-    async fn restore_namespace(
+    async fn preview_namespaces(&self, plans: &[RestorePlan<'_>], options: &RestoreOptions, report: &mut RestoreReport) {
+        let mut copy_checker = CopyChecker::new(self, plans, options.allow_mixed_cuts);
+        for plan in plans {
+            let name = plan.name.to_owned();
+            match self.check_and_place(plan, &mut copy_checker, report).await {
+                Ok((_, voters)) => report.planned.push(PlannedRestore { name, voters, replaces: plan.replaced.is_some() }),
+                Err(error) => drop(report.failed.insert(name, error)),
+            }
+        }
+    }
+
+    /// Returns what to upload, and the nodes that may receive it. It changes nothing in the cluster.
+    async fn check_and_place(
         &self,
         plan: &RestorePlan<'_>,
         copy_checker: &mut CopyChecker<'_>,
-        options: &RestoreOptions,
         report: &mut RestoreReport,
-    ) -> Result<NamespaceView> {
+    ) -> Result<(RestoreTarget, Vec<String>)> {
         plan.check_rule()?;
-        let (name, &(size_bytes, ref summary)) = (plan.name, plan.verify_file()?);
+        let &(size_bytes, _) = plan.verify_file()?;
         Box::pin(copy_checker.check(plan, report)).await?;
 
         let mut planner = plan.placement_planner();
@@ -258,12 +310,24 @@ impl Admin {
                 return Err(error);
             }
         };
-        if let Some(PlacementGap { warning, gap, .. }) = planner.gap(name) {
+        if let Some(PlacementGap { warning, gap, .. }) = planner.gap(plan.name) {
             report.warn(self, &warning);
             if plan.saved.placement.is_some() {
                 report.gaps.push(gap);
             }
         }
+        Ok((target, receivers))
+    }
+
+    async fn restore_namespace(
+        &self,
+        plan: &RestorePlan<'_>,
+        copy_checker: &mut CopyChecker<'_>,
+        options: &RestoreOptions,
+        report: &mut RestoreReport,
+    ) -> Result<NamespaceView> {
+        let (target, receivers) = Box::pin(self.check_and_place(plan, copy_checker, report)).await?;
+        let (name, (_, summary)) = (plan.name, plan.verify_file()?);
 
         Box::pin(self.record_undone_erasures(plan, report)).await;
         let id = self.upload(plan, target, &receivers).await?;

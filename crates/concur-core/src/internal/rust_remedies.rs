@@ -92,6 +92,7 @@ const COMMANDS: &[(&str, &str)] = &[
     ("concur namespace recover @directory", "`concur_client::admin::Admin::recover_directory`, and then `resume_directory`"),
     ("concur namespace release", "`DirectoryRequest::release_former_copies`"),
     ("concur namespace remove", "`DirectoryRequest::remove_namespace`"),
+    // Nodes of 0.1.1 name this spelling.
     ("concur namespace restore", "`concur_client::admin::Admin::restore`, or `DirectoryRequest::accept_restore_gaps`"),
     ("concur namespace set", "`DirectoryRequest::update_namespace` or `set_txn_scope`"),
     ("concur node add", "`DirectoryRequest::add_node`"),
@@ -103,6 +104,7 @@ const COMMANDS: &[(&str, &str)] = &[
     ("concur quorums set", "`Cluster::apply`, or `Handle::reconfigure` with `Change::Quorums`"),
     ("concur recover", "`Builder::recover` for a stopped member, or `concur_client::admin::Admin::plan_recovery`"),
     ("concur region add", "`DirectoryRequest::add_region`"),
+    ("concur restore", "`concur_client::admin::Admin::restore`, or `DirectoryRequest::accept_restore_gaps`"),
     ("concur serve", "`System::member`"),
     ("concur serve --restore", "`System::member` with `NodeList::backups` in its options"),
     ("concur status", "`concur_client::admin::Admin::status`"),

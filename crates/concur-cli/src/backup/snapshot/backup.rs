@@ -21,7 +21,7 @@ use serde_json::json;
 use std::path::PathBuf;
 use summary::{ENTRY_HEADERS, describe_state, entry_cells};
 
-/// Save, verify and restore all namespaces of a cluster
+/// Save, list and verify backups of all namespaces; `concur restore` brings them back
 #[derive(Debug, Subcommand)]
 pub(crate) enum BackupCommand {
     /// Save a snapshot of every namespace, the audit log and a manifest
@@ -43,7 +43,7 @@ pub(crate) enum BackupCommand {
     /// Exits with 3 if a file is missing or damaged, and with 1 if a namespace that should have been saved is in none of the backups.
     /// Without --identity, it checks only the hashes of encrypted backups.
     Verify(BackupVerifyArgs),
-    /// Create a new cluster member's data directory from one or more backups
+    /// Create a new cluster member's data directory from backups; for a running cluster, see `concur restore`
     ///
     /// Restore every member of the new cluster from the same backups, each with its own name and directory, then start them with `concur
     /// serve` and the same member list. Each namespace gets its newest snapshot. A member needs every backup's manifest.json, but only the
@@ -224,6 +224,7 @@ impl BackupRestoreArgs {
         let mut value = member.to_json();
         (value["missing"], value["warnings"]) = (json!(merged.missing()), json!(warnings));
         value["undone_erasures"] = undone_erasures_json(backup.gaps.iter().filter_map(|gap| Some((&gap.namespace, gap.erasures()?))));
+        print_message(MessageKind::Note, super::ONLINE_RESTORE_HINT);
         self.output.print(&value, |_| member.to_text() + concur_backup::EFFECT_ON_APPLICATIONS + RESTORE_NEXT_STEPS)
     }
 }

@@ -4,7 +4,7 @@ use super::{definition, find_command, find_plural, respell};
 use crate::placement::strategies;
 use crate::terminal::exit::{ExitStatus, MessageKind, print_message};
 use clap::Command;
-use clap::error::{ContextKind, ContextValue};
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 use std::ffi::OsString;
 use std::process::ExitCode;
 
@@ -17,6 +17,11 @@ pub(super) const EQUIVALENTS: &[(&[&str], &[&str])] = &[
     (&["ns", "use", "select"], &["namespace list", "get KEY --namespace NAME"]),
     (&["plan", "drift"], &["diff FILE"]),
     (&["compaction"], &["compact"]),
+    (&["check perf"], &["bench"]),
+    (&["check datascale"], &["bench large"]),
+    (&["make-mirror"], &["namespace set NAME --observers NODE", "backup save DIR"]),
+    (&["keyspace restore"], &["restore --keyspace NAME --from BACKUP"]),
+    (&["restore namespace", "restore backup", "restore snapshot", "restore keyspace"], &["restore NAME --from BACKUP"]),
     (&["defragment", "vacuum"], &["defrag"]),
     (&["expire", "ttl"], &["lease grant 60"]),
     (&["subscribe", "monitor"], &["watch KEY"]),
@@ -29,6 +34,20 @@ pub(super) const EQUIVALENTS: &[(&[&str], &[&str])] = &[
         &["STRATEGY", "lab STRATEGY", "man STRATEGY"],
         &["explain STRATEGY", "learn STRATEGY", "demo --strategy STRATEGY", "check --strategy STRATEGY"],
     ),
+];
+
+/// etcdctl's flags, and the flags that do the same.
+const ETCDCTL_FLAGS: &[(&[&str], &str)] = &[
+    (&["-w", "--write-out"], "output"),
+    (&["--command-timeout", "--dial-timeout"], "timeout"),
+    (&["--password"], "user"),
+    (&["--rev"], "revision"),
+    (&["--consistency"], "level"),
+    (&["--prev-kv"], "previous"),
+    (&["--print-value-only"], "value-only"),
+    (&["--learner"], "observer"),
+    (&["-l", "--listen"], "observe"),
+    (&["--new-user-password", "--interactive"], "password-stdin"),
 ];
 
 /// The commands, and their aliases, that a similar spelling must not suggest. A reader may follow a tip without a second thought.
@@ -55,11 +74,33 @@ const DESTRUCTIVE_WORDS: &[&str] = &[
 
 /// Removes the destructive commands from the similar spellings that an error lists.
 pub(super) fn drop_destructive_spellings(error: &mut clap::Error) {
+    // An empty list of tips would print an empty line.
+    if matches!(error.get(ContextKind::Suggested), Some(ContextValue::StyledStrs(tips)) if tips.is_empty()) {
+        error.remove(ContextKind::Suggested);
+    }
     let Some(ContextValue::Strings(mut names)) = error.remove(ContextKind::SuggestedSubcommand) else { return };
     names.retain(|name| !DESTRUCTIVE_WORDS.contains(&name.as_str()));
     if !names.is_empty() {
         error.insert(ContextKind::SuggestedSubcommand, ContextValue::Strings(names));
     }
+}
+
+/// If an error is about one of etcdctl's flags, makes its tip name the command's equivalent.
+pub(super) fn translate_etcdctl_flag(command: &Command, error: &mut clap::Error) {
+    let unknown_flag = error.get(ContextKind::InvalidArg).filter(|_| error.kind() == ErrorKind::UnknownArgument).map(ToString::to_string);
+    let Some(unknown_flag) = unknown_flag else { return };
+    let Some((_, long)) = ETCDCTL_FLAGS.iter().find(|(flags, _)| flags.contains(&unknown_flag.as_str())) else { return };
+
+    // etcdctl also takes its flags before the command.
+    let takes_flag = |command: &Command| command.get_arguments().any(|flag| flag.get_long() == Some(long));
+    let place = match () {
+        () if takes_flag(command) => "",
+        () if command.get_subcommands().any(takes_flag) => ", and follows the command",
+        () => return,
+    };
+    let tip = format!("etcdctl's {unknown_flag} is --{long} here{place}");
+    error.remove(ContextKind::SuggestedArg);
+    error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
 }
 
 /// Prints the suggestions after a command has ended. A valid command that has failed for another reason gets none.
@@ -83,7 +124,8 @@ pub(super) fn suggest(arguments: Vec<OsString>) -> Vec<String> {
     let next_word = documented.get(path.len() + 1).and_then(|word| word.to_str()).filter(|word| !word.starts_with('-'));
     let words: Vec<&str> = arguments.iter().skip(1).map_while(|word| word.to_str()).skip_while(|word| *word == "help").collect();
 
-    if let Some(command) = put_noun_first(&root, &words) {
+    // `restore backup` must not lead to `backup restore`, which restores nothing in a running cluster.
+    if let Some(command) = put_noun_first(&root, &words).filter(|_| words[0] != "restore") {
         vec![command]
     } else if let Some(commands) = find_equivalents(&words) {
         commands

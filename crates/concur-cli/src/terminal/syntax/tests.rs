@@ -6,10 +6,11 @@ use concur_testkit::golden;
 use std::collections::BTreeSet;
 use std::path::Path;
 
-/// Every visible command below the root, with its path.
+/// Every command for people below the root, with its path. It includes those that are hidden as duplicates.
 fn all_commands() -> Vec<(String, Command)> {
     fn collect(parent: &Command, prefix: &str, commands: &mut Vec<(String, Command)>) {
-        for command in parent.get_subcommands().filter(|command| !command.is_hide_set()) {
+        let is_duplicate = |command: &Command| command.get_about().is_some_and(|about| about.to_string().starts_with("The same as"));
+        for command in parent.get_subcommands().filter(|command| !command.is_hide_set() || is_duplicate(command)) {
             commands.push((format!("{prefix}{command}"), command.clone()));
             collect(command, &format!("{prefix}{command} "), commands);
         }
@@ -58,10 +59,67 @@ fn every_command_is_in_one_group() {
     assert_eq!(Vec::from_iter(paths_where(|_| true).into_iter().filter(|path| !path.contains(' '))), grouped);
 }
 
+fn help_screen(line: &str) -> String {
+    parse(format!("concur {line}").split_whitespace()).unwrap_err().to_string()
+}
+
 #[test]
-fn top_level_help_fits_in_80_columns() {
-    let help = definition().term_width(0).render_help().to_string();
-    assert_eq!(help.lines().find(|line| line.chars().count() > 80), None);
+fn first_screen_fits_in_24_lines_of_80_columns() {
+    let screen = help_screen("--help");
+    assert!(screen.lines().count() <= 24 && screen.contains("`concur help --all`"), "{screen}");
+    assert_eq!(screen.lines().find(|line| line.chars().count() > 80), None);
+    for line in ["", "-h", "help"] {
+        assert_eq!(help_screen(line), screen);
+    }
+}
+
+#[test]
+fn full_listing_has_every_command_in_80_columns() {
+    let screen = help_screen("help --all");
+    assert_eq!(screen.lines().find(|line| line.chars().count() > 80), None);
+    assert_eq!(help::command_names().find(|name| !screen.contains(&format!("\n  {name} "))), None);
+}
+
+#[test]
+fn every_summary_has_an_example_and_no_variable() {
+    let mut root = help::summarise(help::add_examples(definition()));
+    for (path, _) in all_commands().into_iter().filter(|(_, command)| !command.is_hide_set()) {
+        let summary = root.try_get_matches_from_mut(format!("concur {path} -h").split(' ')).unwrap_err().to_string();
+        assert!(summary.contains(&format!("Examples:\n  concur {path}")) && !summary.contains("[env:"), "{summary}");
+    }
+}
+
+#[test]
+fn only_the_long_help_has_rare_flags_and_variables() {
+    let summary = help_screen("serve -h");
+    assert!(summary.contains("--data-dir <") && !summary.contains("--cipher-suites") && !summary.contains("[env:"), "{summary}");
+    for line in ["serve --help", "help serve"] {
+        let screen = help_screen(line);
+        assert!(screen.contains("CONCUR_CIPHER_SUITES") && screen.contains("Examples:"), "{screen}");
+    }
+}
+
+#[test]
+fn hidden_duplicates_work_but_are_not_listed() {
+    assert_eq!(paths_where(Command::is_hide_set), ["namespace restore", "snapshot list"]);
+    assert_eq!(resolve("namespace restore orders --from monday"), "namespace restore");
+    assert_eq!(resolve("snapshots"), "snapshot list");
+    assert!(!help_screen("namespace --help").contains("\n  restore") && !help_screen("snapshot --help").contains("\n  list"));
+}
+
+#[test]
+fn flags_of_etcdctl_and_of_the_online_restore_get_a_tip() {
+    for (line, tip) in [
+        ("get key -w json", "-w is --output here"),
+        ("member list --write-out=table", "--write-out is --output here"),
+        ("-w json get key", "--output here, and follows the command"),
+        ("put key value --command-timeout 3s", "--timeout here"),
+        ("del key --prev-kv", "--previous here"),
+        ("backup restore monday --yes", "`concur restore` brings"),
+    ] {
+        assert!(help_screen(line).contains(tip), "{}", help_screen(line));
+    }
+    assert!(!help_screen("explain --prev-kv").contains("etcdctl"));
 }
 
 #[test]
@@ -101,8 +159,14 @@ fn every_flag_has_a_variable() {
     // A variable that is left over must not consent to a risk.
     let is_consent = |flag: &Arg| matches!(flag.get_long(), Some("allow" | "applications-trust-both" | "offline"));
     let founds_cluster = |command: &str, flag: &Arg| command == "rollout" && flag.get_long() == Some("new-cluster");
-    let is_wrong = |command: &str, flag: &Arg| lacks_variable(flag) != (is_consent(flag) || founds_cluster(command, flag));
-    assert_eq!(paths_where(|command| command.get_arguments().any(|flag| is_wrong(command.get_name(), flag))), [""; 0]);
+    // Nor may it choose what a restore replaces, or turn a released command into a dry run.
+    let chooses_target = |command: &str, flag: &Arg| command == "restore" && matches!(flag.get_long(), Some("all" | "keyspace" | "as"));
+    for (path, command) in all_commands() {
+        for flag in command.get_arguments() {
+            let is_exempt = is_consent(flag) || founds_cluster(&path, flag) || chooses_target(&path, flag) || flag.get_id() == "is_preview";
+            assert_eq!(lacks_variable(flag), is_exempt, "{path} {}", flag.get_id());
+        }
+    }
 }
 
 #[test]
@@ -159,6 +223,13 @@ fn other_guesses_get_suggestions() {
     let suggest = |line: &str| suggestions::suggest(format!("concur {line}").split(' ').map(OsString::from).collect()).join(", ");
     for (line, commands) in [
         ("endpoint health", "status"),
+        ("endpoint status --cluster", "status"),
+        ("move-leader n2", "member move-leader"),
+        ("compaction 5", "compact"),
+        ("check perf", "bench"),
+        ("make-mirror there", "namespace set NAME --observers NODE, backup save DIR"),
+        ("keyspace restore players", "restore --keyspace NAME --from BACKUP"),
+        ("restore backup monday", "restore NAME --from BACKUP"),
         ("help raft", "explain raft, learn raft, demo --strategy raft, check --strategy raft"),
         ("get nodes", "node list"),
         ("delete namespace orders", "namespace remove"),

@@ -6,14 +6,18 @@ use crate::directory::{NamespaceView, UndoneErasures};
 use concur_directory::RestoreGap;
 use std::collections::BTreeMap;
 
-/// The result of [`Admin::restore`].
+/// The result of [`Admin::restore`] or [`Admin::preview_restore`].
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub struct RestoreReport {
     /// The namespaces that serve their restored data.
     pub restored: Vec<NamespaceView>,
+    /// The namespaces that would be restored. Only a preview has any.
+    pub planned: Vec<PlannedRestore>,
     /// The namespaces whose restore failed, or has not finished.
     pub failed: BTreeMap<String, Error>,
+    /// The regions that were added, or got their saved jurisdictions.
+    pub regions: Vec<String>,
     /// The operators that were added.
     pub operators: Vec<String>,
     /// The warnings that the listener has received, such as those about later erasures.
@@ -21,6 +25,18 @@ pub struct RestoreReport {
     /// The erasures that each namespace may lack afterwards, by the name under which it returns.
     pub undone_erasures: BTreeMap<String, UndoneErasures>,
     pub(super) gaps: Vec<RestoreGap>,
+}
+
+/// A namespace that a restore would bring back.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct PlannedRestore {
+    /// The name under which it would return.
+    pub name: String,
+    /// Its reachable voters. For a new namespace, the restore itself may choose others.
+    pub voters: Vec<String>,
+    /// Whether it would replace an existing namespace, which needs [`RestoreOptions::replace`](super::RestoreOptions::replace).
+    pub replaces: bool,
 }
 
 impl RestoreReport {

@@ -9,6 +9,7 @@ use crate::{ClientError, ReadOptions, Store, Undeleted};
 use bytes::Bytes;
 use concur_core::{Freshness, ReadToken};
 use concur_kv::{Command, DeleteRange, DeleteReply, KvError, Put, PutReply, RangeAnswer, RangeQuery, Reply, Revision};
+use std::time::Duration;
 
 /// A client of one store, for tools that must also work against etcd. Applications use a [`Store`], which can repeat writes safely.
 ///
@@ -85,6 +86,16 @@ impl StoreClient {
         }
     }
 
+    /// Writes a key that expires after `ttl`, as [`Store::put_with_ttl`] does.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Store::put_with_ttl`]. It needs the native API, so it fails against etcd.
+    pub async fn put_with_ttl(&self, key: Bytes, value: Bytes, ttl: Duration) -> Result {
+        let store = self.native_store().await?;
+        store.client().diagnose(store.put_with_ttl(key, value, ttl).await).await
+    }
+
     /// Deletes a key or a range.
     ///
     /// # Errors
@@ -106,10 +117,7 @@ impl StoreClient {
     ///
     /// As for [`Store::undelete`]. It needs the native API, so it fails against etcd.
     pub async fn undelete(&self, key: Bytes, range_end: Bytes, revision: Revision) -> Result<Undeleted> {
-        let store = match &self.transport {
-            Transport::Etcd(connection) => open_native_store(connection).await?,
-            Transport::Native(store) => store.clone(),
-        };
+        let store = self.native_store().await?;
         store.client().diagnose(store.undelete(key, range_end, revision).await).await
     }
 
@@ -132,6 +140,13 @@ impl StoreClient {
             (Some(stamp), _) => stamp.name.clone(),
             (None, Transport::Etcd(connection)) => connection.member_name(metadata.member_id).await,
             (None, Transport::Native(_)) => format!("{:x}", metadata.member_id),
+        }
+    }
+
+    async fn native_store(&self) -> Result<Store> {
+        match &self.transport {
+            Transport::Etcd(connection) => open_native_store(connection).await,
+            Transport::Native(store) => Ok(store.clone()),
         }
     }
 }

@@ -86,6 +86,6 @@ pub(super) fn describe_unrestored(view: &ClusterView, subject: &Subject) -> Opti
     let flag = if is_route { "--keyspace " } else { "" };
     Some(format!(
         "a restore has not brought back the data of {name}, and it would be created empty. Restore it from a backup that has it, or accept \
-         the loss with `concur namespace restore {flag}{name} --accept-gaps`"
+         the loss with `concur restore {flag}{name} --accept-gaps`"
     ))
 }

@@ -25,7 +25,7 @@ impl Outage {
         };
         let message = format!(
             "the data of namespace {name} is lost: it was only on the old disks of {members}. Bring one of those data directories back, \
-             run `concur namespace restore {name} --from BACKUP`, or {removal} and create it again, empty"
+             run `concur restore {name} --from BACKUP`, or {removal} and create it again, empty"
         );
         Self { is_data_lost: true, message }
     }

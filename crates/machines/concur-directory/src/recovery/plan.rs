@@ -192,7 +192,7 @@ impl NamespaceAction {
     pub(super) fn command(self, namespace: &NamespaceView) -> Option<Vec<String>> {
         let line = match self {
             Self::RecoverOffline => "concur recover --force-new-cluster --data-dir DATA_DIR --yes".into(),
-            Self::Restore => format!("concur namespace restore {} --from BACKUP --yes", namespace.name),
+            Self::Restore => format!("concur restore {} --from BACKUP --yes", namespace.name),
             Self::Keep | Self::Wait | Self::Recover => return None,
         };
         Some(line.split(' ').map(String::from).collect())

@@ -8,7 +8,7 @@ use crate::{ClusterView, KeyspaceView, keyspace_of_shard};
 pub fn missing_shards(view: &ClusterView, keyspace: &KeyspaceView) -> Option<Finding> {
     let shards = keyspace.routes.iter().filter(|route| !route.is_removing).flat_map(|route| &route.shards);
     let names = join_namespaces(shards.map(String::as_str).filter(|shard| view.namespace(shard).is_none()));
-    let advice = format!("see `concur namespace restore --keyspace {} --skip-existing`", keyspace.name);
+    let advice = format!("see `concur restore --keyspace {} --skip-existing`", keyspace.name);
     (!names.is_empty()).then(|| Finding::new(Cause::ShardsMissing, format!("the cluster lacks {names}")).with_advice(advice))
 }
 

@@ -38,7 +38,7 @@ fn acceptance(gap: &RestoreGap) -> Remedy {
         None if gap.namespace.is_empty() => vec!["--all"],
         None => vec![gap.namespace.as_str()],
     };
-    let accept = Remedy::command(&[&["namespace", "restore"][..], &subject[..], &["--accept-gaps"][..]].concat());
+    let accept = Remedy::command(&[&["restore"][..], &subject[..], &["--accept-gaps"][..]].concat());
 
     match &gap.kind {
         RestoreGapKind::Missing(_) => accept.only_if("you can do without it").as_alternative_to("restore it from a backup that has it"),

@@ -85,7 +85,7 @@ impl Directory {
         let Some((group, copied)) = groups.into_iter().max_by_key(|(_, group)| group.configuration.history) else {
             return Err(Impossible(match node {
                 Some(node) => format!("`{}` is not a reachable node with a copy of `{name}`", node.escape_debug()),
-                None => format!("no reachable node has a copy of `{name}`; start one of its members, or run `concur namespace restore`"),
+                None => format!("no reachable node has a copy of `{name}`; start one of its members, or run `concur restore`"),
             }));
         };
         let mut succession = self.plan_replacement(predecessor, SeedSource::Copy { group, node, accepts_open }, wall_ms, environment)?;
