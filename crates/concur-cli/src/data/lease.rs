@@ -70,7 +70,6 @@ pub(crate) struct GrantArgs {
 }
 
 /// Parses a TTL, rounding up to whole seconds.
-/// Parses a time to live, and rounds it up to whole seconds.
 pub(super) fn parse_ttl(text: &str) -> Result<i64, String> {
     let whole_seconds = text.parse().ok().filter(|seconds| *seconds > 0);
     let rounded_up = || i64::try_from(parse_seconds(text)?.as_millis().div_ceil(1000)).ok().filter(|seconds| *seconds > 0);

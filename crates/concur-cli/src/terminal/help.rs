@@ -128,7 +128,7 @@ pub(crate) const GROUPS: &[(&str, &[(&str, &str)])] = &[
         &[
             ("advise", "Say what would lower a running cluster's latency"),
             ("bench", "Benchmark Concur, etcd or ZooKeeper"),
-            ("lab", "Find the best strategy and placement for a workload"),
+            ("lab", "Find the best protocol and placement for a workload"),
             ("viz", "Draw one figure of the lab's report"),
             ("check", "Test a strategy in the simulator"),
         ],
