@@ -1,5 +1,7 @@
 //! The colours of protocols and of kinds of messages, and the dash patterns that tell the lines of a page apart.
 
+use std::sync::LazyLock;
+
 /// Assigns each name on a page a colour and a dash pattern.
 ///
 /// The colour stands for the protocol, and is the same on every page. A name may be a protocol's name or its title, as in `raft-direct`
@@ -51,25 +53,22 @@ pub(crate) const COLOURS: [(Colour, &str, &str); 13] = [
 pub(crate) const DASHES: [&str; 12] =
     ["", "8 3", "2 3", "10 3 2 3", "5 2", "14 4", "4 2 1 2", "1 2", "4 6", "10 2 2 2 2 2", "14 3 6 3", "2 2 2 8"];
 
-/// The name, the title and the colour of each built-in protocol. A variant comes before its protocol, whose name is a prefix of its own.
-const PROTOCOLS: [(&str, &str, Colour); 10] = [
-    ("raft-direct", "Raft with direct votes", Colour::Orange),
-    ("raft", "Raft", Colour::Blue),
-    ("multipaxos-direct", "Multi-Paxos with direct votes", Colour::Red),
-    ("multipaxos", "Multi-Paxos", Colour::Ochre),
-    ("zab-direct", "ZAB with direct votes", Colour::Indigo),
-    ("zab", "ZAB", Colour::Navy),
-    ("epaxos", "EPaxos", Colour::Purple),
-    ("mencius", "Mencius", Colour::Green),
-    ("fastpaxos", "Fast Paxos", Colour::Teal),
-    ("paxos", "Classic Paxos", Colour::Grey),
-];
+/// The name, the title and the colour of each built-in protocol.
+static PROTOCOLS: LazyLock<Vec<(&str, &str, Colour)>> = LazyLock::new(|| {
+    let parse = |line: &'static str| {
+        let (colour_name, rest) = line.split_once(' ')?;
+        let (name, title) = rest.trim_start().split_once(' ')?;
+        let (colour, ..) = COLOURS.iter().find(|(colour, ..)| format!("{colour:?}") == colour_name)?;
+        Some((name, title.trim(), *colour))
+    };
+    include_str!("../data/protocol_colours.txt").lines().filter(|line| !line.starts_with('#')).filter_map(parse).collect()
+});
 
 /// The colours that no built-in protocol has.
 const SPARE_COLOURS: [Colour; 3] = [Colour::Pink, Colour::Violet, Colour::Olive];
 
 /// The kinds of messages by their purpose, so that the corresponding messages of different protocols look alike.
-const MESSAGE_KINDS: [(Colour, &str); 10] = [
+const MESSAGE_KINDS: [(Colour, &str); 12] = [
     // Replication, its votes, and its outcome.
     (Colour::Blue, "Append Accept Proposal"),
     (Colour::Orange, "AppendResponse Accepted AcceptOk Ack Shortcut"),
@@ -83,10 +82,13 @@ const MESSAGE_KINDS: [(Colour, &str); 10] = [
     (Colour::Indigo, "PreVote PrePrepare Notification Validate"),
     // The responses to those inquiries and to a fast round.
     (Colour::Ochre, "PreVoteResponse PrePrepareResponse FollowerInfo ValidateOk PreAcceptOk ProposeOk"),
+    // Strong reads, and their responses.
+    (Colour::Violet, "ReadIndexRequest ReadRequest"),
+    (Colour::Pink, "ReadIndexResponse ReadResponse"),
     // Rejections.
     (Colour::Red, "Nack AppendRejected ForwardRejected ReadIndexRejected StaleTerm StaleBallot StaleEpoch"),
     // Background traffic.
-    (Colour::Grey, "Heartbeat Progress Coalesced CatchUp Pledge"),
+    (Colour::Grey, "Heartbeat HeartbeatResponse Progress Coalesced CatchUp Pledge"),
 ];
 
 /// Returns the CSS colours of a kind of message, such as "Append", in the light and in the dark theme.
