@@ -13,9 +13,10 @@ use concur_viz::{LatencyBars, Row};
 const DRAWN_SHARE_MIN: f64 = 0.01;
 
 impl Comparison<'_> {
-    /// The latency of all operations and of each region's clients, with the recommendation and with its [rival](Self::rival).
+    /// The latency of all operations and of each region's clients, with the recommendation and with the simplest system. If the
+    /// recommendation is the simplest, the runner-up takes the second place.
     pub(super) fn gains_figure(&self) -> Captioned {
-        let systems = Vec::from_iter(std::iter::once(self.best()).chain(self.rival()));
+        let systems = Vec::from_iter(std::iter::once(self.best()).chain(self.simpler_system().or_else(|| self.runner_up())));
         let (measure, quantile) = match self.space.objective() {
             Objective::Median => ("median latency", Some(0.5)),
             Objective::P99 => ("p99 latency", Some(0.99)),
@@ -57,16 +58,5 @@ impl Comparison<'_> {
     /// The simplest system, unless it is the recommended one.
     pub(super) fn simpler_system(&self) -> Option<&CandidateResult> {
         self.picked_results().into_iter().skip(1).find(|(_, labels)| labels.contains(&PickLabel::Simplest)).map(|(result, _)| result)
-    }
-
-    /// The system that shows what the recommendation gains: the simplest one, or else the best that keeps the same order without a leader,
-    /// or else the runner-up.
-    pub(super) fn rival(&self) -> Option<&CandidateResult> {
-        let best = &self.best().ranked.candidate;
-        let lacks_only_leader = |other: &&CandidateResult| {
-            let other = &other.ranked.candidate;
-            best.leader.is_some() && other.leader.is_none() && other.order == best.order
-        };
-        self.simpler_system().or_else(|| self.standings.iter().find(lacks_only_leader)).or_else(|| self.runner_up())
     }
 }
