@@ -12,7 +12,7 @@ use concur_proto::concur::admin::v1::{NamespaceHealth, NodeHealth, NodeStatus, R
 const WEST: [&str; 2] = ["n2", "n3"];
 
 /// The health of a cluster in which these nodes are down. A replica serves if it reaches a majority of its voters.
-fn status(model: &mut Model, down: &[&str]) -> StatusResponse {
+pub(crate) fn status(model: &mut Model, down: &[&str]) -> StatusResponse {
     status_with_cuts(model, down, &[])
 }
 

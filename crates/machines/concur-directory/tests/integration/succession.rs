@@ -119,6 +119,23 @@ fn unreported_member_keeps_its_copy_until_the_release() {
 }
 
 #[test]
+fn erasure_is_a_finding_while_a_former_copy_blocks_it() {
+    let (mut model, _) = start();
+    let is_reported = |model: &mut Model| {
+        let findings = crate::region_loss::status(model, &[]).findings;
+        findings.iter().any(|finding| finding.message.starts_with("an erasure waits for `concur namespace release app`"))
+    };
+    let epoch = recover(&mut model, Default::default()).configuration.epoch;
+    assert!(!is_reported(&mut model));
+
+    model.send(DirectoryRequest::scrub_erased_keys(9, "app", epoch.0, 1, 5)).unwrap();
+    assert!(is_reported(&mut model));
+
+    model.send(DirectoryRequest::release_former_copies("app")).unwrap();
+    assert!(!is_reported(&mut model));
+}
+
+#[test]
 fn erasure_completes_only_if_the_successor_cannot_have_its_keys() {
     for (copied_epoch, is_order_late, is_undone) in [(1, false, false), (0, false, true), (0, true, true)] {
         let ((mut model, id), order) = (start(), DirectoryRequest::scrub_erased_keys(9, "app", 0, 1, 5));

@@ -98,6 +98,7 @@ pub(super) fn assess(
 }
 
 /// Whether a node only scrubs its files, as after each erasure. A scrub that fails, or that delays a removal, still needs attention.
+/// A scrub that a former copy blocks is a finding of its namespace.
 fn is_in_routine_scrub(directory: &ClusterView, node: &NodeView) -> bool {
     let is_serving = node.state == NodeState::Active && node.has_joined && directory.planner_pause.is_none();
     is_serving && node.awaits_scrub && directory.scrub_obstacle(&node.name).is_none()
@@ -357,6 +358,14 @@ impl Assessment<'_> {
             let caution = if has_vacancy { ", but first replace its lost voters with `concur recover`" } else { "" };
             let remedy = remedy.described_as(format!("`concur {noun} release {name}` erases them{caution}"));
             self.add(Finding::new(Cause::FormerCopies, format!("its former copies are kept{place}")).with_remedy(remedy));
+
+            // A node that keeps a former copy does not begin its scrub.
+            let erasures = self.directory.into_iter().flat_map(|directory| &directory.erasures);
+            let mut awaited = erasures.filter(|erasure| erasure.namespace == listed.name).flat_map(|erasure| &erasure.awaited);
+            if awaited.any(|node| listed.former_holders.contains(node)) {
+                let message = format!("an erasure waits for `concur {noun} release {name}`, because the former copies may have the keys");
+                self.add(Finding::new(Cause::MoveWaiting, message));
+            }
         }
 
         if !listed.outside.is_empty() {

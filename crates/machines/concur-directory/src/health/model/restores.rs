@@ -38,7 +38,9 @@ fn acceptance(gap: &RestoreGap) -> Remedy {
         None if gap.namespace.is_empty() => vec!["--all"],
         None => vec![gap.namespace.as_str()],
     };
-    let accept = Remedy::command(&[&["restore"][..], &subject[..], &["--accept-gaps"][..]].concat());
+    let mut accept = Remedy::command(&[&["restore"][..], &subject[..], &["--accept-gaps"][..]].concat());
+    // A program may run the command with the command line of 0.1.1, which knows it only as `namespace restore`.
+    accept.command.insert(1, "namespace".into());
 
     match &gap.kind {
         RestoreGapKind::Missing(_) => accept.only_if("you can do without it").as_alternative_to("restore it from a backup that has it"),
