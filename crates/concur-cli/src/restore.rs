@@ -5,15 +5,16 @@
 pub(crate) mod export;
 pub(crate) mod import;
 
+use crate::audit::evidence::timestamp;
 use crate::backup::files::{BackupReaderArgs, parse_renaming, remove_temporary_files_on_signal};
 use crate::backup::storage::LocationParser;
 use crate::connection::{ConnectArgs, block_on, parse_timeout};
 use crate::terminal::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::terminal::output::OutputArgs;
 use clap::{Arg, ArgGroup, Args};
-use concur::shard_names::fold_shard_messages;
+use concur::shard_names::{fold_shard_messages, join_namespaces};
 use concur_backup::BackupLocation;
-use concur_client::admin::{RestoreOptions, RestoreReport, SavedBackup};
+use concur_client::admin::{PlannedRestore, RestoreOptions, RestoreReport, SavedBackup};
 use concur_client::directory::DirectoryRequest;
 use serde_json::{Value, json};
 use std::path::PathBuf;
@@ -177,8 +178,13 @@ fn report_json(report: &RestoreReport, is_preview: bool) -> Value {
         "undone_erasures": crate::audit::evidence::undone_erasures_json(&report.undone_erasures),
     });
     if is_preview {
-        value["planned"] =
-            report.planned.iter().map(|it| json!({ "name": it.name, "voters": it.voters, "replaces": it.replaces })).collect();
+        let planned_json = |it: &PlannedRestore| {
+            json!({
+                "name": it.name, "voters": it.voters, "replaces": it.replaces, "replaces_users": it.replaces_users,
+                "saved": timestamp(it.saved_ms), "revision": it.revision,
+            })
+        };
+        value["planned"] = report.planned.iter().map(planned_json).collect();
     }
     value
 }
@@ -200,11 +206,15 @@ fn preview_text(report: &RestoreReport, options: &RestoreOptions) -> String {
     let mut text = String::from("dry run; nothing was changed\n");
     text.extend(report.regions.iter().map(|name| format!("would restore the region {name}\n")));
     for namespace in &report.planned {
-        let (name, voters) = (&namespace.name, namespace.voters.join(", "));
+        let (name, voters) = (describe_snapshot(namespace), namespace.voters.join(", "));
         text += &match namespace.replaces {
             true => format!("would replace {name} on {voters}, and lose every later write\n"),
             false => format!("would create {name}, on nodes such as {voters}\n"),
         };
+    }
+    let stores = join_namespaces(report.planned.iter().filter(|it| it.replaces_users).map(|it| it.name.as_str()));
+    if !stores.is_empty() {
+        text += &format!("would return the users, roles and passwords of {stores} to the saved ones; operators keep their passwords\n");
     }
     text.extend(report.operators.iter().map(|name| format!("would restore the operator {name}\n")));
 
@@ -212,4 +222,12 @@ fn preview_text(report: &RestoreReport, options: &RestoreOptions) -> String {
         text += "the restore needs --yes\n";
     }
     text
+}
+
+/// A namespace's name, with the time and the revision of its snapshot as far as the backup has them.
+fn describe_snapshot(namespace: &PlannedRestore) -> String {
+    let time = timestamp(namespace.saved_ms).map(|time| format!("saved {time}"));
+    let revision = (namespace.revision > 0).then(|| format!("revision {}", namespace.revision));
+    let details = Vec::from_iter(time.into_iter().chain(revision)).join(", ");
+    if details.is_empty() { namespace.name.clone() } else { format!("{} ({details})", namespace.name) }
 }

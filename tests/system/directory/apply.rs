@@ -140,6 +140,7 @@ fn edited_export_changes_a_protected_cluster_under_writers() {
     let mut slower = System::from_toml(&exported).unwrap();
     slower.set("timeouts.election", "\"2 s\"").unwrap();
     write_file(&cluster, &slower.to_toml());
+    assert_differs(&mut cli.command("apply desired.toml --dry-run"), "timeouts.election");
     assert_differs(&mut cli.command("apply desired.toml"), "timeouts.election");
 }
 
@@ -152,6 +153,13 @@ fn assert_refusals(cluster: &Cluster, moved: &str) {
     apply("").env("CONCUR_ALLOW", "residency:orders=virginia").assert_fails_with(1, &[consent]);
     apply("--allow residency:orders=ohio").assert_fails_with(1, &[consent]);
     apply("--allow residence:orders=virginia").assert_fails_with(64, &["residency"]);
+
+    let deployment = cluster.dir().file("deployment");
+    std::fs::create_dir(&deployment).unwrap();
+    std::fs::write(format!("{deployment}/system.toml"), moved).unwrap();
+    for verb in ["apply", "diff"] {
+        cluster.cli().command(&format!("{verb} {deployment}")).assert_fails_with(3, &["is a directory", "deployment/system.toml"]);
+    }
 
     write_file(cluster, "# Nothing\n");
     apply(consent).assert_fails_with(3, &["is empty"]);

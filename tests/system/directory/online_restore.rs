@@ -8,7 +8,11 @@ use concur_testkit::{CommandExt, grpc};
 use std::process::Stdio;
 
 fn start(regions: &[&str]) -> Fleet {
-    let mut fleet = Fleet { founders: [0; 3], ..Fleet::in_regions("online-restore", regions, "") };
+    start_with_config(regions, "")
+}
+
+fn start_with_config(regions: &[&str], sections: &str) -> Fleet {
+    let mut fleet = Fleet { founders: [0; 3], ..Fleet::in_regions("online-restore", regions, sections) };
     (0..regions.len()).for_each(|i| fleet.cluster.start_with(i, &["--bcrypt-cost", "4"]));
     fleet.retry("put key initial");
     fleet
@@ -39,8 +43,10 @@ async fn namespace_returns_whole_confirmed_and_inside_its_rule() {
     let entries = fleet.json("audit list");
     fleet.command(&format!("{restore} --as default --dry-run")).assert_fails_with(1, &["would not be restored", "must stay in"]);
     let preview = fleet.run(&format!("{restore} --dry-run"));
-    assert!(preview.ends_with("would replace orders on n1, n2, and lose every later write\nthe restore needs --yes\n"), "{preview}");
-    assert!(fleet.run(&format!("{restore} --as copy --dry-run")).ends_with("would create copy, on nodes such as n1, n2\n"));
+    assert!(preview.contains("would replace orders (saved 20"), "{preview}");
+    assert!(preview.contains(", revision 2) on n1, n2, and lose every later write\n"), "{preview}");
+    assert!(preview.contains("the users, roles and passwords of orders") && preview.ends_with("the restore needs --yes\n"), "{preview}");
+    assert!(fleet.run(&format!("{restore} --as copy --dry-run")).ends_with("revision 2), on nodes such as n1, n2\n"));
     assert!(!fleet.run(&format!("restore --all --from {backup} --yes --dry-run")).contains("--yes"));
     assert_eq!(fleet.json("audit list"), entries);
     assert_eq!(value(&fleet, "later -n orders"), "write");
@@ -113,6 +119,20 @@ async fn matrix_restore_undoes_no_later_rule_revocation_or_quota_and_drops_no_me
     fleet.cluster.start(1);
     let voters = || names(&fleet.json(&format!("namespace describe default {ROOT}"))["voters"]);
     fleet.cluster.wait_for("its vote", || (voters().len() == 3).then_some(()));
+}
+
+#[test]
+fn dry_run_judges_a_rule_by_the_saved_jurisdictions() {
+    let old = start_with_config(&["basement"], "[regions.basement]\njurisdiction = 'eu'\n");
+    let backup = old.cluster.dir().file("backup");
+    old.retry("namespace create patients --replicas 1 --jurisdiction eu");
+    old.run(&format!("backup save {backup} --region basement"));
+
+    let fleet = start_with_config(&["basement"], "[regions.basement]\n");
+    let regions = fleet.retry("region list");
+    let preview = fleet.run(&format!("restore --all --from {backup} --dry-run"));
+    assert!(preview.lines().any(|line| line.starts_with("would create patients") && line.ends_with("on nodes such as n0")), "{preview}");
+    assert_eq!(fleet.run("region list"), regions);
 }
 
 #[test]

@@ -20,7 +20,7 @@ use super::keyspace::shard_messages::{fold_shard_messages, join_namespaces};
 use crate::connection::scope::Scope;
 use crate::directory::{AuditEvent, ClusterView, DirectoryRequest, History, NamespaceSettings, NamespaceUpdate, NamespaceView, RegionRule};
 use concur_backup::{Backup, MergedBackup, SavedBackup};
-use concur_directory::{PlacementGap, RestoreGap, RestoreGapKind, keyspace_of_shard, parse_backup_id};
+use concur_directory::{PlacementGap, RestoreGap, RestoreGapKind, STORE_KIND, keyspace_of_shard, parse_backup_id};
 use concur_proto::concur::admin::v1::{OperatorRole, RestoreTarget, SavedOperator, SavedOperators};
 use copies::CopyChecker;
 use plan::{RestorePlan, latest_rule};
@@ -110,6 +110,7 @@ impl Admin {
                 name,
                 entry,
                 saved,
+                saved_ms: source.manifest.time_ms,
                 rule,
                 replaced,
                 is_rollback,
@@ -130,6 +131,9 @@ impl Admin {
             return Ok(report);
         }
         if mode == Mode::Preview {
+            for plan in &mut plans {
+                plan.list_regions_of_rule(&report.regions);
+            }
             Box::pin(admin.preview_namespaces(&plans, options, &mut report)).await;
             return Ok(report);
         }
@@ -245,9 +249,8 @@ impl Admin {
 
             if mode == Mode::Restore {
                 view = self.send(DirectoryRequest::add_region(name.clone(), jurisdictions.into_iter().collect())).await?;
-            } else if known.is_some() {
-                let limit = "so it may accept a namespace that this dry run refuses";
-                report.warn(self, &format!("the restore first gives {name} its saved jurisdictions, {limit}"));
+            } else if let Some(region) = view.regions.iter_mut().find(|region| region.name == name) {
+                region.jurisdictions = jurisdictions.iter().map(|jurisdiction| jurisdiction.to_lowercase()).collect();
             }
             report.regions.push(name.to_string());
         }
@@ -278,9 +281,11 @@ impl Admin {
     async fn preview_namespaces(&self, plans: &[RestorePlan<'_>], options: &RestoreOptions, report: &mut RestoreReport) {
         let mut copy_checker = CopyChecker::new(self, plans, options.allow_mixed_cuts);
         for plan in plans {
-            let name = plan.name.to_owned();
+            let (name, replaces) = (plan.name.to_owned(), plan.replaced.is_some());
+            let replaces_users = replaces && plan.saved_namespace().kind == STORE_KIND;
+            let (saved_ms, revision) = (plan.saved_ms, plan.entry.revision);
             match self.check_and_place(plan, &mut copy_checker, report).await {
-                Ok((_, voters)) => report.planned.push(PlannedRestore { name, voters, replaces: plan.replaced.is_some() }),
+                Ok((_, voters)) => report.planned.push(PlannedRestore { name, voters, replaces, replaces_users, saved_ms, revision }),
                 Err(error) => drop(report.failed.insert(name, error)),
             }
         }

@@ -17,6 +17,8 @@ pub(super) struct RestorePlan<'a> {
     pub(super) name: &'a str,
     pub(super) entry: &'a ManifestEntry,
     pub(super) saved: &'a NamespaceBackup,
+    /// When its backup began, or 0.
+    pub(super) saved_ms: u64,
     /// Its saved or [latest](latest_rule) rule, with the operator's changes.
     pub(super) rule: RegionRule,
     pub(super) replaced: Option<&'a NamespaceView>,
@@ -53,6 +55,16 @@ impl RestorePlan<'_> {
         };
         let flags = format!("--rename-region OLD=NEW or --lift-residency-rule {}", self.entry.name);
         Err(Error::failed(format!("the data must stay in {rule}, but {obstacle}, or pass {flags}")))
+    }
+
+    /// Replaces the rule by the regions that it allows, if it allows one of `unrestored_regions`. A preview does not give those their
+    /// saved jurisdictions, so the directory would not choose their nodes.
+    pub(super) fn list_regions_of_rule(&mut self, unrestored_regions: &[String]) {
+        let is_allowed = |region: &String| self.allows(&self.rule, region);
+        if matches!(self.rule, RegionRule::Jurisdiction(_)) && unrestored_regions.iter().any(is_allowed) {
+            let regions = self.cluster.regions.iter().map(|region| region.name.clone());
+            self.rule = RegionRule::Regions(regions.filter(is_allowed).collect());
+        }
     }
 
     /// Checks the snapshot against the manifest, on which the rule rests, and returns its size and its summary.

@@ -37,6 +37,12 @@ pub struct PlannedRestore {
     pub voters: Vec<String>,
     /// Whether it would replace an existing namespace, which needs [`RestoreOptions::replace`](super::RestoreOptions::replace).
     pub replaces: bool,
+    /// Whether the saved users, roles and passwords would replace the present ones. Only a store has any.
+    pub replaces_users: bool,
+    /// When its backup began, in milliseconds since 1970; 0 if the backup does not say.
+    pub saved_ms: u64,
+    /// The saved revision of a store, or the zxid of a tree; 0 if it has none.
+    pub revision: i64,
 }
 
 impl RestoreReport {
