@@ -238,7 +238,7 @@ fn validate_endpoint(text: &str) -> Result<String, String> {
 
 /// Parses a duration with a unit, or a number of seconds.
 pub(crate) fn parse_seconds(text: &str) -> Option<Duration> {
-    concur::parse_duration(text).or_else(|| concur::parse_duration(&format!("{text}s")))
+    parse_days(text).or_else(|| concur::parse_duration(text)).or_else(|| concur::parse_duration(&format!("{text}s")))
 }
 
 pub(crate) fn parse_timeout(text: &str) -> Result<Duration, String> {

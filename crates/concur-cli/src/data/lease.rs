@@ -222,10 +222,10 @@ mod tests {
 
     #[test]
     fn ttl_accepts_units() {
-        for (text, seconds) in [("60", 60), ("60s", 60), ("2 min", 120), ("1500ms", 2)] {
+        for (text, seconds) in [("60", 60), ("60s", 60), ("2 min", 120), ("1500ms", 2), ("1d", 86_400), ("7d", 604_800)] {
             assert_eq!(parse_ttl(text), Ok(seconds), "{text}");
         }
-        for text in ["0", "-1", "", "0s", "soon"] {
+        for text in ["0", "-1", "", "0s", "0d", "soon"] {
             assert!(parse_ttl(text).is_err(), "{text}");
         }
     }

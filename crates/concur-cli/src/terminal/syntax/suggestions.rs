@@ -98,7 +98,14 @@ pub(super) fn translate_etcdctl_flag(command: &Command, error: &mut clap::Error)
         () if command.get_subcommands().any(takes_flag) => ", and follows the command",
         () => return,
     };
-    let tip = format!("etcdctl's {unknown_flag} is --{long} here{place}");
+    let value = match *long {
+        "level" => "; `--consistency s` is `--level eventual`, and `l` is `--level strong`",
+        "output" => "; its formats are table, wide, json and yaml",
+        "password-stdin" => "; it takes no value, and reads the password from standard input",
+        "user" => "; write `--user NAME:PASSWORD`",
+        _ => "",
+    };
+    let tip = format!("etcdctl's {unknown_flag} is --{long} here{place}{value}");
     error.remove(ContextKind::SuggestedArg);
     error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
 }

@@ -115,6 +115,8 @@ fn flags_of_etcdctl_and_of_the_online_restore_get_a_tip() {
         ("-w json get key", "--output here, and follows the command"),
         ("put key value --command-timeout 3s", "--timeout here"),
         ("del key --prev-kv", "--previous here"),
+        ("get key --consistency s", "`--level eventual`"),
+        ("user add ada --interactive=false", "--password-stdin here; it takes no value"),
         ("backup restore monday --yes", "`concur restore` brings"),
     ] {
         assert!(help_screen(line).contains(tip), "{}", help_screen(line));
