@@ -149,11 +149,13 @@ impl FaultTimeline {
             () if to_s >= samples[samples.len() - 1].0.1 => verb.to_owned(),
             () => format!("{verb} for {}", Unit::Milliseconds.text((to_s - from_s) * 1e3)),
         };
-        if let Some(pause) = longest_stall(0.0) {
-            return (describe_stall("stops", pause), pause.1 - pause.0);
-        }
         if let Some(stall) = longest_stall(0.1 * baseline_rate) {
-            return (describe_stall("nearly stops", stall), 0.0);
+            let near_stop = describe_stall("nearly stops", stall);
+            let Some(pause) = longest_stall(0.0) else { return (near_stop, 0.0) };
+            let (stop, pause_s) = (describe_stall("stops", pause), pause.1 - pause.0);
+            // The samples at the edges of a pause are low too, so only a clearly longer stall is mentioned.
+            let is_stall_longer = stall.1 - stall.0 > 1.5 * pause_s;
+            return (if is_stall_longer { format!("{near_stop} (and {stop})") } else { stop }, pause_s);
         }
 
         let operation_count: f64 = samples.iter().map(|(interval, rate)| overlap_s(*interval) * rate).sum();
@@ -199,6 +201,18 @@ mod tests {
         let spans = vec![Span { name: "virginia is lost".into(), from_s: 5.0, to_s: f64::INFINITY }];
         let answer = "When virginia is lost, epaxos continues at 80 % of its throughput, raft stops for 1.2 s and paxos stops.";
         assert_eq!(FaultTimeline { lines, spans }.answer(), answer);
+    }
+
+    #[test]
+    fn short_pause_does_not_hide_a_longer_stall() {
+        let rate = |at: i32| match at {
+            50 => 0.0,
+            51..150 => 1.0,
+            _ => 100.0,
+        };
+        let lines = vec![Line::new("raft", (0..200).map(|at| ((f64::from(at) + 0.5) / 10.0, rate(at))))];
+        let spans = vec![Span { name: "ohio is lost".into(), from_s: 5.0, to_s: f64::INFINITY }];
+        assert_eq!(FaultTimeline { lines, spans }.answer(), "When ohio is lost, raft nearly stops for 10 s (and stops for 100 ms).");
     }
 
     #[test]

@@ -96,11 +96,18 @@ impl LossMatrix {
     /// Returns a sentence on the longest pause of the recommended strategy in the losses that it survives, if it has any.
     fn pause_sentence(&self, recommended: &str, has_outages: bool) -> String {
         let outcomes = self.losses.iter().filter_map(|loss| loss.outcomes.first()).filter(|outcome| outcome.reads && outcome.writes);
+        let exception = match outcomes.clone().filter(|outcome| !is_drawable(outcome.pause_ms)).count() {
+            0 => String::new(),
+            1 => ", not counting 1 loss whose pause is unknown".into(),
+            count => format!(", not counting {count} losses whose pauses are unknown"),
+        };
         let longest_ms = outcomes.filter(|outcome| outcome.has_pause()).map(|outcome| outcome.pause_ms).reduce(f64::max);
         match longest_ms.map(|ms| Unit::Milliseconds.text(ms)) {
             None => String::new(),
-            Some(pause) if has_outages => format!(" Other losses pause the writes of {} for up to {pause}.", inline_name(recommended)),
-            Some(pause) => format!(" Writes pause for up to {pause}."),
+            Some(pause) if has_outages => {
+                format!(" Other losses pause the writes of {} for up to {pause}{exception}.", inline_name(recommended))
+            }
+            Some(pause) => format!(" Writes pause for up to {pause}{exception}."),
         }
     }
 
@@ -163,7 +170,10 @@ mod tests {
     fn answer_states_the_longest_pause() {
         let available = Outcome { reads: true, writes: true, pause_ms: 2300.0 };
         let losses = ["tokyo", "virginia"].map(|name| Loss { name: name.into(), outcomes: vec![available] }).into();
-        let picture = LossMatrix { strategies: vec!["raft".into()], losses };
+        let mut picture = LossMatrix { strategies: vec!["raft".into()], losses };
         assert_eq!(picture.answer(), "With raft, reads and writes survive each loss. Writes pause for up to 2.3 s.");
+
+        picture.losses[0].outcomes[0].pause_ms = f64::NAN;
+        assert!(picture.answer().ends_with("up to 2.3 s, not counting 1 loss whose pause is unknown."), "{}", picture.answer());
     }
 }

@@ -28,7 +28,8 @@ pub(super) enum Detail {
 /// Captions for the observations from `start` on, each with the index of its observation.
 pub(super) fn narrate(strategy: &'static str, observations: &[Observation], start: Duration, detail: Detail) -> Vec<(usize, Caption)> {
     let mut omitted_kinds = periodic_kinds(observations, start);
-    omitted_kinds.extend(background_kinds(strategy));
+    // A hidden message keeps its caption if it has a reason, which explains an effect that the reader sees.
+    omitted_kinds.extend(background_kinds(strategy).into_iter().filter(|kind| explanation(strategy, &format!("send {kind}")).is_none()));
     let mut narrator = Narrator { strategy, detail, omitted_kinds, ..Narrator::default() };
     let mut captions = Vec::new();
     for (index, observation) in observations.iter().enumerate() {

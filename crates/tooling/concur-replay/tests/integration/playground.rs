@@ -133,7 +133,12 @@ fn healthy_cluster_shows_each_write_until_it_is_committed_and_discards_nothing()
         assert!(details.iter().all(|details| details.discarded.is_empty()), "{name}: {details:?}");
 
         let background_kinds = run["settings"]["panels"][0]["backgroundKinds"].as_array().unwrap();
-        assert!(background_kinds.contains(&json!("Progress")), "{name}");
+        assert!(
+            ["Progress", "FeedRequest", "FeedChunk", "BarrierRequest", "BarrierResponse"]
+                .iter()
+                .all(|kind| background_kinds.contains(&json!(kind))),
+            "{name}"
+        );
         assert!(!strategy.traits.has_leader || !background_kinds.contains(&json!("Heartbeat")), "{name}: heartbeats reset the timers");
     }
 }
