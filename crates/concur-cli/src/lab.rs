@@ -229,6 +229,8 @@ impl LabArgs {
         let lists_nodes = scenario.system.node_list && !scenario.system.members.is_empty();
         if result.commands.is_empty() {
             details + "The running cluster needs no change.\n"
+        } else if lists_nodes && concur::System::from_toml(&result.cluster_toml).is_ok_and(|system| system == scenario.system) {
+            details + "Your file already describes this cluster, and needs no change.\n"
         } else if has_machines || lists_nodes {
             let file = path(apply_file_name);
             let notes = if apply_file_name == "cluster.toml" { result.cluster_notes.len() } else { 0 };
@@ -237,7 +239,7 @@ impl LabArgs {
         } else {
             let hosts = host_placeholders(&result.cluster_toml, &result.system_toml);
             let deploy = hosts.map(|hosts| format!("Deploy it: concur init {} --out prod --hosts {hosts}\n", path("cluster.toml")));
-            format!("{details}Run it: concur serve --config {}\n{}", path("system.toml"), deploy.unwrap_or_default())
+            format!("{details}{}: concur serve --config {}\n{}", trial_label(result), path("system.toml"), deploy.unwrap_or_default())
         }
     }
 
@@ -245,7 +247,7 @@ impl LabArgs {
     fn all_next_steps(&self, result: &SearchResult, apply_file_name: &str) -> String {
         let dir = self.dir.display();
         let mut text = format!("Wrote {dir}/report.html, {dir}/results.csv, {dir}/system.toml and {dir}/cluster.toml.\n");
-        text += &format!("Run it: concur serve --config {dir}/system.toml\n");
+        text += &format!("{}: concur serve --config {dir}/system.toml\n", trial_label(result));
 
         if !result.commands.is_empty() {
             let file = quote(self.dir.join(apply_file_name).as_os_str());
@@ -269,6 +271,11 @@ impl LabArgs {
             (false, false) => text + "To make the same changes step by step, use the commands in the report, or pass --commands.\n",
         }
     }
+}
+
+/// The words before the command that runs `system.toml`, which cannot have a keyspace.
+fn trial_label(result: &SearchResult) -> &'static str {
+    if result.keyspaces.is_empty() { "Run it" } else { "Try it without its shards" }
 }
 
 /// The `--hosts` of `concur init` for a node list, unless it has real machines already.

@@ -1,11 +1,11 @@
 //! `Comparison` holds every run of a search.
 
 use crate::baseline::Baseline;
-use crate::candidate_result::{CandidateResult, mean_of};
+use crate::candidate_result::CandidateResult;
 use crate::cost::MonthlyCost;
 use crate::curve::{AXES, Axis, Crossover, Curve};
 use crate::deployment;
-use crate::namespaces::{Assignment, node_regions, sized_node_regions};
+use crate::namespaces::{Assignment, node_regions};
 use crate::placements::RankedCandidate;
 use crate::search_space::SearchSpace;
 use crate::successive_halving::{Runner, SearchError};
@@ -46,23 +46,6 @@ pub struct Comparison<'s> {
     pub(crate) suggestions: OnceLock<Vec<String>>,
 }
 
-impl SearchSpace<'_> {
-    /// Namespaces share a cluster's nodes, and those with their own clients or workload add traffic.
-    pub(crate) fn cluster_cost(&self, default: &CandidateResult, assignments: &[Assignment<'_>]) -> MonthlyCost {
-        let node_count = sized_node_regions(self, &default.ranked.candidate, assignments).len();
-        self.price(node_count, self.cluster_bytes_per_second(default, assignments))
-    }
-
-    fn cluster_bytes_per_second(&self, default: &CandidateResult, assignments: &[Assignment<'_>]) -> f64 {
-        let bytes_per_second = |space: &SearchSpace<'_>, result: &CandidateResult| {
-            mean_of(&result.now, |trial| trial.far_bytes * space.billed_rate(1.0, trial.throughput))
-        };
-        let has_own_load = |other: &&Assignment<'_>| self.scenario.namespaces.iter().any(|own| own.name == other.space.namespace);
-        let others: f64 = assignments.iter().filter(has_own_load).map(|other| bytes_per_second(&other.space, &other.result)).sum();
-        bytes_per_second(self, default) + others
-    }
-}
-
 impl<'s> Comparison<'s> {
     /// The recommended candidate of the default namespace.
     pub fn best(&self) -> &CandidateResult {
@@ -100,8 +83,7 @@ impl<'s> Comparison<'s> {
 
     /// The cost of the recommended cluster, with all its namespaces.
     pub fn cost(&self) -> MonthlyCost {
-        let node_count = self.node_regions().len().max(self.keyspace_nodes.len());
-        self.space.price(node_count, self.space.cluster_bytes_per_second(self.best(), &self.assignments))
+        self.space.cluster_cost(self.best(), &self.assignments, self.keyspace_nodes.len())
     }
 
     pub(crate) fn node_regions(&self) -> Vec<usize> {

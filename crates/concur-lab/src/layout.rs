@@ -5,8 +5,9 @@
 //! it would spread them in that way.
 
 mod keyspaces;
+mod rates;
 mod sizing;
 mod suggestions;
 
 pub use keyspaces::SizedKeyspace;
-pub(crate) use sizing::overload_finding;
+pub(crate) use sizing::{headroom_warning, overload_finding};

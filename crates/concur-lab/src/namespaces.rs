@@ -93,10 +93,6 @@ pub(crate) fn assign_namespaces<'s>(
             space.strategies.retain(|strategy| strategy.0.traits.has_leader);
             space.strategies.push(concur::System::default().decision_making);
         }
-        if !has_own_load(&space) {
-            // A keyspace has taken the scenario's load, if it is too much for one namespace.
-            space.workload.rate = space.workload.rate.map(|rate| rate * base_space.busiest_share());
-        }
         let ranked =
             if is_constrained(scenario, namespace) || !namespace.members.is_empty() || namespace_scenario(scenario, namespace).is_some() {
                 rank_independently(&space, &node_regions(base_space, default_candidate, &assignments))?
@@ -135,9 +131,14 @@ pub(crate) fn sized_node_regions(space: &SearchSpace<'_>, default_candidate: &Ca
     (0..space.places.names.len()).flat_map(|region| std::iter::repeat_n(region, node_count(region))).collect()
 }
 
-/// Whether a namespace has traffic that the default one cannot take: that of its own clients or workload, or of a jurisdiction.
+/// Whether a namespace has its own clients or workload. Only then does it count towards the cluster's traffic, nodes and keyspaces.
 pub(crate) fn has_own_load(space: &SearchSpace<'_>) -> bool {
-    !space.jurisdiction.is_empty() || space.scenario.namespaces.iter().any(|own_scenario| own_scenario.name == space.namespace)
+    space.scenario.namespaces.iter().any(|own_scenario| own_scenario.name == space.namespace)
+}
+
+/// Whether a namespace has its own workload, which is no part of the scenario's.
+pub(crate) fn has_own_workload(space: &SearchSpace<'_>) -> bool {
+    space.scenario.namespaces.iter().any(|own_scenario| own_scenario.name == space.namespace && own_scenario.workload.is_some())
 }
 
 /// The namespace that the etcd API serves, unless the lab has to add one.
@@ -209,9 +210,14 @@ pub(crate) fn namespace_space<'s>(base_space: &SearchSpace<'s>, namespace: &Name
         stated_quorums: namespace.quorums.or(base_space.stated_quorums.filter(|quorums| inherits_quorums(scenario, namespace, *quorums))),
         stated_observers: None,
         node_sets: 1,
+        set_share: 1.0,
+        rate_share: None,
         shared_key_conflicts: workload.map_or(base_space.shared_key_conflicts, shared_key_conflict_rate),
         ..base_space.clone()
     };
+    if base_space.rate_share.is_some() {
+        space.take_rate_share();
+    }
     if has_own_sizes(namespace) {
         space.counts = vec![scenario.system.namespace_quorums(namespace).voters.len()];
     }

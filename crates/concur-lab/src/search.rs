@@ -5,14 +5,14 @@ use crate::candidate_result::{CandidateResult, MODEL_ERROR, tie_margin_ms};
 use crate::comparison::Comparison;
 use crate::curve::{RUNS_PER_STRATEGY, contenders_within_budget};
 use crate::layout::overload_finding;
-use crate::namespaces::{Assignment, assign_namespaces, check_feasible, has_own_load, is_constrained, node_regions, restrict_to_nodes};
+use crate::namespaces::{Assignment, assign_namespaces, check_feasible, has_own_workload, is_constrained, node_regions, restrict_to_nodes};
 use crate::parallel::Progress;
 use crate::placements::{PLACEMENTS_MAX, RankedCandidate, explain_infeasible, placement_count, rank_candidates};
 use crate::search_space::{MEMBERS_MAX, SearchSpace, sorted_unique};
 use crate::successive_halving::{ALTERNATIVE_ROUNDS, Runner, SearchError};
 use crate::text::{format_approximate, limit_error};
 use crate::volume_choice::VolumeChoice;
-use concur::{Finding, Objective, Quorums, Scenario, ValidationError};
+use concur::{Objective, Quorums, Scenario, ValidationError};
 use std::collections::BTreeSet;
 
 /// About how many runs a search takes, for progress reports: for the default namespace, and for each other one.
@@ -183,7 +183,7 @@ impl<'s> Search<'s> {
             selection?.share_nodes(&runner);
 
         let uses_added_regions = !space.added_regions(&results[0].ranked.candidate).is_empty();
-        let named_space = SearchSpace { volume: space.volume, ..named_space };
+        let named_space = SearchSpace { volume: space.volume, workload: space.workload.clone(), ..named_space };
         let within_named_regions = uses_added_regions.then(|| Ranking::of(named_space.clone()).ok()?.simulate_best(&runner)).flatten();
         let suggests_regions = !is_widened && (keeps_regions(space.scenario) || baseline.is_some());
         let with_other_regions = suggests_regions.then(|| find_better_regions(&runner, &named_space, &results[0])).flatten();
@@ -247,21 +247,23 @@ impl<'s> Ranking<'s> {
     }
 
     fn select(self, runner: &Runner<'_>, may_keep_baseline: bool) -> Result<Selection<'s>, SearchError> {
-        let selection = self.clone().select_layout(runner, may_keep_baseline, None);
+        let selection = self.clone().select_layout(runner, may_keep_baseline, false);
         match selection.as_ref().err().and_then(overload_finding) {
-            Some(overload) => self.select_layout(runner, false, Some(overload)),
+            Some(_) => self.select_layout(runner, false, true),
             None => selection,
         }
     }
 
-    /// After an `overload` by the scenario's own workload, a keyspace takes that.
-    fn select_layout(self, runner: &Runner<'_>, may_keep_baseline: bool, overload: Option<&Finding>) -> Result<Selection<'s>, SearchError> {
+    /// If the scenario's own workload `is_overload` for one namespace, the namespaces divide it, and keyspaces take their parts.
+    fn select_layout(self, runner: &Runner<'_>, may_keep_baseline: bool, is_overload: bool) -> Result<Selection<'s>, SearchError> {
         let Self { mut space, mut candidates, evaluated_count } = self;
         let stated_space = space.clone();
         let mut results;
-        match overload {
-            Some(overload) => (candidates, results) = runner.run_with_shards(&mut space, overload)?,
-            None => results = runner.run_with_best_volume(&mut space, &candidates)?,
+        if is_overload {
+            space.take_rate_share();
+            (candidates, results) = runner.run_with_best_layout(&mut space, &candidates, None)?;
+        } else {
+            results = runner.run_with_best_volume(&mut space, &candidates)?;
         }
         let mut baseline =
             space.scenario.baseline.as_ref().map(|design| Baseline::simulate(runner, &stated_space, design, &results)).transpose()?;
@@ -277,13 +279,11 @@ impl<'s> Ranking<'s> {
         }
 
         let mut assignments = assign_namespaces(&space, &results[0], |own_space, ranked| {
-            let mut results = runner.run_with_best_volume(own_space, ranked);
-            if let Some(overload) = results.as_ref().err().and_then(overload_finding).filter(|_| has_own_load(own_space)) {
-                // Shards have the volume of the default namespace.
-                own_space.volume = space.volume;
-                results = runner.run_with_shards(own_space, overload).map(|(_, results)| results);
-            }
-            Ok(results?.swap_remove(0))
+            let mut results = match is_overload || has_own_workload(own_space) {
+                true => runner.run_with_best_layout(own_space, ranked, Some(&space))?.1,
+                false => runner.run_with_best_volume(own_space, ranked)?,
+            };
+            Ok(results.swap_remove(0))
         })?;
         space.cluster_diameter = space.places.diameter(&node_regions(&space, &results[0].ranked.candidate, &assignments));
         assignments.iter_mut().for_each(|assignment| assignment.space.cluster_diameter = space.cluster_diameter);
@@ -314,7 +314,7 @@ impl Selection<'_> {
         };
         let alternatives = Vec::from_iter(jurisdictions.into_iter().take(SHARED_JURISDICTIONS_MAX).filter_map(select_within));
 
-        let cost = |selection: &Self| selection.ranking.space.cluster_cost(&selection.results[0], &selection.assignments).total;
+        let cost = |selection: &Self| selection.ranking.space.cluster_cost(&selection.results[0], &selection.assignments, 0).total;
         alternatives.into_iter().fold(self, |best, other| if cost(&other) < cost(&best) * (1.0 - MODEL_ERROR) { other } else { best })
     }
 }

@@ -69,6 +69,10 @@ pub struct SearchSpace<'s> {
     pub(crate) member_counts: Option<Vec<usize>>,
     /// Over how many copies of a candidate's voters a keyspace spreads the load; 1 for a single namespace.
     pub(crate) node_sets: usize,
+    /// The share of the shards that the fullest node set holds.
+    pub(crate) set_share: f64,
+    /// The namespace's share of the scenario's rate, if that is too much for one namespace.
+    pub(crate) rate_share: Option<f64>,
     /// The [`correlated_zones`](Self::correlated_zones).
     pub(crate) zone_groups: Vec<Vec<usize>>,
     /// A candidate whose observers are given, and their regions.
@@ -145,6 +149,8 @@ impl<'s> SearchSpace<'s> {
 
             member_counts: None,
             node_sets: 1,
+            set_share: 1.0,
+            rate_share: None,
             zone_groups: Vec::new(),
             stated_observers: None,
             cluster_diameter: Duration::ZERO,
@@ -209,7 +215,7 @@ impl<'s> SearchSpace<'s> {
 
     /// The share of the operations that the node set with the hot key serves.
     pub(crate) fn busiest_share(&self) -> f64 {
-        if self.is_sharded() { self.hot_share() + (1.0 - self.hot_share()) / self.node_sets as f64 } else { 1.0 }
+        if self.is_sharded() { self.hot_share() + (1.0 - self.hot_share()) * self.set_share } else { 1.0 }
     }
 
     pub(crate) fn objective(&self) -> Objective {

@@ -235,6 +235,11 @@ pub fn build_load(space: &SearchSpace<'_>, candidate: &Candidate, conditions: &C
     }
 }
 
+/// Whether a candidate is simulated with a shorter election timeout than its own, and so with shorter pauses.
+pub(crate) fn has_shortened_election(space: &SearchSpace<'_>, candidate: &Candidate) -> bool {
+    space.election_timeout(candidate) > ELECTION_TIMEOUT_MAX
+}
+
 fn scale_workload(space: &SearchSpace<'_>, candidate: &Candidate, conditions: &Conditions) -> ScaledWorkload {
     ScaledWorkload::new(space, candidate, conditions.load, conditions.reads, &conditions.lost)
 }

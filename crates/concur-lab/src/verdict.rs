@@ -11,6 +11,7 @@ mod tradeoffs;
 use crate::candidate::Candidate;
 use crate::candidate_result::{CandidateResult, MODEL_ERROR, choose_result};
 use crate::choice::tolerance_of_majorities;
+use crate::cluster_kind::is_deployed;
 use crate::comparison::Comparison;
 use crate::curve::{Axis, Crossover};
 use crate::objective::{convert_score, format_objective, objective_noun};
@@ -65,6 +66,7 @@ impl<'s> Comparison<'s> {
         verdict.extend(self.warnings());
         verdict.push(self.recommendation_sentence(&self.recommendations()));
         verdict.extend(self.keyspace_note());
+        verdict.extend(self.rates_note());
         verdict.extend(self.paragraphs().into_iter().map(|(_, text)| text));
         verdict
     }
@@ -138,9 +140,11 @@ impl<'s> Comparison<'s> {
         topics.into_iter().flat_map(|(topic, texts)| texts.into_iter().map(move |text| (topic, text))).collect()
     }
 
-    /// The members of the file that the recommendation removes, and those that it adds.
+    /// The members of the file that the file to apply removes, and those that it adds.
     pub(crate) fn member_changes_sentence(&self) -> Option<String> {
-        let (before, after) = (&self.space.scenario.system.members, self.system().members);
+        let stated = &self.space.scenario.system;
+        let applied = if is_deployed(stated) { self.cluster_system() } else { self.system() };
+        let (before, after) = (&stated.members, applied.members);
         let names_missing = |from: &[Member], among: &[Member]| {
             join_list(
                 from.iter().filter(|member| among.iter().all(|other| other.name != member.name)).map(|member| format!("`{}`", member.name)),
@@ -148,17 +152,18 @@ impl<'s> Comparison<'s> {
             )
         };
         let (removed, added) = (names_missing(before, &after), names_missing(&after, before));
-        let (old_observers, new_observers) = (&self.space.scenario.system.observers, self.system().observers);
+        let (old_observers, new_observers) = (&stated.observers, applied.observers);
         let kept_names = before.iter().map(|member| &member.name).filter(|name| after.iter().any(|member| member.name == **name));
         let reassigned = join_list(
             kept_names.filter(|name| old_observers.contains(name) != new_observers.contains(name)).map(|name| format!("`{name}`")),
             "and",
         );
+        let has_weights = |members: &[Member]| members.iter().any(|member| member.weight != 1);
         let changes = [
             (!removed.is_empty()).then(|| format!("removes {removed}")),
             (!added.is_empty()).then(|| format!("adds {added}, at 127.0.0.1 until you set real addresses")),
             (!reassigned.is_empty()).then(|| format!("changes whether {reassigned} may vote in `default`")),
-            before.iter().any(|member| member.weight != 1).then(|| "gives every member the weight 1".into()),
+            (has_weights(before) && !has_weights(&after)).then(|| "gives every member the weight 1".into()),
         ];
         let changes = join_list(changes.into_iter().flatten(), "and");
         (!before.is_empty() && !changes.is_empty()).then(|| format!("Compared with the file's members, this {changes}."))
@@ -331,12 +336,14 @@ fn system_phrase(space: &SearchSpace<'_>, result: &CandidateResult) -> String {
 /// A predicate such as "survives the loss of any one region".
 fn tolerance_phrase(space: &SearchSpace<'_>, candidate: &Candidate) -> String {
     match candidate.quorum_system().tolerated_failures() {
-        _ if space.survives_either_region => "survives the loss of either region, after a pause for the tie-break".into(),
+        _ if space.survives_either_region => {
+            "survives the loss of either region, after a pause for the tie-break that the lab derives from the timeouts and does not simulate".into()
+        },
         0 => "tolerates no failed replica".into(),
-        _ if space.depends_on_a_region(candidate) && (space.needs_only_zones() || candidate.critical_regions().is_empty()) => {
+        _ if space.depends_on_a_region(candidate) && (space.needs_only_zones() || space.critical_places(candidate).is_empty()) => {
             "survives the loss of any one availability zone, but not that of a whole region".into()
         }
-        count if !candidate.critical_regions().is_empty() => format!("tolerates {}", pluralise(count, "failed replica")),
+        count if !space.critical_places(candidate).is_empty() => format!("tolerates {}", pluralise(count, "failed replica")),
         count if space.goals.regions_lost > 1 => {
             format!("survives the loss of any {} regions, or of any {count} replicas", space.goals.regions_lost)
         }

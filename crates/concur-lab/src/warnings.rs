@@ -4,13 +4,14 @@ use crate::candidate_result::CandidateResult;
 use crate::client_places::familiar_name;
 use crate::comparison::Comparison;
 use crate::curve::Metric;
-use crate::namespaces::has_listed_regions;
+use crate::layout::headroom_warning;
+use crate::namespaces::{has_listed_regions, has_own_load};
 use crate::neighbours::{NEIGHBOURHOOD_KM, partition};
 use crate::placements::EITHER_REGION_ADVICE;
 use crate::placements::rank_candidates;
 use crate::result::Recommendation;
 use crate::search::keeps_regions;
-use crate::search_space::{SearchSpace, needs_third_site};
+use crate::search_space::{DEFAULT_NAMESPACE, SearchSpace, needs_third_site};
 use crate::spread::{SATURATION_UTILISATION, spread_sentence, utilisation};
 use crate::survival::unmet_survival_warning;
 use crate::text::{format_latency, format_latency_difference, format_percent, to_ms};
@@ -30,6 +31,7 @@ impl Comparison<'_> {
 
         let mut all = self.merge_for_namespaces(|space, result| unmet_survival_warning(space, &recommend(space, result)));
         all.extend(self.member_changes_sentence());
+        all.extend(self.etcd_keyspace_warning());
         let subject = if self.assignments.is_empty() { "the system" } else { SUBJECT };
         all.extend(self.merge_for_namespaces(|space, result| {
             warnings(space, result, &recommend(space, result)).into_iter().map(|warning| warning.replace(SUBJECT, subject))
@@ -70,15 +72,22 @@ impl Comparison<'_> {
         (!abroad.is_empty()).then(|| format!("All clients are in {country}, but data also lies in {names}. {}", domestic_advice(country)))
     }
 
-    /// Each namespace is simulated by itself, so the sum of their loads is checked here.
+    /// Each namespace is simulated by itself, so the sum of their loads in a region is checked here.
     fn combined_load_warning(&self) -> Option<String> {
-        let has_workload = |name: &String| {
-            self.space.scenario.namespaces.iter().any(|own_scenario| own_scenario.name == *name && own_scenario.workload.is_some())
+        let is_loaded = |space: &SearchSpace<'_>| !space.is_idle() && (space.namespace == DEFAULT_NAMESPACE || has_own_load(space));
+        let shared_load = |region: usize| {
+            let is_here =
+                |space: &SearchSpace<'_>, result: &CandidateResult| space.member_regions(&result.ranked.candidate).contains(&region);
+            let groups = self.namespace_results().filter(|(space, result)| is_loaded(space) && is_here(space, result));
+            let (sharded, plain): (Vec<_>, Vec<_>) = groups.partition(|(space, _)| space.is_sharded());
+
+            // Each keyspace brings its own nodes, so only the busiest one counts.
+            let mut loads = Vec::from_iter(plain.into_iter().map(|(space, result)| utilisation(space, result)));
+            loads.extend(sharded.into_iter().map(|(space, result)| utilisation(space, result)).reduce(f64::max));
+            if loads.len() > 1 { loads.iter().sum() } else { 0.0 }
         };
-        let others = self.assignments.iter().filter(|assignment| has_workload(&assignment.space.namespace));
-        let others: f64 = others.map(|assignment| utilisation(&assignment.space, &assignment.result)).sum();
-        let total = others + utilisation(&self.space, self.best());
-        (others > 0.0 && total > SATURATION_UTILISATION).then(|| {
+        let total = self.node_regions().into_iter().map(shared_load).fold(0.0, f64::max);
+        (total > SATURATION_UTILISATION).then(|| {
             format!(
                 "Together the namespaces need about {} of a simulated machine. The latencies are those of each one alone.",
                 format_percent(total)
@@ -88,12 +97,13 @@ impl Comparison<'_> {
 }
 
 /// The closed forms and the simulated load rank candidates by their consensus rounds, which local reads do not change.
-fn local_reads_warning(space: &SearchSpace<'_>) -> Option<String> {
+fn local_reads_warning(space: &SearchSpace<'_>, result: &CandidateResult) -> Option<String> {
     let namespace = space.scenario.system.namespaces.iter().find(|namespace| namespace.name == space.namespace)?;
     let wait = concur_directory::local_reads_wait(namespace.local_reads?);
+    let [strong, local] = space.strong_and_local_read_ms(&result.ranked.candidate).map(format_latency);
     Some(format!(
-        "The latencies of {SUBJECT} leave out its `local_reads`, which make each write {} slower and most strong reads immediate. \
-         `concur config validate` predicts them with the setting.",
+        "The latencies of {SUBJECT} leave out its `local_reads`, which make each write {} slower, and at best cut the mean network delay \
+         of a strong read from {strong} to {local}. `concur config validate` predicts them at each member.",
         format_latency(to_ms(wait))
     ))
 }
@@ -179,8 +189,9 @@ fn warnings(space: &SearchSpace<'_>, result: &CandidateResult, recommendation: &
     if space.workload.api == Some(Api::Etcd) && !recommendation.serves_etcd_api {
         warnings.push(format!("Clients of the etcd API reach {SUBJECT} only with the metadata `concur-namespace`, or at its `etcd_port`."));
     }
+    warnings.extend(headroom_warning(space, result));
     warnings.extend(spread_sentence(space, result));
-    warnings.extend(local_reads_warning(space));
+    warnings.extend(local_reads_warning(space, result));
     warnings.extend(provider_warning(space, result));
     warnings
 }
@@ -229,8 +240,9 @@ fn unprotected_country(space: &SearchSpace<'_>) -> Option<&'static str> {
 fn domestic_advice(country: &str) -> String {
     format!(
         "To keep data in {country} and survive the loss of either of its two regions, put it into a `[[namespace]]` with a `name`, \
-         `jurisdiction = \"{country}\"` and `survive = \"either-region\"`, and write `node_list = true` under `[system]`. That needs two \
-         nodes in each region, and one at a third site that holds none of its data."
+         `jurisdiction = \"{country}\"` and `survive = \"either-region\"`, and write `node_list = true` under `[system]`. Do that in a \
+         scenario file with `[clients]`, and not in the lab's output. The lab then plans two nodes in each region, and one at a third site \
+         that holds none of its data."
     )
 }
 

@@ -84,6 +84,18 @@ fn node_list_without_members_is_deployed_with_init() {
 }
 
 #[test]
+fn second_run_on_a_file_with_shards_changes_nothing() {
+    let scenario = "clients = { ohio = 1 }\nworkload = { rate = 4500, value_bytes = '16 KiB' }\n\
+                    candidates = { replicas = 3, strategies = 'raft', regions = ['ohio'] }";
+    let dir = write_scenario("unchanged", scenario);
+    let (_, first) = code_and_output(&concur(&dir, &["lab", "shop.toml", "--seeds", "1"]));
+    assert!(first.contains("Try it without its shards: concur serve"), "{first}");
+
+    let (_, second) = code_and_output(&concur(&dir, &["lab", "lab/cluster.toml", "--seeds", "1", "--out", "again"]));
+    assert!(second.contains("needs no change") && !second.contains("the file's members"), "{second}");
+}
+
+#[test]
 fn verdict_has_a_row_for_every_namespace_and_wide_output_has_the_rest() {
     let namespace = |name: &str| format!("[[namespace]]\nname = '{name}'\nworkload = {{ reads = 0.5, needs = ['see-own-edits'] }}\n");
     let namespaces = String::from_iter(["customers", "orders", "sessions", "stock"].map(namespace));

@@ -1,17 +1,19 @@
 //! Turns the sized loads into keyspaces of the node list, and checks their placement with the planner behind `concur apply`.
 
-use super::sizing::{TOO_MANY_NODES_FIX, refusal};
+use super::sizing::{refusal, too_many_nodes};
 use crate::candidate_result::CandidateResult;
 use crate::commands::ClusterCommands;
 use crate::comparison::Comparison;
 use crate::deployment::{new_member, preferred_leader_regions};
-use crate::namespaces::sized_node_regions;
+use crate::namespaces::{allows_region, sized_node_regions};
 use crate::result::Recommendation;
 use crate::search_space::SearchSpace;
 use crate::successive_halving::SearchError;
 use crate::survival::recommended_survival;
 use crate::text::{format_approximate, join_list};
-use concur::{Freshness, Keyspace, Member, NodeList, Observed, Route, System};
+use concur::{Api, Freshness, Keyspace, Member, NodeList, Observed, Route, System};
+use concur_core::internal::fnv1a;
+use concur_directory::KEYSPACE_NAME_CHARS_MAX;
 use std::collections::BTreeMap;
 
 /// A node's load is a sum of fractions, which may exceed a whole by a rounding error.
@@ -68,11 +70,31 @@ impl<'s> Comparison<'s> {
         };
         let instructions = join_list(keyspaces.iter().map(instruction), "and");
         Some(format!(
-            "One namespace cannot carry such a load, so send {instructions}, as in `--keyspace {}`. Only cluster.toml has shards. An \
-             etcd client can use just one shard at a time. Revisions, leases and the order of a watch hold within a shard, a transaction \
-             across shards is slower than the table says, and shards do not speed up a hot key.",
+            "Such a load needs shards, so send {instructions}, as in `--keyspace {}`. Only cluster.toml has shards. Revisions, leases and \
+             the order of a watch hold within a shard, a transaction across shards is slower than the table says, and shards do not speed \
+             up a hot key.",
             keyspaces.first()?.name
         ))
+    }
+
+    /// The rates behind the layout, if the lab has divided the scenario's or sized a keyspace.
+    pub(crate) fn rates_note(&self) -> Option<String> {
+        let has_layout = self.space.rate_share.is_some() || !self.sized_keyspaces.is_empty();
+        has_layout.then(|| self.space.describe_rates()).flatten()
+    }
+
+    /// What must change in etcd's clients before they can use a keyspace.
+    pub(crate) fn etcd_keyspace_warning(&self) -> Option<String> {
+        let has_etcd_clients = |space: &SearchSpace<'_>| space.workload.api.or(space.scenario.workload.api) == Some(Api::Etcd);
+        let groups = self.sharded_groups().into_iter().filter(|(space, _)| has_etcd_clients(space));
+        let names = join_list(groups.map(|(space, _)| format!("`{}`", keyspace_name(space))), "or");
+        (!names.is_empty()).then(|| {
+            format!(
+                "Unchanged etcd clients cannot use {names}, and would overload one namespace. Move them to Concur's library for Rust, \
+                 Python or Go. Otherwise each must compute the shard of every key, and name it in the metadata `concur-namespace`, as \
+                 “Route a keyspace” in the manual shows. An etcd range, watch or transaction covers only one shard."
+            )
+        })
     }
 
     /// Says that the commands leave out the keyspaces, which need more nodes too.
@@ -100,9 +122,18 @@ impl<'s> Comparison<'s> {
                 Placement::Elsewhere(index) => {
                     let (space, result) = self.sharded_groups()[index];
                     let regions = region_names(space, result);
+                    let is_rule_stated = stated_routes(space).into_iter().flatten().any(has_rule);
                     let Keyspace { name, routes, .. } = &mut self.sized_keyspaces[index];
+                    let problem = format!("the cluster would not place the voters of `{name}` as the lab has simulated them");
+                    if is_rule_stated && routes[0].regions.len() != regions.len() {
+                        let fix = format!("give its route `regions = {regions:?}` as its only rule");
+                        return Err(refusal(
+                            &problem,
+                            "its route allows other regions too, and the lab does not change a stated rule",
+                            &fix,
+                        ));
+                    }
                     if routes[0].jurisdiction.is_empty() {
-                        let problem = format!("the cluster would not place the voters of `{name}` as the lab has simulated them");
                         let reason = "a route names its regions, but not how many voters each one gets";
                         return Err(refusal(&problem, reason, "allow as many `regions` under `[candidates]` as there are `replicas`"));
                     }
@@ -146,8 +177,7 @@ impl<'s> Comparison<'s> {
     }
 
     fn sharded_groups(&self) -> Vec<(&SearchSpace<'s>, &CandidateResult)> {
-        let others = self.assignments.iter().map(|assignment| (&assignment.space, &assignment.result));
-        std::iter::once((&self.space, self.best())).chain(others).filter(|(space, _)| space.is_sharded()).collect()
+        self.namespace_results().filter(|(space, _)| space.is_sharded()).collect()
     }
 
     fn predict_placement(&self) -> Result<Placement, SearchError> {
@@ -158,8 +188,8 @@ impl<'s> Comparison<'s> {
             self.space.places.find(&member.region)
         };
         if listed.members.len() > NodeList::NODES_MAX {
-            let problem = format!("the namespaces and their shards need {} nodes", listed.members.len());
-            return Err(refusal(&problem, &format!("a node list has at most {}", NodeList::NODES_MAX), TOO_MANY_NODES_FIX));
+            let need = format!("the namespaces and their shards need {} nodes", listed.members.len());
+            return Err(too_many_nodes(&self.space, "the load is too much for one cluster", &need));
         }
         let observed = Observed::of(&self.cluster_system()).map_err(|error| {
             refusal("the load needs a keyspace, which the cluster would refuse", &error.to_string(), "correct that in the scenario")
@@ -175,7 +205,7 @@ impl<'s> Comparison<'s> {
                     return Ok(Placement::Elsewhere(index));
                 }
                 for node in &shard.voters {
-                    *node_loads.entry(node).or_default() += space.node_sets as f64 / f64::from(keyspace.routes[0].shards);
+                    *node_loads.entry(node).or_default() += 1.0 / (space.set_share * f64::from(keyspace.routes[0].shards));
                 }
             }
         }
@@ -185,22 +215,30 @@ impl<'s> Comparison<'s> {
     }
 }
 
-/// A keyspace with one route for all keys. If an earlier verdict has put it into the scenario, it keeps its shards and its other settings.
+/// A keyspace with one route for all keys. If an earlier verdict has put it into the scenario, it keeps its shards, its rule and its other settings.
 fn build_keyspace(space: &SearchSpace<'_>, result: &CandidateResult) -> Result<Keyspace, SearchError> {
     let stated = &space.scenario.system;
     let candidate = &result.ranked.candidate;
-    let mut keyspace = Keyspace::new(format!("{}-sharded", space.namespace));
+    let mut keyspace = Keyspace::new(keyspace_name(space));
     let name = &keyspace.name;
 
-    let is_same_data =
-        |route: &Route| route.prefix.is_empty() && (route.jurisdiction.is_empty() || route.jurisdiction == space.jurisdiction);
-    let mut route = match stated.keyspaces.iter().find(|other| other.name == *name).map(|other| &other.routes[..]) {
+    let namespace = stated.namespaces.iter().find(|namespace| namespace.name == space.namespace);
+    let is_allowed = |region: &String| namespace.is_none_or(|namespace| allows_region(stated, namespace, region));
+    let is_same_data = |route: &Route| {
+        let has_same_jurisdiction = route.jurisdiction.is_empty() || route.jurisdiction == space.jurisdiction;
+        route.prefix.is_empty() && has_same_jurisdiction && route.regions.iter().all(is_allowed)
+    };
+    let mut route = match stated_routes(space) {
         // With one shard for each node, the same keyspace can later spread over as many times the nodes as a shard has voters.
         None => Route::new("", (space.node_sets * candidate.replicas.len()) as u32),
         Some([route]) if is_same_data(route) => route.clone(),
         Some(_) => {
-            let problem = format!("`{}` needs a keyspace, and the file's `{name}` has other routes", space.namespace);
-            return Err(refusal(&problem, "the lab sizes one route for all keys", "leave that keyspace out of the scenario"));
+            let problem = format!("`{}` needs a keyspace, and the file's `{name}` has other routes or another rule", space.namespace);
+            return Err(refusal(
+                &problem,
+                "the lab sizes one route for all keys, within the namespace's rule",
+                "leave that keyspace out of the scenario",
+            ));
         }
     };
     if (route.shards as usize) < space.node_sets {
@@ -212,12 +250,44 @@ fn build_keyspace(space: &SearchSpace<'_>, result: &CandidateResult) -> Result<K
     route.decision_making = Some(candidate.strategy);
     route.replicas = Some(candidate.replicas.len() as u32);
     route.survive = recommended_survival(stated, &Recommendation::new(space, result, ""));
-    route.jurisdiction.clone_from(&space.jurisdiction);
-    route.regions = if space.jurisdiction.is_empty() { region_names(space, result) } else { Vec::new() };
+    if !has_rule(&route) {
+        route.jurisdiction.clone_from(&space.jurisdiction);
+        route.regions = if space.jurisdiction.is_empty() { region_names(space, result) } else { Vec::new() };
+    }
     route.lead = if candidate.regions().len() > 1 { preferred_leader_regions(space, candidate) } else { Vec::new() };
+    if let Some(node) = stated.members.iter().find(|member| route.lead.first() == Some(&member.name)) {
+        let problem = format!("the shards of `{name}` need their leaders in {}, which is also the name of a node", node.name);
+        return Err(refusal(&problem, "a `lead` with that name would put every shard on that node", "give the node another name"));
+    }
     route.reads = route.reads.or(Some(space.workload.read_level()).filter(|level| *level != Freshness::Strong));
     keyspace.routes.push(route);
     Ok(keyspace)
+}
+
+/// The name of a namespace's keyspace. A hash replaces the end of a name that would be too long.
+fn keyspace_name(space: &SearchSpace<'_>) -> String {
+    let name = format!("{}-sharded", space.namespace);
+    if name.len() <= KEYSPACE_NAME_CHARS_MAX {
+        return name;
+    }
+    let suffix = format!("-{:08x}-sharded", fnv1a(name.as_bytes()) as u32);
+    String::from_iter(name.chars().take(KEYSPACE_NAME_CHARS_MAX - suffix.len())) + &suffix
+}
+
+/// The routes of a namespace's keyspace, if the scenario has that.
+pub(super) fn stated_routes<'s>(space: &SearchSpace<'s>) -> Option<&'s [Route]> {
+    let name = keyspace_name(space);
+    space.scenario.system.keyspaces.iter().find(|keyspace| keyspace.name == name).map(|keyspace| &keyspace.routes[..])
+}
+
+/// The places to which the scenario restricts a namespace's keyspace, if its route lists any.
+pub(super) fn stated_regions(space: &SearchSpace<'_>) -> Option<Vec<usize>> {
+    let route = stated_routes(space)?.first().filter(|route| !route.regions.is_empty())?;
+    Some(route.regions.iter().filter_map(|name| space.places.find(name)).collect())
+}
+
+fn has_rule(route: &Route) -> bool {
+    !route.jurisdiction.is_empty() || !route.regions.is_empty()
 }
 
 fn region_names(space: &SearchSpace<'_>, result: &CandidateResult) -> Vec<String> {

@@ -1,19 +1,19 @@
 //! Finds the number of node sets that carry a namespace's load as a keyspace, or the reason why shards cannot help.
 
+use super::keyspaces::{stated_regions, stated_routes};
 use crate::candidate_result::CandidateResult;
 use crate::cluster_kind::has_fixed_members;
 use crate::downscale::{link_time_s, machine_time_s};
 use crate::placements::{RankedCandidate, explain_infeasible, rank_candidates};
 use crate::search_space::SearchSpace;
-use crate::spread::SATURATION_UTILISATION;
+use crate::spread::{SATURATION_UTILISATION, utilisation};
 use crate::successive_halving::{Runner, SearchError};
-use crate::text::{error_finding, format_approximate, format_percent};
+use crate::text::{error_finding, format_approximate, format_percent, round_approximately};
+use crate::verdict::subjects::SUBJECT;
 use concur::{Api, Finding, NamespaceKind, NodeList, Order, Quorums, ValidationError};
 
 /// Below this utilisation of one machine, an overload has another cause.
 const MACHINE_UTILISATION_MIN: f64 = 0.5;
-pub(super) const TOO_MANY_NODES_FIX: &str =
-    "split the data over several clusters, or write smaller values; `concur bench` measures your own machines";
 
 /// The finding of a search in which no candidate sustains the workload.
 pub(crate) fn overload_finding(error: &SearchError) -> Option<&Finding> {
@@ -26,15 +26,48 @@ pub(super) fn refusal(problem: &str, reason: &str, fix: &str) -> SearchError {
     ValidationError { findings: vec![error_finding("C083", "workload.rate", problem.into(), reason, fix.into())] }.into()
 }
 
+/// The error for a load that needs more nodes than a list has. It says which rates the lab has assumed.
+pub(super) fn too_many_nodes(default_space: &SearchSpace<'_>, problem: &str, need: &str) -> SearchError {
+    let mut reason = format!("{need}, and a node list has at most {}", NodeList::NODES_MAX);
+    reason.extend(default_space.describe_rates().map(|rates| format!(". {}", rates.trim_end_matches('.'))));
+    refusal(problem, &reason, "split the data over several clusters, or write smaller values; `concur bench` measures your own machines")
+}
+
 impl Runner<'_> {
-    /// Simulates the designs of a shard on the fewest node sets that carry the load, and records that number in `space`. Returns their
-    /// ranking by the closed forms, and their results.
-    pub(crate) fn run_with_shards(
+    /// Simulates one namespace, or shards if it cannot carry the load. Another namespace passes the `default_space`.
+    pub(crate) fn run_with_best_layout(
         &self,
         space: &mut SearchSpace<'_>,
-        overload: &Finding,
+        ranked: &[RankedCandidate],
+        default_space: Option<&SearchSpace<'_>>,
     ) -> Result<(Vec<RankedCandidate>, Vec<CandidateResult>), SearchError> {
-        let refuse = |reason: &str, fix: &str| refusal(&overload.what, reason, fix);
+        let default_space = &default_space.unwrap_or(space).clone();
+        // The parts of a divided rate would fill the same machines, so each part that keeps one busy gets its own.
+        if default_space.rate_share.is_some()
+            && !space.is_idle()
+            && let Ok(sharded) = self.run_with_shards(space, default_space, "")
+        {
+            return Ok(sharded);
+        }
+
+        let results = self.run_with_best_volume(space, ranked);
+        match results.as_ref().err().and_then(overload_finding) {
+            Some(overload) => self.run_with_shards(space, default_space, &overload.what),
+            None => Ok((ranked.to_vec(), results?)),
+        }
+    }
+
+    /// Simulates the designs of a shard on the fewest node sets that carry the load, and records that number in `chosen_space`. Returns their
+    /// ranking by the closed forms, and their results.
+    fn run_with_shards(
+        &self,
+        chosen_space: &mut SearchSpace<'_>,
+        default_space: &SearchSpace<'_>,
+        problem: &str,
+    ) -> Result<(Vec<RankedCandidate>, Vec<CandidateResult>), SearchError> {
+        // Shards have the volume of the default namespace.
+        let space = &mut SearchSpace { volume: default_space.volume, ..chosen_space.clone() };
+        let refuse = |reason: &str, fix: &str| refusal(problem, reason, fix);
         let Some(rate) = space.workload.rate else {
             return Err(refuse(
                 "the lab sizes a keyspace only for a stated rate",
@@ -43,6 +76,17 @@ impl Runner<'_> {
         };
         if let Some((reason, fix)) = obstacle(space) {
             return Err(refuse(&reason, &fix));
+        }
+
+        if let Some(mut regions) = stated_regions(space) {
+            regions.retain(|region| space.regions.contains(region));
+            if regions.is_empty() {
+                return Err(refuse(
+                    "its keyspace has only `regions` in which no replica may lie",
+                    "add those regions under `[candidates]`",
+                ));
+            }
+            space.set_regions(regions);
         }
 
         let reads = space.workload.reads;
@@ -64,16 +108,16 @@ impl Runner<'_> {
         let voter_count = first.candidate.replicas.len();
         let hot_share = space.hot_share();
         let fits = |sets: usize, hot_share: f64| {
-            let busiest = |sets: usize| utilisation * (hot_share + (1.0 - hot_share) / sets as f64);
-            busiest(sets) <= SATURATION_UTILISATION && busiest(sets - 1) <= 1.0
+            let busiest = |set_share: f64| utilisation * (hot_share + (1.0 - hot_share) * set_share);
+            busiest(set_share(space, sets)) <= SATURATION_UTILISATION && busiest(1.0 / (sets - 1) as f64) <= 1.0
         };
         let set_counts = 2..=NodeList::NODES_MAX / voter_count;
         for node_sets in set_counts.clone().filter(|&sets| fits(sets, hot_share)) {
-            let sharded_space = SearchSpace { node_sets, ..space.clone() };
+            let sharded_space = SearchSpace { node_sets, set_share: set_share(space, node_sets), ..space.clone() };
             match self.run_successive_halving(&sharded_space, &ranked) {
                 Err(error) if overload_finding(&error).is_some() => {}
                 results => {
-                    *space = sharded_space;
+                    *chosen_space = sharded_space;
                     return Ok((ranked, results?));
                 }
             }
@@ -86,9 +130,31 @@ impl Runner<'_> {
         }
         let needed_sets = (utilisation / SATURATION_UTILISATION).ceil().max(sets_max as f64 + 1.0);
         let needed_nodes = format_approximate(needed_sets * voter_count as f64);
-        let reason = format!("a keyspace would need about {needed_nodes} nodes, and a node list has at most {}", NodeList::NODES_MAX);
-        Err(refuse(&reason, TOO_MANY_NODES_FIX))
+        Err(too_many_nodes(default_space, problem, &format!("a keyspace would need about {needed_nodes} nodes")))
     }
+}
+
+/// The share of the shards on the fullest of these node sets. Those of a stated route may not divide evenly.
+fn set_share(space: &SearchSpace<'_>, sets: usize) -> f64 {
+    let stated_shards = stated_routes(space).and_then(<[_]>::first).map_or(0, |route| route.shards as usize);
+    let shards = stated_shards.max(sets);
+    shards.div_ceil(sets) as f64 / shards as f64
+}
+
+/// A warning for a namespace that sustains its rate, but is busier than the lab would leave the nodes of a keyspace.
+pub(crate) fn headroom_warning(space: &SearchSpace<'_>, result: &CandidateResult) -> Option<String> {
+    let rate = space.workload.rate?;
+    let candidate = &result.ranked.candidate;
+    let link_utilisation = rate * link_time_s(space, candidate, space.workload.reads);
+    let shards_would_help = !space.is_sharded() && link_utilisation <= SATURATION_UTILISATION && obstacle(space).is_none();
+    (shards_would_help && utilisation(space, result) > SATURATION_UTILISATION).then(|| {
+        format!(
+            "This load keeps a node of {SUBJECT} over {} busy, so queues lengthen its latencies and it has little headroom. To get a \
+             keyspace with shards, state a `rate` with room to grow, such as {:.0}.",
+            format_percent(SATURATION_UTILISATION),
+            round_approximately(2.0 * rate)
+        )
+    })
 }
 
 /// Why the scenario rules a keyspace out, and the remedy.
@@ -121,7 +187,8 @@ fn obstacle(space: &SearchSpace<'_>) -> Option<(String, String)> {
 
 /// The candidates that a keyspace's route can describe, with the fewest voters: each further one would cost a node in every set.
 fn rank_shard_designs(space: &SearchSpace<'_>) -> Result<Vec<RankedCandidate>, ValidationError> {
-    let shard_space = SearchSpace { order: Some(Order::Total), stated_quorums: Some(Quorums::Majority), node_sets: 2, ..space.clone() };
+    let shard_space =
+        SearchSpace { order: Some(Order::Total), stated_quorums: Some(Quorums::Majority), node_sets: 2, set_share: 0.5, ..space.clone() };
     let rank = |&count: &usize| rank_candidates(&SearchSpace { counts: vec![count], ..shard_space.clone() }).0;
     let mut ranked = space.counts.iter().map(rank).find(|ranked| !ranked.is_empty()).ok_or_else(|| explain_infeasible(&shard_space))?;
 

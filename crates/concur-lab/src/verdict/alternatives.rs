@@ -56,7 +56,7 @@ impl Comparison<'_> {
         let own = if scenario.region_names().all(|name| is_client_only(scenario, name)) { "nearest" } else { "named" };
         let otherwise = match &self.within_named_regions {
             Some((space, result)) => format!(" Within the {own} regions, the best is {}.", self.contrast_phrase(space, result)),
-            None if self.space.added_regions(&self.best().ranked.candidate).is_empty() => String::new(),
+            None if self.space.is_sharded() || self.space.added_regions(&self.best().ranked.candidate).is_empty() => String::new(),
             None => format!(" Within the {own} regions, no candidate meets the constraints."),
         };
         let names = self.space.places.join_names(&added_regions, "and");
@@ -69,7 +69,7 @@ impl Comparison<'_> {
         let contrast = |own: &[_], recommended: &[_]| {
             contrast_values([own, recommended].map(|trials| format_objective(objective, objective_value(objective, trials))), "likewise")
         };
-        let critical_regions = space.places.join_names(&result.ranked.candidate.critical_regions(), "or");
+        let critical_regions = space.places.join_names(&space.critical_places(&result.ranked.candidate), "or");
         let under_failure = match result.scored_fault().zip(self.best().scored_fault()) {
             _ if !critical_regions.is_empty() => format!(", but losing {critical_regions} stops it"),
             Some(((_, own), (_, recommended))) if objective != Objective::Cost => {

@@ -2,6 +2,7 @@
 
 use super::system_phrase;
 use crate::comparison::Comparison;
+use crate::layout::SizedKeyspace;
 use crate::result::{LatencySummary, Recommendation};
 use crate::text::{format_latency, join_list};
 
@@ -16,11 +17,20 @@ impl Comparison<'_> {
             None => self.recommendation_sentence(&recommendations),
         };
 
-        let mut headline = vec![default];
+        let keyspaces = self.keyspaces();
+        let shards_of = |namespace: &str| {
+            let keyspace = keyspaces.iter().find(|keyspace| keyspace.namespace == namespace);
+            keyspace.map_or(String::new(), |SizedKeyspace { name, shards, node_count, .. }| {
+                format!(" Its load goes to the keyspace `{name}`, with {shards} such shards on {node_count} nodes.")
+            })
+        };
+
+        let mut headline = vec![default + &shards_of(&self.space.namespace)];
         for (assignment, recommendation) in self.assignments.iter().zip(&recommendations[1..]) {
             if recommendation.is_declared {
                 let system = system_phrase(&assignment.space, &assignment.result);
-                headline.push(format!("For `{}`, run {system}: {}.", recommendation.namespace, medians_phrase(recommendation)));
+                let name = &recommendation.namespace;
+                headline.push(format!("For `{name}`, run {system}: {}.{}", medians_phrase(recommendation), shards_of(name)));
             }
         }
         headline

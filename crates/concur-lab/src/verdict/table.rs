@@ -7,17 +7,21 @@ use crate::candidate_result::CandidateResult;
 use crate::cluster_kind::primary_name;
 use crate::comparison::Comparison;
 use crate::cost::format_dollars;
+use crate::layout::SizedKeyspace;
 use crate::objective::{format_objective, objective_noun, objective_value};
 use crate::requirements::Requirements;
 use crate::result::{LatencySummary, Recommendation};
 use crate::search_result::VerdictTable;
 use crate::search_space::{DEFAULT_NAMESPACE, SearchSpace};
+use crate::survival::TIE_BREAK_ELECTIONS;
 use crate::text::{format_latency, join_list};
-use concur::{Execution, Fanout, Objective, Order, Quorums};
+use crate::trial::has_shortened_election;
+use concur::{Execution, Fanout, Objective, Order, Quorums, Route};
 use concur_core::internal::pluralise;
 
 /// A cell without a value.
 const EMPTY_CELL: &str = "-";
+const LATENCY_COLUMNS: std::ops::Range<usize> = 4..6;
 
 impl Comparison<'_> {
     /// The verdict as a table.
@@ -26,24 +30,29 @@ impl Comparison<'_> {
         let keyspaces = self.keyspaces();
         let mut rows = Vec::new();
         for (space, result) in self.namespace_results() {
-            rows.push(self.table_row(space, result, true));
-            if let Some(keyspace) = keyspaces.iter().find(|keyspace| keyspace.namespace == space.namespace) {
-                let mut row = self.table_row(space, result, false);
-                row[0] = format!("{}§\n{} shards\n{} nodes", keyspace.name, keyspace.shards, keyspace.node_count);
+            let mut row = self.table_row(space, result, None);
+            let Some(index) = keyspaces.iter().position(|keyspace| keyspace.namespace == space.namespace) else {
                 rows.push(row);
-            }
+                continue;
+            };
+
+            // The simulated latencies are those of the shards.
+            row[LATENCY_COLUMNS].fill("no load".into());
+            let mut keyspace_row = self.table_row(space, result, self.sized_keyspaces[index].routes.first());
+            let SizedKeyspace { name, shards, node_count, .. } = &keyspaces[index];
+            keyspace_row[0] = format!("{name}§\n{shards} shards\n{node_count} nodes");
+            rows.extend([row, keyspace_row]);
         }
 
         let cost = self.cost();
-        let mut total = format!(
-            "The whole cluster has {}, and costs about {} a month.",
-            pluralise(cost.node_count, "node"),
-            format_dollars(cost.total)
-        );
-        let unused_count = self.cluster_system().members.len().saturating_sub(cost.node_count);
-        if unused_count > 0 {
-            total += &format!(" That leaves out {} of your file that the verdict does not need.", pluralise(unused_count, "node"));
-        }
+        let node_count = self.cluster_system().members.len();
+        let (nodes, dollars) = (pluralise(node_count, "node"), format_dollars(cost.total));
+        let total = match cost.node_count {
+            needed if needed < node_count => {
+                format!("The whole cluster has {nodes}. The verdict needs only {needed} of them, for about {dollars} a month.")
+            }
+            _ => format!("The whole cluster has {nodes}, and costs about {dollars} a month."),
+        };
         VerdictTable { columns, rows, total, notes: self.table_notes() }
     }
 
@@ -75,14 +84,15 @@ impl Comparison<'_> {
         observers
     }
 
-    fn table_row(&self, space: &SearchSpace<'_>, result: &CandidateResult, has_observers: bool) -> Vec<String> {
+    /// The row of a namespace, or of the keyspace with this `route` that takes its load.
+    fn table_row(&self, space: &SearchSpace<'_>, result: &CandidateResult, route: Option<&Route>) -> Vec<String> {
         let recommendation = Recommendation::new(space, result, "");
         let mut members = self.list_regions(&recommendation.regions, recommendation.leader.as_ref());
         if stops_with_a_region(space, result) {
             members += " ‡";
         }
         let observers = self.deployed_observers(&recommendation);
-        if has_observers && !observers.is_empty() {
+        if route.is_none() && !observers.is_empty() {
             members += &format!("\nobservers: {}", self.list_regions(&observers, None));
         }
 
@@ -91,14 +101,18 @@ impl Comparison<'_> {
             None => EMPTY_CELL.into(),
         };
         let pause = match self.write_pause_ms(space, result) {
-            _ if space.survives_either_region => "not simulated".into(),
+            _ if space.survives_either_region => {
+                let [shortest, longest] = TIE_BREAK_ELECTIONS.map(|count| format_latency(count * self.timeouts().election_ms));
+                format!("{shortest} to {longest}")
+            }
+            _ if has_shortened_election(space, &result.ranked.candidate) => "not simulated".into(),
             Some(0.0) => "none".into(),
             Some(f64::INFINITY) => "no recovery".into(),
             Some(pause_ms) => format_latency(pause_ms),
             None => EMPTY_CELL.into(),
         };
         let (writes, reads) = (latency(recommendation.writes), latency(recommendation.reads));
-        vec![space.namespace.clone(), rule_cell(space), protocol_cell(space, result), members, writes, reads, pause]
+        vec![space.namespace.clone(), rule_cell(space, route), protocol_cell(space, result), members, writes, reads, pause]
     }
 
     /// Lists regions as in "virginia (leader), ohio* ×2".
@@ -122,6 +136,7 @@ impl Comparison<'_> {
             notes.push("* The lab added this region. To keep to your own, list them as `regions` under `[candidates]`.".into());
         }
         notes.extend(self.keyspace_note().map(|note| format!("§ {note}")));
+        notes.extend(self.rates_note());
         notes.extend(self.merge_for_namespaces(|_, result| {
             let is_per_key = result.ranked.candidate.order == Order::PerKey;
             is_per_key.then(|| format!("† Under per-key order, {SUBJECT} has no watches, locks, history or common revision."))
@@ -192,20 +207,24 @@ pub(crate) fn stops_with_a_region(space: &SearchSpace<'_>, result: &CandidateRes
     !space.survives_either_region && space.depends_on_a_region(&result.ranked.candidate)
 }
 
-/// A cell such as "EEA (GDPR)".
-fn rule_cell(space: &SearchSpace<'_>) -> String {
+/// A cell such as "EEA (GDPR)": the rule of a keyspace's `route`, or else that of the namespace.
+fn rule_cell(space: &SearchSpace<'_>, route: Option<&Route>) -> String {
     let scenario = space.scenario;
+    let stated = scenario.system.namespaces.iter().find(|namespace| namespace.name == space.namespace);
+    let (jurisdiction, regions) = match route {
+        Some(route) => (&route.jurisdiction, &route.regions[..]),
+        None => (&space.jurisdiction, stated.map_or(&[][..], |stated| &stated.regions)),
+    };
+
     let mut lines = Vec::new();
     match scenario.regulations.get(&space.namespace) {
-        Some(law) => lines.push(format!("{} ({})", space.jurisdiction, law.name)),
-        None if space.jurisdiction.is_empty() => {}
-        None => lines.push(space.jurisdiction.clone()),
+        _ if jurisdiction.is_empty() => {}
+        Some(law) => lines.push(format!("{jurisdiction} ({})", law.name)),
+        None => lines.push(jurisdiction.clone()),
     }
-
-    let stated = scenario.system.namespaces.iter().find(|namespace| namespace.name == space.namespace);
-    if let Some(stated) = stated.filter(|stated| !stated.regions.is_empty()) {
+    if !regions.is_empty() {
         let spelling = |name: &String| space.places.find(name).map_or(name, |index| &space.places.names[index]).clone();
-        lines.push(format!("only {}", join_list(stated.regions.iter().map(spelling), "and")));
+        lines.push(format!("only {}", join_list(regions.iter().map(spelling), "and")));
     }
     if lines.is_empty() { "anywhere".into() } else { lines.join("\n") }
 }

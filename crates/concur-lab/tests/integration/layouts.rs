@@ -10,6 +10,9 @@ use std::sync::LazyLock;
 const CLIENTS: &str = "clients = { virginia = 3, ireland = 2, tokyo = 1 }\n";
 const HEAVY: &str = "workload = { rate = 100000, reads = 0.5, value_bytes = 1000 }\n";
 
+/// Large values fill a machine at a low rate, which simulates quickly.
+const BULKY: &str = "workload = { rate = 4500, value_bytes = '16 KiB' }\n";
+
 const TODAY: &str = "baseline = { strategy = 'raft', regions = ['virginia', 'ireland', 'tokyo'] }\n";
 
 static SHOP: LazyLock<SearchResult> = LazyLock::new(|| search(&format!("{CLIENTS}{RAFT}{HEAVY}{TODAY}")));
@@ -80,6 +83,9 @@ fn busiest_node_carries_its_share_after_the_loss_of_a_neighbour() {
 #[test]
 fn table_has_the_keyspace_and_the_price_of_its_nodes_and_traffic() {
     assert_eq!(SHOP.table.rows[1][0], "default-sharded§\n15 shards\n15 nodes");
+    assert_eq!(SHOP.table.rows[1][1], "only virginia, ireland and tokyo");
+    assert_eq!(SHOP.table.rows[0][4..6], ["no load"; 2]);
+    assert!(!SHOP.warnings.concat().contains("etcd"), "{:?}", SHOP.warnings);
     assert_eq!(SHOP.table.notes.iter().filter(|note| note.contains("--keyspace default-sharded")).count(), 1);
     assert!(SHOP.table.total.contains("15 nodes"), "{}", SHOP.table.total);
     assert!(SHOP.table.notes.iter().any(|note| note.contains("It carries only about")), "{:?}", SHOP.table.notes);
@@ -139,6 +145,100 @@ fn shards_stay_in_their_jurisdiction_and_share_no_capacity_with_another_keyspace
 }
 
 #[test]
+fn namespaces_with_their_own_clients_divide_the_rate() {
+    let scenario = |rate: &str| {
+        format!(
+            "clients = {{ virginia = 1, frankfurt = 1 }}\n{RAFT}{}namespace = [
+                {{ name = 'eu', jurisdiction = 'GDPR', clients = {{ frankfurt = 1 }} }},
+                {{ name = 'us', jurisdiction = 'US', clients = {{ virginia = 1 }} }},
+            ]",
+            BULKY.replace("4500", rate)
+        )
+    };
+    let result = search(&scenario("4000"));
+    let rates = Vec::from_iter(result.keyspaces.iter().map(|keyspace| (keyspace.name.as_str(), keyspace.rate)));
+    assert_eq!(rates, [("eu-sharded", 2000.0), ("us-sharded", 2000.0)]);
+    for keyspace in &result.keyspaces {
+        assert!(planned_shares(&result, keyspace).values().all(|share| *share <= keyspace.busiest_share + 1e-9), "{keyspace:?}");
+    }
+    let notes = result.table.notes.concat();
+    assert!(notes.contains("4,000 operations a second in all: 2,000 for `eu` and 2,000 for `us`"), "{notes}");
+    assert!(!result.warnings.concat().contains("Together"), "{:?}", result.warnings);
+
+    let error = rejection(&scenario("40000"));
+    assert!(error.contains("at most 32") && error.contains("40,000 operations a second in all: 20,000 for `eu`"), "{error}");
+}
+
+#[test]
+fn rule_alone_adds_no_load_and_the_verdict_says_so() {
+    let scenario = format!("system.node_list = true\nclients = {{ ireland = 1 }}\n{RAFT}{BULKY}");
+    let alone = search(&scenario);
+    let result = search(&format!("{scenario}namespace = [{{ name = 'a', jurisdiction = 'EU' }}, {{ name = 'b', regions = ['ireland'] }}]"));
+    assert_eq!(result.keyspaces, alone.keyspaces);
+    assert_eq!(result.cost, alone.cost);
+    assert!(result.table.notes.concat().contains("sizes nothing for `a` and `b`"), "{:?}", result.table.notes);
+}
+
+#[test]
+fn node_list_keeps_its_nodes_and_the_rule_of_its_route() {
+    let member = |(index, region): (usize, &&str)| {
+        format!("{{ name = 'in-{region}', region = '{region}', peer = '127.0.0.1:2380{index}', client = '127.0.0.1:2379{index}' }}")
+    };
+    let members = Vec::from_iter(["ireland", "paris", "frankfurt", "virginia", "ohio"].iter().enumerate().map(member)).join(", ");
+    let scenario = format!(
+        "system.node_list = true\nmembers = [{members}]\nclients = {{ virginia = 3, ireland = 1 }}\n{RAFT}{BULKY}\
+         keyspace = [{{ name = 'default-sharded', route = [{{ prefix = '', shards = 9, regions = ['ireland', 'paris', 'frankfurt'] }}] }}]"
+    );
+    let error = rejection(&scenario.replace("in-ireland", "ireland"));
+    assert!(error.contains("also the name of a node"), "{error}");
+
+    let result = search(&scenario);
+    let written = System::from_toml(&result.cluster_toml).unwrap();
+    assert_eq!(written.keyspaces[0].routes[0].regions, ["ireland", "paris", "frankfurt"]);
+    assert_eq!(result.table.rows[1][1], "only ireland, paris and frankfurt");
+    assert!(result.table.total.starts_with("The whole cluster has 11 nodes. The verdict needs only 9"), "{}", result.table.total);
+
+    let warning = result.warnings.iter().find(|warning| warning.contains("the file's members")).unwrap();
+    assert!(!warning.contains("removes"), "{warning}");
+    assert!(written.members[5..].iter().all(|member| warning.contains(&member.name)), "{warning}");
+}
+
+#[test]
+fn stated_shards_that_do_not_divide_evenly_get_only_the_nodes_that_the_verdict_names() {
+    let scenario = format!("system.node_list = true\nclients = {{ ohio = 1 }}\n{RAFT}{}", BULKY.replace("4500", "4000"));
+    let result = search(&format!("{scenario}keyspace = [{{ name = 'default-sharded', route = [{{ prefix = '', shards = 7 }}] }}]"));
+    let keyspace = &result.keyspaces[0];
+    assert!(keyspace.node_count < 21, "some nodes hold several shards: {keyspace:?}");
+    assert_eq!(keyspace.node_count, result.cost.node_count);
+    assert!(planned_shares(&result, keyspace).values().all(|share| *share <= keyspace.busiest_share + 1e-9), "{keyspace:?}");
+    assert!(result.headline[0].ends_with(&format!("on {} nodes.", keyspace.node_count)), "{:?}", result.headline);
+    assert!(result.cost.traffic.is_sign_positive());
+}
+
+#[test]
+fn namespace_without_headroom_gets_a_warning_whose_rate_brings_shards() {
+    let run = |rate: &str| search(&format!("clients = {{ ohio = 1 }}\n{RAFT}{}", BULKY.replace("4500", rate)));
+    let busy = run("2500");
+    assert_eq!(busy.keyspaces, []);
+    assert!(busy.warnings.concat().contains("room to grow, such as 5000."), "{:?}", busy.warnings);
+
+    let sharded = run("5000");
+    assert_eq!(sharded.keyspaces.len(), 1);
+    assert!(!sharded.warnings.concat().contains("headroom"), "{:?}", sharded.warnings);
+}
+
+#[test]
+fn etcd_clients_are_warned_of_a_keyspace_whose_name_fits_the_limit() {
+    let result = search(&format!(
+        "clients = {{ ohio = 1 }}\n{RAFT}workload = {{ clients = 2, api = 'etcd' }}\n[[namespace]]\nname = '{}'\n{BULKY}",
+        "n".repeat(60)
+    ));
+    let name = &result.keyspaces[0].name;
+    assert_eq!(&System::from_toml(&result.cluster_toml).unwrap().keyspaces[0].name, name);
+    assert!(result.warnings.concat().contains(&format!("etcd clients cannot use `{name}`")), "{:?}", result.warnings);
+}
+
+#[test]
 fn load_that_shards_cannot_carry_is_refused_with_the_reason() {
     let cases = [
         ("workload = { rate = 200000, conflicts = 0.5 }", "shards do not help a hot key, and up to 50"),
@@ -177,6 +277,23 @@ fn regional_namespaces_gain_what_was_suggested() {
     }
     assert_eq!(divided.suggestions, [""; 0]);
     assert_eq!(search(&format!("{RAFT}clients = {{ ireland = 1, paris = 1, frankfurt = 1 }}")).suggestions, [""; 0]);
+}
+
+#[test]
+fn options_state_the_longer_pause_and_are_not_repeated_once_taken() {
+    let scenario = "clients = { virginia = 5, ohio = 4, tokyo = 1 }\nworkload = { rate = 500, reads = 0.999 }\n\
+        candidates = { strategies = 'raft', replicas = 3, regions = ['virginia', 'ohio', 'montreal', 'tokyo', 'osaka', 'seoul'] }\n";
+    let run = |text: &str| Search::new(&Scenario::from_toml(text).unwrap()).unwrap().seeds(1).crossovers(false).run().unwrap().result();
+    let shared = run(scenario);
+    let regional = suggestion(&shared, "divided by region").unwrap();
+    let divided = run(&format!("{scenario}namespace = [{{ name = 'jp', clients = {{ tokyo = 1 }} }}]"));
+    assert!(regional.contains(&format!("rises from 1 s to about {} s", divided.timeouts.election_ms / 1e3)), "{regional}");
+
+    let offer = suggestion(&shared, "local_reads").unwrap();
+    let [lease_ms, strong_ms, local_ms, _] = milliseconds(offer)[..] else { panic!("{offer}") };
+    let taken = run(&format!("{scenario}namespace = [{{ name = 'flags', local_reads = '{lease_ms} ms' }}]"));
+    assert_eq!(suggestion(&taken, "local_reads"), None);
+    assert!(taken.warnings.concat().contains(&format!("from {strong_ms} ms to {local_ms} ms")), "{offer} {:?}", taken.warnings);
 }
 
 #[test]

@@ -92,6 +92,12 @@ fn one_region_is_marked_and_gets_one_warning_and_advice_on_zones() {
 }
 
 #[test]
+fn pause_is_not_stated_for_an_election_timeout_that_the_simulator_shortens() {
+    let result = search(&format!("{THREE_REGIONS}{RAFT}{FEW_CLIENTS}timeouts = {{ election = '10min' }}"));
+    assert_eq!(cell(&result, "default", "pause"), "not simulated");
+}
+
+#[test]
 fn lower_tolerance_than_todays_is_a_warning_whose_remedy_works() {
     let clients = "clients = { virginia = 9, ohio = 1, montreal = 1, tokyo = 0, sydney = 0 }\n";
     let baseline = "baseline = { regions = ['tokyo', 'sydney', 'virginia', 'ohio', 'montreal'] }\n";
