@@ -7,6 +7,7 @@ pub(crate) mod flag_sources;
 pub(crate) mod help;
 pub(crate) mod local_paths;
 pub(crate) mod output;
+pub(crate) mod process_group;
 pub(crate) mod shell;
 pub(crate) mod syntax;
 pub(crate) mod text_file;

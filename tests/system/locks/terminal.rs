@@ -1,4 +1,4 @@
-//! `concur lock` under `nohup`, and as a job of an interactive shell.
+//! `concur lock` under `nohup`, in a PID namespace, and as a job of an interactive shell.
 
 use super::{cli, start};
 use concur_testkit::{CommandExt, wait_for};
@@ -11,6 +11,15 @@ async fn ignored_signals_stay_ignored() {
     let script = "for signal in HUP INT QUIT; do kill -$signal $PPID $$; done; echo finished";
     let output = cli(&cluster, &["lock", "n", "--", "sh", "-c", script]).with_shell_setup("trap '' HUP INT QUIT").assert_success();
     assert_eq!(output, "finished\n");
+}
+
+#[tokio::test]
+#[cfg(target_os = "linux")]
+#[ignore = "needs util-linux's unshare: cargo xtask full locks"]
+async fn process_group_may_lie_outside_the_pid_namespace() {
+    let (cluster, _) = start(1).await;
+    let command = cli(&cluster, &["lock", "n", "--", "echo", "works"]);
+    assert_eq!(command.with_wrapper(&["unshare", "--map-root-user", "--pid", "--fork"]).assert_success(), "works\n");
 }
 
 #[tokio::test]

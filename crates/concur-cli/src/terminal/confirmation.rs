@@ -1,7 +1,7 @@
 //! Asks a person at a terminal before a command destroys data.
 
 use crate::terminal::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
-use rustix::process::{getpgrp, getpid};
+use crate::terminal::process_group::is_group_leader;
 use std::io::{self, BufRead, IsTerminal, Write};
 
 /// Whether a person has typed this command, and can answer a question.
@@ -9,7 +9,7 @@ use std::io::{self, BufRead, IsTerminal, Write};
 /// A script inherits its terminal, but only an interactive shell makes each command the leader of a process group. A script that replaces
 /// itself with the command, by `exec`, cannot be told from a person.
 pub(crate) fn is_interactive() -> bool {
-    io::stdin().is_terminal() && io::stderr().is_terminal() && getpgrp() == getpid()
+    io::stdin().is_terminal() && io::stderr().is_terminal() && is_group_leader()
 }
 
 /// At a terminal, states the consequence of a command, and fails unless the answer is yes.

@@ -5,7 +5,8 @@
 
 use crate::start::signals::{Disposition, is_ignored, set_disposition, with_disposition};
 use crate::terminal::exit::{MessageKind, print_message};
-use rustix::process::{Pid, Signal, getpgrp, getpid, kill_current_process_group, kill_process, kill_process_group};
+use crate::terminal::process_group::{is_group_leader, own_group};
+use rustix::process::{Pid, Signal, getpid, kill_current_process_group, kill_process, kill_process_group};
 use std::ffi::c_int;
 use std::fs::File;
 use std::io::{self, IsTerminal};
@@ -35,20 +36,20 @@ pub(super) struct JobControl {
 
 impl JobControl {
     pub(super) fn new(command_group: Pid) -> Self {
-        let is_alone_in_job = getpgrp() == getpid() && io::stdin().is_terminal() && io::stdout().is_terminal();
+        let is_alone_in_job = is_group_leader() && io::stdin().is_terminal() && io::stdout().is_terminal();
         // A command that inherits an ignored SIGTTIN cannot ask for the terminal: its read fails.
         let command_wants_terminal = is_alone_in_job || is_ignored(Signal::TTIN);
         let terminal = File::open("/dev/tty").ok();
         let control = Self { terminal, command_group, command_wants_terminal, is_suspended: false, continue_at: None, has_warned: false };
         if command_wants_terminal {
-            control.pass_terminal(getpgrp(), command_group);
+            control.give_terminal();
         }
         control
     }
 
     /// Continues a command that waits for the terminal, or whose job was suspended. Call it only while the lock is not lost.
     pub(super) fn poll(&mut self) {
-        let got_terminal = self.command_wants_terminal && self.pass_terminal(getpgrp(), self.command_group);
+        let got_terminal = self.command_wants_terminal && self.give_terminal();
         if got_terminal {
             self.continue_at = Some(Instant::now() + SECOND_CONTINUE_DELAY);
         }
@@ -63,13 +64,16 @@ impl JobControl {
             return self.suspend();
         }
         self.command_wants_terminal = true;
-        if self.terminal.is_none() || self.is_foreground(getpgrp()) || self.is_foreground(self.command_group) {
+        if self.terminal.is_none() || self.is_foreground(self.command_group) {
             return;
         }
-        if !std::mem::replace(&mut self.has_warned, true) {
-            let message = "the command waits for the terminal and keeps the lock; bring the job to the foreground";
-            with_disposition(Signal::TTOU, Disposition::Ignore, || print_message(MessageKind::Warning, message));
+        let Some(own_group) = own_group() else {
+            return self.warn_of_wait("press Ctrl-C, and start the job from a shell inside this container or PID namespace");
+        };
+        if self.is_foreground(own_group) {
+            return;
         }
+        self.warn_of_wait("bring the job to the foreground");
         // An enclosing `concur lock` then passes the terminal on. This process keeps running, to renew the lock.
         signal_rest_of_job(signal);
     }
@@ -78,7 +82,7 @@ impl JobControl {
     pub(super) fn handle_own_signal(&mut self, signal: Signal) {
         if signal == Signal::TSTP {
             let _ = kill_process_group(self.command_group, signal);
-        } else if self.pass_terminal(self.command_group, getpgrp()) {
+        } else if self.take_terminal() {
             self.command_wants_terminal = false;
             let _ = kill_current_process_group(Signal::CONT);
         }
@@ -88,7 +92,7 @@ impl JobControl {
     pub(super) fn relay_interrupt(&self, exit_code: i32) {
         let signal = [Signal::INT, Signal::QUIT].into_iter().find(|signal| exit_code == 128 + signal.as_raw());
         if let Some(signal) = signal
-            && self.pass_terminal(self.command_group, getpgrp())
+            && self.take_terminal()
         {
             signal_rest_of_job(signal);
         }
@@ -96,10 +100,26 @@ impl JobControl {
 
     /// Stops the job after Ctrl-Z, and returns when the shell continues it.
     fn suspend(&mut self) {
-        let command_had_terminal = self.pass_terminal(self.command_group, getpgrp());
+        let command_had_terminal = self.take_terminal();
         let stop = || if command_had_terminal { kill_current_process_group(Signal::TSTP) } else { kill_process(getpid(), Signal::TSTP) };
         let _ = with_disposition(Signal::TSTP, Disposition::Default, stop);
         self.is_suspended = true;
+    }
+
+    fn warn_of_wait(&mut self, remedy: &str) {
+        if !std::mem::replace(&mut self.has_warned, true) {
+            let message = format!("the command waits for the terminal and keeps the lock; {remedy}");
+            with_disposition(Signal::TTOU, Disposition::Ignore, || print_message(MessageKind::Warning, &message));
+        }
+    }
+
+    /// A group outside the PID namespace keeps the terminal, because nothing could return it to a group without an id.
+    fn give_terminal(&self) -> bool {
+        own_group().is_some_and(|own_group| self.pass_terminal(own_group, self.command_group))
+    }
+
+    fn take_terminal(&self) -> bool {
+        own_group().is_some_and(|own_group| self.pass_terminal(self.command_group, own_group))
     }
 
     fn is_foreground(&self, group: Pid) -> bool {
@@ -115,7 +135,7 @@ impl JobControl {
 
 impl Drop for JobControl {
     fn drop(&mut self) {
-        if self.pass_terminal(self.command_group, getpgrp()) {
+        if self.take_terminal() {
             // Another process of the job may have asked for the terminal just now.
             let _ = kill_current_process_group(Signal::CONT);
         }

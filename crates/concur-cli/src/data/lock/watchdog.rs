@@ -8,7 +8,8 @@
 use crate::connection::block_on;
 use crate::start::signals::{FORWARDED, JOB_CONTROL, Signals};
 use crate::terminal::exit::{CliResult, ExitStatus, Failure};
-use rustix::process::{Pid, Signal, getpgrp, getpid, kill_current_process_group, kill_process_group};
+use crate::terminal::process_group::is_group_leader;
+use rustix::process::{Pid, Signal, kill_current_process_group, kill_process_group};
 use std::io;
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -19,7 +20,7 @@ pub(super) const KILL_MARGIN: Duration = Duration::from_millis(200);
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 pub(crate) fn run() -> CliResult {
-    if getpgrp() != getpid() {
+    if !is_group_leader() {
         return Err(Failure::new(ExitStatus::UsageError, "only `concur lock` and `concur elect` start the watchdog"));
     }
     block_on(async { enforce_deadlines().await.map_err(|error| Failure::new(ExitStatus::Failure, error.to_string())) })
