@@ -35,6 +35,7 @@ const SEARCH_DEPTH: usize = 2;
 
 /// An installed bundle that is dated further in the future comes from a wrong clock, and so does not make other bundles older.
 const CLOCK_SKEW_MAX: Duration = Duration::from_secs(600);
+const NEW_BUNDLES_ADVICE: &str = "If no node has data, write new bundles with `concur bundle create` and --restore or --new-cluster";
 
 /// Where a bundle is installed.
 #[derive(Debug, Clone)]
@@ -100,8 +101,7 @@ pub fn install_with(bundle: &Bundle, destination: &Destination, options: &Instal
         warnings.push("this node has data, so the backup will not be restored".into());
     }
     if bundle.root_password.is_some() && !bundle.manifest.may_found() && !installer.has_data() {
-        let remedy = "write new bundles with `concur bundle create` and --restore or --new-cluster";
-        warnings.push(format!("this bundle is older than seven days, so its node can only join. If no node has data, {remedy}"));
+        warnings.push(format!("this bundle is older than seven days, so its node can only join. {NEW_BUNDLES_ADVICE}"));
     }
 
     // Another installation may have finished before the lock is taken.
@@ -115,6 +115,9 @@ pub fn install_with(bundle: &Bundle, destination: &Destination, options: &Instal
     let update = installer.plan_update(previous.as_ref());
     if let Some(previous) = &previous {
         installer.check_order(previous, &update)?;
+    }
+    if bundle.manifest.may_found() && update.founding.is_none() && !installer.has_data() {
+        warnings.push(format!("this bundle was installed here before, so its node can only join. {NEW_BUNDLES_ADVICE}"));
     }
     let report = installer.report(&update, warnings);
 

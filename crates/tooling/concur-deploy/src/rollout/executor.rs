@@ -100,13 +100,18 @@ impl<'a, T: Site, S: Supervisor> Executor<'a, T, S> {
     }
 
     fn review(&mut self, plan: &RolloutPlan) -> Result<(), S::Error> {
+        self.supervisor.show_plan(plan)?;
+
         // The founders all vote, with majorities. The file may choose otherwise, and an empty cluster has nothing to lose by that.
-        if self.has_founded {
-            let consents = plan.risks.iter().map(|risk| risk.consent.clone());
-            self.consents.extend(consents.filter(|consent| matches!(consent, Consent::Apply(apply::Consent::Tolerance(_)))));
+        for risk in &plan.risks {
+            let is_exempt = self.has_founded && matches!(risk.consent, Consent::Apply(apply::Consent::Tolerance(_)));
+            if is_exempt && !self.consents.contains(&risk.consent) {
+                self.site
+                    .note(&format!("{} is not needed: this rollout has just founded the cluster, which has no data to lose", risk.flag()));
+                self.consents.push(risk.consent.clone());
+            }
         }
 
-        self.supervisor.show_plan(plan)?;
         self.require_consents("the plan", &plan.risks)?;
         self.supervisor.confirm_plan(plan)
     }

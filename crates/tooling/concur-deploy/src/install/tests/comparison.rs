@@ -218,7 +218,9 @@ fn founding_bundle_that_changed_nothing_founds_no_second_cluster() {
     assert!(!site.report(&founding).changed);
 
     fs::remove_dir_all(site.path("var/lib/concur/n1")).unwrap();
-    assert!(!site.report(&founding).may_found);
+    let report = site.report(&founding);
+    assert!(!report.may_found);
+    assert!(report.warnings[0].contains("installed here before"), "{:?}", report.warnings);
 }
 
 #[test]

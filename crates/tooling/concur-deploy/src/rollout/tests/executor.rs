@@ -136,8 +136,10 @@ fn only_a_cluster_that_was_just_founded_lowers_its_tolerance_without_consent() {
     let with_one_voter = |world| MockSite(World { tables: "voters = [\"db1\"]".into(), ..world }.into());
 
     let mut reviewer = Reviewer::default();
-    run_with(&with_one_voter(World::empty("db1 db2 db3")), &mut reviewer, &[]).unwrap();
+    let site = with_one_voter(World::empty("db1 db2 db3"));
+    run_with(&site, &mut reviewer, &[]).unwrap();
     assert_eq!(reviewer.plan_count, 2);
+    assert!(site.0.borrow().notes.iter().any(|note| note.starts_with("--allow tolerance:default is not needed")));
 
     let error = run(&with_one_voter(World::running("db1 db2 db3")), &[]).unwrap_err();
     assert!(error.to_string().contains("--allow tolerance:default"), "{error}");

@@ -31,6 +31,7 @@ pub(super) struct World {
     /// The nodes that run, but do not become ready.
     pub(super) stuck_nodes: BTreeSet<String>,
     pub(super) events: Vec<String>,
+    pub(super) notes: Vec<String>,
     /// The change that takes effect, but returns an error.
     pub(super) failing_event: Option<usize>,
 }
@@ -189,7 +190,9 @@ impl Site for MockSite {
         world.record("apply".into())
     }
 
-    fn note(&self, _: &str) {}
+    fn note(&self, message: &str) {
+        self.0.borrow_mut().notes.push(message.into());
+    }
 }
 
 fn system<'a>(names: impl IntoIterator<Item = &'a String>, tables: &str) -> System {
