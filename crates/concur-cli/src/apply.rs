@@ -190,6 +190,12 @@ impl ExportArgs {
 impl SystemFile {
     fn read(path: &Path) -> CliResult<Self> {
         let label = if path == Path::new("-") { "the file".into() } else { path.display().to_string() };
+        let inner_file = path.join("system.toml");
+        if inner_file.is_file() && path != Path::new("-") {
+            let message = format!("{label} is a directory; name its file, {}", inner_file.display());
+            return Err(Failure::new(ExitStatus::InvalidInput, message));
+        }
+
         let text = text_file::read(path)?;
         // It would be valid, and reset `default`. A failed export leaves such a file.
         if text.lines().map(str::trim).all(|line| line.is_empty() || line.starts_with('#')) {

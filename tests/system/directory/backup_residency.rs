@@ -34,7 +34,7 @@ async fn backup_and_restore_keep_a_namespace_in_its_regions() {
     old.run(&format!("put {MARK} {MARK} --namespace orders"));
     let [undeclared, outside, inside, snapshot] = ["undeclared", "outside", "inside", "snapshot"].map(|name| old.cluster.dir().file(name));
 
-    old.command(&format!("backup save {undeclared}")).assert_fails_with(1, &["(orders)", "--region"]);
+    old.command(&format!("backup save {undeclared}")).assert_fails_with(1, &["(orders)", "--region", "with a new directory"]);
     old.command(&format!("backup save {outside} --region nowhere")).assert_fails_with(3, &["there is no region"]);
     assert_eq!(old.json(&format!("backup save {outside} --region virginia"))["skipped"].as_object().unwrap().len(), 1);
     old.command(&format!("backup save {outside}.strict --region virginia --fail-on-skip")).assert_fails_with(1, &["(orders)"]);
@@ -47,6 +47,7 @@ async fn backup_and_restore_keep_a_namespace_in_its_regions() {
 
     let output = old.assert_success(&mut old.command(&format!("snapshot save {snapshot} --namespace orders")));
     assert!(has_mark(&snapshot) && text(&output.stderr).contains("undeclared region"), "{output:?}");
+    old.command(&format!("restore orders --from {snapshot}")).assert_fails_with(3, &["is a snapshot file", "concur snapshot restore"]);
     let mut request = tonic::Request::new(SnapshotRequest {});
     request.metadata_mut().insert("concur-namespace", "orders".parse().unwrap());
     MaintenanceClient::new(grpc::channel(old.cluster.client_address(0))).snapshot(request).await.unwrap();

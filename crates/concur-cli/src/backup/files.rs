@@ -5,7 +5,7 @@ use crate::terminal::exit::{CliResult, ExitStatus, Failure, MessageKind, print_m
 use clap::Args;
 use concur::offline::DownloadOptions;
 use concur_backup::files::StagingArea;
-use concur_backup::{BackupLocation, SavedBackup, StoredBackup};
+use concur_backup::{BackupLocation, FileOptions, SavedBackup, StoredBackup, inspect_file};
 use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
@@ -80,13 +80,26 @@ impl BackupReaderArgs {
             (None, BackupLocation::Path(path)) if !path.is_dir() && path.exists() => {
                 let name = path.display().to_string();
                 let file = std::fs::File::open(path).map_err(|error| io::Error::other(format!("cannot read {name}: {error}")))?;
-                SavedBackup::from_archive(&name, file, options.spool_bytes_max)
+                SavedBackup::from_archive(&name, file, options.spool_bytes_max).map_err(|error| explain_snapshot(path, error))
             }
             (None, BackupLocation::Path(path)) => SavedBackup::open(path),
             (None, _) => SavedBackup::from_archive("standard input", io::stdin().lock(), options.spool_bytes_max),
         };
         locations.iter().map(|location| open(location, self.find_stored(location)?).map_err(input_failure)).collect()
     }
+}
+
+/// Replaces the error about a file that is no archive, if it is a snapshot.
+fn explain_snapshot(path: &Path, error: io::Error) -> io::Error {
+    // A pipe cannot be read again.
+    if !path.is_file() || inspect_file(path, FileOptions { skip_hash: true, ..FileOptions::default() }).is_err() {
+        return error;
+    }
+    io::Error::other(format!(
+        "{} is a snapshot file, not a backup from `concur backup save`. `concur snapshot status` verifies it, and `concur snapshot restore` \
+         creates the data directories of a new cluster from it",
+        path.display()
+    ))
 }
 
 fn warn_of_passed_over(location: &BackupLocation, latest: &StoredBackup) {

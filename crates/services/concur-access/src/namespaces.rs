@@ -173,13 +173,13 @@ impl Namespaces {
         format!("namespace `{name}` is not on this node; use one of {}", other_members(&members.unwrap_or_default(), &self.own_name))
     }
 
-    /// The members of the primary namespace, as a list for a message.
+    /// The other members of the primary namespace, as a list for a message.
     pub fn primary_members(&self) -> String {
         let members = match self.directory.local_copy() {
             Some(directory) => directory.primary_namespace().map(|(_, namespace)| holder_names(&directory, namespace)),
             None => self.configured_primary.as_ref().and_then(|name| self.configured_voters.get(name).cloned()),
         };
-        members.unwrap_or_else(|| "its members".into())
+        other_members(&members.unwrap_or_default(), &self.own_name)
     }
 }
 

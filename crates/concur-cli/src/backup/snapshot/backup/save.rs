@@ -86,15 +86,21 @@ pub(crate) struct BackupSaveArgs {
 impl BackupSaveArgs {
     pub(super) async fn run(self) -> CliResult {
         let (path, destination) = self.destination()?;
+        let is_single_directory = matches!(destination, BackupDestination::Directory(_)) && self.keep.is_none() && self.max_age.is_none();
         let admin = self.connect_args.admin()?;
         let verdict = admin.run_backup(destination, &self.job()?).await?;
 
         self.print(&path, &verdict.manifest, &verdict.pruned)?;
-        match verdict.problems.into_iter().next() {
-            None => Ok(()),
-            Some(BackupProblem::Incomplete(error)) => Err(error.into()),
-            Some(problem) => Err(Failure::new(ExitStatus::Failure, problem.to_string())),
+        let failure = match verdict.problems.into_iter().next() {
+            None => return Ok(()),
+            Some(BackupProblem::Incomplete(error)) => error.into(),
+            Some(problem) => Failure::new(ExitStatus::Failure, problem.to_string()),
+        };
+        if !is_single_directory {
+            return Err(failure);
         }
+        let message = format!("{}\n{} keeps what was saved, so repeat the command with a new directory", failure.message(), path.display());
+        Err(failure.with_message(message))
     }
 
     fn job(&self) -> CliResult<BackupJob> {
