@@ -142,11 +142,6 @@ impl Candidate {
         regions
     }
 
-    /// The regions whose loss alone stops the candidate.
-    pub(crate) fn critical_regions(&self) -> Vec<usize> {
-        self.regions().into_iter().filter(|region| !self.survives(&[*region])).collect()
-    }
-
     /// The leader's region.
     pub(crate) fn leader_region(&self) -> Option<usize> {
         self.leader.map(|leader| self.replicas[leader])

@@ -47,7 +47,9 @@ impl Fault {
     pub fn describe(&self, region_table: &RegionTable) -> String {
         let name = |region: &usize| region_table.names[*region].as_str();
         match self {
-            Self::Lost(regions) => format!("{} is lost", regions.iter().map(name).collect::<Vec<_>>().join(" and ")),
+            Self::Lost(regions) => {
+                format!("{} {} lost", region_table.join_names(regions, "and"), if regions.len() > 1 { "are" } else { "is" })
+            }
             Self::Slow(region) => format!("{}'s nodes are slow", name(region)),
             Self::SlowDisk(region) => format!("{}'s disks are slow", name(region)),
             Self::Cut(a, b) => format!("{}–{} is cut", name(a), name(b)),

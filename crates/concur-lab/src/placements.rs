@@ -11,7 +11,7 @@ use concur::{Execution, Objective, Quorums, ValidationError};
 use concur_core::internal::pluralise;
 
 /// How to survive the loss of a region with only two. It completes a sentence.
-pub(crate) const EITHER_REGION_ADVICE: &str = "give a `[[namespace]]` the setting `survive = \"either-region\"`, with \
+pub(crate) const EITHER_REGION_ADVICE: &str = "give a `[[namespace]]` of the scenario the setting `survive = \"either-region\"`, with \
      `node_list = true` under `[system]`. It needs two nodes in each of two regions, and one at a third site that holds none of its data";
 
 /// The most placements that a search evaluates.

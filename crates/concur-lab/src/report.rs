@@ -29,7 +29,7 @@ type FigureBuilder = fn(&Comparison<'_>) -> Result<Box<dyn Picture>, SearchError
 pub const FIGURES: &[(&str, FigureBuilder)] = &{
     let [pareto_front, crossovers, region_latencies, tail_latency, fault, load_curve, sequence_diagram, replicas, losses, levels] =
         PICTURES;
-    let map: (&str, FigureBuilder) = ("map", |comparison| Ok(Box::new(comparison.with_colours(comparison.namespace_maps()))));
+    let map: (&str, FigureBuilder) = ("map", |comparison| Ok(Box::new(comparison.map_figure())));
     let scenario: (&str, FigureBuilder) = ("scenario", |comparison| Ok(Box::new(comparison.inputs())));
     let round_trips: (&str, FigureBuilder) = ("round-trips", |comparison| Ok(Box::new(comparison.round_trips())));
     [
@@ -58,7 +58,7 @@ pub const PICTURES: [(&str, FigureBuilder); 10] = [
     ("flip", |comparison| Ok(Box::new(comparison.crossover_figure()))),
     ("who-pays", |comparison| Ok(Box::new(comparison.with_placements(comparison.region_latencies(), "")))),
     ("tail", |comparison| Ok(Box::new(comparison.tail_figure()))),
-    ("fault", |comparison| Ok(Box::new(comparison.with_placements(comparison.fault_timeline()?, failures::PROBE_NOTE)))),
+    ("fault", |comparison| Ok(Box::new(comparison.with_placements(comparison.fault_timeline()?, comparison.timeline_note())))),
     ("knee", |comparison| Ok(Box::new(comparison.load_figure()?))),
     ("lanes", |comparison| {
         Ok(Box::new(Annotated { picture: comparison.sequence_diagram()?, note: "This is only the delay between replicas.".into() }))

@@ -14,6 +14,9 @@ use concur_directory::Survival;
 
 /// The voters of a namespace that survives either region.
 pub(crate) const EITHER_REGION_VOTERS: usize = 4;
+/// The shortest and the longest pause of a tie-break, in election timeouts. The directory grants it after three, or after five if the
+/// preferred region is lost. An election then begins within two more.
+pub(crate) const TIE_BREAK_ELECTIONS: [f64; 2] = [3.0, 7.0];
 
 impl SearchSpace<'_> {
     /// Allows only the candidates that a cluster accepts for `survive = "either-region"`. Call it before `set_regions`.
@@ -56,7 +59,12 @@ impl SearchSpace<'_> {
 
     /// The places whose loss alone stops a candidate.
     pub(crate) fn critical_places(&self, candidate: &Candidate) -> Vec<usize> {
-        if self.survives_either_region { Vec::new() } else { candidate.critical_regions() }
+        if self.survives_either_region { Vec::new() } else { self.places_needed_for_quorum(candidate) }
+    }
+
+    /// The places of voters whose loss leaves no quorum, whether or not a tie-break follows.
+    pub(crate) fn places_needed_for_quorum(&self, candidate: &Candidate) -> Vec<usize> {
+        candidate.regions().into_iter().filter(|&place| !candidate.survives(&self.places_lost_with(place))).collect()
     }
 
     /// The names of these places, as the labels of nodes.

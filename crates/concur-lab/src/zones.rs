@@ -1,10 +1,11 @@
 //! Availability zones, and the losses that a candidate must survive.
 //!
 //! A scenario has zones in two ways. The voters of one region are assumed to be spread over its three zones. A scenario may also name zones
-//! in place of regions; those of one cloud region then fail together.
+//! in place of regions; those of one cloud region then fail together. If it names both a region and its zones, a voter in the region may
+//! be in any of them, so it is lost with each, as in the cluster's [`FailureDomains`](concur_directory::FailureDomains).
 
 use crate::candidate::Candidate;
-use crate::search_space::SearchSpace;
+use crate::search_space::{SearchSpace, sorted_unique};
 use concur::{FailureDomain, FailureScenario};
 
 pub(crate) const ZONES_PER_REGION: usize = 3;
@@ -25,15 +26,33 @@ impl SearchSpace<'_> {
         self.domains.is_zone(&self.places.names[place])
     }
 
-    fn is_zone_of(&self, place: usize, name: &str) -> bool {
-        self.is_zone(place) && self.domains.names(name, &self.places.names[place])
+    /// The places whose voters may be lost with this one: a region with its zones, or a zone with its region.
+    pub(crate) fn places_lost_with(&self, place: usize) -> Vec<usize> {
+        let known_group = self.region_groups.iter().find(|group| group.contains(&place)).cloned();
+        let mut group = known_group.unwrap_or_else(|| self.whole_regions(&[place]).concat());
+        group.retain(|&other| other == place || !self.is_zone(place) || !self.is_zone(other));
+        group
+    }
+
+    /// A loss without the regions that it takes only in part, unless they hold one of `members`. Their clients outlive a zone.
+    pub(crate) fn narrow_loss(&self, lost: &[usize], members: &[usize]) -> Vec<usize> {
+        let is_partly_lost =
+            |place| self.region_groups.iter().any(|group| group.contains(place) && !group.iter().all(|it| lost.contains(it)));
+        lost.iter().filter(|&place| members.contains(place) || !is_partly_lost(place) || self.is_zone(*place)).copied().collect()
+    }
+
+    /// The loss of each allowed zone, and of each allowed region that has none.
+    fn smallest_losses(&self) -> Vec<Vec<usize>> {
+        let has_allowed_zone =
+            |place| self.places_lost_with(place).iter().any(|&other| self.regions.contains(&other) && self.is_zone(other));
+        let places = self.regions.iter().filter(|&&place| self.is_zone(place) || !has_allowed_zone(place));
+        places.map(|&place| self.places_lost_with(place)).collect()
     }
 
     /// The named zones of each region, if `regions_lost` counts them together. With fewer than three regions, it counts zones.
     pub(crate) fn correlated_zones(&self) -> Vec<Vec<usize>> {
-        Some(self.region_groups.clone())
-            .filter(|groups| groups.len() >= 3 && groups.iter().any(|zones| zones.len() > 1))
-            .unwrap_or_default()
+        let groups = if self.region_groups.len() >= 3 { self.region_groups.clone() } else { self.smallest_losses() };
+        if groups.iter().any(|zones| zones.len() > 1) { groups } else { Vec::new() }
     }
 
     /// How many of these places the loss of `regions_lost` regions takes at worst, by their correlated zones.
@@ -52,11 +71,10 @@ impl SearchSpace<'_> {
         }
 
         let lost_regions = |failure: &FailureScenario| match failure {
-            FailureScenario::Lose(names) => Some(
-                (0..self.places.names.len())
-                    .filter(|&place| names.iter().any(|name| self.places.find(name) == Some(place) || self.is_zone_of(place, name)))
-                    .collect(),
-            ),
+            FailureScenario::Lose(names) => {
+                let places = names.iter().filter_map(|name| self.places.find(name));
+                Some(sorted_unique(places.flat_map(|place| self.places_lost_with(place)).collect()))
+            }
             _ => None,
         };
         let mut losses: Vec<Vec<usize>> = self.scenario.fears.iter().filter_map(lost_regions).collect();
@@ -67,9 +85,9 @@ impl SearchSpace<'_> {
             return whole_regions;
         }
         if self.needs_only_zones() {
-            losses.extend(self.regions.iter().filter(|&&place| self.is_zone(place)).map(|&zone| vec![zone]));
-        } else if losses.is_empty() && self.regions.len() >= 3 && self.scenario.candidates.survive.is_none() {
-            losses.extend(self.regions.iter().map(|&place| vec![place]));
+            losses.extend(self.regions.iter().filter(|&&place| self.is_zone(place)).map(|&zone| self.places_lost_with(zone)));
+        } else if losses.is_empty() && self.smallest_losses().len() >= 3 && self.scenario.candidates.survive.is_none() {
+            losses = self.smallest_losses();
         }
         if self.scenario.candidates.survive == Some(FailureDomain::Region) || (self.goals.regions_lost > 0 && can_survive_regions) {
             losses.extend(whole_regions.into_iter().filter(|zones| zones.len() > 1));
@@ -84,7 +102,8 @@ impl SearchSpace<'_> {
         let is_used =
             |place: &usize| has_voter(place) || observers.contains(place) || self.clients.iter().any(|(client, _)| client == place);
         let is_felt = |lost: &&Vec<usize>| lost.iter().any(is_used);
-        let mut losses: Vec<Vec<usize>> = self.losses.iter().filter(is_felt).cloned().collect();
+        let mut losses: Vec<Vec<usize>> = self.losses.iter().map(|lost| self.narrow_loss(lost, &candidate.replicas)).collect();
+        losses.retain(|lost| is_felt(&lost));
         if self.region_groups.len() < 3 || (self.needs_only_zones() && self.goals.regions_lost == 0) {
             return losses;
         }
@@ -120,7 +139,7 @@ impl SearchSpace<'_> {
             space.stated_observers = Some((moved.clone(), self.observers(candidate)));
             moved.survives(&[zone]).then(|| (space, moved, vec![zone]))
         };
-        let is_unnamed = |voters: &&[usize]| !self.losses.iter().any(|lost| lost[..] == voters[..1]);
+        let is_unnamed = |voters: &&[usize]| !self.is_zone(voters[0]) && !self.losses.iter().any(|lost| lost[..] == voters[..1]);
         candidate.replicas.chunk_by(PartialEq::eq).filter(is_unnamed).filter_map(split_off_zone).collect()
     }
 

@@ -46,6 +46,9 @@ impl Picture for ParetoFront {
         let Some((recommended, others)) = self.candidates.split_first() else { return "No system was compared.".into() };
         let ms = |value: f64| Unit::Milliseconds.text(value);
         let mut answer = match (recommended.now_ms.is_finite(), recommended.after_ms.is_finite()) {
+            (true, true) if !self.has_failure() => {
+                format!("With {}, the mean latency is {} when healthy.", self.display_name(recommended), ms(recommended.now_ms))
+            }
             (true, true) => {
                 format!(
                     "With {}, the mean latency is {} when healthy and {} {}.",
@@ -68,9 +71,10 @@ impl Picture for ParetoFront {
         let mut is_best_in_all_metrics = true;
         let cost_label = if self.cost.unit == Unit::Bytes { "Less traffic" } else { "Cheaper" };
         let healthy_latency: fn(&Candidate) -> f64 = |candidate| candidate.now_ms;
+        let after_failure: fn(&Candidate) -> f64 = if self.has_failure() { |candidate| candidate.after_ms } else { |_| 0.0 };
         for (label, value, unit) in [
             ("Faster when healthy", healthy_latency, &Unit::Milliseconds),
-            ("Faster after the failure", |candidate| candidate.after_ms, &Unit::Milliseconds),
+            ("Faster after the failure", after_failure, &Unit::Milliseconds),
             (cost_label, |candidate| candidate.cost, &self.cost.unit),
         ] {
             is_best_in_all_metrics &= !self.candidates.iter().any(|candidate| value(candidate).is_nan());
@@ -169,6 +173,11 @@ impl ParetoFront {
     }
 
     /// Returns a clause such as "when virginia is lost".
+    /// Whether any candidate has a latency after a failure that is not just its healthy one.
+    fn has_failure(&self) -> bool {
+        self.candidates.iter().any(|candidate| candidate.after_ms != candidate.now_ms)
+    }
+
     fn failure_clause(&self) -> String {
         if self.fear.is_empty() { "after the failure".into() } else { format!("when {}", inline_name(&self.fear)) }
     }
@@ -179,8 +188,10 @@ impl ParetoFront {
         canvas.circle("dot ink", (12.0, 9.0), 5.0, "");
         canvas.text(22.0, 13.0, Anchor::Start, TextStyle::Muted, healthy_label);
         let x = 22.0 + text::width(healthy_label, TextStyle::Muted) + 22.0;
-        canvas.circle("ring ink", (x, 9.0), 4.5, "");
-        canvas.text(x + 10.0, 13.0, Anchor::Start, TextStyle::Muted, &failure_label);
+        if self.has_failure() {
+            canvas.circle("ring ink", (x, 9.0), 4.5, "");
+            canvas.text(x + 10.0, 13.0, Anchor::Start, TextStyle::Muted, &failure_label);
+        }
         let right = canvas.width - 8.0;
         // A cost such as "5 replicas" needs no column header.
         let is_self_describing = matches!(self.cost.unit, Unit::Of(_)) || self.cost.name.trim().is_empty();

@@ -1,4 +1,5 @@
-//! Layouts that would be faster, at a price that only the user can judge. Their figures come from the closed forms.
+//! Layouts that would be faster, at a price that only the user can judge. Their figures are the network delays of the
+//! closed forms, which say little about a system near saturation.
 
 use crate::candidate::Candidate;
 use crate::choice::is_noticeable;
@@ -7,6 +8,7 @@ use crate::namespaces::has_own_load;
 use crate::placements::rank_candidates;
 use crate::search::{keeps_regions, widen};
 use crate::search_space::{NAMESPACES_MAX, SearchSpace};
+use crate::spread::is_near_saturation;
 use crate::text::{format_latency, join_list, to_ms};
 use concur::{Api, Freshness, NamespaceKind, Objective, Order, PeerManagement, Quorums};
 use concur_directory::local_reads_wait;
@@ -38,16 +40,19 @@ impl Comparison<'_> {
         let is_divided = scenario.namespaces.iter().any(|namespace| !namespace.clients.is_empty());
         let has_room = (2..=NAMESPACES_MAX.saturating_sub(scenario.system.namespaces.len())).contains(&groups.len());
         let is_plain_store = !space.is_sharded() && space.workload.api != Some(Api::ZooKeeper);
-        if is_divided || !has_room || !is_plain_store || space.workload.reads >= 1.0 {
+        if is_divided || !has_room || !is_plain_store || space.workload.reads >= 1.0 || is_near_saturation(space, self.best()) {
             return None;
         }
 
         let mut regional_ms = 0.0;
         let mut phrases = Vec::new();
+        let mut member_regions = Vec::new();
         for group in &groups {
             let share: f64 = group.iter().map(|(_, share)| share).sum();
-            let write_ms = regional_write_ms(space, group.iter().map(|&(region, own_share)| (region, own_share / share)).collect())?;
+            let (write_ms, regions) =
+                regional_namespace(space, group.iter().map(|&(region, own_share)| (region, own_share / share)).collect())?;
             let names = Vec::from_iter(group.iter().map(|&(region, _)| space.places.names[region].as_str()));
+            member_regions.extend(regions);
             regional_ms += share * write_ms;
             phrases.push(format!("{} for {}", format_latency(write_ms), names.join(" with ")));
         }
@@ -58,19 +63,35 @@ impl Comparison<'_> {
         }
         let example = Vec::from_iter(groups[0].iter().map(|&(region, _)| format!("{:?} = 1", space.places.names[region]))).join(", ");
         Some(format!(
-            "If the data can be divided by region, a namespace for each would cut the mean write from {} to about {}: {}. To price their \
-             nodes, add a `[[namespace]]` for each, with a `name` and its own clients, as in `clients = {{ {example} }}`.",
+            "If the data can be divided by region, a namespace for each would cut the mean network delay of a write from {} to about \
+             {}: {}.{} To price their nodes, add a `[[namespace]]` for each, with a `name` and its own clients, as in \
+             `clients = {{ {example} }}`.",
             format_latency(shared_ms),
             format_latency(regional_ms),
-            join_list(phrases, "and")
+            join_list(phrases, "and"),
+            self.longer_pause_sentence(&member_regions).unwrap_or_default()
         ))
+    }
+
+    /// The price of further nodes in these regions, after a space. The timeouts follow the longest round trip of the whole cluster.
+    fn longer_pause_sentence(&self, added_regions: &[String]) -> Option<String> {
+        let mut wide_space = self.space.with_regions(added_regions);
+        let mut nodes = self.node_regions();
+        nodes.extend(added_regions.iter().filter_map(|name| wide_space.places.find(name)));
+        wide_space.cluster_diameter = wide_space.places.diameter(&nodes);
+
+        let election = |space: &SearchSpace<'_>| format_latency(to_ms(space.election_timeout(&self.best().ranked.candidate)));
+        let (before, after) = (election(&self.space), election(&wide_space));
+        (before != after)
+            .then(|| format!(" Every failover would pause longer, as the election timeout rises from {before} to about {after}."))
     }
 
     fn suggest_local_reads(&self) -> Option<String> {
         let scenario = self.space.scenario;
         let others = self.assignments.iter().filter(|assignment| has_own_load(&assignment.space));
         let groups = std::iter::once((&self.space, self.best())).chain(others.map(|assignment| (&assignment.space, &assignment.result)));
-        let phrases: Vec<String> = groups.filter_map(|(space, result)| local_reads_phrase(space, &result.ranked.candidate)).collect();
+        let unsaturated = groups.filter(|(space, result)| !is_near_saturation(space, result));
+        let phrases: Vec<String> = unsaturated.filter_map(|(space, result)| local_reads_phrase(space, &result.ranked.candidate)).collect();
         if phrases.is_empty() || scenario.system.peer_management == PeerManagement::Static {
             return None;
         }
@@ -78,6 +99,18 @@ impl Comparison<'_> {
             "{}. This suits about one write a second or less, and trusts each node's clock to run within 10% of real time.",
             phrases.join(". ")
         ))
+    }
+}
+
+impl SearchSpace<'_> {
+    /// The clients' mean network delay for a strong read, without `local_reads` and with it.
+    pub(crate) fn strong_and_local_read_ms(&self, candidate: &Candidate) -> [f64; 2] {
+        let members = self.member_regions(candidate);
+        let mut strong_space = self.clone();
+        strong_space.workload.freshness = Some(Freshness::Strong);
+
+        let mean_ms = |latency_ms: &dyn Fn(usize) -> f64| self.clients.iter().map(|&(region, share)| share * latency_ms(region)).sum();
+        [mean_ms(&|region| strong_space.read_ms(candidate, region, &[])), mean_ms(&|region| self.nearest_replica(&members, &[], region).0)]
     }
 }
 
@@ -94,8 +127,8 @@ fn client_groups(space: &SearchSpace<'_>) -> Vec<Vec<(usize, f64)>> {
     groups
 }
 
-/// The mean write latency of the simplest namespace for these clients, in the regions that a search would offer it.
-fn regional_write_ms(space: &SearchSpace<'_>, clients: Vec<(usize, f64)>) -> Option<f64> {
+/// The mean write latency and the regions of the simplest namespace for these clients, among those that a search would offer it.
+fn regional_namespace(space: &SearchSpace<'_>, clients: Vec<(usize, f64)>) -> Option<(f64, Vec<String>)> {
     let strategy = space.strategies.iter().find(|strategy| strategy.0.traits.has_leader).or(space.strategies.first())?;
     let voter_count = space.counts.iter().find(|count| **count > 2 * space.goals.regions_lost)?;
     let own_space = SearchSpace {
@@ -109,7 +142,8 @@ fn regional_write_ms(space: &SearchSpace<'_>, clients: Vec<(usize, f64)>) -> Opt
     let may_add_regions = !keeps_regions(space.scenario) && !space.depends_on_its_regions();
     let own_space = may_add_regions.then(|| widen(&own_space)).flatten().unwrap_or(own_space);
     let best = rank_candidates(&own_space).0.into_iter().next()?;
-    Some(mean_write_ms(&own_space, &best.candidate))
+    let regions = own_space.labels(&own_space.member_regions(&best.candidate)).into_iter().map(String::from).collect();
+    Some((mean_write_ms(&own_space, &best.candidate), regions))
 }
 
 fn mean_write_ms(space: &SearchSpace<'_>, candidate: &Candidate) -> f64 {
@@ -126,9 +160,13 @@ fn local_reads_phrase(space: &SearchSpace<'_>, candidate: &Candidate) -> Option<
         let is_plain_store = namespace.kind == NamespaceKind::Store && namespace.txn_scope.is_empty();
         is_plain_store && namespace.local_reads.is_none()
     });
-    let is_allowed = may_set_key && !space.is_sharded() && space.order != Some(Order::PerKey) && workload.api != Some(Api::ZooKeeper);
+    // The primary namespace cannot have the key, so another one that has it has taken the option.
+    let is_primary = space.namespace == crate::cluster_kind::primary_name(system);
+    let is_taken = is_primary && system.namespaces.iter().any(|namespace| namespace.local_reads.is_some());
+    let is_plain = !space.is_sharded() && !space.is_idle();
+    let is_allowed = may_set_key && is_plain && space.order != Some(Order::PerKey) && workload.api != Some(Api::ZooKeeper);
     let writes_rarely = workload.rate.is_none_or(|rate| rate * (1.0 - workload.reads) <= LOCAL_READS_WRITE_RATE_MAX + 1e-6);
-    if !is_allowed || !writes_rarely || workload.read_level() != Freshness::Strong {
+    if !is_allowed || is_taken || !writes_rarely || workload.read_level() != Freshness::Strong {
         return None;
     }
 
@@ -141,21 +179,20 @@ fn local_reads_phrase(space: &SearchSpace<'_>, candidate: &Candidate) -> Option<
     }
     let wait_ms = to_ms(local_reads_wait(Duration::from_millis(lease_ms as u64)));
 
-    let mean_ms = |latency_ms: &dyn Fn(usize) -> f64| space.clients.iter().map(|&(region, share)| share * latency_ms(region)).sum::<f64>();
-    let strong_ms = mean_ms(&|region| space.read_ms(candidate, region, &[]));
-    let local_ms = mean_ms(&|region| space.nearest_replica(&members, &[], region).0);
+    let [strong_ms, local_ms] = space.strong_and_local_read_ms(candidate);
     let before_ms = space.mean_ms(candidate, &[]);
     let after_ms = before_ms - workload.reads * (strong_ms - local_ms) + (1.0 - workload.reads) * wait_ms;
     if !is_noticeable(Objective::Mean, after_ms, before_ms) {
         return None;
     }
 
-    let place = match space.namespace == crate::cluster_kind::primary_name(system) {
+    let place = match is_primary {
         true => format!("a new `[[namespace]]` for the data of `{}`", space.namespace),
         false => format!("`{}`", space.namespace),
     };
     Some(format!(
-        "In {place}, `local_reads = \"{lease_ms} ms\"` would cut the mean strong read from {} to about {}, and add {} to every write",
+        "In {place}, `local_reads = \"{lease_ms} ms\"` would cut the mean network delay of a strong read from {} to about {}, which \
+         is the trip to the nearest member, and add {} to every write",
         format_latency(strong_ms),
         format_latency(local_ms),
         format_latency(wait_ms)

@@ -13,7 +13,7 @@ use crate::parallel::parallel_map;
 use crate::search_space::SearchSpace;
 use crate::successive_halving::{Runner, SearchError};
 use crate::text::to_ms;
-use crate::trial::{Conditions, build_load};
+use crate::trial::{Conditions, build_load, has_shortened_election};
 use concur::Workload;
 use concur_core::{Phase, ReplicaId};
 use concur_sim::load::{Answer, Load, LoadError, LoadFault, run};
@@ -23,7 +23,8 @@ use std::ops::Range;
 use std::sync::PoisonError;
 use std::time::Duration;
 
-pub(super) const PROBE_NOTE: &str = "Light, steady writes through surviving nodes. Systems that the fault does not touch are left out.";
+const SHORTENED_NOTE: &str = "Real pauses are longer: the lab has simulated an election timeout of one minute instead of yours.";
+const PROBE_NOTE: &str = "Light, steady writes through surviving nodes. Systems that the fault does not touch are left out.";
 /// The steps at which the fault begins and ends, and at which the run ends. A step is at least half an election timeout.
 const OUTAGE_STEPS: [u32; 3] = [4, 28, 32];
 const PROBE_CLIENTS: usize = 6;
@@ -82,7 +83,7 @@ impl Comparison<'_> {
             losses.iter().flat_map(|lost_regions| systems.iter().map(move |result| (lost_regions, *result))).collect();
         let outcomes = parallel_map(self.runner.threads, &cells, |(lost_regions, result)| self.probe(result).outcome(lost_regions));
         let loss = |(lost_regions, outcomes): (&Vec<usize>, &[Outcome])| Loss {
-            name: self.space.places.join_names(lost_regions, "and"),
+            name: self.space.places.join_names(&self.space.narrow_loss(lost_regions, &[]), "and"),
             outcomes: outcomes.to_vec(),
         };
         LossMatrix {
@@ -99,7 +100,7 @@ impl Comparison<'_> {
         let survived_losses = losses_of(space, [candidate]).into_iter().filter(|lost_regions| candidate.survives(lost_regions));
         let mut failures = Vec::from_iter(survived_losses.map(|lost_regions| probe.faults(&Fault::Lost(lost_regions))));
 
-        for region in candidate.critical_regions() {
+        for region in space.places_needed_for_quorum(candidate) {
             let mut voters = candidate.leader.into_iter().chain(0..candidate.replicas.len());
             let voter = voters.find(|&voter| candidate.replicas[voter] == region).filter(|&voter| survives_voter(candidate, voter));
             let Range { start, end } = probe.fault_period();
@@ -111,9 +112,17 @@ impl Comparison<'_> {
         pauses_ms.into_iter().filter(|pause_ms| !pause_ms.is_nan()).reduce(f64::max)
     }
 
+    /// The footnote of the [`fault_timeline`](Self::fault_timeline).
+    pub(super) fn timeline_note(&self) -> &'static str {
+        if has_shortened_election(&self.space, &self.best().ranked.candidate) { SHORTENED_NOTE } else { PROBE_NOTE }
+    }
+
     /// The footnote of the [`loss_matrix`](Self::loss_matrix), which may be empty.
     pub(super) fn losses_note(&self) -> &'static str {
-        if self.space.survives_either_region { "A tie-break resumes writes after either loss. The lab does not simulate it." } else { "" }
+        if self.space.survives_either_region {
+            return "A tie-break resumes writes after either loss. The lab does not simulate it.";
+        }
+        if has_shortened_election(&self.space, &self.best().ranked.candidate) { SHORTENED_NOTE } else { "" }
     }
 
     fn probe<'a>(&'a self, result: &'a CandidateResult) -> OutageProbe<'a> {
@@ -124,8 +133,9 @@ impl Comparison<'_> {
         let best = self.best();
         let (probe, candidate) = (self.probe(best), &best.ranked.candidate);
         let worst_fault = best.worst_fault().map(|(fault, _)| fault).filter(|_| best.ranked.after_ms.is_finite());
-        match (worst_fault, candidate.critical_regions().first()) {
-            (None, Some(&region)) => return Fault::Lost(vec![region]),
+        let loss_of = |place| Fault::Lost(probe.space.narrow_loss(&probe.space.places_lost_with(place), &candidate.replicas));
+        match (worst_fault, probe.space.places_needed_for_quorum(candidate).first()) {
+            (None, Some(&region)) => return loss_of(region),
             (Some(fault), _) if !matches!(fault, Fault::Lost(_)) && !probe.faults(fault).is_empty() => return fault.clone(),
             _ => {}
         }
@@ -137,7 +147,7 @@ impl Comparison<'_> {
         let faults = losses.into_iter().map(Fault::Lost).zip(pauses_ms);
         let is_slowest = |fault: &Fault| Some(fault) == worst_fault;
         let longest = faults.max_by(|a, b| a.1.total_cmp(&b.1).then(is_slowest(&a.0).cmp(&is_slowest(&b.0))));
-        longest.map_or(Fault::Lost(vec![candidate.replicas[0]]), |(fault, _)| fault)
+        longest.map_or(loss_of(candidate.replicas[0]), |(fault, _)| fault)
     }
 }
 
@@ -294,8 +304,10 @@ fn align_with_fault(mut points: Vec<(f64, f64)>, own: Range<Duration>, drawn: &R
 
 /// Each region with a voter of these candidates, and the scenario's losses of several regions.
 fn losses_of<'c>(space: &SearchSpace<'_>, candidates: impl IntoIterator<Item = &'c Candidate>) -> BTreeSet<Vec<usize>> {
-    let regions = candidates.into_iter().flat_map(|candidate| &candidate.replicas).map(|&region| vec![region]);
-    regions.chain(space.losses.iter().filter(|lost_regions| lost_regions.len() > 1).cloned()).collect()
+    let voters = Vec::from_iter(candidates.into_iter().flat_map(|candidate| candidate.regions()));
+    let regions = voters.iter().map(|&region| space.places_lost_with(region));
+    let configured = space.losses.iter().filter(|lost_regions| lost_regions.len() > 1).cloned();
+    regions.chain(configured).map(|lost_regions| space.narrow_loss(&lost_regions, &voters)).collect()
 }
 
 fn survives_voter(candidate: &Candidate, voter: usize) -> bool {

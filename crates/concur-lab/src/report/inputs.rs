@@ -22,7 +22,8 @@ impl Comparison<'_> {
         };
         let strategies = join_list(space.strategies.iter().map(|strategy| strategy.0.traits.title), "or");
         let replica_counts = join_list(space.counts.iter().map(usize::to_string), "or");
-        let losses = space.losses.iter().map(|lost_regions| format!("the loss of {}", region_table.join_names(lost_regions, "and")));
+        let losses =
+            space.losses.iter().map(|lost| format!("the loss of {}", region_table.join_names(&space.narrow_loss(lost, &[]), "and")));
         let losses: Vec<String> =
             if space.losses.len() > 2 && space.losses.iter().map(|lost_regions| &lost_regions[..]).eq(space.regions.chunks(1)) {
                 vec!["the loss of any one region".into()]

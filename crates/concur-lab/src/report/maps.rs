@@ -2,6 +2,7 @@
 
 use crate::candidate::Candidate;
 use crate::candidate_result::CandidateResult;
+use crate::captioned::Captioned;
 use crate::comparison::Comparison;
 use crate::result::Recommendation;
 use crate::search_space::SearchSpace;
@@ -25,6 +26,20 @@ impl Comparison<'_> {
         let declared = self.assignments.iter().filter(|assignment| !assignment.is_implicit);
         let namespaces = declared.map(|assignment| (&assignment.space, &assignment.result)).chain([(&default_space, self.best())]);
         NamespaceMaps::new(namespaces.map(|(space, result)| build_namespace_map(space, result)).collect())
+    }
+
+    /// Those maps, with a footnote if the cluster has nodes that they do not mark.
+    pub(super) fn map_figure(&self) -> Captioned {
+        let maps = self.namespace_maps();
+        let marked_count = |site: &Site| site.replica_count.max(site.has_observer.into());
+        let default_count: usize = maps.maps.last().iter().flat_map(|it| &it.map.sites).map(marked_count).sum();
+        let node_count = self.cluster_system().members.len();
+
+        let mut figure = self.with_colours(maps);
+        if default_count < node_count {
+            figure.footnotes.push(format!("A map has one dot for each region of a namespace. The whole cluster has {node_count} nodes."));
+        }
+        figure
     }
 }
 

@@ -72,8 +72,8 @@ impl Comparison<'_> {
         if objective == Objective::Cost {
             return Some("The fastest system is not recommended, because the objective is cost.".into());
         }
-        let critical_regions = self.space.places.join_names(&candidate.critical_regions(), "or");
-        if !critical_regions.is_empty() && self.best().ranked.candidate.critical_regions().is_empty() {
+        let critical_regions = self.space.places.join_names(&self.space.critical_places(candidate), "or");
+        if !critical_regions.is_empty() && self.space.critical_places(&self.best().ranked.candidate).is_empty() {
             return Some(format!("The fastest system is not chosen, because losing {critical_regions} stops it."));
         }
         if sacrifices_tolerance(&self.space, candidate) {

@@ -22,6 +22,34 @@ fn outcome(comparison: &Comparison<'_>, region: &str) -> Outcome {
 }
 
 #[test]
+fn region_is_lost_with_its_zones_and_a_voter_of_unknown_zone_with_each() {
+    let places = "clients = { virginia = 1, ireland = 1, us-east-1a = 1, us-east-1b = 1, us-east-1c = 1 }\nworkload.clients = 5";
+    let mixed = "{ strategy = 'raft', regions = ['us-east-1', 'us-east-1a', 'ireland'] }";
+    let zoned = "{ strategy = 'raft', regions = ['us-east-1a', 'us-east-1b', 'us-east-1c'] }";
+    compare(places, &[mixed, zoned], 1..2, |comparison| {
+        let losses = comparison.loss_matrix().losses;
+        let writes = |is_row: &dyn Fn(&str) -> bool| {
+            let loss = losses.iter().find(|loss| is_row(&loss.name)).unwrap();
+            Vec::from_iter(loss.outcomes.iter().map(|outcome| outcome.writes))
+        };
+        assert_eq!(writes(&|name| name.contains("virginia")), [false, false]);
+        assert_eq!(writes(&|name| name == "us-east-1a"), [false, true]);
+        assert_eq!(writes(&|name| name == "us-east-1b"), [true, true]);
+    });
+}
+
+#[test]
+fn report_names_no_failure_that_it_lacks_and_counts_the_nodes_that_its_map_hides() {
+    let system = "{ strategy = 'raft', regions = ['ohio', 'ohio', 'ohio'], observers = ['ohio'] }";
+    compare("clients = { ohio = 1 }\nworkload.clients = 1", &[system], 1..2, |comparison| {
+        let answer = comparison.pareto_front().answer();
+        assert!(answer.ends_with(" when healthy."), "{answer}");
+        let footnotes = concur_lab::FIGURES[0].1(comparison).unwrap().footnotes();
+        assert!(footnotes.concat().contains("The whole cluster has 4 nodes."), "{footnotes:?}");
+    });
+}
+
+#[test]
 fn pause_does_not_depend_on_the_workload() {
     // All clients are in the leader's region.
     let workloads = ["rate = 100, reads = 0.9", "reads = 1.0, clients = 1", "rate = 0.1", "rate = 20000"];

@@ -60,6 +60,8 @@ fn either_region_is_kept_and_its_writes_cross_between_the_regions() {
     assert_eq!(orders.regions, ["tokyo", "tokyo", "osaka", "osaka"]);
     assert!(orders.critical_regions.is_empty() && !result.verdict.concat().contains("stops `orders`"), "{:#?}", result.verdict);
 
+    assert_eq!(result.table.rows[1][6], "3 s to 7 s");
+
     let round_trip = concur::RoundTrips::new(&[]).between("tokyo", "osaka").unwrap().time;
     assert!(orders.writes.unwrap().median_ms >= round_trip.as_secs_f64() * 1e3);
 }
@@ -71,12 +73,34 @@ fn either_region_without_a_third_site_is_refused() {
 }
 
 #[test]
+fn node_list_that_is_too_small_counts_only_the_nodes_in_the_jurisdiction() {
+    let written = search(&format!("clients = {{ tokyo = 1, osaka = 1, seoul = 1 }}\n{RAFT}")).cluster_toml;
+    let error = concur::Scenario::from_toml(&format!("{written}\n{JAPAN}survive = 'either-region'")).unwrap_err().to_string();
+    assert!(error.contains("the allowed nodes are 1 in osaka, 1 in tokyo"), "{error}");
+}
+
+#[test]
 fn zones_of_one_region_survive_a_zone() {
     let clients = "clients = { eu-west-1a = 1, eu-west-1b = 1, eu-west-1c = 1 }\n";
     let result = search(&format!("{clients}{RAFT}[[namespace]]\nname = 'orders'"));
 
     assert_eq!(survival_of(&result, "orders"), Survival::Zone);
     assert!(result.commands.to_string().contains("--replicas 3 --survive zone"), "{}", result.commands);
+}
+
+#[test]
+fn recommendation_does_not_count_a_region_and_its_zones_as_independent() {
+    let clients = "clients = { virginia = 3, us-east-1 = 1, us-east-1a = 1, ireland = 2, oregon = 1 }\n";
+    for lost in ["'virginia'", "'us-east-1'", "'us-east-1a'", "['us-east-1a', 'us-east-1b', 'us-east-1c']"] {
+        let result = search(&format!("{clients}failure = [{{ lose = {lost} }}]\n{RAFT}"));
+        let regions = &result.recommendations[0].regions;
+        let is_lost = |region: &&String| ["virginia", "us-east-1", "us-east-1a"].contains(&region.as_str());
+        assert!(regions.iter().filter(is_lost).count() <= 1, "{lost}: {regions:?}");
+    }
+
+    let two_regions = search(&format!("clients = {{ virginia = 3, us-east-1a = 1, ireland = 2 }}\n{RAFT}"));
+    assert!(two_regions.recommendations[0].critical_regions.contains(&"virginia".into()), "{:#?}", two_regions.verdict);
+    assert!(!two_regions.verdict.concat().contains("survives the loss of any one"), "{:#?}", two_regions.verdict);
 }
 
 #[test]

@@ -336,7 +336,7 @@ impl Scenario {
         });
         let mut scenario = document.scenario().clone();
         scenario.candidates.order = document.place("system.order").map(|_| document.system().order);
-        scenario.system = document.into_system()?;
+        scenario.system = document.into_system().map_err(|error| restate_placement_errors(error, text))?;
         scenario.system.goals = goals;
         scenario.system.quorums = quorums.0.unwrap_or(Quorums::Majority);
         for (namespace, (jurisdiction, quorums)) in scenario.system.namespaces.iter_mut().zip(jurisdictions.into_iter().zip(quorums.1)) {
@@ -352,6 +352,17 @@ impl Scenario {
         }
         Ok(scenario)
     }
+}
+
+/// A scenario is checked without its jurisdictions, so its errors of placement would count nodes as allowed that are not.
+fn restate_placement_errors(mut error: ValidationError, text: &str) -> ValidationError {
+    let stated = Document::read_with_overrides(text, |_| {});
+    for finding in error.findings.iter_mut().filter(|finding| finding.code == "C093") {
+        if let Some(exact) = stated.findings().iter().find(|other| other.code == finding.code && other.field == finding.field) {
+            finding.clone_from(exact);
+        }
+    }
+    error
 }
 
 #[cfg(test)]

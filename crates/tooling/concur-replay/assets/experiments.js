@@ -63,7 +63,9 @@ export const EXPERIMENTS = [
       { button: "heal.0.2", text: "Heal its link to r2 too." },
       { awaits: (change) => change.node === 0 && change.discarded?.length, text: "Press Next step to see what becomes of r0's entry." },
     ],
-    conclusion: "r0 discarded the entry, which it had never acknowledged: a minority cannot commit. Keep stepping. Is the write lost?",
+    conclusion:
+      "r0 discarded the entry: a minority cannot commit. Keep stepping, and r0 retries the write, which may overwrite your second one. " +
+      "That is correct: the first was never acknowledged, so the two were concurrent, and either order is valid.",
   },
   {
     name: "race",
