@@ -54,8 +54,3 @@ impl SearchSpace<'_> {
         self.workload.rate.map_or(simulated_throughput, |rate| rate * load_factor)
     }
 }
-
-pub(crate) fn format_dollars(dollars: f64) -> String {
-    // A price or a sum may be a negative zero.
-    format!("${:.0}", dollars.abs())
-}

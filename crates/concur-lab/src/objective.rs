@@ -1,8 +1,7 @@
 //! The value of an [`Objective`] in simulated runs, and its wording.
 
-use crate::cost::format_dollars;
 use crate::distribution::{Distribution, mean};
-use crate::text::{format_approximate, format_latency};
+use crate::text::{format_approximate, format_dollars, format_latency};
 use crate::trial::Trial;
 use concur::Objective;
 use std::collections::BTreeSet;

@@ -13,6 +13,11 @@ pub(crate) fn format_latency(latency_ms: f64) -> String {
     if latency_ms.is_finite() { Unit::Milliseconds.text(latency_ms) } else { "longer than the simulation".into() }
 }
 
+pub(crate) fn format_dollars(dollars: f64) -> String {
+    // A price or a sum may be a negative zero.
+    format!("${:.0}", dollars.abs())
+}
+
 /// A difference of latencies, with its sign.
 pub(crate) fn format_latency_difference(latency_ms: f64) -> String {
     format!("{}{}", if latency_ms <= -0.5 { "−" } else { "+" }, format_latency(latency_ms.abs().round()))

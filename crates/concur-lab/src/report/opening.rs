@@ -1,12 +1,11 @@
 //! The figures that set the recommendation beside the simplest, the fastest and the cheapest system.
 
 use crate::comparison::Comparison;
-use crate::cost::format_dollars;
 use crate::objective::format_objective;
 use crate::picks::Pick;
 use crate::result::Recommendation;
 use crate::search_space::DEFAULT_NAMESPACE;
-use crate::text::{format_latency, join_list};
+use crate::text::{format_dollars, format_latency, join_list};
 use concur::Objective;
 use concur_core::internal::pluralise;
 use concur_viz::SystemTable;

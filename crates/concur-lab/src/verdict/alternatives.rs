@@ -4,10 +4,9 @@ use super::system_phrase;
 use crate::candidate_result::{CandidateResult, MODEL_ERROR};
 use crate::client_places::is_client_only;
 use crate::comparison::Comparison;
-use crate::cost::format_dollars;
 use crate::objective::{convert_score, format_objective, objective_noun, objective_value};
 use crate::search_space::SearchSpace;
-use crate::text::{contrast_values, format_approximate, format_latency};
+use crate::text::{contrast_values, format_approximate, format_dollars, format_latency};
 use concur::{Api, Execution, Fanout, Freshness, Objective, Prices};
 use concur_core::internal::pluralise;
 

@@ -3,12 +3,11 @@
 use super::subjects::{SUBJECT, merge_sentences};
 use super::{latency_phrase, slowest_region_phrase};
 use crate::comparison::Comparison;
-use crate::cost::format_dollars;
 use crate::namespaces::has_listed_regions;
 use crate::requirements::Requirements;
 use crate::result::{Answer, Recommendation};
 use crate::search_space::SearchSpace;
-use crate::text::{capitalise, join_list};
+use crate::text::{capitalise, format_dollars, join_list};
 use concur::RoundTripSource;
 
 impl Comparison<'_> {
