@@ -172,12 +172,12 @@ impl ParetoFront {
         }
     }
 
-    /// Returns a clause such as "when virginia is lost".
     /// Whether any candidate has a latency after a failure that is not just its healthy one.
     fn has_failure(&self) -> bool {
         self.candidates.iter().any(|candidate| candidate.after_ms != candidate.now_ms)
     }
 
+    /// Returns a clause such as "when virginia is lost".
     fn failure_clause(&self) -> String {
         if self.fear.is_empty() { "after the failure".into() } else { format!("when {}", inline_name(&self.fear)) }
     }
