@@ -469,7 +469,7 @@ mod tests {
             members = [{ name = "a", peer = "127.0.0.1:2380", region = "ohio" }, { name = "b", peer = "127.0.0.1:12380", region = "oregon" }]
         "#;
         assert_eq!(host_placeholders(file, file).as_deref(), Some("ohio=HOST1,oregon=HOST2"));
-        assert_eq!(host_placeholders(file, &file.replace("ohio", "US East (Ohio)")).as_deref(), Some("a=HOST1,oregon=HOST2"));
+        assert_eq!(host_placeholders(file, &file.replace("ohio", "us-east-2")).as_deref(), Some("a=HOST1,oregon=HOST2"));
         assert_eq!(host_placeholders(&file.replace("127.0.0.1", "192.0.2.1"), file), None);
     }
 }

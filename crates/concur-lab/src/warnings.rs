@@ -189,6 +189,7 @@ fn warnings(space: &SearchSpace<'_>, result: &CandidateResult, recommendation: &
     if space.workload.api == Some(Api::Etcd) && !recommendation.serves_etcd_api {
         warnings.push(format!("Clients of the etcd API reach {SUBJECT} only with the metadata `concur-namespace`, or at its `etcd_port`."));
     }
+    warnings.extend(space.unassigned_load_warnings());
     warnings.extend(headroom_warning(space, result));
     warnings.extend(spread_sentence(space, result));
     warnings.extend(local_reads_warning(space, result));
@@ -225,6 +226,8 @@ fn cause_and_remedy(space: &SearchSpace<'_>, result: &CandidateResult) -> String
             };
             format!("the other region is not a quorum. {remedy}")
         }
+        // With fewer than three regions, that goal would count zones.
+        _ if space.region_groups.len() < 3 => "the other replicas are not a quorum. Add a third region under `[candidates]`.".into(),
         _ => "the other replicas are not a quorum. `regions_lost = 1` under `[goals]` rules that out.".into(),
     }
 }

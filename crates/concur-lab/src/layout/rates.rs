@@ -3,9 +3,10 @@
 //! Until then each namespace is simulated at the whole rate, which is cautious and buys no node. Sizing shards in that way would buy
 //! nodes for a multiple of the load.
 
-use crate::namespaces::{has_own_load, has_own_workload, namespace_space};
+use crate::namespaces::{has_listed_regions, has_own_load, has_own_workload, namespace_space};
 use crate::search_space::{DEFAULT_NAMESPACE, SearchSpace, client_shares};
 use crate::text::{format_approximate, join_list};
+use crate::verdict::subjects::SUBJECT;
 
 /// The rate at which a namespace without a share is simulated.
 const IDLE_RATE: f64 = 10.0;
@@ -38,6 +39,33 @@ impl SearchSpace<'_> {
     /// Whether the rate is divided, and the namespace gets none of it.
     pub(crate) fn is_idle(&self) -> bool {
         self.rate_share.is_some_and(|share| share < SHARE_MIN)
+    }
+
+    /// Warnings about this namespace's traffic that the divided rate leaves with the default namespace, which has no residency rule.
+    pub(crate) fn unassigned_load_warnings(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        if self.rate_share.is_none() || self.namespace == DEFAULT_NAMESPACE {
+            return warnings;
+        }
+
+        let has_rule = !self.jurisdiction.is_empty() || has_listed_regions(self.scenario, &self.namespace);
+        if has_rule && self.is_idle() {
+            warnings.push(format!(
+                "The lab has sized nothing for {SUBJECT}, whose data must not go to another namespace or keyspace, because those lack its \
+                 rule. To size it, give it `clients` or a `workload`."
+            ));
+        }
+
+        let all_clients = client_shares(&self.places, &self.scenario.clients).unwrap_or_default();
+        let own_places = self.clients.iter().map(|&(place, _)| place);
+        let unknown_places = Vec::from_iter(own_places.filter(|place| all_clients.iter().all(|(other, _)| other != place)));
+        if !unknown_places.is_empty() && !all_clients.is_empty() {
+            warnings.push(format!(
+                "`[clients]` lacks {}, so the clients of {SUBJECT} there get no share of the rate. Use the same places in both.",
+                self.places.join_names(&unknown_places, "and")
+            ));
+        }
+        warnings
     }
 
     /// The rates that the lab assumes beside this default namespace, and how to state others. `None` if there is no other namespace.

@@ -177,6 +177,25 @@ fn rule_alone_adds_no_load_and_the_verdict_says_so() {
     assert_eq!(result.keyspaces, alone.keyspaces);
     assert_eq!(result.cost, alone.cost);
     assert!(result.table.notes.concat().contains("sizes nothing for `a` and `b`"), "{:?}", result.table.notes);
+    let warning = "sized nothing for each of `a` and `b`, whose data must not go to another namespace or keyspace";
+    assert!(result.warnings.concat().contains(warning), "{:?}", result.warnings);
+}
+
+#[test]
+fn clients_that_get_no_share_of_the_rate_are_named() {
+    let namespace = "namespace = [{ name = 'a', clients = { ireland = 1, paris = 1 } }]";
+    let result = search(&format!("clients = {{ ireland = 1 }}\n{RAFT}{BULKY}{namespace}"));
+    assert!(result.warnings.concat().contains("`[clients]` lacks paris, so the clients of `a` there"), "{:?}", result.warnings);
+}
+
+#[test]
+fn region_beside_its_own_zone_is_not_a_third_region() {
+    let result = search(
+        "clients = { us-east-1a = 3, ireland = 1 }\nworkload.clients = 3\n\
+         candidates = { replicas = 3, strategies = 'raft', regions = ['virginia', 'us-east-1a', 'ireland'] }",
+    );
+    let warnings = result.warnings.concat();
+    assert!(warnings.contains("Add a third region") && !warnings.contains("regions_lost"), "{warnings}");
 }
 
 #[test]
