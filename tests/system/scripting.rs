@@ -38,6 +38,26 @@ fn commands_are_filters() {
 }
 
 #[test]
+fn ttl_flag_in_place_of_the_only_value_is_stored_as_released() {
+    let cluster = single_node();
+    let (cli, input_path) = (cluster.cli(), cluster.dir().join("input"));
+    for (arguments, input, stored, expires) in [
+        ("key --ttl=600", "", "--ttl=600", false),
+        ("key --ttl=600", "piped", "piped", true),
+        ("key given --ttl=600", "", "given", true),
+        ("key --ttl 600", "", "", true),
+        ("--ttl=600 key", "", "", true),
+    ] {
+        fs::write(&input_path, input).unwrap();
+        let output = cluster.assert_success(cli.command(&format!("put {arguments}")).stdin(fs::File::open(&input_path).unwrap()));
+
+        assert_eq!(text(&output.stdout).starts_with("expires in"), expires, "{arguments}");
+        assert_eq!(text(&output.stderr).contains("does not expire"), !expires, "{arguments}");
+        assert_eq!(cli.run("get key --value-only"), stored, "{arguments}");
+    }
+}
+
+#[test]
 fn interrupted_backups_leave_no_files() {
     let cluster = single_node();
     let (cli, spool) = (cluster.cli(), cluster.dir().join("spool"));
