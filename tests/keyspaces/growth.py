@@ -19,9 +19,9 @@ from deployment import Deployment, parse_arguments, wait_for
 from residency import contains, patterns
 from transfers import ACCOUNT_COUNT, OPENING_BALANCE, account_key, check_balances, marker
 
-REGIONS = {f"n{number + 1}": ["ireland", "frankfurt", "virginia"][number // 3] for number in range(9)}
-# The nodes that may hold each route.
-ROUTE_NODES = {"eu": list(REGIONS)[:6], "us": list(REGIONS)[6:], "world": list(REGIONS)}
+REGIONS = {f"n{number + 1}": "ireland" if number < 6 else "virginia" for number in range(9)}
+# The nodes that must share each route. `world` may live anywhere, but it begins in Ireland, and a move for balance must not slow it down.
+ROUTE_NODES = {"eu": list(REGIONS)[:6], "us": list(REGIONS)[6:], "world": list(REGIONS)[:6]}
 SETTLING_SECONDS_MAX = 900
 
 
@@ -34,8 +34,7 @@ def main():
             bank.add_route("world", "")
             bank.start_clients(arguments.clients)
             bank.wait_for_progress()
-            for region in ("frankfurt", "virginia"):
-                deployment.run(f"region add {region}")
+            deployment.run("region add virginia")
             for name, region in list(REGIONS.items())[3:]:
                 node = deployment.add_node(name, region)
                 deployment.run(f"node add {name} {node.peer_url} --client-url http://{node.client} --region {region}", node="n1")
@@ -164,7 +163,7 @@ def read_routes(deployment):
 
 
 def wait_until_balanced(deployment, bank):
-    """Every node that may hold a route must get its share of the voters and of the leaders, rounded up or down."""
+    """Each of a route's nodes must get its share of the voters and of the leaders, rounded up or down, and no other node may get any."""
     routes, started_at = read_routes(deployment), time.monotonic()
     assert routes.keys() == ROUTE_NODES.keys(), routes
     is_balanced, printed_lines = False, []
