@@ -4,10 +4,12 @@
 //! which carries an equal part of the load. `keyspaces` then writes the shards into the node list, and asks the cluster's planner whether
 //! it would spread them in that way.
 
+mod combined_load;
 mod keyspaces;
 mod rates;
 mod sizing;
 mod suggestions;
 
+pub(crate) use combined_load::{check_combined_load, combined_load_warning};
 pub use keyspaces::SizedKeyspace;
 pub(crate) use sizing::{headroom_warning, overload_finding};

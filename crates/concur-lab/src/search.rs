@@ -4,7 +4,7 @@ use crate::baseline::Baseline;
 use crate::candidate_result::{CandidateResult, MODEL_ERROR, tie_margin_ms};
 use crate::comparison::Comparison;
 use crate::curve::{RUNS_PER_STRATEGY, contenders_within_budget};
-use crate::layout::overload_finding;
+use crate::layout::{check_combined_load, overload_finding};
 use crate::namespaces::{Assignment, assign_namespaces, check_feasible, has_own_workload, is_constrained, node_regions, restrict_to_nodes};
 use crate::parallel::Progress;
 use crate::placements::{PLACEMENTS_MAX, RankedCandidate, explain_infeasible, placement_count, rank_candidates};
@@ -249,9 +249,22 @@ impl<'s> Ranking<'s> {
     fn select(self, runner: &Runner<'_>, may_keep_baseline: bool) -> Result<Selection<'s>, SearchError> {
         let selection = self.clone().select_layout(runner, may_keep_baseline, false);
         match selection.as_ref().err().and_then(overload_finding) {
-            Some(_) => self.select_layout(runner, false, true),
+            Some(_) => self.select_with_divided_rate(runner),
             None => selection,
         }
+    }
+
+    /// Parts that overload a machine only together get keyspaces in a second attempt.
+    fn select_with_divided_rate(mut self, runner: &Runner<'_>) -> Result<Selection<'s>, SearchError> {
+        let selection = self.clone().select_layout(runner, false, true)?;
+        if selection.check_combined_load().is_ok() {
+            return Ok(selection);
+        }
+
+        self.space.shards_small_parts = true;
+        let selection = self.select_layout(runner, false, true)?;
+        selection.check_combined_load()?;
+        Ok(selection)
     }
 
     /// If the scenario's own workload `is_overload` for one namespace, the namespaces divide it, and keyspaces take their parts.
@@ -298,6 +311,11 @@ impl<'s> Ranking<'s> {
 }
 
 impl Selection<'_> {
+    fn check_combined_load(&self) -> Result<(), SearchError> {
+        let others = self.assignments.iter().map(|assignment| (&assignment.space, &assignment.result));
+        check_combined_load(&Vec::from_iter(others.chain([(&self.ranking.space, &self.results[0])])))
+    }
+
     /// A namespace with a jurisdiction cannot follow the default one, so a cluster may be cheaper if the default one moves there.
     fn share_nodes(self, runner: &Runner<'_>) -> Self {
         let space = &self.ranking.space;

@@ -73,6 +73,8 @@ pub struct SearchSpace<'s> {
     pub(crate) set_share: f64,
     /// The namespace's share of the scenario's rate, if that is too much for one namespace.
     pub(crate) rate_share: Option<f64>,
+    /// Whether smaller parts of a divided rate get keyspaces too, because together they would overload a machine.
+    pub(crate) shards_small_parts: bool,
     /// The [`correlated_zones`](Self::correlated_zones).
     pub(crate) zone_groups: Vec<Vec<usize>>,
     /// A candidate whose observers are given, and their regions.
@@ -151,6 +153,7 @@ impl<'s> SearchSpace<'s> {
             node_sets: 1,
             set_share: 1.0,
             rate_share: None,
+            shards_small_parts: false,
             zone_groups: Vec::new(),
             stated_observers: None,
             cluster_diameter: Duration::ZERO,

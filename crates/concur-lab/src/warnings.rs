@@ -4,17 +4,17 @@ use crate::candidate_result::CandidateResult;
 use crate::client_places::familiar_name;
 use crate::comparison::Comparison;
 use crate::curve::Metric;
-use crate::layout::headroom_warning;
-use crate::namespaces::{has_listed_regions, has_own_load};
+use crate::layout::{combined_load_warning, headroom_warning};
+use crate::namespaces::has_listed_regions;
 use crate::neighbours::{NEIGHBOURHOOD_KM, partition};
 use crate::placements::EITHER_REGION_ADVICE;
 use crate::placements::rank_candidates;
 use crate::result::Recommendation;
 use crate::search::keeps_regions;
-use crate::search_space::{DEFAULT_NAMESPACE, SearchSpace, needs_third_site};
-use crate::spread::{SATURATION_UTILISATION, spread_sentence, utilisation};
+use crate::search_space::{SearchSpace, needs_third_site};
+use crate::spread::spread_sentence;
 use crate::survival::unmet_survival_warning;
-use crate::text::{format_latency, format_latency_difference, format_percent, to_ms};
+use crate::text::{format_latency, format_latency_difference, to_ms};
 use crate::verdict::subjects::SUBJECT;
 use crate::verdict::table::stops_with_a_region;
 use concur::regions::{self, CloudRegion};
@@ -38,7 +38,7 @@ impl Comparison<'_> {
         }));
         all.extend(self.lower_tolerance_warning());
         all.extend(self.abroad_warning());
-        all.extend(self.combined_load_warning());
+        all.extend(combined_load_warning(&Vec::from_iter(self.namespace_results())));
         all
     }
 
@@ -70,29 +70,6 @@ impl Comparison<'_> {
         abroad.retain(|&region| self.is_unnamed(region) && space.country(region) != Some(country));
         let names = space.places.join_names(&abroad, "and");
         (!abroad.is_empty()).then(|| format!("All clients are in {country}, but data also lies in {names}. {}", domestic_advice(country)))
-    }
-
-    /// Each namespace is simulated by itself, so the sum of their loads in a region is checked here.
-    fn combined_load_warning(&self) -> Option<String> {
-        let is_loaded = |space: &SearchSpace<'_>| !space.is_idle() && (space.namespace == DEFAULT_NAMESPACE || has_own_load(space));
-        let shared_load = |region: usize| {
-            let is_here =
-                |space: &SearchSpace<'_>, result: &CandidateResult| space.member_regions(&result.ranked.candidate).contains(&region);
-            let groups = self.namespace_results().filter(|(space, result)| is_loaded(space) && is_here(space, result));
-            let (sharded, plain): (Vec<_>, Vec<_>) = groups.partition(|(space, _)| space.is_sharded());
-
-            // Each keyspace brings its own nodes, so only the busiest one counts.
-            let mut loads = Vec::from_iter(plain.into_iter().map(|(space, result)| utilisation(space, result)));
-            loads.extend(sharded.into_iter().map(|(space, result)| utilisation(space, result)).reduce(f64::max));
-            if loads.len() > 1 { loads.iter().sum() } else { 0.0 }
-        };
-        let total = self.node_regions().into_iter().map(shared_load).fold(0.0, f64::max);
-        (total > SATURATION_UTILISATION).then(|| {
-            format!(
-                "Together the namespaces need about {} of a simulated machine. The latencies are those of each one alone.",
-                format_percent(total)
-            )
-        })
     }
 }
 

@@ -14,6 +14,8 @@ use concur::{Api, Finding, NamespaceKind, NodeList, Order, Quorums, ValidationEr
 
 /// Below this utilisation of one machine, an overload has another cause.
 const MACHINE_UTILISATION_MIN: f64 = 0.5;
+/// A namespace below this utilisation fits on a node that a keyspace keeps busy.
+const SMALL_PART_UTILISATION: f64 = 1.0 - SATURATION_UTILISATION;
 
 /// The finding of a search in which no candidate sustains the workload.
 pub(crate) fn overload_finding(error: &SearchError) -> Option<&Finding> {
@@ -99,7 +101,8 @@ impl Runner<'_> {
 
         // A leader may serve every request of its shards, so this is the load of one set's busiest node.
         let utilisation = rate * machine_time_s(space, first.candidate.replicas.len(), reads);
-        if utilisation < MACHINE_UTILISATION_MIN {
+        let utilisation_min = if default_space.shards_small_parts { SMALL_PART_UTILISATION } else { MACHINE_UTILISATION_MIN };
+        if utilisation < utilisation_min {
             let reason = "the machines are not the limit, so a keyspace on more of them would not help";
             return Err(refuse(reason, "raise the `bandwidth` or `limits.pending_commands_max`, or allow other `strategies`"));
         }

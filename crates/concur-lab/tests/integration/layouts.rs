@@ -170,6 +170,31 @@ fn namespaces_with_their_own_clients_divide_the_rate() {
 }
 
 #[test]
+fn parts_that_overload_a_machine_only_together_get_keyspaces_or_are_refused() {
+    let scenario = |part_count: usize| {
+        let parts = Vec::from_iter((0..part_count).map(|number| format!("{{ name = 'part{number}', clients = {{ ohio = 1 }} }}")));
+        format!("clients = {{ ohio = 1 }}\n{RAFT}{BULKY}namespace = [{}]", parts.join(", "))
+    };
+    let whole = search(&scenario(0));
+    let divided = search(&scenario(4));
+    assert_eq!(Vec::from_iter(divided.keyspaces.iter().map(|keyspace| keyspace.rate)), [1125.0; 4]);
+    assert!(!divided.warnings.concat().contains("Together"), "{:?}", divided.warnings);
+
+    // No node gets more of the load than the busiest one does without the division.
+    let mut node_rates = BTreeMap::<String, f64>::new();
+    for keyspace in &divided.keyspaces {
+        for (node, share) in planned_shares(&divided, keyspace) {
+            *node_rates.entry(node).or_default() += share * keyspace.rate;
+        }
+    }
+    let rate_max = whole.keyspaces[0].rate * whole.keyspaces[0].busiest_share;
+    assert!(node_rates.values().all(|rate| *rate <= rate_max + 1e-6), "{node_rates:?} against {rate_max}");
+
+    let error = rejection(&scenario(6));
+    assert!(error.contains("together the namespaces need") && error.contains("share one keyspace"), "{error}");
+}
+
+#[test]
 fn rule_alone_adds_no_load_and_the_verdict_says_so() {
     let scenario = format!("system.node_list = true\nclients = {{ ireland = 1 }}\n{RAFT}{BULKY}");
     let alone = search(&scenario);
