@@ -43,17 +43,21 @@ fn ttl_flag_in_place_of_the_only_value_is_stored_as_released() {
     let (cli, input_path) = (cluster.cli(), cluster.dir().join("input"));
     for (arguments, input, stored, expires) in [
         ("key --ttl=600", "", "--ttl=600", false),
-        ("key --ttl=600", "piped", "piped", true),
+        ("key --ttl=600", "the next line of a loop", "--ttl=600", false),
+        ("default --ttl=600 --namespace default", "", "--ttl=600", false),
+        ("key --ttl=never --previous", "", "--ttl=never", false),
+        ("key --ttl", "", "--ttl", false),
         ("key given --ttl=600", "", "given", true),
-        ("key --ttl 600", "", "", true),
-        ("--ttl=600 key", "", "", true),
+        ("key --ttl 600", "piped", "piped", true),
+        ("--ttl=600 key", "first", "first", true),
     ] {
         fs::write(&input_path, input).unwrap();
         let output = cluster.assert_success(cli.command(&format!("put {arguments}")).stdin(fs::File::open(&input_path).unwrap()));
 
         assert_eq!(text(&output.stdout).starts_with("expires in"), expires, "{arguments}");
         assert_eq!(text(&output.stderr).contains("does not expire"), !expires, "{arguments}");
-        assert_eq!(cli.run("get key --value-only"), stored, "{arguments}");
+        let key = arguments.split(' ').find(|word| !word.starts_with('-')).unwrap();
+        assert_eq!(cli.run(&format!("get {key} --value-only")), stored, "{arguments}");
     }
 }
 

@@ -150,13 +150,18 @@ pub(crate) struct PutArgs {
 }
 
 impl PutArgs {
-    pub(crate) fn run(mut self) -> CliResult {
+    pub(crate) fn run(self) -> CliResult {
         let value = match &self.value {
             Some(value) => value.as_encoded_bytes().to_vec(),
-            None => self.read_value()?,
+            None => read_value(self.key.as_encoded_bytes())?,
         };
         if self.value.is_some() && looks_like_flag(&value) && !std::env::args_os().any(|argument| argument == "--") {
-            print_message(MessageKind::Warning, "the value looks like a flag that `put` does not have; write `--` before it if it is data");
+            let warning = if value.starts_with(b"--ttl") && self.ttl.is_none() {
+                "`--ttl` is stored as the value, and the key does not expire; for an expiry, write `--ttl DURATION` as two words"
+            } else {
+                "the value looks like a flag that `put` does not have; write `--` before it if it is data"
+            };
+            print_message(MessageKind::Warning, warning);
         }
 
         block_on(async {
@@ -193,47 +198,23 @@ impl PutArgs {
         }
         self.output.print(&json!({ "seconds": ttl_s }), |_| format!("expires in {}\n", pluralise(ttl_s as usize, "second")))
     }
-
-    /// Reads the value from standard input. `put KEY=VALUE` is a likely mistake, but scripts may use such keys.
-    ///
-    /// Releases without `--ttl` stored the last word of `put KEY --ttl=5`. So does this one, unless standard input supplies a value.
-    fn read_value(&mut self) -> CliResult<Vec<u8>> {
-        const USAGE: &str = "`concur put KEY VALUE` takes the value as a separate argument";
-        let key = self.key.as_encoded_bytes();
-        let mut words_after_key = std::env::args_os().rev().take_while(|word| *word != self.key).map(OsString::into_encoded_bytes);
-        let ttl_word = words_after_key.find(|word| word.starts_with(b"--ttl="));
-
-        let value = match (std::io::stdin().is_terminal(), &ttl_word) {
-            (true, Some(_)) => Vec::new(),
-            (true, None) => {
-                print_message(MessageKind::Note, &format!("type the value of `{}`, then Ctrl-D; {USAGE}", escape_bytes(key)));
-                read_standard_input()?
-            }
-            (false, _) => read_standard_input()?,
-        };
-        if !value.is_empty() {
-            return Ok(value);
-        }
-
-        if let Some(word) = ttl_word {
-            let warning = format!("no other value was given, so `{}` is the value, and the key does not expire", escape_bytes(&word));
-            print_message(MessageKind::Warning, &format!("{warning}; for an expiry, write `concur put KEY VALUE --ttl DURATION`"));
-            self.ttl = None;
-            return Ok(word);
-        }
-        if key.contains(&b'=') {
-            print_message(MessageKind::Warning, &format!("the key `{}` gets an empty value; {USAGE}", escape_bytes(key)));
-        } else {
-            print_message(MessageKind::Warning, "standard input is empty, so the key gets an empty value; pass '' if you mean that");
-        }
-        Ok(value)
-    }
 }
 
-fn read_standard_input() -> CliResult<Vec<u8>> {
+/// Reads the value from standard input. `put KEY=VALUE` is a likely mistake, but scripts may use such keys.
+fn read_value(key: &[u8]) -> CliResult<Vec<u8>> {
+    const USAGE: &str = "`concur put KEY VALUE` takes the value as a separate argument";
+    if std::io::stdin().is_terminal() {
+        print_message(MessageKind::Note, &format!("type the value of `{}`, then Ctrl-D; {USAGE}", escape_bytes(key)));
+    }
+
     let mut value = Vec::new();
     let read_result = std::io::stdin().read_to_end(&mut value);
     read_result.map_err(|error| Failure::new(ExitStatus::InvalidInput, format!("cannot read the value from standard input: {error}")))?;
+    if value.is_empty() && key.contains(&b'=') {
+        print_message(MessageKind::Warning, &format!("the key `{}` gets an empty value; {USAGE}", escape_bytes(key)));
+    } else if value.is_empty() {
+        print_message(MessageKind::Warning, "standard input is empty, so the key gets an empty value; pass '' if you mean that");
+    }
     Ok(value)
 }
 

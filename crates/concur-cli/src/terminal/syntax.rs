@@ -64,6 +64,9 @@ pub(crate) fn parse_with(definition: &mut Command, mut arguments: Vec<OsString>)
     };
     let may_want_listing = (is_command("lock") || is_command("elect")) && !has_word("--");
     respell(root, &mut arguments);
+    if let Some(matches) = parse_put_without_ttl(root, &arguments) {
+        return Ok(matches);
+    }
     let matches = root.try_get_matches_from_mut(&arguments).map_err(|mut error| {
         if matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand) {
             return complete_help(&arguments).unwrap_or(error);
@@ -112,6 +115,17 @@ pub(crate) fn parse_with(definition: &mut Command, mut arguments: Vec<OsString>)
         return Err(keyspace_refusal(root, &arguments, &format!("{KEYSPACE_VARIABLE} is set, but this command does not take a keyspace")));
     }
     Ok(matches)
+}
+
+/// Releases without `put --ttl` stored the last word of `put KEY --ttl=5` as the value. A line that they accepted keeps that meaning.
+fn parse_put_without_ttl(root: &Command, arguments: &[OsString]) -> Option<ArgMatches> {
+    let has_ttl = arguments.iter().any(|word| word.as_encoded_bytes().starts_with(b"--ttl"));
+    if !has_ttl || find_command(root, arguments).0 != ["put"] {
+        return None;
+    }
+    // `PutArgs` needs the flag to exist, so it gets a name that no argument can contain.
+    let root = definition().mut_subcommand("put", |put| put.mut_arg("ttl", |ttl| ttl.long("\0")));
+    root.try_get_matches_from(arguments).ok()
 }
 
 /// The help that the arguments ask for, with its examples. Only now are they added, so that other commands start no later.
