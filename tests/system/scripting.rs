@@ -40,7 +40,8 @@ fn commands_are_filters() {
 #[test]
 fn ttl_flag_in_place_of_the_only_value_is_stored_as_released() {
     let cluster = single_node();
-    let (cli, input_path) = (cluster.cli(), cluster.dir().join("input"));
+    let cli = cluster.cli();
+    let input_path = cluster.dir().join("input");
     for (arguments, input, stored, expires) in [
         ("key --ttl=600", "", "--ttl=600", false),
         ("key --ttl=600", "the next line of a loop", "--ttl=600", false),
