@@ -32,7 +32,7 @@ pub(crate) fn check_combined_load(choices: &[Choice<'_, '_>]) -> Result<(), Sear
     Err(refusal(
         &format!("together the namespaces need {} of a simulated machine", format_percent(total)),
         "the lab adds nodes only for keyspaces, and each of these namespaces is too small for its own, or cannot have shards",
-        "let them share one keyspace by removing their own `clients`, or split them over several clusters",
+        "split them over several clusters, or remove the `clients` of those without a residency rule, so that they share one keyspace",
     ))
 }
 
