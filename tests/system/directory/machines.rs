@@ -74,8 +74,7 @@ fn namespace_without_a_quorum_does_not_block_the_rebuilding_of_others() {
     fleet.cluster.wait_for("the directory to learn of the new disk", || (state_of("single") == "lost").then_some(()));
     assert_eq!(["broken", "filed", "orders"].map(state_of), ["unavailable", "unavailable", "ready"]);
     fleet.command("status").assert_fails_with(5, &["namespace broken has no quorum: n1 has lost its disk", data_loss]);
-    let read_error = || text(&fleet.command("get key -n single --timeout 1s").output().unwrap().stderr);
-    fleet.cluster.wait_for("a read to report the loss", || read_error().contains(data_loss).then_some(()));
+    fleet.cli().retry_until("get key -n single --timeout 1s", |output| text(&output.stderr).contains(data_loss));
     assert!(fleet.run("namespace remove single").contains("disks that left the cluster without a scrub: n1"));
     // Now n0 and n1 are the quorum, and n0 still lists the old disk in `broken`.
     fleet.cluster.kill(2);
