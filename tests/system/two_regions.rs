@@ -9,8 +9,12 @@ const WEST: [usize; 2] = [2, 3];
 #[test]
 fn namespace_survives_each_region_in_turn() {
     let regions = ["tokyo", "tokyo", "osaka", "osaka", "seoul"];
-    let mut cluster =
-        cluster("two-regions", 5).with_start_mode(StartMode::NodeList).with_regions(&regions).with_args(&SHORT_TIMEOUTS).start_all();
+    let mut cluster = cluster("two-regions", 5)
+        .with_start_mode(StartMode::NodeList)
+        .with_regions(&regions)
+        .with_args(&SHORT_TIMEOUTS)
+        .with_args(&["--bcrypt-cost", "4"])
+        .start_all();
     cluster.cli().retry("namespace create orders --regions tokyo,osaka --survive either-region");
     cluster.cli().retry("put first value --namespace orders");
 
@@ -42,6 +46,15 @@ fn namespace_survives_each_region_in_turn() {
     assert!(!manifest.contains(r#""survive": "either-region""#), "{manifest}");
     cli.run("namespace restore orders --from saved --as copy");
     assert_eq!(cli.json("namespace describe copy")["survive"], "either-region");
+
+    // A tenant does not see the third site, so its status must not pass for a check of the protection.
+    cli.run("user add root:operator");
+    cli.run("user grant-role root root");
+    cli.run("auth enable");
+    cli.retry("user add root:tenant --namespace orders --user root:operator");
+    cli.run("user grant-role root root --namespace orders --user root:operator");
+    cli.run("auth enable --namespace orders --user root:operator");
+    cli.retry_until("status --namespace orders --user root:tenant", |output| text(&output.stderr).contains("only an operator's"));
 }
 
 fn wait_until_protected(cluster: &Cluster) {

@@ -17,6 +17,7 @@ use crate::directory::{ClusterView, NodeView};
 use crate::legacy::status::{list_members, poll_members};
 use concur_core::MemberState;
 use concur_directory::health::{self, ReportedFinding, assess_health};
+use concur_directory::{Placement, Survival};
 use concur_proto::concur::admin::v1::admin_client::AdminClient;
 use concur_proto::concur::admin::v1::problem::Kind as ProblemKind;
 use concur_proto::concur::admin::v1::{self as admin_pb, NamespaceHealth, NamespaceStatus, NodeHealth};
@@ -130,6 +131,10 @@ impl Admin {
         let mut status = ClusterStatus { nodes, health, directory };
         if status.health.nodes.is_empty() {
             status.assess_members();
+            let placement = status.directory.as_ref().and_then(|view| view.namespace(name)).map(|namespace| &namespace.spec.placement);
+            if matches!(placement, Some(Placement::Planned { survive: Survival::EitherRegion, .. })) {
+                connector.warn(&format!("only an operator's `concur status` checks whether {name} would survive the loss of a region now"));
+            }
         } else {
             status.complete_health(Vec::new());
         }

@@ -38,7 +38,14 @@ pub fn assess_health(status: &mut StatusResponse, directory: Option<&ClusterView
     // These findings need the whole directory, and not only its view. A client therefore keeps those of the node.
     let mut restores = std::mem::take(&mut status.findings);
     let mut unmet_needs = Vec::from_iter(restores.extract_if(.., |finding| finding.known_cause().is_some_and(Cause::is_unmet_need)));
-    restores.retain(|finding| matches!(finding.known_cause(), Some(Cause::RestoreIncomplete | Cause::ErasuresUnknown)));
+    if let Some(directory) = directory {
+        placement::add_unknown_protections(&mut unmet_needs, &restores, directory);
+    }
+    restores.retain(|finding| match finding.known_cause() {
+        Some(Cause::RestoreIncomplete | Cause::ErasuresUnknown) => true,
+        Some(Cause::RegionLost) => directory.is_none(),
+        _ => false,
+    });
 
     let known_namespaces = std::mem::take(&mut status.namespaces);
     let assessed = namespaces::assess(&status.nodes, known_namespaces, directory, status.strict_access());

@@ -140,6 +140,39 @@ fn lost_region_is_one_finding_that_needs_no_recovery() {
 }
 
 #[test]
+fn warning_that_a_lost_region_replaced_returns_with_the_reports_of_that_region() {
+    let (mut model, id) = start();
+    let [east, west] = requests(&model, id);
+    assert!(ask(&mut model, id, &east));
+    report_change(&mut model, id, &Change::Rebuild { id: west.pair[0].id });
+    let mut completed = status(&mut model, &WEST);
+    assert_finding(&completed, "region_lost", "it serves from east");
+
+    // The region returns while a client collects the reports that the assessing node lacked.
+    completed.nodes = status(&mut model, &[]).nodes;
+    let mut without_listing = completed.clone();
+    assess_health(&mut completed, Some(&model.view()));
+    assess_health(&mut without_listing, None);
+
+    assert_finding(&completed, "tie_break_unready", "did not reach all its voters");
+    assert_finding(&without_listing, "region_lost", "it serves from east");
+}
+
+#[test]
+fn copy_of_the_directory_that_no_quorum_confirmed_proves_no_protection() {
+    let (mut model, _) = start();
+    let mut status = status(&mut model, &[]);
+    let mut view = model.view();
+    assess_health(&mut status, Some(&view));
+    assert_eq!(status.findings, []);
+
+    view.is_stale = true;
+    assess_health(&mut status, Some(&view));
+
+    assert_finding(&status, "tie_break_unready", "the directory's quorum did not answer");
+}
+
+#[test]
 fn pair_that_can_obtain_the_tie_break_is_not_recovered() {
     let (mut model, _) = start();
     model.availability.unreachable.extend(names(&WEST));
@@ -241,6 +274,17 @@ fn lost_region_whose_node_is_being_removed_needs_an_operator() {
     let status = status(&mut model, &WEST);
     assert!(!reassures(&status));
     assert!(status.findings.iter().any(|finding| finding.cause == "move_blocked" && finding.message.contains("n2 is leaving")));
+}
+
+#[test]
+fn blocked_move_does_not_hide_that_a_region_is_needed() {
+    let (mut model, _) = start();
+    model.send(DirectoryRequest::remove_node("n2", true)).unwrap();
+
+    let status = status(&mut model, &["n4"]);
+
+    let has_cause = |cause: &str| status.findings.iter().any(|finding| finding.namespace == "orders" && finding.cause == cause);
+    assert!(has_cause("move_blocked") && has_cause("tie_break_unready"), "{:#?}", status.findings);
 }
 
 #[test]

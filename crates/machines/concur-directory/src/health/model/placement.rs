@@ -7,12 +7,17 @@ use super::region_loss::region_name;
 use super::reports::ReportedFinding;
 use crate::health::finding::{Cause, Finding, Remedy};
 use crate::placement::failure_domains::Tolerance;
-use crate::{Availability, Directory, FailureDomains, Lifecycle, Namespace, NodeState, Placement, ProtectionGap, Survival, UnmetNeeds};
+use crate::{
+    Availability, ClusterView, Directory, FailureDomains, Lifecycle, Namespace, NamespaceState, NodeState, Placement, ProtectionGap,
+    Survival, UnmetNeeds,
+};
 use concur_core::internal::pluralise;
 use concur_core::{Epoch, GroupId, Strategy};
 use concur_peers::{Configuration, GEOGRAPHY_LEVEL, Member, Role};
 use concur_proto::concur::admin::v1::{self as pb, NodeHealth, NodeStatus};
 use std::collections::{BTreeMap, BTreeSet};
+
+const WAIT_ADVICE: &str = "do not take a region down until this warning has ended";
 
 /// What a node knows of where the namespaces are, and of which nodes run.
 #[doc(hidden)]
@@ -140,7 +145,7 @@ impl PlacementSurvey<'_> {
         };
 
         let finding = Finding::new(Cause::TieBreakUnready, format!("the loss of a region could stop it now, because {reason}"));
-        Some(finding.with_advice(advice.unwrap_or("do not take a region down until this warning has ended")))
+        Some(finding.with_advice(advice.unwrap_or(WAIT_ADVICE)))
     }
 
     /// Why the directory or the primary namespace would stop with one of a namespace's regions, and the advice. Voters that are down
@@ -237,12 +242,49 @@ impl PlacementSurvey<'_> {
     }
 }
 
+/// Warns of each namespace that must survive either region, if the absence of a warning does not prove that it is protected.
+///
+/// A copy of the directory that no quorum has confirmed may lack a grant. An earlier assessment of the same status, whose findings are
+/// `earlier_findings`, may have [dropped](drop_consequences) the warning for a cause that further reports have since disproved.
+pub(super) fn add_unknown_protections(unmet_needs: &mut Vec<pb::Finding>, earlier_findings: &[pb::Finding], view: &ClusterView) {
+    let interrupted = namespaces_with(earlier_findings, is_interruption);
+    let serving = view.namespaces.iter().filter(|namespace| matches!(namespace.state, NamespaceState::Ready | NamespaceState::Moving));
+    for namespace in serving.filter(|namespace| namespace.spec.placement.survives_either_region()) {
+        let is_warning = |need: &pb::Finding| need.namespace == namespace.name && need.known_cause() == Some(Cause::TieBreakUnready);
+        if unmet_needs.iter().any(is_warning) {
+            continue;
+        }
+
+        let reason = if view.is_stale {
+            "the directory's quorum did not answer"
+        } else if interrupted.contains(&namespace.name) {
+            "the node that was asked did not reach all its voters"
+        } else {
+            continue;
+        };
+        let finding =
+            Finding::new(Cause::TieBreakUnready, format!("it is not known to survive the loss of a region now, because {reason}"));
+        unmet_needs.push(finding.with_advice(WAIT_ADVICE).in_namespace(&namespace.name).into());
+    }
+}
+
 /// Drops the unmet needs of the namespaces that have a finding with the same cause and a better remedy.
 pub(super) fn drop_consequences(unmet_needs: &mut Vec<pb::Finding>, findings: &[pb::Finding]) {
-    let explains = |cause: Cause| cause.is_outage() || matches!(cause, Cause::RegionLost | Cause::MoveBlocked);
-    let explanations = findings.iter().filter(|finding| finding.known_cause().is_some_and(explains));
-    let explained = BTreeSet::from_iter(explanations.map(|finding| &finding.namespace));
-    unmet_needs.retain(|finding| !explained.contains(&finding.namespace));
+    let interrupted = namespaces_with(findings, is_interruption);
+    let blocked = namespaces_with(findings, |cause| cause == Cause::MoveBlocked);
+    unmet_needs.retain(|need| {
+        // A blocked move does not tell whether a region may fail now.
+        let awaits_move = blocked.contains(&need.namespace) && need.known_cause() != Some(Cause::TieBreakUnready);
+        !awaits_move && !interrupted.contains(&need.namespace)
+    });
+}
+
+fn is_interruption(cause: Cause) -> bool {
+    cause.is_outage() || cause == Cause::RegionLost
+}
+
+fn namespaces_with(findings: &[pb::Finding], is_selected: fn(Cause) -> bool) -> BTreeSet<&String> {
+    findings.iter().filter(|finding| finding.known_cause().is_some_and(is_selected)).map(|finding| &finding.namespace).collect()
 }
 
 /// `order` starts a repair that waits for an operator, and `advice` applies if no move can help.
