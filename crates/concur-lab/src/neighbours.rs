@@ -26,6 +26,8 @@ const GAIN_MIN: (f64, f64) = (0.005, 0.03);
 /// The further share that a new region must gain for each ms of [remoteness](SearchSpace::remoteness_ms). A spare voter hardly affects the
 /// score, and could otherwise land on any continent.
 const GAIN_MIN_PER_MS: f64 = 0.005;
+/// The search also starts around this many of the places with the most clients.
+const CLIENT_STARTS_MAX: usize = 3;
 /// The share of `p99_max` that network delay should take at most, so that the simulated p99 meets it too.
 const P99_BUDGET_SHARE: f64 = 0.95;
 
@@ -108,6 +110,8 @@ struct LocalSearch<'a> {
     handicaps: Vec<f64>,
     /// For each region, all regions by their distance from it.
     clusters: Vec<Vec<usize>>,
+    /// The same for the places with the most clients.
+    client_clusters: Vec<Vec<usize>>,
 }
 
 impl<'a> LocalSearch<'a> {
@@ -126,7 +130,15 @@ impl<'a> LocalSearch<'a> {
             regions.sort_by_key(|&region| space.places.round_trips[centre][region]);
             regions
         };
-        Self { space, handicaps: (0..names.len()).map(handicap).collect(), clusters: space.regions.iter().map(cluster).collect() }
+        let mut clients = space.clients.clone();
+        clients.sort_by(|(_, a), (_, b)| b.total_cmp(a));
+
+        Self {
+            space,
+            handicaps: (0..names.len()).map(handicap).collect(),
+            clusters: space.regions.iter().map(cluster).collect(),
+            client_clusters: clients.iter().take(CLIENT_STARTS_MAX).map(|(place, _)| cluster(place)).collect(),
+        }
     }
 
     /// The places of the two allowed regions that are nearest to the clients.
@@ -146,10 +158,9 @@ impl<'a> LocalSearch<'a> {
 
         let mut optima = Vec::new();
         for template in distinct_templates(self.space) {
+            optima.extend(self.climb_from_compact_placements(&template));
             // Moving one voter at a time rarely leads from a compact placement to a dispersed one, whose regions come first.
-            for starts in [&self.clusters[..], std::slice::from_ref(&self.space.regions)] {
-                optima.extend(self.climb(&template, starts));
-            }
+            optima.extend(self.climb(&template, std::slice::from_ref(&self.space.regions)));
         }
         optima.sort_by(|(a, _), (b, _)| a.excess_ms.total_cmp(&b.excess_ms).then(a.score.total_cmp(&b.score)));
 
@@ -176,6 +187,12 @@ impl<'a> LocalSearch<'a> {
             }
         }
         useful_regions
+    }
+
+    /// The best compact placement may be a local optimum, while a worse one near many clients leads to a better result.
+    fn climb_from_compact_placements(&self, template: &Candidate) -> Option<(Rating, Candidate)> {
+        let starts = std::iter::once(&self.clusters[..]).chain(self.client_clusters.chunks(1));
+        starts.filter_map(|starts| self.climb(template, starts)).reduce(|best, other| if other.0 < best.0 { other } else { best })
     }
 
     /// Takes the best of `starts`, and moves a voter or the leadership for as long as that helps.

@@ -72,6 +72,13 @@ fn added_regions_stay_out_of_a_declared_jurisdiction() {
 }
 
 #[test]
+fn search_leaves_the_best_compact_placement_for_one_near_most_clients() {
+    let clients = "clients = { eu-south-1 = 6, me-central-1 = 3, me-west-1 = 2, ca-central-1 = 1 }";
+    let regions = best_regions(&format!("{clients}\ncandidates = {{ strategies = 'raft', replicas = 3 }}"));
+    assert!(regions.iter().any(|region| region == "eu-south-1"), "{regions:?}");
+}
+
+#[test]
 #[ignore = "cargo xtask full lab"]
 fn local_search_is_close_to_the_enumeration_of_a_provider() {
     let is_public = |id: &&str| !["cn-", "us-gov-", "eusc-"].iter().any(|prefix| id.starts_with(prefix));
