@@ -57,6 +57,23 @@ fn namespace_survives_each_region_in_turn() {
     cli.retry_until("status --namespace orders --user root:tenant", |output| text(&output.stderr).contains("only an operator's"));
 }
 
+#[test]
+fn status_of_a_keyspace_warns_that_its_third_site_is_down() {
+    let regions = ["tokyo", "tokyo", "osaka", "osaka", "seoul"];
+    let mut cluster =
+        cluster("two-region-shards", 5).with_start_mode(StartMode::NodeList).with_regions(&regions).with_args(&SHORT_TIMEOUTS).start_all();
+    cluster.cli().retry("keyspace create users");
+    cluster.cli().retry("keyspace add-route users jp/ --shards 2 --regions tokyo,osaka --survive either-region");
+    wait_until_protected(&cluster);
+
+    // No shard has a voter at the third site, so each looks healthy by itself.
+    cluster.kill(4);
+
+    let cli = cluster.cli_at(&EAST);
+    let output = cli.retry_until("status --keyspace users", |output| text(&output.stdout).contains("the third site is down"));
+    assert!(output.status.success() && text(&output.stdout).contains("likewise 1 other shard"), "{output:?}");
+}
+
 fn wait_until_protected(cluster: &Cluster) {
     cluster.cli().retry_until("status -o json", |output| {
         let report = text(&output.stdout);

@@ -92,7 +92,12 @@ impl Admin {
         // A report that names the directory shows that there is one, and that the user may list it.
         let is_directory = |namespace: &NamespaceStatus| namespace.name == concur_directory::DIRECTORY_NAME;
         let has_directory = health.as_ref().is_some_and(|health| health.namespaces.iter().any(is_directory));
-        let mut status = ClusterStatus { nodes: Vec::new(), health: health.unwrap_or_default(), directory: directory.and_then(Result::ok) };
+        let directory = directory.and_then(Result::ok);
+        let health = health.unwrap_or_else(|| {
+            let findings = directory.iter().flat_map(health::unchecked_protections).map(Into::into).collect();
+            admin_pb::StatusResponse { findings, ..Default::default() }
+        });
+        let mut status = ClusterStatus { nodes: Vec::new(), health, directory };
         for report in tasks {
             status.nodes.push(report.await.map_err(|error| Error::failed(error.to_string()))?);
         }
@@ -514,7 +519,7 @@ async fn fetch_health_at(connector: Connector, address: String) -> Option<admin_
     fetch_health(&connector.connect_to(&address).await.ok()?).await
 }
 
-/// `None` if the server lacks the call, or the user is not an operator.
+/// `None` if the server lacks the call, the user is not an operator, or the call fails.
 async fn fetch_health(connection: &Connection) -> Option<admin_pb::StatusResponse> {
     Some(connection.attempt(client!(AdminClient, connection).status(admin_pb::StatusRequest {})).await.ok()?.into_inner())
 }

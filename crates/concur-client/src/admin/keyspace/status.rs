@@ -4,6 +4,7 @@ use crate::admin::error::{Error, ErrorKind, Result};
 use crate::admin::handle::Admin;
 use crate::admin::keyspace::shard_messages::{fold_shard_messages, missing_shards, unknown_keyspace, unrouted_shards};
 use crate::directory::{ClusterView, KeyspaceView};
+use concur_directory::health::{Cause, ReportedFinding};
 use concur_proto::concur::admin::v1::{NamespaceHealth, Problem, ReplicaStatus, problem};
 use std::collections::BTreeMap;
 
@@ -45,6 +46,12 @@ impl Admin {
         for namespace in health.namespaces {
             if let Some(shard) = shards.get_mut(&namespace.name) {
                 (shard.health, shard.problems) = (namespace.health(), namespace.problems);
+            }
+        }
+        // A namespace's own problems omit what only the whole directory shows, such as the lack of a third site.
+        for finding in health.findings.iter().filter(|finding| finding.known_cause().is_some_and(Cause::is_unmet_need)) {
+            if let Some(shard) = shards.get_mut(&finding.namespace) {
+                shard.problems.push(Problem { message: finding.text(), ..Default::default() });
             }
         }
         for replica in health.nodes.into_iter().flat_map(|node| node.replicas) {

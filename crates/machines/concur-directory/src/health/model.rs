@@ -22,7 +22,7 @@ pub use keyspaces::{missing_shards, unrouted_shards};
 pub use legacy::classify_warnings;
 pub use namespaces::{open_cluster_warning, open_namespace_warning, stalled_move};
 pub use node_stop::{QuorumLoss, quorum_losses};
-pub use placement::PlacementSurvey;
+pub use placement::{PlacementSurvey, unchecked_protections};
 pub use reports::ReportedFinding;
 pub use restores::restore_findings;
 

@@ -3,7 +3,7 @@
 use crate::model::{Model, names};
 use crate::recovery::survey;
 use crate::tie_break::{ask, recover, report_change, requests, start};
-use concur_directory::health::{PlacementSurvey, ReportedFinding, assess_health};
+use concur_directory::health::{PlacementSurvey, ReportedFinding, assess_health, unchecked_protections};
 use concur_directory::recovery::{QuorumState, RecoveryPlan, plan_recovery};
 use concur_directory::{Command, DIRECTORY_NAME, DirectoryRequest, GEOGRAPHY_LEVEL, NamespaceUpdate, Placement, Survival};
 use concur_peers::Change;
@@ -170,6 +170,19 @@ fn copy_of_the_directory_that_no_quorum_confirmed_proves_no_protection() {
     assess_health(&mut status, Some(&view));
 
     assert_finding(&status, "tie_break_unready", "the directory's quorum did not answer");
+}
+
+#[test]
+fn status_that_no_node_assessed_proves_no_protection() {
+    let (mut model, _) = start();
+    let mut status = status(&mut model, &[]);
+    let view = model.view();
+    status.findings = unchecked_protections(&view).into_iter().map(Into::into).collect();
+
+    assess_health(&mut status, Some(&view));
+
+    assert_finding(&status, "tie_break_unready", "no node gave this user its assessment");
+    assert!(status.findings.iter().all(|finding| finding.namespace == "orders"), "{:#?}", status.findings);
 }
 
 #[test]

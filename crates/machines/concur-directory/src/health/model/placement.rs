@@ -248,24 +248,38 @@ impl PlacementSurvey<'_> {
 /// `earlier_findings`, may have [dropped](drop_consequences) the warning for a cause that further reports have since disproved.
 pub(super) fn add_unknown_protections(unmet_needs: &mut Vec<pb::Finding>, earlier_findings: &[pb::Finding], view: &ClusterView) {
     let interrupted = namespaces_with(earlier_findings, is_interruption);
-    let serving = view.namespaces.iter().filter(|namespace| matches!(namespace.state, NamespaceState::Ready | NamespaceState::Moving));
-    for namespace in serving.filter(|namespace| namespace.spec.placement.survives_either_region()) {
-        let is_warning = |need: &pb::Finding| need.namespace == namespace.name && need.known_cause() == Some(Cause::TieBreakUnready);
+    for name in two_region_namespaces(view) {
+        let is_warning = |need: &pb::Finding| need.namespace == *name && need.known_cause() == Some(Cause::TieBreakUnready);
         if unmet_needs.iter().any(is_warning) {
             continue;
         }
 
         let reason = if view.is_stale {
             "the directory's quorum did not answer"
-        } else if interrupted.contains(&namespace.name) {
+        } else if interrupted.contains(name) {
             "the node that was asked did not reach all its voters"
         } else {
             continue;
         };
-        let finding =
-            Finding::new(Cause::TieBreakUnready, format!("it is not known to survive the loss of a region now, because {reason}"));
-        unmet_needs.push(finding.with_advice(WAIT_ADVICE).in_namespace(&namespace.name).into());
+        unmet_needs.push(unknown_protection(name, reason).into());
     }
+}
+
+/// The warnings that take the place of a [`PlacementSurvey`] in a status that no node has assessed.
+#[doc(hidden)]
+pub fn unchecked_protections(view: &ClusterView) -> Vec<Finding> {
+    two_region_namespaces(view).map(|name| unknown_protection(name, "no node gave this user its assessment")).collect()
+}
+
+/// The names of the namespaces that serve and must survive the loss of either region.
+fn two_region_namespaces(view: &ClusterView) -> impl Iterator<Item = &String> {
+    let serving = view.namespaces.iter().filter(|namespace| matches!(namespace.state, NamespaceState::Ready | NamespaceState::Moving));
+    serving.filter(|namespace| namespace.spec.placement.survives_either_region()).map(|namespace| &namespace.name)
+}
+
+fn unknown_protection(namespace: &str, reason: &str) -> Finding {
+    let message = format!("it is not known to survive the loss of a region now, because {reason}");
+    Finding::new(Cause::TieBreakUnready, message).with_advice(WAIT_ADVICE).in_namespace(namespace)
 }
 
 /// Drops the unmet needs of the namespaces that have a finding with the same cause and a better remedy.
