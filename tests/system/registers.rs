@@ -95,7 +95,7 @@ impl Workload {
 /// Alternates between a new key and the writer's register, and moves to the next member after an error.
 async fn run_writer(writer: usize, mut clients: Vec<Client>, value_bytes: usize, history: SharedHistory) {
     let mut member = writer % clients.len();
-    for n in 1u64.. {
+    for n in 1..u64::MAX {
         let (key, value) = (unique_key(writer, n), Bytes::from(format!("{n:0value_bytes$}")));
         match clients[member].put(key.clone(), value.clone()).await {
             Ok(()) => history.borrow_mut().record_acknowledged(key, value),
@@ -112,7 +112,7 @@ async fn run_writer(writer: usize, mut clients: Vec<Client>, value_bytes: usize,
 
 /// Reads every register at every member in turn.
 async fn run_reader(reader: usize, mut clients: Vec<Client>, history: SharedHistory) {
-    for round in reader.. {
+    for round in reader..usize::MAX {
         let (member, register) = (round % clients.len(), (round / clients.len()) % WRITER_COUNT);
         let observed_before = history.borrow().highest_observed(register);
         if let Ok(value) = clients[member].read(register).await {

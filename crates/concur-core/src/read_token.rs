@@ -240,7 +240,7 @@ fn parse_hex(text: &str) -> Result<ReadToken, Malformed> {
         return Err(error);
     }
     let digit = |digit: u8| char::from(digit).to_digit(16).map(|digit| digit as u8);
-    let bytes: Option<Vec<u8>> = digits.chunks_exact(2).map(|pair| Some(digit(pair[0])? << 4 | digit(pair[1])?)).collect();
+    let bytes: Option<Vec<u8>> = digits.as_chunks().0.iter().map(|&[high, low]| Some(digit(high)? << 4 | digit(low)?)).collect();
     ReadToken::from_bytes(&bytes.ok_or(error)?.into())
 }
 

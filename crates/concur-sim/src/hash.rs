@@ -3,12 +3,12 @@
 /// A fast hash for fingerprints and chains. It is not suitable for hash tables.
 pub(crate) fn mix(hash: u64, bytes: &[u8]) -> u64 {
     let mut hash = hash ^ (bytes.len() as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    let mut chunks = bytes.chunks_exact(8);
-    for chunk in &mut chunks {
-        hash = mix_u64(hash, u64::from_le_bytes(chunk.try_into().expect("the chunk has eight bytes")));
+    let (chunks, rest) = bytes.as_chunks();
+    for chunk in chunks {
+        hash = mix_u64(hash, u64::from_le_bytes(*chunk));
     }
     let mut tail = [0; 8];
-    tail[..chunks.remainder().len()].copy_from_slice(chunks.remainder());
+    tail[..rest.len()].copy_from_slice(rest);
     mix_u64(hash, u64::from_le_bytes(tail))
 }
 

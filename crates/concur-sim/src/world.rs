@@ -78,7 +78,7 @@ impl<'a> World<'a> {
         };
         let mut world = Self::with_mode(run, schedule);
         for (machine, node) in world.nodes.iter_mut().enumerate() {
-            let id = Some(ReplicaId(machine as u8)).filter(|_| machine < schedule.replicas);
+            let id = (machine < schedule.replicas).then_some(ReplicaId(machine as u8));
             node.groups = world.run.groups.iter().map(|group| LocalGroup::new(id, group.membership.latest().clone())).collect();
         }
         world.coverage.extend(schedule.sizes.map(|_| CUSTOM_QUORUM_SIZES));

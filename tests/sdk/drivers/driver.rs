@@ -220,7 +220,7 @@ impl Application {
 
 impl Task {
     async fn count(self) {
-        for number in 0_u64.. {
+        for number in 0..u64::MAX {
             match self.store.put(format!("{}/counter", self.name), number.to_string()).await {
                 Ok(_) => self.record(|progress| progress.put_count += 1),
                 Err(_) => self.record(|progress| progress.put_error_count += 1),

@@ -40,7 +40,7 @@ impl Clients {
             let _context = runtime.enter();
             let (store, acknowledgements) = (open_store(cluster, member), acknowledgements.clone());
             runtime.spawn(async move {
-                for number in 0.. {
+                for number in 0..u64::MAX {
                     let (key, started_at) = (if has_hot_key { "hot".into() } else { format!("{client}/{number}") }, Instant::now());
                     if store.put(key.clone(), "value").await.is_ok() {
                         acknowledgements.lock().unwrap().push((member, key, started_at, started_at.elapsed()));

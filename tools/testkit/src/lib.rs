@@ -21,6 +21,9 @@ mod temp_dir;
 mod terminal;
 mod wait;
 
+// These dependencies only select features.
+use {byteorder as _, concur_directory as _, either as _, toml_edit as _};
+
 pub use cluster::{CERTIFICATES, Cli, Cluster, ROOT_PASSWORD, Server, StartMode};
 pub use command::{CommandExt, assert_fails_with, clean_command, client_command, text};
 pub use network::Network;

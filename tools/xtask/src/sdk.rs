@@ -7,7 +7,7 @@ use anyhow::{Context, Result};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-const GO_MINOR_MIN: u32 = 26;
+const GO_MINOR_MIN: u32 = 27;
 const PYTHON_TESTS: &str = "sdk/python/tests";
 /// Pins the versions of all Python tools. The gate installs only some of them.
 const REQUIREMENTS: &str = "sdk/python/tests/requirements.txt";

@@ -1,30 +1,29 @@
 //! The part `targets`: type-checks the workspace for the other supported platforms with the oldest supported Rust, and builds
 //! the library without default features.
 
-use crate::shell::{CommandExt, command_line, path_with, read_file, repository_root, target_path};
-use crate::tools;
+use crate::shell::{CommandExt, command_line, read_file, repository_root, target_path};
 use anyhow::{Context, Result};
-use std::path::Path;
 
+const RUST_VERSION: &str = env!("CARGO_PKG_RUST_VERSION");
 const TARGETS: [&str; 2] = ["aarch64-unknown-linux-gnu", "aarch64-apple-darwin"];
 
 pub(crate) fn check() -> Result<()> {
-    let version = env!("CARGO_PKG_RUST_VERSION");
-    let libraries = TARGETS.map(|triple| format!("rust-std-{triple}={version}")).join(" ");
-    let cargo = tools::conda_program(&format!("rust-{version}"), &format!("rust={version} {libraries}"), "cargo")?;
+    let mut install = command_line(&format!("rustup toolchain install {RUST_VERSION} --profile minimal --no-self-update"));
+    install.args(["--target", &TARGETS.join(",")]).run().with_context(|| format!("cannot install Rust {RUST_VERSION} with rustup"))?;
     for triple in TARGETS {
-        check_target(&cargo, triple)?;
+        check_target(triple)?;
     }
     command_line("cargo run --locked -q --package concur --no-default-features --example embedded_store").run()
 }
 
-fn check_target(cargo: &Path, triple: &str) -> Result<()> {
-    let mut check = command_line(&format!("cargo check --locked -q --workspace --all-targets --keep-going --target {triple}"));
+fn check_target(triple: &str) -> Result<()> {
+    let mut check = command_line(&format!("rustup run {RUST_VERSION} cargo check --locked -q --workspace --all-targets --keep-going"));
+    check.args(["--target", triple]);
     // Overriding a `links` key skips its build script. Nothing is linked, so no C cross-compiler is needed.
     for library in ["mimalloc".to_owned(), ring_library()?] {
         check.args(["--config", &format!("target.{triple}.{library}.rustc-link-lib=[]")]);
     }
-    check.env("CARGO_TARGET_DIR", target_path("targets")).env("PATH", path_with(cargo)?).env("RUSTFLAGS", "-D warnings").run()?;
+    check.env("CARGO_TARGET_DIR", target_path("targets")).env("RUSTFLAGS", "-D warnings").run()?;
     println!("checked {triple}");
     Ok(())
 }

@@ -5,7 +5,7 @@ use anyhow::{Context, Result, ensure};
 use std::path::{Path, PathBuf};
 
 const CARGO_FUZZ_VERSION: &str = "0.13.2";
-const RUFF_VERSION: &str = "0.17.8";
+const RUFF_VERSION: &str = "0.17.9";
 const MYPY_VERSION: &str = "2.5.0";
 const BIOME_VERSION: &str = "2.4.10";
 const HELM_VERSION: &str = "4.2";

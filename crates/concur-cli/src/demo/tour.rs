@@ -150,7 +150,7 @@ impl<'n> Tour<'n> {
             let acknowledged_writes = acknowledged_writes.clone();
             tokio::task::spawn_local(async move {
                 let mut node_index = first_node % clients.len();
-                for sequence_number in 0u64.. {
+                for sequence_number in 0..u64::MAX {
                     let (key, value) =
                         (format!("{KEY_PREFIX}{writer_index}/{sequence_number:08}"), format!("{writer_index}-{sequence_number}"));
                     match clients[node_index].put(&key, &value).await {

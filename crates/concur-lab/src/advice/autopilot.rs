@@ -125,7 +125,7 @@ mod tests {
         let observe = |(minute, &(epoch, leader, advised, measured_ms)): (u64, &(u64, &str, &str, f64))| {
             let regions = &[ClientLatency { requests_per_second: 10.0, measured_ms, ..ClientLatency::default() }];
             let observation = Observation { epoch, leader, advised_leader: Some(advised).filter(|name| !name.is_empty()), regions };
-            let observation = Some(observation).filter(|_| leader != "?");
+            let observation = (leader != "?").then_some(observation);
             Some((minute, policy.observe(Duration::from_secs(60 * minute), Duration::from_secs(600), observation)?))
         };
         (0..).zip(windows).filter_map(observe).collect()

@@ -91,7 +91,7 @@ impl<'a, M: Mode<'a>> Cluster<'a, M> {
         let checkpoint_position = log.oldest_retaining_group().map_or(log.written_position(), |(_, at)| at).0;
         let mut process = Process::new(log, self.nodes[node_index].groups.len(), self.now, self.nodes[node_index].clock.read(self.now));
         let mut outputs = Vec::new();
-        for group in 0..self.nodes[node_index].groups.len() {
+        for (group, slot) in process.drivers.iter_mut().enumerate() {
             let mut out = Output::default();
             if let Some(trace) = &mut self.trace {
                 trace.active_node = Some(node_index);
@@ -102,7 +102,7 @@ impl<'a, M: Mode<'a>> Cluster<'a, M> {
             }
             match recovery {
                 Ok(None) => continue,
-                Ok(driver) => process.drivers[group] = driver,
+                Ok(driver) => *slot = driver,
                 Err(reason) => return self.handle_rejected_disk(node_index, &reason.to_string()),
             }
             outputs.push((group, out));

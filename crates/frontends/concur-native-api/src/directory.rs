@@ -143,7 +143,7 @@ impl NativeFrontend {
 
     /// Names a lost quorum that a recovery needs. The check of the caller would only time out.
     async fn find_recovery_obstacle(&self, request: &AdminRequest) -> Option<&'static str> {
-        let directory = Some(&self.shared.directory).filter(|_| matches!(request, AdminRequest::RecoverNamespace { .. }))?;
+        let directory = matches!(request, AdminRequest::RecoverNamespace { .. }).then_some(&self.shared.directory)?;
         // A protected cluster verifies the caller without a quorum, and must do that first.
         let is_protected = directory.local_copy().is_some_and(|copy| copy.operators.primary.is_enabled);
         if !is_protected && directory.lacks_quorum().await {

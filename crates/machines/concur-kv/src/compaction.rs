@@ -75,7 +75,7 @@ impl Store {
         let first_revision = self.first_revision();
         self.compacted_revision = revision;
         // An unfinished compaction resumes at the revision that it had reached.
-        self.compaction_cursor = Some((first_revision, 0)).filter(|_| first_revision <= revision);
+        self.compaction_cursor = (first_revision <= revision).then_some((first_revision, 0));
     }
 
     /// Processes up to `changes_max` changes at or below the compacted revision and removes the versions that they superseded. Log entries

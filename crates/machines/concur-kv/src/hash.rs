@@ -9,12 +9,11 @@ const MIX_CONSTANT_1: u64 = 0xd6e8_feb8_6659_fd93;
 /// Hashes bytes, sixteen at a time, by folded multiplication.
 pub(crate) fn hash(bytes: &[u8]) -> u64 {
     let mut state = MIX_CONSTANT_0;
-    let mut chunks = bytes.chunks_exact(16);
-    for chunk in &mut chunks {
+    let (chunks, rest) = bytes.as_chunks::<16>();
+    for chunk in chunks {
         let (low, high) = chunk.split_at(8);
         state = folded_multiply(read_word(low) ^ state, read_word(high) ^ MIX_CONSTANT_1);
     }
-    let rest = chunks.remainder();
     let (low, high) = rest.split_at(rest.len().min(8));
     folded_multiply(folded_multiply(read_word(low) ^ state, read_word(high) ^ MIX_CONSTANT_1) ^ bytes.len() as u64, MIX_CONSTANT_0)
 }

@@ -61,7 +61,7 @@ impl AutoCompaction {
         let target = match self.retention {
             Retention::Everything => None,
             Retention::Period { keep_ms } => self.period_target(now_ms, current_revision, keep_ms),
-            Retention::Revisions { keep } => Some(Revision(current_revision.0.saturating_sub(keep))).filter(|_| self.is_due(now_ms)),
+            Retention::Revisions { keep } => self.is_due(now_ms).then_some(Revision(current_revision.0.saturating_sub(keep))),
         }?;
         if target <= self.compacted_revision.max(Revision(0)) {
             return None;

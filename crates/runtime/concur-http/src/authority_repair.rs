@@ -244,7 +244,7 @@ fn find_invalid_authority(block: &[u8]) -> Option<(usize, usize, Vec<u8>)> {
         if !is_authority {
             reader.read_raw_string()?;
         } else if let Some(text) = reader.read_string()?.filter(|text| http::uri::Authority::try_from(&text[..]).is_err()) {
-            return Some((value_start, reader.offset, encode_filler(text.len()))).filter(|_| !text.is_empty());
+            return (!text.is_empty()).then(|| (value_start, reader.offset, encode_filler(text.len())));
         }
     }
     None

@@ -97,7 +97,7 @@ impl Surveyor {
         let busy_time = |runtime: &RuntimeHandle| runtime.metrics().worker_total_busy_duration(0);
         let (main_runtime, mut sampled_at) = (RuntimeHandle::current(), Instant::now());
         let mut threads = vec![(busy_time(&main_runtime), main_runtime)];
-        for sample_count in 1u64.. {
+        for sample_count in 1..u64::MAX {
             tokio::time::sleep(THREAD_SAMPLE_INTERVAL).await;
             let now = Instant::now();
             for group in self.directory.0.groups.all() {

@@ -14,7 +14,12 @@ use std::sync::{Arc, LazyLock};
 
 /// Returns *ring*'s provider with P-521 support added.
 pub(crate) fn provider() -> CryptoProvider {
-    CryptoProvider { signature_verification_algorithms: *ALGORITHMS, key_provider: &KeyLoader, ..ring::default_provider() }
+    CryptoProvider { signature_verification_algorithms: *ALGORITHMS, key_provider: &KeyLoader, ..ring_provider() }
+}
+
+#[expect(deprecated, reason = "ring has no post-quantum key exchange, but it builds far faster than aws-lc-rs")]
+fn ring_provider() -> CryptoProvider {
+    ring::default_provider()
 }
 
 type Algorithms = &'static [&'static dyn SignatureVerificationAlgorithm];
@@ -22,7 +27,7 @@ type Algorithms = &'static [&'static dyn SignatureVerificationAlgorithm];
 static ALGORITHMS: LazyLock<WebPkiSupportedAlgorithms> = LazyLock::new(|| {
     let concat =
         |ring_algorithms: Algorithms, extra_algorithms: Algorithms| -> Algorithms { [ring_algorithms, extra_algorithms].concat().leak() };
-    let ring_algorithms = ring::default_provider().signature_verification_algorithms;
+    let ring_algorithms = ring_provider().signature_verification_algorithms;
     // In TLS 1.2, these schemes specify only the hash, not the curve.
     let mapping = ring_algorithms.mapping.iter().map(|(scheme, algorithms)| match scheme {
         SignatureScheme::ECDSA_NISTP256_SHA256 => (*scheme, concat(algorithms, &P521_ALGORITHMS[..1])),

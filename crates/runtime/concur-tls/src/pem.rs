@@ -75,7 +75,7 @@ fn describe_label(label: &str) -> String {
 /// Decodes UTF-8, or UTF-16 with a byte-order mark.
 fn decode_text(bytes: &[u8]) -> Cow<'_, str> {
     let from_utf16 = |rest: &[u8], decode_unit: fn([u8; 2]) -> u16| {
-        let units: Vec<u16> = rest.chunks_exact(2).map(|pair| decode_unit([pair[0], pair[1]])).collect();
+        let units: Vec<u16> = rest.as_chunks().0.iter().copied().map(decode_unit).collect();
         Cow::Owned(String::from_utf16_lossy(&units))
     };
     match bytes {

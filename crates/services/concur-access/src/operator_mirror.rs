@@ -34,7 +34,7 @@ impl AccessControl {
             let inputs = self.namespaces.primary().and_then(|primary| {
                 let store: &StoreHandle = primary.service()?;
                 let is_leader = store.serving_state().identity()?.member == store.serving_state().leader();
-                Some((applied_version(store), self.namespaces.directory.local_copy()?.version)).filter(|_| is_leader)
+                is_leader.then_some((applied_version(store), self.namespaces.directory.local_copy()?.version))
             });
             if inputs.is_some()
                 && inputs != checked_inputs

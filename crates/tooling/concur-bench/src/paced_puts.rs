@@ -77,7 +77,7 @@ impl PacedPuts {
             endpoints.iter().cycle().take(CONNECTIONS_MAX).map(|endpoint| SharedConnection::new(endpoint.clone(), CALL_TIMEOUT)).collect();
         let (local_set, interval, start) = (LocalSet::new(), Duration::from_secs_f64(1.0 / rate), Instant::now());
         let send_loop = async {
-            for sequence_number in 0u64.. {
+            for sequence_number in 0..u64::MAX {
                 let due_at = start + interval.mul_f64(sequence_number as f64);
                 tokio::time::sleep_until(due_at.into()).await;
                 let (key, value) = make_entry(sequence_number);

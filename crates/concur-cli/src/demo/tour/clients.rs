@@ -47,7 +47,7 @@ impl Clients {
 
     async fn write(self: Rc<Self>, client_index: usize, home_node: usize, mut connections: Vec<Client>) {
         let (mut node_index, mut failed_at) = (home_node, Instant::now());
-        for sequence_number in 0u64.. {
+        for sequence_number in 0..u64::MAX {
             let (is_recorded, started_at) = (!self.has_stopped_recording.get(), Instant::now());
             if failed_at.elapsed() > FAILOVER_TIME {
                 node_index = home_node;

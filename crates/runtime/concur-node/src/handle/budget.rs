@@ -26,7 +26,7 @@ impl InFlightBudget {
 
     pub(super) fn reserve(&self, bytes: usize) -> Result<Reservation<'_>, Refused> {
         let add_bytes = |used_bytes: usize| used_bytes.checked_add(bytes).filter(|&total_bytes| total_bytes <= self.bytes_max);
-        self.used_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add_bytes).map_err(|_| Refused::Busy)?;
+        self.used_bytes.try_update(Ordering::Relaxed, Ordering::Relaxed, add_bytes).map_err(|_| Refused::Busy)?;
         Ok(Reservation { budget: self, bytes })
     }
 }

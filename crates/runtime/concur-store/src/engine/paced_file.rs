@@ -102,7 +102,7 @@ impl PacedFile {
     fn with_mode(file: File, is_read_only: bool) -> Result<Self, DatabaseError> {
         let logical_bytes = file.metadata()?.len();
         Ok(Self(Arc::new(SharedFile {
-            file: FileBackend::new(file.try_clone()?)?,
+            file: FileBackend::new(file.try_clone()?),
             buffer: Mutex::new(PageBuffer { pages: BTreeMap::new(), logical_bytes, file_bytes: logical_bytes }),
             write_lock: Mutex::new(file),
             is_urgent: AtomicBool::new(true),
@@ -237,14 +237,14 @@ impl PacedFile {
 }
 
 impl StorageBackend for PacedFile {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         Ok(lock(&self.0.buffer).logical_bytes)
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         let (buffer, end) = (lock(&self.0.buffer), offset.saturating_add(out.len() as u64));
         if end > buffer.logical_bytes || self.0.are_reads_disabled.load(Ordering::Relaxed) {
-            return Err(io::ErrorKind::UnexpectedEof.into());
+            return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
         }
         let buffered_pages: Vec<_> =
             buffer.pages.range(page_start(offset)..end).map(|(page_offset, page)| (*page_offset, page.clone())).collect();
@@ -261,7 +261,7 @@ impl StorageBackend for PacedFile {
         Ok(())
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         if len > self.len()? {
             lock(&self.0.buffer).logical_bytes = len;
             self.0.was_just_extended.store(true, Ordering::Relaxed);
@@ -270,7 +270,7 @@ impl StorageBackend for PacedFile {
         let _write_guard = lock(&self.0.write_lock);
         let is_shrinking = self.is_writable() && len < lock(&self.0.buffer).file_bytes;
         if is_shrinking && let Err(error) = self.0.file.set_len(len) {
-            self.mark_failed(error);
+            self.mark_failed(error.into());
         }
         let mut buffer = lock(&self.0.buffer);
         drop(buffer.pages.split_off(&len));
@@ -278,7 +278,7 @@ impl StorageBackend for PacedFile {
         Ok(())
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         // redb syncs right after extending the file, and readers wait for that, so skip it. A commit's syncs always follow a header write.
         if !self.0.was_just_extended.swap(false, Ordering::Relaxed) {
             self.flush();
@@ -286,7 +286,7 @@ impl StorageBackend for PacedFile {
         Ok(())
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         self.0.was_just_extended.store(false, Ordering::Relaxed);
         let (end, mut page_count) = (offset + data.len() as u64, 0);
         for page_offset in (page_start(offset)..end).step_by(PAGE_BYTES) {
@@ -309,7 +309,7 @@ impl StorageBackend for PacedFile {
         Ok(())
     }
 
-    fn close(&self) -> io::Result<()> {
+    fn close(&self) -> Result<(), BackendError> {
         self.flush();
         self.0.file.close()
     }

@@ -32,7 +32,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use concur_core::{EncodedEntries, GroupId};
-use redb::{CompactionError, Database, Durability, Error, ReadTransaction, WriteTransaction};
+use redb::{CompactionError, CompactionMode, Database, Durability, Error, ReadTransaction, WriteTransaction};
 
 use self::error::engine_error;
 use self::map_writer::MapLayout;
@@ -385,7 +385,7 @@ impl Engine for RedbEngine {
         self.verify()?;
         let mut database = self.shared.database_mut();
         let Some(database) = Arc::get_mut(&mut database) else { return Ok(false) };
-        match database.compact() {
+        match database.compact(CompactionMode::Balanced) {
             Ok(_) => self.stall_error().map_or(Ok(true), Err),
             Err(CompactionError::TransactionInProgress) => Ok(false),
             Err(source) => Err(engine_error("compact")(source)),

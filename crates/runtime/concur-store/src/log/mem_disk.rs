@@ -62,7 +62,7 @@ const BLOCK_SECTORS: usize = BLOCK_BYTES / SECTOR_BYTES;
 
 /// The bytes up to the last sector that is not all zeros.
 fn trim_zero_sectors(sectors: &[u8]) -> &[u8] {
-    let last = sectors.chunks_exact(SECTOR_BYTES).rposition(|sector| sector != ZERO_SECTOR);
+    let last = sectors.as_chunks::<SECTOR_BYTES>().0.iter().rposition(|sector| *sector != ZERO_SECTOR);
     &sectors[..last.map_or(0, |last| (last + 1) * SECTOR_BYTES)]
 }
 
@@ -405,7 +405,7 @@ impl Disk for MemDisk {
         if (start + buffer.len()) as u64 > segment.size_bytes {
             return Err(io::Error::from(ErrorKind::UnexpectedEof));
         }
-        for (block, buffer) in segment.durable_blocks[start / BLOCK_BYTES..].iter().zip(buffer.chunks_exact_mut(BLOCK_BYTES)) {
+        for (block, buffer) in segment.durable_blocks[start / BLOCK_BYTES..].iter().zip(buffer.as_chunks_mut::<BLOCK_BYTES>().0) {
             let (content, padding) = buffer.split_at_mut(block.len());
             content.copy_from_slice(block);
             padding.fill(0);

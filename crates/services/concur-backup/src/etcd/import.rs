@@ -342,7 +342,7 @@ fn index_keys<R: Read + Seek>(reader: &mut Reader<R>, summary: &mut Summary) -> 
         if kv.key.is_empty() {
             continue;
         }
-        let base_version = Some(position).filter(|_| position.0 <= compacted);
+        let base_version = (position.0 <= compacted).then_some(position);
         match summary.key_histories.get_mut(&kv.key[..]) {
             Some(history) => {
                 *history = KeyHistory { latest_version: position, is_live: !deleted, base_version: base_version.or(history.base_version) }

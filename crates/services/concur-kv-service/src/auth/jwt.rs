@@ -185,7 +185,7 @@ impl Jwt {
 
 fn parse_signing_key(algorithm: Algorithm, pem: &[u8]) -> Result<EncodingKey, String> {
     if algorithm.family() == AlgorithmFamily::Hmac {
-        return if pem.is_empty() { Err("the secret is empty".into()) } else { Ok(EncodingKey::from_secret(pem)) };
+        return EncodingKey::from_secret(pem).map_err(|_| "the secret is empty".into());
     }
     let key = concur_tls::private_key(pem).map_err(|reason| format!("the private key cannot be read: {reason}"))?;
     let der = key.secret_der();
@@ -234,7 +234,11 @@ mod tests {
         assert_eq!(accepted_by(&sign(tenant).await), [false, true, false]);
         assert_eq!(jwt.verify(&sign(PRIMARY).await, TokenScope { history: 1000, ..PRIMARY }), None);
         let etcd_claims = serde_json::json!({ "username": "root", "revision": 7 });
-        let etcd_token = jsonwebtoken::encode(&Header::new(Algorithm::HS256), &etcd_claims, &EncodingKey::from_secret(secret));
+        let etcd_token = jsonwebtoken::encode(
+            &Header::new(Algorithm::HS256),
+            &etcd_claims,
+            &EncodingKey::from_secret(secret).expect("the secret is not empty"),
+        );
         assert_eq!(accepted_by(&etcd_token.expect("the claims can be signed")), [true, false, false]);
     }
 
@@ -341,7 +345,8 @@ mod tests {
         let jwt = Jwt::new(Algorithm::HS256, None, Some(secret.to_vec()), hour).expect("the secret is valid");
         let sign_claims = |algorithm, claims: &str, secret: &[u8]| {
             let claims: serde_json::Value = serde_json::from_str(claims).expect("the claims are valid JSON");
-            jsonwebtoken::encode(&Header::new(algorithm), &claims, &EncodingKey::from_secret(secret)).expect("the claims can be signed")
+            jsonwebtoken::encode(&Header::new(algorithm), &claims, &EncodingKey::from_secret(secret).expect("the secret is not empty"))
+                .expect("the claims can be signed")
         };
         let (past_s, future_s) = (now_s() - 60, now_s() + 60);
         for (algorithm, claims, secret, expected_account) in [

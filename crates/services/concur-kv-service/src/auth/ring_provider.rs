@@ -37,7 +37,7 @@ pub(super) fn install() {
 /// Derives the verification key from a signing key.
 pub(super) fn derive_verifying_key(algorithm: Algorithm, key: &EncodingKey) -> Result<DecodingKey, String> {
     Ok(match PrivateKey::parse(algorithm, key)? {
-        PrivateKey::Secret(_) => DecodingKey::from_secret(key.as_bytes()),
+        PrivateKey::Secret(_) => DecodingKey::from_secret(key.as_bytes()).map_err(|error| error.to_string())?,
         PrivateKey::Rsa(pair, _) => DecodingKey::from_rsa_der(pair.public().as_ref()),
         PrivateKey::Ec(pair) => DecodingKey::from_ec_der(pair.public_key().as_ref()),
         PrivateKey::Ed(pair) => DecodingKey::from_ed_der(pair.public_key().as_ref()),

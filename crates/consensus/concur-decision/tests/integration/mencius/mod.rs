@@ -606,7 +606,7 @@ fn observer_does_not_participate() {
     let boot = Boot { records: vec![], mark: world::mark(0), first: None, fresh: true, boot: BootCount(1) };
     let mut protocol = Mencius::recover(boot, &mut cx).expect("an observer starts without records");
     world.submit(1, 1);
-    let messages: Vec<_> = world.in_flight.drain(..).collect();
+    let messages = std::mem::take(&mut world.in_flight);
     for (from, _, message) in messages {
         protocol.step(Input::Receive { from, message }, &mut cx);
     }

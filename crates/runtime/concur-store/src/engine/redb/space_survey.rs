@@ -6,7 +6,7 @@
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use redb::{Error, ReadTransaction};
+use redb::{Error, ReadTransaction, ReadableTable};
 
 use super::block::BlockHead;
 use super::tables::list_maps;
