@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Builds etcd, etcdutl and etcdctl at the version in go.mod into DIR, unless they are already there. Also builds etcdctl 3.5.0, whose requests differ
-# from those of all other versions. Needs Go 1.26 and the module proxy.
+# from those of all other versions. Needs Go 1.27 and the module proxy.
 set -euo pipefail
 [ $# = 1 ] || { echo "usage: $0 DIR" >&2; exit 64; }
 mkdir -p "$1"
