@@ -8,7 +8,6 @@ import subprocess
 import threading
 import time
 from collections.abc import Callable, Iterator
-from typing import TypeVar
 
 import concurdb
 from concurdb import Put, Range, Txn
@@ -17,14 +16,13 @@ from cluster import StartMode
 from drill_cluster import DrillCluster
 from testkit import encode, in_background, wait_for
 
-T = TypeVar("T")
 WRITE_INTERVAL_SECONDS = 1
 
 
 class Ledger:
     """The acknowledged writes of a store."""
 
-    def __init__(self, workload: "Workload", name: str, prefix: str = "", jurisdiction: str = "") -> None:
+    def __init__(self, workload: Workload, name: str, prefix: str = "", jurisdiction: str = "") -> None:
         self.workload, self.name, self.prefix, self.jurisdiction = workload, name, prefix, jurisdiction
         self.marker = f"marked-value-of-{jurisdiction or 'anywhere'}"
         # The revision of each key, or infinity if the reply lacked it.
@@ -226,10 +224,10 @@ class Workload:
                 self._attempt(lambda: write(self.next_key()))
             time.sleep(WRITE_INTERVAL_SECONDS)
 
-    def _retry(self, call: Callable[[], T]) -> T:
+    def _retry[T](self, call: Callable[[], T]) -> T:
         return wait_for("a client's call to succeed", lambda: self._attempt(call, logs_error=True), interval_seconds=1)[0]
 
-    def _attempt(self, call: Callable[[], T], logs_error: bool = False) -> list[T]:
+    def _attempt[T](self, call: Callable[[], T], logs_error: bool = False) -> list[T]:
         try:
             return [call()]
         except (concurdb.ConcurError, subprocess.CalledProcessError) as error:

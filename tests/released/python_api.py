@@ -11,5 +11,14 @@ import griffe
 extensions = griffe.load_extensions("griffe_public_redundant_aliases")
 released, current = (griffe.load("concurdb", search_paths=[f"{tree}/sdk/python/src"], extensions=extensions, resolve_aliases=True) for tree in sys.argv[1:])
 
-breaks = [breakage.explain() for breakage in griffe.find_breaking_changes(released, current)]
+
+def is_still_inherited(breakage):
+    """griffe compares only the direct bases, and does not know that type parameters imply `Generic`."""
+    if breakage.kind is not griffe.BreakageKind.CLASS_REMOVED_BASE:
+        return False
+    ancestors = {ancestor.path for ancestor in breakage.obj.mro()} | ({"typing.Generic"} if breakage.obj.type_parameters else set())
+    return all(base.canonical_path in ancestors for base in breakage.old_value)
+
+
+breaks = [breakage.explain() for breakage in griffe.find_breaking_changes(released, current) if not is_still_inherited(breakage)]
 sys.exit("\n".join(breaks) or None)

@@ -21,7 +21,7 @@ ACTIONS_BY_USER = {
 class ObjectStorage(contextlib.ExitStack):
     """Its `directory` also has age's identities eu.key and us.key, and their recipients eu.pub and us.pub."""
 
-    def __enter__(self) -> "ObjectStorage":
+    def __enter__(self) -> ObjectStorage:
         with contextlib.ExitStack() as resources:
             self.directory = Path(resources.enter_context(tempfile.TemporaryDirectory(prefix="concur-buckets-")))
             for name in ("eu", "us"):

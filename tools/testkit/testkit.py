@@ -17,9 +17,6 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future
 from pathlib import Path
-from typing import TypeVar
-
-T = TypeVar("T")
 
 CLONE_NEWNET = 0x40000000
 CLONE_NEWNS = 0x20000
@@ -78,7 +75,7 @@ def isolate_network() -> None:
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
 
 
-def wait_for(description: str, attempt: Callable[[], T | None], interval_seconds: float = 0.02) -> T:
+def wait_for[T](description: str, attempt: Callable[[], T | None], interval_seconds: float = 0.02) -> T:
     """Calls `attempt` until it returns a true value. Exits after the timeout."""
     deadline = time.monotonic() + TIMEOUT_SECONDS
     while not (value := attempt()):
@@ -88,7 +85,7 @@ def wait_for(description: str, attempt: Callable[[], T | None], interval_seconds
     return value
 
 
-def in_background(function: Callable[..., T], *arguments: object, **options: object) -> Future[T]:
+def in_background[T](function: Callable[..., T], *arguments: object, **options: object) -> Future[T]:
     """Unlike an executor's, this thread does not keep a failed run alive."""
     future: Future[T] = Future()
 
@@ -137,11 +134,11 @@ class Member:
         client_flags = ["--listen-client-urls", self.url(self.client), "--advertise-client-urls", self.url(self.advertised_client)]
         return [*client_flags, "--listen-peer-urls", self.url(self.peer)]
 
-    def etcd_flags(self, cluster: Sequence["Member"]) -> list[str]:
+    def etcd_flags(self, cluster: Sequence[Member]) -> list[str]:
         flags = ["--name", self.name, "--data-dir", self.data_dir, "--initial-cluster", initial_cluster(cluster)]
         return [*flags, *self.listener_flags(), "--initial-advertise-peer-urls", self.peer_url]
 
-    def start(self, command: Sequence[str], cluster: Sequence["Member"] = ()) -> None:
+    def start(self, command: Sequence[str], cluster: Sequence[Member] = ()) -> None:
         """Runs `command` with etcd's flags for this member. Without `cluster`, it is the only member."""
         self.spawn([*command, *self.etcd_flags(cluster or [self])])
 

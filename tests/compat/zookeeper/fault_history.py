@@ -28,7 +28,7 @@ class Write(NamedTuple):
     sequence: int
 
     @classmethod
-    def from_node(cls, path: str, czxid: int) -> "Write":
+    def from_node(cls, path: str, czxid: int) -> Write:
         return cls(czxid, path, *map(int, path.removeprefix(f"{LOG}/").split("-")))
 
 

@@ -4,9 +4,8 @@ import socket
 import struct
 from collections.abc import Callable, Sequence
 from enum import IntEnum
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
-T = TypeVar("T")
 Acl = tuple[int, str, str]
 
 OPEN_ACL: list[Acl] = [(31, "world", "anyone")]
@@ -148,7 +147,7 @@ class Decoder:
     def stat(self) -> Stat:
         return Stat(*self.unpack(">qqqqiiiqiiq"))
 
-    def vector(self, item: Callable[[], T]) -> list[T]:
+    def vector[T](self, item: Callable[[], T]) -> list[T]:
         return [item() for _ in range(self.integer())]
 
     def body(self, op: int) -> tuple[Any, ...]:

@@ -5,7 +5,7 @@ import inspect
 import math
 import ssl
 from collections.abc import Callable, Coroutine, Mapping, Sequence
-from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, cast
+from typing import Any, Concatenate, Self, cast
 
 from .._error import ConcurError
 from . import cache as _cache
@@ -25,10 +25,6 @@ from .messages import Data, Duration, KeyValue, Txn
 from .profile import Profile
 from .runtime import ThreadRuntime, run_blocking
 
-P = ParamSpec("P")
-T = TypeVar("T")
-W = TypeVar("W")
-
 
 def connect(
     endpoints: str | Sequence[str] | Profile = "127.0.0.1:2379",
@@ -40,7 +36,7 @@ def connect(
     endpoints_only: bool = False,
     region: str | None = None,
     lazy: bool = False,
-) -> "Cluster":
+) -> Cluster:
     """Returns a cluster's client, which connects at its first call.
 
     Args:
@@ -57,13 +53,13 @@ def connect(
     return Cluster(_cluster.Cluster(ThreadRuntime(), endpoints, user, password, tls, timeout, endpoints_only, region, lazy))
 
 
-def run(stores: Sequence["Store"], function: Callable[..., T]) -> T:
+def run[T](stores: Sequence[Store], function: Callable[..., T]) -> T:
     if not isinstance(stores, Sequence) or not all(isinstance(store, Store) for store in stores):
         raise TypeError("`stores` must be a list of Store objects; with asyncio, use `concurdb.aio.run`")
     return _run_function(functools.partial(_transaction.run, [store._inner for store in stores]), function, Transaction)
 
 
-def transact(parts: Mapping["Store", Txn], *, home: "Store | None" = None) -> _transaction.TransactionResult:
+def transact(parts: Mapping[Store, Txn], *, home: Store | None = None) -> _transaction.TransactionResult:
     if not isinstance(parts, Mapping) or not all(isinstance(store, Store) for store in parts) or not isinstance(home, Store | None):
         raise TypeError("`parts` must map each Store to a Txn, and `home` must be one of those stores; with asyncio, use `concurdb.aio.transact`")
     inner_parts = {store._inner._create_alias(): part for store, part in parts.items()}
@@ -77,7 +73,7 @@ class _StopIterationCarrier(Exception):
     """A coroutine would turn the function's `StopIteration` into a `RuntimeError`."""
 
 
-def _run_function(run: Callable[[Any], Coroutine[Any, Any, Any]], function: Callable[..., T], wrap: Callable[[Any], object]) -> T:
+def _run_function[T](run: Callable[[Any], Coroutine[Any, Any, Any]], function: Callable[..., T], wrap: Callable[[Any], object]) -> T:
     async def call(*arguments: object) -> T:
         try:
             result = function(*map(wrap, arguments))
@@ -93,7 +89,7 @@ def _run_function(run: Callable[[Any], Coroutine[Any, Any, Any]], function: Call
         raise carrier.args[0] from None
 
 
-def _wrapping(method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]], wrap: Callable[[T], W]) -> Callable[Concatenate[Any, P], W]:
+def _wrapping[**P, T, W](method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]], wrap: Callable[[T], W]) -> Callable[Concatenate[Any, P], W]:
     @functools.wraps(method)
     def call(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> W:
         return wrap(run_blocking(method(self._inner, *args, **kwargs)))
@@ -101,7 +97,7 @@ def _wrapping(method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]], wra
     return call
 
 
-def _blocking(method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]) -> Callable[Concatenate[Any, P], T]:
+def _blocking[**P, T](method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]) -> Callable[Concatenate[Any, P], T]:
     return _wrapping(method, lambda result: result)
 
 
@@ -116,7 +112,7 @@ class _ContextManager:
         run_blocking(self._inner.__aexit__(*error))
 
 
-class Stream(_ContextManager, Generic[T]):
+class Stream[T](_ContextManager):
     """An iterator for one reader, which waits through outages. It ends when any thread closes it or its cluster."""
 
     def __init__(self, inner: _streams.Stream[T]) -> None:
@@ -278,10 +274,10 @@ class Store:
         """The namespace's id, which a recovery or a restore may change. A lazy client knows it only after the store's first call."""
         return self._inner.id
 
-    def run(self, function: Callable[[Transaction], T]) -> T:
+    def run[T](self, function: Callable[[Transaction], T]) -> T:
         return _run_function(self._inner.run, function, Transaction)
 
-    def lead(self, name: Data, value: Data, function: Callable[[Lock], T], *, ttl: Duration = 15, lock_delay: Duration = 0) -> T:
+    def lead[T](self, name: Data, value: Data, function: Callable[[Lock], T], *, ttl: Duration = 15, lock_delay: Duration = 0) -> T:
         return _run_function(functools.partial(self._inner.lead, name, value, ttl=ttl, lock_delay=lock_delay), function, Lock)
 
     run.__doc__, lead.__doc__ = _store.Store.run.__doc__, _store.Store.lead.__doc__
@@ -325,10 +321,10 @@ class Keyspace:
     def __init__(self, inner: _keyspace.Keyspace) -> None:
         self._inner, self.name = inner, inner.name
 
-    def run(self, function: Callable[[Transaction], T]) -> T:
+    def run[T](self, function: Callable[[Transaction], T]) -> T:
         return _run_function(self._inner.run, function, Transaction)
 
-    def lead(self, name: Data, value: Data, function: Callable[[Lock], T], *, ttl: Duration = 15, lock_delay: Duration = 0) -> T:
+    def lead[T](self, name: Data, value: Data, function: Callable[[Lock], T], *, ttl: Duration = 15, lock_delay: Duration = 0) -> T:
         return _run_function(functools.partial(self._inner.lead, name, value, ttl=ttl, lock_delay=lock_delay), function, Lock)
 
     run.__doc__, lead.__doc__ = _keyspace.Keyspace.run.__doc__, _keyspace.Keyspace.lead.__doc__

@@ -8,14 +8,11 @@ import enum
 import random
 from collections.abc import Generator, Iterable, Sequence
 from dataclasses import dataclass, field, replace
-from typing import TypeVar
 
 from .._error import ConcurError
 from .errors import Rejected
 from .messages import Range, Txn
 from .status import Code, Json
-
-T = TypeVar("T")
 
 _UNAVAILABLE_BACKOFF_MS = _RESERVATION_DELAY_MS = 100
 # A reservation lasts for two election timeouts.
@@ -72,7 +69,7 @@ class NewAttempt:
 
 # The calls of a list are parallel, and a number is a pause in milliseconds.
 Step = list[Call] | float | NewAttempt
-Steps = Generator[Step, None, T]
+type Steps[T] = Generator[Step, None, T]
 
 
 class Coordinator:

@@ -4,6 +4,8 @@ One background job keeps a `Registration` listed, and another keeps a `Discovery
 after each change, so they also work by polling, in a namespace that is ordered per key.
 """
 
+from __future__ import annotations
+
 import contextlib
 import math
 import os
@@ -33,7 +35,7 @@ class Registration:
     It ends with its `with` block, at `deregister`, or when its cluster is closed.
     """
 
-    def __init__(self, store: "Store", key: bytes, value: bytes, ttl: Duration) -> None:
+    def __init__(self, store: Store, key: bytes, value: bytes, ttl: Duration) -> None:
         self._store, self._key, self._value, self._ttl = store, key, value, ttl
         self._pid, self._stopped = os.getpid(), Signal(store._context.runtime)
         self._last_error: ConcurError | None = None
@@ -136,7 +138,7 @@ class Discovery(DiscoveryView):
     """A service's instances, which stay available through outages. A `with` block closes it."""
 
     @classmethod
-    async def _open(cls, store: "Store", name: str, stale_after: Duration) -> Self:
+    async def _open(cls, store: Store, name: str, stale_after: Duration) -> Self:
         stale_after = check_seconds("stale_after", stale_after)
         interval = max(stale_after / _READS_PER_STALE_TIME, RETRY_DELAY_SECONDS)
         reader = _InstanceReader(store, service_prefix(name), interval)
@@ -164,7 +166,7 @@ class Discovery(DiscoveryView):
 
 
 class _InstanceReader:
-    def __init__(self, store: "Store", prefix: bytes, interval: float) -> None:
+    def __init__(self, store: Store, prefix: bytes, interval: float) -> None:
         self._store, self._span, self._interval = store, select_span(None, None, prefix), interval
         self.copy = PrefixCopy(store._context)
 
@@ -192,7 +194,7 @@ class _InstanceReader:
 
 
 async def _wait_for_change(
-    store: "Store", span: Span, revision: int, seconds: float, is_wanted: Callable[[], bool]
+    store: Store, span: Span, revision: int, seconds: float, is_wanted: Callable[[], bool]
 ) -> None:
     """Returns after a change since `revision`, and also early. The caller reads again in either case."""
     deadline = now() + min(seconds, _RECHECK_SECONDS)

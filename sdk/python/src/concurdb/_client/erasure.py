@@ -6,7 +6,6 @@ import secrets
 import warnings
 from collections.abc import Callable, Mapping
 from datetime import UTC, datetime, timedelta
-from typing import TypeVar
 
 from .._error import ConcurError
 from .errors import OutcomeUnknown, Rejected
@@ -19,8 +18,6 @@ from .raw_fields import caller_level
 from .router import Context, Effect, Request
 from .runtime import now
 from .status import Code, Json, with_cause
-
-F = TypeVar("F", bound=Callable[..., object])
 
 _WITHIN_MAX = timedelta(days=366)
 _PARALLEL_SHARDS_MAX = 16
@@ -36,7 +33,7 @@ class _OmittedWithin(int):
     """The default of `within`. It equals 0, but differs from a 0 that the caller has chosen."""
 
 
-def detect_omitted_within(method: F) -> F:
+def detect_omitted_within[F: Callable[..., object]](method: F) -> F:
     """Replaces a method's default `within=0` with an equal value that `encode_options` recognises."""
     assert method.__kwdefaults__ and method.__kwdefaults__["within"] == 0
     method.__kwdefaults__["within"] = _OmittedWithin()

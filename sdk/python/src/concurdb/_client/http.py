@@ -35,7 +35,7 @@ class Address(NamedTuple):
     is_tls: bool
 
     @classmethod
-    def parse(cls, text: str, requires_tls: bool) -> "Address":
+    def parse(cls, text: str, requires_tls: bool) -> Address:
         with contextlib.suppress(ValueError):
             url = urlsplit(text if "://" in text else f"http://{text}")
             if url.scheme in ("http", "https") and url.hostname and url.username is None and url.path in ("", "/") and " " not in text:

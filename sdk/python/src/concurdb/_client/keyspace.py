@@ -6,7 +6,6 @@ from collections import defaultdict
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, replace
 from datetime import timedelta
-from typing import TypeVar
 
 from .._error import ConcurError
 from .discovery import Discovery, Registration
@@ -30,8 +29,6 @@ from .streams import Leader, Stream
 from .transaction import TransactionResult, transact, transact_parts
 from .txn_driver import PLAIN_OPERATIONS_MAX
 from .txn_function import Transaction, run_function
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -168,7 +165,7 @@ class Keyspace:
         query = Range(key, end, prefix=prefix, limit=check_page_keys(page_keys), reverse=reverse, keys_only=keys_only)
         return await self._read_first_page(query, level)
 
-    async def run(self, function: Callable[[Transaction], Awaitable[T]]) -> T:
+    async def run[T](self, function: Callable[[Transaction], Awaitable[T]]) -> T:
         """Runs a function as a serializable transaction, like `Store.run`. If it writes, each range that it reads must lie within one route."""
         return await run_function([self], function)
 
@@ -230,7 +227,7 @@ class Keyspace:
         shard = await self._select_shard(NamedKeys.of_lock(name))
         return await shard.campaign(name, value, ttl=ttl, lock_delay=lock_delay, wait=wait)
 
-    async def lead(self, name: Data, value: Data, function: Callable[[Lock], Awaitable[T]], *, ttl: Duration = 15, lock_delay: Duration = 0) -> T:
+    async def lead[T](self, name: Data, value: Data, function: Callable[[Lock], Awaitable[T]], *, ttl: Duration = 15, lock_delay: Duration = 0) -> T:
         """Calls a function whenever this client leads an election, like `Store.lead`."""
         shard = await outlast_outages(self._context, lambda: self._select_shard(NamedKeys.of_lock(name)))
         return await shard.lead(name, value, function, ttl=ttl, lock_delay=lock_delay)

@@ -7,7 +7,7 @@ nothing is resent, and no transaction commits, across a *break* between two hist
 import contextlib
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable
-from typing import Self, TypeVar
+from typing import Self
 
 from .._error import ConcurError
 from .errors import NamespaceReplaced, OutcomeUnknown, OwnWriteConflict, PermissionDenied, Rejected, Unauthenticated, Unavailable
@@ -17,7 +17,6 @@ from .participant import Participant
 from .read_tokens import TokenTracker
 from .router import Context
 
-T = TypeVar("T")
 # Receives the router of the history that has ended, or None at the first call.
 Locator = Callable[[MemberRouter | None], Awaitable[MemberRouter]]
 
@@ -99,7 +98,7 @@ def is_denial(error: BaseException) -> bool:
     return isinstance(error, Unauthenticated | PermissionDenied)
 
 
-async def outlast_outages(context: Context, call: Callable[[], Awaitable[T]]) -> T:
+async def outlast_outages[T](context: Context, call: Callable[[], Awaitable[T]]) -> T:
     """Repeats a call for as long as an outage fails it."""
     has_warned = False
     while True:
@@ -115,6 +114,6 @@ async def outlast_outages(context: Context, call: Callable[[], Awaitable[T]]) ->
         await context.sleep(RETRY_DELAY_SECONDS)
 
 
-async def start_job(context: Context, start: Callable[[], Awaitable[T]]) -> T:
+async def start_job[T](context: Context, start: Callable[[], Awaitable[T]]) -> T:
     """Starts a cache, a registration or a discovery, or opens their shard. A lazy client waits for the cluster."""
     return await (outlast_outages(context, start) if context.is_lazy else start())

@@ -115,7 +115,7 @@ class _Refresh:
 
 class MemberRouter(Router):
     @classmethod
-    async def open(cls, cluster: ClusterRouter, namespace: str) -> "MemberRouter":
+    async def open(cls, cluster: ClusterRouter, namespace: str) -> MemberRouter:
         return cls(cluster, namespace, await cluster.locate(check_namespace(namespace)))
 
     def __init__(self, cluster: ClusterRouter, namespace: str, location: Location, ancestor_ids: frozenset[int] = frozenset()) -> None:
@@ -131,7 +131,7 @@ class MemberRouter(Router):
         self._unconfirmable: set[Address] = set()
         self._set_members(location)
 
-    async def open_successor(self) -> "MemberRouter":
+    async def open_successor(self) -> MemberRouter:
         """Opens the history after this router's. It has the same id, names this one as a predecessor, or is a later restore."""
         with_same_id: Location | None = None
         restored: Location | None = None
@@ -167,7 +167,7 @@ class MemberRouter(Router):
             raise Unavailable(f"no reachable node has the latest recovery or restore of the namespace {self.namespace!r} yet")
         raise removal_error(f"the namespace {self.namespace!r} was removed, or replaced by an unrelated one; open it again")
 
-    def _continue_at(self, location: Location) -> "MemberRouter":
+    def _continue_at(self, location: Location) -> MemberRouter:
         followed_ids = self._ancestor_ids | {self.namespace_id}
         return MemberRouter(self._cluster, self.namespace, location, followed_ids - {location.namespace_id})
 

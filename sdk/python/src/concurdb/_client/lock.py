@@ -7,7 +7,7 @@ import os
 import sys
 import threading
 from collections.abc import Awaitable, Callable
-from typing import Literal, NamedTuple, Self, TypeVar
+from typing import Literal, NamedTuple, Self
 
 from .._error import ConcurError
 from .errors import Disconnected, LockBusy, LockLost, NamespaceReplaced, Rejected, Unavailable
@@ -20,7 +20,6 @@ from .router import Effect, Request
 from .runtime import SpawnError, now
 from .status import Code, Json
 
-T = TypeVar("T")
 LockState = Literal["held", "jeopardy", "lost"]
 
 _CHECK_WAIT_MS = 60_000
@@ -34,7 +33,7 @@ class FencingToken(NamedTuple):
     revision: int
 
     @classmethod
-    def parse(cls, text: str) -> "FencingToken":
+    def parse(cls, text: str) -> FencingToken:
         epoch, _, revision = text.partition(".")
         if not (epoch.isdecimal() and revision.isdecimal()):
             raise ValueError(f"the fencing token {text!r} must have the form EPOCH.REVISION")
@@ -196,7 +195,7 @@ async def acquire(lineage: Lineage, call: str, claim: Json, ttl: Duration, lock_
             raise LockBusy(f"the lock {claim['name']!r} was not granted within {wait} s")
 
 
-async def lead(lineage: Lineage, campaign: Callable[[], Awaitable[Lock]], function: Callable[[Lock], Awaitable[T]]) -> T:
+async def lead[T](lineage: Lineage, campaign: Callable[[], Awaitable[Lock]], function: Callable[[Lock], Awaitable[T]]) -> T:
     # The history of the last term, or else that of the first campaign.
     known = await outlast_outages(lineage.context, lineage.latest)
     # Only a lazy store's first history is set here. The report of a later break belongs to the program's own calls.

@@ -70,7 +70,7 @@ class TxnResult:
 
     succeeded: bool
     revision: int
-    results: "list[RangeResult | PutResult | DeleteResult | TxnResult]"
+    results: list[RangeResult | PutResult | DeleteResult | TxnResult]
 
     def __bool__(self) -> bool:
         return self.succeeded
@@ -165,7 +165,7 @@ class Compare:
     def lease(cls, key: Data, relation: Relation, lease: int) -> Self:
         return cls._create(key, relation, target="LEASE", lease=lease)
 
-    def _span(self) -> "Span":
+    def _span(self) -> Span:
         end = self.message.get("range_end") or self.message.get("rangeEnd", "")
         return Span(a2b_base64(self.message.get("key", "")), a2b_base64(end))
 
@@ -182,8 +182,8 @@ class Txn:
 
     FIELD: ClassVar = "txn"
     compare: Sequence[Compare] = ()
-    success: "Sequence[Operation]" = ()
-    failure: "Sequence[Operation]" = ()
+    success: Sequence[Operation] = ()
+    failure: Sequence[Operation] = ()
 
     def __post_init__(self) -> None:
         # Each is read several times, which would exhaust an iterator.
@@ -230,7 +230,7 @@ class Span(NamedTuple):
             return key == self.key
         return self.key <= key and (key < self.end or self.end == UNBOUNDED)
 
-    def overlaps(self, other: "Span") -> bool:
+    def overlaps(self, other: Span) -> bool:
         first_key = max(self.key, other.key)
         return self.contains(first_key) and other.contains(first_key)
 

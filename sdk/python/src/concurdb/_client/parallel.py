@@ -3,20 +3,16 @@
 import math
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable
-from typing import TypeVar
 
 from .._error import ConcurError
 from .errors import Closed
 from .router import Context
 from .runtime import Signal, SpawnError
 
-K = TypeVar("K")
-T = TypeVar("T")
-
 _CLOSE_CHECK_SECONDS = 0.5
 
 
-async def in_parallel(context: Context, call: Callable[[K], Awaitable[T]], keys: Iterable[K], width: float = math.inf) -> dict[K, T]:
+async def in_parallel[K, T](context: Context, call: Callable[[K], Awaitable[T]], keys: Iterable[K], width: float = math.inf) -> dict[K, T]:
     """Makes up to `width` calls at once, and starts none after an error. The caller takes part, so a single call needs no thread."""
     keys = list(keys)
     waiting, results, errors = deque(keys), dict[K, T](), list[Exception]()

@@ -127,7 +127,7 @@ class Participant:
             items += page
         return RangeResult(items, count, page.more, revision)
 
-    def is_same_namespace(self, other: "Participant") -> bool:
+    def is_same_namespace(self, other: Participant) -> bool:
         """A program may open a namespace twice. Two clusters may have the same names and ids."""
         if (self.name, self.id) != (other.name, other.id):
             return False

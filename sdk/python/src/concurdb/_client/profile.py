@@ -152,10 +152,7 @@ def _parse_toml(text: str) -> dict[str, Any]:
     except RecursionError:
         raise ValueError("its values are nested too deeply") from None
     except tomllib.TOMLDecodeError as error:
-        # Before Python 3.14, only the message has the position.
-        position = re.search(r"\(at line (\d+), column \d+\)$", str(error))
-        line = position[1] if position else text.count("\n") + 1
-        raise ValueError(f"line {line} is not valid TOML") from None
+        raise ValueError(f"line {error.lineno} is not valid TOML") from None
 
 
 def _parse_string(table: dict[str, Any], key: str) -> str | None:

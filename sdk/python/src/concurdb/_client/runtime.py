@@ -10,11 +10,9 @@ import select
 import threading
 import time
 from collections.abc import Callable, Coroutine
-from typing import Any, Generic, Protocol, TypeVar, cast
+from typing import Any, Protocol, cast
 
 from .semaphores import AsyncioSemaphore, ThreadSemaphore
-
-T = TypeVar("T")
 
 # Leases need a clock that runs during a suspend. On macOS, CLOCK_MONOTONIC does.
 _CLOCK = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
@@ -43,7 +41,7 @@ def is_exiting() -> bool:
     return not threading.main_thread().is_alive()
 
 
-class PerProcess(Generic[T]):
+class PerProcess[T]:
     """A value that a forked child creates anew. It compares process ids, because servers that fork in C may skip Python's fork hooks."""
 
     def __init__(self, create: Callable[[], T]) -> None:
@@ -64,7 +62,7 @@ class Semaphore(Protocol):
 class Signal:
     """A one-time event."""
 
-    def __init__(self, runtime: "Runtime") -> None:
+    def __init__(self, runtime: Runtime) -> None:
         self.is_set, self._semaphore = False, runtime.semaphore(0)
 
     def set(self) -> None:
@@ -93,7 +91,7 @@ class Runtime(Protocol):
         """Ends the background jobs of a closed client."""
 
 
-def run_blocking(coroutine: Coroutine[Any, Any, T]) -> T:
+def run_blocking[T](coroutine: Coroutine[Any, Any, T]) -> T:
     try:
         coroutine.send(None)
     except StopIteration as stop:

@@ -2,7 +2,7 @@
 
 import enum
 import json
-from typing import Any, TypeVar
+from typing import Any
 
 from .._error import ConcurError, Remedy
 from .errors import Compacted, NamespaceReplaced, NotFound, PermissionDenied, ReadOnly, Rejected, Unauthenticated
@@ -11,7 +11,6 @@ from .legacy import cause_of_text, is_etcd_text, is_lost_response, parse_cancel_
 from .runtime import TransportError
 
 Json = dict[str, Any]
-E = TypeVar("E", bound=ConcurError)
 
 
 class Code(enum.IntEnum):
@@ -75,7 +74,7 @@ class Failure(Exception):
         self.is_not_applied = is_not_applied or self.is_replaced or is_refusal
 
     @classmethod
-    def from_response(cls, status: int, response: Response) -> "Failure":
+    def from_response(cls, status: int, response: Response) -> Failure:
         try:
             body = parse_object(response.body)
             return cls.from_object(body if "code" in body else body["error"], response)
@@ -92,7 +91,7 @@ class Failure(Exception):
         return failure
 
     @classmethod
-    def from_object(cls, error: Json, response: Response) -> "Failure":
+    def from_object(cls, error: Json, response: Response) -> Failure:
         """A call's cause and remedy are in its headers, and a stream's in the error itself."""
         failure = cls(
             str(error["message"]),
@@ -124,7 +123,7 @@ class Failure(Exception):
         return with_cause(kind(message, self.code, self.reason), self)
 
 
-def with_cause(error: E, source: Failure | ConcurError) -> E:
+def with_cause[E: ConcurError](error: E, source: Failure | ConcurError) -> E:
     error.cause, error.remedy = source.cause or error.cause, source.remedy
     return error
 

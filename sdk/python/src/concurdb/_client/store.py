@@ -6,7 +6,6 @@ import math
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from datetime import timedelta
-from typing import TypeVar
 
 from .cache import Cache
 from .discovery import Discovery, Registration
@@ -53,8 +52,6 @@ from .status import Code, Json
 from .streams import Event, Leader, LeaderObserver, Stream, Watch, decode_leader
 from .tracked_part import check_ttl
 from .txn_function import Transaction, run_function
-
-T = TypeVar("T")
 
 
 class Store:
@@ -169,7 +166,7 @@ class Store:
         async with self._lineage.call() as store:
             return await erase(self._context, {store: span}, options)
 
-    async def run(self, function: Callable[[Transaction], Awaitable[T]]) -> T:
+    async def run[T](self, function: Callable[[Transaction], Awaitable[T]]) -> T:
         """Runs a function as a serializable transaction, and returns its result. It may run several times, so it must have no other effects.
 
         Conflicts repeat it until the timeout, and then raise `Conflict`. It is never repeated after `OutcomeUnknown`.
@@ -284,7 +281,7 @@ class Store:
         """Waits to become an election's leader. Releasing the lock resigns."""
         return await self._acquire(name, "campaign", {"value": encode_data(value)}, ttl, lock_delay, wait)
 
-    async def lead(
+    async def lead[T](
         self, name: Data, value: Data, function: Callable[[Lock], Awaitable[T]], *, ttl: Duration = 15, lock_delay: Duration = 0
     ) -> T:
         """Calls a function whenever this client leads an election, and campaigns again after each loss.
@@ -329,7 +326,7 @@ class Store:
                 return await acquire(self._lineage, call, {"name": encode_name(name), **claim}, ttl, lock_delay, wait)
 
     @contextlib.asynccontextmanager
-    async def _starting_job(self) -> AsyncIterator["Store"]:
+    async def _starting_job(self) -> AsyncIterator[Store]:
         """Provides the store of a background job. The program sees none of its later errors, so they must not count as the report of a break."""
         async with self._lineage.call():
             latest = await self._lineage.latest()
@@ -345,7 +342,7 @@ class Store:
             yield
 
     @classmethod
-    def _pin(cls, store: Participant) -> "Store":
+    def _pin(cls, store: Participant) -> Store:
         """Returns a store whose calls all belong to this history."""
         return cls(Lineage.pinned(store))
 
@@ -359,11 +356,11 @@ class Store:
     def _router(self) -> MemberRouter:
         return self._participant.router
 
-    async def _reopen(self) -> "Store":
+    async def _reopen(self) -> Store:
         """Opens the namespace that has this one's name now, even if it is no successor. A service needs none of its earlier data."""
         return Store(await MemberRouter.open(self._router._cluster, self.name))
 
-    def _create_alias(self) -> "Store":
+    def _create_alias(self) -> Store:
         """Returns another object for this store. A dict keeps a part for each alias, but only the last part for one object."""
         return copy.copy(self)
 

@@ -7,7 +7,7 @@ import math
 from binascii import a2b_base64
 from collections import deque
 from dataclasses import dataclass
-from typing import Generic, Self, TypeVar
+from typing import Self
 
 from .errors import Closed, Disconnected, Unavailable
 from .http import Connection
@@ -16,8 +16,6 @@ from .read_tokens import TokenTracker
 from .router import PROGRESS_REQUEST, REQUIRE_LEADER, Reply, Request, Router
 from .runtime import TransportError, TransportTimeout, now
 from .status import Failure, Json, parse_stream_line
-
-T = TypeVar("T")
 
 # A stream is probed after this much silence, and reopened after as much again.
 _SILENCE_SECONDS = 3.0
@@ -49,7 +47,7 @@ def decode_leader(message: Json) -> Leader | None:
     return Leader(a2b_base64(message.get("value", "")), int(message["lease"]), int(message.get("revision", 0))) if "lease" in message else None
 
 
-class Stream(abc.ABC, Generic[T]):
+class Stream[T](abc.ABC):
     """An iterator for one reader, which waits through outages. It ends when it or its cluster is closed. Cancelling a read loses nothing."""
 
     def __init__(self) -> None:
@@ -118,7 +116,7 @@ class Stream(abc.ABC, Generic[T]):
         """Returns an empty text while the stream is connected."""
 
 
-class _MemberStream(Stream[T]):
+class _MemberStream[T](Stream[T]):
     def __init__(self, router: Router) -> None:
         super().__init__()
         self._router, self._is_probed, self._silent_since = router, False, now()

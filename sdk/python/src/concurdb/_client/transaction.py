@@ -4,7 +4,6 @@ import contextlib
 import itertools
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import TypeVar
 
 from .coordinator import Coordinator, Outcome
 from .messages import Range, RangeResult, Txn
@@ -14,8 +13,6 @@ from .router import Context
 from .store import Store
 from .txn_driver import STORES_MAX, Driver, Part
 from .txn_function import run_function
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,7 +39,7 @@ class TransactionResult:
         return self.succeeded
 
 
-async def run(stores: Sequence[Store], function: Callable[..., Awaitable[T]]) -> T:
+async def run[T](stores: Sequence[Store], function: Callable[..., Awaitable[T]]) -> T:
     """Runs a function as one transaction on stores of one scope, like `Store.run`. The function takes one `Transaction` for each store."""
     if not isinstance(stores, Sequence) or not all(isinstance(store, Store) for store in stores):
         raise TypeError("`stores` must be a list of Store objects; use `concurdb.aio.run` only with the stores of `concurdb.aio`")
@@ -115,7 +112,7 @@ async def _collect_result(context: Context, parts: list[Part], coordinator: Coor
 
         queries, responses = [step for step in txn.success if isinstance(step, Range)], message.get("reads", [])
         if len(queries) == len(responses):
-            result.reads[store.name] = list(map(Range.decode, queries, responses))
+            result.reads[store.name] = list(map(Range.decode, queries, responses, strict=True))
         elif coordinator.is_snapshot:
             result.reads[store.name], unread[store] = [], queries
 

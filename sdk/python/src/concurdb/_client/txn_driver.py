@@ -90,7 +90,7 @@ class Driver:
             self._starts_in_queue = not self._has_local_turn
         return self._has_local_turn
 
-    async def commit(self, parts: Sequence[Part], home: Participant) -> "Commit":
+    async def commit(self, parts: Sequence[Part], home: Participant) -> Commit:
         for part in parts:
             check_nested_commit(part.store, part.txn)
             await self._check_support(part)

@@ -4,7 +4,7 @@ import contextlib
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
 from dataclasses import replace
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from .errors import OwnWriteConflict, Rejected
 from .function_run import FunctionRun, Source
@@ -16,7 +16,6 @@ from .status import Code
 from .tracked_part import Entry, check_ttl, is_private_lease
 from .txn_driver import OPERATIONS_MAX, Driver
 
-T = TypeVar("T")
 # Each visible key, with its store.
 _Found = dict[bytes, tuple[Participant, Entry]]
 
@@ -142,12 +141,12 @@ class Transaction:
         splits = await self._run.open(self._source, [Span(key, b"") for key in keys])
         return {key: store for key, [store] in zip(keys, splits, strict=True)}
 
-    def _begin_write(self, write: Callable[[], Awaitable[T]]) -> Coroutine[Any, Any, T]:
+    def _begin_write[T](self, write: Callable[[], Awaitable[T]]) -> Coroutine[Any, Any, T]:
         """Counts the write before it is awaited, so that a missing `await` cannot commit half of a transaction."""
         self._count_unfinished_writes(1)
         return self._finish_write(write)
 
-    async def _finish_write(self, write: Callable[[], Awaitable[T]]) -> T:
+    async def _finish_write[T](self, write: Callable[[], Awaitable[T]]) -> T:
         try:
             result = await write()
         except Rejected:
@@ -196,7 +195,7 @@ class Transaction:
         return len(found)
 
 
-async def run_function(sources: Sequence[Source], function: Callable[..., Awaitable[T]]) -> T:
+async def run_function[T](sources: Sequence[Source], function: Callable[..., Awaitable[T]]) -> T:
     async with Driver([source._context for source in sources], is_function=True) as driver:
         leased_store, had_overwritten_reads = None, False
         while True:
