@@ -25,7 +25,7 @@ def warn_of_text(fields: object) -> None:
 def _is_base64_of_text(value: str) -> bool:
     try:
         # As in Protobuf's JSON, the padding is optional, and either alphabet is valid.
-        text = base64.b64decode(value + "=" * (-len(value) % 4), altchars="-_", validate=True).decode()
+        text = base64.b64decode(value.replace("-", "+").replace("_", "/") + "=" * (-len(value) % 4), validate=True).decode()
     except ValueError:
         return False
     # A range's end may be a zero byte, and a value may have several lines.
