@@ -31,6 +31,8 @@ const (
 	keyCount          = 10
 	validationTimeout = 5 * time.Minute
 	historyTimeout    = time.Minute
+	// Writes that time out during one fault all overlap, and the search is exponential in their number. etcd's 200 ms leaves too many.
+	requestTimeout = 600 * time.Millisecond
 )
 
 func main() {
@@ -53,6 +55,9 @@ func run(ctx context.Context, endpoints []string) error {
 	if err != nil {
 		return err
 	}
+	if err := checkRevisionOrder(reports); err != nil {
+		return err
+	}
 	committed, err := readCommittedWrites(ctx, endpoints)
 	if err != nil {
 		return err
@@ -69,6 +74,7 @@ func run(ctx context.Context, endpoints []string) error {
 
 // recordTraffic runs clients that read and write, and a watch at each endpoint.
 func recordTraffic(ctx context.Context, logger *zap.Logger, endpoints []string) ([]report.ClientReport, error) {
+	traffic.RequestTimeout = requestTimeout
 	ids := identity.NewIDProvider()
 	start := time.Now()
 	clients := client.NewSet(ids, start)
