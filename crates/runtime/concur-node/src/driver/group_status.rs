@@ -245,10 +245,10 @@ impl<M: StateMachine> LocalReplica<M> {
         let is_cut_off = knows_leader && self.replica.is_asleep() && !self.has_quorum(nodes);
         let leader = leader.filter(|_| !self.has_lost_disk() && !is_cut_off);
         let warnings = self.warnings(&status);
-        for warning in warnings.iter().filter(|warning| !self.cached_status.warnings.contains(warning)) {
+        for warning in warnings.iter().filter(|warning| !is_among(warning, &self.cached_status.warnings)) {
             tracing::warn!(namespace = self.name, "{warning}");
         }
-        for warning in self.cached_status.warnings.iter().filter(|warning| !warnings.contains(warning)) {
+        for warning in self.cached_status.warnings.iter().filter(|warning| !is_among(warning, &warnings)) {
             tracing::info!(namespace = self.name, "resolved: {warning}");
         }
         self.cached_status.warnings = warnings;
@@ -315,4 +315,24 @@ fn acting_leader<M: StateMachine>(local: &LocalReplica<M>, nodes: &ConnectedNode
     // A learner reaches the voters through any one of them.
     let is_available = has_quorum || (role == MemberState::Observer && !reachable.is_empty());
     is_available.then(|| preferred_leader.or_else(|| candidates.iter().next()))?
+}
+
+/// Whether one of the warnings reports the same problem. The warning of slow local reads has measurements, which change while it lasts.
+fn is_among(warning: &Finding, warnings: &[Finding]) -> bool {
+    warnings.iter().any(|other| other == warning || (other.cause == warning.cause && warning.cause == Cause::LocalReadsSlow))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn new_measurement_continues_a_warning_but_another_fault_does_not() {
+        let slow_reads = |ms: u32| Finding::new(Cause::LocalReadsSlow, format!("strong reads take {ms} ms"));
+        let slow_member = |resource: &str| Finding::new(Cause::SlowMember, format!("the {resource} of n1 is slow"));
+        assert!(is_among(&slow_reads(4), &[slow_member("disk"), slow_reads(3)]));
+        assert!(!is_among(&slow_reads(4), &[slow_member("disk")]));
+        assert!(is_among(&slow_member("disk"), &[slow_member("disk")]));
+        assert!(!is_among(&slow_member("disk"), &[slow_member("network")]));
+    }
 }
