@@ -5,7 +5,7 @@ use super::protection::{ROOT, enable_auth};
 use concur_client::admin::{Admin, QuorumSetting, Reconfiguration};
 use concur_client::directory::{ClusterView, DirectoryError, DirectoryRequest, NamespaceUpdate};
 use concur_client::{Login, Options};
-use concur_testkit::{CommandExt, TIMEOUT, text};
+use concur_testkit::{CommandExt, TIMEOUT, text, wait_until};
 use std::process::Stdio;
 use std::time::Instant;
 
@@ -125,8 +125,11 @@ async fn operator_orders_quorums_and_tenant_sets_them_directly() {
 
     // Without its third voter, the namespace cannot commit an order that the directory accepts, so the outcome is unknown.
     fleet.retry(&format!("quorums set --prepare 2 --accept 3 -n orders {ROOT}"));
+    // An order needs a directory that knows the new epoch. Otherwise the command proposes the change directly, and reports no quorum.
+    let epoch = admin.configuration("orders").await.unwrap().epoch.0;
+    wait_until!(fleet.cluster, admin.list().await.unwrap().namespace("orders").unwrap().epoch == epoch);
     fleet.cluster.kill(2);
     let change = format!("quorums set --by majority -n orders --timeout 2s {ROOT}");
-    let output = fleet.cluster.cli_at(&[0]).retry_until(&change, |output| text(&output.stderr).contains("may still"));
+    let output = fleet.cluster.cli_at(&[0]).retry_until(&change, |output| text(&output.stderr).contains("may still take effect"));
     assert_eq!(output.status.code(), Some(2), "{output:?}");
 }
