@@ -48,9 +48,13 @@ const REMOVED_MAX: usize = 32;
 /// | 6 | provisional epochs; the gaps of restores; quorum reads under a leader, and direct votes; snapshot locks, turns and guards; moved shards; typed machines' callers, key orders and check of stored options; sleep; sparse ticks; strict access; engine format 3 |
 /// | 7 | preferred voters of the primary namespace; swaps of a voter and an observer; conditional requests to the directory; large parts and TTLs; erasures with a deadline; receipts in restore gaps |
 /// | 8 | zones and their regions; placement by geography; tie-breaks between two regions; local reads |
+/// | 9 | dates that one wrong clock cannot advance |
 ///
-/// Levels up to 7 are released, so their features are final. New replicated behaviour belongs to level 8.
-pub const FEATURE_LEVEL: u32 = 8;
+/// Levels up to 8 are released, so their features are final. New replicated behaviour belongs to level 9.
+pub const FEATURE_LEVEL: u32 = 9;
+
+/// The first feature level of release 0.2.0, whose commands replace those with an unsafe meaning.
+pub const SAFE_DEFAULTS_LEVEL: u32 = 9;
 
 /// The first feature level at which the directory records the regions of zones, and a namespace may ask to survive a zone.
 pub const GEOGRAPHY_LEVEL: u32 = 8;
