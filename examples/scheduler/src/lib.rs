@@ -61,7 +61,7 @@ impl Machine for Scheduler {
         maps.add_fields(self);
     }
 
-    fn apply(&mut self, command: Command, _: &Context) -> Option<Job> {
+    fn apply(&mut self, command: Command, context: &Context) -> Option<Job> {
         let job = match command {
             Command::Submit { task } => {
                 let id = self.last_id.get(&()).unwrap_or(0) + 1;
@@ -78,8 +78,11 @@ impl Machine for Scheduler {
                 Job { attempt: job.attempt + 1, claim: format!("{history}.{sequence}"), state: State::Running, ..job }
             }
             Command::Finish { id, claim } => {
-                let job = self.jobs.get(&id).filter(|job| job.state == State::Running && job.claim == claim)?;
                 self.timeouts.cancel(&id);
+                let Some(job) = self.jobs.get(&id).filter(|job| job.state == State::Running && job.claim == claim) else {
+                    // The timer may be another worker's, and the rejection restores it.
+                    return context.reject(None);
+                };
                 Job { state: State::Done, ..job }
             }
             Command::Expire { id } => {

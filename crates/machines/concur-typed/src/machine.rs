@@ -4,6 +4,7 @@ use crate::collections::Maps;
 use concur_core::Footprint;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use std::cell::Cell;
 
 /// The longest name of a caller.
 pub const CALLER_BYTES_MAX: usize = u8::MAX as usize;
@@ -39,9 +40,9 @@ pub const CALLER_BYTES_MAX: usize = u8::MAX as usize;
 ///         maps.add_fields(self);
 ///     }
 ///
-///     fn apply(&mut self, (seat, buyer): Self::Command, _: &Context) -> Self::Reply {
+///     fn apply(&mut self, (seat, buyer): Self::Command, context: &Context) -> Self::Reply {
 ///         if self.owners.contains_key(&seat) {
-///             return Err(format!("seat {seat} is sold"));
+///             return context.reject(Err(format!("seat {seat} is sold")));
 ///         }
 ///         self.owners.insert(seat, buyer);
 ///         Ok(())
@@ -80,7 +81,7 @@ pub trait Machine: Default + 'static {
 
     /// Applies a command. If it panics, its writes are undone and the command is [rejected](crate::Rejection::Panicked).
     ///
-    /// A reply is only data: one that is an `Err` keeps every write, timer, event and effect. Validate a command before you write.
+    /// To fail a command, return its reply through [`Context::reject`], which undoes its writes. Any other reply keeps them, even an `Err`.
     fn apply(&mut self, command: Self::Command, context: &Context) -> Self::Reply;
 
     /// Evaluates a query.
@@ -125,7 +126,7 @@ pub trait Machine: Default + 'static {
 }
 
 /// The inputs of a command that are equal on all members.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Context {
     /// The proposer's wall clock, in milliseconds since 1970. It may be earlier than the previous command's.
@@ -134,13 +135,26 @@ pub struct Context {
     /// The group's active version. A change to the effect of a released command must depend on it.
     pub version: u32,
     caller: CallerName,
+    is_rejected: Cell<bool>,
 }
 
 impl Context {
     pub(crate) fn new(time_ms: u64, version: u32, caller: &[u8]) -> Self {
         let mut bytes = [0; CALLER_BYTES_MAX];
         bytes[..caller.len()].copy_from_slice(caller);
-        Self { time_ms, version, caller: CallerName { length: caller.len(), bytes } }
+        Self { time_ms, version, caller: CallerName { length: caller.len(), bytes }, is_rejected: Cell::new(false) }
+    }
+
+    /// Rejects the command, and returns `reply` for [`Machine::apply`] to return. The client gets that reply, and every write, timer, event
+    /// and effect of the command is undone. If a timer or an effect has caused the command, it has still fired or been delivered.
+    #[must_use = "return this reply from `apply`"]
+    pub fn reject<Reply>(&self, reply: Reply) -> Reply {
+        self.is_rejected.set(true);
+        reply
+    }
+
+    pub(crate) fn is_rejected(&self) -> bool {
+        self.is_rejected.get()
     }
 
     /// The user who sent the command; an operator acts as `root`. It is `None` for a timer's command, for a command from a member's
@@ -150,7 +164,7 @@ impl Context {
     }
 }
 
-/// A name that is stored inline, so that a [`Context`] is `Copy`.
+/// A name that is stored inline, so that a [`Context`] needs no allocation.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct CallerName {
     length: usize,

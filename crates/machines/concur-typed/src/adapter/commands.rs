@@ -26,7 +26,7 @@ impl<M: Machine> Typed<M> {
         }
 
         self.versions.require(split_version(command)?.0)?;
-        let (reply, is_lossy) = self.write_atomically("apply", time_ms, |state| {
+        let (reply, is_lossy) = self.apply_atomically(&context, |state| {
             let reply = state.apply(decode_command::<M>(command)?, &context);
             Ok((encode_reply(&reply), has_lossy_option(&reply)))
         })?;
@@ -36,7 +36,7 @@ impl<M: Machine> Typed<M> {
 
     fn apply_outbox_command(&mut self, name: &str, step: &OutboxCommand, context: &Context) -> Result<Bytes, Rejection> {
         let versions = self.versions.clone();
-        self.write_atomically("apply", context.time_ms, |state| {
+        let reply = self.apply_atomically(context, |state| {
             let reply = with_collection(state, name, |collection| match collection {
                 // Until its first use, some member may lack the outbox, and reply that the command is malformed.
                 Collection::Outbox(outbox) if outbox.was_used() => Some(match step {
@@ -58,7 +58,16 @@ impl<M: Machine> Typed<M> {
                 });
             }
             Ok(reply)
-        })
+        })?;
+
+        // The rollback has also undone the completion, but the effect was delivered.
+        if let OutboxCommand::Complete(claim, Some(_)) = step
+            && context.is_rejected()
+        {
+            let context = Context::new(context.time_ms, context.version, b"");
+            return self.apply_outbox_command(name, &OutboxCommand::Complete(*claim, None), &context);
+        }
+        Ok(reply)
     }
 
     pub(super) fn answer(&self, query: &[u8]) -> Result<Bytes, Rejection> {

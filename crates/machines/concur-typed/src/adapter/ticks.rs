@@ -82,18 +82,22 @@ impl<M: Machine> Typed<M> {
         let (key, timer) = first.ok_or(Rejection::Malformed)?;
         let context = Context::new(timer.time_offset_ms.wrapping_add(self.environment.clock.now_ms), version, b"");
 
-        let result = self.write_atomically("apply", context.time_ms, |state| {
+        let result = self.apply_atomically(&context, |state| {
             with_timers(state, name, |timers| timers.remove(&key))?;
             let command = Some(decode_request(&timer.command.0)?).filter(|command| M::introduced_in(command) <= version);
             state.apply(command.ok_or(Rejection::Malformed)?, &context);
             Ok(())
         });
-        let Err(rejection) = result else { return Ok(()) };
+        if result.is_ok() && !context.is_rejected() {
+            return Ok(());
+        }
 
+        // The rollback has brought the timer back.
         self.write_atomically("maps", 0, |state| {
-            with_timers(state, name, |timers| match rejection {
-                Rejection::OutboxFull { .. } => timers.postpone(key.clone(), timer.clone()),
-                _ => timers.park(key.clone(), timer.clone(), version),
+            with_timers(state, name, |timers| match result {
+                Ok(()) => _ = timers.remove(&key),
+                Err(Rejection::OutboxFull { .. }) => timers.postpone(key.clone(), timer.clone()),
+                Err(_) => timers.park(key.clone(), timer.clone(), version),
             })
         })
     }

@@ -3,7 +3,7 @@
 use super::Typed;
 use crate::collections::{Collection, Maps, Overview};
 use crate::encoding::Rejection;
-use crate::machine::Machine;
+use crate::machine::{Context, Machine};
 use crate::map::Environment;
 use crate::stored_entries::StoredEntries;
 use bytes::Bytes;
@@ -19,14 +19,37 @@ impl<M: Machine> Typed<M> {
         time_ms: u64,
         write: impl FnOnce(&mut M) -> Result<T, Rejection>,
     ) -> Result<T, Rejection> {
+        self.transact(callback, time_ms, || false, write)
+    }
+
+    /// Runs a callback that applies a command, and undoes its writes if it fails or the machine [rejects](Context::reject) the command.
+    pub(super) fn apply_atomically<T>(
+        &mut self,
+        context: &Context,
+        write: impl FnOnce(&mut M) -> Result<T, Rejection>,
+    ) -> Result<T, Rejection> {
+        self.transact("apply", context.time_ms, || context.is_rejected(), write)
+    }
+
+    fn transact<T>(
+        &mut self,
+        callback: &'static str,
+        time_ms: u64,
+        is_rejected: impl Fn() -> bool,
+        write: impl FnOnce(&mut M) -> Result<T, Rejection>,
+    ) -> Result<T, Rejection> {
         let (state, environment) = (self.state.get_mut().get_mut(), Environment { time_ms, ..self.environment });
         let result = self.monitor.run(callback, || {
             for_each_collection(state, |_, mut collection| collection.set_environment(environment));
             let value = write(state)?;
-            check_limits(state).map(|()| value)
+            if !is_rejected() {
+                check_limits(state)?;
+            }
+            Ok(value)
         });
 
-        match self.monitor.run("maps", || Ok(finish(state, result.is_ok(), &self.names, &self.stored))) {
+        let commits = result.is_ok() && !is_rejected();
+        match self.monitor.run("maps", || Ok(finish(state, commits, &self.names, &self.stored))) {
             Ok(writes) => {
                 writes.into_iter().for_each(|(key, value)| self.stored.write(key, value));
                 self.refresh_overview();

@@ -15,6 +15,7 @@ enum Command {
     Limit(u64),
     PanicInFirstVersion,
     ReplaceEvents,
+    RejectAfter(Vec<Command>),
 }
 use Command::*;
 
@@ -55,6 +56,12 @@ impl Machine for Service {
                 self.mail.set_limit(limit);
             }
             ReplaceEvents => self.events = Events::default(),
+            RejectAfter(commands) => {
+                for command in commands {
+                    self.apply(command, context);
+                }
+                context.reject(())
+            }
             PanicInFirstVersion => {
                 self.events.push(99);
                 assert!(context.version > 1);
@@ -227,4 +234,39 @@ fn follow_ups_fill_an_outbox_to_twice_its_limit() {
     let claim = claim(&mut machine).unwrap();
     assert!(matches!(complete(&mut machine, claim, MailMany(5)), Err(Rejection::OutboxFull { .. })));
     assert_eq!(complete(&mut machine, claim, MailMany(4)), Ok(()));
+}
+
+#[test]
+fn rejected_command_changes_nothing_and_keeps_its_reply() {
+    let mut machine = service(&[Limit(2), Set(1, 0, Publish(1).into())]);
+    let image = Vec::from_iter(machine.image());
+
+    // The effects exceed the outbox's limit, which must not replace the reply.
+    let command = RejectAfter(vec![Cancel(1), Set(2, 0, Publish(2).into()), Publish(3), MailMany(3)]);
+    assert_eq!(machine.execute(&command, 0), Ok(()));
+    assert_eq!(Vec::from_iter(machine.image()), image);
+
+    machine.elapse(500);
+    assert_eq!(events(&machine, 0), Ok(vec![1]));
+    assert_eq!(claim(&mut machine), None);
+}
+
+#[test]
+fn timer_whose_command_is_rejected_has_fired() {
+    let mut machine = service(&[Set(1, 0, RejectAfter(vec![Publish(1)]).into()), Set(2, 0, Publish(2).into())]);
+    machine.elapse(500);
+
+    assert_eq!(events(&machine, 0), Ok(vec![2]));
+    assert_eq!(machine.overview().parked_timers, 0);
+    assert!(!machine.awaits_time());
+}
+
+#[test]
+fn effect_whose_follow_up_is_rejected_is_complete() {
+    let mut machine = service(&[Mail(1)]);
+    let first_claim = claim(&mut machine).unwrap();
+    assert_eq!(complete(&mut machine, first_claim, RejectAfter(vec![Publish(1)])), Ok(()));
+
+    assert_eq!(events(&machine, 0), Ok(vec![]));
+    assert_eq!(complete(&mut machine, first_claim, Publish(2)), Err(Rejection::ClaimLost));
 }
