@@ -74,6 +74,10 @@ impl StateMachine for Counters {
     fn digest(&self) -> u64 {
         self.sums.iter().fold(0, |hash, (&counter, sum)| hash.wrapping_mul(1_000_003) ^ sum << 8 ^ u64::from(counter))
     }
+
+    fn digest_version(&self) -> Option<u32> {
+        None
+    }
 }
 
 struct CountersKind(Option<Defect>);

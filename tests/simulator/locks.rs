@@ -75,6 +75,10 @@ impl StateMachine for LockStore {
     fn digest(&self) -> u64 {
         self.0.digest()
     }
+
+    fn digest_version(&self) -> Option<u32> {
+        None
+    }
 }
 
 #[derive(Default)]

@@ -93,6 +93,10 @@ impl StateMachine for Accounts {
     fn digest(&self) -> u64 {
         self.balances.iter().fold(0, |hash, (&account, balance)| Rng::new(hash ^ (balance << 8) ^ u64::from(account)).next_u64())
     }
+
+    fn digest_version(&self) -> Option<u32> {
+        None
+    }
 }
 
 fn check(defect: Defect, parameters: MachineCheck) -> Result<(), MachineFailure> {

@@ -165,6 +165,10 @@ impl StateMachine for Counter {
     fn digest(&self) -> u64 {
         self.0
     }
+
+    fn digest_version(&self) -> Option<u32> {
+        None
+    }
 }
 
 async fn print_state_machine_row(options: &Options) -> Result {

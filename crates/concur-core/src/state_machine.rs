@@ -180,14 +180,13 @@ pub trait StateMachine: 'static {
     /// A hash of the whole state. Two replicas with equal applied frontiers have equal digests.
     fn digest(&self) -> u64;
 
-    /// The version of [`digest`](Self::digest), if members should compare their digests to detect divergence. With the default, `None`, a
-    /// node never calls `digest`. Only equal versions are compared, so change the version whenever the same commands may give another digest.
+    /// The version of [`digest`](Self::digest), with which members compare their digests to detect divergence. Start with `Some(1)`. Only
+    /// equal versions are compared, so change the version whenever the same commands may give another digest. With `None`, a node never
+    /// calls `digest`, and a member that has diverged keeps serving.
     ///
     /// A member that differs from a majority stops serving. The digest must therefore depend only on the applied commands, and survive
     /// [`image`](Self::image) and [`load`](Self::load). It blocks the replica, so a machine with a large state should maintain it in `apply`.
-    fn digest_version(&self) -> Option<u32> {
-        None
-    }
+    fn digest_version(&self) -> Option<u32>;
 
     /// For the machine check: the size of the fields that a typed machine does not store. Other machines return `None`.
     #[doc(hidden)]
@@ -470,6 +469,10 @@ mod tests {
 
         fn digest(&self) -> u64 {
             0
+        }
+
+        fn digest_version(&self) -> Option<u32> {
+            None
         }
     }
 

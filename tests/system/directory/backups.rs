@@ -186,6 +186,10 @@ impl StateMachine for Journal {
     fn digest(&self) -> u64 {
         self.0.len() as u64
     }
+
+    fn digest_version(&self) -> Option<u32> {
+        None
+    }
 }
 
 #[tokio::test]

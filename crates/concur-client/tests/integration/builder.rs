@@ -59,6 +59,10 @@ impl StateMachine for Register {
     fn digest(&self) -> u64 {
         self.query(&[]).len() as u64
     }
+
+    fn digest_version(&self) -> Option<u32> {
+        None
+    }
 }
 
 fn system() -> System {

@@ -60,4 +60,8 @@ impl StateMachine for CountingStore {
     fn digest(&self) -> u64 {
         self.kv.digest()
     }
+
+    fn digest_version(&self) -> Option<u32> {
+        None
+    }
 }

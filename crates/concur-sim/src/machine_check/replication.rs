@@ -170,6 +170,10 @@ impl StateMachine for TicketMachine {
         self.inner.digest()
     }
 
+    fn digest_version(&self) -> Option<u32> {
+        None
+    }
+
     fn unlisted_field_bytes(&self) -> Option<usize> {
         self.inner.unlisted_field_bytes()
     }

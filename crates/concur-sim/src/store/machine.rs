@@ -126,4 +126,8 @@ impl StateMachine for CheckedStore {
     fn digest(&self) -> u64 {
         self.kv.digest().rotate_left(1) ^ StateMachine::digest(&self.kv)
     }
+
+    fn digest_version(&self) -> Option<u32> {
+        None
+    }
 }

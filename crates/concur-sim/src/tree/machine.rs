@@ -94,4 +94,8 @@ impl StateMachine for ObservedTree {
     fn digest(&self) -> u64 {
         self.tree.digest()
     }
+
+    fn digest_version(&self) -> Option<u32> {
+        None
+    }
 }

@@ -110,6 +110,10 @@ impl StateMachine for Sum {
     fn digest(&self) -> u64 {
         self.0
     }
+
+    fn digest_version(&self) -> Option<u32> {
+        None
+    }
 }
 
 #[test]
@@ -305,6 +309,10 @@ impl StateMachine for NameSet {
     }
     fn digest(&self) -> u64 {
         self.0.iter().flatten().fold(7, |hash, &byte| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3))
+    }
+
+    fn digest_version(&self) -> Option<u32> {
+        None
     }
 }
 

@@ -34,6 +34,10 @@ impl StateMachine for Counter {
     fn digest(&self) -> u64 {
         self.0
     }
+
+    fn digest_version(&self) -> Option<u32> {
+        None
+    }
 }
 
 fn start_replica(strategy: Strategy, out: &mut Output) -> Replica<Counter> {

@@ -89,6 +89,10 @@ impl StateMachine for Directory {
         self.image().fold(0, |digest: u64, (_, value)| digest.rotate_left(1) ^ fnv1a(&value[..]))
     }
 
+    fn digest_version(&self) -> Option<u32> {
+        None
+    }
+
     fn changes(&mut self) -> Vec<Change> {
         let blocks = self.audit.take_changed_blocks().into_iter().map(|(number, block)| (block_key(number), block));
         let dropped_voters =

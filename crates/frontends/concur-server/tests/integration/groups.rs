@@ -50,6 +50,10 @@ impl StateMachine for Counter {
     fn digest(&self) -> u64 {
         self.0
     }
+
+    fn digest_version(&self) -> Option<u32> {
+        None
+    }
 }
 
 fn decode_count(count: &[u8]) -> u64 {

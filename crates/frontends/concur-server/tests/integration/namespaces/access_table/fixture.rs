@@ -264,4 +264,8 @@ impl StateMachine for Stateless {
     fn digest(&self) -> u64 {
         0
     }
+
+    fn digest_version(&self) -> Option<u32> {
+        None
+    }
 }
