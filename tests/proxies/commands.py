@@ -52,7 +52,7 @@ DATA = f"""
     user add player:secret --keyspace players
     auth status {TENANT}
     compact {TENANT}
-    erase absent {TENANT}
+    erase absent --yes {TENANT}
     where {TENANT} => n3
     status {TENANT} => n4
 """
@@ -75,7 +75,7 @@ ADMINISTRATION = f"""
     get cart -n copy => pen
     namespace recover copy --ignore-quorum --yes
     namespace release copy --yes
-    namespace remove copy --force
+    namespace remove copy --yes --force
     keyspace create more
     keyspace add-route more '' --shards 2 --replicas 1
     keyspace copy players more --finish

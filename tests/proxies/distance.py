@@ -39,7 +39,7 @@ REPLICATED = """
     member remove n3 -n wide --wait
     namespace set wide --members n1,n2,n4
     namespace describe wide => n4
-    erase key -n wide
+    erase key --yes -n wide
     alarm disarm -n wide
     backup save backup
     namespace restore wide --from backup --yes

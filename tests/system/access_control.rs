@@ -84,7 +84,7 @@ fn restore_under_another_primary_namespace_leaves_root_in_charge() {
     for line in ["put k open", "user add root:operator", "user grant-role root root"] {
         new.cli().run(line);
     }
-    for line in ["namespace remove guarded", "auth enable", "auth enable --user root:operator"] {
+    for line in ["namespace remove guarded --yes", "auth enable", "auth enable --user root:operator"] {
         let output = new.cli().command(line).output().unwrap();
         assert!(!output.status.success() && concur_testkit::text(&output.stderr).contains("needs `root` of `guarded`"), "{output:?}");
     }

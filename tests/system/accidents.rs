@@ -50,33 +50,42 @@ async fn printed_command_undoes_a_deletion_but_no_later_write() {
     assert!(undo.assert_success().starts_with("restored 0;"));
     cli.command("undelete app/ --prefix --revision 9").assert_fails_with(3, &["did not delete"]);
 
+    for keys in ["app/5 --range-end app/50", "--all-keys"] {
+        let before = cli.run("get --all-keys");
+        undo_command(&cluster, &format!("concur del {keys}")).assert_success();
+        assert_eq!(cli.run("get --all-keys"), before, "{keys}");
+    }
+
     for key in [r#"'-é $(echo x) "'\'"#, r"$'a\n\e[2J\xff\''"] {
         let mut undo = undo_command(&cluster, &format!("concur put -- {key} v && concur del -n default -- {key}"));
         assert_eq!(undo.assert_success().trim(), "restored 1", "{key}");
     }
 
-    for (key, line) in [("app/3", "compact"), ("app/4", "erase app/4")] {
+    for (key, line) in [("app/3", "compact"), ("app/4", "erase app/4 --yes")] {
         let revision = cli.json(&format!("del {key}"))["stamp"]["revision"].clone();
         cli.run(line);
         cli.command(&format!("undelete {key} --revision {revision}")).assert_fails_with(3, &["compacted or erased"]);
     }
 }
 
-#[tokio::test]
-async fn probable_mistakes_need_a_confirmation_at_a_terminal() {
+#[test]
+fn destructive_commands_ask_at_a_terminal_and_need_yes_in_a_script() {
     let cluster = cluster("mistakes", 1).with_args(&SHORT_TIMEOUTS).start_all();
-    cluster.put(0, "app/1", "old").await;
-    for (line, warning) in [
-        ("CONCUR_PREFIX=true concur del app/", "CONCUR_PREFIX is set"),
-        ("CONCUR_NAMESPACE=eu concur txn --then 'put app/1 new'", "does not apply to `concur txn`"),
-        ("CONCUR_NAMESPACE=eu concur lease grant 60", "does not apply to `concur lease`"),
-        ("concur where -n typo --user root:secret", "no namespace `typo`"),
-    ] {
+    let cli = cluster.cli();
+    cli.retry("namespace create eu --replicas 1");
+    cli.retry("put key value -n eu");
+
+    for line in ["erase key -n eu", "erase key -n eu --within 1h", "namespace remove eu"] {
+        cli.command(line).assert_fails_with(64, &["nothing was changed", "pass --yes"]);
+    }
+    for (line, question) in
+        [("concur namespace remove eu", "This erases"), ("concur where -n typo --user root:secret", "no namespace `typo`")]
+    {
         // With job control, the shell starts the command as if it were typed. The answer is the end of the input.
         let (code, screen) = type_line(&cluster, &format!("set -m; {line}; exit $?"));
-        assert!(code == Some(64) && screen.contains(warning), "{line}: {screen}");
+        assert!(code == Some(64) && screen.contains(question) && screen.contains("Continue?"), "{line}: {screen}");
     }
-    assert_eq!(cluster.get(0, "app/1").await.as_deref(), Some("old"));
+    assert_eq!(cli.run("get key --value-only -n eu"), "value");
 }
 
 #[test]

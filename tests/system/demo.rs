@@ -32,8 +32,12 @@ fn replay_tour(flags: &[&str], temp_dir: &TempDir, command_count_min: usize) -> 
     let columns = output.lines().flat_map(|line| line.trim_start_matches(['✓', '✗', '!']).split("   "));
     let commands: Vec<&str> = columns.filter_map(|column| column.trim().strip_prefix("concur ")).collect();
     assert!(commands.len() >= command_count_min, "{output}");
+    let export = output.lines().find_map(|line| line.find("export CONCUR_ENDPOINTS=").map(|start| &line[start..])).unwrap_or(":");
     for arguments in commands {
-        clean_command("sh", "sh").args(["-c", &format!("\"$0\" {arguments}"), binary()]).env("TMPDIR", &**temp_dir).assert_success();
+        clean_command("sh", "sh")
+            .args(["-c", &format!("{export}; \"$0\" {arguments}"), binary()])
+            .env("TMPDIR", &**temp_dir)
+            .assert_success();
     }
     (demo, output)
 }
@@ -41,7 +45,10 @@ fn replay_tour(flags: &[&str], temp_dir: &TempDir, command_count_min: usize) -> 
 #[test]
 fn killed_demo_stops_its_nodes_and_the_next_demo_removes_its_data() {
     let temp_dir = TempDir::new("demo");
+    // If this fails, another program has the port, which has the same effect.
+    let _port_claim = std::net::UdpSocket::bind("127.0.0.1:2379");
     let (demo, output) = replay_tour(&[], &temp_dir, 7);
+    assert!(output.contains("export CONCUR_ENDPOINTS="), "a demo on other ports must say how to reach it: {output}");
     let directory = temp_dir.join(format!("concur-demo-{}", demo.0.id()));
     assert!(output.contains("✓ every acknowledged write is there"), "{output}");
     assert!(count_processes_matching(&directory.to_string_lossy()) >= 2, "{output}");

@@ -36,10 +36,6 @@ async fn commands_print_only_json() {
         assert!(stdout.contains("CONCUR_USER") && !stdout.contains("hunter2"), "{line}: {stdout}");
     }
 
-    // Messages about variables go to standard error.
     cli("bench --operations 50 --keys 2 --clients 1 --warm-up 1ms --endpoints").arg(cluster.client_address(0)).json_output();
-    let output = cli("del bench/ -o json").env("CONCUR_PREFIX", "true").output().unwrap();
-    assert_eq!(serde_json::from_slice::<Value>(&output.stdout).unwrap()["deleted"], 2);
-    assert!(text(&output.stderr).contains("warning: CONCUR_PREFIX"));
-    assert_eq!(text(&cli("del bench/ --prefix").env("CONCUR_PREFIX", "true").output().unwrap().stderr), "");
+    assert_eq!(cli("del bench/ --prefix").json_output()["deleted"], 2);
 }

@@ -17,9 +17,10 @@ fn commands_are_filters() {
     let cluster = single_node();
     let cli = cluster.cli();
     assert_eq!(["key", "k --prefix", "x --prefix"].map(|keys| cli.run(&format!("get {keys} --value-only"))), ["value", "value\n", ""]);
-    for (value, warns) in [("--prev-kv", true), ("", true), ("-- --prev-kv", false), ("-1", false), ("-----BEGIN", false)] {
-        let output = cluster.assert_success(&mut cli.command(format!("put other {value}").trim()));
-        assert_eq!(text(&output.stderr).contains("warning"), warns, "{value}");
+    for (limit, is_cut) in [(1, true), (2, false)] {
+        cli.run("put other value");
+        let output = cluster.assert_success(&mut cli.command(&format!("get --all-keys --limit {limit}")));
+        assert_eq!(text(&output.stderr).contains("there are more keys"), is_cut, "{limit}");
     }
 
     for line in ["watch key --revision 1", "watch key --revision 1 -n default", "elect boss --observe"] {
@@ -38,28 +39,39 @@ fn commands_are_filters() {
 }
 
 #[test]
-fn ttl_flag_in_place_of_the_only_value_is_stored_as_released() {
+fn flag_is_never_stored_as_a_value() {
     let cluster = single_node();
     let cli = cluster.cli();
     let input_path = cluster.dir().join("input");
     for (arguments, input, stored, expires) in [
-        ("key --ttl=600", "", "--ttl=600", false),
-        ("key --ttl=600", "the next line of a loop", "--ttl=600", false),
-        ("default --ttl=600 --namespace default", "", "--ttl=600", false),
-        ("key --ttl=never --previous", "", "--ttl=never", false),
-        ("key --ttl", "", "--ttl", false),
+        ("key --ttl=600", "piped", "piped", true),
         ("key given --ttl=600", "", "given", true),
-        ("key --ttl 600", "piped", "piped", true),
-        ("--ttl=600 key", "first", "first", true),
+        ("key -- --ttl=600", "", "--ttl=600", false),
+        ("key -- -", "piped", "-", false),
+        ("key -1", "", "-1", false),
     ] {
         fs::write(&input_path, input).unwrap();
         let output = cluster.assert_success(cli.command(&format!("put {arguments}")).stdin(fs::File::open(&input_path).unwrap()));
 
         assert_eq!(text(&output.stdout).starts_with("expires in"), expires, "{arguments}");
-        assert_eq!(text(&output.stderr).contains("does not expire"), !expires, "{arguments}");
-        let key = arguments.split(' ').find(|word| !word.starts_with('-')).unwrap();
-        assert_eq!(cli.run(&format!("get {key} --value-only")), stored, "{arguments}");
+        assert_eq!(cli.run("get key --value-only"), stored, "{arguments}");
     }
+}
+
+#[test]
+fn transactions_and_leases_use_the_namespace_of_the_environment() {
+    let cluster = single_node();
+    let cli = cluster.cli();
+    cli.retry("namespace create orders --replicas 1");
+    cli.retry("put ready yes -n orders");
+
+    cli.command("txn --then").arg("put key other").env("CONCUR_NAMESPACE", "orders").assert_success();
+    assert_eq!(cli.run("get key --value-only -n orders"), "other");
+    assert_eq!(cli.run("get key --value-only"), "value");
+
+    cli.command("lease grant 600 --id abc").env("CONCUR_NAMESPACE", "orders").assert_success();
+    assert!(cli.run("lease list -n orders").contains("abc"));
+    assert!(!cli.run("lease list").contains("abc"));
 }
 
 #[test]

@@ -98,7 +98,7 @@ async fn scrub_under_writes_is_measured() {
     let (data_dir, started_at) = (cluster.data_dir(0), Instant::now());
     let (initial_bytes, mut peak_bytes) = (disk_bytes(&data_dir), 0);
     let erase = async {
-        let mut erase = cluster.cli().command("erase customer/1 --namespace customers");
+        let mut erase = cluster.cli().command("erase customer/1 --yes --namespace customers");
         let process = tokio::task::spawn_blocking(move || drop(erase.env("CONCUR_WAIT_TIME", "30m").assert_success()));
         while !process.is_finished() {
             peak_bytes = peak_bytes.max(disk_bytes(&data_dir));

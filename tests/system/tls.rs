@@ -110,7 +110,7 @@ fn certificate_identifies_an_operator_until_its_removal() {
     let cluster = etcd_cluster("tls-operator", 1).with_tls().with_args(&CLIENT_CERT_AUTH).with_args(&["--bcrypt-cost", "4"]).start_all();
     let [admin, app] = ["client", "app"].map(|identity| cluster.cli().with_certificate(identity, "ca.pem"));
     let protect = ["operator add client --role admin --no-password", "user add root:secret", "user grant-role root root", "auth enable"];
-    let administer = ["namespace create acme --replicas 1 --root-password own", "put key value -n acme", "erase key -n acme"];
+    let administer = ["namespace create acme --replicas 1 --root-password own", "put key value -n acme", "erase key --yes -n acme"];
     for line in protect.iter().chain(&administer) {
         admin.run(line);
     }

@@ -94,7 +94,7 @@ fn administration_needs_the_super_user() {
         "member weigh 1 2 -n zookeeper",
         "member add 2 127.0.0.1:1",
         "namespace create n",
-        "erase /private -n zookeeper",
+        "erase /private --yes -n zookeeper",
         "auth enable",
     ] {
         for credential in ["ann:pw", "super:wrong"] {
@@ -116,7 +116,7 @@ fn erased_subtree_is_in_no_file_and_no_export() {
     cli.run("tree create /u/secret-name/card secret-data --parents --acl auth::cdrwa --digest ann:pw");
     cli.run("tree create /u/other kept-data --digest ann:pw");
     assert!(files_contain(cluster.dir(), "secret-"));
-    let erase = |words: &str| cli.command(&format!("erase {words} -n zookeeper --digest {SUPER}"));
+    let erase = |words: &str| cli.command(&format!("erase {words} --yes -n zookeeper --digest {SUPER}"));
     for (words, reason) in [("/u", "has children"), ("/ --prefix", "built-in"), ("/u /w", "no ranges")] {
         erase(words).assert_fails_with(3, &[reason]);
     }

@@ -44,12 +44,12 @@ pub(crate) struct ApplyArgs {
     /// Configuration file (TOML); `-` reads standard input
     file: PathBuf,
     /// Do not ask for confirmation; needed without a terminal
-    #[arg(long, env = "CONCUR_YES")]
+    #[arg(long)]
     yes: bool,
-    /// Print the plan, check its consents, and change nothing. It has no variable
+    /// Print the plan, check its consents, and change nothing
     #[arg(long = "dry-run")]
     is_preview: bool,
-    /// Consent to a risk that the plan names: residency:NAME=REGION, tolerance:NAME or clients:NAME. It may be repeated, and has no variable
+    /// Consent to a risk that the plan names: residency:NAME=REGION, tolerance:NAME or clients:NAME. It may be repeated
     #[arg(long, value_name = "CONSENT")]
     allow: Vec<Consent>,
     /// Maximum time for the whole command, in seconds or with a unit [default: 1min for the cluster to start, and 10min for the steps]
@@ -164,13 +164,7 @@ impl ApplyArgs {
         // Nobody should confirm a plan that is refused afterwards.
         plan.rollout(&self.allow).map_err(admin::Error::from)?;
 
-        if asks {
-            return confirm_at_terminal(&format!("This takes {}", pluralise(plan.steps().count(), "step")));
-        }
-        if !is_confirmed {
-            return Err(Failure::new(ExitStatus::UsageError, "nothing was changed: without a terminal, pass --yes to confirm the plan"));
-        }
-        Ok(())
+        if is_confirmed { Ok(()) } else { confirm_at_terminal(&format!("This takes {}", pluralise(plan.steps().count(), "step"))) }
     }
 }
 

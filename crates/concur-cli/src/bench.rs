@@ -1,10 +1,12 @@
 //! `concur bench`: runs a benchmark, and draws the chart of `concur bench flood`.
 
-use crate::terminal::exit::{CliResult, MessageKind, from_exit_code, print_message};
+use crate::terminal::exit::{CliResult, ExitStatus, Failure, from_exit_code};
 use crate::terminal::flag_sources::FlagSources;
 use clap::Args;
 use concur_bench::{BenchArgs, FloodPhase, FloodReport, PhaseResult, SystemFlood};
 use concur_viz::{FaultTimeline, Line, Palette, Picture, Span, Unit};
+
+const TARGET_VARIABLES: [&str; 4] = ["CONCUR_ENDPOINTS", "CONCUR_CLIENT_PROFILE", "CONCUR_NAMESPACE", "CONCUR_KEYSPACE"];
 
 #[derive(Debug, Args)]
 pub(crate) struct BenchCommand {
@@ -19,20 +21,13 @@ impl BenchCommand {
         let Self { sources, args } = self;
         let has_endpoints =
             sources.is_from_command_line("endpoints") || sources.is_from_environment("endpoints") || args.load.client_profile.is_some();
-        // The suites start their own clusters, and ZooKeeper's protocol has other ports.
-        let needs_endpoints = !has_endpoints && args.command.is_none() && !args.load.zookeeper;
-        // The variable often names a production cluster, which must not get this load by accident.
-        if needs_endpoints && std::env::var_os("CONCUR_ENDPOINTS").is_some_and(|text| !text.is_empty()) {
-            print_message(
-                MessageKind::Note,
-                "`bench` ignores CONCUR_ENDPOINTS and uses 127.0.0.1:2379; pass --endpoints for other servers",
-            );
-        }
-        if needs_endpoints && std::env::var_os("CONCUR_CLIENT_PROFILE").is_some_and(|path| !path.is_empty()) {
-            print_message(
-                MessageKind::Note,
-                "`bench` ignores CONCUR_CLIENT_PROFILE and uses 127.0.0.1:2379; pass --client-profile for that cluster",
-            );
+        // The suites start their own clusters.
+        let needs_endpoints = !has_endpoints && args.command.is_none();
+        // These often name a production cluster, which must not get this load by accident. Nor must another one, at the default address.
+        let is_set = |variable: &&str| std::env::var_os(variable).is_some_and(|value| !value.is_empty());
+        if needs_endpoints && let Some(variable) = TARGET_VARIABLES.into_iter().find(is_set) {
+            let message = format!("{variable} is set, but `bench` does not read it; name the servers with --endpoints or --client-profile");
+            return Err(Failure::new(ExitStatus::UsageError, message));
         }
         from_exit_code(concur_bench::run_with_chart(args, Some(|report| concur_viz::svg(&GoodputChart(report)))))
     }

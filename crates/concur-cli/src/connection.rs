@@ -2,8 +2,8 @@
 
 mod profile;
 
-use crate::terminal::confirmation::warn_and_confirm;
-use crate::terminal::exit::{CliResult, ExitStatus, Failure, print_notice};
+use crate::terminal::confirmation::{confirm_at_terminal, is_interactive};
+use crate::terminal::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message, print_notice};
 use crate::terminal::flag_sources::FlagSources;
 use clap::{Args, ValueHint};
 use concur::{TlsOptions, TlsPolicy};
@@ -16,7 +16,7 @@ use std::path::PathBuf;
 use std::sync::OnceLock;
 use std::time::Duration;
 
-const DEFAULT_ENDPOINT: &str = "127.0.0.1:2379";
+pub(crate) const DEFAULT_ENDPOINT: &str = "127.0.0.1:2379";
 /// The maximum size of a response.
 const RESPONSE_BYTES_MAX: usize = 1 << 30;
 
@@ -31,7 +31,7 @@ pub(crate) struct ConnectArgs {
     client_profile: Option<OsString>,
     #[arg(skip)]
     loaded_profile: OnceLock<Profile>,
-    /// Cluster endpoints, tried in order [default: the running demo's, or 127.0.0.1:2379]
+    /// Cluster endpoints, tried in order [default: 127.0.0.1:2379]
     #[arg(long, env = "CONCUR_ENDPOINTS", value_delimiter = ',', value_parser = validate_endpoint_or_socket, value_name = "HOST:PORT,…")]
     endpoints: Vec<String>,
     /// Request timeout, in seconds or with a unit (5, 500ms, 2min) [default: 5s, and up to 40s for a distant cluster]
@@ -127,7 +127,7 @@ impl ConnectArgs {
     /// An operator may ask about a removed namespace, but a tenant has made a typo.
     async fn confirm_unknown_namespace(&self, admin: &Admin, name: &str) -> CliResult {
         if self.has_login()? && admin.lacks_namespace(name).await {
-            warn_and_confirm(&format!("There is no namespace `{}`, so the password goes to any endpoint", name.escape_debug()))?;
+            confirm_login_anywhere(&format!("There is no namespace `{}`, so the password goes to any endpoint", name.escape_debug()))?;
         }
         Ok(())
     }
@@ -140,7 +140,10 @@ impl ConnectArgs {
         match admin.for_namespace(name).await {
             Err(error) if error.kind() == ErrorKind::Unreachable => {
                 if self.has_login()? {
-                    warn_and_confirm(&format!("No member of `{}` responds, so the password goes to any endpoint", name.escape_debug()))?;
+                    confirm_login_anywhere(&format!(
+                        "No member of `{}` responds, so the password goes to any endpoint",
+                        name.escape_debug()
+                    ))?;
                 }
                 Ok(admin)
             }
@@ -176,7 +179,7 @@ impl ConnectArgs {
         if !self.endpoints.is_empty() {
             return self.endpoints.iter().map(|endpoint| self.address(endpoint)).collect();
         }
-        crate::demo::control::endpoints().unwrap_or_else(|| vec![self.address(DEFAULT_ENDPOINT)])
+        crate::demo::control::endpoints_beside(DEFAULT_ENDPOINT).unwrap_or_else(|| vec![self.address(DEFAULT_ENDPOINT)])
     }
 
     /// Returns an endpoint's address. If a TLS flag is set, an endpoint without a scheme uses TLS.
@@ -204,6 +207,15 @@ impl ClientTlsArgs {
         let dialer = Dialer::new(options, TlsPolicy::default(), self.insecure_skip_tls_verify);
         dialer.map_err(|error| Failure::new(ExitStatus::InvalidInput, error.to_string()))
     }
+}
+
+/// Asks a person, who may have mistyped a name. An operator's monitoring must still see a namespace that is down, so a script continues.
+fn confirm_login_anywhere(warning: &str) -> CliResult {
+    if is_interactive() {
+        return confirm_at_terminal(warning).map_err(|failure| failure.with_message("the password was not sent".into()));
+    }
+    print_message(MessageKind::Warning, warning);
+    Ok(())
 }
 
 /// Parses an endpoint into `host:port`, or `https://host:port` for TLS.

@@ -115,7 +115,8 @@ impl DemoArgs {
             () => tour::next_steps(&nodes.borrow()),
         };
         let path_step = path_step().unwrap_or_default();
-        drop(write_stdout(format!("  try it now:   {path_step}{commands}      (Ctrl-C stops the demo)\n")));
+        let endpoints_step = endpoints_step(&nodes.borrow().endpoints()).unwrap_or_default();
+        drop(write_stdout(format!("  try it now:   {path_step}{endpoints_step}{commands}      (Ctrl-C stops the demo)\n")));
         std::future::pending().await
     }
 }
@@ -125,6 +126,13 @@ fn path_step() -> Option<String> {
     let is_installed = std::env::split_paths(&std::env::var_os("PATH")?).any(|directory| directory.join("concur").is_file());
     let program = std::env::current_exe().ok().filter(|_| !is_installed)?;
     Some(format!("export PATH=\"{}:$PATH\"\n                ", program.parent()?.display()))
+}
+
+/// The command that points a shell at the demo, unless commands reach it by default.
+fn endpoints_step(endpoints: &str) -> Option<String> {
+    let has_default_address = endpoints.split(',').next() == Some(crate::connection::DEFAULT_ENDPOINT);
+    let has_other_target = ["CONCUR_ENDPOINTS", "CONCUR_CLIENT_PROFILE"].into_iter().any(|name| std::env::var_os(name).is_some());
+    (!has_default_address || has_other_target).then(|| format!("export CONCUR_ENDPOINTS={endpoints}\n                "))
 }
 
 /// Waits for SIGINT, SIGTERM or, unless under `nohup`, SIGHUP, and returns the signal's name.

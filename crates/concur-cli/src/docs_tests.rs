@@ -132,7 +132,7 @@ fn reference_gives_a_command_only_the_flags_and_variables_that_it_has() {
 
     assert!(!section("Connection flags").contains("--namespace") && !section("Connection flags").contains("--keyspace"));
     assert!(section("concur status").contains("CONCUR_ONLY_KEYSPACE"));
-    assert!(section("concur lease").contains("CONCUR_LEASE_NAMESPACE"));
+    assert!(!section("concur lease").contains("_NAMESPACE"));
     assert!(section("concur put").contains("- `--namespace`, `--keyspace`: see [`get`]"));
     assert!(section("concur bench").contains("*Standalone.*") && section("concur bench").contains("CONCUR_BENCH_ENDPOINTS"));
 }

@@ -10,7 +10,7 @@ use crate::keyspace::copy::CopyArgs;
 use crate::keyspace::tables::{keyspace_json, prefix_text, print_keyspace_status, require_keyspace, routes_table};
 use crate::placement::namespace::{SpecArgs, state_name};
 use crate::recovery::namespace::require_confirmation;
-use crate::terminal::confirmation::{confirm_at_terminal, is_interactive};
+use crate::terminal::confirmation::confirm_at_terminal;
 use crate::terminal::directory_args::{ListArgs, ProgressArgs, RequestArgs};
 use crate::terminal::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::terminal::flag_sources::FlagSources;
@@ -98,7 +98,7 @@ pub(crate) struct SetArgs {
     /// Name of the keyspace
     name: String,
     /// Change only the route with this prefix [default: all routes]
-    #[arg(long, env = "CONCUR_ROUTE", value_name = "PREFIX")]
+    #[arg(long, value_name = "PREFIX")]
     route: Option<OsString>,
     #[command(flatten)]
     spec: SpecArgs,
@@ -111,7 +111,7 @@ pub(crate) struct ConfirmedArgs {
     /// Name of the keyspace
     name: String,
     /// Confirm the permanent loss of data
-    #[arg(long, env = "CONCUR_YES")]
+    #[arg(long)]
     yes: bool,
     #[command(flatten)]
     progress: ProgressArgs,
@@ -120,7 +120,7 @@ pub(crate) struct ConfirmedArgs {
 #[derive(Debug, Args)]
 pub(crate) struct RemoveArgs {
     /// Proceed although some nodes are unreachable, or transactions may be unfinished; the nodes erase their copies when they return
-    #[arg(long, env = "CONCUR_FORCE")]
+    #[arg(long)]
     force: bool,
     #[command(flatten)]
     confirmed: ConfirmedArgs,
@@ -261,10 +261,7 @@ impl ConfirmedArgs {
     fn confirm(&self, shard_count: usize, subject: &str) -> CliResult {
         let loss = format!("the {subject} of {} of {}", pluralise(shard_count, "shard"), self.name);
         let is_confirmed = self.yes || shard_count == 0 || self.progress.request.dry_run;
-        if !is_confirmed && is_interactive() {
-            return confirm_at_terminal(&format!("This erases {loss}"));
-        }
-        require_confirmation(is_confirmed, &format!("this erases {loss}. To do that, add --yes"))
+        if is_confirmed { Ok(()) } else { confirm_at_terminal(&format!("This erases {loss}")) }
     }
 
     async fn recover(self) -> CliResult {

@@ -6,7 +6,7 @@
 //! `syntax/tests.rs` enforces their conventions.
 //! A command prints data to standard output, in the format that `-o` selects, and messages
 //! to standard error. It exits with one of the codes in `exit::ExitStatus`. A flag's value comes from the command line, then its `CONCUR_*`
-//! variable, then its default.
+//! variable if it has one, then its default.
 //!
 //! The commands only parse arguments, send requests and print results; the libraries do the work.
 
@@ -211,12 +211,6 @@ impl Command {
 pub fn concur() -> ExitCode {
     concur_core::internal::rust_remedies::omit_rust_remedies();
     let matches = terminal::syntax::parse(std::env::args_os());
-    let check_variables = |matches| {
-        terminal::flag_sources::refuse_ignored_dry_run(matches).and_then(|()| terminal::flag_sources::warn_of_risky_variables(matches))
-    };
-    if let Ok(Err(failure)) = matches.as_ref().map(check_variables) {
-        return failure.print_and_exit_code();
-    }
     let exit_code = match matches.and_then(|mut matches| Cli::from_arg_matches_mut(&mut matches)) {
         Ok(cli) => cli.command.run().map_or_else(|failure| failure.print_and_exit_code(), |()| ExitStatus::Ok.to_exit_code()),
         Err(error) => {

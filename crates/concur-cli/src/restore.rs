@@ -9,9 +9,9 @@ use crate::audit::evidence::timestamp;
 use crate::backup::files::{BackupReaderArgs, parse_renaming, remove_temporary_files_on_signal};
 use crate::backup::storage::LocationParser;
 use crate::connection::{ConnectArgs, block_on, parse_timeout};
-use crate::terminal::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
+use crate::terminal::exit::{CliResult, Failure, MessageKind, print_message};
 use crate::terminal::output::OutputArgs;
-use clap::{Arg, ArgGroup, Args};
+use clap::{ArgGroup, Args};
 use concur::shard_names::{fold_shard_messages, join_namespaces};
 use concur_backup::BackupLocation;
 use concur_client::admin::{PlannedRestore, RestoreOptions, RestoreReport, SavedBackup};
@@ -20,57 +20,46 @@ use serde_json::{Value, json};
 use std::path::PathBuf;
 use std::time::Duration;
 
-const NEW_NAME_VARIABLE: &str = "CONCUR_RESTORE_AS";
-
 /// Bring a namespace, a keyspace or everything back from a backup into the running cluster
 ///
-/// Each snapshot goes only to nodes inside its namespace's residency rule. An interrupted restore leaves the old data or the new. Only the
-/// command line chooses what is replaced, so --all, --keyspace and --as have no variables.
-#[derive(Debug, Args)]
-#[command(mut_args(remove_target_variable))]
-pub(crate) struct RestoreArgs {
-    #[command(flatten)]
-    args: NamespaceRestoreArgs,
-}
-
-// The same arguments under their released name, `concur namespace restore`, where each flag keeps its variable.
+/// Each snapshot goes only to nodes inside its namespace's residency rule. An interrupted restore leaves the old data or the new.
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("target").args(["name", "keyspace", "all"]).required(true).multiple(true))]
-pub(crate) struct NamespaceRestoreArgs {
+pub(crate) struct RestoreArgs {
     /// Name of the namespace in the backup
     name: Option<String>,
     /// Restore every namespace, and the regions and operators
-    #[arg(long, env = "CONCUR_RESTORE_ALL", conflicts_with_all = ["name", "new_name"])]
+    #[arg(long, conflicts_with_all = ["name", "new_name"])]
     all: bool,
     /// Restore this keyspace's shards and routes
-    #[arg(long, env = "CONCUR_RESTORE_KEYSPACE", conflicts_with_all = ["name", "new_name", "all"], value_name = "NAME")]
+    #[arg(long, conflicts_with_all = ["name", "new_name", "all"], value_name = "NAME")]
     keyspace: Option<String>,
     /// URL, directory or tar file that `concur backup save` wrote, or `-` for standard input; repeat it for several backups
-    #[arg(long, env = "CONCUR_RESTORE_FROM", required_unless_present = "accept_gaps", value_parser = LocationParser, value_name = "BACKUP")]
+    #[arg(long, required_unless_present = "accept_gaps", value_parser = LocationParser, value_name = "BACKUP")]
     from: Vec<BackupLocation>,
     /// Restore nothing, but accept what earlier restores have not brought back, so that `concur status` no longer reports it
-    #[arg(long, env = "CONCUR_ACCEPT_GAPS", conflicts_with_all = ["from", "new_name"])]
+    #[arg(long, conflicts_with_all = ["from", "new_name"])]
     accept_gaps: bool,
     /// Restore it under this name
-    #[arg(long = "as", env = NEW_NAME_VARIABLE, value_name = "NAME")]
+    #[arg(long = "as", value_name = "NAME")]
     new_name: Option<String>,
     /// Replace the data of existing namespaces
-    #[arg(long, env = "CONCUR_YES")]
+    #[arg(long)]
     yes: bool,
-    /// Check the backup, show what would be replaced or created, and change nothing. It has no variable
+    /// Check the backup, show what would be replaced or created, and change nothing
     #[arg(long = "dry-run", conflicts_with = "accept_gaps")]
     is_preview: bool,
     /// Leave existing namespaces alone
-    #[arg(long, env = "CONCUR_SKIP_EXISTING")]
+    #[arg(long)]
     skip_existing: bool,
     /// Accept snapshots from different cuts, which may have partial transactions or make both keyspaces of a copy writable
-    #[arg(long, env = "CONCUR_ALLOW_MIXED_CUTS")]
+    #[arg(long)]
     allow_mixed_cuts: bool,
     /// Replace a region's name in the saved residency rules
-    #[arg(long, env = "CONCUR_RENAME_REGION", value_delimiter = ',', value_parser = parse_renaming, value_name = "OLD=NEW,…")]
+    #[arg(long, value_delimiter = ',', value_parser = parse_renaming, value_name = "OLD=NEW,…")]
     rename_region: Vec<(String, String)>,
     /// Ignore the saved residency rule of these namespaces
-    #[arg(long, env = "CONCUR_LIFT_RESIDENCY_RULE", value_delimiter = ',', value_name = "NAMESPACE,…")]
+    #[arg(long, value_delimiter = ',', value_name = "NAMESPACE,…")]
     lift_residency_rule: Vec<String>,
     /// Another cluster's audit log, in which to look for erasures that the restore undoes
     #[arg(long, env = "CONCUR_AUDIT_LOG", value_name = "FILE")]
@@ -88,21 +77,6 @@ pub(crate) struct NamespaceRestoreArgs {
 
 impl RestoreArgs {
     pub(crate) fn run(self) -> CliResult {
-        // Ignoring the variable would replace the original where a copy was meant.
-        if self.args.new_name.is_none() && !self.args.accept_gaps && std::env::var_os(NEW_NAME_VARIABLE).is_some() {
-            let message = format!("nothing was changed: {NEW_NAME_VARIABLE} does not apply to `concur restore`; pass --as, or unset it");
-            return Err(Failure::new(ExitStatus::UsageError, message));
-        }
-        self.args.run()
-    }
-}
-
-impl NamespaceRestoreArgs {
-    pub(crate) fn run(self) -> CliResult {
-        // The parser counts CONCUR_RESTORE_ALL=false as a choice.
-        if self.name.is_none() && self.keyspace.is_none() && !self.all {
-            return Err(Failure::new(ExitStatus::UsageError, "nothing was changed: name a namespace, or pass --keyspace or --all"));
-        }
         if self.accept_gaps {
             return block_on(self.accept());
         }
@@ -163,10 +137,6 @@ impl NamespaceRestoreArgs {
         let message = fold_shard_messages(failures).join("\n");
         report.failed.into_values().next().map_or(Ok(()), |first| Err(Failure::from(first).with_message(message)))
     }
-}
-
-fn remove_target_variable(flag: Arg) -> Arg {
-    if ["all", "keyspace", "new_name"].contains(&flag.get_id().as_str()) { flag.env(None) } else { flag }
 }
 
 fn report_json(report: &RestoreReport, is_preview: bool) -> Value {

@@ -4,6 +4,7 @@ pub(crate) mod confirmation;
 pub(crate) mod directory_args;
 pub(crate) mod exit;
 pub(crate) mod flag_sources;
+pub(crate) mod former_variables;
 pub(crate) mod help;
 pub(crate) mod local_paths;
 pub(crate) mod output;

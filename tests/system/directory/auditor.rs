@@ -183,9 +183,9 @@ fn erase_while_a_holder_is_down(nodes: &mut TappedFleet) {
     nodes.fleet.cluster.kill(5);
     nodes
         .fleet
-        .command(&format!("erase MARK-erased -n patients {ROOT} --cluster-user root:wrong"))
+        .command(&format!("erase MARK-erased --yes -n patients {ROOT} --cluster-user root:wrong"))
         .assert_fails_with(3, &["primary namespace"]);
-    let output = nodes.fleet.command(&format!("erase MARK-erased --prefix -n patients {ROOT}")).output().unwrap();
+    let output = nodes.fleet.command(&format!("erase MARK-erased --yes --prefix -n patients {ROOT}")).output().unwrap();
     let receipt = text(&output.stdout);
     assert_eq!(output.status.code(), Some(5), "{output:?}");
     for fragment in ["1 key of patients", "n3, n4", "n5 is unreachable", "without a scrub: n4", "earlier backups: 1 in paris"] {
@@ -252,7 +252,7 @@ fn erasure_survives_crashes_while_other_namespaces_write() {
     for i in US {
         fleet.run("put MARK-erased-key MARK-erased-old");
         assert!(fleet.run("erase MARK-erased-key --dry-run").contains("would delete 1 key"));
-        fleet.run("erase MARK-erased-key --wait false");
+        fleet.run("erase MARK-erased-key --yes --wait false");
         fleet.cluster.kill(i);
         fleet.start_node(i);
         let is_complete = || fleet.json("where -n default")[0]["erasures"][i]["complete"] == true;
@@ -278,6 +278,6 @@ fn observer_is_listed_serves_local_reads_and_leaves() {
     assert_eq!(fleet.json("namespace set orders --observers=")["learners"], json!([]));
     let state = || fleet.json("where -n orders")[0]["holders"][2]["state"].clone();
     fleet.cluster.wait_for("n2 to delete its copy", || (state() == "deleted").then_some(()));
-    assert!(fleet.run("namespace remove orders").contains("is removed, and scrubbed"));
+    assert!(fleet.run("namespace remove orders --yes").contains("is removed, and scrubbed"));
     US.into_iter().for_each(|i| assert_eq!(marks_under(&fleet.cluster.data_dir(i)), [""; 0], "n{i}"));
 }

@@ -89,7 +89,7 @@ fn pruning_spares_last_copies_other_clusters_and_other_files() {
     fleet.command(&format!("backup verify {} {}", predecessor.display(), oldest.display())).assert_fails_with(3, &["different clusters"]);
     fs::write(annotated.join("notes.txt"), "keep").unwrap();
     fs::write(damaged.join("0001-orders.snapshot"), "").unwrap();
-    fleet.run("namespace remove orders");
+    fleet.run("namespace remove orders --yes");
     let (first, removed) = save(&fleet, 2);
     assert!(
         fleet.json(&format!("backup verify {} {}", first.display(), last_good.display()))["warnings"]

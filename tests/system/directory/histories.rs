@@ -34,7 +34,7 @@ fn assert_refusal(fleet: &mut Fleet, i: usize) {
 fn leave_founder(fleet: &mut Fleet) {
     fleet.add_node(1);
     fleet.run("node list --settled");
-    fleet.run("namespace remove orders");
+    fleet.run("namespace remove orders --yes");
     fleet.run("namespace set default --members n1");
     move_away(fleet, 0, "drained");
 }

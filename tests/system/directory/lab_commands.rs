@@ -62,7 +62,7 @@ fn printed_commands_create_and_change_the_recommended_namespaces() {
     run_script(&fleet, &commands["namespaces"][orders]["create"]);
     assert_realised(&fleet, &recommendations[orders]);
 
-    fleet.run("namespace remove orders");
+    fleet.run("namespace remove orders --yes");
     fleet.run("namespace create orders --replicas 1 --strategy paxos");
     for index in [0, orders] {
         run_script(&fleet, &commands["namespaces"][index]["change"]);

@@ -61,7 +61,7 @@ fn acknowledged_writes_survive_creation_moves_removal_and_crashes() {
     }
     for (index, workload) in workloads.into_iter().enumerate() {
         workload.finish();
-        start_and_crash(&mut fleet, &mut random, &format!("namespace remove ns{index}"));
+        start_and_crash(&mut fleet, &mut random, &format!("namespace remove ns{index} --yes"));
     }
     fleet.cluster.wait_for("every namespace to be erased", || (fleet.json("namespace list").as_array()?.len() == 1).then_some(()));
     fleet.command("get load/ --namespace ns0").assert_fails_with(3, &["there is no namespace `ns0`"]);
@@ -102,8 +102,8 @@ fn node_that_is_down_through_removal_and_recreation_erases_the_old_copy() {
     fleet.run(&format!("put old 1 --namespace orders --endpoints {}", fleet.cluster.client_address(2)));
     fleet.cluster.kill(2);
     fleet.cluster.wait_for("n2 to be unreachable", || (fleet.json("node list")[2]["reachable"] == false).then_some(()));
-    fleet.command("namespace remove orders").assert_fails_with(1, &["n2 cannot be reached", "--force"]);
-    assert_eq!(names(&fleet.json("namespace remove orders --force")["leavers"]), ["n2"]);
+    fleet.command("namespace remove orders --yes").assert_fails_with(1, &["n2 cannot be reached", "--force"]);
+    assert_eq!(names(&fleet.json("namespace remove orders --yes --force")["leavers"]), ["n2"]);
     fleet.run("namespace create orders --replicas 2");
     fleet.run("put new 2 --namespace orders");
 

@@ -75,7 +75,7 @@ fn namespace_without_a_quorum_does_not_block_the_rebuilding_of_others() {
     assert_eq!(["broken", "filed", "orders"].map(state_of), ["unavailable", "unavailable", "ready"]);
     fleet.command("status").assert_fails_with(5, &["namespace broken has no quorum: n1 has lost its disk", data_loss]);
     fleet.cli().retry_until("get key -n single --timeout 1s", |output| text(&output.stderr).contains(data_loss));
-    assert!(fleet.run("namespace remove single").contains("disks that left the cluster without a scrub: n1"));
+    assert!(fleet.run("namespace remove single --yes").contains("disks that left the cluster without a scrub: n1"));
     // Now n0 and n1 are the quorum, and n0 still lists the old disk in `broken`.
     fleet.cluster.kill(2);
     namespaces.iter().for_each(|namespace| drop(fleet.retry(&format!("put key again --namespace {namespace}"))));
@@ -88,7 +88,7 @@ fn empty_founder_erases_the_namespaces_of_its_file_that_it_has_left() {
     let mut fleet = Fleet::of(cluster("directory-orphans", 3).with_config(config).with_args(&SHORT_TIMEOUTS).start_all());
     fleet.run("put key value");
     fleet.retry("namespace create orders");
-    fleet.run("namespace remove filed");
+    fleet.run("namespace remove filed --yes");
     fleet.run("namespace set default --members n0,n1");
     let has_erased = || fleet.json("namespace describe default")["leavers"] == serde_json::json!([]);
     fleet.cluster.wait_for("n2 to erase its copy", || has_erased().then_some(()));
@@ -183,7 +183,7 @@ fn node_that_is_removed_while_it_is_down_stops_when_it_returns() {
     fleet.cluster.kill(3);
     let outage = "namespace gone has no quorum: n3 is unreachable";
     fleet.cluster.wait_for(outage, || fleet.run("namespace list").contains(outage).then_some(()));
-    fleet.run("namespace remove gone --force --wait false");
+    fleet.run("namespace remove gone --yes --force --wait false");
     fleet.run("node remove n3 --force");
     assert_eq!((fleet.voters("orders"), fleet.json("namespace list").as_array().unwrap().len()), (node_names(&fleet), 2));
     // A restart makes the others forget that n3 may still be finishing its shutdown.

@@ -31,7 +31,7 @@ async fn recovery_keeps_acknowledged_writes_and_seals_a_returning_member() {
     fleet.start_node(2);
     fleet.retry("namespace set orders --members n1,n2");
     assert_eq!(names(&fleet.json("namespace describe orders")["former_holders"]), ["n1", "n2"]);
-    fleet.command("erase key -n orders").assert_fails_with(1, &["concur namespace release orders"]);
+    fleet.command("erase key --yes -n orders").assert_fails_with(1, &["concur namespace release orders"]);
     fleet.command("namespace release orders").assert_fails_with(64, &["n1, n2", "--yes"]);
     fleet.run("namespace release orders --yes");
     wait_until!(fleet.cluster, fleet.run("audit list").contains("erasure_completed"));

@@ -34,7 +34,7 @@ async fn namespace_returns_whole_confirmed_and_inside_its_rule() {
     fleet.retry("namespace create orders --replicas 2 --jurisdiction eu");
     fleet.run(&format!("put key {MARK} -n orders"));
     fleet.run(&format!("backup save {backup} --region paris"));
-    fleet.run("erase key -n orders");
+    fleet.run("erase key --yes -n orders");
     fleet.run("put later write -n orders");
     let restore = format!("restore orders --from {backup}");
     fleet.command(&restore).assert_fails_with(64, &["--yes", "later erasure"]);
@@ -261,7 +261,7 @@ async fn each_restore_lets_clients_follow_and_says_so() {
         assert_eq!(locate(&location.namespace).await.predecessor_ids, [location.namespace_id]);
     }
 
-    cluster.cli().run("namespace remove orders");
+    cluster.cli().run("namespace remove orders --yes");
     let output = cluster.cli().run(&format!("namespace restore orders --from {later}"));
     assert!(output.contains(EFFECT) && output.contains("while their namespace was missing"), "{output}");
     assert!(locate("orders").await.predecessor_ids.is_empty());

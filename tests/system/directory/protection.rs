@@ -55,14 +55,14 @@ async fn directory_needs_root_and_new_namespaces_are_protected() {
     fleet.command("members -n orders --user owner:wrong").assert_fails_with(3, &["invalid user ID or password"]);
     fleet.command("member remove n1 -n orders --user owner:own").assert_fails_with(3, &["invalid user ID or password"]);
     fleet.run(&format!("namespace set orders --members n0,n1,n2 {ROOT}"));
-    fleet.run(&format!("namespace remove orders {ROOT}"));
+    fleet.run(&format!("namespace remove orders --yes {ROOT}"));
 
     // A namespace that cannot respond may be protected.
     fleet.run(&format!("namespace create remote --members n3 {ROOT}"));
     fleet.run(&format!("strategy switch zab -n remote {ROOT}"));
     fleet.cluster.kill(3);
     fleet.command(&format!("auth disable {ROOT}")).assert_fails_with(1, &["no quorum has responded for `remote`"]);
-    fleet.run(&format!("namespace remove remote --force --wait false {ROOT}"));
+    fleet.run(&format!("namespace remove remote --yes --force --wait false {ROOT}"));
     fleet.run(&format!("auth disable {ROOT}"));
 
     fleet.run("auth enable");

@@ -21,7 +21,7 @@ fn forced_recovery_keeps_hosted_namespaces_and_drops_the_directory() {
     fleet.run(&format!("namespace create orders --quota {QUOTA_BYTES}"));
     fleet.run("namespace create elsewhere --members n1,n2");
     fleet.run("namespace create erased");
-    fleet.run("namespace remove erased");
+    fleet.run("namespace remove erased --yes");
     fleet.run("namespace create unused --members n0");
     fleet.retry("del key --namespace unused");
     fleet.run("namespace create sessions --strategy epaxos --order per-key");

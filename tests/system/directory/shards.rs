@@ -80,7 +80,7 @@ fn every_frontend_refuses_a_foreign_key() {
     }
     fleet.command("namespace create other --txn-scope keyspace.players").assert_fails_with(3, &["reserved for shards"]);
     assert!(!fleet.run("namespace list").contains("other"));
-    for command in ["put us/bob 1", "get us/bob", "del us/bob", "watch us/bob", "erase us/bob"] {
+    for command in ["put us/bob 1", "get us/bob", "del us/bob", "watch us/bob", "erase us/bob --yes"] {
         let output = fleet.command(&format!("{command} -n {shard}")).output().unwrap();
         assert!(!output.status.success() && concur_testkit::text(&output.stderr).contains(REFUSAL), "{command}: {output:?}");
     }

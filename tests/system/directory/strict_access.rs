@@ -62,7 +62,7 @@ fn certificates_grant_the_rights_in_the_manual() {
         add_user(&cluster, name, &format!("-n {namespace} {root}"));
     }
     for state in ["off", "on"] {
-        cluster.cli().run(&format!("auth strict {state} {root}"));
+        cluster.cli().run(&format!("auth strict {state} --yes {root}"));
         for row in &rows {
             for (line, cell) in ["put tree/k v", "put tree/k v -n orders", "tree ls / -n tree", "operator list"].iter().zip(&row[2..]) {
                 let output = cluster.cli().anonymous().command(line).args(["--cert", row[0], "--key", row[0]]).output().unwrap();
@@ -93,7 +93,8 @@ async fn tree_admits_users_while_they_may_connect() {
     let (earlier, _) = log_in(&address, &[]).await;
     assert!(root.retry("status").contains("note: strict access is off"));
 
-    assert!(text(&cluster.assert_success(&mut root.command("auth strict on --grace 1h")).stderr).contains("clients of tree"));
+    root.command("auth strict on --grace 1h").assert_fails_with(64, &["clients of tree", "--yes"]);
+    root.run("auth strict on --grace 1h --yes");
     assert_eq!(root.json("auth strict on")["grace_seconds"], 3600);
     earlier.assert_closed().await;
     assert!(!root.retry("status").contains("strict") && root.run("audit list").contains("(strict access)"));
@@ -176,7 +177,7 @@ async fn tree_needs_a_quorum_of_its_users_and_denies_nobody_without_it() {
         "namespace create tree --kind tree --members n0",
         "namespace create own --members n2 --root-password secret",
         "namespace set default --members n0,n1",
-        "auth strict on --grace 5s",
+        "auth strict on --grace 5s --yes",
     ] {
         cluster.cli().retry(line);
     }

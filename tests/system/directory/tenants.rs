@@ -67,7 +67,7 @@ async fn credentials_of_a_tenant_reach_only_its_members() {
     let as_tenant = |arguments: &str| format!("{arguments} {TENANT} --endpoints {outside}");
     let lease = fleet.json(&as_tenant("lease grant 600"))["id"].as_str().unwrap().to_owned();
     let (renew, save) = (format!("lease keep-alive {lease} --once"), format!("snapshot save {}", fleet.cluster.dir().file("acme")));
-    let data_commands = ["put key value", "get key", "watch key --revision 1 --count 1", &renew, &save, "erase key"];
+    let data_commands = ["put key value", "get key", "watch key --revision 1 --count 1", &renew, &save, "erase key --yes"];
     for command in data_commands.into_iter().chain(["user list", "role list", "members", "auth disable", "auth enable"]) {
         fleet.run(&as_tenant(command));
     }
@@ -87,9 +87,9 @@ async fn credentials_of_a_tenant_reach_only_its_members() {
     fleet.run(&(as_tenant("lock name") + " -- true"));
     assert!(!fleet.command(&as_tenant("member remove n2")).output().unwrap().status.success());
     fleet.run(&as_tenant(&format!("user add clerk:{TENANT_PASSWORD}")));
-    let erase_as_clerk = format!("erase customer -n acme --user clerk:{TENANT_PASSWORD} --endpoints {outside}");
+    let erase_as_clerk = format!("erase customer --yes -n acme --user clerk:{TENANT_PASSWORD} --endpoints {outside}");
     fleet.command(&erase_as_clerk).assert_fails_with(1, &["permission denied"]);
-    fleet.command(&erase_as_clerk.replace("erase customer", "where")).assert_fails_with(3, &["permission denied"]);
+    fleet.command(&erase_as_clerk.replace("erase customer --yes", "where")).assert_fails_with(3, &["permission denied"]);
     fleet.command("get customer -n acme").assert_fails_with(3, &["user name is empty"]);
     let store = Store::open(options(&outside, "root", TENANT_PASSWORD)).unwrap();
     store.get("customer", Level::Strong).await.unwrap();
@@ -108,7 +108,9 @@ async fn credentials_of_a_tenant_reach_only_its_members() {
     }
     fleet.retry(&format!("{save} -n acme --user nightly:secret"));
     fleet.cluster.kill(1);
-    ["get customer", "user list", "members", "erase key", &save].iter().for_each(|command| await_outage(&fleet, &as_tenant(command), 2));
+    ["get customer", "user list", "members", "erase key --yes", &save]
+        .iter()
+        .for_each(|command| await_outage(&fleet, &as_tenant(command), 2));
     views.iter().for_each(|view| await_outage(&fleet, &as_tenant(view), 2));
     assert!(fleet.retry(&format!("where {ROOT}")).contains("acme"));
     await_message(&fleet, "namespace describe acme", "the password goes to any endpoint");
@@ -149,7 +151,7 @@ async fn operators_work_without_the_region_of_the_primary_namespace() {
 
     // A command that waited for the paused node would outlast the test's timeout.
     fleet.cluster.pause(0);
-    for command in ["ls / -n app", "members -n app", "erase customer -n acme"] {
+    for command in ["ls / -n app", "members -n app", "erase customer --yes -n acme"] {
         fleet.retry(&as_root(&format!("{command} --timeout 1h")));
     }
     fleet.cluster.kill(0);
@@ -177,7 +179,7 @@ fn check_released_exit_codes(fleet: &Fleet) {
     for (command, codes) in [
         ("get key -n absent", &[3, 1, 1, 1][..]),
         ("user list -n absent", &[1, 1, 1, 1]),
-        ("erase key -n absent", &[1, 3, 3]),
+        ("erase key --yes -n absent", &[1, 3, 3]),
         ("snapshot save FILE", &[3, 0, 3, 1]),
         ("snapshot save FILE -n absent", &[1, 1, 1, 1]),
         ("snapshot save FILE -n acme --region absent", &[3, 1, 3, 3]),
@@ -228,6 +230,6 @@ async fn password_change_is_pending_while_the_directory_has_no_quorum() {
     (1..3).for_each(|i| fleet.cluster.kill(i));
     let output = fleet.assert_success(&mut fleet.command(&format!("user passwd root:next {ROOT} -o json")));
     assert!(text(&output.stderr).contains("pending") && text(&output.stdout).contains("\"pending\": true"), "{output:?}");
-    let erase = || fleet.command("erase key -n default --user root:next --timeout 2s").output().unwrap();
+    let erase = || fleet.command("erase key --yes -n default --user root:next --timeout 2s").output().unwrap();
     fleet.cluster.wait_for("the reason", || text(&erase().stderr).contains("which an erasure needs").then_some(()));
 }

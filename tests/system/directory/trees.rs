@@ -54,7 +54,7 @@ async fn created_tree_keeps_its_sessions_through_a_crash_a_switch_and_a_move() {
     assert_eq!((owner.connection.session.session, owner.get("/lock").await), (session.session, Ok("mine".into())));
     fleet.command("namespace set app --members n0,n2").assert_fails_with(3, &["outside the allowed regions"]);
 
-    fleet.run("namespace remove app");
+    fleet.run("namespace remove app --yes");
     owner.assert_closed().await;
     wait_until!(fleet.cluster, addresses.iter().all(|address| TcpStream::connect(address).is_err()));
 }

@@ -38,7 +38,7 @@ async fn grown_ensemble(strategy: &str) -> Cluster {
 async fn check_rolling_replacement(strategy: &str, has_directory: bool) {
     let mut cluster = grown_ensemble(strategy).await;
     if has_directory {
-        cluster.cli_at(&[0]).retry(&format!("erase /none -n zookeeper --digest {SUPER}"));
+        cluster.cli_at(&[0]).retry(&format!("erase /none --yes -n zookeeper --digest {SUPER}"));
     }
     for i in 0..3 {
         cluster.lose_disk(i);

@@ -18,7 +18,7 @@ pub(crate) enum OperatorCommand {
         #[command(flatten)]
         credential: CredentialArgs,
         /// What the operator may do
-        #[arg(long, env = "CONCUR_ROLE", value_enum, default_value = "viewer", value_name = "ROLE")]
+        #[arg(long, value_enum, default_value = "viewer", value_name = "ROLE")]
         role: RoleArg,
         /// Report whether the operator existed already, with this role and password
         #[arg(long, env = "CONCUR_EXIST_OK")]
@@ -40,7 +40,7 @@ pub(crate) enum OperatorCommand {
         /// Name of the operator
         name: String,
         /// What the operator may do
-        #[arg(long, env = "CONCUR_ROLE", value_enum, value_name = "ROLE")]
+        #[arg(long, value_enum, value_name = "ROLE")]
         role: RoleArg,
         #[command(flatten)]
         cluster: ClusterArgs,
@@ -67,7 +67,7 @@ pub(crate) struct CredentialArgs {
     #[command(flatten)]
     login: NewLoginArgs,
     /// Identify the operator only by a client certificate with this common name
-    #[arg(long, env = "CONCUR_NO_PASSWORD", alias = "certificate-only", conflicts_with = "password_stdin")]
+    #[arg(long, alias = "certificate-only", conflicts_with = "password_stdin")]
     no_password: bool,
 }
 

@@ -15,7 +15,7 @@ pub(crate) struct AuditListArgs {
     #[arg(long, short = 'n', env = "CONCUR_NAMESPACE", value_name = "NAME")]
     pub(crate) namespace: Option<String>,
     /// Show only this many of the latest entries [default: all]
-    #[arg(long, env = "CONCUR_AUDIT_LIMIT", value_parser = clap::value_parser!(u32).range(1..), value_name = "COUNT")]
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..), value_name = "COUNT")]
     pub(crate) limit: Option<u32>,
     #[command(flatten)]
     pub(crate) list: ListArgs,
@@ -77,7 +77,11 @@ impl AuditListArgs {
             }
         }
         entries.retain(|(_, entry)| is_selected(&entry.event));
-        Ok(entries.split_off(self.limit.map_or(0, |limit| entries.len().saturating_sub(limit as usize))))
+        let omitted_count = self.limit.map_or(0, |limit| entries.len().saturating_sub(limit as usize));
+        if omitted_count > 0 {
+            self.list.output.note_limit("entries");
+        }
+        Ok(entries.split_off(omitted_count))
     }
 }
 

@@ -48,7 +48,7 @@ pub(crate) struct SnapshotStatusArgs {
     /// Snapshot file
     file: PathBuf,
     /// Skip the SHA-256 check of an etcd snapshot; a database copied from a data directory has no hash
-    #[arg(long, env = "CONCUR_SKIP_HASH_CHECK")]
+    #[arg(long)]
     skip_hash_check: bool,
     #[command(flatten)]
     output: OutputArgs,
@@ -60,12 +60,12 @@ pub(crate) struct RestoreArgs {
     #[arg(required = true, value_name = "FILE")]
     files: Vec<PathBuf>,
     /// Namespaces to restore the files into, one for each [default: those that they were saved from]
-    #[arg(long, short = 'n', env = "CONCUR_RESTORE_NAMESPACE", value_delimiter = ',', value_name = "NAME,…")]
+    #[arg(long, short = 'n', value_delimiter = ',', value_name = "NAME,…")]
     namespace: Vec<String>,
     #[command(flatten)]
     new_member: NewMemberArgs,
     /// Skip the SHA-256 check of an etcd snapshot; a database copied from a data directory has no hash
-    #[arg(long, env = "CONCUR_SKIP_HASH_CHECK")]
+    #[arg(long)]
     skip_hash_check: bool,
     #[command(flatten)]
     bump_args: BumpRevisionArgs,
@@ -132,10 +132,10 @@ impl BumpRevisionArgs {
 #[derive(Debug, Args)]
 struct RuleOverrideArgs {
     /// Replace a region's name in the residency rules; pass the same flags for every member
-    #[arg(long, env = "CONCUR_RENAME_REGION", value_delimiter = ',', value_parser = parse_renaming, value_name = "OLD=NEW,…")]
+    #[arg(long, value_delimiter = ',', value_parser = parse_renaming, value_name = "OLD=NEW,…")]
     rename_region: Vec<(String, String)>,
     /// Remove the residency rule of these namespaces, so that they may be in any region
-    #[arg(long, env = "CONCUR_LIFT_RESIDENCY_RULE", value_delimiter = ',', value_name = "NAMESPACE,…")]
+    #[arg(long, value_delimiter = ',', value_name = "NAMESPACE,…")]
     lift_residency_rule: Vec<String>,
     #[command(flatten)]
     password_args: RootPasswordArgs,
@@ -160,22 +160,22 @@ impl RuleOverrideArgs {
 #[derive(Debug, Args)]
 pub(crate) struct OfflineRecoveryArgs {
     /// Instead, make one stopped node the only member in each of its namespaces; the last resort without a directory
-    #[arg(long, env = "CONCUR_FORCE_NEW_CLUSTER")]
+    #[arg(long)]
     pub(crate) force_new_cluster: bool,
     /// Data directory of the stopped node
     #[arg(long, env = "CONCUR_DATA_DIR", value_name = "DIRECTORY")]
     data_dir: Option<PathBuf>,
     /// Recover even if a namespace has a quorum on other nodes; they will exit, and their latest writes are lost
-    #[arg(long, env = "CONCUR_IGNORE_QUORUM")]
+    #[arg(long)]
     ignore_quorum: bool,
     /// Recover even if this node's state has diverged from the other members'
-    #[arg(long, env = "CONCUR_ACCEPT_DIVERGENCE")]
+    #[arg(long)]
     accept_divergence: bool,
     /// An exported audit log, in which to look for erasures that this node has missed
     #[arg(long, env = "CONCUR_AUDIT_LOG", value_name = "FILE")]
     audit_log: Option<PathBuf>,
     /// Recover nothing, but show the namespaces that it would lose, and the erasures that it would undo
-    #[arg(long, env = "CONCUR_DRY_RUN", value_parser = clap::builder::FalseyValueParser::new())]
+    #[arg(long, value_parser = clap::builder::FalseyValueParser::new())]
     pub(crate) dry_run: bool,
     #[command(flatten)]
     password_args: RootPasswordArgs,

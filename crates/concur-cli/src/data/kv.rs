@@ -5,7 +5,6 @@ use crate::data::lease::parse_ttl;
 use crate::data::store::{DataArgs, KeyRangeArgs, LevelParser, Stamp, format_lease_id, key_value_json, parse_lease_id};
 use crate::data::undelete::undo_note;
 use crate::terminal::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
-use crate::terminal::flag_sources::looks_like_flag;
 use crate::terminal::output::{OutputArgs, Table, escape_bytes, write_stdout};
 use bytes::Bytes;
 use clap::Args;
@@ -24,25 +23,25 @@ pub(crate) struct GetArgs {
     #[command(flatten)]
     keys: KeyRangeArgs,
     /// Read consistency level [default: strong; with --namespace or a keyspace's single key, the `reads` setting]
-    #[arg(long, env = "CONCUR_LEVEL", value_parser = LevelParser)]
+    #[arg(long, value_parser = LevelParser)]
     level: Option<Freshness>,
     /// Read token from an earlier read or write, as printed by `-o wide` and `-o json`
     #[arg(long, env = "CONCUR_SEEN", default_value = "", hide_default_value = true, value_name = "TOKEN")]
     token: ReadToken,
     /// Read at this revision
-    #[arg(long, env = "CONCUR_REVISION", default_value = "0", hide_default_value = true, value_parser = clap::value_parser!(i64).range(0..))]
+    #[arg(long, default_value = "0", hide_default_value = true, value_parser = clap::value_parser!(i64).range(0..))]
     revision: i64,
     /// Read all shards of a keyspace's range at one instant
-    #[arg(long, env = "CONCUR_ATOMIC", requires = "keyspace", conflicts_with_all = ["level", "revision"])]
+    #[arg(long, requires = "keyspace", conflicts_with_all = ["level", "revision"])]
     atomic: bool,
     /// Maximum number of keys to return
-    #[arg(long, env = "CONCUR_LIMIT", default_value = "0", hide_default_value = true, value_parser = clap::value_parser!(i64).range(0..))]
+    #[arg(long, default_value = "0", hide_default_value = true, value_parser = clap::value_parser!(i64).range(0..))]
     limit: i64,
     /// Return only the keys
-    #[arg(long, env = "CONCUR_KEYS_ONLY")]
+    #[arg(long)]
     keys_only: bool,
     /// Return only the number of keys
-    #[arg(long, env = "CONCUR_COUNT_ONLY", conflicts_with = "keys_only")]
+    #[arg(long, conflicts_with = "keys_only")]
     count_only: bool,
     /// Print only the raw value
     #[arg(long, env = "CONCUR_VALUE_ONLY", conflicts_with_all = ["keys_only", "count_only"])]
@@ -67,9 +66,14 @@ impl GetArgs {
                 return Err(Failure::new(ExitStatus::Failure, format!("key {} does not exist", self.keys.display_key())));
             }
             if self.value_only {
-                return print_values(&response.kvs, !self.keys.is_single_key() && self.limit != 1);
+                print_values(&response.kvs, !self.keys.is_single_key() && self.limit != 1)?;
+            } else {
+                self.print(&response, stamp.as_ref())?;
             }
-            self.print(&response, stamp.as_ref())
+            if response.more && !self.count_only {
+                self.output.note_limit("keys");
+            }
+            Ok(())
         })
     }
 
@@ -129,14 +133,14 @@ fn key_values_text(kvs: &[KeyValue], is_wide: bool) -> String {
 pub(crate) struct PutArgs {
     /// Key to write
     key: OsString,
-    /// Value to write [default: read from standard input]
-    #[arg(allow_hyphen_values = true)]
+    /// Value to write; one that looks like a flag follows `--` [default: read from standard input]
+    #[arg(allow_negative_numbers = true)]
     value: Option<OsString>,
     /// Delete the key after this time, in seconds or with a unit; a later write replaces or ends the expiry
-    #[arg(long, env = "CONCUR_PUT_TTL", value_parser = parse_ttl, conflicts_with_all = ["lease", "previous"], value_name = "DURATION")]
+    #[arg(long, value_parser = parse_ttl, conflicts_with_all = ["lease", "previous"], value_name = "DURATION")]
     ttl: Option<i64>,
     /// Lease to attach the key to
-    #[arg(long, env = "CONCUR_LEASE", value_parser = parse_lease_id, value_name = "ID")]
+    #[arg(long, value_parser = parse_lease_id, value_name = "ID")]
     lease: Option<i64>,
     /// Also print the previous value
     #[arg(long, env = "CONCUR_PREVIOUS")]
@@ -152,17 +156,16 @@ pub(crate) struct PutArgs {
 impl PutArgs {
     pub(crate) fn run(self) -> CliResult {
         let value = match &self.value {
+            // Many commands read standard input for `-`, so a pipe's data would be lost.
+            Some(value) if value == "-" && !std::env::args_os().any(|argument| argument == "--") => {
+                return Err(Failure::new(
+                    ExitStatus::UsageError,
+                    "to read standard input, omit the value; to store `-`, write `--` before it",
+                ));
+            }
             Some(value) => value.as_encoded_bytes().to_vec(),
             None => read_value(self.key.as_encoded_bytes())?,
         };
-        if self.value.is_some() && looks_like_flag(&value) && !std::env::args_os().any(|argument| argument == "--") {
-            let warning = if value.starts_with(b"--ttl") && self.ttl.is_none() {
-                "`--ttl` is stored as the value, and the key does not expire; for an expiry, write `--ttl DURATION` as two words"
-            } else {
-                "the value looks like a flag that `put` does not have; write `--` before it if it is data"
-            };
-            print_message(MessageKind::Warning, warning);
-        }
 
         block_on(async {
             let key = self.key.as_encoded_bytes().to_vec().into();
@@ -200,7 +203,7 @@ impl PutArgs {
     }
 }
 
-/// Reads the value from standard input. `put KEY=VALUE` is a likely mistake, but scripts may use such keys.
+/// Reads the value from standard input. Empty input usually comes from a command that has failed, or from `put KEY=VALUE`.
 fn read_value(key: &[u8]) -> CliResult<Vec<u8>> {
     const USAGE: &str = "`concur put KEY VALUE` takes the value as a separate argument";
     if std::io::stdin().is_terminal() {
@@ -210,10 +213,9 @@ fn read_value(key: &[u8]) -> CliResult<Vec<u8>> {
     let mut value = Vec::new();
     let read_result = std::io::stdin().read_to_end(&mut value);
     read_result.map_err(|error| Failure::new(ExitStatus::InvalidInput, format!("cannot read the value from standard input: {error}")))?;
-    if value.is_empty() && key.contains(&b'=') {
-        print_message(MessageKind::Warning, &format!("the key `{}` gets an empty value; {USAGE}", escape_bytes(key)));
-    } else if value.is_empty() {
-        print_message(MessageKind::Warning, "standard input is empty, so the key gets an empty value; pass '' if you mean that");
+    if value.is_empty() {
+        let message = format!("nothing was changed: standard input is empty. {USAGE}; pass '' for an empty one");
+        return Err(Failure::new(ExitStatus::InvalidInput, message));
     }
     Ok(value)
 }
@@ -224,7 +226,7 @@ pub(crate) struct DelArgs {
     #[command(flatten)]
     keys: KeyRangeArgs,
     /// Delete a keyspace's range in each shard separately: not atomically, but without limits
-    #[arg(long, env = "CONCUR_PER_SHARD", requires = "keyspace")]
+    #[arg(long, requires = "keyspace")]
     per_shard: bool,
     /// Also print the previous values
     #[arg(long, env = "CONCUR_PREVIOUS")]
@@ -240,7 +242,7 @@ pub(crate) struct DelArgs {
 impl DelArgs {
     pub(crate) fn run(self) -> CliResult {
         block_on(async {
-            let (key, range_end) = self.keys.to_etcd_range();
+            let (key, range_end) = self.keys.to_explicit_range()?;
             let request = DeleteRange { key, range_end, prev_kv: self.previous };
             let (response, stamp) = self.delete(request).await?;
             if response.deleted > 0 && std::io::stderr().is_terminal() {

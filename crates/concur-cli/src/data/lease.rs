@@ -1,9 +1,8 @@
 //! `concur lease`: grant, revoke, keep-alive, timetolive, list.
 
 use crate::connection::{ConnectArgs, block_on, parse_seconds};
-use crate::data::store::{format_lease_id, parse_lease_id};
+use crate::data::store::{NamespaceArgs, format_lease_id, parse_lease_id};
 use crate::terminal::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
-use crate::terminal::flag_sources::warn_of_ignored_namespace;
 use crate::terminal::output::{OutputArgs, Table, escape_bytes};
 use clap::{Args, Subcommand};
 use concur_client::ClientError;
@@ -39,18 +38,15 @@ impl LeaseCommand {
 /// The namespace that has the lease, and how to reach it.
 #[derive(Debug, Args)]
 struct TargetArgs {
-    // Released scripts may set `CONCUR_NAMESPACE` and expect leases of the primary namespace.
-    /// Namespace; CONCUR_NAMESPACE does not apply [default: the primary namespace]
-    #[arg(long, short = 'n', env = "CONCUR_LEASE_NAMESPACE", value_name = "NAME")]
-    namespace: Option<String>,
+    #[command(flatten)]
+    namespace_args: NamespaceArgs,
     #[command(flatten)]
     connect_args: ConnectArgs,
 }
 
 impl TargetArgs {
     async fn connect(&self) -> CliResult<Connection> {
-        warn_of_ignored_namespace("lease", self.namespace.as_deref())?;
-        self.connect_args.connect(self.namespace.as_deref()).await
+        self.connect_args.connect(self.namespace_args.namespace.as_deref()).await
     }
 }
 
@@ -61,7 +57,7 @@ pub(crate) struct GrantArgs {
     #[arg(value_parser = parse_ttl, value_name = "SECONDS")]
     seconds: i64,
     /// Lease ID [default: chosen by the cluster]
-    #[arg(long, env = "CONCUR_LEASE", value_parser = parse_lease_id, value_name = "ID")]
+    #[arg(long, value_parser = parse_lease_id, value_name = "ID")]
     id: Option<i64>,
     #[command(flatten)]
     target: TargetArgs,
@@ -112,7 +108,7 @@ pub(crate) struct KeepAliveArgs {
     #[arg(value_parser = parse_lease_id)]
     id: i64,
     /// Renew once and exit
-    #[arg(long, env = "CONCUR_ONCE")]
+    #[arg(long)]
     once: bool,
     #[command(flatten)]
     target: TargetArgs,

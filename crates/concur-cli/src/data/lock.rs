@@ -62,13 +62,13 @@ pub(crate) struct LockArgs {
     #[arg(required_unless_present = "check", requires = "command")]
     name: Option<String>,
     /// Share the lock with other shared holders
-    #[arg(long, env = "CONCUR_LOCK_SHARED", conflicts_with = "limit")]
+    #[arg(long, conflicts_with = "limit")]
     shared: bool,
     /// Allow this many holders
-    #[arg(long, env = "CONCUR_LOCK_LIMIT", value_name = "COUNT")]
+    #[arg(long, value_name = "COUNT")]
     limit: Option<NonZeroU32>,
     /// Only check a sequencer; exit with 1 unless it holds its lock
-    #[arg(long, env = "CONCUR_LOCK_CHECK", value_name = "SEQUENCER", conflicts_with_all = ["name", "command"])]
+    #[arg(long, value_name = "SEQUENCER", conflicts_with_all = ["name", "command"])]
     check: Option<Sequencer>,
     #[command(flatten)]
     output: OutputArgs,
@@ -89,7 +89,7 @@ pub(crate) struct ElectArgs {
     #[arg(long, env = "CONCUR_ELECT_VALUE", default_value = "", hide_default_value = true)]
     value: String,
     /// Only print the leader's value at each change, or "(no leader)"
-    #[arg(long, env = "CONCUR_ELECT_OBSERVE", conflicts_with = "command", required_unless_present = "command")]
+    #[arg(long, conflicts_with = "command", required_unless_present = "command")]
     observe: bool,
     #[command(flatten)]
     output: OutputArgs,

@@ -3,7 +3,7 @@
 //! Each response is printed with a *stamp*: metadata about how it was served.
 
 use crate::connection::ConnectArgs;
-use crate::terminal::exit::{CliResult, MessageKind, print_message};
+use crate::terminal::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::terminal::output::{Format, OutputArgs, insert_bytes};
 use clap::Args;
 use clap::builder::{PossibleValue, TypedValueParser};
@@ -150,26 +150,33 @@ impl DataArgs {
 #[derive(Debug, Clone, Args)]
 pub(crate) struct KeyRangeArgs {
     /// Key, or the start of a range
-    key: OsString,
-    /// End of the range (exclusive)
-    #[arg(conflicts_with_all = ["prefix", "from_key"])]
+    #[arg(required = true)]
+    key: Option<OsString>,
+    /// The same as --range-end, for commands that change nothing
+    #[arg(hide = true, conflicts_with_all = ["range_end", "prefix", "from_key", "all_keys"], value_name = "END")]
+    second_key: Option<OsString>,
+    /// Select the keys from the given key up to this one, which is excluded
+    #[arg(long, conflicts_with_all = ["prefix", "from_key"], value_name = "END")]
     range_end: Option<OsString>,
     /// Select all keys with the given prefix
-    #[arg(long, env = "CONCUR_PREFIX", conflicts_with = "from_key")]
+    #[arg(long, conflicts_with = "from_key")]
     prefix: bool,
     /// Select all keys greater than or equal to the given key
-    #[arg(long, env = "CONCUR_FROM_KEY")]
+    #[arg(long)]
     from_key: bool,
+    /// Select all keys, in place of a key
+    #[arg(long, conflicts_with_all = ["key", "range_end", "prefix", "from_key"])]
+    all_keys: bool,
 }
 
 impl KeyRangeArgs {
-    /// Returns `key` and `range_end` in etcd's encoding.
+    /// Returns `key` and `range_end` in etcd's encoding, for a command that changes no key and grants none.
     pub(crate) fn to_etcd_range(&self) -> (bytes::Bytes, bytes::Bytes) {
-        let key = self.key.as_encoded_bytes().to_vec();
-        let end = match &self.range_end {
+        let key = self.key_bytes().to_vec();
+        let end = match self.range_end.as_ref().or(self.second_key.as_ref()) {
             Some(end) => end.as_encoded_bytes().to_vec(),
             None if self.prefix => prefix_end(&key),
-            None if self.from_key => vec![0],
+            None if self.from_key || self.all_keys => vec![0],
             None => Vec::new(),
         };
         // Keys cannot be empty, so the smallest key is a single zero byte.
@@ -177,20 +184,45 @@ impl KeyRangeArgs {
         (start_key.into(), end.into())
     }
 
-    /// The last arguments of a command for the same keys.
+    /// Like [`to_etcd_range`](Self::to_etcd_range), but fails if an empty shell variable or a list of keys may have made the range.
+    pub(crate) fn to_explicit_range(&self) -> CliResult<(bytes::Bytes, bytes::Bytes)> {
+        let problem = if self.second_key.is_some() {
+            "this command takes one key; for a range, write `KEY --range-end END`"
+        } else if self.key_bytes().is_empty() && !self.all_keys {
+            "the key is empty; to select all keys, pass --all-keys in its place"
+        } else if self.range_end.as_ref().is_some_and(|end| end.is_empty()) {
+            "--range-end is empty; for a range without an end, pass --from-key"
+        } else {
+            return Ok(self.to_etcd_range());
+        };
+        Err(Failure::new(ExitStatus::UsageError, format!("nothing was changed: {problem}")))
+    }
+
+    /// The last arguments of a command for the same [explicit range](Self::to_explicit_range).
     pub(crate) fn to_arguments(&self) -> Vec<OsString> {
-        let keys = std::iter::once(&self.key).chain(&self.range_end);
-        let resembles_flag = keys.clone().any(|key| key.as_encoded_bytes().starts_with(b"-"));
-        let flags = [self.prefix.then_some("--prefix"), self.from_key.then_some("--from-key"), resembles_flag.then_some("--")];
-        flags.into_iter().flatten().map(OsString::from).chain(keys.cloned()).collect()
+        let switches = [(self.prefix, "--prefix"), (self.from_key, "--from-key"), (self.all_keys, "--all-keys")];
+        let mut words = Vec::from_iter(switches.into_iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| OsString::from(flag)));
+        if let Some(end) = &self.range_end {
+            // Only this form takes an end that begins with a hyphen.
+            words.push([OsStr::new("--range-end="), end].into_iter().collect());
+        }
+        if self.key_bytes().starts_with(b"-") {
+            words.push("--".into());
+        }
+        words.extend(self.key.clone());
+        words
     }
 
     pub(crate) fn is_single_key(&self) -> bool {
-        self.range_end.is_none() && !self.prefix && !self.from_key
+        self.to_etcd_range().1.is_empty()
     }
 
     pub(crate) fn display_key(&self) -> String {
-        crate::terminal::output::escape_bytes(self.key.as_encoded_bytes())
+        crate::terminal::output::escape_bytes(self.key_bytes())
+    }
+
+    fn key_bytes(&self) -> &[u8] {
+        self.key.as_ref().map_or(&[], |key| key.as_encoded_bytes())
     }
 }
 

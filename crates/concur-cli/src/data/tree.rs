@@ -7,7 +7,7 @@ use crate::audit::evidence::timestamp;
 use crate::connection::{ConnectArgs, block_on};
 use crate::data::store::{LevelParser, warn_if_interrupted};
 use crate::start::zookeeper::TREE_NAMESPACE;
-use crate::terminal::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
+use crate::terminal::exit::{CliResult, ExitStatus, Failure};
 use crate::terminal::output::{OutputArgs, Table, escape_bytes, insert_bytes, unless_reader_leaves, write_stdout};
 use bytes::Bytes;
 use clap::{Args, Subcommand};
@@ -65,7 +65,7 @@ struct TreeArgs {
 #[derive(Debug, Args)]
 struct LevelArgs {
     /// Read consistency level [default: the namespace's `reads` setting]
-    #[arg(long, env = "CONCUR_LEVEL", value_parser = LevelParser)]
+    #[arg(long, value_parser = LevelParser)]
     level: Option<Freshness>,
     /// Read token from an earlier read or write, as printed by `-o json`
     #[arg(long, env = "CONCUR_SEEN", default_value = "", hide_default_value = true, value_name = "TOKEN")]
@@ -81,16 +81,16 @@ pub(crate) struct CreateArgs {
     #[arg(allow_negative_numbers = true)]
     data: Option<OsString>,
     /// Append a sequence number to the name
-    #[arg(long, short, env = "CONCUR_SEQUENTIAL")]
+    #[arg(long, short)]
     sequential: bool,
     /// Omit the node from native listings and watches; ZooKeeper's clients still see it
-    #[arg(long, env = "CONCUR_HIDDEN")]
+    #[arg(long)]
     hidden: bool,
     /// Delete the node after its last child
-    #[arg(long, env = "CONCUR_CONTAINER", conflicts_with = "ttl")]
+    #[arg(long, conflicts_with = "ttl")]
     container: bool,
     /// Delete the node once it has no children and has not changed for this long, in seconds or with a unit
-    #[arg(long, env = "CONCUR_NODE_TTL", value_parser = parse_ttl, value_name = "DURATION")]
+    #[arg(long, value_parser = parse_ttl, value_name = "DURATION")]
     ttl: Option<Duration>,
     /// Create missing ancestors, with the same ACL
     #[arg(long, short, env = "CONCUR_PARENTS")]
@@ -122,7 +122,7 @@ pub(crate) struct SetArgs {
     #[arg(allow_negative_numbers = true)]
     data: OsString,
     /// Fail unless the node has this version
-    #[arg(long, env = "CONCUR_IF_VERSION", value_name = "VERSION")]
+    #[arg(long, value_name = "VERSION")]
     if_version: Option<i32>,
     #[command(flatten)]
     tree_args: TreeArgs,
@@ -131,13 +131,13 @@ pub(crate) struct SetArgs {
 #[derive(Debug, Args)]
 pub(crate) struct RemoveArgs {
     /// Path of the node
-    #[arg(value_parser = parse_path)]
+    #[arg(value_parser = parse_removed_path)]
     path: String,
     /// Fail unless the node has this version
-    #[arg(long, env = "CONCUR_IF_VERSION", value_name = "VERSION", conflicts_with = "recursive")]
+    #[arg(long, value_name = "VERSION", conflicts_with = "recursive")]
     if_version: Option<i32>,
     /// First delete all descendants, hidden ones too; this is not atomic
-    #[arg(long, short = 'R', short_alias = 'r', env = "CONCUR_DELETE_RECURSIVE")]
+    #[arg(long, short = 'R', short_alias = 'r')]
     recursive: bool,
     #[command(flatten)]
     tree_args: TreeArgs,
@@ -149,7 +149,7 @@ pub(crate) struct WatchArgs {
     #[arg(value_parser = parse_path)]
     path: String,
     /// Exit after this many changes
-    #[arg(long, env = "CONCUR_COUNT", value_parser = clap::value_parser!(u64).range(1..), value_name = "N")]
+    #[arg(long, value_parser = clap::value_parser!(u64).range(1..), value_name = "N")]
     count: Option<u64>,
     #[command(flatten)]
     tree_args: TreeArgs,
@@ -331,7 +331,7 @@ async fn explain_missing_tree(admin: &Admin, namespace: &str, error: admin::Erro
     let trees = view.namespaces.iter().filter(|namespace| namespace.kind == concur_tree::KIND);
     let names = concur::shard_names::join_namespaces(trees.map(|tree| tree.name.as_str()));
     failure.with_message(if names.is_empty() {
-        "this command is for trees, and the cluster has none; `concur get --prefix '' --keys-only` lists the keys of its store".into()
+        "this command is for trees, and the cluster has none; `concur get --all-keys --keys-only` lists the keys of its store".into()
     } else {
         format!("choose a tree with --namespace: {names}")
     })
@@ -423,7 +423,7 @@ fn read_data(argument: &OsString) -> CliResult<Bytes> {
     let read_result = std::io::stdin().take(concur::REQUEST_BYTES_MAX as u64 + 1).read_to_end(&mut data);
     read_result.map_err(|error| Failure::new(ExitStatus::InvalidInput, format!("cannot read standard input: {error}")))?;
     if data.is_empty() {
-        print_message(MessageKind::Warning, "standard input is empty, so the node gets empty data; pass '' if you mean that");
+        return Err(Failure::new(ExitStatus::InvalidInput, "nothing was changed: standard input is empty; pass '' for empty data"));
     }
     Ok(data.into())
 }
@@ -436,6 +436,12 @@ fn parse_path(text: &str) -> Result<String, String> {
         return Err(format!("ZooKeeper's paths cannot contain U+{:04X}: it is for private use, or above U+FFEF", u32::from(character)));
     }
     concur_client::tree::validate_path(path).map(|()| path.to_owned()).map_err(|_| rule.into())
+}
+
+/// Parses a path without a final slash, because `/app/$name` must not mean `/app` when the variable is empty.
+fn parse_removed_path(text: &str) -> Result<String, String> {
+    let path = parse_path(text)?;
+    if path == text { Ok(path) } else { Err(format!("the last name is empty; to delete {path} itself, omit the final slash")) }
 }
 
 /// Parses a path that may get a sequence number, so a final slash is kept.

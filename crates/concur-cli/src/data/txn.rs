@@ -7,7 +7,6 @@ mod syntax;
 use crate::connection::{ConnectArgs, block_on};
 use crate::data::store::{Stamp, key_value_json};
 use crate::terminal::exit::{CliResult, ExitStatus, Failure};
-use crate::terminal::flag_sources::warn_of_ignored_namespace;
 use crate::terminal::output::{OutputArgs, escape_bytes};
 use clap::Args;
 use concur_client::kv::{KeyValue, LeaseId, Revision};
@@ -19,23 +18,24 @@ use std::fmt::Write;
 use syntax::{Prefixed, parse_condition, parse_operation, parse_prefixed};
 
 /// Run a transaction: evaluate conditions, then apply one of two lists of operations atomically
+///
+/// The exit code is 7 if the conditions do not hold, also after the operations of --else.
 #[derive(Debug, Args)]
 #[command(after_help = SYNTAX_HELP, args_conflicts_with_subcommands = true)]
 pub(crate) struct TxnArgs {
     #[command(subcommand)]
     command: Option<parts::PartsCommand>,
     /// Condition; the transaction succeeds if all conditions hold
-    #[arg(long = "if", env = "CONCUR_IF", value_parser = |text: &str| parse_prefixed(text, parse_condition), value_name = "CONDITION")]
+    #[arg(long = "if", value_parser = |text: &str| parse_prefixed(text, parse_condition), value_name = "CONDITION")]
     conditions: Vec<Prefixed<pb::Compare>>,
     /// Operation to apply if all conditions hold
-    #[arg(long = "then", env = "CONCUR_THEN", value_parser = |text: &str| parse_prefixed(text, parse_operation), value_name = "OPERATION")]
+    #[arg(long = "then", value_parser = |text: &str| parse_prefixed(text, parse_operation), value_name = "OPERATION")]
     success: Vec<Prefixed<pb::RequestOp>>,
     /// Operation to apply otherwise
-    #[arg(long = "else", env = "CONCUR_ELSE", value_parser = |text: &str| parse_prefixed(text, parse_operation), value_name = "OPERATION")]
+    #[arg(long = "else", value_parser = |text: &str| parse_prefixed(text, parse_operation), value_name = "OPERATION")]
     failure: Vec<Prefixed<pb::RequestOp>>,
-    // Released scripts may set `CONCUR_NAMESPACE` and expect a transaction in the primary namespace.
-    /// Namespace; CONCUR_NAMESPACE does not apply [default: the primary namespace]
-    #[arg(long, short = 'n', env = "CONCUR_TXN_NAMESPACE", value_name = "NAME")]
+    /// Namespace [default: the primary namespace]
+    #[arg(long, short = 'n', env = "CONCUR_NAMESPACE", value_name = "NAME")]
     namespace: Option<String>,
     /// Keyspace, in place of a namespace; reads precede writes, and there is no --else
     #[arg(long, env = "CONCUR_KEYSPACE", conflicts_with_all = ["namespace", "failure", "home", "namespace_user"], value_name = "NAME")]
@@ -49,8 +49,8 @@ pub(crate) struct TxnArgs {
 }
 
 const SYNTAX_HELP: &str = "Conditions:  value KEY = VALUE    version KEY > N    create KEY != N    mod KEY < N    lease KEY = ID\n\
-                     Operations:  put KEY VALUE        get KEY [END]      del KEY [END]\n\
-                     Put arguments that contain spaces in double quotes, which allow escapes such as \\n and \\xff. Each flag may be repeated.\n\n\
+                     Operations:  put KEY VALUE        get KEY [END]      del KEY [--range-end END]\n\
+                     Put arguments that contain spaces or look like flags in double quotes, which allow escapes such as \\n and \\xff. Each flag may be repeated.\n\n\
                      Across the namespaces of a scope, each item begins with its namespace, reads precede writes, and there is no --else:\n\
                      concur txn --if 'eu: value ada = 100' --then 'eu: put ada 70' --then 'us: put credit/9 30'";
 
@@ -77,7 +77,6 @@ impl TxnArgs {
             let parts = across::group_parts(self.conditions, self.success, self.namespace.as_deref())?;
             return block_on(self.across.run(parts, &self.connect_args, &self.output));
         }
-        warn_of_ignored_namespace("txn", self.namespace.as_deref())?;
         block_on(async {
             let connection = self.connect_args.connect(self.namespace.as_deref()).await?;
             let request = pb::TxnRequest { compare: items(self.conditions), success: items(self.success), failure: items(self.failure) };
@@ -92,9 +91,15 @@ impl TxnArgs {
                 let mut text = format!("{}\n", if txn_response.succeeded { "the conditions hold" } else { "the conditions do not hold" });
                 txn_response.responses.iter().for_each(|response| result_text(response, &mut text));
                 text + &stamp.as_ref().map(Stamp::to_text).unwrap_or_default()
-            })
+            })?;
+            require_success(txn_response.succeeded)
         })
     }
+}
+
+/// The exit status of a transaction whose outcome has been printed.
+fn require_success(conditions_hold: bool) -> CliResult {
+    if conditions_hold { Ok(()) } else { Err(Failure::without_message(ExitStatus::ConditionFailed)) }
 }
 
 fn items<T>(prefixed: Vec<Prefixed<T>>) -> Vec<T> {

@@ -15,7 +15,7 @@ pub(crate) struct UndeleteArgs {
     #[command(flatten)]
     keys: KeyRangeArgs,
     /// Revision of the deletion
-    #[arg(long, env = "CONCUR_REVISION", value_parser = clap::value_parser!(i64).range(1..))]
+    #[arg(long, value_parser = clap::value_parser!(i64).range(1..))]
     revision: i64,
     #[command(flatten)]
     data_args: DataArgs,
@@ -31,7 +31,7 @@ impl UndeleteArgs {
             return Err(Failure::new(ExitStatus::UsageError, "a revision belongs to one shard, so --keyspace needs a single key"));
         }
         block_on(async {
-            let (key, range_end) = self.keys.to_etcd_range();
+            let (key, range_end) = self.keys.to_explicit_range()?;
             let store = self.data_args.store(&self.connect_args, &key).await?;
             let counts = store.undelete(key, range_end, Revision(self.revision)).await?;
 
@@ -64,7 +64,7 @@ pub(crate) fn undo_note(keys: &KeyRangeArgs, data_args: &DataArgs, connect_args:
 
 /// Quotes any bytes as one word of a shell, without characters that a terminal would act on or hide.
 pub(crate) fn quote(word: &OsStr) -> String {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.:/,".contains(c);
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.:/,=".contains(c);
     let is_visible = |c: char| c.is_alphanumeric() || c.is_ascii_graphic() || c == ' ';
     match word.to_str() {
         Some(text) if !text.is_empty() && text.chars().all(is_plain) => text.into(),

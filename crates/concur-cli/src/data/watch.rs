@@ -21,16 +21,16 @@ pub(crate) struct WatchArgs {
     #[command(flatten)]
     keys: KeyRangeArgs,
     /// Start at this revision [default: the next one]
-    #[arg(long, env = "CONCUR_REVISION", default_value = "0", hide_default_value = true, value_parser = clap::value_parser!(i64).range(0..))]
+    #[arg(long, default_value = "0", hide_default_value = true, value_parser = clap::value_parser!(i64).range(0..))]
     revision: i64,
     /// Resume a keyspace's watch after the change with this `cursor` in `-o json`; '' starts at the beginning
-    #[arg(long, env = "CONCUR_CURSOR", requires = "keyspace", conflicts_with_all = ["revision", "namespace"])]
+    #[arg(long, requires = "keyspace", conflicts_with_all = ["revision", "namespace"])]
     cursor: Option<WatchCursor>,
     /// Also print the previous value
     #[arg(long, env = "CONCUR_PREVIOUS")]
     previous: bool,
     /// Exit after this many changes
-    #[arg(long, env = "CONCUR_COUNT", value_parser = clap::value_parser!(u64).range(1..), value_name = "N")]
+    #[arg(long, value_parser = clap::value_parser!(u64).range(1..), value_name = "N")]
     count: Option<u64>,
     #[command(flatten)]
     data_args: DataArgs,

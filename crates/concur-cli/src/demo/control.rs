@@ -44,20 +44,26 @@ impl ControlCommand {
     }
 }
 
-/// Returns the client endpoints of the running demo, if there is one.
-pub(crate) fn endpoints() -> Option<Vec<String>> {
-    let reply = send_command(&find_running_demo()?, ENDPOINTS_COMMAND).ok()?;
-    Some(reply.strip_prefix("ok ")?.trim_end().split(',').map(str::to_owned).collect())
+/// Returns all client endpoints of the running demo whose first node has this one, so that commands survive the loss of that node.
+pub(crate) fn endpoints_beside(first_endpoint: &str) -> Option<Vec<String>> {
+    running_demos().find_map(|directory| {
+        let reply = send_command(&directory, ENDPOINTS_COMMAND).ok()?;
+        let endpoints = Vec::from_iter(reply.strip_prefix("ok ")?.trim_end().split(',').map(str::to_owned));
+        (endpoints.first()? == first_endpoint).then_some(endpoints)
+    })
 }
 
 const ENDPOINTS_COMMAND: &str = "endpoints of all";
 
 /// Returns the directory of this user's most recently started demo that is still running.
 fn find_running_demo() -> Option<PathBuf> {
+    running_demos().max_by_key(|directory| std::fs::metadata(directory).and_then(|m| m.modified()).ok())
+}
+
+fn running_demos() -> impl Iterator<Item = PathBuf> {
     let uid = rustix::process::geteuid().as_raw();
-    let is_owned = |directory: &PathBuf| std::fs::metadata(directory).is_ok_and(|directory| directory.uid() == uid);
-    let running_demos = demo_directories().filter(|directory| is_owned(directory) && is_alive(directory));
-    running_demos.max_by_key(|directory| std::fs::metadata(directory).and_then(|m| m.modified()).ok())
+    let is_owned = move |directory: &PathBuf| std::fs::metadata(directory).is_ok_and(|directory| directory.uid() == uid);
+    demo_directories().filter(move |directory| is_owned(directory) && is_alive(directory))
 }
 
 /// Sends a command to the running demo and prints the result.

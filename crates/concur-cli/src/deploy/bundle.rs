@@ -37,10 +37,10 @@ pub(crate) struct CreateArgs {
     #[arg(long, env = "CONCUR_CERTS", value_name = "DIRECTORY")]
     certs: Option<PathBuf>,
     /// Include root's password, so that the nodes found an empty cluster if none has data
-    #[arg(long, env = "CONCUR_NEW_CLUSTER", conflicts_with_all = ["nodes", "restore"])]
+    #[arg(long, conflicts_with_all = ["nodes", "restore"])]
     new_cluster: bool,
     /// Include root's password, so that the nodes found a cluster from these backups if none has data; give the paths on the nodes
-    #[arg(long, env = "CONCUR_BUNDLE_RESTORE", value_name = "BACKUP,…", value_delimiter = ',', conflicts_with = "nodes")]
+    #[arg(long, value_name = "BACKUP,…", value_delimiter = ',', conflicts_with = "nodes")]
     restore: Vec<PathBuf>,
     #[command(flatten)]
     output: OutputArgs,

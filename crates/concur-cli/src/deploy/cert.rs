@@ -75,14 +75,14 @@ pub(crate) struct RotateArgs {
     /// Change to your own CA: a directory with its ca.pem, and with NODE.pem and NODE.key for each node
     #[arg(long, env = "CONCUR_CERTS", value_name = "DIR")]
     certs: Option<PathBuf>,
-    /// Confirm that every application trusts both CAs, which the second phase otherwise asks. It has no variable
+    /// Confirm that every application trusts both CAs, which the second phase otherwise asks
     #[arg(long)]
     applications_trust_both: bool,
-    /// Replace the CA at once, without asking the nodes, for example after it has expired. This causes an outage, and has no variable
+    /// Replace the CA at once, without asking the nodes, for example after it has expired. This causes an outage
     #[arg(long, conflicts_with = "applications_trust_both")]
     offline: bool,
     /// Do not ask before --offline; needed without a terminal
-    #[arg(long, env = "CONCUR_YES")]
+    #[arg(long)]
     yes: bool,
     #[command(flatten)]
     output: OutputArgs,
@@ -170,9 +170,6 @@ impl RotateArgs {
     fn replace(&self, deployment: &Deployment) -> CliResult<RotationStep> {
         let consequence = "New connections will fail until every node has its new bundle, and every application the new CA";
         if !self.yes {
-            if !is_interactive() {
-                return Err(Failure::new(ExitStatus::UsageError, format!("nothing was changed. {consequence}; pass --yes to accept that")));
-            }
             confirm_at_terminal(consequence)?;
         }
         Ok(replace_ca(deployment, self.certs.as_deref())?)

@@ -20,7 +20,7 @@ pub(crate) struct IssueArgs {
     /// User as whom the certificate logs in
     #[arg(value_name = "NAME")]
     name: String,
-    /// Consent to a certificate for root or another operator, as operator:NAME. It has no variable
+    /// Consent to a certificate for root or another operator, as operator:NAME
     #[arg(long, value_name = "CONSENT", value_parser = parse_consent)]
     allow: Option<String>,
     #[command(flatten)]

@@ -23,7 +23,7 @@ pub(crate) struct InstallArgs {
     #[arg(long, env = "CONCUR_START")]
     start: bool,
     /// Print what would change, and whether the node would need a restart, but write nothing
-    #[arg(long, env = "CONCUR_DRY_RUN", conflicts_with = "start")]
+    #[arg(long, conflicts_with = "start")]
     dry_run: bool,
     /// Keep the bundle and the node's data in this directory, without root or systemd
     #[arg(long, env = "CONCUR_INSTALL_DIR", value_name = "DIRECTORY")]

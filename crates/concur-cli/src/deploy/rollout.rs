@@ -25,15 +25,15 @@ pub(crate) struct RolloutArgs {
     #[arg(value_name = "DIR")]
     directory: PathBuf,
     /// Do not ask for confirmation; needed without a terminal
-    #[arg(long, env = "CONCUR_YES")]
+    #[arg(long)]
     yes: bool,
     /// Only print the plan; the exit code is 0 if nothing differs, and 6 otherwise
-    #[arg(long, env = "CONCUR_DRY_RUN")]
+    #[arg(long)]
     dry_run: bool,
-    /// Found an empty cluster at the first start, when no node has data. It has no variable
+    /// Found an empty cluster at the first start, when no node has data
     #[arg(long)]
     new_cluster: bool,
-    /// Consent to a risk: retire:NODE, rejoin:NODE, outage:NAMESPACE, client-certificates, empty-cluster, or one of `concur apply`. It may be repeated, and has no variable
+    /// Consent to a risk: retire:NODE, rejoin:NODE, outage:NAMESPACE, client-certificates, empty-cluster, or one of `concur apply`. It may be repeated
     #[arg(long, value_name = "CONSENT")]
     allow: Vec<Consent>,
     /// Program that runs a command on a machine, with its arguments; it is called as `PROGRAM -- USER@HOST COMMAND…`
@@ -145,9 +145,6 @@ impl Supervisor for TerminalSupervisor<'_> {
     fn confirm_plan(&mut self, plan: &RolloutPlan) -> CliResult {
         if self.args.yes {
             return Ok(());
-        }
-        if !is_interactive() {
-            return Err(Failure::new(ExitStatus::UsageError, "nothing was changed: without a terminal, pass --yes to confirm the plan"));
         }
 
         let answer = confirm_at_terminal(&format!("This takes {}", pluralise(plan.steps.len(), "step")));

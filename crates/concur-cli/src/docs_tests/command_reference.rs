@@ -3,6 +3,7 @@
 //! Most commands share ten flags, which a general-purpose generator would repeat for each. This one describes shared flags once. A flag is
 //! shared only where its whole description is the same, including its default and its variable.
 
+use crate::terminal::former_variables::usual_variable;
 use crate::terminal::help;
 use clap::{Arg, Command};
 
@@ -13,7 +14,7 @@ const INTRODUCTION: &str = "\
 
 `concur COMMAND --help` adds examples and details. A noun's `list` command lists its objects, and so does its plural, as in `concur nodes`. The usual synonyms work too, such as `ls`, `create` for `add`, and `delete` or `rm` for `remove`.
 
-Each flag can also be set by a variable, such as `CONCUR_DATA_DIR` for `--data-dir`, unless its description names another variable or none.
+Each flag of `serve` and `zookeeper`, each connection flag and `--output` can also be set by a variable with its name, such as `CONCUR_DATA_DIR` for `--data-dir`. `--help` shows the [variables](configuration.md#environment-variables) of other flags.
 [Configuration](configuration.md) has the formats of values, and the [exit codes](configuration.md#exit-codes).
 ";
 const CONNECTION_NOTE: &str = "\
@@ -206,7 +207,7 @@ fn row(argument: &Arg) -> Row {
     }
     add_list("Alias", argument.get_visible_aliases().unwrap_or_default().iter().map(|alias| format!("--{alias}")).collect());
     sentences.extend(stated_default.map(|(default, rest)| sentence(&format!("Default: {default}{rest}"))));
-    let usual_variable = format!("CONCUR_{}", argument.get_long().unwrap_or_default().to_uppercase().replace('-', "_"));
+    let usual_variable = usual_variable(argument.get_long().unwrap_or_default());
     sentences.extend(argument.get_env().filter(|name| **name != *usual_variable).map(|name| format!("Variable: `{}`.", name.display())));
 
     let short = argument.get_short().map(|short| format!("`-{short}`, ")).unwrap_or_default();

@@ -33,21 +33,21 @@ pub(crate) struct EraseArgs {
     #[arg(long, env = "CONCUR_KEYSPACE", conflicts_with = "namespace", value_name = "NAME")]
     keyspace: Option<String>,
     /// Include the other shards of the keys' routes, whose logs may have a key as the bound of a range
-    #[arg(long, env = "CONCUR_ALL_SHARDS", requires = "keyspace")]
+    #[arg(long, requires = "keyspace")]
     all_shards: bool,
     /// Delete the keys now, and remove them from the history and the files within this time, such as 24h. Only 0 waits for that
     #[arg(long, env = "CONCUR_WITHIN", value_parser = parse_within, conflicts_with = "cluster_user", value_name = "DURATION")]
     within: Option<Duration>,
     /// Delete no live key, and only remove the history, as after a move
-    #[arg(long, env = "CONCUR_HISTORY_ONLY", requires = "within")]
+    #[arg(long, requires = "within")]
     history_only: bool,
     #[command(flatten)]
     repetition: RepetitionArgs,
     /// Operator who orders the scrubs, if the cluster does not accept --user for that [default: --user]
     #[arg(long, env = "CONCUR_CLUSTER_USER", hide_env_values = true, value_name = "NAME:PASSWORD")]
     cluster_user: Option<String>,
-    /// Do not ask at a terminal; in a script, the command deletes even without this flag
-    #[arg(long, env = "CONCUR_YES")]
+    /// Do not ask for confirmation; needed without a terminal
+    #[arg(long)]
     yes: bool,
     #[command(flatten)]
     progress: ProgressArgs,
@@ -61,7 +61,7 @@ impl EraseArgs {
             return self.repetition.run(file, context);
         }
         let keys = self.keys.as_ref().ok_or_else(|| Failure::new(ExitStatus::UsageError, "name the keys, or pass --from"))?;
-        let (key, range_end) = keys.to_etcd_range();
+        let (key, range_end) = keys.to_explicit_range()?;
 
         if !self.yes && !self.progress.request.dry_run {
             let subject = self.keyspace.as_deref().or(self.namespace_args.namespace.as_deref()).unwrap_or("the primary namespace");

@@ -27,17 +27,17 @@ pub(crate) struct RepetitionArgs {
     ///
     /// Each line is a JSON object with a "receipt", and its "key" or "prefix". Keys that were written after the restore stay. Exits with 5
     /// while a receipt is open.
-    #[arg(long, env = "CONCUR_ERASE_FROM", value_name = "FILE")]
-    #[arg(conflicts_with_all = ["key", "range_end", "prefix", "from_key", "history_only", "all_shards", "cluster_user"])]
+    #[arg(long, value_name = "FILE")]
+    #[arg(conflicts_with_all = ["key", "range_end", "prefix", "from_key", "all_keys", "history_only", "all_shards", "cluster_user"])]
     pub(crate) from: Option<PathBuf>,
     /// Also repeat the receipts that the audit log lacks; the file must have only those from after the time that `concur status` names
-    #[arg(long, env = "CONCUR_ERASE_UNLISTED", requires = "from", conflicts_with = "key")]
+    #[arg(long, requires = "from", conflicts_with = "key")]
     unlisted: bool,
     /// Also delete the keys that were written after the restore
-    #[arg(long, env = "CONCUR_ERASE_UNCONDITIONAL", requires = "from", conflicts_with = "key")]
+    #[arg(long, requires = "from", conflicts_with = "key")]
     unconditional: bool,
     /// State that the file has every key and prefix that these people have had, so that a line that finds no key closes its receipt
-    #[arg(long, env = "CONCUR_ERASE_COMPLETE", requires = "from", conflicts_with = "key")]
+    #[arg(long, requires = "from", conflicts_with = "key")]
     complete: bool,
 }
 

@@ -36,13 +36,13 @@ pub(crate) struct RequestsArgs {
     #[arg(long = "for", env = "CONCUR_FOR", value_parser = parse_timeout, value_name = "DURATION")]
     duration: Option<Duration>,
     /// Only calls that took longer
-    #[arg(long, env = "CONCUR_SLOWER_THAN", value_parser = parse_timeout, value_name = "DURATION")]
+    #[arg(long, value_parser = parse_timeout, value_name = "DURATION")]
     slower_than: Option<Duration>,
     /// Only writes, deletions and expiries
-    #[arg(long, env = "CONCUR_WRITES")]
+    #[arg(long)]
     writes: bool,
     /// Only the calls of this user
-    #[arg(long, env = "CONCUR_CALLER", value_name = "NAME")]
+    #[arg(long, value_name = "NAME")]
     caller: Option<String>,
     #[command(flatten)]
     shared: SharedArgs,
@@ -60,7 +60,7 @@ struct SharedArgs {
     #[arg(long, env = "CONCUR_SEPARATOR", default_value = "/", value_parser = parse_separator, value_name = "CHARACTER")]
     separator: u8,
     /// Number of totals to list
-    #[arg(long, env = "CONCUR_LIMIT", default_value = "20", value_parser = value_parser!(u32).range(1..=1000), value_name = "N")]
+    #[arg(long, default_value = "20", value_parser = value_parser!(u32).range(1..=1000), value_name = "N")]
     limit: u32,
     #[command(flatten)]
     data_args: DataArgs,
@@ -180,12 +180,21 @@ impl RequestsArgs {
         let (mut table, mut rows) = (Table::default(), Vec::new());
         table.add_row(tables::top_header(by));
         // A stalled watch transfers nothing, so its rank may be low.
-        for (_, row) in (0..).zip(top.rows()).filter(|(rank, row)| rank < limit || row.lag > 0) {
+        let mut is_cut = false;
+        for (rank, row) in (0..).zip(top.rows()) {
+            if rank >= *limit && row.lag == 0 {
+                is_cut = true;
+                continue;
+            }
             table.add_row(tables::top_cells(&row, elapsed));
             rows.push(json::top_row(by, &row));
         }
         let gaps = Vec::from_iter(first_gaps.into_values());
-        output.print(&json!({ "seconds": elapsed.as_secs_f64(), "rows": rows, "gaps": gaps }), |_| table.render())
+        output.print(&json!({ "seconds": elapsed.as_secs_f64(), "rows": rows, "gaps": gaps }), |_| table.render())?;
+        if is_cut {
+            output.note_limit("rows");
+        }
+        Ok(())
     }
 }
 

@@ -17,22 +17,22 @@ pub(crate) struct CopyArgs {
     /// Keyspace with empty routes of the same prefixes; it is read-only until --finish
     to: String,
     /// Copy only this route
-    #[arg(long, env = "CONCUR_ROUTE", value_name = "PREFIX")]
+    #[arg(long, value_name = "PREFIX")]
     route: Option<OsString>,
     /// Then make the source read-only, copy its last changes, and make the target writable
-    #[arg(long, env = "CONCUR_COPY_FINISH")]
+    #[arg(long)]
     finish: bool,
     /// Make the source writable again, and fail, if its last changes take longer than this
     #[arg(long, env = "CONCUR_PAUSE_MAX", value_parser = parse_timeout, default_value = "10s", value_name = "DURATION")]
     pause_max: Duration,
     /// Finish even if keys have leases; such keys are never copied, unlike those with a TTL
-    #[arg(long, env = "CONCUR_SKIP_LEASED")]
+    #[arg(long)]
     skip_leased: bool,
     /// Stop an unfinished copy, and make its source writable
-    #[arg(long, env = "CONCUR_COPY_CANCEL", conflicts_with = "finish")]
+    #[arg(long, conflicts_with = "finish")]
     cancel: bool,
     /// Only check the target's routes and regions, and that it has no keys of its own
-    #[arg(long, env = "CONCUR_DRY_RUN", conflicts_with = "cancel")]
+    #[arg(long, conflicts_with = "cancel")]
     dry_run: bool,
     #[command(flatten)]
     connect_args: ConnectArgs,

@@ -32,7 +32,7 @@ pub(crate) struct AdviseArgs {
     #[arg(long, env = "CONCUR_WINDOW", value_parser = parse_window, default_value = "5min", value_name = "DURATION")]
     window: Duration,
     /// Carry out the advice, and measure the result
-    #[arg(long, env = "CONCUR_APPLY")]
+    #[arg(long)]
     apply: bool,
     /// Write the advice into this configuration file, for `concur diff` and `concur apply`; its comments and layout stay
     #[arg(long, env = "CONCUR_ADVISE_WRITE", conflicts_with = "watch", value_name = "FILE")]

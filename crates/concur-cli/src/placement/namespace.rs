@@ -44,7 +44,7 @@ pub(crate) enum NamespaceCommand {
     Move(MoveArgs),
     /// The same as `concur restore`
     #[command(hide = true)]
-    Restore(crate::restore::NamespaceRestoreArgs),
+    Restore(crate::restore::RestoreArgs),
     /// Withdraw a pending `move`, `set`, `recover` or `restore`
     Cancel(CancelArgs),
     /// Remove a namespace, and scrub its data from its holders' files
@@ -102,7 +102,7 @@ pub(crate) struct SetArgs {
     #[arg(long, env = "CONCUR_VOTERS", value_delimiter = ',', value_name = "NAME,…", conflicts_with_all = ["members", "replicas", "survive"])]
     voters: Option<Vec<String>>,
     /// Allow any region again
-    #[arg(long, env = "CONCUR_ANY_REGION", conflicts_with_all = ["regions", "jurisdiction"])]
+    #[arg(long, conflicts_with_all = ["regions", "jurisdiction"])]
     any_region: bool,
     #[command(flatten)]
     progress: ProgressArgs,
@@ -134,10 +134,10 @@ pub(crate) struct RemoveArgs {
     /// Name of the namespace
     name: String,
     /// Free the name although some nodes are unreachable, or transactions may be unfinished; the nodes erase their copies when they return
-    #[arg(long, env = "CONCUR_FORCE")]
+    #[arg(long)]
     force: bool,
-    /// Do not ask at a terminal; in a script, the command deletes even without this flag
-    #[arg(long, env = "CONCUR_YES")]
+    /// Do not ask for confirmation; needed without a terminal
+    #[arg(long)]
     yes: bool,
     #[command(flatten)]
     progress: ProgressArgs,

@@ -68,7 +68,7 @@ pub(crate) struct RemoveArgs {
     /// Name of the node
     name: String,
     /// Remove it although it has namespaces, for example because it is lost; the planner replaces it in them first
-    #[arg(long, env = "CONCUR_FORCE")]
+    #[arg(long)]
     force: bool,
     #[command(flatten)]
     progress: ProgressArgs,

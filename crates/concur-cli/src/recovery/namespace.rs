@@ -12,19 +12,19 @@ pub(crate) struct RecoverArgs {
     /// Name of the namespace, or `@directory` for the cluster's directory
     name: String,
     /// Survivor whose copy is used [default: the most advanced]
-    #[arg(long, env = "CONCUR_SURVIVOR", value_name = "NODE")]
+    #[arg(long, value_name = "NODE")]
     survivor: Option<String>,
     /// Recover even if a quorum of the voters is reachable
-    #[arg(long, env = "CONCUR_IGNORE_QUORUM")]
+    #[arg(long)]
     ignore_quorum: bool,
     /// Accept a copy from before `auth enable`, which leaves the namespace open to all clients
-    #[arg(long, env = "CONCUR_ACCEPT_OPEN")]
+    #[arg(long)]
     accept_open: bool,
     /// Confirm that acknowledged writes may be lost
-    #[arg(long, env = "CONCUR_YES")]
+    #[arg(long)]
     yes: bool,
     /// Let a recovered directory move and erase namespaces again
-    #[arg(long, env = "CONCUR_RESUME", conflicts_with = "dry_run")]
+    #[arg(long, conflicts_with = "dry_run")]
     resume: bool,
     #[command(flatten)]
     progress: ProgressArgs,
@@ -35,7 +35,7 @@ pub(crate) struct ReleaseArgs {
     /// Name of the namespace
     name: String,
     /// Confirm that the writes that only those copies have are permanently lost
-    #[arg(long, env = "CONCUR_YES")]
+    #[arg(long)]
     yes: bool,
     #[command(flatten)]
     progress: ProgressArgs,

@@ -24,13 +24,13 @@ pub(crate) struct RecoverArgs {
     #[command(flatten)]
     sources: FlagSources,
     /// The silent nodes, whose data is permanently lost
-    #[arg(long, env = "CONCUR_LOST", value_delimiter = ',', conflicts_with = "force_new_cluster", value_name = "NODE,…")]
+    #[arg(long, value_delimiter = ',', conflicts_with = "force_new_cluster", value_name = "NODE,…")]
     lost: Vec<String>,
     /// Count these nodes as silent although their addresses answer TLS, because another program has those addresses
-    #[arg(long, env = "CONCUR_IGNORE_RUNNING", value_delimiter = ',', conflicts_with = "force_new_cluster", value_name = "NODE,…")]
+    #[arg(long, value_delimiter = ',', conflicts_with = "force_new_cluster", value_name = "NODE,…")]
     ignore_running: Vec<String>,
     /// Confirm that acknowledged writes may be lost
-    #[arg(long, env = "CONCUR_YES")]
+    #[arg(long)]
     yes: bool,
     /// Maximum time to wait for each step, in seconds or with a unit
     #[arg(long, env = "CONCUR_WAIT_TIME", value_parser = parse_timeout, default_value = "10min", value_name = "DURATION")]
@@ -60,7 +60,7 @@ impl RecoverArgs {
         }
         if self.offline.dry_run {
             let message = "nothing was changed: without --force-new-cluster, this command has no dry run, and prints its plan until you \
-                           pass --lost. Remove --dry-run, or unset CONCUR_DRY_RUN";
+                           pass --lost. Remove --dry-run";
             return Err(Failure::new(ExitStatus::UsageError, message));
         }
         // A node's own environment may set these.

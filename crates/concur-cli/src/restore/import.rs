@@ -33,7 +33,7 @@ pub(crate) struct ImportEtcdArgs {
     #[arg(required = true, value_name = "DATA_DIR")]
     directories: Vec<PathBuf>,
     /// Import even if acknowledged writes may be missing, because other members are lost or the log cannot be applied
-    #[arg(long, env = "CONCUR_ACCEPT_LOSS")]
+    #[arg(long)]
     accept_loss: bool,
     #[command(flatten)]
     new_member: NewMemberArgs,

@@ -1,6 +1,6 @@
-//! Asks a person at a terminal before a command destroys data.
+//! Asks a person at a terminal before a command destroys data. A script must pass `--yes` instead.
 
-use crate::terminal::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
+use crate::terminal::exit::{CliResult, ExitStatus, Failure};
 use crate::terminal::process_group::is_group_leader;
 use std::io::{self, BufRead, IsTerminal, Write};
 
@@ -12,18 +12,12 @@ pub(crate) fn is_interactive() -> bool {
     io::stdin().is_terminal() && io::stderr().is_terminal() && is_group_leader()
 }
 
-/// At a terminal, states the consequence of a command, and fails unless the answer is yes.
+/// States the consequence of a command that has no `--yes` on its line, and fails unless a person at a terminal answers yes.
 pub(crate) fn confirm_at_terminal(consequence: &str) -> CliResult {
-    if is_interactive() { ask(consequence, io::stdin().lock(), io::stderr()) } else { Ok(()) }
-}
-
-/// Warns of a probable mistake. A script continues, because it may rely on the released behaviour, but a person must confirm.
-pub(crate) fn warn_and_confirm(warning: &str) -> CliResult {
-    if !is_interactive() || std::env::var_os("CONCUR_YES").is_some_and(|value| value == "true") {
-        print_message(MessageKind::Warning, warning);
-        return Ok(());
+    if is_interactive() {
+        return ask(consequence, io::stdin().lock(), io::stderr());
     }
-    confirm_at_terminal(warning).map_err(|failure| failure.with_message("nothing was changed; CONCUR_YES=true skips the question".into()))
+    Err(Failure::new(ExitStatus::UsageError, format!("nothing was changed. {consequence}; without a terminal, pass --yes to confirm that")))
 }
 
 /// Asks a question at the terminal. The answer is empty if that fails.

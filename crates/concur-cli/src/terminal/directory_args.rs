@@ -22,7 +22,7 @@ pub(crate) struct ListArgs {
 #[derive(Debug, Args)]
 pub(crate) struct RequestArgs {
     /// Show the result and the planner's moves, and change nothing
-    #[arg(long, env = "CONCUR_DRY_RUN")]
+    #[arg(long)]
     pub(crate) dry_run: bool,
     #[command(flatten)]
     pub(crate) connect_args: ConnectArgs,

@@ -22,6 +22,8 @@ pub(crate) enum ExitStatus {
     Unhealthy = 5,
     /// The cluster differs from a configuration file.
     Differences = 6,
+    /// A transaction's conditions do not hold.
+    ConditionFailed = 7,
     /// The command line is invalid.
     UsageError = 64,
 }

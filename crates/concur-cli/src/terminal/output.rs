@@ -34,6 +34,13 @@ pub(crate) struct OutputArgs {
 }
 
 impl OutputArgs {
+    /// Says that `--limit` has cut a table. The line goes to standard error, so that a pipe gets only rows.
+    pub(crate) fn note_limit(&self, plural_noun: &str) {
+        if matches!(self.format, Format::Table | Format::Wide) {
+            super::exit::print_message(super::exit::MessageKind::Note, &format!("there are more {plural_noun}; raise --limit to see them"));
+        }
+    }
+
     /// Prints data in the selected format. `text` renders the table form, and its argument is true for `wide`.
     pub(crate) fn print(&self, value: &Value, text: impl FnOnce(bool) -> String) -> CliResult {
         write_stdout(self.render(value, text)?)

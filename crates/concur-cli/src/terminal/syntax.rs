@@ -6,7 +6,7 @@ mod tests;
 
 use crate::Cli;
 use crate::data::lock;
-use crate::terminal::help;
+use crate::terminal::{former_variables, help};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Args, Command, CommandFactory};
@@ -64,16 +64,16 @@ pub(crate) fn parse_with(definition: &mut Command, mut arguments: Vec<OsString>)
     };
     let may_want_listing = (is_command("lock") || is_command("elect")) && !has_word("--");
     respell(root, &mut arguments);
-    if let Some(matches) = parse_put_without_ttl(root, &arguments) {
-        return Ok(matches);
-    }
     let matches = root.try_get_matches_from_mut(&arguments).map_err(|mut error| {
         if matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand) {
             return complete_help(&arguments).unwrap_or(error);
         }
         // A PEM key begins with hyphens, so clap would quote it as an unknown flag.
         if error.get(ContextKind::InvalidArg).is_some_and(|flag| flag.to_string().contains("PRIVATE KEY-----")) {
-            let message = "a private key was given in place of a file's name; save it in a file, and name that file\n";
+            let message = match find_command(root, &arguments).0[..] {
+                ["put"] | ["tree", _] => "a private key was given as an argument; pass it on standard input, or after `--`\n",
+                _ => "a private key was given in place of a file's name; save it in a file, and name that file\n",
+            };
             return clap::Error::raw(ErrorKind::InvalidValue, message);
         }
         if error.kind() == ErrorKind::UnknownArgument
@@ -102,12 +102,14 @@ pub(crate) fn parse_with(definition: &mut Command, mut arguments: Vec<OsString>)
         }
         error
     })?;
+
+    let (path, command) = find_command(root, &arguments);
+    let flags = std::iter::successors(Some(&matches), |it| Some(it.subcommand()?.1)).last().unwrap_or(&matches);
+    former_variables::refuse(path.first().copied().unwrap_or_default(), command, flags, |name| std::env::var_os(name))?;
+    refuse_empty_target(command, flags)?;
+
     // The command would silently act on the primary namespace, or on all.
-    let (command, flags) = (find_command(root, &arguments).1, std::iter::successors(Some(&matches), |it| Some(it.subcommand()?.1)).last());
-    let namespace_source = find_variable(command, "CONCUR_NAMESPACE")
-        .or(find_variable(command, "CONCUR_LEASE_NAMESPACE"))
-        .zip(flags)
-        .map(|(flag, flags)| flags.value_source(flag.get_id().as_str()));
+    let namespace_source = find_variable(command, "CONCUR_NAMESPACE").map(|flag| flags.value_source(flag.get_id().as_str()));
     if matches!(namespace_source, Some(None | Some(ValueSource::DefaultValue)))
         && find_variable(command, KEYSPACE_VARIABLE).is_none()
         && std::env::var_os(KEYSPACE_VARIABLE).is_some()
@@ -117,15 +119,17 @@ pub(crate) fn parse_with(definition: &mut Command, mut arguments: Vec<OsString>)
     Ok(matches)
 }
 
-/// Releases without `put --ttl` stored the last word of `put KEY --ttl=5` as the value. A line that they accepted keeps that meaning.
-fn parse_put_without_ttl(root: &Command, arguments: &[OsString]) -> Option<ArgMatches> {
-    let has_ttl = arguments.iter().any(|word| word.as_encoded_bytes().starts_with(b"--ttl"));
-    if !has_ttl || find_command(root, arguments).0 != ["put"] {
-        return None;
+/// An empty shell variable must not send a command to the primary namespace.
+fn refuse_empty_target(command: &Command, flags: &ArgMatches) -> Result<(), clap::Error> {
+    for flag in command.get_arguments() {
+        let Some(long @ ("namespace" | "keyspace")) = flag.get_long() else { continue };
+        let id = flag.get_id().as_str();
+        let is_empty = flags.get_raw(id).into_iter().flatten().any(|name| name.is_empty());
+        if is_empty && flags.value_source(id) == Some(ValueSource::CommandLine) {
+            return Err(clap::Error::raw(ErrorKind::InvalidValue, format!("--{long} is empty; pass a name, or omit the flag\n")));
+        }
     }
-    // `PutArgs` needs the flag to exist, so it gets a name that no argument can contain.
-    let root = definition().mut_subcommand("put", |put| put.mut_arg("ttl", |ttl| ttl.long("\0")));
-    root.try_get_matches_from(arguments).ok()
+    Ok(())
 }
 
 /// The help that the arguments ask for, with its examples. Only now are they added, so that other commands start no later.

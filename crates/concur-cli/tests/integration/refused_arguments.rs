@@ -41,25 +41,81 @@ fn remote_location_is_not_taken_for_a_local_path() {
 }
 
 #[test]
-fn dry_run_variable_stops_a_destructive_command_without_a_dry_run() {
+fn dry_run_variable_stops_every_command_that_is_no_dry_run() {
     let dir = TempDir::new("dry-run");
-    for line in ["recover --lost n2 --yes", "backup save series --keep 1", "member remove n1", "del key", "txn"] {
+    for line in ["backup save series --keep 1", "member remove n1", "del key", "txn", "auth disable", "put key value"] {
         command(&dir, line).env("CONCUR_DRY_RUN", "true").assert_fails_with(64, &["has no dry run"]);
     }
-    for line in ["restore orders --from saved --yes", "namespace restore orders --from saved --yes", "apply system.toml --yes"] {
+    for line in ["restore orders --from saved --yes", "apply system.toml --yes"] {
         command(&dir, line).env("CONCUR_DRY_RUN", "true").assert_fails_with(64, &["pass --dry-run"]);
         command(&dir, &format!("{line} --dry-run")).env("CONCUR_DRY_RUN", "true").assert_fails_with(3, &[]);
     }
-    for (line, value) in [
-        ("namespace remove orders", "true"),
-        ("member list", "true"),
-        ("backup save monday", "true"),
-        ("del key", "false"),
-        ("recover", "0"),
-        ("recover", ""),
-    ] {
-        command(&dir, line).env("CONCUR_DRY_RUN", value).assert_fails_with(2, &[]);
+    for value in ["false", "0", ""] {
+        command(&dir, "del key").env("CONCUR_DRY_RUN", value).assert_fails_with(2, &[]);
     }
+}
+
+#[test]
+fn variable_that_would_select_data_or_consent_is_refused() {
+    let dir = TempDir::new("former-variables");
+    for (line, variable, value, flag) in [
+        ("del key", "PREFIX", "true", "--prefix"),
+        ("get key", "REVISION", "5", "--revision"),
+        ("erase key --within 1h --yes", "HISTORY_ONLY", "true", "--history-only"),
+        ("namespace remove orders", "YES", "true", "--yes"),
+        ("tree set /a b", "IF_VERSION", "0", "--if-version"),
+        ("put key value", "PUT_TTL", "5", "--ttl"),
+        ("lease list", "LEASE_NAMESPACE", "orders", "--namespace"),
+        ("lock name -- true", "LOCK_SHARED", "true", "--shared"),
+    ] {
+        let variable = format!("CONCUR_{variable}");
+        command(&dir, line).env(&variable, value).assert_fails_with(64, &[&variable, &format!("pass {flag}")]);
+    }
+
+    // These get as far as the closed endpoint.
+    for (line, variable, value) in
+        [("del key --prefix", "PREFIX", "true"), ("del key", "PREFIX", "false"), ("del key", "PORT", "tcp://a:1")]
+    {
+        command(&dir, line).env(format!("CONCUR_{variable}"), value).assert_fails_with(2, &[]);
+    }
+}
+
+#[test]
+fn destructive_command_names_all_keys_or_the_end_of_its_range() {
+    let dir = TempDir::new("ranges");
+    for verb in ["del", "erase --yes", "undelete --revision 2", "role grant-permission app read"] {
+        // Two spaces make an empty argument.
+        for (keys, remedy) in
+            [(" --prefix", "--all-keys"), (" --from-key", "--all-keys"), ("a b", "--range-end"), ("a --range-end ", "empty")]
+        {
+            command(&dir, &format!("{verb} {keys}")).assert_fails_with(64, &[remedy]);
+        }
+        for keys in ["--all-keys", "a --range-end b"] {
+            command(&dir, &format!("{verb} {keys}")).assert_fails_with(2, &[]);
+        }
+    }
+    command(&dir, "del key --namespace ").assert_fails_with(64, &["--namespace is empty"]);
+    command(&dir, "tree remove -R /app/").assert_fails_with(64, &["omit the final slash"]);
+}
+
+#[test]
+fn flag_or_empty_input_is_no_value() {
+    let dir = TempDir::new("values");
+    for line in ["put key --tll=60", "put key --prev-kv", "put key -", "tree set /a --ttl=5", "tree create /a --tll=5"] {
+        command(&dir, line).assert_fails_with(64, &[]);
+    }
+    let output = command(&dir, "put key --password=hunter2").output().unwrap();
+    assert_eq!(output.status.code(), Some(64));
+    assert!(!concur_testkit::text(&output.stderr).contains("hunter2"));
+
+    for line in ["put key", "put key --ttl=5", "tree set /a -", "tree create /a -"] {
+        command(&dir, line).assert_fails_with(3, &["standard input is empty"]);
+    }
+}
+
+#[test]
+fn benchmark_needs_its_own_endpoints_beside_the_general_ones() {
+    command(&TempDir::new("bench-target"), "bench --operations 1").assert_fails_with(64, &["CONCUR_ENDPOINTS is set", "--endpoints"]);
 }
 
 #[test]
@@ -70,10 +126,7 @@ fn no_variable_chooses_what_a_restore_replaces() {
         restore.env(format!("CONCUR_{name}"), "true").assert_fails_with(64, &["NAME|--keyspace <NAME>|--all"]);
     }
     command(&dir, "restore orders --from saved --yes").env("CONCUR_RESTORE_AS", "copy").assert_fails_with(64, &["pass --as"]);
-
-    // The released spelling keeps its variables, and gets as far as the missing backup.
-    command(&dir, "namespace restore --from saved --yes").env("CONCUR_RESTORE_ALL", "true").assert_fails_with(3, &["saved"]);
-    command(&dir, "namespace restore --from saved --yes").env("CONCUR_RESTORE_ALL", "false").assert_fails_with(64, &["name a namespace"]);
+    command(&dir, "namespace restore orders --from saved --yes").env("CONCUR_RESTORE_ALL", "true").assert_fails_with(64, &["pass --all"]);
 }
 
 #[test]
@@ -104,5 +157,5 @@ fn matrix_only_a_typed_command_asks_for_confirmation() {
     };
     assert_eq!(run_in_terminal(r#"exec "$C" erase key"#), (Some(64), true));
     assert_eq!(run_in_terminal(r#"exec "$C" erase key --yes"#), (Some(2), false));
-    assert_eq!(run_in_terminal(r#""$C" erase key; exit $?"#), (Some(2), false));
+    assert_eq!(run_in_terminal(r#""$C" erase key; exit $?"#), (Some(64), false));
 }

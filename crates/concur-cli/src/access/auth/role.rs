@@ -66,6 +66,9 @@ pub(crate) enum Access {
 
 impl RoleCommand {
     pub(crate) fn run(self) -> CliResult {
+        if let Self::GrantPermission { range, .. } = &self {
+            range.to_explicit_range()?;
+        }
         block_on(async {
             let users = self.target().users().await?;
             match &self {

@@ -1,7 +1,7 @@
 //! `concur auth strict`.
 
 use crate::connection::{ConnectArgs, block_on, parse_seconds};
-use crate::terminal::confirmation::warn_and_confirm;
+use crate::terminal::confirmation::confirm_at_terminal;
 use crate::terminal::exit::{CliResult, ExitStatus, Failure};
 use crate::terminal::flag_sources::FlagSources;
 use crate::terminal::output::OutputArgs;
@@ -22,6 +22,9 @@ pub(crate) struct StrictArgs {
     /// How long a node serves data without a quorum of the directory [default: as before, or 5min]
     #[arg(long, env = "CONCUR_STRICT_GRACE", value_parser = parse_grace, value_name = "DURATION")]
     grace: Option<Duration>,
+    /// Do not ask before open namespaces begin to need a login; needed without a terminal
+    #[arg(long)]
+    yes: bool,
     #[command(flatten)]
     connect_args: ConnectArgs,
     #[command(flatten)]
@@ -43,7 +46,7 @@ impl StrictArgs {
             let admin = self.connect_args.admin()?;
             let mut grace = admin.strict_access().await?;
             if let Some(state) = self.state {
-                if state == State::On && grace.is_none() {
+                if state == State::On && grace.is_none() && !self.yes {
                     confirm_lockouts(&admin).await?;
                 }
                 grace = (state == State::On).then_some(self.grace.or(grace).unwrap_or(DEFAULT_GRACE));
@@ -65,7 +68,7 @@ async fn confirm_lockouts(admin: &Admin) -> CliResult {
     let open = findings.iter().filter(|finding| finding.cause == Cause::Open.as_str());
     match join_namespaces(open.map(|finding| finding.namespace.as_str())).as_str() {
         "" => Ok(()),
-        names => warn_and_confirm(&format!("the clients of {names} are refused from now on, unless they log in")),
+        names => confirm_at_terminal(&format!("The clients of {names} are refused from now on, unless they log in")),
     }
 }
 

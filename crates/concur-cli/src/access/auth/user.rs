@@ -16,7 +16,7 @@ pub(crate) enum UserCommand {
         #[command(flatten)]
         login: LoginArgs,
         /// Identify the user only by a client certificate
-        #[arg(long, env = "CONCUR_NO_PASSWORD", conflicts_with = "password_stdin")]
+        #[arg(long, conflicts_with = "password_stdin")]
         no_password: bool,
         /// Succeed without a change if the user exists with this password
         #[arg(long, env = "CONCUR_EXIST_OK")]

@@ -85,7 +85,7 @@ pub(crate) struct BackupRestoreArgs {
     #[command(flatten)]
     rule_args: RuleOverrideArgs,
     /// Accept snapshots from different cuts, which may have partial transactions or make both keyspaces of a copy writable
-    #[arg(long, env = "CONCUR_ALLOW_MIXED_CUTS")]
+    #[arg(long)]
     allow_mixed_cuts: bool,
     #[command(flatten)]
     output: OutputArgs,

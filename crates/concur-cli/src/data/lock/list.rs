@@ -18,7 +18,7 @@ pub(super) struct ListArgs {
     #[arg(value_parser = NonEmptyStringValueParser::new())]
     name: Option<String>,
     /// Maximum number of holders and waiters to list
-    #[arg(long, env = "CONCUR_LOCK_LIST_LIMIT", default_value_t = 100, value_parser = clap::value_parser!(u16).range(1..=10_000), value_name = "COUNT")]
+    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u16).range(1..=10_000), value_name = "COUNT")]
     limit: u16,
     #[command(flatten)]
     namespace: NamespaceArgs,

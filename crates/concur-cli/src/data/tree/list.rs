@@ -15,19 +15,19 @@ pub(crate) struct ListArgs {
     #[arg(default_value = "/", value_parser = parse_path)]
     path: String,
     /// List all descendants, with their paths
-    #[arg(long, short = 'R', env = "CONCUR_RECURSIVE")]
+    #[arg(long, short = 'R')]
     recursive: bool,
     /// Include hidden nodes
-    #[arg(long, short, env = "CONCUR_SHOW_HIDDEN")]
+    #[arg(long, short)]
     all: bool,
     /// Also show each node's kind, version, size, number of children and time of modification
     #[arg(long, short, env = "CONCUR_LONG")]
     long: bool,
     /// Maximum number of nodes to list
-    #[arg(long, env = "CONCUR_LIMIT", value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     limit: Option<u32>,
     /// Begin with the first child whose name follows this one
-    #[arg(long, env = "CONCUR_AFTER", default_value = "", hide_default_value = true, value_name = "NAME")]
+    #[arg(long, default_value = "", hide_default_value = true, value_name = "NAME")]
     after: String,
     #[command(flatten)]
     level_args: LevelArgs,
@@ -50,6 +50,9 @@ impl ListArgs {
         let nodes_json: Vec<Value> = nodes.iter().filter(|_| !is_text).map(entry_json).collect();
         let value = json!({ "nodes": nodes_json, "more": has_more, "stamp": walk.last_stamp });
         self.tree_args.output.print(&value, |is_wide| self.to_text(&nodes, is_wide || self.long))?;
+        if has_more {
+            self.tree_args.output.note_limit("nodes");
+        }
         walk.finish()
     }
 

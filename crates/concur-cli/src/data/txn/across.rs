@@ -1,5 +1,6 @@
 //! `concur txn` across namespaces, or a keyspace's shards.
 
+use super::require_success;
 use super::syntax::Prefixed;
 use crate::connection::ConnectArgs;
 use crate::data::store::key_value_json;
@@ -56,7 +57,8 @@ pub(super) async fn run_in_keyspace(name: &str, txn: Txn, connect_args: &Connect
     warn_of_pending(&reply.pending);
     let reads = reply.reads.as_deref();
     let text = if reply.succeeded { format!("committed\n{}", reads_text("", reads)) } else { "the conditions do not hold\n".into() };
-    output.print(&json!({ "succeeded": reply.succeeded, "reads": reads_json(reads), "pending": reply.pending }), |_| text)
+    output.print(&json!({ "succeeded": reply.succeeded, "reads": reads_json(reads), "pending": reply.pending }), |_| text)?;
+    require_success(reply.succeeded)
 }
 
 /// The part of each namespace. `default` is that of the items without a prefix.
@@ -103,6 +105,7 @@ fn to_compare(condition: pb::Compare) -> Compare {
 
 fn print_outcome(outcome: TransactionOutcome, names: &[String], output: &OutputArgs) -> CliResult {
     let mut value = json!({ "succeeded": false, "namespace": null, "id": null, "pending": [], "parts": [] });
+    let is_committed = matches!(outcome, TransactionOutcome::Committed { .. });
     let (name, result) = match outcome {
         TransactionOutcome::Committed { parts, pending } => {
             warn_of_pending(&pending);
@@ -126,7 +129,7 @@ fn print_outcome(outcome: TransactionOutcome, names: &[String], output: &OutputA
     };
     value["outcome"] = name.into();
     output.print(&value, |_| result.as_ref().cloned().unwrap_or_default())?;
-    result.map(drop)
+    result.and_then(|_| require_success(is_committed))
 }
 
 fn warn_of_pending(pending: &[String]) {

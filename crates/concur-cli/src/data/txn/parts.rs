@@ -20,10 +20,10 @@ pub(super) enum PartsCommand {
         /// Id of the transaction, from `concur txn list`
         id: TxnId,
         /// Apply its parts, if the outcome is lost
-        #[arg(long, env = "CONCUR_TXN_COMMIT", conflicts_with = "abort")]
+        #[arg(long, conflicts_with = "abort")]
         commit: bool,
         /// Discard its parts, if the outcome is lost
-        #[arg(long, env = "CONCUR_TXN_ABORT")]
+        #[arg(long)]
         abort: bool,
         #[command(flatten)]
         args: PartsArgs,

@@ -1,8 +1,6 @@
 //! The parser for the conditions and operations of `concur txn`.
 
 use crate::data::store::parse_lease_id;
-use crate::terminal::exit::{MessageKind, print_message};
-use crate::terminal::flag_sources::looks_like_flag;
 use bytes::Bytes;
 use concur_proto::etcdserverpb as pb;
 use pb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -10,7 +8,7 @@ use pb::request_op::Request;
 
 /// Splits a text at whitespace. Double quotes group words, and within them `\` begins an escape.
 fn tokenize(text: &str) -> Result<Vec<Bytes>, String> {
-    let mut words = Vec::new();
+    let mut words: Vec<Bytes> = Vec::new();
     let mut chars = text.chars().peekable();
     loop {
         while chars.next_if(|c| c.is_whitespace()).is_some() {}
@@ -30,12 +28,19 @@ fn tokenize(text: &str) -> Result<Vec<Bytes>, String> {
             while let Some(character) = chars.next_if(|c| !c.is_whitespace()) {
                 word.extend(to_utf8(character));
             }
-            if looks_like_flag(&word) {
-                print_message(MessageKind::Warning, "a word of the transaction looks like a flag, but is used as data; if it is, quote it");
+            let is_range_end = word == b"--range-end" && matches!(&words[..], [verb, _] if verb == "del" || verb == "get");
+            if looks_like_flag(&word) && !is_range_end {
+                return Err("a word looks like a flag; if it is data, put it in double quotes".into());
             }
         }
         words.push(word.into());
     }
+}
+
+/// Whether data has the form `-x`, `--name` or `--name=value`.
+fn looks_like_flag(word: &[u8]) -> bool {
+    let name = word.strip_prefix(b"--").or(word.strip_prefix(b"-")).unwrap_or_default();
+    name.first().is_some_and(u8::is_ascii_alphabetic)
 }
 
 /// Decodes the text after a backslash as Go, and so `etcdctl`, does. Any punctuation stands for itself.
@@ -80,14 +85,17 @@ pub(super) fn parse_operation(text: &str) -> Result<pb::RequestOp, String> {
     let request = match words[..] {
         [b"put", key, value] => Request::RequestPut(pb::PutRequest { key: to_bytes(key), value: to_bytes(value), ..Default::default() }),
         [b"get", key] => Request::RequestRange(pb::RangeRequest { key: to_bytes(key), ..Default::default() }),
-        [b"get", key, end] => {
+        [b"get" | b"del", _, b"--range-end"] | [b"del", _, b"--range-end", b""] => return Err("--range-end needs a key".into()),
+        [b"get", key, end] | [b"get", key, b"--range-end", end] => {
             Request::RequestRange(pb::RangeRequest { key: to_bytes(key), range_end: to_bytes(end), ..Default::default() })
         }
         [b"del", key] => Request::RequestDeleteRange(pb::DeleteRangeRequest { key: to_bytes(key), ..Default::default() }),
-        [b"del", key, end] => {
+        [b"del", _, _] => return Err("`del` takes one key; for a range, write `del KEY --range-end END`".into()),
+        [b"del", b"", b"--range-end", _] => return Err(r#"the key is empty; the smallest key is "\x00""#.into()),
+        [b"del", key, b"--range-end", end] => {
             Request::RequestDeleteRange(pb::DeleteRangeRequest { key: to_bytes(key), range_end: to_bytes(end), ..Default::default() })
         }
-        _ => return Err("expected `put KEY VALUE`, `get KEY [END]` or `del KEY [END]`".into()),
+        _ => return Err("expected `put KEY VALUE`, `get KEY [END]` or `del KEY [--range-end END]`".into()),
     };
     Ok(pb::RequestOp { request: Some(request) })
 }
@@ -162,5 +170,23 @@ mod tests {
         for text in ["", "put k", "get", "del", "move a b"] {
             assert!(parse_operation(text).is_err(), "{text}");
         }
+    }
+
+    #[test]
+    fn flags_are_data_only_in_quotes() {
+        for text in ["put k --ttl=5", "put k --range-end", "del k --prefix", "get -k", "del k --range-end --prefix"] {
+            assert!(parse_operation(text).unwrap_err().contains("looks like a flag"), "{text}");
+        }
+        assert!(parse_condition("value k = --ttl").is_err());
+        assert_eq!(tokenize(r#"put k "--ttl=5" -5"#).unwrap(), ["put", "k", "--ttl=5", "-5"]);
+    }
+
+    #[test]
+    fn deletion_names_the_end_of_its_range() {
+        for text in ["del a b", "del a --range-end", r#"del a --range-end """#, r#"del "" --range-end b"#] {
+            assert!(parse_operation(text).is_err(), "{text}");
+        }
+        let expected = pb::DeleteRangeRequest { key: "a".into(), range_end: "b".into(), prev_kv: false };
+        assert_eq!(parse_operation("del a --range-end b").unwrap().request, Some(Request::RequestDeleteRange(expected)));
     }
 }

@@ -23,10 +23,10 @@ pub(crate) struct ImportZookeeperArgs {
     #[command(flatten)]
     config: ZooConfigArgs,
     /// A stopped server's dataDir, and its dataLogDir if that differs; repeat it for a majority of an ensemble [default: those of ZOO_CFG]
-    #[arg(long, env = "CONCUR_FROM", value_name = "DATA_DIR[,LOG_DIR]", value_parser = ServerDirectories::parse)]
+    #[arg(long, value_name = "DATA_DIR[,LOG_DIR]", value_parser = ServerDirectories::parse)]
     from: Vec<ServerDirectories>,
     /// Import even if acknowledged writes may be missing: without a majority, without a log, with a torn last record or a wrong digest
-    #[arg(long, env = "CONCUR_ACCEPT_LOSS")]
+    #[arg(long)]
     accept_loss: bool,
     #[command(flatten)]
     output: OutputArgs,

@@ -1,6 +1,7 @@
 //! The conventions that make the command line predictable, and its compatibility with releases.
 
 use super::*;
+use crate::terminal::former_variables::usual_variable;
 use clap::{Arg, FromArgMatches};
 use concur_testkit::golden;
 use std::collections::BTreeSet;
@@ -155,20 +156,39 @@ fn every_output_path_is_named_out() {
 }
 
 #[test]
-fn every_flag_has_a_variable() {
-    let lacks_variable =
-        |flag: &Arg| flag.get_long().is_some() && !flag.get_env().is_some_and(|name| name.to_string_lossy().starts_with("CONCUR_"));
-    // A variable that is left over must not consent to a risk.
-    let is_consent = |flag: &Arg| matches!(flag.get_long(), Some("allow" | "applications-trust-both" | "offline"));
-    let founds_cluster = |command: &str, flag: &Arg| command == "rollout" && flag.get_long() == Some("new-cluster");
-    // Nor may it choose what a restore replaces, or turn a released command into a dry run.
-    let chooses_target = |command: &str, flag: &Arg| command == "restore" && matches!(flag.get_long(), Some("all" | "keyspace" | "as"));
+fn every_flag_of_a_server_has_a_variable() {
+    let lacks_variable = |flag: &Arg| flag.get_long().is_some() && flag.get_env().is_none();
+    let paths = paths_where(|command| ["serve", "zookeeper"].contains(&command.get_name()) && command.get_arguments().any(lacks_variable));
+    assert_eq!(paths, ["import zookeeper"], "only the import is no server");
+}
+
+/// A variable may be left over from another command. Add one here only if its flag selects no data, gives no consent and makes no dry run.
+#[test]
+fn commands_on_a_cluster_read_only_harmless_variables() {
+    const HARMLESS: &str = "ACL ADVISE_WRITE ALLOW_STALE AUDIT_EXPORT_OUT AUDIT_FILE AUDIT_LOG AUDIT_OUTPUT AUDIT_REPORT_OUT BACKUP_CUT BACKUP_IDENTITY \
+        BACKUP_KEEP BACKUP_KEYSPACE BACKUP_MAX_AGE BACKUP_OUT BACKUP_RECIPIENTS BACKUP_REGION BACKUP_SHARED_RECIPIENTS \
+        BACKUP_UNENCRYPTED BUMP_REVISION CACERT CERT CERTS CLIENT_PROFILE CLIENT_REGION CLIENT_URL CLUSTER_USER CONFIG CONSOLE_LISTEN \
+        CONSOLE_OUTPUT CONSOLE_SHOW_KEYS CUT_SCOPE CUT_TTL DATA_DIR DEPTH DIGEST ELECT_OUTPUT ELECT_VALUE ENDPOINTS ETCD_PORT \
+        EXIST_OK EXPORT_OUT FAIL_ON_SKIP FETCH_OUT FOR HOSTS IF_DIFFERENT INITIAL_ADVERTISE_PEER_URLS INITIAL_CLUSTER \
+        INITIAL_CLUSTER_TOKEN INIT_OUT INSECURE INSECURE_SKIP_TLS_VERIFY INSTALL_DIR INSTANCE_CREDENTIALS JURISDICTION KEY KEYS \
+        KEYSPACE KIND LEAD LEADER_INTERVAL LOCK_DELAY LOCK_OUTPUT LOCK_TTL LOCK_WAIT_TIME LONG MACHINE MARK_COMPACTED MEMBERS \
+        MEMBER_REMOVE_WAIT MIN_EPOCH MOVE_INTERVAL NAME NAMESPACE NAMESPACE_USER NATIVE_ADDRESS OBSERVER OBSERVERS ONLY_KEYSPACE \
+        ONLY_NAMESPACE ORDER OUT OUTPUT PARENTS PASSWORD_STDIN PAUSE_MAX PREVIOUS QUORUMS_ACCEPT QUORUMS_BY QUORUMS_FAST \
+        QUORUMS_PREPARE QUOTA READS REGION REGIONS REPLICAS REPORT ROOT_PASSWORD ROOT_PASSWORD_FILE ROOT_PASSWORD_STDIN SEEN \
+        SEPARATOR SETTLED SHARDS SHARE SHARED_CUT_TTL SHARE_CUTS SINCE SNAPSHOT_FORMAT SNAPSHOT_OUT SPOOL_LIMIT SSH SSH_USER START \
+        STRATEGY STRICT STRICT_GRACE SURVIVE TIMEOUT TOP TXN_HOME TXN_SCOPE UNLESS_STARTED USER VALUE_ONLY VERIFY_TIME VOTERS WAIT \
+        WAIT_TIME WATCH WINDOW WITHIN ZONE_OF ZOOKEEPER_PORT";
+    let exempt_commands = ["serve", "zookeeper", "demo", "bench", "lab", "viz", "check", "learn"];
+
+    let mut others = BTreeSet::new();
     for (path, command) in all_commands() {
-        for flag in command.get_arguments() {
-            let is_exempt = is_consent(flag) || founds_cluster(&path, flag) || chooses_target(&path, flag) || flag.get_id() == "is_preview";
-            assert_eq!(lacks_variable(flag), is_exempt, "{path} {}", flag.get_id());
+        if exempt_commands.contains(&path.split(' ').next().unwrap()) {
+            continue;
         }
+        let variables = command.get_arguments().filter_map(Arg::get_env).map(|name| name.to_str().unwrap().to_owned());
+        others.extend(variables.filter(|variable| HARMLESS.split(' ').all(|name| *variable != format!("CONCUR_{name}"))));
     }
+    assert_eq!(others, BTreeSet::new());
 }
 
 #[test]
@@ -279,10 +299,6 @@ fn describe_command(path: &str, command: &Command) -> String {
         }
     }
     line + "\n"
-}
-
-fn usual_variable(long_flag: &str) -> String {
-    format!("CONCUR_{}", long_flag.to_uppercase().replace('-', "_"))
 }
 
 #[test]

@@ -5,7 +5,7 @@ use crate::audit::evidence::date;
 use crate::backup::files::input_failure;
 use crate::backup::storage::{LocationParser, StorageArgs};
 use crate::connection::{ConnectArgs, block_on};
-use crate::terminal::confirmation::{confirm_at_terminal, is_interactive};
+use crate::terminal::confirmation::confirm_at_terminal;
 use crate::terminal::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::terminal::output::OutputArgs;
 use clap::Args;
@@ -22,10 +22,10 @@ pub(crate) struct BackupRemoveArgs {
     #[arg(required_unless_present = "gone", value_parser = LocationParser, value_name = "BACKUP")]
     backup: Option<BackupLocation>,
     /// Delete nothing, but state that every copy of these backups is gone; `concur backup list` and `concur audit receipt` show the ids
-    #[arg(long, env = "CONCUR_BACKUP_GONE", conflicts_with = "backup", value_delimiter = ',', value_parser = parse_id, value_name = "ID,…")]
+    #[arg(long, conflicts_with = "backup", value_delimiter = ',', value_parser = parse_id, value_name = "ID,…")]
     gone: Vec<u64>,
     /// Do not ask for confirmation
-    #[arg(long, env = "CONCUR_YES")]
+    #[arg(long)]
     yes: bool,
     #[command(flatten)]
     storage: StorageArgs,
@@ -98,13 +98,7 @@ impl BackupRemoveArgs {
     }
 
     fn confirm(&self, consequence: &str) -> CliResult {
-        if self.yes {
-            Ok(())
-        } else if is_interactive() {
-            confirm_at_terminal(consequence)
-        } else {
-            Err(Failure::new(ExitStatus::UsageError, format!("nothing was changed, because --yes is missing. {consequence}")))
-        }
+        if self.yes { Ok(()) } else { confirm_at_terminal(consequence) }
     }
 }
 
