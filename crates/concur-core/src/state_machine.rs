@@ -347,8 +347,8 @@ pub const DEADLINE_TOLERANCE_MS: u64 = 500;
 /// The context in which a command is applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ApplyContext {
-    /// The proposer's wall clock when it created the batch, in milliseconds since 1970. In a total order it never decreases. In a partial
-    /// order each batch keeps its own time, because non-conflicting commands must not observe each other's timestamps.
+    /// The proposer's wall clock when it created the batch, in milliseconds since 1970. It may be earlier than the previous
+    /// command's, because a clock that was ahead must not date later commands. A total order evens out differences of up to 2 s.
     pub time_ms: u64,
 }
 

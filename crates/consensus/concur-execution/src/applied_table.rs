@@ -179,13 +179,14 @@ impl AppliedTable {
         counts
     }
 
-    /// Advances logged time, which never decreases, and returns it.
+    /// Records a batch's timestamp, and returns the [highest one](Self::logged_ms).
     pub fn advance_logged_time(&mut self, logged_ms: u64) -> u64 {
         self.logged_ms = self.logged_ms.max(logged_ms);
         self.logged_ms
     }
 
-    /// The logged time: the highest wall-clock timestamp that a proposer recorded in an applied batch.
+    /// The highest wall-clock timestamp that a proposer recorded in an applied batch. It never decreases along a log, so it ranks copies.
+    /// It is no date, because it remembers a clock that was ahead.
     pub fn logged_ms(&self) -> u64 {
         self.logged_ms
     }

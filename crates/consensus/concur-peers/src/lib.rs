@@ -23,6 +23,7 @@
 
 mod aliases;
 mod change;
+mod cluster_time;
 mod configuration;
 mod first_strategies;
 mod history;
@@ -31,6 +32,7 @@ mod residency;
 mod stale_disk;
 
 pub use change::{Change, ChangeError, Newcomer, Outcome};
+pub use cluster_time::{CLOCK_TOLERANCE_MS, ClusterTime};
 pub use configuration::{
     APPLY_LEVEL, Configuration, DIRECTORY_LEVEL, FEATURE_LEVEL, GEOGRAPHY_LEVEL, IDENTITY_LEVEL, KIND_LEVEL, LOCAL_READS_LEVEL,
     LOCAL_READS_MS_MAX, Member, OPERATOR_CHANGE_LEVEL, PACKED_FORMAT_LEVEL, REGION_QUORUM_LEVEL, RESTORE_LEVEL, Role, SAFE_DEFAULTS_LEVEL,

@@ -108,7 +108,7 @@ impl<M: StateMachine> ReplayedLog<M> {
         counts.map(|(origin, count)| (origin, (self.stored_batches.get(&origin).copied().unwrap_or(0), count))).collect_map()
     }
 
-    /// The logged time of the last applied batch; 0 in a partial order, where it does not show how much was applied.
+    /// The highest logged time of the applied batches; 0 in a partial order, where it does not show how much was applied.
     pub fn logged_ms(&self) -> u64 {
         if self.replica.settings().strategy.traits.order == Ordering::Total { self.replica.applied_table().logged_ms() } else { 0 }
     }

@@ -23,7 +23,7 @@ pub fn configuration_of(state: &[(Bytes, Bytes)]) -> Result<Option<Configuration
     Ok(entry.map(|(_, value)| Configuration::from_bytes(value)).transpose()?)
 }
 
-/// The logged time (the batch's wall-clock timestamp) of the last command that these state entries include.
+/// The highest logged time (a batch's wall-clock timestamp) of the commands that these state entries include.
 pub fn logged_ms_of(state: &[(Bytes, Bytes)]) -> Result<u64, Corrupt> {
     Ok(applied_table_of(state)?.logged_ms())
 }

@@ -9,6 +9,7 @@
 //! source backups that are missing from the log. A client records a backup's removal after it has deleted the data, and before it deletes
 //! the backup's mark (`archive/removal.rs` in `concur-backup`).
 
+mod dates;
 #[cfg(feature = "audit-file")]
 mod file;
 mod history;
@@ -46,7 +47,7 @@ pub struct Author {
 #[cfg_attr(feature = "audit-file", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub struct AuditEntry {
-    /// The wall clock of the directory's leader, in milliseconds since 1970. It never decreases.
+    /// The proposer's wall clock, in milliseconds since 1970. If a clock is or was wrong, it may be earlier than the previous entry's.
     pub time_ms: u64,
     /// The operator who caused it; empty if the cluster acted by itself.
     pub operator: String,

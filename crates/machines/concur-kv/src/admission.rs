@@ -5,6 +5,7 @@ use crate::auth::AuthCommand;
 use crate::command::{Command, FORMAT, Query, Txn};
 use crate::cost::KEY_NS;
 use crate::cross_txn::CrossCommand;
+use crate::erasure::ErasureMatch;
 use crate::{Kv, KvError};
 use bytes::Bytes;
 use concur_core::Wire;
@@ -27,7 +28,7 @@ impl Kv {
     ///
     /// [`KvError::TooManyOps`] if a transaction would take too long, and [`KvError::NoSpace`] at the limit on users and roles, or on alarms.
     /// [`KvError::PermissionDenied`] if the store is a shard, and the command names a foreign key. [`KvError::LeaseExists`] for the grant
-    /// of an id that is reserved for private leases.
+    /// of an id that is reserved for private leases, and [`KvError::PrefixAsKey`] for an erasure that would miss the keys that it means.
     #[doc(hidden)]
     pub fn check_limits(&self, encoded: &Bytes) -> Result<(), KvError> {
         if self.has_foreign_key(encoded) {
@@ -46,6 +47,9 @@ impl Kv {
         let result = match command {
             Command::Txn(txn) | Command::Read(Query::Txn(txn)) => self.check_txn_cost(txn),
             Command::LeaseGrant { id, .. } if id.is_private() => Err(KvError::LeaseExists),
+            Command::Erase { key, range_end } if self.match_erasure(key, range_end) == ErasureMatch::PrefixAsKey => {
+                Err(KvError::PrefixAsKey)
+            }
             Command::AlarmArm { alarm } if self.alarms.len() >= ALARMS_MAX && !self.alarms.contains(alarm) => Err(KvError::NoSpace),
             Command::Auth(AuthCommand::UserChangePassword { password, .. }) if password.len() > PASSWORD_HASH_BYTES_MAX => {
                 check_auth_size()

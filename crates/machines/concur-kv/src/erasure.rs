@@ -18,6 +18,18 @@ use crate::stored_index::IndexWriter;
 use crate::{Kv, Ordering, Record, Revision};
 use bytes::Bytes;
 use concur_core::Footprint;
+use concur_core::internal::prefix_end;
+
+/// What a store has of the keys that an erasure names.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ErasureMatch {
+    /// It has a version of some key, which is live or in the history.
+    Versions,
+    /// It has none. The files may still have keys that were deleted and compacted.
+    Nothing,
+    /// It has none of a single key that ends in `/`, but live keys begin with it.
+    PrefixAsKey,
+}
 
 impl Job {
     pub(crate) fn for_erasure(key: &Bytes, range_end: &Bytes) -> Self {
@@ -34,6 +46,20 @@ impl Job {
 }
 
 impl Kv {
+    /// What an erasure of a key or a range would find.
+    pub fn match_erasure(&self, key: &[u8], range_end: &[u8]) -> ErasureMatch {
+        if self.store.keys.range(key, range_end).next().is_some() {
+            return ErasureMatch::Versions;
+        }
+
+        let looks_like_prefix = range_end.is_empty() && key.ends_with(b"/");
+        if looks_like_prefix && self.store.range(key, &prefix_end(key), None).next().is_some() {
+            ErasureMatch::PrefixAsKey
+        } else {
+            ErasureMatch::Nothing
+        }
+    }
+
     /// The deletes of `revision`, if the last erasure made them and no compaction has followed. They are not in the history, so only
     /// watchers that have caught up can get them. An erasure of more than 4096 keys keeps none.
     pub fn erased_changes(&self, revision: Revision) -> Option<&[Record]> {

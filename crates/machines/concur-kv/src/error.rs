@@ -118,6 +118,12 @@ pub enum KvError {
     /// A password was given for a user who has none.
     #[error("auth: authentication failed, password was given for no password user")]
     NoPasswordUser,
+    /// An erasure names a prefix as one key. A member refuses it before it is proposed.
+    #[error(
+        "concur: nothing was erased: no such key exists, but live keys begin with it. Erase it as a prefix; if it is a key that was deleted \
+         before, erase only its history"
+    )]
+    PrefixAsKey,
 }
 
 concur_core::debug_as_display!(KvError);
@@ -126,12 +132,12 @@ wire_enum!(KvError {
     0 => EmptyKey, 1 => KeyNotFound, 2 => ValueProvided, 3 => LeaseProvided, 4 => TooManyOps, 5 => DuplicateKey,
     6 => InvalidSortOption, 7 => Compacted, 8 => FutureRevision, 9 => NoSpace, 10 => LeaseNotFound, 11 => LeaseExists,
     12 => LeaseTtlTooLarge, 13 => RequestTooLarge, 14 => Corrupt, 15 => OrderedPerKey, 16 => OrderedTotally, 17 => NotReadOnly,
-    18 => Malformed, 19 => RootUserNotExist, 20 => RootRoleNotExist, 21 => UserExists, 22 => UserEmpty, 23 => UserNotFound, 24 => RoleExists, 25 => RoleNotFound, 26 => RoleEmpty, 27 => AuthFailed, 28 => PermissionNotGiven, 29 => PermissionDenied, 30 => RoleNotGranted, 31 => PermissionNotGranted, 32 => AuthNotEnabled, 33 => InvalidAuthManagement, 34 => AuthOldRevision, 35 => NoPasswordUser,
+    18 => Malformed, 19 => RootUserNotExist, 20 => RootRoleNotExist, 21 => UserExists, 22 => UserEmpty, 23 => UserNotFound, 24 => RoleExists, 25 => RoleNotFound, 26 => RoleEmpty, 27 => AuthFailed, 28 => PermissionNotGiven, 29 => PermissionDenied, 30 => RoleNotGranted, 31 => PermissionNotGranted, 32 => AuthNotEnabled, 33 => InvalidAuthManagement, 34 => AuthOldRevision, 35 => NoPasswordUser, 36 => PrefixAsKey,
 });
 
 impl KvError {
     /// Every error.
-    pub const ALL: [Self; 36] = [
+    pub const ALL: [Self; 37] = [
         Self::EmptyKey,
         Self::KeyNotFound,
         Self::ValueProvided,
@@ -168,6 +174,7 @@ impl KvError {
         Self::InvalidAuthManagement,
         Self::AuthOldRevision,
         Self::NoPasswordUser,
+        Self::PrefixAsKey,
     ];
 
     /// The error's gRPC status code.
@@ -192,6 +199,7 @@ impl KvError {
             | Self::RequestTooLarge
             | Self::NotReadOnly
             | Self::Malformed
+            | Self::PrefixAsKey
             | Self::UserEmpty
             | Self::RoleEmpty
             | Self::AuthFailed

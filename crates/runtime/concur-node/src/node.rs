@@ -10,6 +10,7 @@
 //!
 //! A joining node requests the cluster's identity from existing members (`join.rs`) and follows as a learner until it is promoted.
 
+mod clocks;
 #[cfg(feature = "serve")]
 mod query_routes;
 mod startup;

@@ -14,6 +14,7 @@ use crate::session_limits::reply_limits;
 use bytes::Bytes;
 use concur_core::{ApplyContext, ApplyStep, Batch, BatchId, Footprint, Ordering, ReplyNeeds, StateMachine, Time};
 use concur_execution::{AppliedTable, DedupResult, Level, ReplayEntry, SessionPosition};
+use concur_peers::SAFE_DEFAULTS_LEVEL;
 
 /// The number of batch items that are decoded before the first of them is applied.
 const PREFETCH_ITEMS: usize = 32;
@@ -24,6 +25,8 @@ const SESSION_REPLY_BYTES_MAX: usize = 2 << 20;
 /// The limit below [`SHORT_REPLY_LEVEL`]. Older releases have none, so this limit only prevents a logged command from exhausting the
 /// memory.
 const LEGACY_SESSION_REPLY_BYTES_MAX: usize = 64 << 20;
+/// From [`SAFE_DEFAULTS_LEVEL`] on, the most by which a batch's time is raised to keep the dates of a total order from decreasing.
+const CLOCK_SKEW_MS_MAX: u64 = 2000;
 
 impl Applier {
     /// Applies a committed batch, unless it is a duplicate or has committed before a predecessor.
@@ -36,7 +39,12 @@ impl Applier {
             return out.trace_notes.push(("duplicate batch skipped", None));
         }
         let time_ms = match cx.settings.order {
-            Ordering::Total => components.state.applied_table.advance_logged_time(batch.logged_ms),
+            Ordering::Total => {
+                let highest_ms = components.state.applied_table.advance_logged_time(batch.logged_ms);
+                // A larger difference means that some clock is or was wrong, which must not affect the batches of the others.
+                let is_skew = highest_ms - batch.logged_ms <= CLOCK_SKEW_MS_MAX;
+                if is_skew || cx.settings.configuration.level < SAFE_DEFAULTS_LEVEL { highest_ms } else { batch.logged_ms }
+            }
             // Non-conflicting commands must not observe each other's timestamps, so each batch keeps its own.
             Ordering::Partial => batch.logged_ms,
         };

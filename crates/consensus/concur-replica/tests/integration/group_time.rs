@@ -60,6 +60,30 @@ fn group_time_ignores_jumps_of_the_wall_clocks() {
 }
 
 #[test]
+fn clock_that_was_ahead_dates_later_commands_only_below_level_9() {
+    const DAY_MS: u64 = 86_400_000;
+    for strategy in concur_decision::registry() {
+        for feature_level in [concur_peers::SAFE_DEFAULTS_LEVEL - 1, concur_peers::SAFE_DEFAULTS_LEVEL] {
+            let mut cluster = TestCluster::new(Setup { feature_level, ..Setup::new(*strategy, 3) });
+            for (index, setback_ms) in [(0, 0), (1, 30 * DAY_MS)] {
+                cluster.wall_clock_setback = Duration::from_millis(setback_ms);
+                let request = cluster.submit_command(index, None, &[1, 1]);
+                cluster.await_ok(request);
+            }
+            cluster.converge();
+
+            let name = strategy.traits.name;
+            let times_ms = &cluster.replica(0).machine().times_ms;
+            let keeps_highest = feature_level < concur_peers::SAFE_DEFAULTS_LEVEL && strategy.traits.order == concur_core::Ordering::Total;
+            assert_eq!(times_ms[1] + 29 * DAY_MS > times_ms[0], keeps_highest, "{name} at level {feature_level}: {times_ms:?}");
+            for index in 1..3 {
+                assert_eq!(&cluster.replica(index).machine().times_ms, times_ms, "{name} at level {feature_level}");
+            }
+        }
+    }
+}
+
+#[test]
 fn deadline_of_whole_seconds_is_reached_within_the_tolerance() {
     for strategy in concur_decision::registry() {
         let mut cluster = TestCluster::new(Setup { has_deadlines: true, ..Setup::new(*strategy, 3) });

@@ -32,8 +32,10 @@ pub(crate) struct SumMachine {
     pub(crate) slow_step_count: usize,
     /// The command that is partly applied, and its remaining steps.
     pending_command: Option<(Bytes, ApplyContext, usize)>,
-    /// The logged time of the last command, in a total order, where it must not decrease.
+    /// The logged time of the last command, in a total order, where the ordinary skew of the clocks must not decrease it.
     last_logged_ms: Option<u64>,
+    /// The time of each command that this process has applied.
+    pub(crate) times_ms: Vec<u64>,
 }
 
 impl SumMachine {
@@ -60,9 +62,11 @@ impl StateMachine for SumMachine {
 
     fn apply(&mut self, command: &Bytes, context: &ApplyContext) -> Bytes {
         if let Some(last_logged_ms) = &mut self.last_logged_ms {
-            assert!(context.time_ms >= *last_logged_ms, "logged time decreased");
+            let is_clock_set_back = context.time_ms + 60_000 < *last_logged_ms;
+            assert!(context.time_ms >= *last_logged_ms || is_clock_set_back, "logged time decreased");
             *last_logged_ms = context.time_ms;
         }
+        self.times_ms.push(context.time_ms);
         if command == LARGE_READ {
             return vec![0; 1 << 20].into();
         }

@@ -2,6 +2,7 @@
 //!
 //! It needs only the entries, so it gives the same answer for a running cluster and for an exported file.
 
+use super::dates::order_dates;
 use super::sources::SourceRecord;
 use super::{AuditEntry, AuditEvent, HolderCause, Origin};
 use crate::erasure::undone::{UndoneErasure, UnknownErasures};
@@ -214,8 +215,11 @@ pub struct ErasureReceipt {
 }
 
 impl History {
-    /// Replays entries, which must begin with the first.
+    /// Replays entries, which must begin with the first. Dates that a wrong clock has put out of order are moved between their neighbours.
     pub fn replay(entries: impl IntoIterator<Item = AuditEntry>) -> Self {
+        let mut entries = Vec::from_iter(entries);
+        order_dates(&mut entries);
+
         let mut history = Self::default();
         entries.into_iter().for_each(|entry| history.apply(entry));
         history

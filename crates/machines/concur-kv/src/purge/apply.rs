@@ -1,6 +1,6 @@
 //! Applies [`ErasureCommand`]s, in slices like other [large commands](crate::incremental_apply).
 
-use super::{ErasureCommand, ErasureJob, ErasureQueue, ErasureReply, ErasureRequest, QueuedErasure, Selection};
+use super::{ErasureCommand, ErasureJob, ErasureMatch, ErasureQueue, ErasureReply, ErasureRequest, QueuedErasure, Selection};
 use crate::incremental_apply::SLICE_KEYS_MAX;
 use crate::kv::Obstacle;
 use crate::{Account, Command, Kv, KvError, LeaseId, Op, Ordering, Revision};
@@ -23,6 +23,15 @@ impl Kv {
             }
         }
         (erasure, spared_keys)
+    }
+
+    /// What a new erasure would find. One that repeats another, or that expects no live key, is never at fault.
+    pub fn match_request(&self, request: &ErasureRequest) -> ErasureMatch {
+        let is_repetition = request.repeats != 0 || self.erasure_queue.find(request.id).is_some();
+        if is_repetition || request.selection != Selection::All {
+            return ErasureMatch::Versions;
+        }
+        self.match_erasure(&request.key, &request.range_end)
     }
 
     /// Refuses an undeletion of keys that a queued erasure covers, as the purge will. An undeletion is a writing transaction that begins by
@@ -58,6 +67,10 @@ impl Kv {
             }
             ErasureCommand::Postpone(duration_ms) => {
                 self.erasure_queue.postpone(time_ms.saturating_add(duration_ms));
+                return self.finish_erasure_command(&ErasureReply::Done);
+            }
+            ErasureCommand::Redate(now_ms) => {
+                self.erasure_queue.redate(now_ms);
                 return self.finish_erasure_command(&ErasureReply::Done);
             }
         };

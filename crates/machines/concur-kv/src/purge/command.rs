@@ -24,6 +24,8 @@ pub enum ErasureCommand {
     Release(u64),
     /// Keeps purges back for this many milliseconds, because a purge ends a backup's cut. No erasure waits beyond the time of its scrubs.
     Postpone(u64),
+    /// Moves the dates that are after this time back to it, because a clock that was ahead has set them. It needs feature level 9.
+    Redate(u64),
 }
 
 /// What an erasure with a deadline is asked to do.
@@ -62,7 +64,7 @@ pub enum Selection {
 pub enum ErasureReply {
     /// The erasure is queued, by this command or an earlier one. Only the first reply names some of the spared keys.
     Queued(QueuedErasure, Vec<Bytes>),
-    /// The purge, the release or the postponement is done.
+    /// Any other command is done.
     Done,
     /// A queued erasure has this id, and another range or selection.
     IdReused,
@@ -90,7 +92,7 @@ impl ErasureRequest {
     pub const SPARED_KEYS_MAX: usize = 100;
 }
 
-wire_enum!(ErasureCommand { 0 => Queue(account, request), 1 => Purge(number), 2 => Release(number), 3 => Postpone(duration_ms) });
+wire_enum!(ErasureCommand { 0 => Queue(account, request), 1 => Purge(number), 2 => Release(number), 3 => Postpone(duration_ms), 4 => Redate(now_ms) });
 wire_struct!(ErasureRequest { id, operator, key, range_end, selection, within_ms, repeats });
 wire_enum!(Selection { 0 => All, 1 => HistoryOnly, 2 => WrittenUpTo(revision) });
 wire_enum!(ErasureReply { 0 => Queued(erasure, spared_keys), 1 => Done, 2 => IdReused, 3 => QueueFull, 4 => Refused(error) });

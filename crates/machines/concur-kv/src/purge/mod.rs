@@ -13,6 +13,7 @@ mod command;
 mod job;
 mod queue;
 
+pub use crate::erasure::ErasureMatch;
 pub use command::{ErasureCommand, ErasureReply, ErasureRequest, PURGE_LEVEL, Selection};
 pub(crate) use job::ErasureJob;
 pub(crate) use queue::QUEUE_PREFIX;

@@ -13,6 +13,8 @@ pub(crate) const QUEUE_PREFIX: u8 = b'e';
 /// At either limit, the queue refuses further erasures. Its entries do not count towards the quota, so a full store can erase.
 const ERASURES_MAX: usize = 65_536;
 const RANGES_BYTES_MAX: usize = 16 << 20;
+/// The longest that one command postpones a purge.
+const POSTPONEMENT_MS_MAX: u64 = 3_600_000;
 
 /// A store's erasures with a deadline, in the order of their numbers.
 #[derive(Debug, Default)]
@@ -36,6 +38,8 @@ pub struct QueueStatus {
     pub has_purged: bool,
     /// When the next purge is due, in milliseconds since 1970.
     pub purge_at_ms: Option<u64>,
+    /// The latest time that the dates of the unpurged erasures claim to have passed; 0 if there is none.
+    pub latest_ms: u64,
 }
 
 /// An erasure whose keys are deleted.
@@ -68,6 +72,10 @@ impl QueuedErasure {
 
     fn purge_at_ms(&self, postponed_ms: u64) -> u64 {
         postponed_ms.clamp(self.after_quarters(2), self.scrub_at_ms())
+    }
+
+    fn latest_ms(&self, postponed_ms: u64) -> u64 {
+        self.queued_ms.max(postponed_ms.saturating_sub(POSTPONEMENT_MS_MAX))
     }
 
     fn after_quarters(&self, quarters: u64) -> u64 {
@@ -117,11 +125,12 @@ impl ErasureQueue {
     }
 
     fn insert(&mut self, erasure: QueuedErasure) {
-        let purge_at_ms = erasure.purge_at_ms(self.postponed_ms);
         if erasure.number <= self.status.purged_number {
             self.status.has_purged = true;
-        } else if self.status.purge_at_ms.is_none_or(|time_ms| purge_at_ms < time_ms) {
-            self.status.purge_at_ms = Some(purge_at_ms);
+        } else {
+            let purge_at_ms = erasure.purge_at_ms(self.postponed_ms);
+            self.status.purge_at_ms = Some(self.status.purge_at_ms.map_or(purge_at_ms, |time_ms| time_ms.min(purge_at_ms)));
+            self.status.latest_ms = self.status.latest_ms.max(erasure.latest_ms(self.postponed_ms));
         }
         self.erasures.insert(erasure.number, erasure);
     }
@@ -149,7 +158,18 @@ impl ErasureQueue {
         self.changed_numbers.insert(waiting_number);
     }
 
+    pub(super) fn redate(&mut self, now_ms: u64) {
+        for (&number, erasure) in self.erasures.range_mut(self.status.purged_number.saturating_add(1)..) {
+            // The counters are stored together with any changed erasure.
+            self.postponed_ms = self.postponed_ms.min(now_ms.saturating_add(POSTPONEMENT_MS_MAX));
+            erasure.queued_ms = erasure.queued_ms.min(now_ms);
+            self.changed_numbers.insert(number);
+        }
+        self.schedule_purge();
+    }
+
     fn schedule_purge(&mut self) {
+        self.status.latest_ms = self.unpurged().map(|erasure| erasure.latest_ms(self.postponed_ms)).max().unwrap_or(0);
         self.status.purge_at_ms = self.unpurged().map(|erasure| erasure.purge_at_ms(self.postponed_ms)).min();
     }
 

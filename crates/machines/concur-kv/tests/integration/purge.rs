@@ -5,7 +5,7 @@ use crate::support::engine::{TestEngine, assert_same_state};
 use crate::support::*;
 use bytes::Bytes;
 use concur_core::{ApplyContext, ApplyStep, ReplyNeeds, StateMachine, StoredState, Wire};
-use concur_kv::purge::{ErasureCommand, ErasureReply, ErasureRequest, QueuedErasure, Selection};
+use concur_kv::purge::{ErasureCommand, ErasureMatch, ErasureReply, ErasureRequest, QueuedErasure, Selection};
 use concur_kv::*;
 use std::sync::Arc;
 
@@ -198,4 +198,56 @@ fn cut_postpones_a_purge_until_its_scrubs_are_due_at_most() {
 
     queue(&mut store.0, ErasureRequest { within_ms: 0, ..request(2, "b", "") }, 12 * HOUR_MS);
     assert_eq!(store.0.erasure_queue().due_purge(12 * HOUR_MS), Some(2));
+}
+
+#[test]
+fn redating_undoes_a_clock_that_was_ahead() {
+    let (mut store, engine) = (TestStore::new(), Arc::new(TestEngine::default()));
+    let (now_ms, wrong_ms) = (100 * HOUR_MS, 820 * HOUR_MS);
+    queue(&mut store.0, request(1, "a", ""), now_ms - HOUR_MS);
+    queue(&mut store.0, request(2, "b", ""), wrong_ms);
+    apply(&mut store.0, &ErasureCommand::Postpone(60_000), wrong_ms);
+    restart(&mut store.0, &engine);
+    assert_eq!(store.0.erasure_queue().status().latest_ms, wrong_ms);
+
+    apply(&mut store.0, &ErasureCommand::Redate(now_ms), wrong_ms);
+    restart(&mut store.0, &engine);
+    let queue = store.0.erasure_queue();
+    assert_eq!(Vec::from_iter(queue.unpurged().map(QueuedErasure::deadline_ms)), [123 * HOUR_MS, 124 * HOUR_MS]);
+    assert_eq!(queue.status().purge_at_ms, Some(111 * HOUR_MS));
+    assert_eq!(queue.status().latest_ms, now_ms);
+}
+
+#[test]
+fn erasure_is_told_what_it_would_find() {
+    for mut store in [TestStore::new(), TestStore::per_key()] {
+        for key in ["eu/ada/name", "dir/", "dir/file", "deleted"] {
+            store.set(key, "value");
+        }
+        queue(&mut store.0, request(1, "deleted", ""), 0);
+
+        for (key, range_end, expected) in [
+            ("eu/ada/", "", ErasureMatch::PrefixAsKey),
+            ("eu/ada/", "eu/ada0", ErasureMatch::Versions),
+            ("eu/ada", "", ErasureMatch::Nothing),
+            ("eu/bob/", "", ErasureMatch::Nothing),
+            ("eu/bob/", "eu/bob0", ErasureMatch::Nothing),
+            ("dir/", "", ErasureMatch::Versions),
+            ("deleted", "", ErasureMatch::Versions),
+        ] {
+            assert_eq!(store.0.match_request(&request(2, key, range_end)), expected, "{key}..{range_end}");
+            let command = Command::Erase { key: bytes(key), range_end: bytes(range_end) };
+            let refusal = store.0.check_limits(&command.to_bytes()).err();
+            assert_eq!(refusal, (expected == ErasureMatch::PrefixAsKey).then_some(KvError::PrefixAsKey), "{key}..{range_end}");
+        }
+
+        let mistaken = request(2, "eu/ada/", "");
+        for exempt in [
+            ErasureRequest { id: 1, ..mistaken.clone() },
+            ErasureRequest { repeats: 7, ..mistaken.clone() },
+            ErasureRequest { selection: Selection::HistoryOnly, ..mistaken },
+        ] {
+            assert_eq!(store.0.match_request(&exempt), ErasureMatch::Versions, "{exempt:?}");
+        }
+    }
 }

@@ -189,6 +189,24 @@ impl PeerQuery for GroupCallQuery {
     }
 }
 
+/// Asks for a node's wall clock.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct ClockQuery;
+
+impl PeerQuery for ClockQuery {
+    const NAME: &'static str = "Clock";
+    /// Milliseconds since 1970.
+    type Reply = u64;
+
+    fn encode_arguments(&self) -> String {
+        String::new()
+    }
+
+    fn decode_arguments(arguments: &str) -> Option<Self> {
+        arguments.is_empty().then_some(Self)
+    }
+}
+
 /// Asks a peer for the recoveries and restores that this node may have missed.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct RecoveriesQuery;

@@ -37,6 +37,7 @@ fn queries_keep_their_paths_and_reply_limits() {
     check_query(ProtectionSurveyQuery { level: Level::Eventual }, "Protection", "/applied", MIB);
     check_query(SettingsQuery { id, version: 11 }, "Settings", "/26/11", 4096);
     check_query(GroupCallQuery { id, request: Bytes::from_static(&[1, 0xab]) }, "GroupCall", "/26/01ab", MIB);
+    check_query(super::catalog::ClockQuery, "Clock", "", MIB);
     check_query(RecoveriesQuery, "Recoveries", "", MIB);
     check_query(DirectoryReportQuery, "DirectoryRecovery", "/report", MIB);
     check_query(RecoveryOrder::Recover { operator: "ada".into() }, "DirectoryRecovery", "/recover/97.100.97", MIB);

@@ -1,16 +1,18 @@
 //! The node's task for the [erasures with a deadline](concur_kv::purge) of the stores that it leads: it purges them when they are due, and
 //! reports them to the directory until that has ordered their scrubs.
 //!
-//! Each step follows from the replicated queue and the directory alone, so a new leader continues wherever the old one stopped.
+//! Each step follows from the replicated queue and the directory alone, so a new leader continues wherever the old one stopped. A purge
+//! discards history for good, so the leader's clock only tells it when to look, and the cluster's clocks decide.
 
 use super::copy_records::CopyRecorder;
 use crate::{StoreHandle, StoreRequestError};
 use concur_core::{Epoch, GroupId, Wire};
 use concur_directory::{AdminRequest, Command, Directory, ErasureRecord, ErasureReport, PurgeRecord};
 use concur_kv::Kv;
-use concur_kv::purge::{ErasureCommand, ErasureQueue, ErasureReply, PURGE_LEVEL, QueuedErasure, Selection};
+use concur_kv::purge::{ErasureCommand, ErasureQueue, ErasureReply, PURGE_LEVEL, QueueStatus, QueuedErasure, Selection};
 use concur_node::handle::{ClientId, Level};
 use concur_node::{DirectoryHandle, GroupEntry, Groups};
+use concur_peers::{CLOCK_TOLERANCE_MS, SAFE_DEFAULTS_LEVEL};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant, SystemTime};
 use tokio::task::{AbortHandle, JoinSet};
@@ -60,10 +62,20 @@ fn has_duties(id: GroupId, store: &StoreHandle, directory: Option<&Directory>) -
     // A recovered directory may have lost a purge that it had confirmed.
     let has_lost_purge = purged_number < queued_number && queued_number <= status.purged_number;
     status.has_purged
-        || status.purge_at_ms.is_some_and(|time_ms| time_ms <= wall_ms())
+        || needs_cluster_time(status, state.feature_level())
         || has_unreported
         || has_lost_purge
         || directory.is_some_and(|directory| directory.has_outdated_erasures(id, history))
+}
+
+/// Whether this node's clock says that a purge is due, or that an erasure is dated in the future.
+fn needs_cluster_time(status: QueueStatus, feature_level: u32) -> bool {
+    let now_ms = wall_ms();
+    status.purge_at_ms.is_some_and(|time_ms| time_ms <= now_ms) || needs_redating(status, feature_level, now_ms)
+}
+
+fn needs_redating(status: QueueStatus, feature_level: u32, now_ms: u64) -> bool {
+    feature_level >= SAFE_DEFAULTS_LEVEL && status.latest_ms > now_ms.saturating_add(CLOCK_TOLERANCE_MS)
 }
 
 /// Why a request of an [`ErasureStore`] failed, or why its outcome is unknown.
@@ -152,9 +164,9 @@ impl ErasureStore {
 
     /// A later pass repeats what fails.
     async fn perform_duties(self) -> Option<()> {
-        let (due_number, _) = self.read(Level::Strong, |kv| kv.erasure_queue().due_purge(wall_ms())).await.ok()?;
-        if let Some(number) = due_number {
-            self.execute(&ErasureCommand::Purge(number)).await.ok()?;
+        let (status, _) = self.read(Level::Strong, |kv| kv.erasure_queue().status()).await.ok()?;
+        if needs_cluster_time(status, self.feature_level()) {
+            self.follow_schedule(status).await.ok()?;
         }
 
         // A snapshot with queued erasures may have been restored into a cluster without a directory.
@@ -168,6 +180,20 @@ impl ErasureStore {
             self.execute(&ErasureCommand::Release(purged_number)).await.ok()?;
         }
         Some(())
+    }
+
+    /// Corrects the erasures' dates, and purges those that are due.
+    async fn follow_schedule(&self, status: QueueStatus) -> Result<(), ErasureError> {
+        let time = self.directory.cluster_time().await;
+        if needs_redating(status, self.feature_level(), time.latest_ms) {
+            self.execute(&ErasureCommand::Redate(time.latest_ms)).await?;
+        }
+
+        let (due_number, _) = self.read(Level::Eventual, move |kv| kv.erasure_queue().due_purge(time.earliest_ms)).await?;
+        if let Some(number) = due_number {
+            self.execute(&ErasureCommand::Purge(number)).await?;
+        }
+        Ok(())
     }
 }
 
