@@ -158,6 +158,7 @@ const FLAGS: &[(&str, &str)] = &[
     ("--replicas", "`Placement::Planned`"),
     ("--restore", "`NodeList::backups`"),
     ("--root-password", "`root_password` in `RecoveryOptions` or `RuleOverrides`"),
+    ("--revive-erased", "`revive_erased` in `RestoreOptions`, `RuleOverrides` or `NodeList`"),
     ("--root-password-file", "`NodeList::root_password_file`"),
     ("--strict-access", "`NodeList::strict_access`"),
     ("--survive", "`Placement::Planned`"),

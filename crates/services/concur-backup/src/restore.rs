@@ -18,6 +18,7 @@ mod machine_state;
 pub(crate) mod ownership;
 mod planning;
 mod residency;
+mod revival;
 pub(crate) mod root_password;
 mod staging;
 mod tree;
@@ -33,6 +34,7 @@ pub use installation::RestoredNamespace;
 pub use machine_state::check_machine_state;
 pub use planning::{RestoredBackup, restore_backup, restore_snapshots};
 pub use residency::RuleOverrides;
+pub use revival::UnconfirmedRevival;
 pub use root_password::{RootPassword, read_password_line};
 pub use tree::{read_tree_snapshot, write_tree_snapshot};
 
@@ -62,6 +64,9 @@ pub enum OfflineError {
     /// The node's files cannot be used.
     #[error("{}", with_rust_remedies(.0))]
     Node(#[from] NodeError),
+    /// The backup has keys that were erased later, and [`RuleOverrides::revive_erased`] does not name their namespace.
+    #[error("{}", with_rust_remedies(.0))]
+    Revival(#[from] UnconfirmedRevival),
     /// The snapshot cannot be used.
     #[error("{}: {error}", path.display())]
     Snapshot {

@@ -24,6 +24,8 @@ pub struct RestoreOptions {
     pub renamed_regions: BTreeMap<String, String>,
     /// The saved namespaces whose saved rules do not apply.
     pub lifted_namespaces: BTreeSet<String>,
+    /// The namespaces and keyspaces that may get keys back which were erased after the backup, by the names under which they return.
+    pub revive_erased: BTreeSet<String>,
     /// An exported audit log in which to look for later erasures, beside the cluster's and the backups'.
     pub audit_log: Option<PathBuf>,
     /// How long to wait for each namespace after its upload; `None` for no limit.

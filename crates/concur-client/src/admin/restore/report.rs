@@ -3,6 +3,7 @@
 use crate::admin::error::Error;
 use crate::admin::handle::Admin;
 use crate::directory::{NamespaceView, UndoneErasures};
+use concur_backup::UnconfirmedRevival;
 use concur_directory::RestoreGap;
 use std::collections::BTreeMap;
 
@@ -24,6 +25,8 @@ pub struct RestoreReport {
     pub warnings: Vec<String>,
     /// The erasures that each namespace may lack afterwards, by the name under which it returns.
     pub undone_erasures: BTreeMap<String, UndoneErasures>,
+    /// The consent that the restore would lack. Only a preview has it.
+    pub unconfirmed_revival: Option<UnconfirmedRevival>,
     pub(super) gaps: Vec<RestoreGap>,
 }
 

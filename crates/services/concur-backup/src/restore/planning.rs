@@ -101,9 +101,12 @@ pub fn restore_snapshots(
 /// # Errors
 ///
 /// The same as for [`restore_snapshots`]. Also fails if a snapshot does not have the expected hash, or uses a strategy that this binary lacks.
+/// [`OfflineError::Revival`] if it would bring erased keys back without a consent.
 pub fn restore_backup(mut config: NodeConfig, backup: &Backup, file_options: FileOptions) -> Result<RestoredBackup, OfflineError> {
     check_available(&config.data_dir)?;
     let overrides = &backup.rule_overrides;
+    super::UnconfirmedRevival::check(&backup.gaps, &overrides.revive_erased)?;
+
     let mut plan = RestorePlan {
         file_options,
         root_password: overrides.root_password.as_ref(),

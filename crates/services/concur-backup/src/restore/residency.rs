@@ -17,6 +17,8 @@ pub struct RuleOverrides {
     pub renamed_regions: BTreeMap<String, String>,
     /// The namespaces that lose their rule, and may be in any region.
     pub lifted_namespaces: BTreeSet<String>,
+    /// The namespaces and keyspaces that may get keys back which were erased after the backup.
+    pub revive_erased: BTreeSet<String>,
     /// Replaces references to the operator's password. They need it unless a protected primary namespace is restored too.
     /// A primary namespace without a snapshot starts protected by it.
     pub root_password: Option<RootPassword>,
