@@ -7,6 +7,7 @@
     REGION/{ID}/transfer/REQUEST
 """
 
+import contextlib
 import json
 import secrets
 from dataclasses import asdict, dataclass, field
@@ -141,8 +142,10 @@ class Shop:
         for order in orders:
             key, home, receipt = order.get("key"), order.get("prefix"), order["receipt"]
             history_only = order.get("history_only", False)
-            erasure = self.keys.erase(key, prefix=home, receipt=receipt, within=self.erase_within, history_only=history_only)
-            erasures.append(erasure)
+            # A region that the customer has left may have no key any more. Its files are cleaned under the receipt all the same.
+            with contextlib.suppress(concurdb.NothingErased):
+                erasure = self.keys.erase(key, prefix=home, receipt=receipt, within=self.erase_within, history_only=history_only)
+                erasures.append(erasure)
         return erasures
 
 

@@ -3,6 +3,7 @@ package concur
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"math/rand/v2"
@@ -16,6 +17,11 @@ import (
 
 	"concur/adminpb"
 )
+
+// ErrNothingErased means that an erasure matched no key, neither a live one nor one in the history.
+// Its receipt is valid, because the nodes still scrub the keys that were deleted and compacted before.
+var ErrNothingErased = errors.New("concur: no key matches the erasure, so none was deleted; " +
+	"check the key and the namespace, and whether it needs IsPrefix")
 
 // An Erasure names the keys to erase, and the deadline.
 type Erasure struct {
@@ -72,7 +78,8 @@ func (r Receipt) Wait(ctx context.Context) error {
 // and from every node's files by a deadline. Until then, a past revision may still show them.
 // It needs feature level 7, and the namespace's root or an operator with the role admin.
 //
-// The receipt has its ID even after an error. Repeat the call with that ID.
+// If no key matches, it returns [ErrNothingErased]. The receipt has its ID even after any other error.
+// Repeat the call with that ID.
 func Erase(ctx context.Context, store *clientv3.Client, erasure Erasure) (Receipt, error) {
 	keys, err := erasure.prepare()
 	if err != nil {
@@ -152,19 +159,19 @@ func (e *Erasure) send(ctx context.Context, stores []*clientv3.Client, spans []s
 		receipt.cluster = routerOf(stores[0]).cluster
 	}
 	if len(stores) > 0 {
-		e.warnOfMistakes(stores[0].GetLogger(), receipt.KeyCount)
+		e.warnOfDiscardedHistory(stores[0].GetLogger())
+	}
+	hasMatch := func(response *adminpb.EraseWithinResponse) bool { return !response.FoundNothing }
+	if !slices.ContainsFunc(responses, hasMatch) {
+		return receipt, ErrNothingErased
 	}
 	return receipt, nil
 }
 
-// warnOfMistakes omits the key from its warnings, because that may be personal data.
-func (e *Erasure) warnOfMistakes(logger *zap.Logger, keyCount uint64) {
+func (e *Erasure) warnOfDiscardedHistory(logger *zap.Logger) {
 	if e.Within == 0 && !e.DryRun {
 		logger.Warn("concur: without Within, an erasure discards the store's whole history, so its paged reads and lagging watches fail. " +
 			"With a deadline such as 24*time.Hour, readers keep their recent history")
-	}
-	if keyCount == 0 && !e.IsPrefix && !e.HistoryOnly {
-		logger.Warn("concur: no live key matches the erasure of one key. Unless it was deleted before, you may need IsPrefix")
 	}
 }
 

@@ -40,6 +40,9 @@ func TestOneReceiptCoversAllShards(t *testing.T) {
 		t.Errorf("%d keys remain", count)
 	}
 
+	absent := concur.Erasure{Key: "eve/", IsPrefix: true, Within: time.Hour}
+	expectError(t, errorOf(users.Erase(ctx, absent)), concur.ErrNothingErased)
+
 	check(t, errorOf(users.Put(ctx, "ada/0", "a new customer")))
 	erasure.ID = receipt.ID
 	repeated, err := users.Erase(ctx, erasure)
@@ -96,7 +99,7 @@ func TestReceiptIsOpenUntilTheHistoryIsPurged(t *testing.T) {
 	}
 }
 
-func TestErasureWarnsOfProbableMistakes(t *testing.T) {
+func TestErasureReportsProbableMistakes(t *testing.T) {
 	ctx, cluster := startCluster(t)
 	store := cluster.Store("shop")
 	core, logs := observer.New(zap.WarnLevel)
@@ -108,9 +111,13 @@ func TestErasureWarnsOfProbableMistakes(t *testing.T) {
 		return logs.FilterMessageSnippet(text).Len()
 	}
 
-	if warningsOf(concur.Erasure{Key: "ada/", Within: time.Hour}, "you may need IsPrefix") != 1 {
-		t.Error("a prefix that was given as a key got no warning")
-	}
+	expectMessage(t, errorOf(concur.Erase(ctx, store, concur.Erasure{Key: "ada/", Within: time.Hour})), "Erase it as a prefix")
+	absent := concur.Erasure{Key: "bob/", IsPrefix: true, Within: time.Hour}
+	receipt, err := concur.Erase(ctx, store, absent)
+	expectError(t, err, concur.ErrNothingErased)
+	absent.ID = receipt.ID
+	check(t, errorOf(concur.Erase(ctx, store, absent)))
+
 	if warningsOf(concur.Erasure{Key: "ada/name", Within: time.Hour}, "erasure") != 0 {
 		t.Error(logs.All())
 	}
@@ -121,7 +128,7 @@ func TestErasureWarnsOfProbableMistakes(t *testing.T) {
 
 func TestErasureWithoutPermissionIsDenied(t *testing.T) {
 	ctx, cluster := startCluster(t)
-	cluster.Store("shop")
+	check(t, errorOf(cluster.Store("shop").Put(ctx, "ada", "")))
 	primary, err := cluster.Namespace(ctx, "default")
 	check(t, err)
 	check(t, errorOf(primary.UserAdd(ctx, "root", "secret")))
@@ -146,7 +153,7 @@ func TestErasureWithoutPermissionIsDenied(t *testing.T) {
 func TestRootOfANamespaceFollowsItsReceipts(t *testing.T) {
 	ctx, cluster := startCluster(t)
 	shop := cluster.Store("shop")
-	erasure := concur.Erasure{Key: "ada/", IsPrefix: true, Within: time.Hour}
+	erasure := concur.Erasure{Key: "ada/", IsPrefix: true, HistoryOnly: true, Within: time.Hour}
 	own, err := concur.Erase(ctx, shop, erasure)
 	check(t, err)
 	check(t, errorOf(concur.Erase(ctx, cluster.Store("rival"), erasure)))

@@ -52,7 +52,8 @@ DATA = f"""
     user add player:secret --keyspace players
     auth status {TENANT}
     compact {TENANT}
-    erase absent --yes {TENANT}
+    put secret value {TENANT}
+    erase secret --yes {TENANT}
     where {TENANT} => n3
     status {TENANT} => n4
 """

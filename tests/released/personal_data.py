@@ -95,5 +95,5 @@ with Cluster(new) as cluster:
     assert ("unknown_source", "drill") in remaining_copies("erase small/ --prefix -n app")
     cluster.run("audit source drill app")
     assert ("restored_copy", "drill") in remaining_copies("erase large/ --prefix -n app")
-    wait_for("the keyspace's source", lambda: ("keyspace_copy", "source") in remaining_copies("erase ada --keyspace target"), 0.5)
+    wait_for("the keyspace's source", lambda: ("keyspace_copy", "source") in remaining_copies("erase ada --keyspace target --history-only"), 0.5)
     print("ok: the new calls waited for the upgrade, and receipts list the released program's copies")

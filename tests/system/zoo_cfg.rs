@@ -122,6 +122,7 @@ fn erased_subtree_is_in_no_file_and_no_export() {
     }
     assert_eq!(erase("/u --prefix --dry-run").json_output()["deleted"], 4);
     assert!(erase("/u/secret-name --prefix").assert_success().contains("2 nodes of zookeeper"));
+    erase("/u/secret-name --prefix").assert_fails_with(1, &["no key matches in zookeeper"]);
 
     cli.run(&format!("snapshot save tree -n zookeeper --digest {SUPER}"));
     cli.run(&format!("snapshot save store --digest {SUPER}"));

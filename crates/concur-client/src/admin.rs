@@ -49,7 +49,7 @@ pub use concur::apply::{Consent, Observed, Plan};
 pub use concur::membership::{ChangeError, Configuration, Newcomer};
 #[doc(hidden)]
 pub use concur_backup::files::write_report;
-pub use concur_backup::{Manifest, SavedBackup, SnapshotInfo};
+pub use concur_backup::{Manifest, SavedBackup, SnapshotInfo, UnconfirmedRevival};
 pub use concur_core::MemberState;
 pub use concur_directory::Goal;
 pub use concur_directory::alarms::divergence_alarm;
@@ -65,7 +65,7 @@ pub use connection::response_metadata::ResponseMetadata;
 pub use erasure::receipts::{ReceiptStatus, RemainingCopy};
 pub use erasure::repetition::{ErasedKeys, Repetition, RepetitionOptions, RepetitionReport};
 pub use erasure::within::{EraseWithinOptions, QueuedErasure};
-pub use erasure::{EraseOptions, Erasure};
+pub use erasure::{EraseOptions, Erasure, NothingErased};
 pub use error::{Error, ErrorKind, Result};
 pub use handle::Admin;
 pub use health::alarms::Alarms;

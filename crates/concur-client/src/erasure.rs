@@ -32,7 +32,7 @@ impl Store {
     /// # Errors
     ///
     /// [`ClientError::Refused`] if the namespace is below feature level 4; otherwise as for [`execute`](Self::execute). With auth enabled,
-    /// the user needs the `root` role.
+    /// the user needs the `root` role. [`KvError::PrefixAsKey`] if the key ends in `/` and has no version, but live keys begin with it.
     pub async fn erase(&self, key: impl Into<Bytes>) -> Result<Erased, ClientError> {
         self.erase_range(key, Bytes::new()).await
     }
@@ -53,11 +53,8 @@ impl Store {
     ///
     /// As for [`erase`](Self::erase).
     pub async fn erase_range(&self, key: impl Into<Bytes>, range_end: impl Into<Bytes>) -> Result<Erased, ClientError> {
-        let range_end = range_end.into();
-        let erased = self.erase_without_warnings(key.into(), range_end.clone()).await?;
-
+        let erased = self.erase_without_warnings(key.into(), range_end.into()).await?;
         tracing::warn!("`Store::erase` discards the store's whole history; with `Admin::erase_within`, readers keep their recent history");
-        warn_of_unmatched_key(&range_end, erased.deleted);
         Ok(erased)
     }
 
@@ -72,13 +69,5 @@ impl Store {
             }
             Err(error) => Err(error),
         }
-    }
-}
-
-/// A prefix that is passed as one key would otherwise end with a complete receipt for nothing. The warning omits the key, which may be
-/// personal data.
-pub(crate) fn warn_of_unmatched_key(range_end: &[u8], key_count: u64) {
-    if range_end.is_empty() && key_count == 0 {
-        tracing::warn!("no live key matches the erasure of one key. Unless it was deleted before, you may need to erase a prefix");
     }
 }

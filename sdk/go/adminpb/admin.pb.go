@@ -6597,7 +6597,8 @@ type EraseRequest struct {
 	// A random number. Once the audit log has it, a repeated request erases nothing more. With 0, the server chooses one.
 	ErasureId uint64 `protobuf:"varint,3,opt,name=erasure_id,json=erasureId,proto3" json:"erasure_id,omitempty"`
 	Key       []byte `protobuf:"bytes,4,opt,name=key,proto3" json:"key,omitempty"`
-	// The exclusive end of a range. Empty for one key; a single zero byte for no upper bound.
+	// The exclusive end of a range. Empty for one key; a single zero byte for no upper bound. One key that ends in `/` is refused if the
+	// store has no version of it, and live keys begin with it.
 	RangeEnd []byte `protobuf:"bytes,5,opt,name=range_end,json=rangeEnd,proto3" json:"range_end,omitempty"`
 	// Erases all keys that begin with `key`, instead of `range_end`.
 	Prefix bool `protobuf:"varint,6,opt,name=prefix,proto3" json:"prefix,omitempty"`
@@ -6796,8 +6797,11 @@ type EraseResponse struct {
 	// The oldest readable revision. 0 after a dry run.
 	Revision uint64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
 	// Absent after a dry run. It is DONE once no node of the cluster has the keys in its files.
-	Operation     *Operation `protobuf:"bytes,4,opt,name=operation,proto3" json:"operation,omitempty"`
-	Cluster       *Cluster   `protobuf:"bytes,5,opt,name=cluster,proto3" json:"cluster,omitempty"`
+	Operation *Operation `protobuf:"bytes,4,opt,name=operation,proto3" json:"operation,omitempty"`
+	Cluster   *Cluster   `protobuf:"bytes,5,opt,name=cluster,proto3" json:"cluster,omitempty"`
+	// Whether no key matched, neither a live one nor one in the history. Treat that as an error, unless it is so in only some shards of a
+	// keyspace. The files are scrubbed anyway. It is never set for a dry run or a repeated request.
+	FoundNothing  bool `protobuf:"varint,6,opt,name=found_nothing,json=foundNothing,proto3" json:"found_nothing,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6865,6 +6869,13 @@ func (x *EraseResponse) GetCluster() *Cluster {
 		return x.Cluster
 	}
 	return nil
+}
+
+func (x *EraseResponse) GetFoundNothing() bool {
+	if x != nil {
+		return x.FoundNothing
+	}
+	return false
 }
 
 type EraseWithinRequest struct {
@@ -7013,7 +7024,9 @@ type EraseWithinResponse struct {
 	SparedCount uint64   `protobuf:"varint,5,opt,name=spared_count,json=sparedCount,proto3" json:"spared_count,omitempty"`
 	SparedKeys  [][]byte `protobuf:"bytes,6,rep,name=spared_keys,json=sparedKeys,proto3" json:"spared_keys,omitempty"`
 	// Absent after a dry run. It is DONE once no node of the cluster has the keys in its files.
-	Operation     *Operation `protobuf:"bytes,7,opt,name=operation,proto3" json:"operation,omitempty"`
+	Operation *Operation `protobuf:"bytes,7,opt,name=operation,proto3" json:"operation,omitempty"`
+	// As in EraseResponse. It is never set with `history_only`, `repeats` or `spare_after_revision`.
+	FoundNothing  bool `protobuf:"varint,8,opt,name=found_nothing,json=foundNothing,proto3" json:"found_nothing,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7095,6 +7108,13 @@ func (x *EraseWithinResponse) GetOperation() *Operation {
 		return x.Operation
 	}
 	return nil
+}
+
+func (x *EraseWithinResponse) GetFoundNothing() bool {
+	if x != nil {
+		return x.FoundNothing
+	}
+	return false
 }
 
 type GetReceiptRequest struct {
@@ -11987,14 +12007,15 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\tkey_count\x18\x04 \x01(\x04R\bkeyCount\x12\x1a\n" +
 	"\brevision\x18\x05 \x01(\x04R\brevision\x12\x17\n" +
 	"\adry_run\x18\x06 \x01(\bR\x06dryRun\x12'\n" +
-	"\x0finclude_cluster\x18\a \x01(\bR\x0eincludeCluster\"\xd5\x01\n" +
+	"\x0finclude_cluster\x18\a \x01(\bR\x0eincludeCluster\"\xfa\x01\n" +
 	"\rEraseResponse\x12\x1d\n" +
 	"\n" +
 	"erasure_id\x18\x01 \x01(\x04R\terasureId\x12\x1b\n" +
 	"\tkey_count\x18\x02 \x01(\x04R\bkeyCount\x12\x1a\n" +
 	"\brevision\x18\x03 \x01(\x04R\brevision\x128\n" +
 	"\toperation\x18\x04 \x01(\v2\x1a.concur.admin.v1.OperationR\toperation\x122\n" +
-	"\acluster\x18\x05 \x01(\v2\x18.concur.admin.v1.ClusterR\acluster\"\xa5\x03\n" +
+	"\acluster\x18\x05 \x01(\v2\x18.concur.admin.v1.ClusterR\acluster\x12#\n" +
+	"\rfound_nothing\x18\x06 \x01(\bR\ffoundNothing\"\xa5\x03\n" +
 	"\x12EraseWithinRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12&\n" +
 	"\fnamespace_id\x18\x02 \x01(\x04H\x00R\vnamespaceId\x88\x01\x01\x12\x1d\n" +
@@ -12012,7 +12033,7 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\r_namespace_idB\n" +
 	"\n" +
 	"\b_repeatsB\x17\n" +
-	"\x15_spare_after_revision\"\x8c\x02\n" +
+	"\x15_spare_after_revision\"\xb1\x02\n" +
 	"\x13EraseWithinResponse\x12\x1d\n" +
 	"\n" +
 	"erasure_id\x18\x01 \x01(\x04R\terasureId\x12\x1b\n" +
@@ -12023,7 +12044,8 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\fspared_count\x18\x05 \x01(\x04R\vsparedCount\x12\x1f\n" +
 	"\vspared_keys\x18\x06 \x03(\fR\n" +
 	"sparedKeys\x128\n" +
-	"\toperation\x18\a \x01(\v2\x1a.concur.admin.v1.OperationR\toperation\"P\n" +
+	"\toperation\x18\a \x01(\v2\x1a.concur.admin.v1.OperationR\toperation\x12#\n" +
+	"\rfound_nothing\x18\b \x01(\bR\ffoundNothing\"P\n" +
 	"\x11GetReceiptRequest\x12\x1d\n" +
 	"\n" +
 	"erasure_id\x18\x01 \x01(\x04R\terasureId\x12\x1c\n" +

@@ -192,7 +192,10 @@ fn erase_while_a_holder_is_down(nodes: &mut TappedFleet) {
         assert!(receipt.contains(fragment), "{receipt}");
     }
     nodes.start_node(5, "existing");
-    nodes.fleet.cluster.wait_for("the erasure to complete", || (nodes.whereabouts()["erasures"][0]["complete"] == true).then_some(()));
+    nodes
+        .fleet
+        .cluster
+        .wait_for("the erasure to complete", || (nodes.whereabouts()["erasures"][0]["files_scrubbed"] == true).then_some(()));
     nodes.assert_files_lack(EU, &ERASED_MARKS);
     nodes.assert_files_have(EU, &KEPT_MARKS);
 }
@@ -255,7 +258,7 @@ fn erasure_survives_crashes_while_other_namespaces_write() {
         fleet.run("erase MARK-erased-key --yes --wait false");
         fleet.cluster.kill(i);
         fleet.start_node(i);
-        let is_complete = || fleet.json("where -n default")[0]["erasures"][i]["complete"] == true;
+        let is_complete = || fleet.json("where -n default")[0]["erasures"][i]["files_scrubbed"] == true;
         fleet.cluster.wait_for("the erasure to complete", || is_complete().then_some(()));
         for i in US {
             assert!(!crate::files_contain(&fleet.cluster.data_dir(i), "MARK-erased"), "n{i}");

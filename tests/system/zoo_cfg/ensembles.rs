@@ -38,7 +38,9 @@ async fn grown_ensemble(strategy: &str) -> Cluster {
 async fn check_rolling_replacement(strategy: &str, has_directory: bool) {
     let mut cluster = grown_ensemble(strategy).await;
     if has_directory {
-        cluster.cli_at(&[0]).retry(&format!("erase /none --yes -n zookeeper --digest {SUPER}"));
+        let cli = cluster.cli_at(&[0]);
+        cli.retry(&format!("tree create /erased -n zookeeper --digest {SUPER}"));
+        cli.retry(&format!("erase /erased --yes -n zookeeper --digest {SUPER}"));
     }
     for i in 0..3 {
         cluster.lose_disk(i);

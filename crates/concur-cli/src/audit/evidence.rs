@@ -144,7 +144,7 @@ pub(crate) fn erasure_json(history: &History, namespace: &NamespaceHistory, eras
         "operator": erasure.operator,
         "deleted": erasure.key_count,
         "revision": erasure.revision,
-        "complete": erasure.completed_ms.is_some(),
+        "files_scrubbed": erasure.completed_ms.is_some(),
         "undone": erasure.is_undone,
         "scrubbed": Vec::from_iter(erasure.scrubbed.keys()),
         "awaited": erasure.awaited,

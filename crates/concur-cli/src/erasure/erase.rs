@@ -1,7 +1,7 @@
 //! `concur erase`: removes keys and their history from the files of every holder, and prints a receipt.
 
 use super::repetition::{RepetitionArgs, RepetitionContext};
-use super::within::{erase_within, parse_within, warn_of_no_match};
+use super::within::{erase_within, parse_within};
 use crate::audit::evidence::{backups_text, erasure_json, join, timestamp, unreached_backups};
 use crate::connection::block_on;
 use crate::data::store::{KeyRangeArgs, NamespaceArgs};
@@ -89,16 +89,9 @@ impl EraseArgs {
             if let Some(name) = &self.keyspace {
                 let keyspace = request.admin()?.keyspace_admin(name).await?;
                 let results = keyspace.erase(&key, &range_end, &options).await?;
-                if results.check().is_ok() && results.succeeded.values().all(|erasure| erasure.key_count == 0) {
-                    warn_of_no_match(name, &range_end, true);
-                }
                 return self.follow_shards(name, &results, &keyspace.shards_left_out(&results)).await;
             }
-            let Erasure { id, namespace: name, key_count, view, admin, .. } =
-                request.admin()?.erase(key, range_end.clone(), &options).await?;
-            if key_count == 0 {
-                warn_of_no_match(&name, &range_end, options.namespace.is_some());
-            }
+            let Erasure { id, namespace: name, key_count, view, admin, .. } = request.admin()?.erase(key, range_end, &options).await?;
             if request.dry_run {
                 let nodes = view.erasures.iter().find(|erasure| erasure.id == id).map_or(&[][..], |erasure| &erasure.awaited);
                 let text = format!(
@@ -111,9 +104,9 @@ impl EraseArgs {
                     .print(&json!({ "namespace": name, "deleted": key_count, "awaited": nodes, "dry_run": true }), |_| text);
             }
             let outcome = self.progress.follow(&admin, view, Goal::KeysScrubbed(id)).await;
-            let is_complete = self.print_receipt(&admin, id).await?;
+            let is_scrubbed = self.print_receipt(&admin, id).await?;
             outcome?;
-            if is_complete || !self.progress.waits() { Ok(()) } else { Err(Failure::without_message(ExitStatus::Unhealthy)) }
+            if is_scrubbed || !self.progress.waits() { Ok(()) } else { Err(Failure::without_message(ExitStatus::Unhealthy)) }
         })
     }
 
@@ -168,7 +161,7 @@ impl EraseArgs {
         request.output.print(&value, |_| lines.fold(rows.render(), |text, line| text + &line + "\n")).and(outcome)
     }
 
-    /// Returns whether the erasure is complete.
+    /// Returns whether every holder has scrubbed its files.
     async fn print_receipt(&self, admin: &Admin, id: u64) -> CliResult<bool> {
         let log = ReceiptLog::read(admin).await?;
         let (namespace, receipt) = log.find(id)?;

@@ -3,7 +3,7 @@
 use crate::audit::evidence::timestamp;
 use crate::connection::parse_days;
 use crate::terminal::directory_args::ProgressArgs;
-use crate::terminal::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
+use crate::terminal::exit::{CliResult, ExitStatus, Failure};
 use crate::terminal::output::Table;
 use concur_client::admin::{EraseWithinOptions, QueuedErasure};
 use concur_core::internal::pluralise;
@@ -42,9 +42,6 @@ pub(crate) async fn erase_within(
         Some(name) => format!("{} of {name}", pluralise(erasures.len(), "shard")),
         None => first.namespace.clone(),
     };
-    if key_count == 0 && !options.history_only {
-        warn_of_no_match(&place, range_end, keyspace.is_some() || options.namespace.is_some());
-    }
     let keys = if options.history_only { "no live key".into() } else { pluralise(key_count as usize, "key") };
     let mut value = json!({
         "keyspace": keyspace,
@@ -58,10 +55,10 @@ pub(crate) async fn erase_within(
         return progress.request.output.print(&value, |_| text).and(outcome);
     }
 
-    let mut is_complete = false;
+    let mut is_scrubbed = false;
     if options.within.is_zero() && progress.waits() && outcome.is_ok() {
         outcome = wait_for_scrubs(&erasures, progress.wait_time).await;
-        is_complete = outcome.is_ok();
+        is_scrubbed = outcome.is_ok();
     }
 
     let id = format!("{:x}", first.id);
@@ -69,23 +66,15 @@ pub(crate) async fn erase_within(
     let mut table = Table::default();
     table.add_row(["receipt".to_owned(), id.clone()]);
     table.add_row(["deleted".to_owned(), format!("{keys} in {place}")]);
-    table.add_row(match is_complete {
+    table.add_row(match is_scrubbed {
         true => ["purged".to_owned(), "from the history and from every holder's files".to_owned()],
         false => ["deadline".to_owned(), format!("{deadline}, for the history and the files")],
     });
     table.add_row(["copies".to_owned(), format!("`concur audit receipt {id}` lists those that remain")]);
     value["id"] = id.into();
     value["deadline"] = deadline.into();
-    value["complete"] = is_complete.into();
+    value["files_scrubbed"] = is_scrubbed.into();
     progress.request.output.print(&value, |_| table.render()).and(outcome)
-}
-
-/// A mistake in the selection would otherwise end with a receipt for nothing.
-pub(crate) fn warn_of_no_match(place: &str, range_end: &[u8], has_target: bool) {
-    let flags = [(range_end.is_empty(), "--prefix"), (!has_target, "--keyspace or --namespace")];
-    let missing = Vec::from_iter(flags.into_iter().filter(|(is_missing, _)| *is_missing).map(|(_, flag)| flag));
-    let hint = if missing.is_empty() { "check the selection".into() } else { format!("you may need {}", missing.join(", and ")) };
-    print_message(MessageKind::Warning, &format!("no live key matches in {place}. Unless the keys were deleted before, {hint}"));
 }
 
 async fn wait_for_scrubs(erasures: &[QueuedErasure], wait_time: Duration) -> CliResult {

@@ -12,18 +12,18 @@ pub(super) mod within;
 use super::access::tenant::list_at;
 use super::connection::connector::{Connector, Purpose};
 use super::connection::{Connection, RequestKind, client};
-use super::error::{Error, Result};
+use super::error::{Error, ErrorKind, Result};
 use super::handle::Admin;
 use crate::ClientError;
 use crate::connection::scope::Scope;
 use crate::directory::{ClusterView, DirectoryRequest};
-use crate::erasure::warn_of_unmatched_key;
 use crate::legacy::lacks_admin_service;
 use crate::legacy::texts::{Cause, DecodeCause};
 use crate::retry::random_nonzero;
 use bytes::Bytes;
-use concur_proto::concur::admin::v1::EraseRequest;
 use concur_proto::concur::admin::v1::admin_client::AdminClient;
+use concur_proto::concur::admin::v1::{EraseRequest, EraseResponse};
+use std::collections::BTreeSet;
 use tonic::Code;
 
 /// Options of [`Admin::erase`].
@@ -53,6 +53,36 @@ pub struct Erasure {
     pub view: ClusterView,
     /// The client with which to wait for the scrubs and read the receipt. For a tenant's `root`, it sees only this namespace.
     pub admin: Admin,
+    pub(crate) found_nothing: bool,
+}
+
+/// The [cause](Error::downcast_ref) of an erasure's error if no key matched, neither a live one nor one in the history.
+///
+/// The nodes scrub their files anyway, which removes the keys that were deleted and compacted before.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "no key matches in {place}, so none was deleted. Check the name, and whether it is a prefix or in another namespace. Keys that were \
+     deleted before still leave the files, under receipt {}",
+    Vec::from_iter(receipts.iter().map(|id| format!("{id:x}"))).join(", ")
+)]
+#[non_exhaustive]
+pub struct NothingErased {
+    /// The namespace or the keyspace.
+    pub place: String,
+    /// The id of the receipt. Without a deadline, each shard of a keyspace has its own.
+    pub receipts: BTreeSet<u64>,
+}
+
+/// Fails if every part of an erasure has found nothing. Each part is a receipt's id, and whether it has found nothing.
+pub(super) fn require_match(place: &str, parts: impl IntoIterator<Item = (u64, bool)>) -> Result {
+    let mut receipts = BTreeSet::new();
+    for (id, found_nothing) in parts {
+        if !found_nothing {
+            return Ok(());
+        }
+        receipts.insert(id);
+    }
+    Err(Error::caused_by(ErrorKind::Failed, NothingErased { place: place.into(), receipts }))
 }
 
 impl Admin {
@@ -65,6 +95,7 @@ impl Admin {
     /// # Errors
     ///
     /// As for [`send`](Self::send) and [`Store::erase`](crate::Store::erase). The keys may be deleted but not scrubbed: repeat the call.
+    /// If no key matches, the cause is [`NothingErased`].
     ///
     /// # Examples
     ///
@@ -76,14 +107,13 @@ impl Admin {
     /// # Ok(()) }
     /// ```
     pub async fn erase(&self, key: impl Into<Bytes>, range_end: impl Into<Bytes>, options: &EraseOptions) -> Result<Erasure> {
-        let range_end = range_end.into();
-        let erasure = Box::pin(self.erase_without_warnings(key.into(), range_end.clone(), options)).await?;
+        let erasure = Box::pin(self.erase_without_warnings(key.into(), range_end.into(), options)).await?;
 
         let is_tree = erasure.view.namespace(&erasure.namespace).is_some_and(|namespace| namespace.kind == concur_tree::KIND);
         if !is_tree {
             self.warn_of_discarded_history(&erasure.namespace);
         }
-        warn_of_unmatched_key(&range_end, erasure.key_count);
+        require_match(&erasure.namespace, [(erasure.id, erasure.found_nothing)])?;
         Ok(erasure)
     }
 
@@ -144,8 +174,8 @@ impl Admin {
                 Ok(response) => {
                     let view =
                         response.cluster.unwrap_or_default().try_into().map_err(|_| ClientError::Malformed("the cluster is invalid"))?;
-                    let (id, key_count) = (response.erasure_id, response.key_count);
-                    return Ok(Erasure { id, namespace: request.namespace, key_count, view, admin: Self::new(connector) });
+                    let EraseResponse { erasure_id: id, key_count, found_nothing, .. } = response;
+                    return Ok(Erasure { id, namespace: request.namespace, key_count, view, admin: Self::new(connector), found_nothing });
                 }
                 Err(status) if lacks_admin_service(&status) => return self.erase_in_two_steps(self, request).await,
                 Err(status) => status,

@@ -94,7 +94,7 @@ impl KeyspaceAdmin {
     ///
     /// # Errors
     ///
-    /// Fails if no route has those keys.
+    /// Fails if no route has those keys, and with [`NothingErased`](super::NothingErased) if no shard has any.
     pub async fn erase(&self, key: &[u8], range_end: &[u8], options: &EraseOptions) -> Result<ShardResults<Erasure>> {
         let ranges = self.erased_ranges(key, range_end, options.all_shards)?;
         let calls = Vec::from_iter(ranges.into_iter().map(|range| {
@@ -108,7 +108,7 @@ impl KeyspaceAdmin {
             self.admin.warn_of_discarded_history(&format!("each affected shard of {}", self.name));
         }
         if results.check().is_ok() {
-            crate::erasure::warn_of_unmatched_key(range_end, results.succeeded.values().map(|erasure| erasure.key_count).sum());
+            super::erasure::require_match(&self.name, results.succeeded.values().map(|erasure| (erasure.id, erasure.found_nothing)))?;
         }
         Ok(results)
     }

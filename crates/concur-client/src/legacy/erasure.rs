@@ -24,7 +24,7 @@ impl Admin {
         if dry_run {
             let range = RangeQuery { key, range_end, count_only: true, ..RangeQuery::default() };
             let key_count = store.client().diagnose(store.range(Level::Strong, range).await).await?.value.count;
-            return Ok(Erasure { id, namespace, key_count, view: preview, admin: self.clone() });
+            return Ok(Erasure { id, namespace, key_count, view: preview, admin: self.clone(), found_nothing: false });
         }
         if !preview.has_directory {
             self.send(DirectoryRequest::bootstrap()).await?;
@@ -33,6 +33,6 @@ impl Admin {
         let order = DirectoryRequest::scrub_erased_keys(id, &namespace, erased.epoch, erased.deleted, erased.revision.0.unsigned_abs());
         let context = "the keys are deleted, but may still be in the files; repeat the command";
         let view = self.send(order).await.map_err(|error| error.with_context(context))?;
-        Ok(Erasure { id, namespace, key_count: erased.deleted, view, admin: self.clone() })
+        Ok(Erasure { id, namespace, key_count: erased.deleted, view, admin: self.clone(), found_nothing: erased.deleted == 0 })
     }
 }

@@ -6,8 +6,8 @@ use crate::started::wait_for_member;
 use concur::offline::{BackupSeries, BackupUpload, DownloadOptions, LocalStorage, RecoveryOptions, RecoveryReport};
 use concur::{Builder, Footprint, Member, NodeList, OneMember, PeerManagement, RunningMember, ServeOptions, System};
 use concur_client::admin::{
-    Admin, BackupDestination, BackupJob, BackupOptions, BackupToRemove, CopyOptions, EraseWithinOptions, ErasedKeys, Goal,
-    RepetitionOptions, RestoreOptions, RestoreReport, SavedBackup, StoreClient,
+    Admin, BackupDestination, BackupJob, BackupOptions, BackupToRemove, CopyOptions, EraseWithinOptions, ErasedKeys, ErrorKind, Goal,
+    NothingErased, RepetitionOptions, RestoreOptions, RestoreReport, SavedBackup, StoreClient,
 };
 use concur_client::directory::{
     CopyKind, DirectoryRequest, History, KeyspaceChange, NewRoute, Placement, Survival, UNLISTED_BACKUPS_ID, parse_backup_id,
@@ -82,8 +82,14 @@ async fn create_shards(admin: &Admin, keyspace: &str, count: u32) -> Vec<String>
 /// Erases one key within an hour, and returns the receipt.
 async fn erase_in_keyspace(admin: &Admin, keyspace: &str, key: &str) -> u64 {
     let keyspace = admin.keyspace_admin(keyspace).await.unwrap();
-    let erasures = keyspace.erase_within(key.as_bytes(), b"", &EraseWithinOptions::new(HOUR)).await.unwrap();
-    erasures.succeeded.values().next().unwrap().id
+    let erasures = keyspace.erase_within(key.as_bytes(), b"", &EraseWithinOptions::new(HOUR)).await;
+    erasures.map_or_else(|error| empty_receipt(&error), |erasures| erasures.succeeded.values().next().unwrap().id)
+}
+
+/// The receipt of an erasure that has matched nothing.
+fn empty_receipt(error: &concur_client::admin::Error) -> u64 {
+    let cause = error.downcast_ref::<NothingErased>().unwrap_or_else(|| panic!("{error}"));
+    *cause.receipts.first().unwrap()
 }
 
 /// Starts a cluster with a directory and these keys, and also returns its endpoint.
@@ -114,8 +120,8 @@ async fn save(admin: &Admin, directory: &Path) -> String {
 /// Deletes the keys with a prefix that ends in `/`, and returns the request that would repeat that.
 async fn erase(admin: &Admin, prefix: &str, options: &EraseWithinOptions) -> ErasedKeys {
     let (key, range_end) = (prefix.to_owned(), prefix.replace('/', "0"));
-    let erasure = admin.erase_within(key.clone(), range_end.clone(), options).await.unwrap();
-    ErasedKeys::new(erasure.id, key, range_end)
+    let erasure = admin.erase_within(key.clone(), range_end.clone(), options).await;
+    ErasedKeys::new(erasure.map_or_else(|error| empty_receipt(&error), |erasure| erasure.id), key, range_end)
 }
 
 async fn restore(admin: &Admin, backup: &Path, options: RestoreOptions) -> RestoreReport {
@@ -213,6 +219,45 @@ async fn receipt_lists_the_backups_of_the_cluster_that_the_keys_were_restored_fr
         admin.declare_backups_gone(&[UNLISTED_BACKUPS_ID].into()).await.unwrap();
         assert!(remaining(&admin, receipt, CopyKind::Backup).await.is_empty());
     }
+    cluster.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn erasure_that_matches_nothing_fails_unless_it_is_a_repetition() {
+    let (cluster, admin, endpoint) = start_with_keys(&["eu/ada/name", "deleted", "removed"]).await;
+    let store = store_at(&endpoint, "default");
+    let mut options = EraseWithinOptions::new(HOUR);
+
+    for dry_run in [true, false] {
+        options.dry_run = dry_run;
+        let plain_options = concur_client::admin::EraseOptions { dry_run, ..Default::default() };
+        let plain_refusal = admin.erase("eu/ada/", "", &plain_options).await.unwrap_err();
+        for refusal in [plain_refusal, admin.erase_within("eu/ada/", "", &options).await.unwrap_err()] {
+            assert!(refusal.to_string().contains("Erase it as a prefix"), "{refusal}");
+        }
+    }
+    assert!(store.erase("eu/ada/").await.unwrap_err().to_string().contains("Erase it as a prefix"));
+    assert!(history(&admin).await.receipt_ids().is_empty(), "a refusal has no receipt");
+
+    let receipt = empty_receipt(&admin.erase_within("eu/ada", "", &options).await.unwrap_err());
+    assert!(admin.receipt(receipt).await.unwrap().notes[0].contains("deleted no live key"));
+    options.id = Some(receipt);
+    assert_eq!(admin.erase_within("eu/ada", "", &options).await.unwrap().key_count, 0);
+
+    // The history is a match.
+    store.delete("deleted").await.unwrap();
+    store.delete("removed").await.unwrap();
+    assert_eq!(admin.erase_within("deleted", "", &EraseWithinOptions::new(HOUR)).await.unwrap().key_count, 0);
+    assert_eq!(admin.erase("removed", "", &Default::default()).await.unwrap().key_count, 0);
+    empty_receipt(&admin.erase("eu/bob/", "eu/bob0", &Default::default()).await.unwrap_err());
+    assert_eq!(keys_of(&endpoint, "default").await, ["eu/ada/name"]);
+
+    create_shards(&admin, "players", 2).await;
+    keyspace_at(&endpoint, "players").put("ada/name", "value").await.unwrap();
+    let keyspace = admin.keyspace_admin("players").await.unwrap();
+    empty_receipt(&keyspace.erase_within(b"bob/", b"bob0", &EraseWithinOptions::new(HOUR)).await.unwrap_err());
+    empty_receipt(&keyspace.erase(b"bob/", b"bob0", &Default::default()).await.unwrap_err());
+    keyspace.erase(b"ada/", b"ada0", &Default::default()).await.unwrap().check().unwrap();
     cluster.stop().await.unwrap();
 }
 
@@ -593,6 +638,7 @@ async fn backup_makes_a_new_cut_after_an_urgent_erasure() {
         if has_snapshot(&root) { Poll::Ready(()) } else { Poll::Pending }
     })
     .await;
+    options.history_only = true;
     admin.erase_within("ada/name", "", &options).await.unwrap().wait().await.unwrap();
 
     let manifest = backup.await.unwrap();

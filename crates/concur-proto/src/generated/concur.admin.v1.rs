@@ -1577,7 +1577,8 @@ pub struct EraseRequest {
     pub erasure_id: u64,
     #[prost(bytes = "bytes", tag = "4")]
     pub key: ::prost::bytes::Bytes,
-    /// The exclusive end of a range. Empty for one key; a single zero byte for no upper bound.
+    /// The exclusive end of a range. Empty for one key; a single zero byte for no upper bound. One key that ends in `/` is refused if the
+    /// store has no version of it, and live keys begin with it.
     #[prost(bytes = "bytes", tag = "5")]
     pub range_end: ::prost::bytes::Bytes,
     /// Erases all keys that begin with `key`, instead of `range_end`.
@@ -1623,6 +1624,10 @@ pub struct EraseResponse {
     pub operation: ::core::option::Option<Operation>,
     #[prost(message, optional, tag = "5")]
     pub cluster: ::core::option::Option<Cluster>,
+    /// Whether no key matched, neither a live one nor one in the history. Treat that as an error, unless it is so in only some shards of a
+    /// keyspace. The files are scrubbed anyway. It is never set for a dry run or a repeated request.
+    #[prost(bool, tag = "6")]
+    pub found_nothing: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct EraseWithinRequest {
@@ -1679,6 +1684,9 @@ pub struct EraseWithinResponse {
     /// Absent after a dry run. It is DONE once no node of the cluster has the keys in its files.
     #[prost(message, optional, tag = "7")]
     pub operation: ::core::option::Option<Operation>,
+    /// As in EraseResponse. It is never set with `history_only`, `repeats` or `spare_after_revision`.
+    #[prost(bool, tag = "8")]
+    pub found_nothing: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetReceiptRequest {

@@ -34,6 +34,7 @@ from ._client.errors import LockBusy as LockBusy
 from ._client.errors import LockLost as LockLost
 from ._client.errors import NamespaceReplaced as NamespaceReplaced
 from ._client.errors import NotFound as NotFound
+from ._client.errors import NothingErased as NothingErased
 from ._client.errors import OperationFailed as OperationFailed
 from ._client.errors import OperationPending as OperationPending
 from ._client.errors import OutcomeUnknown as OutcomeUnknown

@@ -171,6 +171,8 @@ def test_erasure_that_misses_a_shard_is_repeated_under_its_receipt(users, node):
     assert (erasure.receipt, erasure.count) == (receipt, 2)
     users.erase("eu/{a}", within=86_400, all_shards=True)
     assert len(node.times(b"admin/erase")) == 4
+    with pytest.raises(concurdb.NothingErased):
+        users.erase(prefix="eu/absent", within=86_400)
 
 
 def test_invalid_arguments_send_nothing(users, node):

@@ -75,16 +75,23 @@ def test_listing_continues_after_an_empty_page(store, node, connect):
     assert len(node.times(b"receipt/list")) == 2
 
 
-def test_erase_warns_of_a_missing_deadline_and_of_a_prefix_given_as_a_key(store, node):
+def test_erasure_that_matches_nothing_raises_unless_it_is_a_repetition(store):
     store.put("eu/{x}/name", "")
-    with pytest.warns(UserWarning, match="you may need `prefix=`"):
-        assert store.erase("eu/{x}/", within=DAY).count == 0
+    with pytest.raises(concurdb.Rejected, match="Erase it as a prefix"):
+        store.erase("eu/{x}/", within=DAY)
 
+    with pytest.raises(concurdb.NothingErased) as raised:
+        store.erase(prefix="absent/", within=DAY)
+    assert store.erase(prefix="absent/", within=DAY, receipt=raised.value.receipt).count == 0
+
+
+def test_erase_warns_of_a_missing_deadline(store, node):
+    store.put("eu/{x}/name", "")
     with warnings.catch_warnings():
         warnings.simplefilter("error")
         store.erase("eu/{x}/", within=DAY, history_only=True)
         store.erase(prefix="eu/{x}/", dry_run=True)
-        store.erase(prefix="absent/", within=0)
+        store.erase(prefix="absent/", within=0, history_only=True)
         # The warning precedes the request, so a program that makes it an error keeps its history.
         with pytest.raises(UserWarning, match="whole history"):
             store.erase(prefix="eu/{x}/")
@@ -111,7 +118,7 @@ def test_outdated_node_never_reports_a_complete_receipt():
 
         # The backup was not gone after all, and n3 misses its restore.
         servers.stop("n3")
-        servers.retry("namespace restore shop --from backup --yes")
+        servers.retry("namespace restore shop --from backup --yes --revive-erased shop")
         assert cluster.namespace("shop").get("ada")
         assert "restored_copy" in kinds(read_both(servers, cluster, erasure.receipt))
 
@@ -129,7 +136,8 @@ def test_outdated_node_never_reports_a_complete_receipt():
 def test_root_of_a_namespace_follows_only_its_own_receipts():
     with running_cluster(1, root_password="root") as servers:
         with concurdb.connect(servers.endpoints, user="root", password="root", timeout=TIMEOUT_SECONDS) as cluster:
-            receipts = {name: cluster.create_namespace(name, replicas=1).erase(prefix="k", within=DAY).receipt for name in ("tenant", "rival")}
+            stores = [cluster.create_namespace(name, replicas=1) for name in ("tenant", "rival")]
+            receipts = {store.name: store.erase(prefix="k", within=DAY, history_only=True).receipt for store in stores}
         servers.add_user("tenant", "owner", "secret")
         servers.run("operator add auditor:secret --role viewer")
 

@@ -199,6 +199,7 @@ async fn stopped_subscriber_gets_gaps_for_a_full_queue_and_an_erasure() {
     };
     let (count, next_number) = count_records(first).await;
     assert!(count < CALLS && next_number == CALLS, "{count} records of {next_number}");
+    cluster.put(0, "k", "v").await;
     cluster.cli().run("erase k --yes");
     // A full queue has 14 of these records.
     assert!(count_records(second).await.0 + 7 < count);

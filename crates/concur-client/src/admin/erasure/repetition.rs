@@ -4,7 +4,7 @@
 //! directory closes a receipt when it records the repetition.
 
 use super::within::EraseWithinOptions;
-use crate::admin::error::{Error, Result};
+use crate::admin::error::{Error, ErrorKind, Result};
 use crate::admin::handle::Admin;
 use crate::directory::{ClusterView, DirectoryRequest, History, Origin};
 use bytes::Bytes;
@@ -132,7 +132,8 @@ impl Admin {
     ///
     /// # Errors
     ///
-    /// Fails if the audit log cannot be read, or the options are invalid. The failure of one repetition is in the report.
+    /// Fails if the audit log cannot be read, the options are invalid, or a purge that is due at once has not happened within a minute.
+    /// The failure of one repetition is in the report.
     pub async fn repeat_erasures(&self, requests: &[ErasedKeys], options: &RepetitionOptions) -> Result<RepetitionReport> {
         let (entries, view) = self.audit_entries().await?;
         let history = History::replay(entries);
@@ -222,8 +223,8 @@ impl Admin {
             }
 
             if started_at.elapsed() > PURGE_WAIT_MAX {
-                self.connector.warn("the keys are deleted, but still in the history, so a new backup has them; see `concur status`");
-                return Ok(history);
+                let reason = "the keys are deleted, but still in the history, so a new backup has them; see `concur status`";
+                return Err(Error::new(ErrorKind::Unhealthy, reason));
             }
             tokio::time::sleep(started_at.elapsed().max(PURGE_DELAY_MIN)).await;
         }

@@ -1,13 +1,12 @@
 //! Erasure within a deadline. One call deletes the keys, and the cluster purges and scrubs them by itself.
 
-use super::new_receipt_id;
+use super::{new_receipt_id, require_match};
 use crate::admin::connection::connector::{Connector, Purpose};
 use crate::admin::connection::{Connection, RequestKind, client};
 use crate::admin::error::{Error, ErrorKind, Result};
 use crate::admin::handle::Admin;
 use crate::admin::keyspace::{KeyspaceAdmin, ShardResults, run_all};
 use crate::connection::scope::Scope;
-use crate::erasure::warn_of_unmatched_key;
 use crate::legacy::lacks_admin_service;
 use bytes::Bytes;
 use concur_proto::concur::admin::v1::admin_client::AdminClient;
@@ -63,6 +62,7 @@ pub struct QueuedErasure {
     /// The name of its operation; `None` after a dry run.
     operation: Option<String>,
     member: Admin,
+    found_nothing: bool,
 }
 
 impl EraseWithinOptions {
@@ -79,11 +79,6 @@ impl EraseWithinOptions {
             dry_run: false,
         }
     }
-
-    /// Whether an erasure that deletes no key suggests a mistake.
-    fn expects_keys(&self) -> bool {
-        !self.history_only && self.repeats.is_none() && self.spare_after_revision.is_none()
-    }
 }
 
 impl Admin {
@@ -93,7 +88,7 @@ impl Admin {
     /// # Errors
     ///
     /// Fails without that permission, without a quorum of the namespace or the directory, and below feature level 7. If no member has
-    /// responded, the keys may be deleted: repeat the call.
+    /// responded, the keys may be deleted: repeat the call. If no key matches, the cause is [`NothingErased`](super::NothingErased).
     ///
     /// # Examples
     ///
@@ -111,11 +106,8 @@ impl Admin {
         range_end: impl Into<Bytes>,
         options: &EraseWithinOptions,
     ) -> Result<QueuedErasure> {
-        let range_end = range_end.into();
-        let erasure = Box::pin(self.queue_erasure(key.into(), range_end.clone(), options)).await?;
-        if options.expects_keys() {
-            warn_of_unmatched_key(&range_end, erasure.key_count);
-        }
+        let erasure = Box::pin(self.queue_erasure(key.into(), range_end.into(), options)).await?;
+        require_match(&erasure.namespace, [(erasure.id, erasure.found_nothing)])?;
         Ok(erasure)
     }
 
@@ -174,7 +166,8 @@ async fn queue_at_member(connector: &Connector, mut connection: Connection, requ
             return Err(connection.diagnose_operation(kind, &status).await);
         }
     };
-    let EraseWithinResponse { erasure_id, key_count, revision, deadline_ms, spared_count, spared_keys, operation } = response;
+    let EraseWithinResponse { erasure_id, key_count, revision, deadline_ms, spared_count, spared_keys, operation, found_nothing } =
+        response;
     Ok(QueuedErasure {
         id: erasure_id,
         namespace: request.namespace.clone(),
@@ -185,6 +178,7 @@ async fn queue_at_member(connector: &Connector, mut connection: Connection, requ
         spared_keys,
         operation: operation.map(|operation| operation.name),
         member: Admin::new(connector),
+        found_nothing,
     })
 }
 
@@ -194,7 +188,7 @@ impl KeyspaceAdmin {
     ///
     /// # Errors
     ///
-    /// Fails if no route has those keys.
+    /// Fails if no route has those keys, and with [`NothingErased`](super::NothingErased) if no shard has any.
     pub async fn erase_within(&self, key: &[u8], range_end: &[u8], options: &EraseWithinOptions) -> Result<ShardResults<QueuedErasure>> {
         let id = Some(options.id.unwrap_or_else(new_receipt_id));
         let calls = self.erased_ranges(key, range_end, options.all_shards)?.into_iter().map(|range| {
@@ -202,8 +196,8 @@ impl KeyspaceAdmin {
             (range.shard, async move { Box::pin(self.admin.queue_erasure(range.key, range.range_end, &options)).await })
         });
         let results = run_all(calls.collect()).await;
-        if options.expects_keys() && results.check().is_ok() {
-            warn_of_unmatched_key(range_end, results.succeeded.values().map(|erasure| erasure.key_count).sum());
+        if results.check().is_ok() {
+            require_match(&self.name, results.succeeded.values().map(|erasure| (erasure.id, erasure.found_nothing)))?;
         }
         Ok(results)
     }

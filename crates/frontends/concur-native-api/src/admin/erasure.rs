@@ -11,8 +11,10 @@ use bytes::Bytes;
 use concur_access::AdminScope;
 use concur_core::{GroupId, Level, Wire};
 use concur_directory::{AdminRequest, AuditEvent, ClusterView};
+use concur_kv::purge::ErasureMatch;
 use concur_kv::{Answer, Command, KvError, Query, RangeQuery, Reply};
-use concur_kv_grpc::{kv_error_status, namespace_response, rejection};
+use concur_kv_grpc::{erasure_status, kv_error_status, namespace_response, rejection};
+use concur_kv_service::erasure::ErasureStore;
 use concur_node::GroupEntry;
 use concur_proto::cause::ErrorCause;
 use concur_proto::concur::v1::concur_server::Concur;
@@ -52,8 +54,14 @@ impl NativeFrontend {
             };
             return if is_repetition { Ok(response) } else { Err(reused_id()) };
         }
+        let found = self.match_erasure(&group, key.clone(), range_end.clone()).await?;
         if dry_run {
-            return Ok(call.describe_erasure(name, id, count().await?, 0, preview));
+            // Counting checks the caller's permission, as the store does before it refuses a real erasure.
+            let key_count = count().await?;
+            if found == ErasureMatch::PrefixAsKey {
+                return Err(kv_error_status(KvError::PrefixAsKey));
+            }
+            return Ok(call.describe_erasure(name, id, key_count, 0, preview));
         }
         if let Some(erasure) = &tree_erasure {
             erasure.count().await?;
@@ -62,12 +70,28 @@ impl NativeFrontend {
         if !preview.has_directory {
             call.send(AdminRequest::Bootstrap).await?;
         }
+        // The first call may have deleted the keys without ordering the scrubs. The store never refuses the range that has only its key.
+        let is_repetition = self.shared.recent_erasures.has_range(id, key, &range_end) == Some(true);
+        let range_end = if is_repetition && found == ErasureMatch::PrefixAsKey { [&key[..], &[0]].concat().into() } else { range_end };
+
         request.metadata_mut().insert(concur_proto::metadata::NAMESPACE_ID, group.id.0.into());
         *request.get_mut() = pb::EraseRequest { namespace: name.clone(), erasure_id: id, range_end, ..message };
         // A client that disconnects must not leave deleted keys without an order to scrub.
-        tokio::spawn(self.clone().erase_and_order_scrubs(request, tree_erasure))
-            .await
-            .map_err(|_| Status::unknown("the node is stopping; repeat the call"))?
+        let task = tokio::spawn(self.clone().erase_and_order_scrubs(request, tree_erasure));
+        let mut response = task.await.map_err(|_| Status::unknown("the node is stopping; repeat the call"))??;
+
+        let result = response.get_mut();
+        result.found_nothing = result.key_count == 0 && found != ErasureMatch::Versions && !is_repetition;
+        Ok(response)
+    }
+
+    /// A tree has no history, so it has nothing beside the nodes that an erasure deletes.
+    async fn match_erasure(&self, group: &GroupEntry, key: Bytes, range_end: Bytes) -> Result<ErasureMatch, Status> {
+        let Some(store) = ErasureStore::of(group, &self.shared.directory, self.shared.request_timeout) else {
+            return Ok(ErasureMatch::Nothing);
+        };
+        let (found, _) = store.read(Level::Strong, move |kv| kv.match_erasure(&key, &range_end)).await.map_err(erasure_status)?;
+        Ok(found)
     }
 
     async fn erase_and_order_scrubs(
@@ -164,7 +188,8 @@ impl DirectoryCall<'_> {
     fn describe_erasure(&self, name: &str, id: u64, key_count: u64, revision: u64, view: ClusterView) -> Response<pb::EraseResponse> {
         let operation = self.operation(&OperationHandle::Erasure { namespace: name.into(), id }, &view);
         let namespace_id = view.namespace(name).map(|namespace| namespace.id);
-        let message = pb::EraseResponse { erasure_id: id, key_count, revision, operation, cluster: self.cluster(view) };
+        let message =
+            pb::EraseResponse { erasure_id: id, key_count, revision, operation, cluster: self.cluster(view), found_nothing: false };
         match namespace_id {
             Some(namespace_id) => namespace_response(namespace_id, message),
             None => Response::new(message),

@@ -8,8 +8,8 @@ use crate::access::credentials_of;
 use bytes::Bytes;
 use concur_access::{AdminScope, Caller};
 use concur_directory::{AdminRequest, AuditEvent};
-use concur_kv::purge::{ErasureCommand, ErasureReply, ErasureRequest, PURGE_LEVEL, QueuedErasure, Selection};
-use concur_kv::{Account, Kv, Revision};
+use concur_kv::purge::{ErasureCommand, ErasureMatch, ErasureReply, ErasureRequest, PURGE_LEVEL, QueuedErasure, Selection};
+use concur_kv::{Account, Kv, KvError, Revision};
 use concur_kv_grpc::{check_shard, denial_status, erasure_status, kv_error_status, namespace_response, rejection};
 use concur_kv_service::erasure::ErasureStore;
 use concur_node::GroupEntry;
@@ -52,7 +52,11 @@ impl NativeFrontend {
         if view.is_stale {
             return Err(Status::unavailable("the directory is unavailable: it has no quorum; nothing was deleted"));
         }
+        let inspected = erasure.clone();
+        let (found, _) = store.read(Level::Eventual, move |kv| kv.match_request(&inspected)).await.map_err(erasure_status)?;
+        let check_match = || if found == ErasureMatch::PrefixAsKey { Err(kv_error_status(KvError::PrefixAsKey)) } else { Ok(()) };
         if message.dry_run {
+            check_match()?;
             let ((preview, spared_keys), _) =
                 store.read(Level::Eventual, move |kv| kv.preview_erasure(erasure)).await.map_err(erasure_status)?;
             return Ok(namespace_response(group.id, pb::EraseWithinResponse { deadline_ms: 0, ..describe(&preview, spared_keys) }));
@@ -64,10 +68,15 @@ impl NativeFrontend {
         let (number, response) = match self.find_purged_erasure(&group, &store, &erasure).await? {
             Some(repetition) => repetition,
             None => {
+                check_match()?;
                 if is_tenant {
                     self.check_hourly_erasures(&group)?;
                 }
-                self.queue_erasure(&store, account, erasure).await?
+                self.check_own_clock().await?;
+
+                let (number, mut response) = self.queue_erasure(&store, account, erasure).await?;
+                response.found_nothing = found == ErasureMatch::Nothing && response.key_count == 0;
+                (number, response)
             }
         };
         let handle = OperationHandle::Namespace { name: group.name.clone(), id: group.id, goal: NamespaceGoal::Purge(number) };
@@ -156,6 +165,22 @@ impl NativeFrontend {
         Ok(Some((purged_number, response)))
     }
 
+    /// This node's clock dates the erasure. If it were behind, the purge would begin at once, and if it were ahead, too late.
+    async fn check_own_clock(&self) -> Result<(), Status> {
+        let time = self.shared.directory.cluster_time().await;
+        if time.confirms_own_clock() {
+            return Ok(());
+        }
+
+        let difference_s = time.own_ms.abs_diff(time.earliest_ms).max(time.own_ms.abs_diff(time.latest_ms)) / 1000;
+        let name = self.shared.directory.node_name();
+        let reason = format!(
+            "nothing was erased: the clock of {name} differs from the other nodes' by {difference_s} s, so it cannot set a deadline; \
+             correct the clock, or use another node"
+        );
+        Err(rejection(Reason::NotReady, reason))
+    }
+
     /// Keeps a tenant from filling the audit log, which every node keeps for ever.
     fn check_hourly_erasures(&self, group: &GroupEntry) -> Result<(), Status> {
         let directory = self.shared.directory.local_copy().unwrap_or_default();
@@ -208,6 +233,7 @@ fn describe(erasure: &QueuedErasure, spared_keys: Vec<Bytes>) -> pb::EraseWithin
         spared_count: erasure.spared_count,
         spared_keys,
         operation: None,
+        found_nothing: false,
     }
 }
 

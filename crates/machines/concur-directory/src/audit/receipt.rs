@@ -27,6 +27,9 @@ impl History {
     /// What the audit log cannot vouch for in a trace.
     pub fn describe_limits(&self, trace: &ErasureTrace) -> Vec<String> {
         let mut limits = Vec::new();
+        if trace.has_deleted_nothing {
+            limits.push("it deleted no live key, so it covers only keys that were deleted before".into());
+        }
         if !trace.stated_removals.is_empty() {
             let ids = Vec::from_iter(trace.stated_removals.iter().copied().map(format_backup_id));
             limits.push(format!("an operator has stated that these backups are gone: {}", ids.join(", ")));

@@ -60,6 +60,8 @@ pub struct ErasureTrace {
     pub stated_sources: BTreeSet<String>,
     /// The start of the log for a namespace that is older than it, and so may have further copies.
     pub unknown_before_ms: Option<u64>,
+    /// Whether it was asked to delete live keys, and found none.
+    pub has_deleted_nothing: bool,
     /// When the first backup with the keys was begun, even if it is gone.
     first_backup_ms: Option<u64>,
 }
@@ -149,6 +151,9 @@ struct GroupReceipt<'a> {
 impl ErasureTrace {
     /// Adds the namespaces in which the erasure was ordered, and the copies that it has not reached there.
     fn add_erased_namespaces(&mut self, history: &History, receipts: &[GroupReceipt<'_>]) {
+        let is_empty = |erased: &GroupReceipt<'_>| erased.receipt.key_count == 0 && !erased.receipt.is_history_only;
+        self.has_deleted_nothing = !receipts.is_empty() && receipts.iter().all(is_empty);
+
         for erased in receipts {
             self.namespaces.insert(erased.namespace.name.clone());
             if self.time_ms == 0 || erased.receipt.time_ms < self.time_ms {

@@ -8,7 +8,7 @@ from collections.abc import Callable, Mapping
 from datetime import UTC, datetime, timedelta
 
 from .._error import ConcurError
-from .errors import OutcomeUnknown, Rejected
+from .errors import NothingErased, OutcomeUnknown, Rejected
 from .function_scope import record_writes
 from .messages import Data, Delete, Duration, Span, select_span, to_seconds
 from .operation import wait_for_operation
@@ -26,7 +26,7 @@ _HISTORY_WARNING = (
     "Pass a deadline such as `within=86_400`, or `within=0` if you mean that"
 )
 # It omits the key, which may be personal data.
-_NO_MATCH_WARNING = "no live key matches the erasure of one key. Unless it was deleted before, you may need `prefix=`"
+_NO_MATCH_MESSAGE = "no key matches the erasure, so none was deleted; check the key and the namespace, and whether it needs `prefix=`"
 
 
 class _OmittedWithin(int):
@@ -121,15 +121,9 @@ async def erase(context: Context, spans: Mapping[Participant, Span], options: Js
         if int(reply.get("key_count", 0)) and not (options["dry_run"] or options["history_only"]):
             record_writes(store, [Delete(spans[store].key, spans[store].end or None)])
 
-    erasure = Erasure(receipt, replies)
-    if not erasure.count and not options["history_only"] and all(map(_is_one_key, spans.values())):
-        warnings.warn(_NO_MATCH_WARNING, stacklevel=caller_level())
-    return erasure
-
-
-def _is_one_key(span: Span) -> bool:
-    """With `all_shards`, a key is sent as the range that has only that key."""
-    return span.end in (b"", span.key + b"\0")
+    if replies and all(reply.get("found_nothing") for reply in replies.values()):
+        raise NothingErased(_NO_MATCH_MESSAGE, receipt)
+    return Erasure(receipt, replies)
 
 
 def _explain(error: ConcurError, receipt: str, may_be_applied: bool) -> ConcurError:

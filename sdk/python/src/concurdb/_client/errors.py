@@ -85,6 +85,17 @@ class ReadOnly(Rejected):
     """
 
 
+class NothingErased(ConcurError):
+    """An erasure matched no key, neither a live one nor one in the history.
+
+    The nodes still scrub the keys that were deleted and compacted before, and `receipt` is the id with which to follow that.
+    """
+
+    def __init__(self, message: str, receipt: str = "") -> None:
+        super().__init__(message)
+        self.receipt = receipt
+
+
 class OperationFailed(ConcurError):
     """An accepted administrative change needs an operator, or another change has replaced it."""
 

@@ -153,6 +153,7 @@ class Store:
         """Deletes keys now, and removes them from the history and from every node's files by a deadline.
 
         It needs an `admin` or the namespace's `root`. Stop the clients that write the keys first.
+        It raises `NothingErased` if no key matches, unless it is a dry run, a repetition or `history_only`.
 
         Args:
             within: The seconds, or a `timedelta`, until the deadline. Erasures share their work, and other readers

@@ -76,6 +76,10 @@ async fn erasure_id_covers_only_its_own_keys() {
     }
     cluster.assert_rejected(0, "scrub", json!({"erasure_id": 5, "key_count": 1, "revision": 99}), "ALREADY_EXISTS").await;
     assert_eq!(cluster.get(0, anonymous(""), "b").await.unwrap().unwrap(), "kept");
+
+    let absent = json!({"erasure_id": 6, "key": "Yw=="});
+    assert_eq!(cluster.call(0, "erase", absent.clone()).await["found_nothing"], true);
+    assert_ne!(cluster.call(0, "erase", absent).await["found_nothing"], true, "a repetition succeeds");
     cluster.cluster.stop().await.unwrap();
 }
 

@@ -97,7 +97,10 @@ async fn erasure_without_a_deadline_warns_that_it_discards_the_history() {
         }
     });
 
-    admin.erase_within("key", "", &within("shop", Duration::ZERO)).await.unwrap();
+    for key in ["first", "key"] {
+        retry(async || cluster.put(0, anonymous("shop"), key, "value").await).await;
+    }
+    admin.erase_within("first", "", &within("shop", Duration::ZERO)).await.unwrap();
     assert_eq!(warnings.try_recv().ok(), None);
     admin.erase("key", "", &EraseOptions { namespace: Some("shop".into()), ..EraseOptions::default() }).await.unwrap();
     assert!(warnings.try_recv().unwrap().contains("discards the whole history of shop"));
