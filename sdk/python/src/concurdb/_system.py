@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import warnings
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass, replace
 from datetime import timedelta
@@ -129,11 +128,17 @@ class System(Params):
         """Returns a file for `concur serve --config`."""
         return str(self._call("validate", scenario or Scenario())["system_toml"])
 
-    def concur(self, scenario: Scenario | None = None, *, distances: bool = False, timeout: Duration = 60) -> LocalCluster:
-        """Starts a real cluster on this machine; see `LocalCluster`. A scenario adds its round trips, settings and namespaces."""
-        if self.data_dir is not None:
-            message = "a local cluster ignores data_dir, and deletes its data when it stops; to keep data, run `to_toml()` with `concur serve`"
-            warnings.warn(message, stacklevel=2)
+    def concur(self, scenario: Scenario | None = None, *, distances: bool = False, timeout: Duration = 60, temporary: bool = False) -> LocalCluster:
+        """Starts a real cluster on this machine; see `LocalCluster`. A scenario adds its round trips, settings and namespaces.
+
+        Its data is deleted when it stops, so a system with a `data_dir` or with addresses needs `temporary=True`.
+        """
+        has_address = any(member.get("peer") or member.get("client") for member in self.members or ())
+        if (self.data_dir or has_address) and not temporary:
+            raise ValueError(
+                "this system has a data_dir or addresses, but a local cluster uses neither, and deletes its data when it stops; "
+                "pass temporary=True, or keep the data by running `to_toml()` with `concur serve`"
+            )
         return LocalCluster(self.to_toml(scenario), distances=distances, timeout=timeout)
 
     def diff(self, endpoints: str | Sequence[str] | Profile = "127.0.0.1:2379", **options: Unpack[ConnectionOptions]) -> Plan:

@@ -112,10 +112,14 @@ def test_comparison_names_its_leader_and_refuses_an_unknown_strategy():
         system.compare(["gossip"])
 
 
-def test_local_cluster_warns_of_its_temporary_data_and_kills_by_region():
-    with pytest.warns(UserWarning, match="ignores data_dir"):
-        cluster = System(regions=["tokyo"], data_dir="kept").concur(timeout=TIMEOUT_SECONDS)
-    with cluster:
+@pytest.mark.parametrize("params", [{"data_dir": "kept"}, {"members": [{"name": "n1", "peer": "127.0.0.1:1"}]}])
+def test_system_that_would_keep_its_data_is_not_started_as_a_trial(params):
+    with pytest.raises(ValueError, match="temporary=True"):
+        System(**params).concur()
+
+
+def test_local_cluster_is_temporary_on_request_and_kills_by_region():
+    with System(regions=["tokyo"], data_dir="kept").concur(timeout=TIMEOUT_SECONDS, temporary=True) as cluster:
         cluster.kill("tokyo")
         with pytest.raises(ValueError, match="restart"):
             cluster.store_at("tokyo")
