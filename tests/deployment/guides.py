@@ -320,7 +320,7 @@ def check_restore(hosts: list[SystemdHost]) -> None:
         host.run("systemctl start --no-block concur")
 
     for host in hosts:
-        wait_until_succeeds(host.script(["sh", "-c", f"{current_log_command(host)} | grep 'forbids a new cluster'"], {}))
+        wait_until_succeeds(host.script(["sh", "-c", f"{current_log_command(host)} | grep 'was not asked to create a cluster'"], {}))
     refusal = attempt(ROLLOUT)
     assert refusal.returncode != 0 and "--restore" in refusal.stderr, refusal
     refusal = attempt(f"{ROLLOUT} --new-cluster")

@@ -44,7 +44,7 @@ class NameServer:
 
 def dead_name_server(program: str) -> None:
     servers = [NameServer("127.0.0.53"), NameServer("127.0.0.54")]
-    with Cluster(program, 3, StartMode.NODES, flags=["--insecure"]) as cluster:
+    with Cluster(program, 3, StartMode.NODES, flags=["--insecure", "--initial-cluster-state=new"]) as cluster:
         for name, text in {"resolv.conf": "nameserver 127.0.0.53\nnameserver 127.0.0.54\n", "nsswitch.conf": "hosts: files dns\n"}.items():
             (cluster.directory / name).write_text(text)
             subprocess.run(["mount", "--bind", cluster.directory / name, f"/etc/{name}"], check=True)

@@ -118,7 +118,7 @@ fn printed_commands_found_grow_and_restore_a_protected_cluster() {
     }
     nodes.extend(NODES.map(|name| operator.serve_from_elsewhere(name)));
     for node in &mut nodes {
-        node.wait_for_log("forbids a new cluster");
+        node.wait_for_log("was not asked to create a cluster");
     }
 
     nodes.clear();

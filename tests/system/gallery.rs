@@ -13,7 +13,7 @@ fn check_system(file: &Path) {
     let (system, dir) = (System::from_toml(&text).unwrap(), TempDir::new("gallery"));
     std::fs::write(dir.join("system.toml"), text).unwrap();
     let mut serve = concur();
-    serve.args(["serve", "--config", "system.toml"]).current_dir(&*dir).env("TMPDIR", &*dir);
+    serve.args(["serve", "--config", "system.toml"]).current_dir(&*dir);
     let mut server = Process::start(&mut serve, &dir.join("log"));
     server.wait_until_ready();
 

@@ -34,6 +34,7 @@ mod everywhere;
 mod file_systems;
 #[cfg(target_os = "linux")]
 mod findings;
+mod founding;
 mod gallery;
 #[cfg(target_os = "linux")]
 mod group_threads;

@@ -81,7 +81,8 @@ async fn released_and_documented_metrics_are_exported() {
 #[tokio::test]
 async fn status_shows_a_custom_state_machine() {
     let members = vec![concur::Member::new("n1", free_address(), free_address())];
-    let system = concur::System { members, quorum_size: 1, ..Default::default() };
+    let dir = concur_testkit::TempDir::new("custom-status");
+    let system = concur::System { members, quorum_size: 1, data_dir: dir.join("data"), ..Default::default() };
     // Without its kind, a tree is a state machine like any other.
     let cluster = system.concur_with(|_| concur_tree::Tree::new()).await.unwrap();
     cluster.ready().await.unwrap();

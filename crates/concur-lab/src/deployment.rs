@@ -27,6 +27,7 @@ const FILE_HEADER: &str = "\
 #  3. Set `data_dir` to a directory on a durable disk, and `cluster_token` to a name that no other cluster has.
 #  4. Replace each `round_trip` by your own measurement, and run `concur config validate` again.
 #  5. Copy this file to every machine, and start its member there: concur serve --config system.toml --name NAME
+#     Add `--initial-cluster-state new` at the first start only.
 
 ";
 

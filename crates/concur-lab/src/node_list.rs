@@ -31,6 +31,7 @@ const FILE_HEADER: &str = "\
 #     addresses without TLS.
 #  3. Set `data_dir` to a directory on a durable disk, and `cluster_token` to a name that no other cluster has.
 #  4. Copy this file to every new machine, and start its node there: concur serve --config cluster.toml --name NAME
+#     For a new cluster, add `--initial-cluster-state new` at the first start only.
 #  5. Review the plan with `concur diff cluster.toml`, and carry it out with `concur apply cluster.toml`.
 
 ";

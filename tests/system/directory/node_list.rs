@@ -280,7 +280,7 @@ fn loss_of_all_disks_starts_a_new_cluster_or_restores_a_backup() {
     for (flags, is_restored) in [(&[][..], false), (&["--restore", &backup], true)] {
         (0..3).for_each(|i| cluster.lose_disk(i));
         (0..3).for_each(|i| cluster.start_with(i, &["--initial-cluster-state", "existing"]));
-        cluster.wait_for_probe(0, "forbids a new cluster");
+        cluster.wait_for_probe(0, "was not asked to create a cluster");
         cluster = cluster.with_args(flags);
         start_until_ready(&mut cluster, 0..3);
         assert_eq!(text(&cluster.cli_at(&[0]).command("get key").output().unwrap().stdout).contains("saved"), is_restored);
@@ -329,7 +329,7 @@ fn cluster_restarts_with_new_ip_addresses() {
         for i in indexes {
             let listen_peer = cluster.peer_address(i).replace("127.0.0.1", ip);
             cluster.set_args(i, &["--listen-peer-urls", &listen_peer, "--listen-client-urls", &cluster.client_url(i)]);
-            let command = cluster.command_with(i, &["--insecure", "--nodes", &nodes]);
+            let command = cluster.command_with(i, &["--insecure", "--initial-cluster-state", "new", "--nodes", &nodes]);
             let command = command.with_shell_setup(&format!("mount --bind {file} /etc/hosts"));
             cluster.spawn(i, &mut command.with_wrapper(&["unshare", "--mount"]));
         }

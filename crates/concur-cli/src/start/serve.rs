@@ -5,6 +5,7 @@ mod bundle;
 mod config_watch;
 mod consensus;
 mod failure;
+mod founding;
 mod frontend;
 mod local_cluster;
 mod nodes;
@@ -72,9 +73,8 @@ pub(crate) struct ServeArgs {
     /// Initial members and their peer URLs
     #[arg(long, env = "CONCUR_INITIAL_CLUSTER", value_name = "NAME=URL,…", value_delimiter = ',')]
     initial_cluster: Vec<String>,
-    /// Whether to bootstrap a new cluster or join an existing one; ignored if the node has data
-    #[arg(long, env = "CONCUR_INITIAL_CLUSTER_STATE", value_enum, default_value = "new", value_name = "STATE")]
-    initial_cluster_state: ClusterState,
+    #[command(flatten)]
+    founding: founding::FoundingArgs,
     /// Token that distinguishes clusters with the same members
     #[arg(long, env = "CONCUR_INITIAL_CLUSTER_TOKEN", hide_env_values = true, value_name = "TEXT")]
     initial_cluster_token: Option<String>,
@@ -141,12 +141,6 @@ pub(crate) struct ServeArgs {
     /// Exit immediately when standard input closes, as it does when the parent process exits
     #[arg(long, env = "CONCUR_UNTIL_STDIN_ENDS", hide_short_help = true)]
     until_stdin_ends: bool,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum ClusterState {
-    New,
-    Existing,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -245,7 +239,8 @@ impl ServeArgs {
             listen_peer: parse_addresses("--listen-peer-urls", &self.listen_peer_urls)?,
             listen_client: parse_addresses("--listen-client-urls", &self.listen_client_urls)?,
             advertise_client: parse_addresses("--advertise-client-urls", &self.advertise_client_urls)?,
-            joins: self.initial_cluster_state == ClusterState::Existing,
+            joins: self.founding.forbids_new_cluster(),
+            new_cluster: self.founding.requests_new_cluster(),
             retention: self.retention()?,
             listen_metrics: parse_addresses("--listen-metrics-urls", &self.frontend.listen_metrics_urls)?,
             auth: AuthOptions {
@@ -304,7 +299,7 @@ impl ServeArgs {
         let url_lists = [&self.listen_client_urls, &self.listen_peer_urls, &self.advertise_client_urls, &self.initial_advertise_peer_urls];
         self.data_dir.is_some()
             || url_lists.iter().any(|urls| !urls.is_empty())
-            || self.initial_cluster_state == ClusterState::Existing
+            || self.founding.forbids_new_cluster()
             || !self.distance.is_empty()
             || self.frontend.threads > 1
             || self.frontend.private_metrics

@@ -2,6 +2,7 @@
 
 use crate::cluster::Cluster;
 use crate::start::byte_machine::MachineContext;
+use crate::start::launch::LaunchOptions;
 use crate::system::registry::Registry;
 use crate::{RunError, System};
 use concur_core::{Protocol, StateMachine};
@@ -53,14 +54,15 @@ use {
 pub struct Builder<Target> {
     system: System,
     registry: Registry,
-    #[cfg_attr(not(feature = "serve"), expect(dead_code))]
+    new_cluster: bool,
     target: Target,
 }
 
 /// The target of [`System::cluster`].
 #[derive(Debug, Clone)]
-#[non_exhaustive]
-pub struct AllMembers;
+pub struct AllMembers {
+    is_temporary: bool,
+}
 
 /// The target of [`System::member`].
 #[cfg(feature = "serve")]
@@ -74,14 +76,14 @@ pub struct OneMember {
 impl System {
     /// Prepares all members, to run in this process.
     pub fn cluster(&self) -> Builder<AllMembers> {
-        Builder { system: self.clone(), registry: Registry::new(), target: AllMembers }
+        Builder { system: self.clone(), registry: Registry::new(), new_cluster: false, target: AllMembers { is_temporary: false } }
     }
 
     /// Prepares one member, to run in this process. The other members run elsewhere.
     #[cfg(feature = "serve")]
     pub fn member(&self, name: &str) -> Builder<OneMember> {
         let target = OneMember { name: name.into(), options: ServeOptions::default(), joins: false };
-        Builder { system: self.clone(), registry: Registry::new(), target }
+        Builder { system: self.clone(), registry: Registry::new(), new_cluster: false, target }
     }
 }
 
@@ -129,10 +131,25 @@ impl<Target> Builder<Target> {
     pub fn registry(self, registry: &Registry) -> Self {
         Self { registry: self.registry.with_all(registry), ..self }
     }
+
+    /// Lets the members found a cluster if none has data. They need this, or a backup to restore, unless all addresses are on loopback.
+    ///
+    /// Call it only at the first start, such as for a flag of your program. Members with data ignore it, but members whose volumes are
+    /// not mounted would serve an empty cluster.
+    pub fn new_cluster(self) -> Self {
+        Self { new_cluster: true, ..self }
+    }
 }
 
 impl Builder<AllMembers> {
-    /// Starts every member on its own thread. Without a `data_dir`, their data lasts as long as the cluster.
+    /// Founds a new cluster in a temporary directory, which is removed when the cluster stops. The system's `data_dir` is not used.
+    pub fn temporary(mut self) -> Self {
+        self.target.is_temporary = true;
+        self.new_cluster()
+    }
+
+    /// Starts every member on its own thread. Their data is [temporary](Self::temporary) if the system has neither a `data_dir` nor an
+    /// address.
     ///
     /// # Errors
     ///
@@ -143,7 +160,10 @@ impl Builder<AllMembers> {
 
     /// `M` is the machine of the default kind.
     pub(crate) async fn start_as<M>(self) -> Result<Cluster<M>, RunError> {
-        self.system.start_all(self.registry).await
+        let has_address = self.system.members.iter().any(|member| !member.peer.is_empty() || !member.client.is_empty());
+        let is_temporary = self.target.is_temporary || (self.system.data_dir.as_os_str().is_empty() && !has_address);
+        let may_found = self.new_cluster || self.system.is_on_loopback();
+        self.system.start_all(self.registry, LaunchOptions { is_temporary, may_found }).await
     }
 }
 
@@ -168,7 +188,8 @@ impl Builder<OneMember> {
     /// Starts the member on its own thread.
     ///
     /// A member without data first asks the others. If it could found a second cluster beside a member that has data, the call waits until
-    /// that cluster accepts it. Dropping the future ends the wait.
+    /// that cluster accepts it. If no member has data, it waits for one, unless it may found a [new cluster](Self::new_cluster). Dropping
+    /// the future ends the wait.
     ///
     /// # Errors
     ///
@@ -211,7 +232,8 @@ impl Builder<OneMember> {
     /// `M` is the machine of the default kind.
     pub(crate) async fn start_as<M>(self) -> Result<RunningMember<M>, RunError> {
         let OneMember { name, options, joins } = self.target;
-        let options = ServeOptions { registry: self.registry, joins: joins || options.joins, ..options };
+        let new_cluster = self.new_cluster || options.new_cluster;
+        let options = ServeOptions { registry: self.registry, joins: joins || options.joins, new_cluster, ..options };
         let has_no_address = self.system.numbered_members().iter().any(|member| member.name == name && member.peer.is_empty());
         if has_no_address && !self.system.node_list && options.listen_peer.is_empty() {
             self.system.validate()?;

@@ -15,9 +15,17 @@ use concur_node::{InProcessTransport, NodeError};
 use concur_server::NodeListeners;
 use std::path::PathBuf;
 
+/// What a [`Builder`](crate::Builder) has decided about the members' data.
+pub(crate) struct LaunchOptions {
+    /// Whether it is removed when the cluster stops.
+    pub(crate) is_temporary: bool,
+    /// Whether the members start even if none has any.
+    pub(crate) may_found: bool,
+}
+
 impl System {
-    /// Runs all members in this process, with a key-value store in each namespace. Without a [`data_dir`](Self::data_dir), their data lasts
-    /// as long as the cluster. To add your own state machine, use [`System::cluster`].
+    /// Runs all members in this process, with a key-value store in each namespace. Their data is temporary if the system has neither a
+    /// [`data_dir`](Self::data_dir) nor an address. For more options, such as your own state machine, use [`System::cluster`].
     ///
     /// # Errors
     ///
@@ -77,13 +85,16 @@ impl System {
     }
 
     /// Starts every member.
-    pub(crate) async fn start_all<M>(mut self, registry: Registry) -> Result<Cluster<M>, RunError> {
+    pub(crate) async fn start_all<M>(mut self, registry: Registry, options: LaunchOptions) -> Result<Cluster<M>, RunError> {
         registry.install()?;
         self.validate()?;
 
-        let temp_dir = if self.data_dir.as_os_str().is_empty() { Some(create_temp_dir()?) } else { None };
+        let temp_dir = if options.is_temporary { Some(create_temp_dir()?) } else { None };
         if let Some(temp_dir) = &temp_dir {
             self.data_dir = temp_dir.path().into();
+        }
+        if !options.may_found {
+            self.require_data()?;
         }
         #[cfg(feature = "serve")]
         if self.node_list {
@@ -112,6 +123,17 @@ impl System {
             cluster.members.push(member);
         }
         Ok(cluster)
+    }
+
+    /// Fails if no member has data.
+    fn require_data(&self) -> Result<(), RunError> {
+        let has_data = self.members.iter().any(|member| self.data_dir_of(&member.name).join("identity").exists());
+        match self.members.first() {
+            Some(member) if !has_data => {
+                Err(RunError::Node { name: member.name.clone(), error: NodeError::NoData { path: self.data_dir_of(&member.name) } })
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Fails if a member without data would start beside a cluster that was founded without it. After a reconfiguration, the members with
@@ -219,7 +241,9 @@ impl<M> Cluster<M> {
     async fn spawn_listed_node(&self, index: usize, previous: Option<&RunningMember<M>>) -> Result<RunningMember<M>, RunError> {
         let name = self.system.members[index].name.clone();
         let segment_bytes = Some(crate::start::server_plan::IN_PROCESS_SEGMENT_BYTES);
-        let options = crate::ServeOptions { registry: self.registry.clone(), segment_bytes, ..Default::default() };
+        // The first start has checked that the members have data or may found a cluster.
+        let new_cluster = previous.is_none();
+        let options = crate::ServeOptions { registry: self.registry.clone(), segment_bytes, new_cluster, ..Default::default() };
         RunningMember::spawn(self.system.clone(), name, ClusterEntry::NodeList, previous, move |system, name, owner| {
             system.serve_until(name, &options, owner)
         })

@@ -168,6 +168,7 @@ impl NodeOptions {
             members: self.members.clone(),
             me: self.me,
             join_existing: self.joins,
+            may_found: true,
             listing: None,
             declared_cluster: None,
             reported_settings: Default::default(),

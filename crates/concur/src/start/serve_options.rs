@@ -30,6 +30,9 @@ pub struct ServeOptions {
     pub recovery_audit_log: Option<PathBuf>,
     /// Whether to join a running cluster, whose members the system lists. A node that has data continues with its own cluster either way.
     pub joins: bool,
+    /// Whether the node may found a cluster if no member has data; see [`Builder::new_cluster`](crate::Builder::new_cluster). `joins`
+    /// takes precedence.
+    pub new_cluster: bool,
     /// The hosts among which the node finds its cluster. The system's only member is then this node, and `joins` forbids a bootstrap.
     /// A system with [`node_list`](crate::System::node_list) and members has its own list, and takes only the other fields from here.
     pub node_list: Option<crate::NodeList>,

@@ -140,6 +140,7 @@ impl System {
             members: members.into_iter().map(to_node_member).collect(),
             me: ReplicaId(own_index as u8),
             join_existing: false,
+            may_found: true,
             listing: None,
             declared_cluster: None,
             reported_settings: BTreeMap::new(),

@@ -1,6 +1,7 @@
 //! Runs a single member with network listeners, either as a standalone process or embedded in an application.
 
 use crate::cluster::RunningMember;
+use crate::system::node_address::is_loopback_host;
 use crate::system::node_settings::{MEMBERS_KEY, OVERRIDES_KEY, format_node_list, format_overrides};
 use crate::{Finding, Member, Network, NodeList, Registry, RunError, Security, ServeOptions, System, Transport};
 use concur_core::StateMachine;
@@ -106,6 +107,19 @@ impl System {
         }
     }
 
+    /// Whether a member without data may found a cluster: on request, or in a trial that no other machine can reach.
+    fn may_found(&self, options: &ServeOptions) -> bool {
+        let list = options.node_list.as_ref();
+        let is_requested = options.new_cluster || list.is_some_and(|list| !list.backups.is_empty());
+
+        let listed_peers = list.into_iter().flat_map(|list| list.nodes.values());
+        let tree_addresses = options.trees.values().flat_map(|tree| &tree.listen);
+        let own_addresses = options.listen_peer.iter().chain(&options.listen_client).chain(&options.advertise_client);
+        let is_trial =
+            self.is_on_loopback() && listed_peers.chain(tree_addresses).chain(own_addresses).all(|address| is_loopback_host(address));
+        is_requested || is_trial
+    }
+
     /// Validates the system, binds the addresses of a member whose peers run elsewhere, and returns its plan.
     fn prepare_start(&self, name: &str, options: &ServeOptions) -> Result<ServerPlan, RunError> {
         let node_error = |error| RunError::Node { name: name.into(), error };
@@ -119,7 +133,7 @@ impl System {
             self.validate()?;
             self.node_config(name)?
         };
-        let config = NodeConfig { data_dir: self.member_data_dir(name, options), ..config };
+        let config = NodeConfig { data_dir: self.member_data_dir(name, options), may_found: self.may_found(options), ..config };
 
         let addresses = listen_addresses(&config.members[usize::from(config.me.0)], options);
         if addresses.peers.is_empty() && config.members.len() > 1 {
@@ -238,8 +252,9 @@ impl System {
         let as_written = |Member { name, region, peer, client, .. }| NodeMember { name, region, peer, client };
         let mut members = Vec::from_iter(self.members.iter().cloned().map(as_written));
 
-        let bind =
-            |security: ListenerSecurity<'_>| concur_server::bind_local_member(security, &self.data_dir, &mut members, index, transport);
+        // Self-signed certificates belong with the data.
+        let directory = if self.data_dir.as_os_str().is_empty() { self.data_dir_of(&members[index].name) } else { self.data_dir.clone() };
+        let bind = |security: ListenerSecurity<'_>| concur_server::bind_local_member(security, &directory, &mut members, index, transport);
         let result = self.security.with_warnings(bind);
 
         let NodeMember { name, peer, client, .. } = members.swap_remove(index);

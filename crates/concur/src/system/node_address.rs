@@ -23,6 +23,12 @@ impl System {
         }
         members
     }
+
+    /// Whether no member has an address that other machines can reach.
+    pub(crate) fn is_on_loopback(&self) -> bool {
+        let is_local = |address: &String| address.is_empty() || is_loopback_host(address);
+        self.addressed_members().iter().all(|member| is_local(&member.peer) && is_local(&member.client))
+    }
 }
 
 /// Completes `HOST`, `HOST:PORT` or a URL. Returns `None` if other nodes could not dial it, or if no port is left below it.
@@ -73,6 +79,10 @@ pub(crate) fn first_label(host: &str) -> &str {
 pub(crate) fn split_host_port(address: &str) -> (&str, u16) {
     let (host, port) = concur_tls::host_port(address).rsplit_once(':').unwrap_or_default();
     (host, port.parse().unwrap_or(0))
+}
+
+pub(crate) fn is_loopback_host(address: &str) -> bool {
+    concur_tls::is_loopback(address) || split_host_port(address).0.eq_ignore_ascii_case("localhost")
 }
 
 pub(crate) fn parse_ip(host: &str) -> Option<IpAddr> {

@@ -28,7 +28,8 @@ async fn node_list_bootstraps_only_the_default_namespace_and_stores_its_settings
         namespaces: vec![concur::Namespace::new("orders")],
         ..System::default()
     };
-    let mut cluster = system.concur().await.unwrap();
+    let mut cluster = system.cluster().temporary().start().await.unwrap();
+    assert!(!system.data_dir_of("a").exists(), "temporary data stays out of the working directory");
     let mut observer = cluster.members()[0].observe("orders").expect("a declared namespace can be observed before it exists");
 
     let directory = cluster.members()[0].directory();

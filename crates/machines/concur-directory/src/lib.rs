@@ -117,7 +117,7 @@ pub use start::bootstrap::{Applicant, BootstrapRecord, EmptyNode, PollReplies, P
 pub use start::cluster_identity::ClusterIdentity;
 pub use start::lineage::{DiskId, ForcedRecovery, HistoryRelation, Lineage};
 pub use start::node_list::{Admission, check_listed_name};
-pub use start::{Census, DiskState, Founders, MemberReport, StartPolicy, StartingNode};
+pub use start::{Census, DiskState, Founders, MemberReport, StartIntent, StartPolicy, StartingNode};
 pub use state::{
     Boot, Directory, Erasure, Holder, Lifecycle, Namespace, Node, NodeState, QuorumOrder, Region, ScopeOrder, UnscrubbedCopy, peer_address,
 };

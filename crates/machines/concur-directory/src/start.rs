@@ -25,13 +25,28 @@ use std::collections::BTreeMap;
 pub struct StartingNode {
     /// How it is started.
     pub policy: StartPolicy,
-    /// Whether it may found a cluster.
-    pub may_found: bool,
+    /// What it was asked to do if its disk is empty.
+    pub intent: StartIntent,
     /// What its disk holds.
     pub disk: DiskState,
     /// Its name, its disk's incarnation if it has one, and its state in a unanimous bootstrap.
     pub identity: EmptyNode,
 }
+
+/// What a node was asked to do if its disk is empty.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum StartIntent {
+    /// Found a cluster, unless a host has data.
+    Found,
+    /// Wait until a host has data. Empty disks may only be unmounted, and a new cluster would deny every acknowledged write.
+    Rejoin,
+    /// Join a running cluster, as a member that an operator adds.
+    Join,
+}
+
+/// Why an empty node founds no cluster, and how to ask for one.
+const NO_FOUNDING_REQUEST: &str = "this node was not asked to create a cluster. Check the nodes' volumes and data directories. \
+    Only to create one, start every node with `--initial-cluster-state new`";
 
 /// The rules of one way to start.
 #[derive(Debug, Clone)]
@@ -94,9 +109,9 @@ impl StartingNode {
     /// The step that needs no census, if there is one.
     pub fn immediate_step(&self) -> Option<StartStep> {
         match (&self.policy, self.disk) {
-            (StartPolicy::Quorum(_), DiskState::Empty) => (!self.may_found).then_some(StartStep::RequestJoin),
+            (StartPolicy::Quorum(_), DiskState::Empty) => (self.intent == StartIntent::Join).then_some(StartStep::RequestJoin),
             (StartPolicy::Quorum(_), _) => Some(StartStep::Start),
-            (StartPolicy::Ensemble(_), DiskState::Empty) => (!self.may_found).then_some(StartStep::AwaitAdmission),
+            (StartPolicy::Ensemble(_), DiskState::Empty) => (self.intent == StartIntent::Join).then_some(StartStep::AwaitAdmission),
             (StartPolicy::Ensemble(founders), disk) => (disk == DiskState::Member(founders.cluster)).then_some(StartStep::Start),
             (StartPolicy::Unanimous, _) => None,
         }
@@ -126,13 +141,12 @@ impl StartingNode {
     }
 
     fn bootstrap_unanimously(&self, census: &Census) -> StartStep {
+        let may_found = self.intent == StartIntent::Found || self.identity.promise.is_some();
         match self.identity.next_step(&census.presences) {
-            StartStep::ReadSettings | StartStep::Promise(_) if !self.may_found && self.identity.promise.is_none() => StartStep::Wait(
-                "no listed node has data, and this node's bundle or `--initial-cluster-state existing` forbids a new cluster. Check the \
-                 nodes' volumes. To start again, install the bundles of `concur bundle create --restore` or `--new-cluster`. Without \
-                 bundles, drop that flag, and name a backup in --restore"
-                    .into(),
-            ),
+            StartStep::ReadSettings | StartStep::Promise(_) if !may_found => StartStep::Wait(format!(
+                "no listed node has data, and {NO_FOUNDING_REQUEST} or with --restore, and renew any --new-cluster-until, which is \
+                 Helm's `bootstrap`. With bundles, install those of `concur bundle create --restore` or `--new-cluster`"
+            )),
             step => step,
         }
     }
@@ -142,6 +156,9 @@ impl StartingNode {
             && let Some(name) = census.presences.keys().find(|name| census.has_data(name))
         {
             return StartStep::Wait(format!("member {name} has data, and is starting; see its log"));
+        }
+        if census.members.is_empty() && self.disk == DiskState::Empty && self.intent != StartIntent::Found {
+            return StartStep::Wait(format!("no member with data answers, and {NO_FOUNDING_REQUEST}"));
         }
 
         let is_removed = census.has_removed(self.name());

@@ -9,7 +9,7 @@ use super::join::MembershipQuery;
 use super::join::{JoinRecord, JoinedGroup, added_namespaces};
 use super::peers::LocalIdentity;
 use concur_core::{BootCount, Config, GroupId, Ordering, QuorumRule, QuorumSystem, ReplicaId, ReplicaSet, Strategy};
-use concur_directory::{BootstrapRecord, Lineage, NamespaceSettings};
+use concur_directory::{BootstrapRecord, Lineage, NamespaceSettings, StartIntent};
 use concur_network::Fanout;
 use concur_peers::{Configuration, Role};
 use concur_replica::Settings;
@@ -106,6 +106,8 @@ pub struct NodeConfig {
     pub me: ReplicaId,
     /// Whether this node joins an existing cluster. A node that has data continues with it either way.
     pub join_existing: bool,
+    /// Whether this node may found a cluster, if it has no data and does not join.
+    pub may_found: bool,
     /// Present if the node is started with a list of nodes.
     pub listing: Option<NodeListing>,
     /// Present if that list's file describes the whole cluster. `groups` then has only the groups of a bootstrap.
@@ -179,6 +181,14 @@ pub struct NodeConfig {
 }
 
 impl NodeConfig {
+    pub(crate) fn start_intent(&self) -> StartIntent {
+        match (self.join_existing, self.may_found) {
+            (true, _) => StartIntent::Join,
+            (false, true) => StartIntent::Found,
+            (false, false) => StartIntent::Rejoin,
+        }
+    }
+
     /// The default is etcd's, unless the election timeout shows that the members are far apart.
     pub(crate) fn slow_request_threshold(&self) -> Duration {
         let default = Duration::from_millis(300).max(self.election_timeout / 3);

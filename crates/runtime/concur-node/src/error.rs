@@ -12,6 +12,15 @@ pub(crate) const PERMISSION_ADVICE: &str = "Run Concur as the owner of the data 
 /// An error that prevents a node from starting, or stops it. Each message says what to do.
 #[derive(thiserror::Error)]
 pub enum NodeError {
+    /// The node has no data and no peer to get it from, and was not asked to found a cluster.
+    #[error(
+        "{} has no data. Check its volume and the working directory. Only to create a cluster, pass `--initial-cluster-state new`",
+        .path.display()
+    )]
+    NoData {
+        /// The data directory.
+        path: PathBuf,
+    },
     /// The data directory cannot be used.
     #[error(transparent)]
     Directory(#[from] DirError),

@@ -141,6 +141,7 @@ impl InstalledBundle {
             return;
         }
 
+        options.new_cluster = true;
         let list = options.node_list.get_or_insert_default();
         list.root_password_file = Some(self.data.password_file.clone());
         if list.backups.is_empty() {

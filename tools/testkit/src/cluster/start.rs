@@ -49,6 +49,9 @@ impl Cluster {
                 let mut command = clean_command(binary, "concur");
                 command.arg(if member.start_mode == StartMode::ZooCfg { "zookeeper" } else { "serve" });
                 command.env("CONCUR_LOG_SEGMENT_BYTES", "1MiB");
+                if self.network.is_some() {
+                    command.env("CONCUR_INITIAL_CLUSTER_STATE", "new");
+                }
                 command
             }
             Server::Etcd(binary) => clean_command(binary, "etcd"),

@@ -63,6 +63,7 @@ pub(super) fn node_spec(settings: &Settings) -> Result<NodeSpec, String> {
         force_new_cluster: settings.is_enabled("force-new-cluster"),
         recovery_audit_log: Some(settings.text("audit-log")).filter(|path| !path.is_empty()).map(Into::into),
         joins,
+        new_cluster: !joins,
         described_once: true,
         retention,
         auth: AuthOptions {

@@ -6,7 +6,9 @@ use concur::{NodeError, RunError};
 pub(crate) fn run_failure(error: RunError) -> Failure {
     let exit_status = match &error {
         RunError::Invalid(_) | RunError::NoSuchMember { .. } | RunError::NoAddress { .. } => ExitStatus::InvalidInput,
-        RunError::Node { error: NodeError::OtherSystem { .. } | NodeError::Tls(_) | NodeError::Auth(_), .. } => ExitStatus::InvalidInput,
+        RunError::Node {
+            error: NodeError::OtherSystem { .. } | NodeError::NoData { .. } | NodeError::Tls(_) | NodeError::Auth(_), ..
+        } => ExitStatus::InvalidInput,
         RunError::Node { error, .. } if error.is_etcd_directory() => ExitStatus::InvalidInput,
         RunError::Node { .. } | RunError::Offline(_) | RunError::Io { .. } => ExitStatus::Failure,
     };

@@ -17,7 +17,7 @@ pub(super) struct NodeListArgs {
     /// If the nodes bootstrap a cluster, start it as after `concur auth strict on`, with this grace period, such as 5min
     #[arg(long, env = "CONCUR_STRICT_ACCESS", value_parser = crate::access::auth::parse_grace, value_name = "DURATION")]
     strict_access: Option<std::time::Duration>,
-    /// If the nodes bootstrap a cluster, start it from these backups
+    /// If no listed node has data, create the cluster from these backups
     #[arg(long, env = "CONCUR_RESTORE", value_name = "BACKUP,…", value_delimiter = ',')]
     restore: Vec<PathBuf>,
     /// With --restore, accept snapshots from different cuts, which may have partial transactions or make both keyspaces of a copy writable

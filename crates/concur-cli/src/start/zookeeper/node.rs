@@ -87,6 +87,7 @@ impl ServerSpec {
             listen_client: Vec::from_iter(native.as_ref().map(|(address, scheme)| format!("{scheme}{address}"))),
             listen_metrics: metrics_listeners(settings)?,
             joins: ensemble.servers.get(&id).is_some_and(|server| server.is_observer),
+            new_cluster: true,
             described_once: true,
             admits_listed_members: true,
             ..ServeOptions::default()

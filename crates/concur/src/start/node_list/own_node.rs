@@ -1,7 +1,9 @@
 //! Finds a node's name and addresses in a list that is the same on every machine.
 
 use super::{NodeList, refusal};
-use crate::system::node_address::{complete_client_address, complete_peer_address, first_label, parse_ip, split_host_port};
+use crate::system::node_address::{
+    complete_client_address, complete_peer_address, first_label, is_loopback_host, parse_ip, split_host_port,
+};
 use crate::{Member, RunError, ServeOptions, System, TlsOptions};
 use concur_node::NodeError;
 use std::collections::BTreeMap;
@@ -124,10 +126,6 @@ fn host_name() -> String {
 /// A node listens on all interfaces, because its host name may not resolve yet, or may resolve to a loopback address on the host itself.
 fn listen_address(address: &str) -> String {
     if is_loopback_host(address) { address.into() } else { with_host(address, "0.0.0.0") }
-}
-
-fn is_loopback_host(address: &str) -> bool {
-    concur_tls::is_loopback(address) || split_host_port(address).0.eq_ignore_ascii_case("localhost")
 }
 
 fn with_host(address: &str, host: &str) -> String {

@@ -336,7 +336,8 @@ async fn custom_state_machine_has_metrics_and_health_endpoints() {
     let members = vec![Member::new("n1", free_address(), free_address())];
     let per_key_namespace =
         Namespace { decision_making: concur::find("epaxos").map(DecisionMaking), order: concur::Order::PerKey, ..Namespace::new("keys") };
-    let system = System { members, namespaces: vec![per_key_namespace], quorum_size: 1, ..System::default() };
+    let dir = TempDir::new("custom-metrics");
+    let system = System { members, namespaces: vec![per_key_namespace], quorum_size: 1, data_dir: dir.join("data"), ..System::default() };
     let cluster = system.concur_with(|_| Counter::default()).await.unwrap();
     cluster.ready().await.unwrap();
     let get = |path| http::get(&system.members[0].client, path);

@@ -145,7 +145,12 @@ impl World {
 }
 
 fn next_step(node: &EmptyNode, poll: &PollReplies) -> StartStep {
-    let node = StartingNode { policy: StartPolicy::Unanimous, may_found: true, disk: DiskState::Empty, identity: node.clone() };
+    let node = StartingNode {
+        policy: StartPolicy::Unanimous,
+        intent: concur_directory::StartIntent::Found,
+        disk: DiskState::Empty,
+        identity: node.clone(),
+    };
     node.next_step(&Census { presences: poll.clone(), ..Census::default() })
 }
 

@@ -3,7 +3,7 @@
 mod quorum_search;
 
 use concur_core::{QuorumSystem, ReplicaSet};
-use concur_directory::{Census, DiskState, EmptyNode, Founders, MemberReport, Presence, StartPolicy, StartStep, StartingNode};
+use concur_directory::{Census, DiskState, EmptyNode, Founders, MemberReport, Presence, StartIntent, StartPolicy, StartStep, StartingNode};
 use concur_peers::Configuration;
 use std::collections::HashSet;
 use std::mem::discriminant;
@@ -77,9 +77,9 @@ fn all_nodes(size: usize) -> Vec<StartingNode> {
     let mut nodes = Vec::new();
     for (policy, disks) in starts {
         for disk in disks {
-            nodes.extend([false, true].map(|may_found| StartingNode {
+            nodes.extend([StartIntent::Found, StartIntent::Rejoin, StartIntent::Join].map(|intent| StartingNode {
                 policy: policy.clone(),
-                may_found,
+                intent,
                 disk,
                 identity: empty_node("a"),
             }));
@@ -95,7 +95,7 @@ fn is_allowed(node: &StartingNode, hosts: &[Host], step: &StartStep) -> bool {
     let has_original = hosts[0] > Starting && hosts[0] != Foreign;
     let is_rejected = others.iter().any(|host| *host >= KnowsFormerDisk);
     let is_verdict_pending = others.contains(&Starting) && others.iter().all(|host| *host <= Starting);
-    let may_bootstrap = node.may_found && hosts[0] == Silent && others.iter().all(|host| *host == Vacant);
+    let may_bootstrap = node.intent == StartIntent::Found && hosts[0] == Silent && others.iter().all(|host| *host == Vacant);
     let is_split = node.disk == Member(OTHER_CLUSTER) && is_majority(|host| (Starting..Foreign).contains(*host));
 
     match (&node.policy, node.disk, step) {
@@ -108,8 +108,9 @@ fn is_allowed(node: &StartingNode, hosts: &[Host], step: &StartStep) -> bool {
         (Ensemble(_), Member(_), _) if is_split => matches!(step, Wait(_)),
         (_, Member(_), Start) => true,
         (Unanimous, ..) | (_, Member(_), _) => false,
-        (Quorum(_), Empty, _) if !node.may_found => *step == RequestJoin,
-        (Ensemble(_), Empty, _) if !node.may_found => *step == AwaitAdmission,
+        (Quorum(_), Empty, _) if node.intent == StartIntent::Join => *step == RequestJoin,
+        (Ensemble(_), Empty, _) if node.intent == StartIntent::Join => *step == AwaitAdmission,
+        (_, Empty, _) if node.intent == StartIntent::Rejoin && others.iter().all(|host| *host < Starting) => matches!(step, Wait(_)),
         _ if is_verdict_pending => matches!(step, Wait(_)),
         (Quorum(_), _, Start) => !is_rejected || !is_majority(|host| **host < Starting),
         (Quorum(_), _, ExitAsRemoved) => others.contains(&HasRemovedNode),

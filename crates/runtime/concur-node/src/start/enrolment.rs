@@ -19,8 +19,8 @@ use crate::queries::enrolment::{AnnounceQuery, NodeStateQuery, query_member};
 use concur_core::internal::fnv1a;
 use concur_core::{ReplicaId, ReplicaSet, Wire};
 use concur_directory::{
-    BootstrapRecord, Census, DIRECTORY_NAME, DiskState, EmptyNode, HistoryRelation, Lineage, NodeState, Presence, StartPolicy, StartStep,
-    StartingNode,
+    BootstrapRecord, Census, DIRECTORY_NAME, DiskState, EmptyNode, HistoryRelation, Lineage, NodeState, Presence, StartIntent, StartPolicy,
+    StartStep, StartingNode,
 };
 use concur_peers::Newcomer;
 use concur_store::dir::{DataDir, Identity};
@@ -150,7 +150,6 @@ impl<'a> Enrolment<'a> {
                     poller.reset_backoff();
                 }
                 StartStep::Found(record) => {
-                    // With a relative path, the usual cause of an unintended bootstrap is another working directory.
                     let data_dir = std::path::absolute(&self.config.data_dir).unwrap_or_else(|_| self.config.data_dir.clone());
                     let nodes = record.applicants.len();
                     tracing::warn!(nodes, data_dir = %data_dir.display(), "every listed node was empty: bootstrapping a new cluster");
@@ -314,7 +313,7 @@ impl<'a> Enrolment<'a> {
     fn configure(&mut self, joined: Option<(JoinRecord, Option<Lineage>)>) {
         let (is_listed, EnrolmentRecord { applicant, promise, .. }) = (self.is_listed(), self.record.clone());
         let config = &mut *self.config;
-        let may_found = config.listing.as_ref().map_or(!config.join_existing, |listing| listing.may_found);
+        let may_found = config.listing.as_ref().map_or(config.start_intent() == StartIntent::Found, |listing| listing.may_found);
         config.join_existing = promise.is_none();
         if let Some(founders) = promise.as_ref().map(BootstrapRecord::founders) {
             let own_index = founders.iter().position(|founder| founder.disk_id == applicant.disk_id).unwrap_or(0);
@@ -347,7 +346,7 @@ impl<'a> Enrolment<'a> {
         entries.sort_unstable();
         let EnrolmentRecord { applicant, promise, .. } = self.record.clone();
         let identity = EmptyNode { applicant, list_hash: fnv1a(&entries.to_bytes()[..]), settings_hash, promise };
-        StartingNode { policy: StartPolicy::Unanimous, may_found: !self.config.join_existing, disk, identity }
+        StartingNode { policy: StartPolicy::Unanimous, intent: self.config.start_intent(), disk, identity }
     }
 
     fn is_listed(&self) -> bool {

@@ -1,6 +1,6 @@
 //! The start of a node whose configuration lists its cluster's members.
 //!
-//! Any quorum of empty members may bootstrap such a cluster, as in etcd and ZooKeeper. So an empty node first takes a census of the listed
+//! Any quorum of empty members that were asked to may bootstrap such a cluster. So an empty node first takes a census of the listed
 //! members. If one has data, the node waits in a [`WaitingRoom`] until it may join.
 //!
 //! An *ensemble* needs no operator for that: each voter admits the waiting nodes that its own list names (`ensemble`). A census misses the
@@ -13,7 +13,7 @@ use crate::config::{NodeConfig, NodeMember};
 use crate::data_dir::lineage::LineageRecord;
 use crate::error::{NodeError, io};
 use crate::join::{JoinRecord, MembershipQuery};
-use concur_directory::{DiskState, EmptyNode, Founders, Presence, StartPolicy, StartStep, StartingNode};
+use concur_directory::{DiskState, EmptyNode, Founders, Presence, StartIntent, StartPolicy, StartStep, StartingNode};
 use concur_http::Listeners;
 use concur_store::dir::DataDir;
 use std::path::Path;
@@ -53,9 +53,11 @@ impl StartCheck<'_> {
     ///
     /// # Errors
     ///
-    /// Fails if the data directory is damaged or in use, or if the waiting room cannot open.
+    /// Fails if the data directory is damaged or in use, if the waiting room cannot open, or if a sole member has no data and may not found
+    /// a cluster.
     pub fn run(self, stop: &mut StopSignal) -> Result<Clearance, NodeError> {
         if self.config.members.len() + self.observers.len() < 2 {
+            self.check_sole_member()?;
             return Ok(Clearance::Granted(None));
         }
         crate::data_dir::metadata_files::check_restore_finished(&self.config.data_dir)?;
@@ -75,12 +77,26 @@ impl StartCheck<'_> {
         }
     }
 
+    /// A sole member has nobody to wait for.
+    fn check_sole_member(&self) -> Result<(), NodeError> {
+        if self.config.start_intent() != StartIntent::Rejoin {
+            return Ok(());
+        }
+        crate::data_dir::metadata_files::check_restore_finished(&self.config.data_dir)?;
+        match self.read_disk()? {
+            (DiskState::Empty, _) => Err(NodeError::NoData { path: self.config.data_dir.clone() }),
+            _ => Ok(()),
+        }
+    }
+
     async fn wait_for_clearance(mut self, node: &StartingNode) -> Result<Clearance, NodeError> {
         let room = match node.disk {
             // This presence keeps emptied members from bootstrapping again.
             DiskState::Member(cluster) => {
                 WaitingRoom::open(self.peers, self.probes, Presence::Member { name: node.name().into(), cluster, is_blank: false })?
             }
+            // The wait may last until an operator acts, so the probes must give its reason.
+            _ if node.intent == StartIntent::Rejoin => WaitingRoom::open(self.peers, self.probes, None)?,
             // This node may still be a founder, whose vote must not be withdrawn. Clients wait in the listeners' queues.
             _ => WaitingRoom::open(self.peers, [&Listeners::default(); 2], None)?,
         };
@@ -158,7 +174,7 @@ pub(super) fn starting_node(config: &NodeConfig, is_ensemble: bool, disk: DiskSt
     identity.applicant.incarnation = incarnation;
 
     let policy = if is_ensemble { StartPolicy::Ensemble(founders) } else { StartPolicy::Quorum(founders) };
-    StartingNode { policy, may_found: !config.join_existing, disk, identity }
+    StartingNode { policy, intent: config.start_intent(), disk, identity }
 }
 
 /// Polls the other configured members.

@@ -99,7 +99,7 @@ fn service_gets_a_drop_in_and_an_absolute_data_directory() {
 
     let options = serve_options(&installation.bundle);
     assert_eq!(options.data_dir, Some(site.path("var/lib/concur").canonicalize().unwrap().join("n2")));
-    assert!(!options.joins);
+    assert!(options.new_cluster && !options.joins);
     let list = options.node_list.unwrap();
     assert_eq!(fs::read(list.root_password_file.unwrap()).unwrap(), fs::read(site.path("prod/secrets/root-password")).unwrap());
     assert!(list.strict_access.is_some());

@@ -7,7 +7,7 @@
 
 use super::Host::{self, *};
 use super::{empty_node, founders, take_census};
-use concur_directory::{DiskState, Founders, StartPolicy, StartStep, StartingNode};
+use concur_directory::{DiskState, Founders, StartIntent, StartPolicy, StartStep, StartingNode};
 use std::collections::{HashMap, HashSet};
 
 const REPLIES: [Host; 7] = [Silent, Vacant, BlankFounder, Starting, AwaitsFounder, KnowsThisDisk, KnowsFormerDisk];
@@ -155,8 +155,8 @@ fn next_stages(policy: &StartPolicy, guard: Guard, stage: Stage, has_lost_disk: 
         (Stage::Blank { .. }, StartPolicy::Ensemble(_)) => DiskState::Blank,
         _ => return Vec::new(),
     };
-    let may_found = !(has_lost_disk && matches!(guard, Guard::Flag));
-    let node = StartingNode { policy: policy.clone(), may_found, disk, identity: empty_node("a") };
+    let intent = if has_lost_disk && matches!(guard, Guard::Flag) { StartIntent::Join } else { StartIntent::Found };
+    let node = StartingNode { policy: policy.clone(), intent, disk, identity: empty_node("a") };
 
     let [lefts, rights] = replies.map(|set| REPLIES.into_iter().filter(move |reply| set & bit(*reply) != 0));
     let mut stages = Vec::new();
