@@ -1,6 +1,7 @@
 # Three nodes on one machine, without TLS or authentication, for development. It needs the image that Containerfile describes.
+# The variable creates the cluster, so set it only at the first start.
 #
-#   docker compose -f packaging/container/compose.yaml up -d
+#   CONCUR_INITIAL_CLUSTER_STATE=new docker compose -f packaging/container/compose.yaml up -d
 #   docker compose -f packaging/container/compose.yaml exec n1 concur status
 #   etcdctl put hello world
 name: concur
@@ -10,6 +11,7 @@ x-node: &node
   # A registry's image of that name would be another program.
   pull_policy: never
   command: [serve, "--nodes=n1,n2,n3", --insecure, --auto-compaction-retention=1h]
+  environment: [CONCUR_INITIAL_CLUSTER_STATE]
   restart: unless-stopped
 
 services:

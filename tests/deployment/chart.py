@@ -151,8 +151,10 @@ def check_wrong_image():
 def install():
     manual("generic db-root", "install db ", "create configmap")
     assert run(r"kubectl get configmap db-ca -o jsonpath='{.data.ca\.crt}'").startswith("-----BEGIN CERTIFICATE-----")
-    expect_refusal(UPGRADE + "size=5", "bootstrap=false")
+    deadline = "kubectl get configmap db-config -o jsonpath={.data.new-cluster-until}"
+    assert not run(deadline).startswith("1970")
     run(UPGRADE + "extraPorts.kafka=2181")
+    assert run(deadline).startswith("1970"), "an upgrade must end the request for a new cluster"
     concur("namespace create orders")
     concur("put order book -n orders")
     concur("namespace create kafka --kind tree --zookeeper-port 2181")
@@ -279,7 +281,7 @@ def main():
     install()
     workload = Workload()
     workload.verify("installation", 3)
-    manual(UPGRADE + "bootstrap=false", "concur status", "$NEW_IMAGE")
+    manual("concur status", "$NEW_IMAGE")
     workload.verify("upgrade", 3)
     for check in (check_disruptions, check_scaling, check_apply, check_reinstallation, check_backup, check_wrong_restore_path):
         check(workload)

@@ -124,6 +124,8 @@ class Pod:
         match variable.get("valueFrom"):
             case {"secretKeyRef": {"name": name, "key": key}}:
                 return secret(name)[key]
+            case {"configMapKeyRef": {"name": name, "key": key}}:
+                return api("GET", f"{CORE}/configmaps/{name}")["data"][key]
             case {"fieldRef": {"fieldPath": "metadata.name"}}:
                 return self.name
             case {"fieldRef": {"fieldPath": label_path}}:

@@ -61,11 +61,11 @@ def check_protected_cluster():
 
 
 def check_compose_file():
-    project = json.loads(run("docker-compose -f - config --format json", (REPOSITORY / "packaging/container/compose.yaml").read_text()))
+    project = json.loads(run("CONCUR_INITIAL_CLUSTER_STATE=new docker-compose -f - config --format json", (REPOSITORY / "packaging/container/compose.yaml").read_text()))
     hosts, processes = {}, []
     for name, service in project["services"].items():
         hosts[name] = Host(service["hostname"], {mount["target"]: volume(mount["source"]) for mount in service["volumes"]})
-        processes.append(hosts[name].spawn(["concur", *service["command"]], {}))
+        processes.append(hosts[name].spawn(["concur", *service["command"]], service["environment"]))
     sandbox.set_names((host.address, name) for name, host in hosts.items())
     wait_until_succeeds(hosts["n1"].script(["concur", "status"], {}))
     run("concur put hello world --endpoints n1:2379; concur get hello --endpoints n3:2379 | grep world")

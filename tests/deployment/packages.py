@@ -236,7 +236,7 @@ def check_image(root):
 
     # The second container must find the first one's data in the volume.
     for command, client in [
-        (f"concur serve --insecure {flags}", f"concur put hello world {endpoint}"),
+        (f"concur serve --insecure --initial-cluster-state new {flags}", f"concur put hello world {endpoint}"),
         (f"--entrypoint etcd concur {flags}", f"concur get hello {endpoint} | grep world"),
     ]:
         run(f"{start} {command}")

@@ -12,7 +12,8 @@ clusterDomain: cluster.local
 size: 3
 # Further Pods that hand their data over to the others before you remove them.
 retiring: 0
-# Whether nodes may form a new cluster if all their volumes are empty. Turn it off after the installation.
+# Whether nodes may form a new cluster if all their volumes are empty. With true, they may for one hour after Helm creates the StatefulSet.
+# `helm template` and Argo CD cannot tell when that is, so give them a deadline instead, such as "2027-01-31T12:00:00Z".
 bootstrap: true
 # Skips the checks that refuse an upgrade which could cost the quorum.
 force: false

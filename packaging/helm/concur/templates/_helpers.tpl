@@ -12,6 +12,18 @@
 {{ range $i := until (int .Values.size) }}{{ if $i }},{{ end }}{{ include "concur.name" $ }}-{{ $i }}.{{ include "concur.domain" $ }}{{ end }}
 {{- end }}
 
+{{/*
+The time until which empty nodes may form a cluster. Without access to Kubernetes, every rendering looks like an installation, and `now`
+would renew the request forever. `lookup` then returns nothing, whereas it otherwise returns a list even if that has no items.
+*/}}
+{{- define "concur.newClusterUntil" -}}
+{{- $statefulSets := and (eq (toString .Values.bootstrap) "true") (lookup "apps/v1" "StatefulSet" .Release.Namespace "") }}
+{{- if kindIs "string" .Values.bootstrap }}{{ .Values.bootstrap }}
+{{- else if and $statefulSets (not (lookup "apps/v1" "StatefulSet" .Release.Namespace (include "concur.name" .))) }}
+{{- dateInZone "2006-01-02T15:04:05Z" (dateModify "1h" now) "UTC" }}
+{{- else }}1970-01-01T00:00:00Z{{ end }}
+{{- end }}
+
 {{- define "concur.scheme" -}}
 {{ eq .Values.tls.mode "none" | ternary "http" "https" }}
 {{- end }}

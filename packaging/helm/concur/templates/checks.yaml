@@ -125,13 +125,15 @@
 {{- $oldSize := int (get .metadata.annotations "concur/size") }}
 {{- $oldPods := int .spec.replicas }}
 {{- $ready := int .status.readyReplicas }}
+{{- $container := first .spec.template.spec.containers }}
+{{- $hasLastingRequest := and (has "--initial-cluster-state=new" $container.args) (not (contains "CONCUR_NEW_CLUSTER_UNTIL" (toJson $container.env))) }}
 {{- $refusal := "" }}
 {{- if lt $pods $oldSize }}
 {{- $refusal = printf "this would stop nodes that have not retired; first upgrade with size=%d,retiring=%d" $size (sub $oldSize $size) }}
 {{- else if and $.Values.retiring (gt $pods $oldPods) }}
 {{- $refusal = printf "size + retiring is %d, but only %d Pods exist; lower retiring" $pods $oldPods }}
-{{- else if and (gt $size $oldSize) (has "--initial-cluster-state=new" (first .spec.template.spec.containers).args) }}
-{{- $refusal = "before you add nodes, upgrade with bootstrap=false alone: Pods with the old list could otherwise form a second cluster" }}
+{{- else if and (gt $size $oldSize) $hasLastingRequest }}
+{{- $refusal = "before you add nodes, upgrade without changing size: Pods with the old list could otherwise form a second cluster" }}
 {{- else if ne (get .metadata.annotations "concur/scheme") (include "concur.scheme" $) }}
 {{- $refusal = "tls.mode cannot change from or to none; restore a backup into a new release" }}
 {{- else if lt $ready $oldPods }}

@@ -99,7 +99,7 @@ spec:
             - --data-dir=/var/lib/concur/data
             - --config=/etc/concur/config/concur.toml
             - --initial-cluster-token={{ .Release.Namespace }}/{{ $name }}
-            - --initial-cluster-state={{ ternary "new" "existing" .Values.bootstrap }}
+            - --initial-cluster-state={{ empty .Values.bootstrap | ternary "existing" "new" }}
             - --listen-metrics-urls=http://0.0.0.0:2381
             {{- /* A number from a file is a float, which would print as 1e+06. */}}
             {{- $retention := .Values.compactionRetention }}
@@ -137,6 +137,9 @@ spec:
             - name: POD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
             {{- include "concur.regionVariable" . | nindent 12 }}
+            # It is in the ConfigMap, so that its change restarts no Pod, and reaches the Pods of every revision.
+            - name: CONCUR_NEW_CLUSTER_UNTIL
+              valueFrom: {configMapKeyRef: {name: {{ $name }}-config, key: new-cluster-until, optional: true}}
             # For `kubectl exec`.
             - {name: CONCUR_ENDPOINTS, value: {{ include "concur.endpoints" . | quote }}}
             {{- if $hasTls }}
@@ -220,6 +223,7 @@ kind: ConfigMap
 {{ include "concur.metadata" (list . "-config") }}
 data:
   concur.toml: {{ quote .Values.config }}
+  new-cluster-until: {{ include "concur.newClusterUntil" . | quote }}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
