@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
-"""Writes a release's `strict-access/`, `scheduler/`, `deadlines/` and `deployment/`, which `tests/system/released_data` opens.
+"""Writes the folders of a release's data that `tests/system/released_data` opens, from `strict-access/` to `keyspace-copy/` in README.md.
 
 usage: record_data.py CONCUR SCHEDULER OUTPUT     (the release's two binaries, and its directory in `data/`)
 
-Needs age, faketime, OpenSSL 3, GNU cp and tar, xz and the loopback ports 19411 to 19472.
+It keeps the folders that exist. Needs age, faketime, OpenSSL 3, GNU cp and tar, xz and the loopback ports 19411 to 19513.
 """
 import json
 import os
@@ -15,12 +15,14 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tools/testkit"))
 from cluster import Cluster, StartMode
-from testkit import encode
+from testkit import encode, wait_for
 
 STRICT_ACCESS_BASE_PORT = 19410
 SCHEDULER_BASE_PORT = 19430
 DEADLINES_BASE_PORT = 19450
 DEPLOYMENT_PEER_PORT = 19472
+REGIONS_BASE_PORT = 19480
+KEYSPACE_COPY_BASE_PORT = 19500
 # Nothing listens here, so the result of a job stays in the outbox.
 WEBHOOK = "127.0.0.1:19439"
 # The members must stop within this time, and the test waits for the rest of it.
@@ -47,6 +49,31 @@ STRICT_ACCESS_COMMANDS = [
     "user add bob:pw",
     "operator add nightly:moon --role backup",
     "auth strict on --grace 1h",
+]
+
+# Osaka's zones are stated, and the catalog knows Tokyo's.
+ZONES = {"n1": "hall-a", "n2": "hall-b", "n3": "seoul", "n4": "ap-northeast-1a", "n5": "ap-northeast-1c"}
+REGIONS_COMMANDS = [
+    "region add hall-a --zone-of osaka",
+    "region add hall-b --zone-of osaka",
+    "namespace create orders --regions hall-a,hall-b,ap-northeast-1a,ap-northeast-1c --survive either-region",
+    "put order/1 in-both-regions -n orders",
+    "namespace create flags --members n1,n2,n3",
+    "put checkout on -n flags",
+    "namespace create carts --regions hall-a,hall-b,seoul --survive zone",
+    "put cart/1 tea -n carts",
+]
+
+KEYSPACE_COPY_COMMANDS = [
+    "keyspace create players",
+    "keyspace add-route players p/ --shards 2",
+    "keyspace create players2",
+    "keyspace add-route players2 p/ --shards 3",
+    *(f"put p/{number} copied --keyspace players" for number in range(1, 7)),
+    "keyspace copy players players2",
+    "put p/1 changed --keyspace players",
+    "del p/2 --keyspace players",
+    "put p/7 added --keyspace players",
 ]
 
 
@@ -162,6 +189,40 @@ def record_deployment(concur, output):
         pack(Path(scratch, "sparse"), ["prod"], output / "prod.txz")
 
 
+def record_regions(concur, output):
+    output.mkdir()
+    with Cluster(concur, ZONES, StartMode.NODES, flags=["--log-segment-bytes", "1MiB"]) as cluster:
+        set_fixed_ports(cluster, REGIONS_BASE_PORT)
+        cluster.start()
+        for command in REGIONS_COMMANDS:
+            cluster.retry(command)
+
+        # Only a file can ask for local reads.
+        exported = cluster.retry("config export")
+        (cluster.directory / "system.toml").write_text(exported.replace('name = "flags"', 'name = "flags"\nlocal_reads = "300 ms"'))
+        cluster.run("apply system.toml --yes --allow clients:flags")
+
+        wait_for("either region to be able to fail", lambda: "tie_break_unready" not in cluster.retry("status -o json"))
+
+        cluster.kill("n4", "n5")
+        cluster.retry("put order/2 only-in-osaka -n orders")
+        wait_for("Osaka to serve alone", lambda: "region_lost" in cluster.attempt("status -o json").stdout)
+        assert cluster.retry("get checkout --value-only -n flags") == "on"
+
+        stop_and_pack(cluster, output / "nodes.txz")
+
+
+def record_keyspace_copy(concur, output):
+    output.mkdir()
+    with Cluster(concur, 3, StartMode.NODES, flags=["--log-segment-bytes", "1MiB"]) as cluster:
+        set_fixed_ports(cluster, KEYSPACE_COPY_BASE_PORT)
+        cluster.start()
+        for command in KEYSPACE_COPY_COMMANDS:
+            cluster.retry(command)
+
+        stop_and_pack(cluster, output / "nodes.txz")
+
+
 def past_clock_variables():
     """The variables that set a program's wall clock back. The `faketime` command itself would not pass signals on to a node."""
     library = subprocess.check_output(["faketime", "-m", "-f", CLOCK_OFFSET, "printenv", "LD_PRELOAD"], text=True).strip()
@@ -193,7 +254,14 @@ def pack(directory, names, archive):
 if len(sys.argv) != 4:
     sys.exit(__doc__)
 concur_binary, scheduler_binary, release = (Path(argument).resolve() for argument in sys.argv[1:])
-record_strict_access(concur_binary, release / "strict-access")
-record_scheduler(scheduler_binary, release / "scheduler")
-record_deadlines(concur_binary, release / "deadlines")
-record_deployment(concur_binary, release / "deployment")
+recordings = [
+    ("strict-access", record_strict_access, concur_binary),
+    ("scheduler", record_scheduler, scheduler_binary),
+    ("deadlines", record_deadlines, concur_binary),
+    ("deployment", record_deployment, concur_binary),
+    ("regions", record_regions, concur_binary),
+    ("keyspace-copy", record_keyspace_copy, concur_binary),
+]
+for folder, record, binary in recordings:
+    if not (release / folder).exists():
+        record(binary, release / folder)

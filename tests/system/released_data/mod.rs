@@ -4,6 +4,8 @@
 
 mod deadlines;
 mod deployment;
+mod keyspace_copy;
+mod regions;
 mod strict_access;
 mod typed_machine;
 
@@ -258,7 +260,7 @@ fn list_stores(cli: &Cli, names: [&str; 4]) -> String {
 
 fn releases() -> Vec<PathBuf> {
     let releases = sorted_dir_entries(&repository_path("tests/released/data"));
-    assert!(releases.len() >= 6, "{releases:?}");
+    assert!(releases.len() >= 7, "{releases:?}");
     releases
 }
 
