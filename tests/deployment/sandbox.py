@@ -12,6 +12,8 @@ from pathlib import Path
 REPOSITORY = Path(__file__).resolve().parents[2]
 sys.path.insert(0, str(REPOSITORY / "tools/testkit"))
 
+# The long checks also type the guides of the last release.
+GUIDES = Path(os.environ.get("CONCUR_GUIDES", REPOSITORY / "docs"))
 WORK_DIR = Path("/run/sandbox")
 _host_numbers = itertools.count(2)
 
@@ -63,7 +65,7 @@ def set_names(addresses_and_names):
 
 def manual_blocks(page):
     """The commands of each console block of a page of the manual, without their prompts and their output."""
-    blocks = re.findall(r"```console\n(.*?)```", (REPOSITORY / "docs" / page).read_text(), re.DOTALL)
+    blocks = re.findall(r"```console\n(.*?)```", (GUIDES / page).read_text(), re.DOTALL)
     return [extract_commands(block) for block in blocks]
 
 

@@ -35,12 +35,9 @@ fn assert_released_series_remain(descriptions: &BTreeSet<String>) {
     std::fs::write(concat!(env!("CARGO_TARGET_TMPDIR"), "/metrics.txt"), listing).unwrap();
 
     let remains = |old: &str| descriptions.iter().any(|new| old.split(' ').all(|word| new.split(' ').any(|it| it == word)));
-    for entry in std::fs::read_dir(repository_path("tests/released/metrics")).unwrap() {
-        let path = entry.unwrap().path();
-        let released = std::fs::read_to_string(&path).unwrap();
-        let missing: Vec<_> = released.lines().filter(|line| !remains(line)).collect();
-        assert!(missing.is_empty(), "these series of {} are no longer exported: {missing:#?}", path.display());
-    }
+    let released = std::fs::read_to_string(repository_path("tests/released/metrics.txt")).unwrap();
+    let missing: Vec<_> = released.lines().filter(|line| !remains(line)).collect();
+    assert!(missing.is_empty(), "these series of the last release are not exported: {missing:#?}");
 }
 
 #[tokio::test]

@@ -6,6 +6,7 @@ use crate::shell::{CommandExt, command, command_line, read_file, target_path, wr
 use crate::test_programs::TestPrograms;
 use crate::{released, sdk, shared_build, test_suites, tools};
 use anyhow::{Context, Result};
+use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 use std::process::Command;
 
@@ -17,6 +18,14 @@ pub(crate) const BUILDS: &[Check] = &[
 ];
 
 const TEST_LIST: &str = "checks/test-programs.json";
+const LIBRARY_LIST: &str = "checks/libraries.json";
+
+/// A compiled crate of `build`.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Library {
+    pub(crate) name: String,
+    pub(crate) files: Vec<PathBuf>,
+}
 
 /// The program of `build`, with debug assertions.
 pub(crate) fn debug_program() -> PathBuf {
@@ -26,6 +35,10 @@ pub(crate) fn debug_program() -> PathBuf {
 /// The program of `shipped`. Its directory also has the examples of `build`.
 pub(crate) fn shipped_program() -> PathBuf {
     target_path("shipped/concur")
+}
+
+pub(crate) fn libraries() -> Result<Vec<Library>> {
+    Ok(serde_json::from_str(&read_file(&target_path(LIBRARY_LIST))?)?)
 }
 
 pub(crate) fn test_programs() -> Result<TestPrograms> {
@@ -77,7 +90,22 @@ fn build_tests() -> Result<()> {
     write_if_changed(&target_path(TEST_LIST), &serde_json::to_vec(&programs)?)?;
     test_suites::check_coverage(&programs)?;
     shared_build::check_fresh()?;
-    command_line("cargo build --locked -q --workspace --exclude xtask --bins --examples").run()
+    build_programs()
+}
+
+/// Builds the programs and the examples, and lists the libraries that they use.
+fn build_programs() -> Result<()> {
+    let mut build = command_line("cargo build --locked -q --workspace --exclude xtask --bins --examples");
+    let mut libraries = Vec::new();
+    for message in build.args(["--message-format", "json-render-diagnostics"]).read_stdout()?.lines() {
+        let mut message: serde_json::Value = serde_json::from_str(message)?;
+        let kind = &message["target"]["kind"][0];
+        if message["reason"] == "compiler-artifact" && (kind == "lib" || kind == "proc-macro") {
+            let name = serde_json::from_value(message["target"]["name"].take())?;
+            libraries.push(Library { name, files: serde_json::from_value(message["filenames"].take())? });
+        }
+    }
+    write_if_changed(&target_path(LIBRARY_LIST), &serde_json::to_vec(&libraries)?)
 }
 
 /// The same build as that of `packaging/build`, unless the options choose the debug program.

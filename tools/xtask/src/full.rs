@@ -6,8 +6,10 @@ use crate::check::Resumption::{ByItem, Never};
 use crate::check::{Check, Count, Options};
 use crate::gate::{ALL_FILES, PROGRAM, RUST_CODE, fuzzer_command};
 use crate::runner::Input::{self, Code, Files, Package};
-use crate::shell::{CommandExt, cache_path, command, command_line, files_below, path_with, run_parallel, script, target_path};
-use crate::{api, defects, delays, git_dependency, interfaces, overload, parser_fuzz, released, runner, sdk, targets, tools};
+use crate::shell::{
+    CommandExt, cache_path, command, command_line, files_below, path_with, repository_root, run_parallel, script, target_path,
+};
+use crate::{chart, defects, delays, git_dependency, overload, parser_fuzz, released, released_manual, runner, sdk, targets, tools};
 use anyhow::{Context, Result, ensure};
 
 const SYSTEM_TESTS: Input = Code(&["tests/system", "examples", "packaging/debian"]);
@@ -113,7 +115,6 @@ pub(crate) const PARTS: &[Check] = &[
     Check::new("gallery", Computes, |_| builds::tests("concur-lab", "integration", "gallery:: --ignored --nocapture")?.run())
         .needs(&["build"])
         .reads(&[PROGRAM, Code(&["crates/concur-lab", "examples/gallery"])]),
-    Check::new("api", Computes, check_api).reads(&[PROGRAM, Code(&["tests/released"])]),
     Check::new("targets", Computes, |_| targets::check()).reads(&[RUST_CODE]),
     Check::new("search", Computes, explore_state_space)
         .needs(&["build"])
@@ -197,11 +198,6 @@ fn run_matrix(options: &Options) -> Result<()> {
         tests.args(["--ignored", "matrix"]).env("CONCUR_LAB_SCENARIOS", options.count.to_string());
     }
     run_parallel(1, commands)
-}
-
-fn check_api(_: &Options) -> Result<()> {
-    api::check()?;
-    released::check_programs()
 }
 
 /// Runs the part `gallery`, and lets it rewrite the page and its pictures.
@@ -305,7 +301,7 @@ fn run_bucket_tests(options: &Options) -> Result<()> {
     let (weed, concur) = (tools::seaweedfs()?, shipped_program());
 
     script("tests/deployment/buckets.py").arg(&concur).arg(options.count.to_string()).env("WEED", &weed).run()?;
-    interfaces::chart_tests()?.args(["-k", "encrypted_backups"]).env("CONCUR_BINARY", concur).env("WEED", weed).run()
+    chart::chart_tests()?.args(["-k", "encrypted_backups"]).env("CONCUR_BINARY", concur).env("WEED", weed).run()
 }
 
 fn run_lock_tests(options: &Options) -> Result<()> {
@@ -574,7 +570,14 @@ fn check_packages(_: &Options) -> Result<()> {
 
     ensure!(tools::is_root()?, "this part needs root, to start hosts under systemd");
     tools::require(&["crun", "curl", "debootstrap", "ip", "nsenter", "openssl", "pgrep", "podman", "ssh", "systemd-nspawn", "unshare"])?;
-    script("tests/deployment/packages.py").arg(target_path("dist")).arg(cache_path("")).run()
+    for tree in [repository_root(), released_manual::upgraded_tree("packages")?] {
+        script("tests/deployment/packages.py")
+            .arg(target_path("dist"))
+            .arg(cache_path(""))
+            .env("CONCUR_GUIDES", tree.join("docs"))
+            .run()?;
+    }
+    Ok(())
 }
 
 fn check_deployments(_: &Options) -> Result<()> {

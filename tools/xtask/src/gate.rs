@@ -5,7 +5,7 @@ use crate::check::Check;
 use crate::check::Load::{Computes, Waits};
 use crate::runner::Input::{self, Code, Files, Package};
 use crate::shell::{CommandExt, command, command_line, repository_files, run_parallel, script, target_path};
-use crate::{alerts, defects, interfaces, lint, parser_fuzz, sdk, shared_build, test_suites, tools};
+use crate::{alerts, chart, defects, lint, parser_fuzz, released_manual, sdk, shared_build, test_suites, tools};
 use anyhow::{Result, ensure};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -22,8 +22,9 @@ pub(crate) const STEPS: &[Check] = &[
     Check::new("ci/test", Waits(4), |_| test_suites::run_all()).needs(&["build"]).reads(&[ALL_FILES]),
     Check::new("ci/sdk", Waits(2), |_| sdk::check_quickly()).needs(&["tools", "build"]).reads(&[ALL_FILES]),
     Check::new("ci/released", Waits(1), |_| open_released_data()).needs(&["tools", "build"]).reads(&[RUST_CODE]),
+    Check::new("ci/manual", Waits(2), |_| released_manual::check()).needs(&["tools", "build"]).reads(&[ALL_FILES]),
     Check::new("ci/etcdctl", Waits(1), |_| run_etcdctl_suite()).needs(&["build"]).reads(&[PROGRAM, Code(&["tests"])]),
-    Check::new("ci/chart", Waits(1), |_| interfaces::check_chart()).needs(&["tools", "build"]).reads(&[ALL_FILES]),
+    Check::new("ci/chart", Waits(1), |_| chart::check()).needs(&["tools", "build"]).reads(&[ALL_FILES]),
     Check::new("ci/differential", Waits(1), |_| run_differential_fuzzer()).needs(&["build"]).reads(&[PROGRAM, Code(&["tools/fuzz"])]),
     Check::new("ci/examples", Waits(1), |_| run_examples()).needs(&["build"]).reads(&[PROGRAM]),
     Check::new("ci/demo", Waits(1), |_| run_demo()).needs(&["build"]).reads(&[PROGRAM]),
@@ -31,7 +32,6 @@ pub(crate) const STEPS: &[Check] = &[
     Check::new("ci/scripts", Waits(1), |_| lint::check_scripts()).reads(&[ALL_FILES]),
     Check::new("ci/types", Waits(1), |_| lint::check_types()).needs(&["tools"]).reads(&[ALL_FILES]),
     Check::new("ci/go", Waits(3), |_| lint::check_go()).reads(&[ALL_FILES]),
-    Check::new("ci/interfaces", Waits(3), |_| interfaces::check_libraries()).needs(&["tools"]).reads(&[Code(&["sdk", "tests/released"])]),
     Check::new("ci/alerts", Waits(1), |_| alerts::check()).reads(&[Files(&["packaging", "docs/operate/monitoring.md"])]),
     Check::new("ci/benchmarks", Waits(1), |_| script("tools/benchmarks/render.py").arg("--check").run()).needs(&["tools"]).reads(&[ALL_FILES]),
     Check::new("ci/defects", Waits(1), |_| defects::check_snippets()).reads(&[RUST_CODE]),

@@ -1,9 +1,9 @@
 //! Internal: `cargo xtask`, the entry point of every check. CONTRIBUTING.md says which check a change needs.
 
 mod alerts;
-mod api;
 mod benchmarks;
 mod builds;
+mod chart;
 mod check;
 mod defects;
 mod delays;
@@ -11,7 +11,6 @@ mod frozen_copy;
 mod full;
 mod gate;
 mod git_dependency;
-mod interfaces;
 #[cfg(test)]
 mod layers;
 #[cfg(test)]
@@ -21,6 +20,7 @@ mod overload;
 mod packages;
 mod parser_fuzz;
 mod released;
+mod released_manual;
 mod runner;
 mod sdk;
 mod selection;
@@ -58,7 +58,6 @@ usage: cargo xtask COMMAND
   benchmarks [SECTION...]  measure the shipped build and generate docs/reference/benchmarks.md; takes the flags of tools/benchmarks/measure.py
   bless                    rewrite golden files and generated code
   gallery                  rewrite the tables and pictures of docs/choose/gallery.md
-  api-listing COMMIT       record the public API of a released commit in tests/released/api
 ";
 
 /// The command line is wrong.
@@ -111,8 +110,6 @@ fn run(arguments: &[&str]) -> Result<()> {
         ["benchmarks", arguments @ ..] => benchmarks::run(arguments),
         ["bless"] => gate::bless(),
         ["gallery"] => full::write_gallery(),
-        ["api-listing", commit] => api::write_listing(commit),
-        ["api-listing", ..] => Err(UsageError("api-listing takes one commit".into()).into()),
         _ => Err(UsageError(format!("unknown command `{}`", arguments.join(" "))).into()),
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! It reads the tree instead of asking Cargo, because tests use it too.
 
-use crate::shell::{read_file, repository_root};
+use crate::shell::read_file;
 use anyhow::{Context, Result};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -28,6 +28,7 @@ pub(crate) fn package_dirs(tree: &Path) -> Result<BTreeMap<String, PathBuf>> {
 }
 
 /// The directory of one of this checkout's packages.
+#[cfg(test)]
 pub(crate) fn package_dir(name: &str) -> Result<PathBuf> {
-    package_dirs(&repository_root())?.remove(name).with_context(|| format!("there is no package {name}"))
+    package_dirs(&crate::shell::repository_root())?.remove(name).with_context(|| format!("there is no package {name}"))
 }

@@ -11,7 +11,7 @@ const GO_MINOR_MIN: u32 = 27;
 const PYTHON_TESTS: &str = "sdk/python/tests";
 /// Pins the versions of all Python tools. The gate installs only some of them.
 const REQUIREMENTS: &str = "sdk/python/tests/requirements.txt";
-const GATE_PACKAGES: [&str; 6] = ["griffe-public-redundant-aliases", "griffelib", "pandas-stubs", "pytest", "pytest-xdist", "pyyaml"];
+const GATE_PACKAGES: [&str; 4] = ["pandas-stubs", "pytest", "pytest-xdist", "pyyaml"];
 
 /// The gate's step: the tests of both libraries but the slow ones, the shop's, and the quick scenarios for three languages.
 pub(crate) fn check_quickly() -> Result<()> {

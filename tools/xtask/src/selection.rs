@@ -99,7 +99,7 @@ mod tests {
 
     #[test]
     fn invalid_arguments_are_rejected() {
-        for line in ["swep", "sweep=0", "sweep=many", "api=3", "api api", "--budget soon", "sweep --only=x", "defects --only"] {
+        for line in ["swep", "sweep=0", "sweep=many", "targets=3", "targets targets", "--budget soon", "sweep --only=x", "defects --only"] {
             assert!(parse(&Vec::from_iter(line.split(' ')), &[PARTS]).is_err(), "{line}");
         }
     }

@@ -2,12 +2,14 @@
 //!
 //! A re-export of a whole crate or module, or a glob, would turn every item that is later added there into a promise to users.
 
-use crate::api::PUBLIC_CRATES;
 use crate::packages::package_dirs;
 use crate::shell::{read_file, repository_root, rust_files};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use syn::visit::{self, Visit};
+
+/// Every item reachable from these crates is public API.
+const PUBLIC_CRATES: [&str; 7] = ["concur", "concur-client", "concur-core", "concur-lab", "concur-proto", "concur-sim", "concur-viz"];
 
 /// The names of each internal crate's public modules, at any depth, by the crate's name in code.
 type InternalModules = BTreeMap<String, BTreeSet<String>>;

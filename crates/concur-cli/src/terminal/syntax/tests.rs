@@ -284,7 +284,7 @@ fn locks_and_elections_may_have_the_names_of_verbs() {
     }
 }
 
-/// A line of `tests/released/commands`, whose README describes the format.
+/// A line of `tests/released/commands.txt`. The README beside it describes the format.
 fn describe_command(path: &str, command: &Command) -> String {
     let mut line = format!("{path}{}:", String::from_iter(command.get_all_aliases().map(|alias| format!("|{alias}"))));
     for argument in command.get_arguments() {
@@ -310,18 +310,20 @@ fn golden_listing_for_the_next_release_is_current() {
 }
 
 #[test]
-fn released_commands_flags_and_variables_remain() {
+fn released_commands_flags_and_variables_remain_or_have_an_upgrade_step() {
     let root = definition();
-    let mut lines = std::collections::BTreeSet::new();
-    for listing in std::fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/released/commands")).unwrap() {
-        lines.extend(std::fs::read_to_string(listing.unwrap().path()).unwrap().lines().map(String::from));
-    }
-    for line in lines {
-        check_released_command(&root, &line);
-    }
+    let read = |path: &str| std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(path)).unwrap();
+    let changelog = read("CHANGELOG.md");
+    let newest_changes = changelog.split("\n## ").nth(1).unwrap();
+
+    let listing = read("tests/released/commands.txt");
+    let mut removed_names = std::collections::BTreeSet::from_iter(listing.lines().flat_map(|line| find_removed_names(&root, line)));
+    removed_names.retain(|name| !newest_changes.contains(&format!("`{name}`")));
+    assert!(removed_names.is_empty(), "CHANGELOG.md has no upgrade step for these: {removed_names:#?}");
 }
 
-fn check_released_command(root: &Command, line: &str) {
+/// The flags and variables that a released command has lost. It must keep everything else.
+fn find_removed_names(root: &Command, line: &str) -> Vec<String> {
     let (names, items) = line.split_once(':').unwrap();
     let mut names = names.split('|');
     let path = names.next().unwrap();
@@ -336,16 +338,24 @@ fn check_released_command(root: &Command, line: &str) {
 
     let (positionals, flags): (Vec<_>, Vec<_>) = items.split_whitespace().partition(|item| *item == "ARGUMENT");
     assert!(command.get_positionals().count() >= positionals.len(), "{path}");
+    let mut removed_names = Vec::new();
     for item in &flags {
         let (spelling, variable) = item.split_once('$').map_or((*item, None), |(spelling, variable)| (spelling, Some(variable)));
         let name = spelling.trim_end_matches('=');
-        let flag = find_flag(command, name).unwrap_or_else(|| panic!("`{path}` lacks {name}"));
+        let Some(flag) = find_flag(command, name) else {
+            removed_names.push(name.to_owned());
+            continue;
+        };
         assert_eq!(flag.get_action().takes_values(), spelling.ends_with('='), "{path} {name}");
         if let Some(long) = name.strip_prefix("--").filter(|_| variable != Some("")) {
-            assert_eq!(flag.get_env().unwrap(), variable.unwrap_or(&usual_variable(long)), "{path} {name}");
+            let variable = variable.map_or_else(|| usual_variable(long), String::from);
+            if flag.get_env() != Some(variable.as_ref()) {
+                removed_names.push(variable);
+            }
         }
     }
 
     let reads_output = command.get_arguments().any(|flag| flag.get_env().is_some_and(|name| name == "CONCUR_OUTPUT"));
     assert_eq!(reads_output, flags.contains(&"--output="), "CONCUR_OUTPUT would change the released output of `{path}`");
+    removed_names
 }
