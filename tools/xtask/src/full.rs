@@ -5,6 +5,7 @@ use crate::check::Load::{Computes, Measures, Waits};
 use crate::check::Resumption::{ByItem, Never};
 use crate::check::{Check, Count, Options};
 use crate::gate::{ALL_FILES, PROGRAM, RUST_CODE, fuzzer_command};
+use crate::released::LAST_RELEASE_COMMIT;
 use crate::runner::Input::{self, Code, Files, Package};
 use crate::shell::{
     CommandExt, cache_path, command, command_line, files_below, path_with, repository_root, run_parallel, script, target_path,
@@ -432,6 +433,9 @@ fn run_upgrade_tests(options: &Options) -> Result<()> {
         upgrades.push(grpc_upgrade);
     }
     run_parallel(2, upgrades)?;
+    let last_binary = released::build_binary(LAST_RELEASE_COMMIT)?;
+    let last_sources = released::checkout(LAST_RELEASE_COMMIT)?;
+    script("tests/released/backup_timer.py").arg(last_binary).arg(&current_binary).arg(last_sources).run()?;
     // Release 0458f46 adds members outside a namespace's jurisdiction.
     script("tests/released/jurisdiction.py").arg(released::build_binary("0458f46")?).arg(&current_binary).run()?;
     // Release 87b69355 verifies the operator only in the primary namespace, and copies its password to each tenant.
