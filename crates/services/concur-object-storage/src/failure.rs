@@ -1,6 +1,7 @@
 //! [`Failure`] is a failed request with its cause, which decides the retry and the message.
 
-use crate::transport::TransientResponse;
+use crate::transport::{TransientResponse, is_transient};
+use http::StatusCode;
 use object_store::client::HttpError;
 use rustls::CertificateError;
 use std::error::Error;
@@ -15,6 +16,8 @@ pub(crate) enum Cause {
     Unavailable,
     NotFound,
     Denied,
+    /// A retention policy or a hold protects the object.
+    Locked,
     Archived,
     ClockSkew,
     UnknownCa,
@@ -48,7 +51,7 @@ impl From<object_store::Error> for Failure {
             format!("{url}: {root_cause}")
         };
 
-        let cause = transport_cause(&error).or_else(|| response_cause(&text)).unwrap_or(match error {
+        let cause = transport_cause(&error).or_else(|| response_cause(&text)).or_else(|| batch_cause(&text)).unwrap_or(match error {
             object_store::Error::NotFound { .. } => Cause::NotFound,
             object_store::Error::PermissionDenied { .. } | object_store::Error::Unauthenticated { .. } => Cause::Denied,
             _ => Cause::Other,
@@ -62,6 +65,7 @@ impl fmt::Display for Failure {
         let details = &self.details;
         match self.cause {
             Cause::Denied => write!(f, "the credentials are wrong or lack permission: {details}"),
+            Cause::Locked => write!(f, "the bucket protects it from deletion: {details}"),
             Cause::Archived => write!(f, "it is archived, so ask the provider to restore it first ({details})"),
             Cause::ClockSkew => write!(f, "this machine's clock differs too much from the server's, so correct it ({details})"),
             Cause::UnknownCa => write!(
@@ -83,7 +87,8 @@ impl From<Failure> for io::Error {
     fn from(failure: Failure) -> Self {
         let kind = match failure.cause {
             Cause::NotFound => ErrorKind::NotFound,
-            Cause::Denied => ErrorKind::PermissionDenied,
+            Cause::Denied | Cause::Locked => ErrorKind::PermissionDenied,
+            Cause::NoResponse | Cause::Unavailable => ErrorKind::TimedOut,
             Cause::Archived => ErrorKind::Unsupported,
             _ => ErrorKind::Other,
         };
@@ -114,15 +119,26 @@ fn response_cause(text: &str) -> Option<Cause> {
         return Some(Cause::ClockSkew);
     }
 
-    let deletion_code = || text.rsplit_once("(code: ")?.1.strip_suffix(')');
-    match xml_element(text, "Code").or_else(deletion_code)? {
+    match xml_element(text, "Code")? {
         // S3 sends the first two even with the status 200. The last two are its 409 for a write that overlaps another.
         "InternalError" | "SlowDown" | "RequestTimeout" | "ConditionalRequestConflict" | "OperationAborted" => Some(Cause::Unavailable),
         "AccessDenied" | "InvalidAccessKeyId" | "SignatureDoesNotMatch" => Some(Cause::Denied),
+        "RetentionPolicyNotMet" | "ObjectUnderActiveHold" => Some(Cause::Locked),
         "InvalidObjectState" | "BlobArchived" | "BlobBeingRehydrated" => Some(Cause::Archived),
         "RequestTimeTooSkewed" => Some(Cause::ClockSkew),
         "InvalidRequest" | "MissingContentMD5" => Some(Cause::InvalidRequest),
         _ => None,
+    }
+}
+
+/// Azure's client deletes only in batches. Of the response for one object, it passes on the status and its phrase, as text.
+fn batch_cause(text: &str) -> Option<Cause> {
+    let status: StatusCode = text.rsplit_once("(code: ")?.1.strip_suffix(')')?.parse().ok()?;
+    match status {
+        StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Some(Cause::Denied),
+        // The blob has an immutability policy, a legal hold, snapshots or a lease.
+        StatusCode::CONFLICT | StatusCode::PRECONDITION_FAILED => Some(Cause::Locked),
+        _ => is_transient(status).then_some(Cause::Unavailable),
     }
 }
 

@@ -1,4 +1,4 @@
-//! [`MockBucket`] is an S3 server on loopback whose responses come from a test's function.
+//! [`MockBucket`] is a storage server on loopback whose responses come from a test's function.
 
 use crate::providers::open_with;
 use crate::retry::RetryLimits;
@@ -95,6 +95,26 @@ impl MockBucket {
 
     pub(crate) fn open(&self, limits: RetryLimits, more_variables: &[(&str, &str)]) -> Arc<dyn BackupStorage> {
         open_endpoint(&self.endpoint, limits, more_variables)
+    }
+
+    /// The explicit key and base URL keep the client away from Google's servers and from metadata services.
+    pub(crate) fn open_as_google(&self) -> Arc<dyn BackupStorage> {
+        let key = serde_json::json!({
+            "private_key": "", "private_key_id": "", "client_email": "", "disable_oauth": true, "gcs_base_url": self.endpoint,
+        });
+        self.open_as("gs", "GOOGLE", &[("SERVICE_ACCOUNT_KEY", &key.to_string())])
+    }
+
+    /// The explicit key and endpoint keep the client away from Azure's servers and from metadata services.
+    pub(crate) fn open_as_azure(&self) -> Arc<dyn BackupStorage> {
+        let settings = [("STORAGE_ACCOUNT_NAME", "account"), ("STORAGE_ACCOUNT_KEY", "a2V5"), ("STORAGE_ENDPOINT", &self.endpoint)];
+        self.open_as("az", "AZURE", &settings)
+    }
+
+    fn open_as(&self, scheme: &str, prefix: &str, settings: &[(&str, &str)]) -> Arc<dyn BackupStorage> {
+        let transport = [("ALLOW_HTTP", "true"), ("PROXY_URL", &self.endpoint), ("PROXY_EXCLUDES", "127.0.0.1")];
+        let variables = transport.iter().chain(settings).map(|(name, value)| (format!("{prefix}_{name}"), value.to_string()));
+        open_with(&format!("{scheme}://bucket/series"), false, &Vec::from_iter(variables), FAST_RETRIES).unwrap()
     }
 
     pub(crate) fn requests(&self) -> Vec<Request> {

@@ -1,4 +1,4 @@
-//! The S3 client against a bucket that fails in the ways of real ones. `retry` tests the default limits in virtual time.
+//! The clients against a bucket that fails in the ways of real ones. `retry` tests the default limits in virtual time.
 
 use crate::bucket::PART_BYTES;
 use crate::mock_bucket::{FAST_RETRIES, MockBucket, Request, Response, head, open_endpoint};
@@ -182,6 +182,47 @@ fn denied_deletion_is_told_from_other_failures() {
     let bucket = MockBucket::start(|_| Response::error(403, "AccessDenied"));
 
     assert_eq!(bucket.open(FAST_RETRIES, &[]).delete("backup/object").unwrap_err().kind(), ErrorKind::PermissionDenied);
+}
+
+#[test]
+fn google_deletion_outlasts_an_error_and_names_a_retention_policy() {
+    let bucket = MockBucket::start(|request| match request.repetition {
+        _ if !request.line.starts_with("DELETE ") => Response::error(501, "NotImplemented"),
+        0 => Response::error(503, "ServiceUnavailable"),
+        1 => Response::new(204, ""),
+        _ => Response::error(403, "RetentionPolicyNotMet"),
+    });
+    let storage = bucket.open_as_google();
+
+    storage.delete("backup/object").unwrap();
+    let error = storage.delete("backup/object").unwrap_err();
+    assert!(error.to_string().starts_with("the bucket protects it"), "{error}");
+}
+
+#[test]
+fn azure_deletion_reads_the_status_inside_its_batch() {
+    let bucket = MockBucket::start(|request| {
+        let status = [503, 500, 202, 409, 403, 404][request.repetition];
+        let part = format!("Content-Type: application/http\r\nContent-ID: 0\r\n\r\nHTTP/1.1 {status} A reason.\r\n\r\n");
+        let body = format!("--batch\r\n{part}\r\n--batch--\r\n");
+        Response::Close(head(202, body.len(), "Content-Type: multipart/mixed; boundary=batch\r\n") + &body)
+    });
+    let storage = bucket.open_as_azure();
+
+    storage.delete("backup/object").unwrap();
+    for start in ["the bucket protects it", "the credentials are wrong"] {
+        let error = storage.delete("backup/object").unwrap_err();
+        assert!(error.to_string().starts_with(start), "{error}");
+    }
+    assert_eq!(storage.delete("backup/object").unwrap_err().kind(), ErrorKind::NotFound);
+}
+
+#[test]
+fn lasting_outage_is_told_from_the_refusal_of_one_object() {
+    let bucket = MockBucket::start(|_| Response::error(503, "SlowDown"));
+    let storage = bucket.open(RetryLimits { outage_max: Duration::ZERO, ..FAST_RETRIES }, &[]);
+
+    assert_eq!(storage.delete("backup/object").unwrap_err().kind(), ErrorKind::TimedOut);
 }
 
 #[test]

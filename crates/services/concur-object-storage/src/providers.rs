@@ -86,6 +86,8 @@ pub(crate) fn open_with(
             let builder =
                 GoogleCloudStorageBuilder::new().with_client_options(client).with_retry(retry).with_http_connector(connector.clone());
             let builder = configure(builder, "GOOGLE_", variables, GoogleCloudStorageBuilder::with_config)?.with_bucket_name(bucket);
+            // A batch would hide the status of its one deletion inside a response with the status 200.
+            let builder = builder.with_disable_bulk_delete(true);
             require(has_google_credentials(&builder), "GOOGLE_APPLICATION_CREDENTIALS")?;
 
             let explain = |error: object_store::Error| {
