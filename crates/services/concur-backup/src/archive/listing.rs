@@ -5,18 +5,14 @@ use super::invalid;
 use super::location::BackupLocation;
 use super::manifest::{Manifest, ManifestEntry};
 use super::removal::{MARK_NAME, RemovableBackup};
-use super::retention::{Prunable, PrunedBackups, RENAMED_REASON, Retention};
+use super::retention::{FUTURE_REASON, Prunable, PrunedBackups, RENAMED_REASON, Retention};
 use super::series::BackupSeries;
 use super::stored::StoredBackup;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Error, ErrorKind, Result};
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
-use std::time::Duration;
 
-/// The age at which an unfinished backup is taken to have no writer, and the lowest to which an age limit reduces that.
-const UNFINISHED_AGE_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
-const UNFINISHED_AGE_MIN: Duration = Duration::from_secs(24 * 3600);
 /// The number of backups that a listing reads at once.
 const READERS_MAX: usize = 8;
 /// Why the pruning of a series leaves a plain backup alone.
@@ -85,9 +81,9 @@ impl BackupSeries {
     ///
     /// # Errors
     ///
-    /// Fails if it has no valid index. The latest is also refused if it lacks an object, or a newer backup is unreadable. So that an empty
-    /// cluster cannot hide a lost one, it is refused among good backups of several clusters, regions or keyspaces, and if access to any
-    /// backup is denied.
+    /// Fails if it has no valid index. The latest is also refused if it lacks an object or is dated in the future, or a newer backup is
+    /// unreadable. So that an empty cluster cannot hide a lost one, it is refused among good backups of several clusters, regions or
+    /// keyspaces, and if access to any backup is denied.
     pub fn find(&self, name: &str) -> Result<StoredBackup> {
         if name == BackupLocation::LATEST {
             return self.find_latest();
@@ -162,20 +158,15 @@ impl BackupSeries {
         for name in unreadable.keys() {
             retention.spare_unreadable(self.location_of(name).into(), "it has no readable index", result);
         }
-        let denial = retention.apply(&newest, backups, result, emptied)?;
 
-        let abandoned_age = retention.age_max.unwrap_or(UNFINISHED_AGE_MAX).clamp(UNFINISHED_AGE_MIN, UNFINISHED_AGE_MAX);
+        let mut uploads = Vec::new();
         for name in unfinished.iter().filter(|name| has_original_name(name) && summary.is_good()) {
             let Ok(marker) = self.read_json::<Marker>(name, MARKER_NAME) else { continue };
-            let is_own = summary.identity.as_ref().zip(marker.identity.as_ref()).is_some_and(|(own, owner)| own.is_same_cluster(owner));
-            if is_own && Duration::from_millis(summary.time_ms.saturating_sub(marker.time_ms)) > abandoned_age {
-                let abandoned = RemovableBackup::unfinished(self, name, &marker);
-                abandoned.delete_data()?;
-                emptied.push(abandoned);
-                result.removed.push(self.location_of(name).into());
+            if summary.identity.as_ref().zip(marker.identity.as_ref()).is_some_and(|(own, owner)| own.is_same_cluster(owner)) {
+                uploads.push((marker.time_ms, RemovableBackup::unfinished(self, name, &marker)));
             }
         }
-        denial.map_or(Ok(()), Err)
+        retention.apply(&newest, backups, uploads, result, emptied)
     }
 
     /// Reads every index, because any of them may show another cluster.
@@ -187,12 +178,15 @@ impl BackupSeries {
             return Err(refusal(&format!("{error}. That backup may be of another cluster")));
         }
 
-        let position = backups.iter().rposition(|backup| backup.summary().is_good());
+        let position = find_newest_good(&backups);
         if let Some((_, reason)) = unreadable.last_key_value().filter(|(name, _)| position.is_none_or(|good| **name > backups[good].name)) {
             return Err(refusal(reason));
         }
         let position = position.ok_or_else(|| refusal("there is no complete and current backup"))?;
         let latest = backups.remove(position);
+        if latest.summary().is_from_future() {
+            return Err(refusal(&format!("{} may not be the newest: {FUTURE_REASON}", latest.name)));
+        }
         if let Some(object) = self.find_missing_object(&latest)? {
             return Err(refusal(&format!("{} is damaged: it lacks {}", latest.name, object.escape_debug())));
         }
@@ -210,11 +204,15 @@ impl BackupSeries {
 
             if !is_comparable {
                 passed_over.insert(other.name.clone(), format!("{flaw}, and of another cluster, region or keyspace"));
+            } else if other_position >= position && other.summary().is_good() {
+                passed_over
+                    .insert(other.name.clone(), "its date is later, but its data is older, as after a run with a wrong clock".into());
             } else if other_position >= position {
                 passed_over.insert(other.name.clone(), flaw.into());
             }
         }
-        Ok(StoredBackup { newer_flawed_count: backups.len() - position, passed_over, ..latest })
+        let newer_flawed_count = backups[position..].iter().filter(|backup| !backup.summary().is_good()).count();
+        Ok(StoredBackup { newer_flawed_count, passed_over, ..latest })
     }
 
     /// Ignores the snapshots that have a residency rule, because a copy for another jurisdiction leaves them out.
@@ -254,7 +252,7 @@ impl BackupSeries {
 
     /// Returns the entries in the order of `names`.
     fn read_entries(&self, names: &[String], depth: ListingDepth) -> Result<Vec<SeriesEntry>> {
-        let read_share = |share: &[String]| share.iter().map(|name| self.read_entry(name, depth)).collect::<Result<Vec<_>>>();
+        let read_share = |share: &[String]| share.iter().map(|name| self.read_entry(name, depth, true)).collect::<Result<Vec<_>>>();
         let shares = names.chunks(names.len().div_ceil(READERS_MAX).max(1));
 
         std::thread::scope(|scope| {
@@ -268,7 +266,7 @@ impl BackupSeries {
     }
 
     /// Reads the index before it lists the objects. In the other order, an upload that finishes meanwhile would seem to lack some.
-    fn read_entry(&self, name: &str, depth: ListingDepth) -> Result<SeriesEntry> {
+    fn read_entry(&self, name: &str, depth: ListingDepth, may_repeat: bool) -> Result<SeriesEntry> {
         let opened = match self.open(name) {
             Ok(backup) if depth == ListingDepth::Index => return Ok(SeriesEntry::Backup(backup.into())),
             Err(error) if !concerns_one_backup(&error) => return Err(error),
@@ -293,6 +291,11 @@ impl BackupSeries {
             Err(_) if etags.contains_key(MARK_NAME) => {
                 SeriesEntry::Unreadable(invalid(format!("the removal of {} is unfinished", self.location_of(name))))
             }
+            // The upload has finished meanwhile, or the storage has missed the read. Either way it is not abandoned.
+            Err(error) if error.kind() == ErrorKind::NotFound && etags.contains_key(INDEX_NAME) && may_repeat => {
+                return self.read_entry(name, depth, false);
+            }
+            Err(error) if etags.contains_key(INDEX_NAME) => SeriesEntry::Unreadable(error),
             Err(error) if error.kind() == ErrorKind::NotFound && etags.contains_key(MARKER_NAME) => SeriesEntry::Unfinished,
             Err(error) if error.kind() == ErrorKind::NotFound && self.storage.directory().is_some() => {
                 let (location, manifest) = (self.location_of(name), Manifest::FILE_NAME);
@@ -324,6 +327,13 @@ impl BackupSeries {
             missing_objects: Vec::new(),
         })
     }
+}
+
+/// The position of the good backup with the latest data, among backups in the order of their dates. Revisions are more reliable than clocks.
+fn find_newest_good(backups: &[StoredBackup]) -> Option<usize> {
+    let good = backups.iter().map(StoredBackup::summary).enumerate().filter(|(_, summary)| summary.is_good());
+    let newest = good.reduce(|earlier, later| if earlier.1.has_later_writes(later.1) { earlier } else { later });
+    newest.map(|(position, _)| position)
 }
 
 /// Whether an error says that one backup is missing, damaged, archived or another owner's, while the storage works.
@@ -360,6 +370,7 @@ impl Prunable for StoredBackup {
 
 #[cfg(test)]
 mod tests {
+    use super::super::retention::UNFINISHED_AGE_MAX;
     use super::super::storage::BackupStorage;
     use super::*;
     use crate::LocalStorage;
@@ -368,7 +379,9 @@ mod tests {
     use std::io::{Cursor, Read};
     use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
     use std::sync::{Arc, Mutex};
+    use std::time::Duration;
 
+    const DAY_MS: u64 = 24 * 3600 * 1000;
     const SNAPSHOT: &str = "default.snapshot.gz";
 
     /// A bucket in memory that counts its requests.
@@ -377,7 +390,11 @@ mod tests {
         objects: Mutex<BTreeMap<String, Vec<u8>>>,
         /// The error of each backup that cannot be read.
         read_faults: Mutex<BTreeMap<String, ErrorKind>>,
+        /// The number of reads of the first day's index that still fail as if it were missing.
+        index_miss_count: AtomicUsize,
         locked_backup: Option<String>,
+        /// The error of deleting it, if that is not a denial.
+        lock_fault: Option<ErrorKind>,
         has_versioning: bool,
         request_count: AtomicUsize,
     }
@@ -397,6 +414,10 @@ mod tests {
             if let Some(kind) = self.read_faults.lock().unwrap().get(key.split('/').next().unwrap()) {
                 return Err((*kind).into());
             }
+            let is_first_index = key == format!("{}/{INDEX_NAME}", name(1));
+            if is_first_index && self.index_miss_count.try_update(SeqCst, SeqCst, |count| count.checked_sub(1)).is_ok() {
+                return Err(ErrorKind::NotFound.into());
+            }
             Ok(Box::new(Cursor::new(self.objects.lock().unwrap().get(key).ok_or(ErrorKind::NotFound)?.clone())))
         }
 
@@ -409,7 +430,7 @@ mod tests {
 
         fn delete(&self, key: &str) -> Result<()> {
             if self.locked_backup.as_ref().is_some_and(|name| key.starts_with(name)) {
-                return Err(ErrorKind::PermissionDenied.into());
+                return Err(self.lock_fault.unwrap_or(ErrorKind::PermissionDenied).into());
             }
             self.objects.lock().unwrap().remove(key);
             Ok(())
@@ -689,12 +710,113 @@ mod tests {
     }
 
     #[test]
+    fn only_an_outage_ends_the_pruning() {
+        for (fault, removed) in [(ErrorKind::Other, paths(&[1])), (ErrorKind::TimedOut, paths(&[]))] {
+            let storage = MemoryStorage { locked_backup: Some(name(2)), lock_fault: Some(fault), ..MemoryStorage::default() };
+            let (series, _) = series_until(3, storage);
+
+            let mut pruned = PrunedBackups::default();
+            let error = series.prune_into(&name(3), NonZeroUsize::MIN, &BTreeSet::new(), &mut pruned).unwrap_err();
+            assert_eq!(error.kind(), fault);
+            assert_eq!(pruned.removed, removed);
+        }
+    }
+
+    #[test]
+    fn backup_whose_listed_index_is_not_found_is_no_abandoned_upload() {
+        for miss_count in [1, usize::MAX] {
+            let (series, storage) = series_until(1, MemoryStorage { index_miss_count: miss_count.into(), ..MemoryStorage::default() });
+            let identity = json!({ "link_cluster_id": 1, "founders": { "1": { "incarnation": 1, "nonce": 1 } } });
+            let marker = json!({ "time_ms": 1, "identity": identity });
+            storage.create(&format!("{}/{MARKER_NAME}", name(1)), marker.to_string().as_bytes()).unwrap();
+            storage.add(2, json!({ "time_ms": 7 * DAY_MS }));
+            storage.add(3, json!({ "time_ms": 10 * DAY_MS, "identity": identity }));
+
+            let pruned = series.prune(&name(3), NonZeroUsize::new(7).unwrap(), &BTreeSet::new()).unwrap();
+            assert_eq!(pruned.removed, paths(&[]));
+            assert_eq!(pruned.spared.len(), usize::from(miss_count > 1));
+        }
+    }
+
+    #[test]
+    fn backup_that_cannot_be_checked_is_not_displaced_by_failed_runs() {
+        let (series, storage) = series_until(2, MemoryStorage::default());
+        storage.delete(&format!("{}/{SNAPSHOT}", name(2))).unwrap();
+        storage.add(3, json!({ "failed": { "orders": "" } }));
+
+        let pruned = series.prune(&name(3), NonZeroUsize::MIN, &BTreeSet::new()).unwrap();
+        assert_eq!(pruned.removed, paths(&[]));
+        assert_eq!(Vec::from_iter(pruned.damaged.into_keys()), paths(&[2]));
+    }
+
+    /// Adds a backup with this number and date, and prunes with a limit of 30 days.
+    fn run_job(series: &BackupSeries, storage: &MemoryStorage, number: u64, time_ms: u64) -> PrunedBackups {
+        storage.add(number, json!({ "time_ms": time_ms }));
+        let retention = Retention { age_max: Some(Duration::from_millis(30 * DAY_MS)), ..Retention::default() };
+        let mut result = PrunedBackups::default();
+        series.prune_by(&retention, &name(number), &mut result, &mut Vec::new()).unwrap();
+        result
+    }
+
+    #[test]
+    fn date_that_jumps_ahead_expires_nothing_until_a_later_run_confirms_it() {
+        let (series, storage) = series_until(0, MemoryStorage::default());
+        for day in 1..=2 {
+            run_job(&series, &storage, day, day * DAY_MS);
+        }
+
+        // The second run is a scheduler's retry.
+        for (number, time_ms) in [(3, 42 * DAY_MS), (4, 42 * DAY_MS + 10_000)] {
+            let result = run_job(&series, &storage, number, time_ms);
+            assert_eq!(result.removed, paths(&[]));
+            assert_eq!(Vec::from_iter(result.overdue), paths(&[1, 2]));
+        }
+        assert_eq!(run_job(&series, &storage, 5, 43 * DAY_MS).removed, paths(&[2, 1]));
+    }
+
+    #[test]
+    fn long_pause_is_no_jump_if_it_is_the_usual_one() {
+        let (series, storage) = series_until(0, MemoryStorage::default());
+        for number in 1..=6 {
+            let result = run_job(&series, &storage, number, number * 20 * DAY_MS);
+            assert!(result.overdue.is_empty(), "{result:?}");
+        }
+        assert_eq!(series.list().unwrap().backups.len(), 2);
+    }
+
+    #[test]
+    fn backup_from_the_future_is_reported_and_is_not_the_latest() {
+        let (series, storage) = series_until(1, MemoryStorage::default());
+        storage.add(9, json!({ "time_ms": u64::MAX }));
+
+        let result = run_job(&series, &storage, 2, 2);
+        assert_eq!(Vec::from_iter(result.from_future), paths(&[9]));
+        let error = series.find("latest").unwrap_err().to_string();
+        assert!(error.contains(&name(9)) && error.contains("in the future"), "{error}");
+    }
+
+    #[test]
+    fn latest_has_the_latest_writes_whatever_the_dates_are() {
+        let (series, storage) = series_until(0, MemoryStorage::default());
+        // The clock was behind for the run of revision 30, and ahead for that of revision 10.
+        for (day, revision) in [(1, 30), (2, 20), (3, 10)] {
+            let mut entries = namespaces(&[("default", "1")]);
+            entries[0]["revision"] = json!(revision);
+            storage.add(day, json!({ "namespaces": entries }));
+        }
+
+        let latest = series.find("latest").unwrap();
+        assert_eq!(latest.name, name(1));
+        assert_eq!(Vec::from_iter(latest.passed_over.into_keys()), [2, 3].map(name));
+    }
+
+    #[test]
     fn locked_backup_does_not_keep_an_abandoned_upload() {
         let (series, storage) = series_until(0, MemoryStorage { locked_backup: Some(name(2)), ..MemoryStorage::default() });
         let identity = json!({ "link_cluster_id": 1, "founders": { "1": { "incarnation": 1, "nonce": 1 } } });
         let marker = json!({ "time_ms": 1, "identity": identity });
         storage.create(&format!("{}/{MARKER_NAME}", name(1)), marker.to_string().as_bytes()).unwrap();
-        storage.add(2, json!({}));
+        storage.add(2, json!({ "time_ms": UNFINISHED_AGE_MAX.as_secs() * 1000 }));
         storage.add(3, json!({ "time_ms": 2 * UNFINISHED_AGE_MAX.as_secs() * 1000, "identity": identity }));
 
         let error = series.prune(&name(3), NonZeroUsize::MIN, &BTreeSet::new()).unwrap_err();

@@ -13,6 +13,7 @@ use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Error, ErrorKind, Read};
 use std::path::Path;
+use std::time::{Duration, UNIX_EPOCH};
 
 const VERSION: u64 = 1;
 const FILE_BYTES_MAX: u64 = 16 << 20;
@@ -24,7 +25,8 @@ pub struct Manifest {
     /// The id under which the audit log lists it, in 16 hexadecimal digits; `None` if an earlier release saved it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
-    /// When the backup began, in milliseconds since 1970 by the client's clock; 0 if an earlier release saved it.
+    /// When the backup began, in milliseconds since 1970 by the client's clock unless the nodes' clocks contradicted that; 0 if
+    /// an earlier release saved it.
     #[serde(default)]
     pub time_ms: u64,
     /// The region in which the backup is stored, if it was declared.
@@ -147,6 +149,9 @@ impl Manifest {
     /// The audit log's file, if the cluster has a directory.
     pub const AUDIT_FILE_NAME: &str = "audit.jsonl";
 
+    /// The difference up to which two clocks agree. S3 accepts the same.
+    pub const CLOCK_SKEW_MAX: Duration = Duration::from_mins(15);
+
     /// A random [id](Self::id) for a new backup.
     #[doc(hidden)]
     pub fn random_id() -> u64 {
@@ -156,7 +161,7 @@ impl Manifest {
     /// A manifest of a cluster, without namespaces.
     pub fn new(cluster: &ClusterView, region: Option<String>) -> Self {
         let regions = Some(cluster.regions.iter().map(|region| (region.name.clone(), region.jurisdictions.clone())).collect_map());
-        let time_ms = std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
+        let time_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
         let (stale_listing, (namespaces, skipped, failed, operators, audit_entries)) = (cluster.is_stale, Default::default());
         Self {
             version: VERSION,
@@ -189,6 +194,24 @@ impl Manifest {
     /// Whether it has every namespace that may be in its region.
     pub fn is_complete(&self) -> bool {
         self.unsaved().next().is_none()
+    }
+
+    /// Whether its date is still to come by this machine's clock. One of the two clocks is then wrong.
+    pub fn is_from_future(&self) -> bool {
+        Duration::from_millis(self.time_ms) > UNIX_EPOCH.elapsed().unwrap_or_default() + Self::CLOCK_SKEW_MAX
+    }
+
+    /// Whether its revisions show that it is later than another backup, whatever their dates are: it has writes that the other lacks, and
+    /// lacks none of the other's.
+    pub(super) fn has_later_writes(&self, other: &Self) -> bool {
+        let mut has_more = false;
+        for theirs in &other.namespaces {
+            match self.namespaces.iter().find(|own| own.is_same_namespace(theirs)) {
+                Some(own) if own.revision >= theirs.revision => has_more |= own.revision > theirs.revision,
+                _ => return false,
+            }
+        }
+        has_more
     }
 
     /// Whether it does not list a namespace, although it would if that existed.

@@ -7,13 +7,24 @@ use super::with_context;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
 use std::fs;
-use std::io::{Error, ErrorKind, Result};
+use std::io::{ErrorKind, Result};
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// An operator keeps a backup by renaming it.
 pub(super) const RENAMED_REASON: &str = "its name is not of this series";
+
+/// The age at which an unfinished backup is taken to have no writer, and the lowest to which an age limit reduces that.
+pub(super) const UNFINISHED_AGE_MAX: Duration = Duration::from_hours(7 * 24);
+const UNFINISHED_AGE_MIN: Duration = Duration::from_hours(24);
+/// By how much the pause before the newest backup may exceed the earlier pauses of its series, before its date needs confirmation.
+const EXTRA_PAUSE_MAX: Duration = Duration::from_hours(8 * 24);
+/// How much later a run must be to confirm another's date. A scheduler's immediate retry reads the same wrong clock.
+const CONFIRMATION_DELAY: Duration = Duration::from_hours(1);
+const DATE_JUMP_REASON: &str =
+    "the series has paused for unusually long, or a clock is ahead. If the clocks are right, a run that is an hour later removes it";
+pub(super) const FUTURE_REASON: &str = "it is dated in the future, so a clock is or was wrong";
 
 /// The result of [`prune_backups`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -25,6 +36,8 @@ pub struct PrunedBackups {
     pub spared: BTreeMap<PathBuf, String>,
     /// Those of them that exceed the age limit, or whose age is unknown.
     pub overdue: BTreeSet<PathBuf>,
+    /// Those of them that are [dated in the future](Manifest::is_from_future).
+    pub from_future: BTreeSet<PathBuf>,
     /// The directories that do not count towards the limit, each with its damage.
     pub damaged: BTreeMap<PathBuf, String>,
     /// Whether the bucket has only hidden the removed backups. It keeps their data until its own rules expire those versions.
@@ -67,7 +80,7 @@ pub struct Retention {
     /// The number of good backups to keep; `None` for all.
     pub keep: Option<NonZeroUsize>,
     /// The age, at the time of the newest backup, from which a backup is removed although `keep` or the last copy of a removed or
-    /// replaced namespace would protect it.
+    /// replaced namespace would protect it. After an unusually long pause in the series, that time counts only once a later run confirms it.
     pub age_max: Option<Duration>,
     /// The cuts whose backups stay.
     pub spared_cuts: BTreeSet<String>,
@@ -100,16 +113,14 @@ impl Retention {
     ) -> Result<()> {
         let newest = SavedBackup::open(newest)?;
         let mut others = Vec::new();
+        let mut interrupted = Vec::new();
         for path in list_directories(&newest.directory, prefix)? {
             let has_original_name = path.file_name().map(OsStr::len) == newest.directory.file_name().map(OsStr::len);
             match SavedBackup::open(&path) {
                 Ok(backup) if has_original_name => others.push(backup),
                 Ok(backup) => self.pass_over(&backup, &newest.manifest, RENAMED_REASON, result),
                 Err(_) => match find_interrupted_removal(&path, &newest.manifest) {
-                    Some(backup) => {
-                        backup.delete_data()?;
-                        emptied.push(backup);
-                    }
+                    Some(backup) => interrupted.push(backup),
                     None if has_original_name || self.age_max.is_some() => {
                         self.spare_unreadable(path, "it has no readable manifest", result)
                     }
@@ -117,7 +128,8 @@ impl Retention {
                 },
             }
         }
-        self.apply(&newest, others, result, emptied)?.map_or(Ok(()), Err)
+        let resumed = delete_all(interrupted, &mut PrunedBackups::default(), emptied);
+        self.apply(&newest, others, Vec::new(), result, emptied).and(resumed)
     }
 
     pub(super) fn keeping(keep: NonZeroUsize, spared_cuts: &BTreeSet<String>) -> Self {
@@ -131,24 +143,29 @@ impl Retention {
         outcome.and(emptied.iter().try_for_each(RemovableBackup::delete_mark))
     }
 
-    /// A removal that is denied does not stop the others, and the first such error is returned at the end.
+    /// Removes the backups that exceed the limits, and the abandoned ones among the `uploads`, each of which comes with its date.
     pub(super) fn apply<B: Prunable>(
         &self,
         newest: &B,
         others: Vec<B>,
+        uploads: Vec<(u64, RemovableBackup)>,
         result: &mut PrunedBackups,
         emptied: &mut Vec<RemovableBackup>,
-    ) -> Result<Option<Error>> {
+    ) -> Result<()> {
         let manifest = newest.manifest();
         let older = self.select_older(manifest, others, result);
+        let now_ms = confirmed_time_ms(manifest.time_ms, &Vec::from_iter(older.iter().map(|backup| backup.manifest().time_ms)));
 
         let (mut retained, mut good_copies) = (vec![newest], Vec::<&ManifestEntry>::new());
         let mut quota = Quota::new(self.keep);
         quota.admit(newest, result);
-        let mut first_denial = None;
+        let mut removals = Vec::new();
         for backup in &older {
-            let is_expired = self.is_expired(backup.manifest(), manifest);
+            let is_expired = self.is_expired(backup.manifest(), now_ms);
             if !is_expired && quota.admit(backup, result) {
+                if self.is_expired(backup.manifest(), manifest.time_ms) {
+                    result.spare(backup.path(), DATE_JUMP_REASON.into(), true);
+                }
                 retained.push(backup);
                 continue;
             }
@@ -159,35 +176,29 @@ impl Retention {
                     && find_good_copy(&retained, entry).inspect(|copy| good_copies.push(copy)).is_none()
             });
             if let Some(reason) = self.reason_to_spare(backup, last_copy, manifest) {
-                result.spare(backup.path(), reason, is_expired);
+                self.spare(backup, manifest, &reason, result);
                 retained.push(backup);
                 continue;
             }
-
-            let Some(removable) = backup.to_removable() else { continue };
-            match removable.delete_data() {
-                Ok(()) => {
-                    result.removed.push(backup.path());
-                    emptied.push(removable);
-                }
-                // A retention policy locks the recent backups, which must not keep the older ones.
-                Err(error) if error.kind() == ErrorKind::PermissionDenied => first_denial = first_denial.or(Some(error)),
-                Err(error) => return Err(error),
-            }
+            removals.extend(backup.to_removable());
         }
-        Ok(first_denial)
+
+        let abandoned_age = self.age_max.unwrap_or(UNFINISHED_AGE_MAX).clamp(UNFINISHED_AGE_MIN, UNFINISHED_AGE_MAX);
+        let abandoned = uploads.into_iter().filter(|(time_ms, _)| Duration::from_millis(now_ms.saturating_sub(*time_ms)) > abandoned_age);
+        removals.extend(abandoned.map(|(_, upload)| upload));
+        delete_all(removals, result, emptied)
     }
 
     /// Leaves a backup alone that is not of this series, and names it only if it is too old.
     pub(super) fn pass_over(&self, backup: &impl Prunable, newest: &Manifest, reason: &str, result: &mut PrunedBackups) {
-        if self.is_expired(backup.manifest(), newest) {
+        if self.is_expired(backup.manifest(), newest.time_ms) {
             result.spare(backup.path(), reason.into(), true);
         }
     }
 
     /// Leaves a backup alone, and names it at any age.
     pub(super) fn spare(&self, backup: &impl Prunable, newest: &Manifest, reason: &str, result: &mut PrunedBackups) {
-        result.spare(backup.path(), reason.into(), self.is_expired(backup.manifest(), newest));
+        result.spare(backup.path(), reason.into(), self.is_expired(backup.manifest(), newest.time_ms));
     }
 
     /// The age of such a backup is unknown, so it counts as too old.
@@ -197,7 +208,11 @@ impl Retention {
 
     /// The earlier backups of the same cluster, region and keyspace, newest first.
     fn select_older<B: Prunable>(&self, newest: &Manifest, mut others: Vec<B>, result: &mut PrunedBackups) -> Vec<B> {
-        others.retain(|other| other.manifest().time_ms < newest.time_ms);
+        for other in others.iter().filter(|other| other.manifest().is_from_future()) {
+            result.spare(other.path(), FUTURE_REASON.into(), false);
+            result.from_future.insert(other.path());
+        }
+        others.retain(|other| other.manifest().time_ms < newest.time_ms && !other.manifest().is_from_future());
         others.sort_by_key(|other| std::cmp::Reverse(other.manifest().time_ms));
 
         let mut older = Vec::new();
@@ -228,8 +243,8 @@ impl Retention {
         })
     }
 
-    fn is_expired(&self, backup: &Manifest, newest: &Manifest) -> bool {
-        self.age_max.is_some_and(|age_max| Duration::from_millis(newest.time_ms.saturating_sub(backup.time_ms)) > age_max)
+    fn is_expired(&self, backup: &Manifest, now_ms: u64) -> bool {
+        self.age_max.is_some_and(|age_max| Duration::from_millis(now_ms.saturating_sub(backup.time_ms)) > age_max)
     }
 }
 
@@ -260,8 +275,12 @@ impl Quota {
             return false;
         }
 
-        let checked = backup.check_files().map_err(|error| result.damaged.insert(backup.path(), error.to_string()));
-        let count = if checked.is_ok() && backup.manifest().is_good() { &mut self.good_count } else { &mut self.flawed_count };
+        // A failed read looks like damage, so such a backup stays until enough later ones are good.
+        if let Err(error) = backup.check_files() {
+            result.damaged.insert(backup.path(), error.to_string());
+            return true;
+        }
+        let count = if backup.manifest().is_good() { &mut self.good_count } else { &mut self.flawed_count };
         *count += 1;
         *count <= keep.get()
     }
@@ -293,6 +312,39 @@ impl Prunable for SavedBackup {
     fn to_removable(&self) -> Option<RemovableBackup> {
         self.directory.exists().then(|| RemovableBackup::in_directory(&self.directory, self.manifest.clone()))
     }
+}
+
+/// The time at which ages are measured. `earlier_ms` has the dates of the series before `newest_ms`, newest first.
+///
+/// The job and the nodes may share one wrong clock, and then only the series shows it. A daily job whose newest backup is 40 days after the
+/// one before measures at the time of that earlier one. Its next run follows the usual pause, and measures at its own time.
+fn confirmed_time_ms(newest_ms: u64, earlier_ms: &[u64]) -> u64 {
+    let pause = |later_ms: u64, earlier_ms: u64| Duration::from_millis(later_ms.saturating_sub(earlier_ms));
+    let recent_count = earlier_ms.partition_point(|time_ms| pause(newest_ms, *time_ms) < CONFIRMATION_DELAY);
+    let earlier_ms = &earlier_ms[recent_count..];
+
+    let usual_pause = earlier_ms.array_windows().map(|[later, earlier]| pause(*later, *earlier)).max().unwrap_or_default();
+    match earlier_ms.first() {
+        Some(&previous_ms) if pause(newest_ms, previous_ms) > usual_pause + EXTRA_PAUSE_MAX => previous_ms,
+        _ => newest_ms,
+    }
+}
+
+/// A retention policy locks the recent backups, which must not keep the older ones. Each provider has its own errors for that, so only an
+/// outage ends the work. The first error is returned.
+fn delete_all(backups: Vec<RemovableBackup>, result: &mut PrunedBackups, emptied: &mut Vec<RemovableBackup>) -> Result<()> {
+    let mut outcome = Ok(());
+    for backup in backups {
+        match backup.delete_data() {
+            Ok(()) => {
+                result.removed.push(backup.location().into());
+                emptied.push(backup);
+            }
+            Err(error) if error.kind() == ErrorKind::TimedOut => return outcome.and(Err(error)),
+            Err(error) => outcome = outcome.and(Err(error)),
+        }
+    }
+    outcome
 }
 
 /// The directories beside `newest` whose names begin with `prefix`.

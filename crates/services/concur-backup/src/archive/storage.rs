@@ -7,7 +7,8 @@ use std::io::{self, ErrorKind, Read, Result};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-/// Objects with keys of the form `BACKUP/FILE`. Every call blocks, and one that fails may still have taken effect.
+/// Objects with keys of the form `BACKUP/FILE`. Every call blocks, and one that fails may still have taken effect. An outage of
+/// the whole storage is [`ErrorKind::TimedOut`].
 pub trait BackupStorage: Send + Sync {
     /// Stores an object atomically and durably, and returns its ETag, if the storage has them.
     fn put(&self, key: &str, contents: &mut dyn Read) -> Result<Option<String>>;
@@ -78,8 +79,11 @@ impl BackupStorage for LocalStorage {
 
     fn list(&self, prefix: &str) -> Result<BTreeMap<String, Option<String>>> {
         let directory = self.0.join(prefix);
-        if !prefix.is_empty() && !directory.symlink_metadata().is_ok_and(|metadata| metadata.is_dir()) {
-            return Ok(BTreeMap::new());
+        match directory.symlink_metadata() {
+            _ if prefix.is_empty() => {}
+            Ok(metadata) if metadata.is_dir() => {}
+            Err(error) if !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => return Err(error),
+            _ => return Ok(BTreeMap::new()),
         }
 
         let mut names = BTreeMap::new();
