@@ -145,6 +145,8 @@ def test_destinations_override_the_common_settings():
     eu, us = backup_pods(render(settings))
     assert [eu["nodeSelector"], us["nodeSelector"]] == [{"area": "eu"}, {"area": "us"}]
     assert set(eu["containers"][0]["args"]) - set(us["containers"][0]["args"]) == {"s3://eu", "--region=a", "--keep=7", "--instance-credentials"}
+    assert {"name": "CONCUR_BACKUP_OTHER_REGIONS", "value": "b"} in eu["containers"][0]["env"]
+    assert {"name": "CONCUR_BACKUP_OTHER_REGIONS", "value": "a"} in us["containers"][0]["env"]
 
     assert "unique name" in helm("template db", [*settings, "backup.destinations[1].name=eu"]).stderr
     assert "need backup.cutsUrl" in helm("template db", [*settings, "backup.cutsUrl="]).stderr

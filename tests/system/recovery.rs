@@ -110,8 +110,8 @@ async fn stale_state_is_saved_only_if_no_member_has_a_quorum() {
     }
     [1, 2].into_iter().for_each(|i| cluster.kill(i));
     cluster.cli_at(&[0]).command("backup save backup").assert_fails_with(4, &["no backup was made", "--allow-stale"]);
-    for arguments in snapshot_commands.into_iter().chain(["backup save backup --allow-stale"]) {
-        let output = cluster.cli_at(&[0]).command(arguments).output().unwrap();
+    for arguments in snapshot_commands.into_iter().chain(["backup save backup"]) {
+        let output = cluster.cli_at(&[0]).command(&format!("{arguments} --allow-stale")).output().unwrap();
         assert!(output.status.success() && text(&output.stderr).contains("could not reach a quorum"), "{arguments}: {output:?}");
     }
     let report = concur().args(["backup", "verify", &cluster.dir().file("backup")]).json_output();

@@ -1,4 +1,5 @@
 //! A member's wall clock jumps forward and back while it runs. No lease may expire early or late. Nor may a crash lose a renewal.
+//! A backup job's wrong clock removes no backup.
 //!
 //! An `LD_PRELOAD` library shifts the clock of that process alone, by an offset that it reads from a file.
 
@@ -89,6 +90,29 @@ async fn lease_expiry_is_unaffected_by_wall_clock_jumps() {
             );
         }
     }
+}
+
+#[test]
+fn backup_job_with_a_wrong_clock_removes_nothing_and_takes_the_nodes_date() {
+    let cluster = cluster("backup-clock", 1).start_all();
+    let (library, offset_file) = (build_clock_shim(cluster.dir()), cluster.dir().join("by"));
+    let save = "backup save series --keep 1 --max-age 30d";
+    cluster.cli().retry("put key value");
+    cluster.cli().retry(save);
+
+    for (offset_s, direction) in [(40 * 24 * HOUR_S, "ahead of"), (-40 * 24 * HOUR_S, "behind")] {
+        std::fs::write(&offset_file, offset_s.to_string()).unwrap();
+        let mut job = cluster.cli().command(save);
+        job.env("LD_PRELOAD", &library).env("WALL_CLOCK_OFF_BY", &offset_file);
+        job.assert_fails_with(1, &["older ones remain", direction]);
+    }
+
+    // The order of the dates, in which they are listed, is that of the runs, and so is the order of the names.
+    let backups = cluster.cli().json("backup list series");
+    let backups = backups.as_array().unwrap();
+    assert_eq!(Vec::from_iter(backups.iter().map(|backup| &backup["state"])), ["complete"; 3]);
+    assert!(backups.is_sorted_by_key(|backup| backup["name"].as_str()), "{backups:?}");
+    assert_eq!(cluster.cli().json(save)["removed"].as_array().unwrap().len(), 3);
 }
 
 /// The engine stores ticks and renewals late, so a restart must find them in the log.

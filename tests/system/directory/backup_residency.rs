@@ -1,9 +1,11 @@
 //! Backups, restores and recovery obey a namespace's residency rule.
 
 use super::{Fleet, names};
+use concur_client::Options;
+use concur_client::admin::{Admin, BackupOptions, BackupProblem};
 use concur_proto::etcdserverpb::SnapshotRequest;
 use concur_proto::etcdserverpb::maintenance_client::MaintenanceClient;
-use concur_testkit::{CommandExt, grpc, text};
+use concur_testkit::{CommandExt, TIMEOUT, grpc, text};
 use serde_json::{Value, json};
 use std::path::Path;
 
@@ -36,29 +38,44 @@ async fn backup_and_restore_keep_a_namespace_in_its_regions() {
 
     old.command(&format!("backup save {undeclared}")).assert_fails_with(1, &["(orders)", "--region", "with a new directory"]);
     old.command(&format!("backup save {outside} --region nowhere")).assert_fails_with(3, &["there is no region"]);
-    assert_eq!(old.json(&format!("backup save {outside} --region virginia"))["skipped"].as_object().unwrap().len(), 1);
-    old.command(&format!("backup save {outside}.strict --region virginia --fail-on-skip")).assert_fails_with(1, &["(orders)"]);
+    let save_series = format!("backup save {outside} --region virginia --keep 1");
+    let backup_count = || std::fs::read_dir(&outside).unwrap().count();
+    old.command(&save_series).assert_fails_with(1, &["(orders)", "--other-regions"]);
+    old.command(&format!("{save_series} --other-regions basement")).assert_fails_with(1, &["(orders)"]);
+    assert_eq!(backup_count(), 2);
+    old.command(&format!("{save_series} --max-age 1ms")).assert_fails_with(1, &["(orders)"]);
+    assert_eq!(backup_count(), 1);
+    assert_eq!(old.json(&format!("{save_series} --other-regions basement,paris"))["removed"].as_array().unwrap().len(), 1);
+
+    let admin = Admin::open(Options { timeout: TIMEOUT, ..Options::new(old.endpoints()) }).unwrap();
+    let options = BackupOptions { region: Some("virginia".into()), ..BackupOptions::default() };
+    let error = admin.save_backup(format!("{outside}.rust"), &options).await.unwrap_err();
+    assert!(matches!(error.downcast_ref(), Some(BackupProblem::SkippedNamespaces(_))), "{error}");
+    assert!(Path::new(&format!("{outside}.rust/manifest.json")).exists());
+
     for format in ["concur", "etcd"] {
         old.command(&format!("snapshot save {snapshot} --namespace orders --format {format} --region basement"))
             .assert_fails_with(1, &["basement may not hold"]);
+        old.command(&format!("snapshot save {snapshot} --namespace orders --format {format}")).assert_fails_with(1, &["pass --region"]);
     }
     assert!(!has_mark(&undeclared) && !has_mark(&outside) && !Path::new(&snapshot).exists());
     assert!(Path::new(&undeclared).join("manifest.json").exists());
 
-    let output = old.assert_success(&mut old.command(&format!("snapshot save {snapshot} --namespace orders")));
-    assert!(has_mark(&snapshot) && text(&output.stderr).contains("undeclared region"), "{output:?}");
+    old.run(&format!("snapshot save {snapshot} --namespace orders --region frankfurt"));
+    assert!(has_mark(&snapshot));
     old.command(&format!("restore orders --from {snapshot}")).assert_fails_with(3, &["is a snapshot file", "concur snapshot restore"]);
     let mut request = tonic::Request::new(SnapshotRequest {});
     request.metadata_mut().insert("concur-namespace", "orders".parse().unwrap());
     MaintenanceClient::new(grpc::channel(old.cluster.client_address(0))).snapshot(request).await.unwrap();
     old.run(&format!("backup save {inside} --region paris"));
-    assert_eq!(recorded_regions(&std::fs::read_to_string(Path::new(&inside).join("audit.jsonl")).unwrap()), ["", "", "paris"]);
+    assert_eq!(recorded_regions(&std::fs::read_to_string(Path::new(&inside).join("audit.jsonl")).unwrap()), ["frankfurt", "", "paris"]);
 
     // Without the directory's quorum, only an unrestricted namespace is served.
     (1..3).for_each(|i| old.cluster.kill(i));
     let output = old.command(&format!("snapshot save {snapshot}.late --namespace orders --region paris")).output().unwrap();
     assert!(!output.status.success() && text(&output.stderr).contains("the audit log must record"), "{output:?}");
-    old.run(&format!("snapshot save {snapshot}.late"));
+    old.command(&format!("snapshot save {snapshot}.late")).assert_fails_with(4, &["--allow-stale"]);
+    old.run(&format!("snapshot save {snapshot}.late --allow-stale"));
     old.cluster.wait_for("the log line", || old.cluster.log(0).contains("the audit log may lack").then_some(()));
     old.cluster.kill(0);
 

@@ -144,8 +144,12 @@ fn matrix_keyspace_keeps_its_routes_in_every_restore() {
     let put_all = |value: &str| keys.iter().for_each(|key| drop(old.run(&format!("put {key} {value}"))));
     let [series, eu, us] = ["series", "eu", "us"].map(|name| old.cluster.dir().file(name));
     old.run("put other kept");
-    let whole = old.json(&format!("backup save {series} --keep 1 --region ireland"))["directory"].as_str().unwrap().to_owned();
-    assert_eq!(old.json(&format!("backup save {series} --keep 1 --region ireland --keyspace k"))["removed"], json!([]));
+    let whole =
+        old.json(&format!("backup save {series} --keep 1 --region ireland --other-regions ohio"))["directory"].as_str().unwrap().to_owned();
+    assert_eq!(
+        old.json(&format!("backup save {series} --keep 1 --region ireland --other-regions ohio --keyspace k"))["removed"],
+        json!([])
+    );
     put_all("saved");
     let cut = old.run("backup cut --keyspace k");
     put_all("later");

@@ -39,7 +39,7 @@ fn matrix_restore_at_start_raises_revisions_refuses_mixed_cuts_and_reports_its_g
     old.cli().run("namespace create a --replicas 1 --regions paris --txn-scope bank");
     old.cli().run("namespace create b --replicas 1 --regions ohio --txn-scope bank");
     let backups = ["paris", "ohio"].map(|region| {
-        old.cli().run(&format!("backup save {region} --region {region}"));
+        old.cli().run(&format!("backup save {region} --region {region} --other-regions paris,ohio"));
         old.dir().file(region)
     });
     let put = |cluster: &Cluster| cluster.cli().json("put key value")["revision"].as_i64().unwrap();

@@ -54,7 +54,9 @@ fn restricted_namespace_of_an_open_cluster_is_saved_only_into_its_regions() {
     fs::rename(cluster.data_dir(0), cluster.dir().join("moved")).unwrap();
     await_refusal(&cluster, 0);
 
-    let save = |region: &str| cluster.cli().command(&format!("snapshot save {region} -n orders --region {region}")).output().unwrap();
+    let save = |region: &str| {
+        cluster.cli().command(&format!("snapshot save {region} -n orders --region {region} --allow-stale")).output().unwrap()
+    };
     let (inside, outside) = (save("paris"), save("ohio"));
     assert!(inside.status.success(), "{inside:?}");
     assert!(!outside.status.success(), "{outside:?}");

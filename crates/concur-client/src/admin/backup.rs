@@ -2,6 +2,7 @@
 //!
 //! `concur-backup` has the formats and the storage.
 
+mod clock;
 pub(super) mod coverage;
 pub(super) mod cut;
 pub(super) mod job;
@@ -13,8 +14,10 @@ use super::connection::directory_session::DirectorySession;
 use super::error::{Error, ErrorKind, Result};
 use super::handle::Admin;
 use super::keyspace::shard_messages::{fold_shard_messages, join_namespaces, unknown_keyspace};
+use crate::admin::backup::clock::{ClockSkew, local_time_ms};
 use crate::admin::backup::coverage::{directory_position, restarting_namespaces, unlisted_namespaces};
 use crate::admin::backup::cut::{CutId, PinnedCut};
+use crate::admin::backup::job::{BackupDestination, BackupProblem, BackupVerdict, find_snapshot_problems};
 use crate::admin::backup::snapshot::confirmation::Confirmation;
 use crate::admin::backup::snapshot::destination::{Destination, SaveError};
 use crate::admin::backup::snapshot::files::{io_failure, write_durably};
@@ -23,15 +26,16 @@ use crate::admin::backup::snapshot::transfer::{SnapshotFormat, Transfer};
 use crate::directory::{AuditChain, ClusterView, NamespaceView, NodeView, RegionRule};
 use concur::offline::{BackupSeries, BackupUpload, SharedCuts};
 use concur_backup::files::{Access, PendingDirectory, StagingArea};
-use concur_backup::{Manifest, ManifestEntry, SavedBackup, SnapshotInfo};
+use concur_backup::{Manifest, ManifestEntry, PrunedBackups, SavedBackup, SnapshotInfo};
 use concur_core::internal::CollectMap;
 use concur_directory::{ClusterIdentity, RECEIPT_LEVEL, format_backup_id, keyspace_of_shard};
-use concur_proto::concur::admin::v1::ListOperatorsRequest;
+use concur_proto::concur::admin::v1::{ListOperatorsRequest, StatusResponse};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
 use std::ops::ControlFlow;
 use std::path::Path;
-use std::time::{Duration, Instant, UNIX_EPOCH};
+use std::time::{Duration, Instant};
+use tonic::metadata::MetadataMap;
 
 /// How long the members keep a backup's own cut after its last renewal.
 const OWN_CUT_TTL: Duration = Duration::from_secs(120);
@@ -45,12 +49,16 @@ const LISTING_INTERVAL: Duration = Duration::from_millis(100);
 pub struct BackupOptions {
     /// The region in which the backup is stored. Namespaces that may not be there are skipped; if it is `None`, all that have a rule.
     pub region: Option<String>,
-    /// Whether to also save namespaces without a quorum, which may lack acknowledged writes.
+    /// The regions in which other jobs store their backups. A skipped namespace is a [problem](BackupProblem::SkippedNamespaces) unless
+    /// one of them may hold it. If there are none, it is a problem unless the backup shares [`cuts`](Self::cuts) with such jobs.
+    pub other_regions: Vec<String>,
+    /// Whether to also save namespaces without a quorum, which may lack acknowledged writes. It also accepts a missing cut, a disputed
+    /// state and an overlapping copy.
     pub allow_stale: bool,
     /// The limit on the temporary files of a stream; by default, half of the free space.
     pub spool_bytes_max: Option<u64>,
-    /// The [cuts](Admin::cut_backup) to save. The backup makes its own for any other transaction scope. If that fails, it warns, and those
-    /// entries have no [`cut`](ManifestEntry::cut).
+    /// The [cuts](Admin::cut_backup) to save. The backup makes its own for any other transaction scope. If that fails, those entries
+    /// have no [`cut`](ManifestEntry::cut), which is a [problem](BackupProblem::MissingCut).
     pub cuts: Vec<CutId>,
     /// Whether to start again with its own cuts if a namespace of [`cuts`](Self::cuts) fails, as it does once its cut has ended.
     pub replace_lost_cuts: bool,
@@ -70,25 +78,16 @@ pub struct IncompleteBackup {
 concur_core::debug_as_display!(IncompleteBackup);
 
 impl Admin {
-    /// Saves every namespace into an empty or absent directory, one after another. Check [`Manifest::skipped`] for those that their
-    /// residency rules kept out. To restore them, begin with [`SavedBackup::open`].
-    ///
-    /// Prefer [`run_backup`](Self::run_backup), which also judges the result. This call succeeds even if a transaction scope has no
-    /// consistent cut, so that the backup may have partial transactions; it only logs a warning, and passes that to the listener.
+    /// Saves every namespace into an empty or absent directory, one after another. To restore them, begin with [`SavedBackup::open`].
+    /// [`run_backup`](Self::run_backup) also shares cuts, and prunes a series.
     ///
     /// # Errors
     ///
     /// As for [`save_snapshot`](Self::save_snapshot). A namespace that fails does not stop the others: the error then has the kind
-    /// of the first failure, and the cause [`IncompleteBackup`]. After any other error, the call removes its files.
+    /// of the first failure, and the cause [`IncompleteBackup`]. If a namespace is skipped or has no cut, the cause is a
+    /// [`BackupProblem`]. After any other error, the call removes its files.
     pub async fn save_backup(&self, directory: impl AsRef<Path>, options: &BackupOptions) -> Result<Manifest> {
-        super::check_local_path(directory.as_ref())?;
-        let (connector, identity) = self.connector.pinned().await?;
-        let id = Manifest::random_id();
-        BackupWriter { connector: &connector, id, identity, directory: directory.as_ref(), options, bytes_max: u64::MAX }
-            .run()
-            .await?
-            .confirm()
-            .await
+        self.save_and_check(BackupDestination::Directory(directory.as_ref().into()), options).await
     }
 
     /// Like [`save_backup`](Self::save_backup), but writes a `tar` stream. That format needs each file's size first, so the backup passes
@@ -98,9 +97,7 @@ impl Admin {
     ///
     /// As for [`save_backup`](Self::save_backup), and if the stream cannot be written. An [`IncompleteBackup`] is written in full.
     pub async fn save_backup_archive(&self, stream: impl Write + Send + 'static, options: &BackupOptions) -> Result<Manifest> {
-        let context = "no backup was made, because the stream cannot be written";
-        save_through_spool(self.connector.pinned().await?, Manifest::random_id(), options, context, |backup| backup.write_archive(stream))
-            .await
+        self.save_and_check(BackupDestination::Stream(Box::new(stream)), options).await
     }
 
     /// Like [`save_backup_archive`](Self::save_backup_archive), but adds the backup to a [series](concur::offline::BackupSeries).
@@ -110,10 +107,45 @@ impl Admin {
     ///
     /// As for [`save_backup`](Self::save_backup), and if the storage fails or is outside a saved namespace's residency rule.
     pub async fn upload_backup(&self, upload: BackupUpload, options: &BackupOptions) -> Result<Manifest> {
+        self.save_and_check(BackupDestination::Upload(upload), options).await
+    }
+
+    async fn save_and_check(&self, destination: BackupDestination, options: &BackupOptions) -> Result<Manifest> {
+        let verdict = self.store_backup(destination, options).await?.judge(options, !options.cuts.is_empty());
+        verdict.check()?;
+        Ok(verdict.manifest)
+    }
+
+    async fn store_backup(&self, destination: BackupDestination, options: &BackupOptions) -> Result<WrittenBackup> {
+        if let BackupDestination::Directory(directory) = &destination {
+            super::check_local_path(directory)?;
+        }
         let (connector, identity) = self.connector.pinned().await?;
-        let (owner, context) = (identity.clone(), "no backup was made");
-        let upload = run_blocking(context, move || upload.begin(owner).map(|()| upload)).await?;
-        save_through_spool((connector, identity), upload.id(), options, context, move |backup| upload.finish(backup)).await
+
+        let mut backup = match destination {
+            BackupDestination::Directory(directory) => {
+                let id = Manifest::random_id();
+                BackupWriter { connector: &connector, id, identity, directory: &directory, options, bytes_max: u64::MAX }.run().await?
+            }
+            BackupDestination::Stream(stream) => {
+                let context = "no backup was made, because the stream cannot be written";
+                save_through_spool((connector, identity), Manifest::random_id(), options, context, |backup| backup.write_archive(stream))
+                    .await?
+            }
+            BackupDestination::Upload(upload) => {
+                let (owner, context) = (identity.clone(), "no backup was made");
+                let upload = run_blocking(context, move || upload.begin(owner).map(|()| upload)).await?;
+                save_through_spool((connector, identity), upload.id(), options, context, move |backup| upload.finish(backup)).await?
+            }
+        };
+
+        for confirmation in std::mem::take(&mut backup.confirmations) {
+            confirmation.send().await;
+        }
+        if let Some(skew) = backup.clock_skew {
+            self.connector.warn(&format!("the backup has the nodes' date, because {skew}"));
+        }
+        Ok(backup)
     }
 
     /// Makes a *cut* of a transaction scope: a state of each of its namespaces, in which every transaction is whole or absent. For `ttl`,
@@ -158,7 +190,7 @@ impl Admin {
         let (reader, writer) = (place.clone(), place.clone());
         let last = run_blocking("cannot find the shared cuts", move || SharedCuts::read_last(&reader)).await?;
 
-        let time_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
+        let time_ms = local_time_ms();
         if let Some(last) = &last
             && Duration::from_millis(time_ms.abs_diff(last.time_ms)) < ttl / 2
             && last.identity.as_ref().zip(identity.as_ref()).is_some_and(|(other, own)| own.is_same_cluster(other))
@@ -197,14 +229,14 @@ async fn save_through_spool(
     options: &BackupOptions,
     error_context: &str,
     store: impl FnOnce(&SavedBackup) -> io::Result<()> + Send + 'static,
-) -> Result<Manifest> {
+) -> Result<WrittenBackup> {
     let temporary = StagingArea::new_in(&std::env::temp_dir()).map_err(|error| io_failure("write to", &std::env::temp_dir(), &error))?;
     let directory = temporary.path();
     let bytes_max = options.spool_bytes_max.unwrap_or_else(SavedBackup::default_spool_bytes_max);
     let backup = BackupWriter { connector: &connector, id, identity, directory: &directory, options, bytes_max }.run().await?;
 
     run_blocking(error_context, move || store(&SavedBackup::open(&temporary.path())?)).await?;
-    backup.confirm().await
+    Ok(backup)
 }
 
 pub(super) async fn run_blocking<T: Send + 'static>(
@@ -215,23 +247,41 @@ pub(super) async fn run_blocking<T: Send + 'static>(
     result.map_err(|error| Error::failed(format!("{error_context}: {error}")))
 }
 
-/// A backup whose files are durable, but that the cluster does not list as saved yet.
-struct UnconfirmedBackup {
+/// A backup whose files are durable. The cluster lists it as saved once the confirmations are sent.
+struct WrittenBackup {
     manifest: Manifest,
     confirmations: Vec<Confirmation>,
     /// The kind of the first namespace's failure.
     failure_kind: Option<ErrorKind>,
+    /// The skipped namespaces that none of [`BackupOptions::other_regions`] may hold.
+    uncovered: Vec<String>,
+    /// Whether a saved namespace is still leaving its transaction scope, so that it is in no cut, and may have prepared parts.
+    has_leaving_store: bool,
+    clock_skew: Option<ClockSkew>,
 }
 
-impl UnconfirmedBackup {
-    async fn confirm(self) -> Result<Manifest> {
-        for confirmation in self.confirmations {
-            confirmation.send().await;
+impl WrittenBackup {
+    /// `shares_cuts` says that other jurisdictions' jobs save the same cuts.
+    fn judge(self, options: &BackupOptions, shares_cuts: bool) -> BackupVerdict {
+        let Self { manifest, failure_kind, uncovered, has_leaving_store, .. } = self;
+        let mut problems = Vec::new();
+        if let Some(kind) = failure_kind {
+            problems.push(BackupProblem::Incomplete(Error::caused_by(kind, IncompleteBackup { manifest: manifest.clone() })));
         }
-        match self.failure_kind {
-            None => Ok(self.manifest),
-            Some(kind) => Err(Error::caused_by(kind, IncompleteBackup { manifest: self.manifest })),
+        if !options.allow_stale {
+            problems.extend(find_snapshot_problems(&manifest, has_leaving_store));
         }
+
+        let relies_on_cuts = shares_cuts && options.other_regions.is_empty();
+        let unsaved = match manifest.region {
+            None => manifest.skipped.keys().cloned().collect(),
+            Some(_) if relies_on_cuts => Vec::new(),
+            Some(_) => uncovered,
+        };
+        if !unsaved.is_empty() {
+            problems.push(BackupProblem::SkippedNamespaces(unsaved));
+        }
+        BackupVerdict { manifest, pruned: PrunedBackups::default(), problems }
     }
 }
 
@@ -258,10 +308,11 @@ struct Listing {
     /// The namespaces that exist, but have no source.
     missing: BTreeSet<String>,
     unreachable_nodes: Vec<String>,
+    clock_skew: Option<ClockSkew>,
 }
 
 impl BackupWriter<'_> {
-    async fn run(self) -> Result<UnconfirmedBackup> {
+    async fn run(self) -> Result<WrittenBackup> {
         let mut options = self.options.clone();
         let mut restart_count = 0;
         loop {
@@ -279,7 +330,7 @@ impl BackupWriter<'_> {
     }
 
     /// If some of the given cuts must be replaced, it returns those, and leaves no files. If only its own must be, it returns none.
-    async fn attempt(self, may_replace_own_cuts: bool) -> Result<ControlFlow<UnconfirmedBackup, Vec<CutId>>> {
+    async fn attempt(self, may_replace_own_cuts: bool) -> Result<ControlFlow<WrittenBackup, Vec<CutId>>> {
         let mut listing = self.await_whole_listing().await?;
         self.select_shards(&listing.cluster, &mut listing.sources)?;
         let Listing { cluster, sources, .. } = &listing;
@@ -382,20 +433,17 @@ impl BackupWriter<'_> {
     async fn choose_cuts(&self, cluster: &ClusterView, sources: &BTreeMap<String, Source>) -> (BTreeMap<String, CutId>, Vec<PinnedCut>) {
         let (mut cuts, mut own_cuts) = (BTreeMap::new(), Vec::new());
         let scopes = group_by_scope(sources.values().filter(|(namespace, _)| self.may_hold(cluster, &namespace.spec.regions)));
-        for (namespace, _) in sources.values().filter(|(namespace, _)| namespace.txn_scope.is_none() && namespace.is_txn_scope_pending) {
-            self.warn_of_missing_cut(&format!(
-                "{} is leaving its transaction scope, so it is in no cut, and may have prepared parts",
-                namespace.name
-            ));
+        for (namespace, _) in sources.values().filter(|(namespace, _)| is_leaving_scope(namespace)) {
+            self.connector
+                .warn(&format!("{} is leaving its transaction scope, so it is in no cut, and may have prepared parts", namespace.name));
         }
         for (scope, mut stores) in scopes {
             let mut id = self.options.cuts.iter().find(|cut| cut.scope == scope).cloned();
             if id.is_none() {
                 stores.retain(|(namespace, _)| namespace.outage.is_none());
                 let result = PinnedCut::make(scope, stores.clone(), OWN_CUT_TTL).await;
-                let cut = result
-                    .inspect_err(|error| self.warn_of_missing_cut(&format!("the scope {scope} is saved without a cut: {error}")))
-                    .ok();
+                let cut =
+                    result.inspect_err(|error| self.connector.warn(&format!("the scope {scope} is saved without a cut: {error}"))).ok();
                 id = cut.as_ref().map(|cut| cut.id.clone());
                 own_cuts.extend(cut);
             }
@@ -404,21 +452,16 @@ impl BackupWriter<'_> {
         (cuts, own_cuts)
     }
 
-    /// Also logs the warning, because the default listener discards it, and [`Admin::save_backup`] still succeeds.
-    fn warn_of_missing_cut(&self, message: &str) {
-        tracing::warn!("{message}");
-        self.connector.warn(message);
-    }
-
     fn may_hold(&self, cluster: &ClusterView, rule: &RegionRule) -> bool {
-        let region = cluster.regions.iter().find(|region| Some(&region.name) == self.options.region.as_ref());
-        *rule == RegionRule::Anywhere || region.is_some_and(|region| rule.allows(&region.name, &region.jurisdictions))
+        region_may_hold(cluster, self.options.region.as_ref(), rule)
     }
 
     /// Gives the directory one timeout to list the namespaces that exist now.
     async fn await_whole_listing(&self) -> Result<Listing> {
         let mut listing = self.list_namespaces().await?;
-        listing.missing = self.find_missing(&listing).await;
+        let (reports, metadata) = self.fetch_reports(&listing).await;
+        let clock_skew = ClockSkew::find(&metadata, local_time_ms());
+        listing.missing = self.find_missing(&listing, &reports);
 
         let started_at = Instant::now();
         let should_wait = |Listing { cluster, sources, missing, .. }: &Listing| {
@@ -428,16 +471,20 @@ impl BackupWriter<'_> {
             tokio::time::sleep(LISTING_INTERVAL).await;
             let awaited = listing.missing;
             listing = self.list_namespaces().await?;
-            listing.missing = &awaited & &self.find_missing(&listing).await;
+            listing.missing = &awaited & &self.find_missing(&listing, &self.fetch_reports(&listing).await.0);
         }
-        Ok(listing)
+        Ok(Listing { clock_skew, ..listing })
     }
 
-    async fn find_missing(&self, Listing { cluster, session, sources, missing, .. }: &Listing) -> BTreeSet<String> {
-        let reports = session.reports().await.inspect_err(|error| {
+    async fn fetch_reports(&self, listing: &Listing) -> (StatusResponse, MetadataMap) {
+        let reports = listing.session.reports_with_metadata().await.inspect_err(|error| {
             self.connector.warn(&format!("cannot ask the nodes for namespaces that the cluster does not list: {error}"));
         });
-        let mut missing = missing | &unlisted_namespaces(&reports.unwrap_or_default(), cluster);
+        reports.unwrap_or_default()
+    }
+
+    fn find_missing(&self, Listing { cluster, sources, missing, .. }: &Listing, reports: &StatusResponse) -> BTreeSet<String> {
+        let mut missing = missing | &unlisted_namespaces(reports, cluster);
         missing.extend(restarting_namespaces(cluster));
 
         let keyspace = self.options.keyspace.as_deref();
@@ -499,13 +546,16 @@ impl BackupWriter<'_> {
         } else {
             missing.clear();
         }
-        Ok(Listing { cluster, session, sources, missing, unreachable_nodes })
+        Ok(Listing { cluster, session, sources, missing, unreachable_nodes, clock_skew: None })
     }
 
     /// Writes the snapshots, the audit log that records them, and then the manifest.
-    async fn save_all(&self, listing: &Listing, cuts: &BTreeMap<String, CutId>) -> Result<UnconfirmedBackup> {
-        let Listing { cluster, session, sources, missing, unreachable_nodes } = listing;
+    async fn save_all(&self, listing: &Listing, cuts: &BTreeMap<String, CutId>) -> Result<WrittenBackup> {
+        let Listing { cluster, session, sources, missing, unreachable_nodes, clock_skew } = listing;
         let mut manifest = Manifest::new(cluster, self.options.region.clone());
+        if let Some(skew) = clock_skew {
+            manifest.time_ms = skew.correct(manifest.time_ms);
+        }
         manifest.id = Some(format_backup_id(self.id));
         manifest.identity.clone_from(&self.identity);
         manifest.keyspace.clone_from(&self.options.keyspace);
@@ -564,7 +614,14 @@ impl BackupWriter<'_> {
             self.describe_operators(session, &mut manifest).await;
         }
         write_durably(&self.directory.join(Manifest::FILE_NAME), manifest.to_string().as_bytes())?;
-        Ok(UnconfirmedBackup { manifest, confirmations, failure_kind })
+
+        let view_of = |name: &String| sources.get(name).map(|(namespace, _)| namespace).or(cluster.namespace(name));
+        let is_covered = |namespace: &NamespaceView| {
+            self.options.other_regions.iter().any(|region| region_may_hold(cluster, Some(region), &namespace.spec.regions))
+        };
+        let uncovered = manifest.skipped.keys().filter(|name| !view_of(name).is_some_and(is_covered)).cloned().collect();
+        let has_leaving_store = manifest.namespaces.iter().any(|entry| view_of(&entry.name).is_some_and(is_leaving_scope));
+        Ok(WrittenBackup { manifest, confirmations, failure_kind, uncovered, has_leaving_store, clock_skew: *clock_skew })
     }
 
     /// Records the protection, and the operators that do not return with the primary namespace's users.
@@ -600,7 +657,7 @@ impl BackupWriter<'_> {
         if !namespace.voters.is_empty() && namespace.voters.iter().chain(&namespace.learners).all(|node| silent_nodes.contains(node)) {
             return Err(Error::unreachable(format!("none of its members responds: {}", namespace.voters.join(", "))).into());
         }
-        let destination = self.options.region.as_deref().map_or(Destination::UnrestrictedOnly, Destination::Region);
+        let destination = self.options.region.as_deref().map_or(Destination::Undeclared, Destination::Region);
         let file = &self.directory.join(file_name);
         let transfer = Transfer {
             connector,
@@ -625,6 +682,16 @@ impl BackupWriter<'_> {
             _ => Err(Error::failed(format!("{} serves another namespace of that name; repeat the command", saved.endpoint)).into()),
         }
     }
+}
+
+/// An undeclared or unknown region may hold only the namespaces without a rule.
+fn region_may_hold(cluster: &ClusterView, name: Option<&String>, rule: &RegionRule) -> bool {
+    let region = cluster.regions.iter().find(|region| Some(&region.name) == name);
+    *rule == RegionRule::Anywhere || region.is_some_and(|region| rule.allows(&region.name, &region.jurisdictions))
+}
+
+fn is_leaving_scope(namespace: &NamespaceView) -> bool {
+    namespace.txn_scope.is_none() && namespace.is_txn_scope_pending
 }
 
 fn group_by_scope<'a>(sources: impl Iterator<Item = &'a Source>) -> BTreeMap<&'a str, Vec<&'a Source>> {

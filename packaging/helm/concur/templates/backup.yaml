@@ -2,6 +2,8 @@
 {{- $backups := include "concur.backups" . | fromJsonArray }}
 {{- range $backup := $backups }}
 {{- $suffix := list "-backup" $backup.name | compact | join "-" }}
+{{- $otherRegions := list }}
+{{- range $backups }}{{ if ne (toString .name) (toString $backup.name) }}{{ $otherRegions = append $otherRegions .region | compact }}{{ end }}{{ end }}
 {{- if $backup.recipients }}
 ---
 apiVersion: v1
@@ -72,8 +74,11 @@ spec:
                 - --cert=/etc/concur/client/tls.crt
                 - --key=/etc/concur/client/tls.key
                 {{- end }}
-              {{- if or $backup.userSecret $backup.caSecret $backup.extraEnv }}
+              {{- if or $otherRegions $backup.userSecret $backup.caSecret $backup.extraEnv }}
               env:
+                {{- with $otherRegions }}
+                - {name: CONCUR_BACKUP_OTHER_REGIONS, value: {{ join "," . | quote }}}
+                {{- end }}
                 {{- with $backup.userSecret }}
                 - name: CONCUR_USER
                   valueFrom: {secretKeyRef: {name: {{ quote . }}, key: user}}

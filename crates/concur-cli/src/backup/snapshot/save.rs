@@ -25,9 +25,12 @@ pub(crate) struct SaveArgs {
     /// Namespace to save [default: default]
     #[arg(long, short = 'n', env = "CONCUR_NAMESPACE", default_value = "", hide_default_value = true, value_name = "NAME")]
     namespace: String,
-    /// Region in which the file is stored; a namespace that may not be there is refused [default: undeclared]
+    /// Region in which the file is stored; a namespace that may not be there is refused [default: refuse any with a residency rule]
     #[arg(long, env = "CONCUR_BACKUP_REGION", value_parser = NonEmptyStringValueParser::new(), value_name = "NAME")]
     region: Option<String>,
+    /// Save even if the namespace has no quorum or its members differ, although the file may then lack acknowledged writes
+    #[arg(long, env = "CONCUR_ALLOW_STALE")]
+    allow_stale: bool,
     #[command(flatten)]
     password_args: RootPasswordArgs,
     #[command(flatten)]
@@ -45,7 +48,7 @@ enum SnapshotFormat {
 
 impl SaveArgs {
     pub(super) fn run(self) -> CliResult {
-        let Self { file, out, file_format, namespace, region, password_args, connect_args, output } = self;
+        let Self { file, out, file_format, namespace, region, allow_stale, password_args, connect_args, output } = self;
         let file = file.or(out).unwrap_or_default();
         if is_standard_stream(&file) {
             return Err(Failure::new(ExitStatus::UsageError, "a snapshot needs a file; `concur backup save -` writes to standard output"));
@@ -55,7 +58,7 @@ impl SaveArgs {
         if root_password.is_some() && file_format != SnapshotFormat::Etcd {
             print_message(MessageKind::Warning, "the `root` password applies only to --format etcd; pass it when you restore this file");
         }
-        let options = SnapshotOptions { namespace, format, region, allow_stale: true, root_password };
+        let options = SnapshotOptions { namespace, format, region, allow_stale, root_password };
         remove_temporary_files_on_signal();
         block_on(async {
             let SavedSnapshot { info, size_bytes, endpoint, is_stale, .. } = connect_args.admin()?.save_snapshot(&file, &options).await?;

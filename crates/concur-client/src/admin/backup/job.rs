@@ -1,7 +1,7 @@
 //! One run of a backup job: it agrees on the cuts, saves, prunes the older backups, and judges the result.
 
+use super::BackupOptions;
 use super::cut::CutId;
-use super::{BackupOptions, IncompleteBackup};
 use crate::admin::error::{Error, ErrorKind, Result};
 use crate::admin::handle::Admin;
 use crate::admin::keyspace::shard_messages::join_namespaces;
@@ -34,7 +34,7 @@ pub enum BackupDestination {
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct BackupJob {
-    /// What to save. [`allow_stale`](BackupOptions::allow_stale) also accepts a missing cut and an overlapping copy.
+    /// What to save.
     pub options: BackupOptions,
     /// The number of good backups to keep in the destination's series; `None` removes none.
     pub keep: Option<NonZeroUsize>,
@@ -46,7 +46,7 @@ pub struct BackupJob {
     pub share_cuts: Option<BackupSeries>,
     /// How long the members keep shared cuts, up to one hour; by default, ten minutes.
     pub cut_ttl: Duration,
-    /// Whether a namespace that may not be in [`BackupOptions::region`] is a problem, which also prevents pruning.
+    /// Whether a namespace that is skipped is a problem even if the job shares cuts.
     pub fail_on_skip: bool,
 }
 
@@ -67,7 +67,7 @@ pub struct BackupVerdict {
 #[derive(Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum BackupProblem {
-    /// The namespaces in [`Manifest::failed`] were not saved. The error has the cause [`IncompleteBackup`].
+    /// The namespaces in [`Manifest::failed`] were not saved. The error has the cause [`IncompleteBackup`](super::IncompleteBackup).
     #[error(transparent)]
     Incomplete(Error),
     /// Pruning, or recording the shared cuts before it, has failed for this reason.
@@ -76,6 +76,9 @@ pub enum BackupProblem {
     /// This many backups exceed [`BackupJob::age_max`], and had to stay. [`PrunedBackups::overdue`] names them.
     #[error("the backup is saved, but --max-age is not met: {} had to stay. Remove each with `concur backup remove` once you can do without it", pluralise(*.0, "older backup"))]
     Overdue(usize),
+    /// This many backups of the series are dated in the future. [`PrunedBackups::from_future`] names them.
+    #[error("the backup is saved, but its series has {} from the future, which no limit removes. Remove each with `concur backup remove`", pluralise(*.0, "backup"))]
+    FromFuture(usize),
     /// Another run has already removed this backup. The text is the error that showed it.
     #[error("an overlapping run has pruned this backup: {0}")]
     PrunedByOtherRun(String),
@@ -85,6 +88,9 @@ pub enum BackupProblem {
     /// A namespace of a transaction scope is in no consistent cut.
     #[error("the backup is saved without a cut, and may have partial transactions; --allow-stale accepts that")]
     MissingCut,
+    /// A namespace is one member's state, because its members differ and no majority agrees.
+    #[error("the backup is saved, but has a disputed state, which may be wrong; see `concur status`. --allow-stale accepts that")]
+    Disputed,
     /// A keyspace's copy finished between the snapshots of its two sides.
     #[error(
         "the backup is saved, but has {original} from before its copy to {copy} finished, so both would accept writes. Repeat it with new \
@@ -96,9 +102,10 @@ pub enum BackupProblem {
         /// Its copy.
         copy: String,
     },
-    /// Residency rules have kept these namespaces out, and the job names no region or has [`BackupJob::fail_on_skip`].
+    /// Residency rules have kept these namespaces out, and nothing shows that another job saves them.
     #[error(
-        "the backup lacks the namespaces with a residency rule ({}): pass a --region that may hold them",
+        "the backup lacks the namespaces with a residency rule ({}): pass a --region that may hold them. If other jobs save \
+         them, name their regions in --other-regions or CONCUR_BACKUP_OTHER_REGIONS",
         join_namespaces(.0.iter().map(String::as_str))
     )]
     SkippedNamespaces(Vec<String>),
@@ -153,14 +160,23 @@ impl Admin {
             }
         }
 
-        let mut verdict = self.save_to(destination, &options).await?;
+        let backup = self.store_backup(destination, &options).await?;
+        let clock_skew = backup.clock_skew;
+        let shares_cuts = job.share_cuts.is_some() || !options.cuts.is_empty();
+        let mut verdict = backup.judge(&options, shares_cuts && !job.fail_on_skip);
         if job.share_cuts.is_some() && sharing_failure.is_none() {
             sharing_failure = describe_lost_cut(&verdict.manifest, &options.cuts);
         }
 
-        if retention.is_some() && job.fail_on_skip && !verdict.manifest.skipped.is_empty() {
-            self.connector.warn("no older backup is removed, because this one is incomplete or possibly stale");
-            retention = None;
+        // A backup that declares its region counts as good, and would displace those that have the skipped namespaces.
+        let lacks_namespaces = verdict.problems.iter().any(|problem| matches!(problem, BackupProblem::SkippedNamespaces(_)));
+        if lacks_namespaces && options.region.is_some() {
+            retention = retention.filter(|_| job.age_max.is_some()).map(|retention| Retention { keep: None, ..retention });
+        }
+        if let Some(skew) = clock_skew
+            && retention.take().is_some()
+        {
+            verdict.problems.push(BackupProblem::NotPruned(skew.to_string()));
         }
         match sharing_failure {
             Some(reason) => verdict.problems.push(BackupProblem::CutsNotShared(reason)),
@@ -172,28 +188,13 @@ impl Admin {
             }
         }
 
-        verdict.problems.extend(find_manifest_problems(&verdict.manifest, job));
+        if !verdict.pruned.from_future.is_empty() {
+            verdict.problems.push(BackupProblem::FromFuture(verdict.pruned.from_future.len()));
+        }
         if !verdict.pruned.overdue.is_empty() {
             verdict.problems.push(BackupProblem::Overdue(verdict.pruned.overdue.len()));
         }
         Ok(verdict)
-    }
-
-    /// Stores a backup. The only problem that its verdict has so far is that it is incomplete.
-    async fn save_to(&self, destination: BackupDestination, options: &BackupOptions) -> Result<BackupVerdict> {
-        let result = match destination {
-            BackupDestination::Directory(directory) => self.save_backup(directory, options).await,
-            BackupDestination::Stream(stream) => self.save_backup_archive(stream, options).await,
-            BackupDestination::Upload(upload) => self.upload_backup(upload, options).await,
-        };
-        let (manifest, problems) = match result {
-            Ok(manifest) => (manifest, Vec::new()),
-            Err(error) => match error.downcast_ref::<IncompleteBackup>().cloned() {
-                Some(backup) => (backup.manifest, vec![BackupProblem::Incomplete(error)]),
-                None => return Err(error),
-            },
-        };
-        Ok(BackupVerdict { manifest, pruned: PrunedBackups::default(), problems })
     }
 }
 
@@ -320,67 +321,69 @@ fn describe_lost_cut(manifest: &Manifest, shared_cuts: &[CutId]) -> Option<Strin
     ))
 }
 
-/// The problems that a restore of this backup would have.
-fn find_manifest_problems(manifest: &Manifest, job: &BackupJob) -> Vec<BackupProblem> {
+/// The reasons for which a restore of this backup may give a state that never existed.
+pub(super) fn find_snapshot_problems(manifest: &Manifest, has_leaving_store: bool) -> Vec<BackupProblem> {
     let mut problems = Vec::new();
-    if !job.options.allow_stale {
-        if manifest.namespaces.iter().any(|entry| entry.txn_scope.is_some() && entry.cut.is_none()) {
-            problems.push(BackupProblem::MissingCut);
-        }
-        if let Some((original, copy)) = manifest.overlapping_copy() {
-            problems.push(BackupProblem::OverlappingCopy { original: original.into(), copy: copy.into() });
-        }
+    if has_leaving_store || manifest.namespaces.iter().any(|entry| entry.txn_scope.is_some() && entry.cut.is_none()) {
+        problems.push(BackupProblem::MissingCut);
     }
-
-    let may_skip = manifest.region.is_some() && !job.fail_on_skip;
-    if !manifest.skipped.is_empty() && !may_skip {
-        problems.push(BackupProblem::SkippedNamespaces(manifest.skipped.keys().cloned().collect()));
+    if manifest.namespaces.iter().any(|entry| entry.disputed) {
+        problems.push(BackupProblem::Disputed);
+    }
+    if let Some((original, copy)) = manifest.overlapping_copy() {
+        problems.push(BackupProblem::OverlappingCopy { original: original.into(), copy: copy.into() });
     }
     problems
 }
 
 #[cfg(test)]
 mod tests {
+    use super::super::WrittenBackup;
     use super::*;
     use serde_json::{Value, json};
 
-    fn manifest(region: Option<&str>, namespaces: Value, skipped: Value) -> Manifest {
-        serde_json::from_value(json!({ "version": 1, "region": region, "namespaces": namespaces, "skipped": skipped })).unwrap()
-    }
-
-    fn problems(manifest: &Manifest, job: &BackupJob) -> Vec<String> {
-        find_manifest_problems(manifest, job).iter().map(BackupProblem::to_string).collect()
+    /// A backup whose skipped namespaces no other region may hold.
+    fn backup(region: Option<&str>, namespaces: Value, skipped: Value) -> WrittenBackup {
+        let manifest = json!({ "version": 1, "region": region, "namespaces": namespaces, "skipped": skipped });
+        let manifest: Manifest = serde_json::from_value(manifest).unwrap();
+        let uncovered = manifest.skipped.keys().cloned().collect();
+        WrittenBackup { manifest, confirmations: Vec::new(), failure_kind: None, uncovered, has_leaving_store: false, clock_skew: None }
     }
 
     #[test]
-    fn only_allow_stale_accepts_a_missing_cut_or_an_overlapping_copy() {
+    fn only_allow_stale_accepts_a_missing_cut_a_disputed_state_or_an_overlapping_copy() {
+        use BackupProblem::{Disputed, MissingCut, OverlappingCopy};
         let namespaces = json!([
-            { "name": "old.00000001.000", "txn_scope": "old", "route": [[], 1], "origin": "o" },
+            { "name": "old.00000001.000", "txn_scope": "old", "route": [[], 1], "origin": "o", "disputed": true },
             { "name": "new.00000002.000", "txn_scope": "new", "cut": "c", "route": [[], 1], "origin": "o", "copied_from": "old" },
         ]);
-        let manifest = manifest(None, namespaces, json!({}));
-        let mut job = BackupJob::default();
-        let overlap = BackupProblem::OverlappingCopy { original: "old".into(), copy: "new".into() };
-        assert_eq!(problems(&manifest, &job), [BackupProblem::MissingCut.to_string(), overlap.to_string()]);
+        let problems = |allow_stale| {
+            backup(None, namespaces.clone(), json!({})).judge(&BackupOptions { allow_stale, ..BackupOptions::default() }, false).problems
+        };
 
-        job.options.allow_stale = true;
-        assert!(problems(&manifest, &job).is_empty());
+        assert!(matches!(problems(false)[..], [MissingCut, Disputed, OverlappingCopy { .. }]), "{:?}", problems(false));
+        assert!(problems(true).is_empty());
     }
 
     #[test]
-    fn skipped_namespace_is_a_problem_without_a_region_or_with_fail_on_skip() {
-        let message = "the backup lacks the namespaces with a residency rule (eu): pass a --region that may hold them";
+    fn store_that_is_leaving_its_scope_has_no_cut() {
+        let backup = WrittenBackup { has_leaving_store: true, ..backup(None, json!([{ "name": "default" }]), json!({})) };
+        assert!(matches!(backup.judge(&BackupOptions::default(), false).problems[..], [BackupProblem::MissingCut]));
+    }
+
+    #[test]
+    fn shared_cuts_excuse_a_skipped_namespace_only_with_a_region_and_without_a_list_of_the_others() {
         let cases = [
-            // The region, `fail_on_skip`, and the problems.
-            (None, false, vec![message]),
-            (None, true, vec![message]),
-            (Some("us"), false, vec![]),
-            (Some("us"), true, vec![message]),
+            // The region, the other regions, whether cuts are shared, and whether the backup passes.
+            (None, vec![], true, false),
+            (Some("us"), vec![], false, false),
+            (Some("us"), vec![], true, true),
+            (Some("us"), vec!["tokyo".to_owned()], true, false),
         ];
-        for (region, fail_on_skip, expected) in cases {
-            let manifest = manifest(region, json!([{ "name": "default" }]), json!({ "eu": "it must stay in eu" }));
-            let job = BackupJob { fail_on_skip, ..BackupJob::default() };
-            assert_eq!(problems(&manifest, &job), expected, "{region:?}, {fail_on_skip}");
+        for (region, other_regions, shares_cuts, passes) in cases {
+            let options = BackupOptions { other_regions, ..BackupOptions::default() };
+            let backup = backup(region, json!([{ "name": "default" }]), json!({ "eu": "it must stay in eu" }));
+            assert_eq!(backup.judge(&options, shares_cuts).check().is_ok(), passes, "{region:?}, {options:?}, {shares_cuts}");
         }
     }
 }

@@ -10,7 +10,7 @@ pub use transfer::{SavedSnapshot, SnapshotFormat};
 
 use crate::admin::connection::connector::Purpose;
 use crate::admin::connection::directory_session::DirectorySession;
-use crate::admin::error::Result;
+use crate::admin::error::{Error, Result};
 use crate::admin::handle::Admin;
 use crate::connection::scope::Scope;
 use crate::directory::{NamespaceView, RegionRule};
@@ -30,9 +30,10 @@ pub struct SnapshotOptions {
     pub namespace: String,
     /// The file's format.
     pub format: SnapshotFormat,
-    /// The region in which the file is stored. A namespace that may not be there is refused.
+    /// The region in which the file is stored. A namespace that may not be there is refused; if it is `None`, any that has a rule.
     pub region: Option<String>,
-    /// Whether a member without a quorum may serve it if no other can. The snapshot may then lack acknowledged writes.
+    /// Whether a member without a quorum may serve it if no other can. The snapshot may then lack acknowledged writes. It also
+    /// accepts one member's state while the members differ and no majority agrees.
     pub allow_stale: bool,
     /// The password that `root` gets in a file in etcd's format, if it has the operator's by reference.
     pub root_password: Option<String>,
@@ -52,6 +53,7 @@ impl Admin {
     /// # Errors
     ///
     /// Fails if no member has a quorum, the user is neither its `root` nor an operator who may back up, the residency rule forbids it, or the file cannot be written.
+    /// A disputed state is an error too, but its file stays.
     pub async fn save_snapshot(&self, file: impl AsRef<Path>, options: &SnapshotOptions) -> Result<SavedSnapshot> {
         let SnapshotOptions { namespace, format, region, allow_stale, root_password } = options;
         let (file, root_password) = (file.as_ref(), root_password.as_deref());
@@ -71,10 +73,13 @@ impl Admin {
         let saved = source::save_from_any_member(&transfer, *allow_stale).await?;
         Confirmation::new(&transfer, &saved).send().await;
         self.report_omissions(options, &saved.endpoint).await;
+        if saved.is_disputed && !allow_stale {
+            return Err(Error::failed("the snapshot is saved, but has a disputed state, which may be wrong; --allow-stale accepts that"));
+        }
         Ok(saved)
     }
 
-    /// Names the namespaces that the file lacks, and an unchecked residency rule. A server that cannot list them does not fail the call.
+    /// Names the namespaces that the file lacks, and a residency rule that it cannot store. A server that cannot list them does not fail the call.
     async fn report_omissions(&self, options: &SnapshotOptions, endpoint: &str) {
         let list = async {
             // The user may be a tenant, whose credentials must stay at the members.
@@ -101,14 +106,10 @@ impl Admin {
         }
         if let Some(NamespaceView { name, spec, .. }) = view.serving_namespaces().find(is_saved)
             && spec.regions != RegionRule::Anywhere
+            && options.format == SnapshotFormat::Etcd
         {
-            let rule = format!("{name} must stay in {}", spec.regions);
-            if options.region.is_none() {
-                self.connector.warn(&format!("{rule}, but this backup is in an undeclared region: pass --region"));
-            }
-            if options.format == SnapshotFormat::Etcd {
-                self.connector.warn(&format!("{rule}, but etcd's format cannot store that rule, so no restore checks it"));
-            }
+            let rule = &spec.regions;
+            self.connector.warn(&format!("{name} must stay in {rule}, but etcd's format cannot store that rule, so no restore checks it"));
         }
     }
 }

@@ -9,6 +9,8 @@ use concur_directory::health::stalled_move;
 use concur_directory::{Goal, Progress};
 use concur_proto::concur::admin::v1 as pb;
 use std::time::{Duration, Instant};
+use tonic::Response;
+use tonic::metadata::MetadataMap;
 
 /// The first and the longest interval between two listings while an operation waits.
 pub(in crate::admin) const POLL_INTERVAL_MIN: Duration = Duration::from_millis(25);
@@ -56,12 +58,19 @@ impl DirectorySession {
 
     /// The reports of all nodes; none from a release without that call.
     pub(crate) async fn reports(&self) -> Result<pb::StatusResponse> {
+        Ok(self.reports_with_metadata().await?.0)
+    }
+
+    /// Like [`reports`](Self::reports), but keeps the response metadata.
+    pub(crate) async fn reports_with_metadata(&self) -> Result<(pb::StatusResponse, MetadataMap)> {
         let mut connector = self.connector.clone();
         connector.options.attempt_time_max = REPORTS_TIMEOUT;
         connector.options.timeout = connector.options.timeout.max(REPORTS_TIMEOUT);
 
         let directory = Directory { client: connector.open_client()? };
-        Ok(directory.call(false, |mut admin| async move { admin.status(pb::StatusRequest {}).await }).await?.unwrap_or_default())
+        let call = directory.call(false, |mut admin| async move { admin.status(pb::StatusRequest {}).await.map(Response::new) });
+        let Some((metadata, reports, _)) = call.await?.map(Response::into_parts) else { return Ok(Default::default()) };
+        Ok((reports, metadata))
     }
 
     /// Adds what only the nodes' reports show to a listing: that a receiving node cannot store a namespace.

@@ -168,8 +168,9 @@ impl<M: StateMachine> LocalReplica<M> {
         let disputed = (!disputed_members.is_empty()).then(|| {
             let names = disputed_members.iter().map(|id| self.member_name(id)).collect::<Vec<_>>().join(", ");
             let message = format!("{DIVERGENCE_PREFIX}{namespace}: the states of {names} differ, {NO_MAJORITY_PHRASE}");
-            Finding::new(Cause::Inconsistent, message)
-                .with_advice("start any missing voter; or run `concur backup save` at the voter that you trust, and then `concur restore`")
+            Finding::new(Cause::Inconsistent, message).with_advice(
+                "start any missing voter; or run `concur backup save --allow-stale` at the voter that you trust, and then `concur restore`",
+            )
         });
         diverged.chain(disputed)
     }

@@ -20,7 +20,7 @@ use std::io::{self, IsTerminal, Write};
 use std::num::NonZeroUsize;
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 const SPARED_NAMES_MAX: usize = 5;
 const PIPE_NOTE: &str = "the cluster now counts this backup as saved, even if the program that reads the pipe fails. Check that program's \
@@ -46,6 +46,9 @@ pub(crate) struct BackupSaveArgs {
     /// Region in which the backup is stored; namespaces that may not be there are skipped [default: skip all with a residency rule]
     #[arg(long, env = "CONCUR_BACKUP_REGION", value_parser = NonEmptyStringValueParser::new(), value_name = "NAME")]
     region: Option<String>,
+    /// Regions of the other jobs, which save what this one skips; without them or shared cuts, a skipped namespace makes it exit with 1
+    #[arg(long, env = "CONCUR_BACKUP_OTHER_REGIONS", value_delimiter = ',', value_name = "NAME,…")]
+    other_regions: Vec<String>,
     /// Save only this keyspace
     #[arg(long, env = "CONCUR_BACKUP_KEYSPACE", value_name = "NAME")]
     keyspace: Option<String>,
@@ -58,10 +61,10 @@ pub(crate) struct BackupSaveArgs {
     /// How long the members keep shared cuts, up to one hour; the jobs that start within half of it save the same ones
     #[arg(long, env = "CONCUR_SHARED_CUT_TTL", value_parser = parse_timeout, default_value = "10min", value_name = "DURATION")]
     cut_ttl: Duration,
-    /// Also save namespaces without a quorum, and mark them as possibly stale
+    /// Also save namespaces without a quorum, and mark them as possibly stale; accept a missing cut and a disputed state
     #[arg(long, env = "CONCUR_ALLOW_STALE")]
     allow_stale: bool,
-    /// Exit with 1, and remove no older backup, if --region makes it skip a namespace
+    /// Exit with 1 for a skipped namespace even with --cut or --share-cuts, unless one of --other-regions may hold it
     #[arg(long, env = "CONCUR_FAIL_ON_SKIP")]
     fail_on_skip: bool,
     /// Encrypt with `age` for the public keys in this file, into a new dated backup inside DIR
@@ -85,10 +88,17 @@ pub(crate) struct BackupSaveArgs {
 
 impl BackupSaveArgs {
     pub(super) async fn run(self) -> CliResult {
-        let (path, destination) = self.destination()?;
-        let is_single_directory = matches!(destination, BackupDestination::Directory(_)) && self.keep.is_none() && self.max_age.is_none();
+        // Wrong arguments are refused before the cluster is asked for the date in the name.
+        let (mut path, mut destination) = self.destination(0)?;
+        let job = self.job()?;
         let admin = self.connect_args.admin()?;
-        let verdict = admin.run_backup(destination, &self.job()?).await?;
+        let is_series = self.keep.is_some() || self.max_age.is_some();
+        if is_series || matches!(destination, BackupDestination::Upload(_)) {
+            (path, destination) = self.destination(admin.backup_time_ms().await?)?;
+        }
+
+        let is_single_directory = matches!(destination, BackupDestination::Directory(_)) && !is_series;
+        let verdict = admin.run_backup(destination, &job).await?;
 
         self.print(&path, &verdict.manifest, &verdict.pruned)?;
         let failure = match verdict.problems.into_iter().next() {
@@ -106,6 +116,7 @@ impl BackupSaveArgs {
     fn job(&self) -> CliResult<BackupJob> {
         let mut job = BackupJob::default();
         job.options.region.clone_from(&self.region);
+        job.options.other_regions.clone_from(&self.other_regions);
         job.options.allow_stale = self.allow_stale;
         job.options.spool_bytes_max = self.spool.spool_limit;
         job.options.keyspace.clone_from(&self.keyspace);
@@ -119,9 +130,8 @@ impl BackupSaveArgs {
     }
 
     /// Also returns the backup's path or URL.
-    fn destination(&self) -> CliResult<(PathBuf, BackupDestination)> {
+    fn destination(&self, now_ms: u64) -> CliResult<(PathBuf, BackupDestination)> {
         let refusal = |message: &str| Err(Failure::new(ExitStatus::UsageError, message));
-        let now_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
         let time = format!("{}.{:03}Z", timestamp(now_ms).unwrap_or_default().replace(['-', ':', 'Z'], ""), now_ms % 1000);
 
         let Some(location) = self.directory.as_ref().or(self.out.as_ref()) else { return refusal("name a directory or a URL") };

@@ -28,6 +28,9 @@ pub(super) fn describe_state(manifest: &Manifest) -> String {
     };
     let state = manifest.keyspace.iter().fold(state, |state, name| format!("{state} (only the keyspace {name})"));
     let state = if manifest.namespaces.iter().any(|entry| entry.disputed) { format!("{state} (disputed)") } else { state };
+    let lacks_cut = manifest.namespaces.iter().any(|entry| entry.txn_scope.is_some() && entry.cut.is_none());
+    let state = if lacks_cut { format!("{state} (without a cut)") } else { state };
+    let state = if manifest.is_from_future() { format!("{state} (dated in the future)") } else { state };
     let state = match manifest.overlapping_copy() {
         Some((source, target)) => format!("{state} ({source} and its copy {target} are both writable)"),
         None => state,

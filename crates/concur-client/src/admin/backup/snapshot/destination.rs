@@ -21,10 +21,8 @@ const REFUSAL_HEADER: &str = "concur-residency-refusal";
 pub(crate) enum Destination<'a> {
     /// In this region.
     Region(&'a str),
-    /// In an undeclared region, whatever the namespace's rule is.
+    /// In an undeclared region, which the node refuses if the namespace has a rule.
     Undeclared,
-    /// In an undeclared region, unless the namespace has a rule.
-    UnrestrictedOnly,
 }
 
 /// A member's description of the snapshot that it sends. etcd and earlier releases give none.
@@ -73,8 +71,7 @@ impl Destination<'_> {
         request.metadata_mut().insert(CONFIRMS_HEADER, MetadataValue::from_static("true"));
         match self {
             Self::Region(region) => drop(request.metadata_mut().insert_bin(REGION_HEADER, MetadataValue::from_bytes(region.as_bytes()))),
-            Self::UnrestrictedOnly => drop(request.metadata_mut().insert(UNRESTRICTED_ONLY_HEADER, MetadataValue::from_static("true"))),
-            Self::Undeclared => {}
+            Self::Undeclared => drop(request.metadata_mut().insert(UNRESTRICTED_ONLY_HEADER, MetadataValue::from_static("true"))),
         }
         request
     }
@@ -87,7 +84,10 @@ impl Destination<'_> {
     ) -> Result<(S, SnapshotOrigin), SaveError> {
         let response = match connection.attempt(call).await {
             Ok(response) => response,
-            Err(status) if status.metadata().contains_key(REFUSAL_HEADER) => return Err(SaveError::Refused(status.message().into())),
+            Err(status) if status.metadata().contains_key(REFUSAL_HEADER) => {
+                let remedy = if matches!(self, Self::Undeclared) { "; pass --region with the region that will store it" } else { "" };
+                return Err(SaveError::Refused(format!("{}{remedy}", status.message())));
+            }
             // A member that sends another snapshot is healthy, so this is not diagnosed as its failure.
             Err(status) if status.code() == Code::ResourceExhausted => return Err(SaveError::Busy(Error::failed(status.message()))),
             Err(status) => return Err(connection.diagnose(RequestKind::Read, &status).await.into()),
