@@ -61,6 +61,9 @@ pub(crate) struct RestoreArgs {
     /// Ignore the saved residency rule of these namespaces
     #[arg(long, value_delimiter = ',', value_name = "NAMESPACE,…")]
     lift_residency_rule: Vec<String>,
+    /// Let these namespaces or keyspaces get keys back that were erased after the backup
+    #[arg(long, value_delimiter = ',', value_name = "NAME,…")]
+    revive_erased: Vec<String>,
     /// Another cluster's audit log, in which to look for erasures that the restore undoes
     #[arg(long, env = "CONCUR_AUDIT_LOG", value_name = "FILE")]
     audit_log: Option<PathBuf>,
@@ -119,6 +122,7 @@ impl RestoreArgs {
             allow_mixed_cuts: self.allow_mixed_cuts,
             renamed_regions: self.rename_region.into_iter().collect(),
             lifted_namespaces: self.lift_residency_rule.into_iter().collect(),
+            revive_erased: self.revive_erased.into_iter().collect(),
             audit_log: self.audit_log,
             wait_time: Some(self.wait_time),
         };
@@ -190,6 +194,9 @@ fn preview_text(report: &RestoreReport, options: &RestoreOptions) -> String {
 
     if !options.replace && report.planned.iter().any(|namespace| namespace.replaces) {
         text += "the restore needs --yes\n";
+    }
+    if let Some(revival) = &report.unconfirmed_revival {
+        text += &format!("the restore needs --revive-erased {}\n", Vec::from_iter(revival.names.iter().cloned()).join(","));
     }
     text
 }

@@ -7,7 +7,7 @@ use concur::offline::{BackupSeries, BackupUpload, DownloadOptions, LocalStorage,
 use concur::{Builder, Footprint, Member, NodeList, OneMember, PeerManagement, RunningMember, ServeOptions, System};
 use concur_client::admin::{
     Admin, BackupDestination, BackupJob, BackupOptions, BackupToRemove, CopyOptions, EraseWithinOptions, ErasedKeys, ErrorKind, Goal,
-    NothingErased, RepetitionOptions, RestoreOptions, RestoreReport, SavedBackup, StoreClient,
+    NothingErased, RepetitionOptions, RestoreOptions, RestoreReport, SavedBackup, StoreClient, UnconfirmedRevival,
 };
 use concur_client::directory::{
     CopyKind, DirectoryRequest, History, KeyspaceChange, NewRoute, Placement, Survival, UNLISTED_BACKUPS_ID, parse_backup_id,
@@ -124,8 +124,11 @@ async fn erase(admin: &Admin, prefix: &str, options: &EraseWithinOptions) -> Era
     ErasedKeys::new(erasure.map_or_else(|error| empty_receipt(&error), |erasure| erasure.id), key, range_end)
 }
 
+/// Restores with every consent.
 async fn restore(admin: &Admin, backup: &Path, options: RestoreOptions) -> RestoreReport {
-    let report = admin.restore(&[SavedBackup::open(backup).unwrap()], &RestoreOptions { replace: true, ..options }).await.unwrap();
+    let name = options.new_name.clone().or(options.keyspace.clone()).unwrap_or("default".into());
+    let options = RestoreOptions { replace: true, revive_erased: [name].into(), ..options };
+    let report = admin.restore(&[SavedBackup::open(backup).unwrap()], &options).await.unwrap();
     assert!(report.failed.is_empty(), "{report:?}");
     report
 }
@@ -262,6 +265,30 @@ async fn erasure_that_matches_nothing_fails_unless_it_is_a_repetition() {
 }
 
 #[tokio::test]
+async fn restore_serves_erased_keys_only_with_a_consent_that_names_their_namespace() {
+    let (cluster, admin, endpoint) = start_with_keys(&["ada/name"]).await;
+    let root = TempDir::new("receipts");
+    save(&admin, &root.join("monday")).await;
+    let receipt = erase(&admin, "ada/", &EraseWithinOptions::new(HOUR)).await.receipt;
+    let backups = [SavedBackup::open(&root.join("monday")).unwrap()];
+
+    for (name, new_name) in [("default", None), ("copy", Some("copy".into()))] {
+        let revive_erased = ["other".into()].into();
+        let options = RestoreOptions { namespace: Some("default".into()), new_name, replace: true, revive_erased, ..Default::default() };
+        let error = admin.restore(&backups, &options).await.unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::MissingInput);
+
+        let refusal = error.downcast_ref::<UnconfirmedRevival>().unwrap();
+        assert_eq!(refusal.names, [name.into()].into());
+        assert_eq!(refusal.receipts, [receipt].into());
+        assert_eq!(admin.preview_restore(&backups, &options).await.unwrap().unconfirmed_revival.as_ref(), Some(refusal));
+    }
+    assert!(keys_of(&endpoint, "default").await.is_empty());
+    assert!(history(&admin).await.revivals.is_empty());
+    cluster.stop().await.unwrap();
+}
+
+#[tokio::test]
 async fn restore_in_place_or_as_a_copy_reopens_receipts_until_they_are_repeated() {
     let (cluster, admin, endpoint) = start_with_keys(&["ada/name", "bob/name", "kept"]).await;
     let root = TempDir::new("receipts");
@@ -364,6 +391,10 @@ async fn new_cluster_and_forced_recovery_keep_the_receipts_and_name_the_unknown_
     let merged = concur::offline::MergedBackup::new(&backups).unwrap();
     let mut backup = merged.to_backup();
     backup.gaps = merged.gaps(Some(&root.join("tuesday/audit.jsonl"))).unwrap();
+    let refusal = system.restore_backup("n1", None, &backup, Default::default()).unwrap_err();
+    assert!(refusal.to_string().contains(&format!("{:x}", listed.receipt)), "{refusal}");
+    assert!(!root.join("n1").exists(), "a refusal writes nothing");
+    backup.rule_overrides.revive_erased.insert("default".into());
     system.restore_backup("n1", None, &backup, Default::default()).unwrap();
 
     let member = start_member(builder.clone()).await;
@@ -401,12 +432,18 @@ async fn first_erasure_after_the_last_backup_is_unknown_or_found_in_a_later_log(
         member.stop().await.unwrap();
 
         std::fs::remove_dir_all(node.root.join("n1")).unwrap();
-        let list = NodeList {
+        let mut list = NodeList {
             nodes: [("n1".to_owned(), node.system.members[0].peer.clone())].into(),
             backups: vec![node.root.join("monday")],
             audit_log: has_later_log.then(|| node.root.join("tuesday/audit.jsonl")),
             ..NodeList::default()
         };
+        if has_later_log {
+            let options = ServeOptions { node_list: Some(list.clone()), ..ServeOptions::default() };
+            let refusal = node.builder(options).start().await.err().expect("the backup has erased keys");
+            assert!(refusal.to_string().contains("--revive-erased default"), "{refusal}");
+            list.revive_erased.insert("default".into());
+        }
         let member = start_member(node.builder(ServeOptions { node_list: Some(list), ..ServeOptions::default() })).await;
         let admin = node.admin();
         found_directory(&admin).await;

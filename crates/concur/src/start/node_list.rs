@@ -30,6 +30,8 @@ pub struct NodeList {
     pub allow_mixed_cuts: bool,
     /// A later audit log, in which to look for the erasures that those backups lack. All nodes need the same one.
     pub audit_log: Option<PathBuf>,
+    /// The namespaces and keyspaces that may get keys back from those backups which were erased later.
+    pub revive_erased: BTreeSet<String>,
 }
 
 impl NodeList {

@@ -26,6 +26,9 @@ pub(super) struct NodeListArgs {
     /// With --restore, a later audit log in which to look for erasures that it undoes; pass the same one to every node
     #[arg(long, env = "CONCUR_AUDIT_LOG", value_name = "FILE")]
     audit_log: Option<PathBuf>,
+    /// With --restore, let these namespaces or keyspaces get keys back that were erased after the backup
+    #[arg(long, value_delimiter = ',', value_name = "NAME,…")]
+    revive_erased: Vec<String>,
 }
 
 impl NodeListArgs {
@@ -52,6 +55,7 @@ impl NodeListArgs {
             backups: self.restore.clone(),
             allow_mixed_cuts: self.allow_mixed_cuts,
             audit_log: self.audit_log.clone(),
+            revive_erased: self.revive_erased.iter().cloned().collect(),
         })
     }
 }

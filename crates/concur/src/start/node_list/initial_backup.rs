@@ -2,7 +2,7 @@
 
 use super::{NodeList, known_jurisdictions, refusal};
 use crate::System;
-use concur_backup::{Backup, FileOptions, MergedBackup, OfflineError, RootPassword, SavedBackup, SnapshotInfo};
+use concur_backup::{Backup, FileOptions, MergedBackup, OfflineError, RootPassword, SavedBackup, SnapshotInfo, UnconfirmedRevival};
 use concur_core::internal::hash_field;
 use concur_kv_service::auth::reproducible_hash;
 use concur_node::start::InitialData;
@@ -96,6 +96,10 @@ impl<'a> InitialBackup<'a> {
             }
             self.backup = merged.to_backup();
             self.backup.gaps = merged.gaps(audit_log)?;
+            self.backup.rule_overrides.revive_erased.clone_from(&self.list.revive_erased);
+            // The other founders must not count on a node that will refuse its state.
+            UnconfirmedRevival::check(&self.backup.gaps, &self.list.revive_erased)
+                .map_err(|refusal| std::io::Error::new(std::io::ErrorKind::InvalidInput, refusal))?;
         }
         Ok(())
     }
