@@ -92,6 +92,8 @@ fn matrix_keyspace_is_maintained_and_monitored_as_one() {
         assert_eq!((&erased["deleted"], erased["receipts"].as_array().unwrap().len()), (&json!(2), shard_count));
         assert_eq!(erased["shards_left_out"].as_array().unwrap().len(), 6 - shard_count);
     }
+    fleet.command("erase a/b --keyspace k --yes").assert_fails_with(1, &["no key matches in k"]);
+    fleet.run(&format!("put {} 1", in_shard(&shards, "a/b")));
     assert_eq!(fleet.json("erase a/b --keyspace k --all-shards")["receipts"].as_array().unwrap().len(), 6);
     fleet.command("erase b --keyspace k").assert_fails_with(3, &["no route"]);
 
