@@ -271,8 +271,12 @@ func TestReadIsStrongUntilItsTokenFitsARequest(t *testing.T) {
 	}))
 	ctx = concur.WithLevel(ctx, concur.Causal)
 	var token concur.ReadToken
-	if _, err := client.Get(ctx, "k"); status.Code(err) != codes.InvalidArgument || token.Merge("no token") == nil {
-		t.Fatal("a missing or invalid token was accepted:", err)
+	check(t, errorOf(client.Get(ctx, "k")))
+	if level := <-levels; level != "strong" {
+		t.Fatal("the level of a read without a token is", level)
+	}
+	if token.Merge("no token") == nil {
+		t.Fatal("an invalid token was accepted")
 	}
 	for part := range 30 {
 		check(t, token.Merge(fmt.Sprintf("%0100x", part)))
@@ -284,7 +288,7 @@ func TestReadIsStrongUntilItsTokenFitsARequest(t *testing.T) {
 			t.Fatal(level, expected)
 		}
 	}
-	if token.String() != "02" {
+	if token.String() != "03" {
 		t.Fatal(token.String())
 	}
 }

@@ -55,10 +55,7 @@ func (r *namespaceRouter) sendCall(ctx context.Context, g *group, method string,
 		ctx = WithReadToken(ctx, whole)
 	}
 
-	ctx, read, err := prepareRead(r.withNamespace(ctx, g), method)
-	if err != nil {
-		return err
-	}
+	ctx, read := prepareRead(r.withNamespace(ctx, g), method)
 	var header, trailer metadata.MD
 	options = append(options, grpc.Trailer(&trailer))
 	_, isRange := request.(*etcdserverpb.RangeRequest)
@@ -85,6 +82,7 @@ func (r *namespaceRouter) sendCall(ctx context.Context, g *group, method string,
 	}
 
 	for {
+		var err error
 		if isShared {
 			err = r.transport.call(ctx, g, method, request, reply, read.isWeak(request), send)
 		} else {
@@ -224,11 +222,9 @@ func (s *routedStream) open(desc *grpc.StreamDesc, connection *grpc.ClientConn, 
 		}
 	}
 
-	streamContext, read, err := prepareRead(r.withNamespace(ctx, s.group), s.method)
-	if err != nil {
-		return err
-	}
+	streamContext, read := prepareRead(r.withNamespace(ctx, s.group), s.method)
 	s.read = read
+	var err error
 	if client := r.client.Load(); client != nil && connection == client.ActiveConnection() {
 		s.ClientStream, err = r.transport.openStream(streamContext, s.group, s.method, func(ctx context.Context, shared *grpc.ClientConn) (grpc.ClientStream, error) {
 			return open(ctx, desc, shared, s.method, append(options, grpc.WaitForReady(false))...)

@@ -5,11 +5,14 @@ import (
 	"context"
 	"maps"
 	"slices"
+	"strconv"
+	"sync/atomic"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
 )
 
 // limitedPageKeys keeps every shard from sending as many keys as a large limit.
@@ -25,7 +28,9 @@ type RangeResult struct {
 	Cursor string
 }
 
-// Get reads a key or a range. Each shard is read at its own instant.
+// Get reads a key or a range. A [Strong] read is atomic. At a weaker level, each shard is read at its own instant.
+// Across shards, a second round of requests confirms a strong read. If the range has changed meanwhile, [Keyspace.GetAtomic] repeats it.
+//
 // Shards share no revision, so options with revisions are rejected, as is any order but the keys'.
 func (k *Keyspace) Get(ctx context.Context, key string, options ...clientv3.OpOption) (*RangeResult, error) {
 	op := clientv3.OpGet(key, options...)
@@ -33,6 +38,16 @@ func (k *Keyspace) Get(ctx context.Context, key string, options ...clientv3.OpOp
 	if err != nil {
 		return nil, err
 	}
+	if level := levelOf(ctx); level == Strong || level == "" && !op.IsSerializable() {
+		isSnapshot, err := k.isSnapshot(ctx, op, pages)
+		if err != nil {
+			return nil, err
+		}
+		if !isSnapshot {
+			return k.GetAtomic(ctx, key, options...)
+		}
+	}
+
 	result := &RangeResult{Count: pages.Count, Cursor: pages.Cursor}
 	for !pages.IsDone() {
 		page, err := pages.Next(ctx)
@@ -45,7 +60,7 @@ func (k *Keyspace) Get(ctx context.Context, key string, options ...clientv3.OpOp
 	return result, nil
 }
 
-// GetAtomic is like [Keyspace.Get], but reads all shards at one instant, in a [Keyspace.Txn].
+// GetAtomic is like [Keyspace.Get], but always locks the shards, in a [Keyspace.Txn].
 func (k *Keyspace) GetAtomic(ctx context.Context, key string, options ...clientv3.OpOption) (*RangeResult, error) {
 	result, err := k.Txn(ctx, nil, clientv3.OpGet(key, options...))
 	if err != nil {
@@ -54,7 +69,8 @@ func (k *Keyspace) GetAtomic(ctx context.Context, key string, options ...clientv
 	return result.Reads[0], nil
 }
 
-// Pages is like [Keyspace.Get], for a range of any size. Each request asks a shard for pageKeys keys, so a page can be larger.
+// Pages reads a range of any size, in each shard at its own instant, with the options of [Keyspace.Get].
+// Each request asks a shard for pageKeys keys, so a page can be larger.
 func (k *Keyspace) Pages(ctx context.Context, pageKeys int64, key string, options ...clientv3.OpOption) (*Pages, error) {
 	if pageKeys < 1 {
 		return nil, rejectf(codes.InvalidArgument, "concur: pageKeys is %d, but must be at least 1", pageKeys)
@@ -69,6 +85,7 @@ type Pages struct {
 	Cursor string
 
 	query         rangeQuery
+	splits        []map[string]span
 	shards        []*shardPages
 	returnedCount int64
 	histories     *shardHistories
@@ -76,6 +93,8 @@ type Pages struct {
 
 type shardPages struct {
 	client *clientv3.Client
+	// keys is the shard's share of the whole range.
+	keys span
 	// next is the next request, if hasMore is true.
 	next    clientv3.Op
 	hasMore bool
@@ -131,9 +150,9 @@ func (k *Keyspace) readFirstPage(ctx context.Context, op clientv3.Op, pageKeys i
 		return nil, err
 	}
 	clientv3.WithLimit(pageKeys)(&op)
-	p, cursor := &Pages{query: query, histories: new(shardHistories)}, watchCursor{}
+	p, cursor := &Pages{query: query, splits: splits, histories: new(shardHistories)}, watchCursor{}
 	for index, name := range names {
-		p.shards = append(p.shards, &shardPages{client: clients[index], next: splits[0][name].restrict(op), hasMore: true})
+		p.shards = append(p.shards, &shardPages{client: clients[index], keys: splits[0][name], next: splits[0][name].restrict(op), hasMore: true})
 	}
 	if err := p.refill(ctx); err != nil {
 		return nil, err
@@ -144,6 +163,27 @@ func (k *Keyspace) readFirstPage(ctx context.Context, op clientv3.Op, pageKeys i
 	}
 	p.Cursor = cursor.format(p.histories)
 	return p, nil
+}
+
+// isSnapshot reports whether the shards' revisions show the range at one instant. The Rust module concur_kv::keyspace has the argument.
+func (k *Keyspace) isSnapshot(ctx context.Context, op clientv3.Op, p *Pages) (bool, error) {
+	if len(p.shards) > 1 {
+		var hasChanged atomic.Bool
+		err := forEach(p.histories.attach(ctx), len(p.shards), len(p.shards), func(ctx context.Context, index int) error {
+			s := p.shards[index]
+			ctx = metadata.AppendToOutgoingContext(ctx, "concur-revalidate", strconv.FormatInt(s.revision, 10))
+			// A member that ignores the header then sends no keys.
+			response, err := s.client.Get(WithLevel(ctx, Strong), s.keys.key, clientv3.WithRange(s.keys.end), clientv3.WithCountOnly())
+			if err == nil && response.Header.GetRevision() != s.revision {
+				hasChanged.Store(true)
+			}
+			return err
+		})
+		if err != nil || hasChanged.Load() {
+			return false, err
+		}
+	}
+	return k.isCurrentSplit(ctx, p.splits, spanOf(op))
 }
 
 // refill reads the shards whose buffers are not full. Refilling only the empty ones would cost a round for each shard.

@@ -18,6 +18,7 @@ import (
 	"go.uber.org/zap"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 
 	"concur"
@@ -98,6 +99,40 @@ func TestKeyspaceOnARealCluster(t *testing.T) {
 		if !isExpected(kvs) {
 			t.Error(kvs)
 		}
+	})
+
+	t.Run("a strong range locks its shards only after a change", func(t *testing.T) {
+		var mustWrite atomic.Bool
+		var lockCount, rangeCount atomic.Int32
+		observe := func(callContext context.Context, method string, request, reply any, connection *grpc.ClientConn, invoke grpc.UnaryInvoker, options ...grpc.CallOption) error {
+			if strings.HasSuffix(method, "/Lock") {
+				lockCount.Add(1)
+			} else if strings.HasSuffix(method, "/Range") {
+				rangeCount.Add(1)
+			}
+			if headers, _ := metadata.FromOutgoingContext(callContext); len(headers["concur-revalidate"]) > 0 && mustWrite.Load() {
+				if _, err := players.Put(ctx, "us/between", ""); err != nil {
+					return err
+				}
+			}
+			return invoke(callContext, method, request, reply, connection, options...)
+		}
+		config := clientv3.Config{Endpoints: []string{"http://" + endpoint}, DialOptions: []grpc.DialOption{grpc.WithChainUnaryInterceptor(observe)}, Logger: zap.NewNop()}
+		observed, err := concur.Connect(ctx, config)
+		check(t, err)
+		defer observed.Close()
+		reader, err := observed.Keyspace(ctx, "players")
+		check(t, err)
+
+		check(t, errorOf(reader.Get(ctx, "us/", all)))
+		if rangeCount.Load() != 4 || lockCount.Load() != 0 {
+			t.Error("two idle shards got", rangeCount.Load(), "ranges and", lockCount.Load(), "locks")
+		}
+		mustWrite.Store(true)
+		if result, err := reader.Get(ctx, "us/", all); err != nil || result.Count != 1 || lockCount.Load() == 0 {
+			t.Error(result, err, lockCount.Load())
+		}
+		check(t, errorOf(players.Delete(ctx, "us/between")))
 	})
 
 	t.Run("a function reads ranges across shards", func(t *testing.T) {

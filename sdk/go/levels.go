@@ -11,9 +11,7 @@ import (
 	"time"
 
 	"go.etcd.io/etcd/api/v3/etcdserverpb"
-	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
-	"google.golang.org/grpc/status"
 
 	"concur/txnpb"
 )
@@ -40,8 +38,22 @@ func Bounded(staleness time.Duration) Level {
 }
 
 // WithLevel sets the level of the reads that use the context. In a transaction or a streamed range, it applies only to serializable reads.
+// Without [WithReadToken], a level that needs a token reads as [Strong].
 func WithLevel(ctx context.Context, level Level) context.Context {
 	return context.WithValue(ctx, levelKey{}, level)
+}
+
+func (l Level) needsToken() bool {
+	return l == Causal || l == Monotonic || l == ReadYourWrites
+}
+
+// levelOf returns the level of the context's reads, or "" if it names none.
+func levelOf(ctx context.Context) Level {
+	level, _ := ctx.Value(levelKey{}).(Level)
+	if token, _ := ctx.Value(tokenKey{}).(*ReadToken); token == nil && level.needsToken() {
+		return Strong
+	}
+	return level
 }
 
 // WithReadToken makes the reads and writes that use the context send and extend a token.
@@ -156,22 +168,20 @@ type readState struct {
 }
 
 // prepareRead turns a context's level and token into the metadata of a key-value call.
-func prepareRead(ctx context.Context, method string) (context.Context, readState, error) {
-	level, _ := ctx.Value(levelKey{}).(Level)
+func prepareRead(ctx context.Context, method string) (context.Context, readState) {
+	level := levelOf(ctx)
 	token, _ := ctx.Value(tokenKey{}).(*ReadToken)
 	histories, _ := ctx.Value(historiesKey{}).(*shardHistories)
 	if level == "" && token == nil && histories == nil || !strings.HasPrefix(method, "/etcdserverpb.KV/") && !isTransactionStep(method) {
-		return ctx, readState{}, nil
+		return ctx, readState{}
 	}
-	read, needsToken := readState{level: level, token: token, histories: histories}, level == Causal || level == Monotonic || level == ReadYourWrites
+	read := readState{level: level, token: token, histories: histories}
 	if token != nil {
 		var isComplete bool
 		// A request without a level would get no first token. Strong satisfies every level, whichever parts are missing.
-		if read.sentParts, isComplete = token.sample(); level == "" && len(read.sentParts) == 0 || needsToken && !isComplete {
+		if read.sentParts, isComplete = token.sample(); level == "" && len(read.sentParts) == 0 || level.needsToken() && !isComplete {
 			read.level = Strong
 		}
-	} else if needsToken {
-		return nil, read, asRejection(status.Errorf(codes.InvalidArgument, "concur: the level %s needs a read token; use WithReadToken", level))
 	}
 	var pairs []string
 	if read.level != "" {
@@ -180,11 +190,11 @@ func prepareRead(ctx context.Context, method string) (context.Context, readState
 	for _, part := range read.sentParts {
 		pairs = append(pairs, "concur-token", part)
 	}
-	// Only a response with a token names its history.
-	if len(pairs) == 0 {
+	// Only a response with a token names its history. A member serves a level that needs a token as strong, unless it gets at least an empty one.
+	if len(pairs) == 0 || read.level.needsToken() && len(read.sentParts) == 0 {
 		pairs = append(pairs, "concur-token", "")
 	}
-	return metadata.AppendToOutgoingContext(ctx, pairs...), read, nil
+	return metadata.AppendToOutgoingContext(ctx, pairs...), read
 }
 
 // localReadsHeader marks the response to a range in a namespace whose members serve strong reads by themselves.

@@ -202,10 +202,21 @@ async fn exit_codes_distinguish_member_loss_quorum_loss_and_unreachable_cluster(
 #[tokio::test]
 async fn get_defaults_to_the_read_level_of_the_namespace() {
     let pages = Namespace { reads: concur::Level::Eventual, ..Namespace::new("pages") };
-    let cluster = System { quorum_size: 3, namespaces: vec![pages], ..System::default() }.concur().await.unwrap();
+    let forms = Namespace { reads: concur::Level::Causal, ..Namespace::new("forms") };
+    let cluster = System { quorum_size: 3, namespaces: vec![pages, forms], ..System::default() }.concur().await.unwrap();
     let cli = Cli::for_cluster(&cluster);
     cli.run_until_exit_code(0, &["put", "k", "v", "-n", "pages"]);
     assert!(cli.run_ok(&["get", "k", "-n", "pages", "-o", "wide", "--level", "strong"]).contains("strong, revision "));
     assert!(cli.run_ok(&["get", "k", "-n", "pages", "-o", "wide"]).contains("eventual, revision "));
+
+    // A command keeps no token, unless it is given one.
+    cli.run_until_exit_code(0, &["put", "k", "v", "-n", "forms"]);
+    for flags in [&["-n", "forms"][..], &["-n", "pages", "--level", "monotonic"], &["--level", "read-your-writes"]] {
+        let output = cli.run_ok(&[&["get", "k", "--count-only", "-o", "wide"], flags].concat());
+        assert!(output.contains("strong, revision "), "{flags:?}: {output}");
+    }
+    let reply: serde_json::Value = serde_json::from_str(&cli.run_ok(&["put", "k", "v", "-n", "forms", "-o", "json"])).unwrap();
+    let token = reply["stamp"]["token"].as_str().unwrap();
+    assert!(cli.run_ok(&["get", "k", "-n", "forms", "-o", "wide", "--token", token]).contains("causal, revision "));
     cluster.stop().await.unwrap();
 }

@@ -105,25 +105,33 @@ impl Keyspace {
         self.router.with_shard(&key, |client| async { Store::of(client).delete(key.clone()).await }).await
     }
 
-    /// Reads all keys with a prefix, in order.
+    /// Reads all keys with a prefix, like [`range`](Self::range).
     ///
     /// # Errors
     ///
-    /// As for [`pages`](Self::pages).
+    /// As for that method.
     pub async fn get_prefix(&self, prefix: impl Into<Bytes>, level: impl Into<Freshness>) -> Result<RangeAnswer, ClientError> {
         self.range(level, prefix_range(&prefix.into())).await
     }
 
-    /// Reads a range in key order. Each shard is read at its own instant, so the result may have part of a transaction.
+    /// Reads a range in key order. A `strong` read is atomic. At a weaker level, each shard is read at its own instant.
+    ///
+    /// Across shards, a second round of requests confirms a `strong` read. If the range has changed meanwhile,
+    /// [`range_atomic`](Self::range_atomic) repeats the read.
     ///
     /// # Errors
     ///
-    /// As for [`pages`](Self::pages).
+    /// As for [`pages`](Self::pages), and at the level `strong` as for [`txn`](Self::txn).
     pub async fn range(&self, level: impl Into<Freshness>, range: RangeQuery) -> Result<RangeAnswer, ClientError> {
-        self.pages(level, range, u32::MAX).await?.collect().await
+        let level = level.into();
+        let pages = self.pages(level, range.clone(), u32::MAX).await?;
+        if level == Freshness::Strong && !pages.is_snapshot(&range).await? {
+            return self.range_atomic(range).await;
+        }
+        pages.collect().await
     }
 
-    /// Like [`range`](Self::range), in pages of roughly `page_keys` keys. Each shard keeps the revision of its first page.
+    /// Reads a range in pages of roughly `page_keys` keys. Each shard is read at its own instant, and keeps it for all pages.
     ///
     /// # Errors
     ///
@@ -134,7 +142,7 @@ impl Keyspace {
         self.router.with_map(&[(&range.key, &range.range_end)], |map| Pages::open(&self.router, map, level, &range, page_keys)).await
     }
 
-    /// Reads a range at one instant. It locks the shards only to fix their revisions, and then reads in pages.
+    /// Reads a range at one instant, always with locks. It locks the shards only to fix their revisions, and then reads in pages.
     ///
     /// # Errors
     ///

@@ -66,6 +66,12 @@ impl Freshness {
     pub fn uses_token(self) -> bool {
         matches!(self, Self::Causal | Self::Monotonic | Self::ReadYourWrites)
     }
+
+    /// The level that gives this one's guarantee to a caller that keeps no read token. Any earlier write may be that caller's own.
+    #[must_use]
+    pub fn without_token(self) -> Self {
+        if self.uses_token() { Self::Strong } else { self }
+    }
 }
 
 /// The format of configuration files, flags and responses: the name, followed by the bound for `bounded`.

@@ -29,6 +29,25 @@ fn keys_in_both_routes(count: usize) -> Vec<String> {
     ["eu", "us"].iter().flat_map(|route| (0..count).map(move |i| format!("{route}/{i:02}"))).collect()
 }
 
+async fn check_strong_ranges_see_whole_transactions(keyspace: &Keyspace) {
+    let keys = Vec::from_iter((0..8).map(|number| format!("a/{number}")));
+    for round in 0..10 {
+        let value = round.to_string();
+        let write = async { assert!(keyspace.txn(puts(&keys, &value)).await.unwrap().succeeded) };
+        let read_until_written = async {
+            loop {
+                let kvs = keyspace.get_prefix("a/", Level::Strong).await.unwrap().kvs;
+                let is_whole = kvs.is_empty() || (kvs.len() == keys.len() && kvs.iter().all(|entry| entry.value == kvs[0].value));
+                assert!(is_whole, "{kvs:?}");
+                if kvs.first().is_some_and(|entry| entry.value == value) {
+                    break;
+                }
+            }
+        };
+        tokio::join!(write, read_until_written);
+    }
+}
+
 #[tokio::test]
 async fn ranges_transactions_and_watches_span_shards() {
     let (fleet, keys) = (Fleet::start("keyspace-data", 3, [0, 1, 2]), keys_in_both_routes(10));
@@ -61,6 +80,8 @@ async fn ranges_transactions_and_watches_span_shards() {
     let answer = keyspace.range_atomic(last.clone()).await.unwrap();
     assert_eq!((answer.count, answer.more, &answer.kvs[11].key[..]), (19, true, &b"eu/07"[..]));
     assert_eq!(keyspace.range(Level::Strong, last).await.unwrap(), answer);
+
+    check_strong_ranges_see_whole_transactions(&create(&fleet, "bank", &["a/ --shards 2"])).await;
 
     let swap = ["--if", "value eu/00 = old", "--then", "get eu/08 us/01", "--then", "put us/00 new", "--then", "put eu/00 new"];
     assert_eq!(fleet.command("txn --keyspace k").args(swap).json_output()["reads"][0]["kvs"][2]["value"], "old");

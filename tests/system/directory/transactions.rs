@@ -75,7 +75,13 @@ fn cluster_finishes_the_transactions_of_a_crashed_client() {
 
     // On a slow machine, the cluster may abort an attempt first.
     let commit = |id: String| call(&fleet, "us", "concur/txn/commit", json!({"votes": [prepare_in(&fleet, "eu", &id)], "id": id}));
+    let first_revision = fleet.json("get k -n eu")["kvs"][0]["mod_revision"].to_string();
     assert!((1..50).any(|nonce| commit(new_id(&fleet, nonce))["outcome"] == "COMMITTED"));
+    // The part in `eu` has raised no revision yet, so a revalidation must wait for it.
+    let headers = format!("concur-namespace: eu\r\nconcur-revalidate: {first_revision}\r\n");
+    let revalidate = || http::post_with_headers(fleet.cluster.client_address(0), "/v3/kv/range", &headers, r#"{"key":"aw=="}"#);
+    let response = fleet.cluster.wait_for("a revalidation", || Some(revalidate()).filter(|response| response.contains("200 OK")));
+    assert!(!response.contains(&format!(r#""revision":"{first_revision}""#)), "{response}");
     let range = || call(&fleet, "eu", "kv/range", json!({"key": "YQ==", "range_end": "eg=="})).get("kvs").cloned();
     assert_eq!(fleet.cluster.wait_for("a range", range)[0]["value"], "bmV3");
     let parts = &txn(&fleet, "", &["eu: get k", "us: get a z"]).json_output()["parts"];

@@ -31,7 +31,7 @@ pub(crate) struct GetArgs {
     /// Read at this revision
     #[arg(long, default_value = "0", hide_default_value = true, value_parser = clap::value_parser!(i64).range(0..))]
     revision: i64,
-    /// Read all shards of a keyspace's range at one instant
+    /// Lock the shards of a keyspace's range at once, which saves two rounds if its keys keep changing
     #[arg(long, requires = "keyspace", conflicts_with_all = ["level", "revision"])]
     atomic: bool,
     /// Maximum number of keys to return
@@ -84,7 +84,7 @@ impl GetArgs {
             if self.token != ReadToken::default() {
                 return Err(Failure::new(ExitStatus::UsageError, "a read token belongs to one shard, so --token needs a single key"));
             }
-            let level = self.level.unwrap_or(Freshness::Strong);
+            let level = self.level.map_or(Freshness::Strong, Freshness::without_token);
             let result = if self.atomic { keyspace.range_atomic(request).await } else { keyspace.range(level, request).await };
             return Ok((result.map_err(admin::Error::from)?, None));
         }

@@ -345,7 +345,15 @@ impl TreeClient {
     async fn try_read(&self, read: Read, level_args: &LevelArgs) -> Result<(Stamped<Outcome>, Freshness), Error> {
         let merge_result = self.tree.client().merge_token(&level_args.token);
         merge_result.map_err(|error| concur_client::ClientError::Options(error.to_string()))?;
-        self.tree.read_with(read, ReadOptions { level: level_args.level, degrade: false }).await
+
+        let has_token = !level_args.token.is_empty();
+        let level = if has_token { level_args.level } else { level_args.level.map(Freshness::without_token) };
+        let (response, served_level) = self.tree.read_with(read.clone(), ReadOptions { level, degrade: false }).await?;
+        // Only the member knows the namespace's own level.
+        if !has_token && served_level.uses_token() {
+            return self.tree.read_with(read, ReadOptions { level: Some(Freshness::Strong), degrade: false }).await;
+        }
+        Ok((response, served_level))
     }
 
     /// Converts the error of an operation on `path`.

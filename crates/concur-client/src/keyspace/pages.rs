@@ -1,10 +1,11 @@
 //! [`Pages`] drives a [`RangeMerge`].
 
 use super::router::{Router, check_history, name_shard, refused, split, try_join_all};
-use crate::{ClientError, Freshness};
+use crate::store::MISMATCHED_REPLY;
+use crate::{ClientError, Freshness, Store};
 use concur_core::Epoch;
-use concur_kv::keyspace::{KeyspaceMap, RangeMerge, WatchCursor};
-use concur_kv::{KeyValue, KvError, RangeAnswer, RangeQuery};
+use concur_kv::keyspace::{KeyspaceMap, RangeMerge, ShardRange, WatchCursor};
+use concur_kv::{Answer, KeyValue, KvError, Query, RangeAnswer, RangeQuery, Revision};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -12,6 +13,7 @@ use std::sync::Arc;
 #[derive(Debug)]
 pub struct Pages {
     router: Arc<Router>,
+    map: Arc<KeyspaceMap>,
     level: Freshness,
     merge: RangeMerge,
     histories: BTreeMap<String, Epoch>,
@@ -53,9 +55,26 @@ impl Pages {
         // Three standard deviations above a shard's mean share make a second round rare.
         let shard_keys = share.saturating_add(3 * share.isqrt() + 3).min(page_keys).max(1);
         let merge = RangeMerge::new(&map, range, shard_keys).map_err(refused)?;
-        let mut pages = Self { router: router.clone(), level, merge, histories: BTreeMap::new() };
+        let mut pages = Self { router: router.clone(), map, level, merge, histories: BTreeMap::new() };
         pages.fetch().await?;
         Ok(pages)
+    }
+
+    /// Whether the shards' revisions show the range at one instant. `concur_kv::keyspace` has the argument.
+    pub(super) async fn is_snapshot(&self, range: &RangeQuery) -> Result<bool, ClientError> {
+        let shares = split(&self.map, &range.key, &range.range_end)?;
+        if shares.len() > 1 {
+            let stores = self.router.stores(shares.iter().map(|share| share.shard.clone()).collect()).await?;
+            let calls = stores.into_iter().zip(shares).map(|(store, share)| {
+                let revision = self.merge.revision_of(&share.shard).unwrap_or_default();
+                let history = self.histories.get(&share.shard).copied();
+                revalidate(store, share, revision, history)
+            });
+            if try_join_all(calls.collect()).await?.contains(&false) {
+                return Ok(false);
+            }
+        }
+        self.router.is_current(&self.map, &[(&range.key, &range.range_end)]).await
     }
 
     pub(super) async fn collect(mut self) -> Result<RangeAnswer, ClientError> {
@@ -86,4 +105,16 @@ impl Pages {
         }
         Ok(())
     }
+}
+
+/// Whether a shard confirms that its share of a range has not changed since a revision of a history.
+async fn revalidate(store: Store, share: ShardRange, revision: Revision, history: Option<Epoch>) -> Result<bool, ClientError> {
+    let ShardRange { shard, key, range_end } = share;
+    let answer = match store.query(Freshness::Strong, Query::Revalidate { key, range_end, revision }).await {
+        // A member of release 0.1.2 cannot decode the query.
+        Err(ClientError::Store(KvError::Malformed)) => return Ok(false),
+        result => result.map_err(|error| name_shard(&shard, error))?.value,
+    };
+    let Answer::Range(answer) = answer else { return Err(MISMATCHED_REPLY) };
+    Ok(answer.revision == revision && store.client().inner.token_tracker.latest_history() == history)
 }

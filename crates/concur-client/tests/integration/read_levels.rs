@@ -132,6 +132,14 @@ async fn etcd_clients_select_levels_by_metadata() {
         );
         token = metadata_value(response.metadata(), "concur-token");
     }
+    for (token, served_level) in [(None, "strong"), (Some(""), "causal")] {
+        let mut get = Request::new(RangeRequest { key: "k".into(), ..Default::default() });
+        get.metadata_mut().insert("concur-level", "causal".parse().unwrap());
+        if let Some(token) = token {
+            get.metadata_mut().insert("concur-token", token.parse().unwrap());
+        }
+        assert_eq!(metadata_value(reader.range(get).await.unwrap().metadata(), "concur-level"), served_level);
+    }
     for (name, value) in [("concur-token", "cut"), ("concur-level", "weak")] {
         let mut get = Request::new(RangeRequest { key: "k".into(), ..Default::default() });
         get.metadata_mut().insert(name, value.parse().unwrap());

@@ -124,6 +124,9 @@ impl Etcd {
         // The rare steps are boxed, so that the future of every read stays small.
         let read_metadata = ReadMetadata::from_metadata(head.metadata())?.map(Box::new);
         let (freshness, query) = parse_range(request, read_metadata.as_deref())?;
+        if let Some(revision) = read_metadata.as_deref().and_then(ReadMetadata::revalidated_revision) {
+            return Box::pin(self.revalidate_range(query, revision, read_metadata.unwrap_or_default(), &context)).await;
+        }
         // `etcdctl endpoint health` reads this key.
         let is_health_check = || query.key == "health" && query.range_end.is_empty();
         self.check_shard(|shard| if is_health_check() { Ok(()) } else { shard.check_range(&query.key, &query.range_end) })?;
@@ -148,6 +151,23 @@ impl Etcd {
             }
         };
         last_step.await
+    }
+
+    async fn revalidate_range(
+        &self,
+        range: RangeQuery,
+        revision: Revision,
+        read_metadata: Box<ReadMetadata>,
+        context: &RequestContext,
+    ) -> Result<Response<pb::RangeResponse>, Status> {
+        if self.is_per_key() {
+            return Err(kv_error_status(concur_kv::KvError::OrderedPerKey));
+        }
+        let query = Query::Revalidate { key: range.key, range_end: range.range_end, revision };
+        let Answer::Range(answer) = self.query(query, Level::Strong, context).await? else { return Err(unexpected_reply()) };
+
+        let response = context.response(convert::range_response(self.header(answer.revision), answer));
+        self.attach_token(*read_metadata, Freshness::Strong, false, context, response).await
     }
 
     fn read_range<'a>(

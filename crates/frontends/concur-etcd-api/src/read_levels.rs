@@ -4,6 +4,7 @@
 //! | --- | --- | --- |
 //! | `concur-level` | `bounded=2s`, `causal`, `monotonic`, `read-your-writes`, … | the level served |
 //! | `concur-token` | the token from an earlier response | that token, extended to cover this response |
+//! | `concur-revalidate` | in a range, the revision of an earlier read | |
 //! | `concur-history` | | a number that changes when the namespace is restored or recovered |
 //! | `concur-local-reads` | | `true` after a range in a namespace with local reads |
 //!
@@ -12,10 +13,17 @@
 //!
 //! A request with different levels is served at `strong`, which satisfies them all, and several tokens are merged. In a transaction or a
 //! streamed range, a level applies only to a read that is marked `serializable`.
+//!
+//! A level that needs a token is served at `strong` if the request has no `concur-token`. An empty one stands for a client that keeps a
+//! token, and has read and written nothing yet.
+//!
+//! A [revalidated](concur_kv::Query::Revalidate) range has no keys and no count. A server that ignores the header reports its current
+//! revision, which never wrongly confirms the earlier read.
 
 use super::errors::token_rejection_status;
 use super::{Etcd, RequestContext, rejection_status};
 use concur_core::{Freshness, ReadToken};
+use concur_kv::Revision;
 use concur_node::handle::TokenRequest;
 use concur_proto::cause::ErrorCause;
 use http::HeaderValue;
@@ -23,8 +31,9 @@ use std::time::Instant;
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Response, Status};
 
-pub(crate) const LEVEL_HEADER: &str = "concur-level";
-pub(crate) const TOKEN_HEADER: &str = "concur-token";
+const LEVEL_HEADER: &str = "concur-level";
+const TOKEN_HEADER: &str = "concur-token";
+const REVALIDATE_HEADER: &str = "concur-revalidate";
 const HISTORY_HEADER: &str = "concur-history";
 const LOCAL_READS_HEADER: &str = "concur-local-reads";
 
@@ -33,12 +42,14 @@ const LOCAL_READS_HEADER: &str = "concur-local-reads";
 pub(super) struct ReadMetadata {
     level: Option<Freshness>,
     token: ReadToken,
+    revalidated_revision: Option<Revision>,
 }
 
 impl ReadMetadata {
-    /// Returns `None` if the metadata has neither a level nor a token.
+    /// Returns `None` if the metadata has none of these headers.
     pub(super) fn from_metadata(metadata: &MetadataMap) -> Result<Option<Self>, Status> {
         let mut found: Option<Self> = None;
+        let mut has_token = false;
         for (name, value) in metadata.as_ref() {
             match name.as_str() {
                 LEVEL_HEADER => {
@@ -46,7 +57,12 @@ impl ReadMetadata {
                     let (level, found) = (parse_header(value, expected)?, found.get_or_insert_default());
                     found.level = Some(if found.level.is_none_or(|earlier| earlier == level) { level } else { Freshness::Strong });
                 }
+                REVALIDATE_HEADER => {
+                    let revision = parse_header(value, "concur-revalidate: expected the revision of an earlier read")?;
+                    found.get_or_insert_default().revalidated_revision = Some(Revision(revision));
+                }
                 TOKEN_HEADER => {
+                    has_token = true;
                     let token = parse_header(value, "concur-token: the token is damaged; send it back unmodified")?;
                     found
                         .get_or_insert_default()
@@ -57,7 +73,16 @@ impl ReadMetadata {
                 _ => {}
             }
         }
+
+        if !has_token && let Some(found) = &mut found {
+            found.level = found.level.map(Freshness::without_token);
+        }
         Ok(found)
+    }
+
+    /// The revision of the earlier read that a range revalidates.
+    pub(super) fn revalidated_revision(&self) -> Option<Revision> {
+        self.revalidated_revision
     }
 
     /// The requested read level.

@@ -74,6 +74,7 @@ fn describe_command(record: &mut RequestRecord, command: &Command, reply: Option
             describe_delete(record, delete, matches!(reply, Some(Reply::DeleteRange(reply)) if reply.deleted == 0))
         }
         Command::Read(Query::Range(range)) => record.add_operation("range", &range.key, &range.range_end),
+        Command::Read(Query::Revalidate { key, range_end, .. }) => record.add_operation("range", key, range_end),
         Command::Txn(txn) | Command::Read(Query::Txn(txn)) => describe_txn(record, txn, txn_reply),
         Command::LeaseGrant { id, .. } | Command::LeaseRevoke { id } => record.lease = id.0.cast_unsigned(),
         // An erasure's keys must not reach a subscriber's files.

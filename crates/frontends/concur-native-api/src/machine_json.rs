@@ -162,6 +162,7 @@ impl Route {
     fn read_request(self, query: Bytes, metadata: &MetadataMap) -> Result<pb::ReadRequest, Status> {
         let expected = "strong, bounded=2s, causal, monotonic, read-your-writes or eventual";
         let level = parse_header(metadata.as_ref(), LEVEL_HEADER, expected)?.unwrap_or(Freshness::Strong);
+        let level = if metadata.contains_key(TOKEN_HEADER) { level } else { level.without_token() };
         let staleness_ms_max = if let Freshness::Bounded(age) = level { u32::try_from(age.as_millis()).unwrap_or(u32::MAX) } else { 0 };
 
         let Self { namespace, deadline_ms, token, .. } = self;

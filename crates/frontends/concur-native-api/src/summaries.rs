@@ -98,7 +98,7 @@ fn describe_tree_operation(record: &mut RequestRecord, operation: &Operation) {
 /// A store's call has one name in both APIs. These are the ones that [`call_name`] cannot tell.
 fn etcd_call_name(command: &Command) -> Option<&'static str> {
     Some(match command {
-        Command::Read(Query::Range(_)) => "range",
+        Command::Read(Query::Range(_) | Query::Revalidate { .. }) => "range",
         Command::Read(Query::Txn(_)) => "txn",
         Command::Compact { .. } => "compact",
         Command::LeaseGrant { .. } => "lease_grant",

@@ -140,6 +140,16 @@ pub enum Query {
     Roles,
     /// Whether auth is enabled.
     AuthStatus,
+    /// Whether an earlier read of a range is still current. The answer is a range without keys. Its revision is that of the earlier
+    /// read only if no key of the range has been written or deleted since.
+    Revalidate {
+        /// The first key.
+        key: Bytes,
+        /// As in [`RangeQuery`].
+        range_end: Bytes,
+        /// The revision of the earlier read.
+        revision: Revision,
+    },
     /// A query with the account that sent it. It cannot contain another account.
     As {
         /// The sender.
@@ -539,7 +549,11 @@ impl Command {
             (FORMAT, 10) => Self::AlarmDisarm { alarm: Wire::get(r)? },
             (FORMAT, 11) => Self::SetQuota { quota_bytes: Wire::get(r)? },
             (FORMAT, 12) => Self::Forget,
-            (FORMAT, 13) => Self::Read(Query::decode_nested(r, false)?),
+            (FORMAT, 13) => match Query::decode_nested(r, false)? {
+                // Members of every release must agree on a logged command, and some cannot decode this query.
+                Query::Revalidate { .. } => return Err(Malformed { what: "query" }),
+                query => Self::Read(query),
+            },
             (FORMAT, ERASE_TAG) => Self::Erase { key: Wire::get(r)?, range_end: Wire::get(r)? },
             (FORMAT_AUTH, AUTH_TAG) => Self::Auth(Wire::get(r)?),
             (FORMAT_AUTH, COMMAND_ACCOUNT_TAG) if is_outermost => {
@@ -572,6 +586,7 @@ impl Wire for Query {
             Self::Role { name } => put_tagged(9, name, out),
             Self::Roles => out.push(10),
             Self::AuthStatus => out.push(11),
+            Self::Revalidate { key, range_end, revision } => put_tagged(13, &(key.clone(), range_end.clone(), *revision), out),
             Self::As { .. } => {}
         }
     }
@@ -591,6 +606,7 @@ impl Query {
             (FORMAT, 4) => Self::Alarms,
             (FORMAT, 5) => Self::Status,
             (FORMAT, 6) => Self::HashAt { revision: Wire::get(r)? },
+            (FORMAT, 13) => Self::Revalidate { key: Wire::get(r)?, range_end: Wire::get(r)?, revision: Wire::get(r)? },
             (FORMAT_AUTH, 7) => Self::User { name: Wire::get(r)? },
             (FORMAT_AUTH, 8) => Self::Users,
             (FORMAT_AUTH, 9) => Self::Role { name: Wire::get(r)? },

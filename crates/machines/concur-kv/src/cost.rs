@@ -56,6 +56,7 @@ impl CostEstimate<'_> {
         match query {
             Query::Range(range) => self.add_page(range),
             Query::Txn(txn) => self.add_txn(txn),
+            Query::Revalidate { key, range_end, revision } if *revision != self.kv.revision() => self.add_keys(key, range_end, KEY_NS),
             Query::HashAt { .. } => self.add_keys(&[], &[0], PROCESSED_KEY_NS),
             Query::Leases => self.ns += self.kv.leases.len() as u64 * PROCESSED_KEY_NS,
             Query::User { .. } | Query::Users | Query::Role { .. } | Query::Roles => self.ns += self.kv.auth.size_bytes() as u64,

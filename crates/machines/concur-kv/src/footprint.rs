@@ -20,6 +20,10 @@ pub fn footprint(command: &Command, ordering: Ordering) -> Footprint {
     match (ordering, command) {
         (_, Command::Read(Query::Range(range))) => range.footprint(),
         (_, Command::Read(Query::Txn(txn))) => txn.footprint(),
+        // A prepared part raises no revision, so only waiting for its locks reveals it.
+        (_, Command::Read(Query::Revalidate { key, range_end, .. })) => {
+            Footprint::Spans { reads: vec![key_span(key, range_end)], writes: Vec::new() }
+        }
         (_, Command::Read(_)) => full_read_footprint(),
         (Ordering::Total, _) => Footprint::Everything,
         (Ordering::PerKey, Command::Put(put)) => Footprint::write(put.key.clone()),

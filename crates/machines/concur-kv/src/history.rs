@@ -49,6 +49,23 @@ impl Kv {
         Ok(self.revision_range(from, to)?.map(Revision).map(move |revision| RevisionChanges { revision, records: records(revision) }))
     }
 
+    /// Whether it is certain that no key of a range has been written or deleted after a revision.
+    pub(crate) fn is_unchanged_since(&self, key: &[u8], range_end: &[u8], revision: Revision) -> Result<bool, KvError> {
+        if self.store.ordering == Ordering::PerKey {
+            return Err(KvError::OrderedPerKey);
+        }
+        if key.is_empty() {
+            return Err(KvError::EmptyKey);
+        }
+        if revision == self.store.revision {
+            return Ok(true);
+        }
+
+        // The index keeps a deleted key until a compaction passes its deletion.
+        let has_all_changes = (self.store.compacted_revision..self.store.revision).contains(&revision);
+        Ok(has_all_changes && self.store.keys.range(key, range_end).all(|(_, versions)| versions.latest.revision <= revision))
+    }
+
     fn revision_range(&self, from: Revision, to: Revision) -> Result<Range<i64>, KvError> {
         if self.store.ordering == Ordering::PerKey {
             return Err(KvError::OrderedPerKey);

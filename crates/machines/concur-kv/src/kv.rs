@@ -10,7 +10,7 @@ use crate::last_erasure::LastErasure;
 use crate::lease::Leases;
 use crate::purge::{ErasureJob, ErasureQueue};
 use crate::record::{RECORD_OVERHEAD_BYTES, Record, Revision};
-use crate::reply::{Answer, DeleteReply, PutReply, Reply, Status};
+use crate::reply::{Answer, DeleteReply, PutReply, RangeAnswer, Reply, Status};
 use crate::store::Store;
 use crate::stored_index::IndexWriter;
 use crate::validation::{check, check_query};
@@ -166,6 +166,7 @@ impl Kv {
         let reads_current_keys = match query {
             Query::Range(range) => range.revision <= Revision::CURRENT,
             Query::Txn(txn) => !txn.compare.is_empty() || !txn.success.is_empty(),
+            Query::Revalidate { .. } => true,
             _ => false,
         };
         let is_permitted = !self.auth.is_enabled() || self.authorise_query(account, query).is_ok();
@@ -266,6 +267,10 @@ impl Kv {
             Query::Role { name } => Answer::Role { revision: self.revision(), permissions: self.auth.permissions_of(name)? },
             Query::Roles => Answer::Names { revision: self.revision(), names: collect_names(self.auth.roles()) },
             Query::AuthStatus => Answer::Auth(self.auth_status()),
+            Query::Revalidate { key, range_end, revision } => {
+                let revision = if self.is_unchanged_since(key, range_end, *revision)? { *revision } else { self.revision() };
+                Answer::Range(RangeAnswer { revision, ..RangeAnswer::default() })
+            }
             Query::As { .. } => return Err(KvError::Malformed),
         })
     }

@@ -44,6 +44,37 @@ def test_routing_matches_the_shared_vectors():
         assert routes.split(span(*whole)) == {shard: span(key, end) for shards, key, end in rows for shard in shards.split()}
 
 
+def test_strong_range_takes_two_rounds_without_locks(players, writer, node):
+    def count_requests(**options):
+        node.reset()
+        players.range(**options)
+        return len(node.requests)
+
+    def write_another_key(request):
+        if b"concur-revalidate" in request:
+            writer.txn(success=[Put(f"eu/x{number}", "") for number in range(10)])
+
+    players.range(prefix="eu/")
+    assert count_requests(prefix="eu/") == 6
+    assert count_requests(prefix="eu/", level="eventual") == 3
+    assert count_requests(prefix="eu/{ada}/") == 1
+    node.on_request = write_another_key
+    assert players.range("eu/0", "eu/a").count == 15
+    assert not node.times(b"txn/lock")
+
+
+@pytest.mark.parametrize("options", [{}, {"limit": 1}, {"keys_only": True}, {"count_only": True}])
+def test_strong_range_is_repeated_with_locks_after_a_change(players, writer, node, options):
+    def create_and_delete_key(request):
+        if b"concur-revalidate" in request:
+            writer.put("eu/brief", "")
+            writer.delete("eu/brief")
+
+    node.on_request = create_and_delete_key
+    assert players.range(prefix="eu/", **options).count == 15
+    assert node.times(b"txn/lock")
+
+
 def test_ranges_are_ordered_and_limited(players):
     for reverse, limit, atomic in itertools.product([False, True], [0, 7, 30], [False, True]):
         result = players.range(prefix="", reverse=reverse, limit=limit, atomic=atomic)

@@ -54,15 +54,22 @@ impl StoreClient {
     /// Reads a range. At the levels that use a token, the result is at least as recent as `token`. Without a `level`, the native API
     /// uses the namespace's `reads` setting, and etcd's API uses `strong`.
     ///
+    /// With an empty token, a level that needs one is served as `strong`.
+    ///
     /// # Errors
     ///
     /// Fails if the store is unreachable or rejects the request, or if the token belongs to another history.
     pub async fn range(&self, level: Option<Freshness>, token: &ReadToken, query: RangeQuery) -> Result<(RangeAnswer, ResponseMetadata)> {
+        let level = if token.is_empty() { level.map(Freshness::without_token) } else { level };
         match &self.transport {
             Transport::Etcd(connection) => connection.range(level.unwrap_or(Freshness::Strong), token, query).await,
             Transport::Native(store) => {
                 store.client().merge_token(token).map_err(|error| Error::invalid(error.to_string()))?;
-                let result = store.range_with(ReadOptions { level, degrade: false }, query).await;
+                let mut result = store.range_with(ReadOptions { level, degrade: false }, query.clone()).await;
+                // Only the member knows the namespace's own level.
+                if token.is_empty() && result.as_ref().is_ok_and(|(_, served_level)| served_level.uses_token()) {
+                    result = store.range_with(ReadOptions { level: Some(Freshness::Strong), degrade: false }, query).await;
+                }
                 let (range, level) = store.client().diagnose(result).await?;
 
                 let metadata = ResponseMetadata::from_native(store, level, range.value.revision, range.stamp);

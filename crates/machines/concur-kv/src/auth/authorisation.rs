@@ -174,6 +174,7 @@ impl Kv {
         let auth = &self.auth;
         match query {
             Query::Range(range) => auth.check_read(account, &range.key, &range.range_end),
+            Query::Revalidate { key, range_end, .. } => auth.check_read(account, key, range_end),
             Query::Txn(txn) => self.authorise_txn(account, txn, &mut BTreeSet::new()),
             Query::LeaseTimeToLive { id, keys, .. } => {
                 auth.check_user(account)?;

@@ -56,6 +56,7 @@ impl ShardAssignment {
     pub fn check_query(&self, query: &Query) -> Result<(), ForeignKey> {
         match query {
             Query::Range(range) => self.check_range(&range.key, &range.range_end),
+            Query::Revalidate { key, range_end, .. } => self.check_range(key, range_end),
             Query::Txn(txn) => self.check_txn(txn),
             Query::As { query, .. } => self.check_query(query),
             _ => Ok(()),

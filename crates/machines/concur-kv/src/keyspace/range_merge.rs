@@ -112,6 +112,11 @@ impl RangeMerge {
         self.count
     }
 
+    /// The revision at which a shard is read. It is known after the first round.
+    pub fn revision_of(&self, shard: &str) -> Option<Revision> {
+        self.shards.get(shard).map(|scan| scan.query.revision)
+    }
+
     /// The position from which a watch delivers exactly the changes after this read. It is complete after the first round.
     pub fn cursor(&self) -> WatchCursor {
         let mut cursor = WatchCursor::default();

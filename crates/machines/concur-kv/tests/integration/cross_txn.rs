@@ -97,6 +97,23 @@ fn store_outside_a_scope_or_below_the_level_stores_nothing() {
 }
 
 #[test]
+fn revalidation_waits_for_a_prepared_part_and_then_reports_it() {
+    let mut store = ScopedStore::prepared();
+    let first_revision = store.kv().revision();
+    let revalidation =
+        |key: &'static str| Query::Revalidate { key: key.into(), range_end: "z".into(), revision: first_revision }.to_bytes();
+    let must_wait = |kv: &Kv, key| kv.locks().is_some_and(|locks| locks.is_locked(&kv.query_footprint(&revalidation(key))));
+    assert!(must_wait(store.kv(), "a"), "the home may have applied its part");
+    assert!(!must_wait(store.kv(), "t"), "the part has no key of this range");
+
+    store.send(Resolve { id: ID, votes: vec![VOTE] });
+    assert!(!must_wait(store.kv(), "a"));
+    let reply = concur_kv::Reply::from_bytes(&StateMachine::query(store.kv(), &revalidation("a"))).unwrap();
+    let concur_kv::Reply::Read(concur_kv::Answer::Range(answer)) = reply else { panic!("{reply:?}") };
+    assert_eq!(answer.revision, first_revision.next());
+}
+
+#[test]
 fn prepared_part_is_stored_and_counted_but_enters_the_history_only_when_resolved() {
     let mut store = ScopedStore::new(PARTICIPANT);
     store.prepare(ID.nonce, txn_of(vec![Op::Range(range("r", "s")), Op::Put(put("a", "1")), Op::Put(put("b", "1"))]));

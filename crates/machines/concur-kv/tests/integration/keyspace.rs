@@ -1,8 +1,13 @@
 //! Routing, and the requests that a shard refuses. The simulator checks ranges and watches.
 
+use crate::support::{TestStore, delete};
 use bytes::Bytes;
+use concur_core::Wire;
 use concur_kv::keyspace::{ForeignKey, KeyspaceMap, Route, ShardAssignment, WatchCursor, shard_index};
-use concur_kv::{Access, AuthCommand, Command, Compare, DeleteRange, Op, Permission, Put, Query, RangeQuery, Relation, Target, Txn};
+use concur_kv::{
+    Access, Account, Answer, AuthCommand, Command, Compare, DeleteRange, Op, Permission, Put, Query, RangeQuery, Relation, Revision,
+    Target, Txn,
+};
 
 #[test]
 fn shard_is_the_crc32_of_the_first_tag() {
@@ -84,4 +89,44 @@ fn only_a_valid_cursor_parses() {
     for text in ["7", "=1", "a=", "a=0", "a=-1", "a=1+", "a=1@7", "a=1+0@7", "a=1+1@7", "a=1,a=2", "a=1,,b=1"] {
         assert!(text.parse::<WatchCursor>().is_err(), "{text}");
     }
+}
+
+fn revalidation(revision: i64) -> Query {
+    Query::Revalidate { key: "a/".into(), range_end: "a0".into(), revision: Revision(revision) }
+}
+
+fn is_confirmed(store: &TestStore, revision: i64) -> bool {
+    let answer = store.0.serve_query_with_limit(&Account::Nobody, &revalidation(revision), usize::MAX).unwrap();
+    let Answer::Range(answer) = answer else { panic!("{answer:?}") };
+    answer.revision == Revision(revision)
+}
+
+#[test]
+fn revalidation_confirms_a_read_only_while_its_range_is_unchanged() {
+    let mut store = TestStore::new();
+    let revision = store.set("a/1", "old");
+    assert!(is_confirmed(&store, revision));
+    assert!(!is_confirmed(&store, revision + 1), "the store has not reached that revision");
+    store.set("b", "");
+    assert!(is_confirmed(&store, revision), "only another key has changed");
+    store.set("a/1", "old");
+    assert!(!is_confirmed(&store, revision), "a key was written");
+
+    let revision = store.set("b", "");
+    store.delete(delete("a/1", ""));
+    assert!(!is_confirmed(&store, revision), "a key was deleted");
+
+    let revision = store.set("b", "");
+    store.set("a/2", "");
+    store.delete(delete("a/2", ""));
+    assert!(!is_confirmed(&store, revision), "a key was created and deleted");
+    let latest_revision = store.set("b", "");
+    store.compact(latest_revision);
+    assert!(!is_confirmed(&store, revision), "a compaction has removed the deletion");
+}
+
+#[test]
+fn revalidation_is_a_query_but_never_a_command() {
+    assert_eq!(Query::from_bytes(&revalidation(7).to_bytes()).unwrap(), revalidation(7));
+    assert!(Command::from_bytes(&Command::Read(revalidation(7)).to_bytes()).is_err());
 }

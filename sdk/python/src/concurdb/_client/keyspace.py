@@ -134,16 +134,27 @@ class Keyspace:
         level: str = "strong",
         atomic: bool = False,
     ) -> KeyspaceRangeResult:
-        """Reads keys in order. Each shard is read at its own instant, unless the read is `atomic`, which makes it a snapshot."""
+        """Reads keys in order. A `strong` read is a snapshot. At a weaker level, each shard is read at its own instant.
+
+        Across shards, a second round of requests confirms a `strong` read. If the range has changed meanwhile, the read is repeated with
+        locks, as in `txn`. An `atomic` read takes those locks at once.
+        """
         query = Range(key, end, prefix=prefix, limit=limit, reverse=reverse, keys_only=keys_only, count_only=count_only)
         _check_operations([query])
         if atomic:
             if level != "strong":
                 raise ValueError(f"the level is {level!r}, but an atomic range is always strong")
-            [result] = (await self.txn(success=[query])).reads or []
-            return result
+            return await self._read_with_locks(query)
+
+        whole_span = step_span(query)
+        [spans] = await self._shards.split([whole_span])
         # Otherwise every shard would send as many keys as the limit.
-        pages, items = await self._read_first_page(replace(query, limit=min(limit, _PAGE_KEYS)), level), []
+        pages = await self._read_first_page(replace(query, limit=min(limit, _PAGE_KEYS)), spans, level)
+        # A route that was added meanwhile may have half of a transaction.
+        if level == "strong" and not (await pages._is_snapshot() and await self._shards.split([whole_span], confirmed=True) == [spans]):
+            return await self._read_with_locks(query)
+
+        items: list[KeyValue] = []
         async for page in pages:
             items += page
             if 0 < limit <= len(items):
@@ -161,9 +172,10 @@ class Keyspace:
         keys_only: bool = False,
         level: str = "strong",
     ) -> Pages:
-        """Reads a range of any size in order. Each request asks a shard for `page_keys` keys, so a page can be larger."""
+        """Reads a range of any size in order, in each shard at its own instant. Each request asks a shard for `page_keys` keys, so a page can be larger."""
         query = Range(key, end, prefix=prefix, limit=check_page_keys(page_keys), reverse=reverse, keys_only=keys_only)
-        return await self._read_first_page(query, level)
+        [spans] = await self._shards.split([step_span(query)])
+        return await self._read_first_page(query, spans, level)
 
     async def run[T](self, function: Callable[[Transaction], Awaitable[T]]) -> T:
         """Runs a function as a serializable transaction, like `Store.run`. If it writes, each range that it reads must lie within one route."""
@@ -296,8 +308,11 @@ class Keyspace:
         [[name]] = await self._shards.split([select_span(key, None, None)])
         return (await self._shards.open([name]))[name]
 
-    async def _read_first_page(self, query: Range, level: str) -> Pages:
-        [spans] = await self._shards.split([step_span(query)])
+    async def _read_with_locks(self, query: Range) -> KeyspaceRangeResult:
+        [result] = (await self.txn(success=[query])).reads or []
+        return result
+
+    async def _read_first_page(self, query: Range, spans: dict[str, Span], level: str) -> Pages:
         stores = await self._shards.open(spans)
         return await Pages._open(self._context, query, {stores[name]._participant: span for name, span in spans.items()}, level)
 

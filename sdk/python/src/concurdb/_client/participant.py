@@ -93,6 +93,13 @@ class Participant:
         responses = zip(queries, self._check_history(reply)["responses"], strict=True)
         return [query.decode(response["response_range"]) for query, response in responses]
 
+    async def revalidate(self, query: Range, revision: int) -> bool:
+        """Returns whether the store confirms that no key of the range has been written or deleted since the revision."""
+        # A member that ignores the header then sends no keys.
+        request = replace(query, count_only=True).encode()
+        reply = await self.tokens.call("kv/range", request, Effect.NONE, headers=f"grpc-metadata-concur-revalidate: {revision}\r\n")
+        return query.decode(self._check_history(reply)).revision == revision
+
     async def read_message(self, request: Json, level: str = "strong") -> Json:
         return self._check_history(await self.tokens.call("kv/range", request, Effect.NONE, level))
 

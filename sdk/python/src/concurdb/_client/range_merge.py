@@ -59,12 +59,20 @@ class Pages:
         self.count = sum(result.count for result in first_results.values())
         self.cursor = cursor_after(first_results)
         self.revision = next(iter(first_results.values())).revision if len(first_results) == 1 else 0
+        self._first_reads = {store: (queries[store], result.revision) for store, result in first_results.items()}
         self._accept(first_results)
 
     @classmethod
     async def _open(cls, context: Context, query: Range, spans: Mapping[Participant, Span], level: str) -> Self:
         queries = {store: replace(query, key=span.key, end=span.end or None, prefix=None) for store, span in spans.items()}
         return cls(context, query, queries, level, await read_shards(context, queries, level))
+
+    async def _is_snapshot(self) -> bool:
+        """Returns whether the shards' revisions show the range at one instant. `concur_kv::keyspace` has the argument."""
+        if len(self._first_reads) < 2:
+            return True
+        verdicts = await in_parallel(self._context, lambda store: store.revalidate(*self._first_reads[store]), self._first_reads)
+        return all(verdicts.values())
 
     def __aiter__(self) -> Self:
         return self

@@ -83,7 +83,8 @@ class TokenTracker:
         sent = {*sent, other_token}
         is_weak = level != "strong"
         is_local = is_weak or (path == "kv/range" and self._router.has_local_reads)
-        headers += "\r\nconcur-token: ".join([f"concur-level: {level}", *({*sent, self._first_token} - {""})])
+        # An empty token tells the member that this client keeps one, so that its first causal read need not be strong.
+        headers += "\r\nconcur-token: ".join([f"concur-level: {level}", *({*sent, self._first_token} - {""} or {""})])
         # A local read still needs a quorum within its lease, so a member that is cut off must refuse it.
         headers += "\r\n" if is_weak else f"\r\n{REQUIRE_LEADER}"
         if path == "kv/range" and "range_end" in message:
