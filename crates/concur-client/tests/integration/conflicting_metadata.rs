@@ -1,4 +1,4 @@
-//! A request with conflicting read levels is strong, and a request with conflicting namespaces is rejected.
+//! A request with conflicting read levels is strong. One with conflicting namespaces or a misspelt header is rejected.
 
 use crate::started::wait_until_started;
 use concur::{Namespace, System, Timeouts};
@@ -54,6 +54,8 @@ async fn conflicting_levels_need_a_quorum_and_conflicting_namespaces_are_rejecte
     let conflicts = [[weak, strong], [strong, weak], [strong, strong]];
     wait_for(&conflicts[0], true).await;
     assert_eq!(served_reads(address, &[("concur-namespace", "default"), ("concur-namespace", "orders")]).await, [false; 5]);
+    assert_eq!(served_reads(address, &[("concur-namespce", "orders")]).await, [false; 5]);
+    wait_for(&[("concur-optional-priority", "high")], true).await;
     cluster.members()[1..].iter().for_each(concur::RunningMember::request_stop);
     tokio::join!(wait_for(&conflicts[0], false), wait_for(&conflicts[1], false), wait_for(&conflicts[2], false));
     wait_for(&[weak, weak], true).await;

@@ -168,6 +168,7 @@ async fn bad_request_is_refused_with_its_reason() {
         service.assert_refused(path, "", body, reason);
     }
     service.assert_refused("till/query", "concur-level: quick\r\n", "", "concur-level");
+    service.assert_refused("till/execute", "concur-tokn: 00\r\n", ADD_TWO, "concur-tokn");
     service.assert_refused("till/execute", "Origin: http://page.test\r\n", ADD_TWO, "--cors");
     service.assert_refused("till/execute", "concur-namespace-id: 1\r\n", ADD_TWO, "till");
 

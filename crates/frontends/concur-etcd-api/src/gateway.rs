@@ -13,8 +13,8 @@
 //! A request may be as large as a gRPC message in base64. Streams apply backpressure. Large responses are converted on a blocking thread,
 //! within the memory budget for responses.
 //!
-//! The administration service has no etcd to match. It rejects unknown fields, writes default values, and repeats an error's metadata in
-//! the body.
+//! The routes under `concur/` have no etcd to match, and reject unknown fields. The administration service also writes default values,
+//! and repeats an error's metadata in the body.
 //!
 //! A client may ask for a range's keys in a binary form (`packed_range`).
 //!
@@ -38,13 +38,12 @@ use tonic::body::Body;
 use tonic::{Code, Status};
 
 use crate::LargeRange;
-use crate::read_levels;
 use concur_http::overload::{PUSHBACK_HEADER, unread_responses_status};
 use concur_http::scheduling::{mark_bulk, request_task, response_budget};
 use concur_http::{HttpRules, RequestMemoryBudget, ResponseFuture, copy_metadata, text_response};
 use concur_kv_grpc::not_applied;
 use concur_proto::cause::ErrorCause;
-use concur_proto::metadata::{MEMBERS, NAMESPACE, NAMESPACE_ID, NOT_APPLIED, REASON, REMEDY};
+use concur_proto::metadata::{MEMBERS, NOT_APPLIED, REASON, REMEDY};
 pub(crate) use machines::handle_machine_request;
 pub use machines::is_machine_path;
 pub use paths::GATEWAY_PATHS;
@@ -121,7 +120,7 @@ async fn to_grpc_request(request: Request<Body>, budget: &RequestMemoryBudget, b
         return Err(Status::unimplemented("Method Not Allowed"));
     }
     // An ignored `?dry_run=true` would make the change.
-    if parts.uri.query().is_some() && is_admin_api_path(parts.uri.path()) {
+    if parts.uri.query().is_some() && json::is_concur_message(&route.input) {
         return Err(Status::invalid_argument("the URL must have no query: send the fields as JSON"));
     }
     let grpc_body = if route.is_client_streaming {
@@ -296,8 +295,7 @@ async fn read_request_stream(
     }
 }
 
-/// The headers to forward to the call: credentials, the timeout, the namespace, the read level and token, and those prefixed with
-/// `grpc-metadata-`.
+/// The headers to forward to the call: credentials, the timeout, and those prefixed with `concur-` or `grpc-metadata-`.
 fn grpc_metadata(headers: &HeaderMap) -> HeaderMap {
     let mut metadata = HeaderMap::new();
     metadata.insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
@@ -307,8 +305,8 @@ fn grpc_metadata(headers: &HeaderMap) -> HeaderMap {
         if let Some(name) = metadata_name {
             metadata.append(name, value.clone());
         } else if name == AUTHORIZATION
-            || matches!(name.as_str(), NAMESPACE | NAMESPACE_ID)
-            || matches!(name.as_str(), "grpc-timeout" | "token" | "traceparent" | read_levels::LEVEL_HEADER | read_levels::TOKEN_HEADER)
+            || name.as_str().starts_with("concur-")
+            || matches!(name.as_str(), "grpc-timeout" | "token" | "traceparent")
         {
             metadata.append(name.clone(), value.clone());
         }
@@ -342,6 +340,11 @@ fn take_message(buffer: &mut Bytes) -> Result<Option<Bytes>, Status> {
 /// An error as a complete HTTP response.
 pub(crate) fn error_response(status: &Status) -> Response<Body> {
     error_response_with(status, serde_json::json!({ "error": status.message(), "code": status.code() as i32, "message": status.message() }))
+}
+
+/// An error in the form of the API that has this path.
+pub(crate) fn path_error_response(path: &str, status: &Status) -> Response<Body> {
+    if is_admin_api_path(path) || is_machine_path(path) { admin_error_response(status) } else { error_response(status) }
 }
 
 fn admin_error_response(status: &Status) -> Response<Body> {

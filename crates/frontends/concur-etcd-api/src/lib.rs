@@ -41,6 +41,7 @@ mod per_key;
 mod private_metrics;
 mod read_levels;
 mod request_context;
+mod request_headers;
 mod snapshot;
 mod split_txn;
 mod transactions;
@@ -63,6 +64,7 @@ pub(crate) use errors::{kv_error_status, oversized_status, rejection_status};
 pub use gateway::{GATEWAY_PATHS, is_admin_api_path, is_machine_path};
 pub(crate) use large_range::LargeRange;
 pub use namespaces::{EtcdNamespaces, NAMESPACE_HEADER, PortFrontend};
+pub use request_headers::refuse_unknown_header;
 pub use split_txn::SPLIT_TXN_OPS_MAX;
 pub(crate) use watch::serve_watch;
 
@@ -280,6 +282,7 @@ impl Etcd {
         let footprint = || match &*query {
             Query::Range(range) => range.footprint(),
             Query::Txn(txn) => txn.footprint(),
+            Query::Revalidate { .. } => concur_kv::footprint(&Command::Read((*query).clone()), concur_kv::Ordering::Total),
             _ => full_read_footprint(),
         };
 

@@ -7,7 +7,7 @@ use crate::frontend::{EtcdFrontend, handle_reflection, is_reflection_path};
 use crate::health::HealthService;
 use crate::metrics::Metrics;
 use crate::private_metrics::with_caller_monitor;
-use crate::{Etcd, EtcdLimits, Hosting, SNAPSHOTS_MAX, admin_http, gateway, unary};
+use crate::{Etcd, EtcdLimits, Hosting, SNAPSHOTS_MAX, admin_http, gateway, refuse_unknown_header, unary};
 use bytes::Bytes;
 use concur_access::{AccessControl, NamespaceCache};
 use concur_http::{
@@ -248,6 +248,10 @@ pub struct PortFrontend(EtcdFrontend);
 
 impl PortFrontend {
     fn refusal<B>(&self, request: &Request<B>) -> Option<ResponseFuture> {
+        if let Some(refusal) = refuse_unknown_header(request) {
+            return Some(respond(refusal));
+        }
+
         let namespace = &self.0.etcd().namespace;
         requested_namespaces(request.headers()).find(|name| name.as_bytes() != namespace.as_bytes())?;
         let namespace = self.0.etcd().monitor.label(self.0.etcd().token_scope().group, namespace);

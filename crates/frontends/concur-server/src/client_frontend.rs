@@ -8,7 +8,7 @@ use crate::rescue_socket::bind_after_disk_loss;
 use crate::root_reset::serve_root_resets;
 use concur_access::{AccessControl, ConfiguredTrees, Namespaces, TreeLogins};
 use concur_core::Freshness;
-use concur_etcd_api::{EtcdLimits, EtcdNamespaces, is_admin_api_path, is_machine_path};
+use concur_etcd_api::{EtcdLimits, EtcdNamespaces, is_admin_api_path, is_machine_path, refuse_unknown_header};
 use concur_http::{
     CallFuture, Dispatch, Http2Service, HttpRules, Listeners, RequestBody, RequestMemoryBudget, Responder, ResponseFuture, ServeLimits,
     client_limits,
@@ -222,6 +222,10 @@ impl Http2Service for ClientRouter {
             responder.send_error(refusal);
             return None;
         }
+        if let Some(refusal) = refuse_unknown_header(&request) {
+            responder.spawn(Box::pin(std::future::ready(Ok(refusal))));
+            return None;
+        }
         if NativeService::is_pipeline(&request) {
             return self.native.start_pipeline(request, responder);
         }
@@ -247,7 +251,10 @@ impl Service<Request<Incoming>> for ClientRouter {
     }
 
     fn call(&mut self, request: Request<Incoming>) -> ResponseFuture {
-        self.route(request.map(Body::new))
+        match refuse_unknown_header(&request) {
+            Some(refusal) => Box::pin(std::future::ready(Ok(refusal))),
+            None => self.route(request.map(Body::new)),
+        }
     }
 }
 

@@ -39,15 +39,20 @@ fn deserialize(
     descriptor: &MessageDescriptor,
     reader: &mut serde_json::Deserializer<serde_json::de::SliceRead<'_>>,
 ) -> Result<DynamicMessage, Status> {
-    let options = DeserializeOptions::new().deny_unknown_fields(is_admin_message(descriptor));
+    let options = DeserializeOptions::new().deny_unknown_fields(is_concur_message(descriptor));
     DynamicMessage::deserialize_with_options(descriptor.clone(), reader, &options).map_err(|error| match error.to_string() {
         // The parser quotes only the name of a field, or of an enum's value.
-        text if is_admin_message(descriptor) && text.starts_with("unrecognized") => {
+        text if is_concur_message(descriptor) && text.starts_with("unrecognized") => {
             let fields: Vec<_> = descriptor.fields().map(|field| field.name().to_owned()).collect();
             Status::invalid_argument(format!("{text:.200}; the fields of {} are [{}]", descriptor.name(), fields.join(", ")))
         }
         _ => invalid_json_status(&error),
     })
+}
+
+/// Whether a message belongs to one of Concur's own services, rather than to etcd's.
+pub(super) fn is_concur_message(descriptor: &MessageDescriptor) -> bool {
+    descriptor.package_name().starts_with("concur.")
 }
 
 fn is_admin_message(descriptor: &MessageDescriptor) -> bool {
@@ -172,6 +177,20 @@ mod tests {
         }
         let deeply_nested_json = format!("{}1{}", r#"{"success":[{"request_txn":"#.repeat(1000), "}]}".repeat(1000));
         assert!(parse_message(&descriptor_of("TxnRequest"), deeply_nested_json.as_bytes()).is_err());
+    }
+
+    #[test]
+    fn only_concurs_own_requests_refuse_unknown_fields() {
+        let pool = DescriptorPool::decode(concur_proto::DESCRIPTORS).unwrap();
+        for (message, json, field) in [
+            ("concur.txn.v1.CommitRequest", r#"{"id":"1","part":{"compares":[{"key":"aw=="}]}}"#, "compares"),
+            ("concur.txn.v1.CommitRequest", r#"{"guard":{"ttl":[]}}"#, "ttl"),
+            ("concur.lock.v1.AcquireRequest", r#"{"name":"a","wait":0}"#, "wait"),
+        ] {
+            let error = parse_message(&pool.get_message_by_name(message).unwrap(), json.as_bytes()).unwrap_err();
+            assert!(error.message().contains(&format!("'{field}'")), "{error:?}");
+        }
+        assert!(parse_message(&descriptor_of("TxnRequest"), br#"{"compares":[]}"#).is_ok());
     }
 
     #[test]
