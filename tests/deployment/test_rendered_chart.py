@@ -2,13 +2,18 @@
 
 import contextlib
 import http.client
+import http.server
 import itertools
 import json
 import os
 import re
 import shutil
 import subprocess
+import threading
+from collections.abc import Iterator
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
+from typing import Any
 
 import pytest
 import yaml
@@ -52,6 +57,7 @@ VARIANTS = {
         apply.certificateSecret=client,apply.podAnnotations.mesh=off,apply.resources.limits.memory=1Gi""",
 }
 VARIANTS = {name: ["image=x", "enabled=true", "global.team=a", "force=true", *re.split(r",\s*", text)] for name, text in VARIANTS.items()}
+FAR_FUTURE = "2999-01-01T00:00:00Z"
 APPLY = ["apply.enabled=true", "config=system.node_list = true"]
 
 
@@ -95,6 +101,7 @@ def test_lint_passes(variant):
         ("image=", "set image"),
         ("tls.mode=", "set tls.mode"),
         ("sise=5", "sise"),
+        ("bootstrap=tomorrow", "bootstrap"),
         ("extraPorts.kafka=2380", 'already the port "peer"'),
         ("extraPorts.a=2181,extraPorts.b=2181", 'already the port "a"'),
         ("extraPorts.client=2181", "its own port"),
@@ -342,11 +349,59 @@ def test_upgrade_with_reused_values_needs_no_new_defaults(tmp_path):
         assert render(variant, chart=copy) == render(variant)
 
 
+@contextlib.contextmanager
+def mock_kubernetes(stateful_sets: list[dict[str, Any]], directory: Path) -> Iterator[list[str]]:
+    """Serves what `lookup` reads, and yields the flags with which Helm renders against it."""
+    collection = "/apis/apps/v1/namespaces/apps/statefulsets"
+    replies: dict[str, Any] = {f"{collection}/{it['metadata']['name']}": it for it in stateful_sets}
+    replies[collection] = {"apiVersion": "apps/v1", "kind": "StatefulSetList", "items": stateful_sets}
+    replies["/version"] = {"major": "1", "minor": "34", "gitVersion": "v1.34.0"}
+    replies["/api"] = {"versions": ["v1"]}
+    replies["/apis"] = {"groups": []}
+
+    # Helm refuses an object whose kind the server does not list.
+    for kind, [first, *_] in render(VARIANTS["plain"]).items():
+        version = first["apiVersion"]
+        path = "/api/v1" if version == "v1" else f"/apis/{version}"
+        listing = replies.setdefault(path, {"groupVersion": version, "resources": []})
+        listing["resources"].append({"name": f"{kind.lower()}s", "kind": kind, "namespaced": True})
+        if version != "v1":
+            replies["/apis"]["groups"].append({"name": version.removesuffix("/v1"), "versions": [{"groupVersion": version, "version": "v1"}]})
+
+    class Handler(http.server.BaseHTTPRequestHandler):
+        def do_GET(self) -> None:
+            reply = replies.get(self.path.partition("?")[0])
+            self.send_response(200 if reply else 404)
+            self.send_header("Content-Type", "application/json")
+            self.end_headers()
+            self.wfile.write(json.dumps(reply or {}).encode())
+
+    with http.server.ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
+        threading.Thread(target=server.serve_forever, args=[0.01]).start()
+        (directory / "kubeconfig").touch(0o600)
+        try:
+            connection = [f"--kubeconfig={directory}/kubeconfig", f"--kube-apiserver=http://127.0.0.1:{server.server_port}"]
+            yield ["--dry-run=server", "--disable-openapi-validation", "--take-ownership", *connection]
+        finally:
+            server.shutdown()
+
+
+def test_only_the_creation_of_the_stateful_set_asks_for_a_new_cluster(tmp_path: Path) -> None:
+    def time_left(stateful_sets: list[dict[str, Any]], *settings: str) -> timedelta:
+        with mock_kubernetes(stateful_sets, tmp_path) as flags:
+            [config] = render([*VARIANTS["plain"], *settings], *flags)["ConfigMap"]
+        return datetime.fromisoformat(config["data"]["new-cluster-until"]) - datetime.now(UTC)
+
+    assert timedelta(0) < time_left([]) <= timedelta(hours=1)
+    assert time_left([], "bootstrap=false") < timedelta(0)
+    assert time_left(render(VARIANTS["plain"])["StatefulSet"]) < timedelta(0)
+
+
 class Release:
     """A release of one node. Directories stand in for its volumes, and free loopback ports for its addresses."""
 
-    def __init__(self, settings, directory, *flags, secrets=()):
-        self.objects, self.directory = render([*settings, "size=1", "retiring=0"], *flags), directory
+    def __init__(self, settings, directory, *flags, secrets=(), bootstrap=FAR_FUTURE):
+        self.objects, self.directory = render([*settings, "size=1", "retiring=0", f"bootstrap={bootstrap}"], *flags), directory
         self.secrets = dict(secrets)
         [nodes] = self.objects["StatefulSet"]
         self.pod, self.pod_name = nodes["spec"]["template"]["spec"], f"{nodes['metadata']['name']}-0"
@@ -388,6 +443,9 @@ class Release:
         match variable.get("valueFrom"):
             case {"secretKeyRef": {"name": name, "key": key}}:
                 return self.secret(name)[key]
+            case {"configMapKeyRef": {"name": name, "key": key}}:
+                [value] = (it["data"][key] for it in self.objects["ConfigMap"] if it["metadata"]["name"] == name)
+                return value
             case {"fieldRef": {"fieldPath": path}}:
                 return self.pod_name if path == "metadata.name" else "zone-a"
         return variable["value"]
@@ -448,7 +506,7 @@ class Release:
 
 @pytest.mark.parametrize("variant", ["plain", "protected", "tuned"])
 def test_pods_serve_back_up_and_restore(variant, tmp_path):
-    settings = [*VARIANTS[variant], "bootstrap=true", "restore.claim=", "restore.path="]
+    settings = [*VARIANTS[variant], "restore.claim=", "restore.path="]
     login = ["--user=root:secret", f"--cert={CERTIFICATES}/client.crt", f"--key={CERTIFICATES}/client.key"] if variant == "protected" else []
     first = Release(settings, tmp_path / "first")
     # The program would not insist on this flag on the loopback interface.
@@ -462,6 +520,18 @@ def test_pods_serve_back_up_and_restore(variant, tmp_path):
     second = Release([*settings, "restore.claim=backups", f"restore.path={backup.name}"], tmp_path / "second")
     with second.running():
         assert "book" in second.run(second.pod, "get", "order", *login)
+
+
+@pytest.mark.parametrize("bootstrap", ["true", "false", "2020-01-01T00:00:00Z"])
+def test_rendering_without_a_future_deadline_creates_no_cluster(bootstrap: str, tmp_path: Path) -> None:
+    release, log = Release(VARIANTS["plain"], tmp_path / "release", bootstrap=bootstrap), tmp_path / "log"
+    with log.open("w") as stderr, subprocess.Popen(**release.command(release.pod), stderr=stderr) as process:
+        try:
+            wait_for("a waiting Pod", lambda: "was not asked to create a cluster" in log.read_text())
+            assert release.passes("livenessProbe")
+            assert not release.passes("readinessProbe")
+        finally:
+            process.kill()
 
 
 def test_apply_job_fails_only_while_a_step_remains(tmp_path):
