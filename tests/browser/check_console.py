@@ -160,7 +160,7 @@ def run(cluster, shots, tab, checks):
     tab.resize(1200)
     make_history(tab, cluster)
     check_layouts(tab, checks, shots, lambda: [cluster.retry(line) for line in (f"put {MARKUP_KEY} b", "get a", "put a b --namespace orders")])
-    cluster.retry("namespace set orders --quota 1KiB")
+    cluster.retry("namespace set orders --quota 1KiB --allow clients:orders")
     tab.show("cluster")
     wait_for("the quota to fill", lambda: "space exceeded" in cluster.attempt(f"put large {'x' * 10_000} --namespace orders").stderr)
     tab.wait_for_text("namespace orders has exceeded its quota")

@@ -32,7 +32,7 @@ expect_eq "neither wrote to the default namespace" "" "$(etcdctl --endpoints "$C
 expect_eq "a mutex with a total order" locked "$(run_go ./mutex "$CONCUR_ENDPOINTS" orders)"
 expect_contains "a mutex with per-key order" "this namespace is ordered per key" "$(run_go ./mutex "$CONCUR_ENDPOINTS" carts)"
 
-"$concur" namespace set orders --reads eventual > /dev/null
+"$concur" namespace set orders --reads eventual --allow clients:orders > /dev/null
 has_default_level() { [[ $("$concur" get order/1 --namespace orders -o json) == *'"level": "eventual"'* ]]; }
 wait_for has_default_level || abort "the namespace's read level was not applied"
 

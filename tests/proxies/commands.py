@@ -84,7 +84,7 @@ ADMINISTRATION = f"""
     keyspace remove players --yes
     strategy switch zab {TENANT}
     quorums show {TENANT}
-    member weigh n3 2 -n orders
+    member weigh n3 2 -n orders --allow tolerance:orders
     member list {TENANT} => n4
 """
 

@@ -24,7 +24,7 @@ REPLICATED = """
     txn --then 'wide: put key value' --then 'default: put key value'
     backup cut --ttl 1 => shop
     member move-leader n2 -n wide
-    quorums set --prepare 3 --accept 2 -n wide
+    quorums set --prepare 3 --accept 2 -n wide --allow tolerance:wide
     quorums set --by majority -n wide
     strategy switch paxos -n wide
     role add reader -n wide
@@ -36,7 +36,7 @@ REPLICATED = """
     status => wide
     strategy switch raft -n wide
     member replace n3 -n wide => rebuilt
-    member remove n3 -n wide --wait
+    member remove n3 -n wide --allow tolerance:wide --wait
     namespace set wide --members n1,n2,n4
     namespace describe wide => n4
     erase key --yes -n wide

@@ -29,6 +29,6 @@ with Cluster(old) as cluster:
     # An observer cannot propose the new level itself.
     cluster.retry("namespace set orders --observers n2", program=new)
     old_level = level()
-    cluster.retry("namespace set orders --members n1", program=new)
+    cluster.retry("namespace set orders --members n1 --allow tolerance:orders", program=new)
     testkit.wait_for("a higher feature level", lambda: level() > old_level)
     print(f"ok: the feature level rose from {old_level} to {level()}")

@@ -6,7 +6,7 @@ use concur_testkit::{Cluster, CommandExt};
 /// Repeats a change until the namespace reports this basis of its quorums.
 fn set_quorums(cluster: &Cluster, arguments: &str, expected_basis: &str) {
     cluster.wait_for(&format!("quorums by {expected_basis}"), || {
-        cluster.cli_at(&[0]).command(&format!("quorums set {arguments}")).output().unwrap();
+        cluster.cli_at(&[0]).command(&format!("quorums set {arguments} --allow tolerance:default")).output().unwrap();
         (cluster.cli_at(&[0]).json("quorums show")["by"] == expected_basis).then_some(())
     });
 }

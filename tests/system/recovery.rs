@@ -403,9 +403,9 @@ async fn stale_disk_copy_does_not_participate() {
 async fn stale_disk_copy_with_quorum_weight_rejects_clients() {
     let mut cluster = configure_cluster("heavy-copy", "raft", 3).start_all();
     write_keys(&cluster, 0, "k", 5).await;
-    cluster
-        .cli()
-        .retry_until("member weigh n2 3", |output| output.status.success() || text(&output.stderr).contains("nothing would change"));
+    cluster.cli().retry_until("member weigh n2 3 --allow tolerance:default", |output| {
+        output.status.success() || text(&output.stderr).contains("nothing would change")
+    });
     write_keys(&cluster, 2, "k", 5).await;
     cluster.kill(2);
     let backup_dir = cluster.dir().join("copied");

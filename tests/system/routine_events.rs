@@ -34,7 +34,7 @@ fn stored_strategy_overrides_an_edited_file_and_an_edited_order_is_refused() {
 #[ignore = "cargo xtask full matrix"]
 fn matrix_lost_voter_of_the_primary_namespace_is_replaced_under_custom_quorums() {
     let mut cluster = cluster("custom-quorums", 6).with_start_mode(StartMode::NodeList).start_all();
-    cluster.cli().run("quorums set --prepare 4 --accept 2 --fast 4 --namespace default");
+    cluster.cli().run("quorums set --prepare 4 --accept 2 --fast 4 --namespace default --allow tolerance:default");
     let voters = |members: serde_json::Value| -> Vec<String> {
         let voters = members.as_array().unwrap().iter().filter(|member| member["role"] == "voter");
         voters.map(|member| member["name"].as_str().unwrap().to_owned()).collect()

@@ -91,7 +91,7 @@ fn administration_needs_the_super_user() {
     // Whoever enabled auth would become the operator, and so the tree's super user.
     for words in [
         "snapshot save s -n zookeeper",
-        "member weigh 1 2 -n zookeeper",
+        "member weigh 1 2 -n zookeeper --allow tolerance:zookeeper",
         "member add 2 127.0.0.1:1",
         "namespace create n",
         "erase /private --yes -n zookeeper",

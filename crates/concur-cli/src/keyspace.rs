@@ -173,6 +173,7 @@ impl CreateArgs {
 impl AddRouteArgs {
     async fn run(self) -> CliResult {
         let Self { name, route, shards, strategy, spec, progress } = self;
+        let allow = spec.consent.allow.clone();
         let (prefix, update) = (Bytes::from(route.into_encoded_bytes()), spec.into_update(&Placement::default(), 0));
         let (mut new, admin) = (NewRoute::new(prefix.clone(), shards), progress.request.admin()?);
         if let Some(strategy) = strategy {
@@ -181,10 +182,10 @@ impl AddRouteArgs {
         (new.placement, new.regions, new.settings) =
             (update.placement.unwrap_or_default(), update.regions.unwrap_or_default(), update.settings);
         let placement = new.placement.clone();
-        let view = send_change(&progress.request, &admin, &name, KeyspaceChange::AddRoute(new)).await?;
+        let addition = DirectoryRequest::change_keyspace(&name, KeyspaceChange::AddRoute(new)).allow(&allow);
+        let view = admin.send(progress.request.prepare(addition)).await?;
         crate::placement::namespace::warn_of_primary_votes(&view, Some(&placement));
         let view = progress.follow(&admin, view, Goal::KeyspaceReady(&name)).await?;
-        warn_of_zones(&view, &name);
         let has_other_routes = require_keyspace(&view, &name)?.routes.len() > 1;
         // Custom state machines have no users.
         let copies_users = has_other_routes && view.namespaces.iter().any(|it| it.keyspace.as_ref() == Some(&name) && it.kind.is_empty());
@@ -201,6 +202,7 @@ impl AddRouteArgs {
 impl SetArgs {
     async fn run(self) -> CliResult {
         let Self { sources, name, route, spec, progress } = self;
+        let allow = spec.consent.allow.clone();
         reject_inherited_changes(&sources)?;
         let admin = progress.request.admin()?;
         let mut view = admin.send(DirectoryRequest::list()).await?;
@@ -226,12 +228,12 @@ impl SetArgs {
         }
         let states_lead = update.settings.lead.is_some();
         let placement = update.placement.clone();
-        view = send_change(&progress.request, &admin, &name, KeyspaceChange::Update { prefix, update }).await?;
+        let change = DirectoryRequest::change_keyspace(&name, KeyspaceChange::Update { prefix, update }).allow(&allow);
+        view = admin.send(progress.request.prepare(change)).await?;
         crate::placement::namespace::warn_of_primary_votes(&view, placement.as_ref());
         let is_shard = |shard: &str| view.namespace(shard).is_some_and(|shard| shard.keyspace.as_ref() == Some(&name));
         if moves_shards || (states_lead && view.moves.iter().any(|planned_move| is_shard(&planned_move.namespace))) {
             view = progress.follow(&admin, view, Goal::KeyspaceSettled(&name)).await?;
-            warn_of_zones(&view, &name);
         } else if progress.waits()
             && let Err(error) = admin.keyspace_admin(&name).await?.wait_for_settings().await
         {
@@ -342,14 +344,6 @@ impl RemoveArgs {
 
 async fn send_change(request: &RequestArgs, admin: &Admin, name: &str, change: KeyspaceChange) -> CliResult<ClusterView> {
     Ok(admin.send(request.prepare(DirectoryRequest::change_keyspace(name, change))).await?)
-}
-
-/// The shards of a route are placed alike, so one warning stands for all.
-fn warn_of_zones(view: &ClusterView, name: &str) {
-    let mut shards = view.namespaces.iter().filter(|namespace| namespace.keyspace.as_deref() == Some(name));
-    if let Some(warning) = shards.find_map(|shard| view.zone_warning(shard)) {
-        print_message(MessageKind::Warning, &warning);
-    }
 }
 
 fn print_result(request: &RequestArgs, view: &ClusterView, name: &str) -> CliResult {

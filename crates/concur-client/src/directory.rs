@@ -13,7 +13,7 @@ use crate::{Client, ClientError, Options};
 use concur_directory::{AdminRequest, NamespaceChange, PRIMARY_ALIAS};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use transport::{AttemptError, DirectoryReply};
+use transport::{AttemptError, DirectoryReply, SendOptions};
 
 pub use concur_directory::{
     AuditChain, AuditEntry, AuditEvent, AuditFileError, AuditFinding, AuditLogError, Backup, ClusterView, CopyState, DirectoryError,
@@ -27,6 +27,8 @@ pub use concur_directory::{
     BackupRemoval, CopyKind, ErasureTrace, KnownCopy, Revival, UNLISTED_BACKUPS_ID, UndoneErasure, UndoneErasures, UnknownErasures,
     format_backup_id, format_utc, parse_backup_id,
 };
+
+pub use concur_directory::apply::Consent;
 
 #[doc(hidden)]
 pub type Stay = HoldingPeriod;
@@ -90,14 +92,15 @@ impl Directory {
     /// [`AdminError::Rejected`] if the request is invalid or impossible, and [`AdminError::Client`] if the caller is not `root`, or the
     /// timeout expires.
     pub async fn send(&self, request: DirectoryRequest) -> Result<ClusterView, AdminError> {
+        let allow = request.approval().to_field();
         let (request, dry_run) = request.into_parts(random_nonzero());
-        Ok(self.administer(self.with_namespace_id(request).await?, dry_run).await?.view)
+        Ok(self.administer(self.with_namespace_id(request).await?, &SendOptions { dry_run, allow }).await?.view)
     }
 
     /// Adds the namespace's id to a removal, so that a retry or a delayed attempt cannot remove a later namespace of that name.
     async fn with_namespace_id(&self, request: AdminRequest) -> Result<AdminRequest, AdminError> {
         let AdminRequest::RemoveNamespace { name, force } = request else { return Ok(request) };
-        let view = self.administer(AdminRequest::List, false).await?.view;
+        let view = self.administer(AdminRequest::List, &SendOptions::default()).await?.view;
         let id = view.namespace(&name).filter(|_| !view.is_stale).map(|namespace| namespace.id);
         Ok(NamespaceChange::Remove { force }.into_request(name, id))
     }
@@ -111,7 +114,7 @@ impl Directory {
     pub async fn audit_entries(&self) -> Result<(Vec<AuditEntry>, ClusterView), AdminError> {
         let mut entries = Vec::new();
         loop {
-            let mut reply = self.administer(AdminRequest::ReadAudit(entries.len() as u64), false).await?;
+            let mut reply = self.administer(AdminRequest::ReadAudit(entries.len() as u64), &SendOptions::default()).await?;
             let is_last_page = reply.entries.is_empty();
             entries.append(&mut reply.entries);
             if is_last_page || entries.len() as u64 >= reply.total_count {
@@ -151,13 +154,13 @@ impl Directory {
     }
 
     /// Sends a request. A response that only reflects the node's lack of a quorum counts once no other node has one.
-    async fn administer(&self, request: AdminRequest, dry_run: bool) -> Result<DirectoryReply, AdminError> {
+    async fn administer(&self, request: AdminRequest, options: &SendOptions) -> Result<DirectoryReply, AdminError> {
         let deadline = self.client.deadline();
-        let result = self.send_until(&request, dry_run, deadline).await;
+        let result = self.send_until(&request, options, deadline).await;
         let stale_view = match &result {
             Ok(reply) => reply.view.is_stale.then(|| reply.view.clone()),
             Err(AdminError::Rejected(DirectoryError::NotReady(_))) => {
-                let listing = self.send_until(&AdminRequest::List, false, deadline).await;
+                let listing = self.send_until(&AdminRequest::List, &SendOptions::default(), deadline).await;
                 listing.ok().map(|reply| reply.view).filter(|view| view.is_stale)
             }
             Err(_) => None,
@@ -167,12 +170,12 @@ impl Directory {
         if let Some(view) = stale_view
             && self.switch_to_quorum(&view, time_max).await
         {
-            return self.send_until(&request, dry_run, deadline).await;
+            return self.send_until(&request, options, deadline).await;
         }
         result
     }
 
-    async fn send_until(&self, request: &AdminRequest, dry_run: bool, deadline: Instant) -> Result<DirectoryReply, AdminError> {
+    async fn send_until(&self, request: &AdminRequest, options: &SendOptions, deadline: Instant) -> Result<DirectoryReply, AdminError> {
         let is_removal = matches!(
             transport::split_id(request).0,
             AdminRequest::RemoveNamespace { .. }
@@ -180,15 +183,15 @@ impl Directory {
                 | AdminRequest::ChangeKeyspace { change: KeyspaceChange::RemoveRoute { .. } | KeyspaceChange::Remove { .. }, .. }
         );
         let attempt = |node: Arc<NodeChannel>, may_be_applied| async move {
-            match transport::send(&node, request, dry_run).await {
+            match transport::send(&node, request, options).await {
                 // An earlier attempt has removed it.
                 Err(AttemptError::Final(AdminError::Rejected(DirectoryError::NotFound(_)))) if is_removal && may_be_applied => {
-                    transport::send(&node, &AdminRequest::List, false).await
+                    transport::send(&node, &AdminRequest::List, &SendOptions::default()).await
                 }
                 result => result,
             }
         };
-        self.retry(!dry_run && !request.is_read_only(), deadline, attempt).await
+        self.retry(!options.dry_run && !request.is_read_only(), deadline, attempt).await
     }
 
     /// Runs the attempts of a request. Each gets a node, and whether an earlier attempt may have been applied.

@@ -115,10 +115,12 @@ pub struct Plan {
 pub fn plan(desired: &System, observed: &Observed) -> Result<Plan, Error> {
     let report = desired.validate()?;
     desired::check_cluster(desired, &observed.view)?;
+    desired::check_new_regions(desired, &observed.view, &report.warnings)?;
 
     let spec = desired::cluster_spec(desired, Some(&observed.view));
-    let approved = plan_changes(&spec, &observed.observation(), crate::find)
-        .map_err(|error| Error::in_system(error, desired, &observed.view.nodes))?;
+    let locate = |error| Error::in_system(error, desired, &observed.view.nodes);
+    let approved = plan_changes(&spec, &observed.observation(), crate::find).map_err(locate)?;
+    approved.check_region_survival(&spec, &observed.view, crate::find).map_err(locate)?;
 
     let mut node_differences = approved.node_differences.clone();
     node_differences.extend(desired::weight_differences(desired, &observed.view));

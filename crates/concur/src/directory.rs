@@ -3,8 +3,9 @@
 use crate::RunningMember;
 use concur_core::internal::rust_remedies::with_rust_remedies;
 use concur_kv_service::{StoreHandle, reference_commands};
-use concur_node::DirectoryHandle;
 use concur_node::handle::Refused;
+use concur_node::{ConsentCheck, DirectoryHandle};
+use std::collections::BTreeMap;
 use std::time::Instant;
 
 pub use concur_directory::{
@@ -68,7 +69,11 @@ impl Directory {
     }
 
     async fn carry_out(&self, request: DirectoryRequest) -> Result<ClusterView, AdminError> {
+        let approval = request.approval().clone();
         let (request, is_dry_run) = request.into_parts(concur_node::random::random_id());
+        let used_bytes = if request.changes_quota() { self.0.local_used_bytes().await } else { BTreeMap::new() };
+        let consent = ConsentCheck { approval, used_bytes };
+
         let mut initial_commands = Vec::new();
         if request.is_creation() {
             let not_a_member = || DirectoryError::NotReady("only a member of the primary namespace can create a namespace".into());
@@ -80,7 +85,7 @@ impl Directory {
                 initial_commands = reference_commands();
             }
         }
-        Ok(self.0.request(request, is_dry_run, initial_commands, "embedding program").await?.into_view())
+        Ok(self.0.request_with_consent(request, &consent, is_dry_run, initial_commands, "embedding program").await?.into_view())
     }
 }
 

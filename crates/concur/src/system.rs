@@ -548,8 +548,9 @@ impl System {
         let jurisdictions = |name: &str| match self.configured_region(name) {
             Some(configured) => configured.all_jurisdictions().map(str::to_lowercase).collect(),
             None => {
-                // A jurisdiction that only a released misreading implies is kept for the files that rely on it.
-                let relied_on = regions::implied_jurisdictions(name).into_iter().filter(|jurisdiction| self.has_rule_for(jurisdiction));
+                // A file of fixed members may rely on a guess from a part of the name. The directory of a node list has stored it.
+                let is_relied_on = |jurisdiction: &String| !self.node_list && self.has_rule_for(jurisdiction);
+                let relied_on = regions::implied_jurisdictions(name).into_iter().filter(is_relied_on);
                 regions::default_jurisdictions(name).into_iter().chain(relied_on).collect()
             }
         };

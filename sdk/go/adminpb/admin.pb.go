@@ -269,21 +269,24 @@ const (
 	Rejection_NOT_MEMBER Rejection_Reason = 8
 	// NOT_FOUND: the namespace of that name has another id.
 	Rejection_NAMESPACE_REPLACED Rejection_Reason = 9
+	// FAILED_PRECONDITION: the change has a risk that `allow` does not name.
+	Rejection_MISSING_CONSENT Rejection_Reason = 10
 )
 
 // Enum value maps for Rejection_Reason.
 var (
 	Rejection_Reason_name = map[int32]string{
-		0: "UNSPECIFIED",
-		1: "INVALID",
-		2: "NOT_FOUND",
-		3: "ALREADY_EXISTS",
-		4: "IMPOSSIBLE",
-		5: "NOT_READY",
-		6: "CONFLICT",
-		7: "NO_QUORUM",
-		8: "NOT_MEMBER",
-		9: "NAMESPACE_REPLACED",
+		0:  "UNSPECIFIED",
+		1:  "INVALID",
+		2:  "NOT_FOUND",
+		3:  "ALREADY_EXISTS",
+		4:  "IMPOSSIBLE",
+		5:  "NOT_READY",
+		6:  "CONFLICT",
+		7:  "NO_QUORUM",
+		8:  "NOT_MEMBER",
+		9:  "NAMESPACE_REPLACED",
+		10: "MISSING_CONSENT",
 	}
 	Rejection_Reason_value = map[string]int32{
 		"UNSPECIFIED":        0,
@@ -296,6 +299,7 @@ var (
 		"NO_QUORUM":          7,
 		"NOT_MEMBER":         8,
 		"NAMESPACE_REPLACED": 9,
+		"MISSING_CONSENT":    10,
 	}
 )
 
@@ -3239,7 +3243,8 @@ type AddRegionRequest struct {
 	// See `Cluster.intent_id`.
 	IntentId *uint64 `protobuf:"varint,6,opt,name=intent_id,json=intentId,proto3,oneof" json:"intent_id,omitempty"`
 	// Sets `Region.zone_of`, or if empty withdraws it. It excludes `jurisdictions`, and needs feature level 8; earlier releases ignore it.
-	ZoneOf        *string `protobuf:"bytes,7,opt,name=zone_of,json=zoneOf,proto3,oneof" json:"zone_of,omitempty"`
+	ZoneOf        *string  `protobuf:"bytes,7,opt,name=zone_of,json=zoneOf,proto3,oneof" json:"zone_of,omitempty"`
+	Allow         []string `protobuf:"bytes,8,rep,name=allow,proto3" json:"allow,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3321,6 +3326,13 @@ func (x *AddRegionRequest) GetZoneOf() string {
 		return *x.ZoneOf
 	}
 	return ""
+}
+
+func (x *AddRegionRequest) GetAllow() []string {
+	if x != nil {
+		return x.Allow
+	}
+	return nil
 }
 
 type RegionResponse struct {
@@ -3726,6 +3738,7 @@ type NodeRequest struct {
 	Name           string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	DryRun         bool                   `protobuf:"varint,2,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
 	IncludeCluster bool                   `protobuf:"varint,3,opt,name=include_cluster,json=includeCluster,proto3" json:"include_cluster,omitempty"`
+	Allow          []string               `protobuf:"bytes,4,rep,name=allow,proto3" json:"allow,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -3781,13 +3794,21 @@ func (x *NodeRequest) GetIncludeCluster() bool {
 	return false
 }
 
+func (x *NodeRequest) GetAllow() []string {
+	if x != nil {
+		return x.Allow
+	}
+	return nil
+}
+
 type RemoveNodeRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// Whether to remove it although it has namespaces, which the planner moves first.
-	Force          bool `protobuf:"varint,2,opt,name=force,proto3" json:"force,omitempty"`
-	DryRun         bool `protobuf:"varint,3,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
-	IncludeCluster bool `protobuf:"varint,4,opt,name=include_cluster,json=includeCluster,proto3" json:"include_cluster,omitempty"`
+	Force          bool     `protobuf:"varint,2,opt,name=force,proto3" json:"force,omitempty"`
+	DryRun         bool     `protobuf:"varint,3,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	IncludeCluster bool     `protobuf:"varint,4,opt,name=include_cluster,json=includeCluster,proto3" json:"include_cluster,omitempty"`
+	Allow          []string `protobuf:"bytes,5,rep,name=allow,proto3" json:"allow,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -3848,6 +3869,13 @@ func (x *RemoveNodeRequest) GetIncludeCluster() bool {
 		return x.IncludeCluster
 	}
 	return false
+}
+
+func (x *RemoveNodeRequest) GetAllow() []string {
+	if x != nil {
+		return x.Allow
+	}
+	return nil
 }
 
 type NodeResponse struct {
@@ -4870,6 +4898,7 @@ type CreateNamespaceRequest struct {
 	Settings       *Settings `protobuf:"bytes,12,opt,name=settings,proto3" json:"settings,omitempty"`
 	DryRun         bool      `protobuf:"varint,13,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
 	IncludeCluster bool      `protobuf:"varint,14,opt,name=include_cluster,json=includeCluster,proto3" json:"include_cluster,omitempty"`
+	Allow          []string  `protobuf:"bytes,15,rep,name=allow,proto3" json:"allow,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -5002,6 +5031,13 @@ func (x *CreateNamespaceRequest) GetIncludeCluster() bool {
 	return false
 }
 
+func (x *CreateNamespaceRequest) GetAllow() []string {
+	if x != nil {
+		return x.Allow
+	}
+	return nil
+}
+
 // Absent fields and settings, and empty `members` and `regions`, keep their values.
 type UpdateNamespaceRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -5030,7 +5066,8 @@ type UpdateNamespaceRequest struct {
 	QuorumOrder *QuorumOrder `protobuf:"bytes,16,opt,name=quorum_order,json=quorumOrder,proto3" json:"quorum_order,omitempty"`
 	// Lets NODE or REGION replace a `Namespace.newer_survive`. Without it, that is refused: an earlier client cannot see that field, and
 	// would erase it by sending back the `survive` of a listing.
-	ReplaceNewerSurvive bool `protobuf:"varint,17,opt,name=replace_newer_survive,json=replaceNewerSurvive,proto3" json:"replace_newer_survive,omitempty"`
+	ReplaceNewerSurvive bool     `protobuf:"varint,17,opt,name=replace_newer_survive,json=replaceNewerSurvive,proto3" json:"replace_newer_survive,omitempty"`
+	Allow               []string `protobuf:"bytes,18,rep,name=allow,proto3" json:"allow,omitempty"`
 	unknownFields       protoimpl.UnknownFields
 	sizeCache           protoimpl.SizeCache
 }
@@ -5182,6 +5219,13 @@ func (x *UpdateNamespaceRequest) GetReplaceNewerSurvive() bool {
 		return x.ReplaceNewerSurvive
 	}
 	return false
+}
+
+func (x *UpdateNamespaceRequest) GetAllow() []string {
+	if x != nil {
+		return x.Allow
+	}
+	return nil
 }
 
 // A change of quorums that the directory decides, and that the namespace's leader then proposes. Unlike `SetQuorums`, it cannot overlap
@@ -5612,7 +5656,8 @@ type SetTransactionScopeRequest struct {
 	DryRun         bool   `protobuf:"varint,3,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
 	IncludeCluster bool   `protobuf:"varint,4,opt,name=include_cluster,json=includeCluster,proto3" json:"include_cluster,omitempty"`
 	// See `Cluster.intent_id`.
-	IntentId      *uint64 `protobuf:"varint,5,opt,name=intent_id,json=intentId,proto3,oneof" json:"intent_id,omitempty"`
+	IntentId      *uint64  `protobuf:"varint,5,opt,name=intent_id,json=intentId,proto3,oneof" json:"intent_id,omitempty"`
+	Allow         []string `protobuf:"bytes,6,rep,name=allow,proto3" json:"allow,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5680,6 +5725,13 @@ func (x *SetTransactionScopeRequest) GetIntentId() uint64 {
 		return *x.IntentId
 	}
 	return 0
+}
+
+func (x *SetTransactionScopeRequest) GetAllow() []string {
+	if x != nil {
+		return x.Allow
+	}
+	return nil
 }
 
 type NamespaceResponse struct {
@@ -6059,6 +6111,7 @@ type MemberRequest struct {
 	NamespaceId   *uint64                `protobuf:"varint,2,opt,name=namespace_id,json=namespaceId,proto3,oneof" json:"namespace_id,omitempty"`
 	Epoch         *uint64                `protobuf:"varint,3,opt,name=epoch,proto3,oneof" json:"epoch,omitempty"`
 	Name          string                 `protobuf:"bytes,4,opt,name=name,proto3" json:"name,omitempty"`
+	Allow         []string               `protobuf:"bytes,5,rep,name=allow,proto3" json:"allow,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6121,6 +6174,13 @@ func (x *MemberRequest) GetName() string {
 	return ""
 }
 
+func (x *MemberRequest) GetAllow() []string {
+	if x != nil {
+		return x.Allow
+	}
+	return nil
+}
+
 type AddMemberRequest struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
 	Namespace   string                 `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
@@ -6133,7 +6193,8 @@ type AddMemberRequest struct {
 	// Whether it never votes.
 	Observer bool `protobuf:"varint,8,opt,name=observer,proto3" json:"observer,omitempty"`
 	// A member whose role it takes over once it has caught up.
-	Replaces      string `protobuf:"bytes,9,opt,name=replaces,proto3" json:"replaces,omitempty"`
+	Replaces      string   `protobuf:"bytes,9,opt,name=replaces,proto3" json:"replaces,omitempty"`
+	Allow         []string `protobuf:"bytes,10,rep,name=allow,proto3" json:"allow,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6231,6 +6292,13 @@ func (x *AddMemberRequest) GetReplaces() string {
 	return ""
 }
 
+func (x *AddMemberRequest) GetAllow() []string {
+	if x != nil {
+		return x.Allow
+	}
+	return nil
+}
+
 type SetMemberAddressesRequest struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
 	Namespace   string                 `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
@@ -6323,6 +6391,7 @@ type SetMemberWeightRequest struct {
 	Epoch         *uint64                `protobuf:"varint,3,opt,name=epoch,proto3,oneof" json:"epoch,omitempty"`
 	Name          string                 `protobuf:"bytes,4,opt,name=name,proto3" json:"name,omitempty"`
 	Weight        uint64                 `protobuf:"varint,5,opt,name=weight,proto3" json:"weight,omitempty"`
+	Allow         []string               `protobuf:"bytes,6,rep,name=allow,proto3" json:"allow,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6392,12 +6461,20 @@ func (x *SetMemberWeightRequest) GetWeight() uint64 {
 	return 0
 }
 
+func (x *SetMemberWeightRequest) GetAllow() []string {
+	if x != nil {
+		return x.Allow
+	}
+	return nil
+}
+
 type SwitchStrategyRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Namespace     string                 `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	NamespaceId   *uint64                `protobuf:"varint,2,opt,name=namespace_id,json=namespaceId,proto3,oneof" json:"namespace_id,omitempty"`
 	Epoch         *uint64                `protobuf:"varint,3,opt,name=epoch,proto3,oneof" json:"epoch,omitempty"`
 	Strategy      string                 `protobuf:"bytes,4,opt,name=strategy,proto3" json:"strategy,omitempty"`
+	Allow         []string               `protobuf:"bytes,5,rep,name=allow,proto3" json:"allow,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6460,12 +6537,20 @@ func (x *SwitchStrategyRequest) GetStrategy() string {
 	return ""
 }
 
+func (x *SwitchStrategyRequest) GetAllow() []string {
+	if x != nil {
+		return x.Allow
+	}
+	return nil
+}
+
 type SetQuorumsRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Namespace     string                 `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	NamespaceId   *uint64                `protobuf:"varint,2,opt,name=namespace_id,json=namespaceId,proto3,oneof" json:"namespace_id,omitempty"`
 	Epoch         *uint64                `protobuf:"varint,3,opt,name=epoch,proto3,oneof" json:"epoch,omitempty"`
 	Quorums       *Quorums               `protobuf:"bytes,4,opt,name=quorums,proto3" json:"quorums,omitempty"`
+	Allow         []string               `protobuf:"bytes,5,rep,name=allow,proto3" json:"allow,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6524,6 +6609,13 @@ func (x *SetQuorumsRequest) GetEpoch() uint64 {
 func (x *SetQuorumsRequest) GetQuorums() *Quorums {
 	if x != nil {
 		return x.Quorums
+	}
+	return nil
+}
+
+func (x *SetQuorumsRequest) GetAllow() []string {
+	if x != nil {
+		return x.Allow
 	}
 	return nil
 }
@@ -10331,7 +10423,8 @@ type AddRouteRequest struct {
 	DryRun         bool                `protobuf:"varint,10,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
 	IncludeCluster bool                `protobuf:"varint,11,opt,name=include_cluster,json=includeCluster,proto3" json:"include_cluster,omitempty"`
 	// Lists the saved route of this restored shard, and creates no shards. Only custom state machines need it: a store lists its own.
-	RestoredShard *string `protobuf:"bytes,12,opt,name=restored_shard,json=restoredShard,proto3,oneof" json:"restored_shard,omitempty"`
+	RestoredShard *string  `protobuf:"bytes,12,opt,name=restored_shard,json=restoredShard,proto3,oneof" json:"restored_shard,omitempty"`
+	Allow         []string `protobuf:"bytes,13,rep,name=allow,proto3" json:"allow,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -10450,6 +10543,13 @@ func (x *AddRouteRequest) GetRestoredShard() string {
 	return ""
 }
 
+func (x *AddRouteRequest) GetAllow() []string {
+	if x != nil {
+		return x.Allow
+	}
+	return nil
+}
+
 type UpdateKeyspaceRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -10460,7 +10560,8 @@ type UpdateKeyspaceRequest struct {
 	DryRun         bool                    `protobuf:"varint,4,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
 	IncludeCluster bool                    `protobuf:"varint,5,opt,name=include_cluster,json=includeCluster,proto3" json:"include_cluster,omitempty"`
 	// See `Cluster.intent_id`.
-	IntentId      *uint64 `protobuf:"varint,6,opt,name=intent_id,json=intentId,proto3,oneof" json:"intent_id,omitempty"`
+	IntentId      *uint64  `protobuf:"varint,6,opt,name=intent_id,json=intentId,proto3,oneof" json:"intent_id,omitempty"`
+	Allow         []string `protobuf:"bytes,7,rep,name=allow,proto3" json:"allow,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -10535,6 +10636,13 @@ func (x *UpdateKeyspaceRequest) GetIntentId() uint64 {
 		return *x.IntentId
 	}
 	return 0
+}
+
+func (x *UpdateKeyspaceRequest) GetAllow() []string {
+	if x != nil {
+		return x.Allow
+	}
+	return nil
 }
 
 type RemoveRouteRequest struct {
@@ -11361,8 +11469,8 @@ var File_concur_admin_proto protoreflect.FileDescriptor
 
 const file_concur_admin_proto_rawDesc = "" +
 	"\n" +
-	"\x12concur/admin.proto\x12\x0fconcur.admin.v1\"\xbb\x01\n" +
-	"\tRejection\"\xad\x01\n" +
+	"\x12concur/admin.proto\x12\x0fconcur.admin.v1\"\xd0\x01\n" +
+	"\tRejection\"\xc2\x01\n" +
 	"\x06Reason\x12\x0f\n" +
 	"\vUNSPECIFIED\x10\x00\x12\v\n" +
 	"\aINVALID\x10\x01\x12\r\n" +
@@ -11375,7 +11483,9 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\tNO_QUORUM\x10\a\x12\x0e\n" +
 	"\n" +
 	"NOT_MEMBER\x10\b\x12\x16\n" +
-	"\x12NAMESPACE_REPLACED\x10\t\"-\n" +
+	"\x12NAMESPACE_REPLACED\x10\t\x12\x13\n" +
+	"\x0fMISSING_CONSENT\x10\n" +
+	"\"-\n" +
 	"\rLocateRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\"\xb5\x01\n" +
 	"\x0eLocateResponse\x12\x1c\n" +
@@ -11588,7 +11698,7 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\x12ListRegionsRequest\"c\n" +
 	"\x13ListRegionsResponse\x121\n" +
 	"\aregions\x18\x01 \x03(\v2\x17.concur.admin.v1.RegionR\aregions\x12\x19\n" +
-	"\bis_stale\x18\x02 \x01(\bR\aisStale\"\x8b\x02\n" +
+	"\bis_stale\x18\x02 \x01(\bR\aisStale\"\xa1\x02\n" +
 	"\x10AddRegionRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12$\n" +
 	"\rjurisdictions\x18\x02 \x03(\tR\rjurisdictions\x12!\n" +
@@ -11596,7 +11706,8 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\adry_run\x18\x04 \x01(\bR\x06dryRun\x12'\n" +
 	"\x0finclude_cluster\x18\x05 \x01(\bR\x0eincludeCluster\x12 \n" +
 	"\tintent_id\x18\x06 \x01(\x04H\x00R\bintentId\x88\x01\x01\x12\x1c\n" +
-	"\azone_of\x18\a \x01(\tH\x01R\x06zoneOf\x88\x01\x01B\f\n" +
+	"\azone_of\x18\a \x01(\tH\x01R\x06zoneOf\x88\x01\x01\x12\x14\n" +
+	"\x05allow\x18\b \x03(\tR\x05allowB\f\n" +
 	"\n" +
 	"_intent_idB\n" +
 	"\n" +
@@ -11653,16 +11764,18 @@ const file_concur_admin_proto_rawDesc = "" +
 	"client_url\x18\x03 \x01(\tR\tclientUrl\x12\x16\n" +
 	"\x06region\x18\x04 \x01(\tR\x06region\x12\x17\n" +
 	"\adry_run\x18\x05 \x01(\bR\x06dryRun\x12'\n" +
-	"\x0finclude_cluster\x18\x06 \x01(\bR\x0eincludeCluster\"c\n" +
+	"\x0finclude_cluster\x18\x06 \x01(\bR\x0eincludeCluster\"y\n" +
 	"\vNodeRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x17\n" +
 	"\adry_run\x18\x02 \x01(\bR\x06dryRun\x12'\n" +
-	"\x0finclude_cluster\x18\x03 \x01(\bR\x0eincludeCluster\"\x7f\n" +
+	"\x0finclude_cluster\x18\x03 \x01(\bR\x0eincludeCluster\x12\x14\n" +
+	"\x05allow\x18\x04 \x03(\tR\x05allow\"\x95\x01\n" +
 	"\x11RemoveNodeRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05force\x18\x02 \x01(\bR\x05force\x12\x17\n" +
 	"\adry_run\x18\x03 \x01(\bR\x06dryRun\x12'\n" +
-	"\x0finclude_cluster\x18\x04 \x01(\bR\x0eincludeCluster\"\xa7\x01\n" +
+	"\x0finclude_cluster\x18\x04 \x01(\bR\x0eincludeCluster\x12\x14\n" +
+	"\x05allow\x18\x05 \x03(\tR\x05allow\"\xa7\x01\n" +
 	"\fNodeResponse\x12)\n" +
 	"\x04node\x18\x01 \x01(\v2\x15.concur.admin.v1.NodeR\x04node\x128\n" +
 	"\toperation\x18\x02 \x01(\v2\x1a.concur.admin.v1.OperationR\toperation\x122\n" +
@@ -11789,7 +11902,7 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"k\n" +
 	"\x14GetNamespaceResponse\x128\n" +
 	"\tnamespace\x18\x01 \x01(\v2\x1a.concur.admin.v1.NamespaceR\tnamespace\x12\x19\n" +
-	"\bis_stale\x18\x02 \x01(\bR\aisStale\"\xa3\x04\n" +
+	"\bis_stale\x18\x02 \x01(\bR\aisStale\"\xb9\x04\n" +
 	"\x16CreateNamespaceRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\x04R\x02id\x12\x12\n" +
@@ -11805,11 +11918,12 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\tobservers\x18\v \x01(\v2\x19.concur.admin.v1.NameListR\tobservers\x125\n" +
 	"\bsettings\x18\f \x01(\v2\x19.concur.admin.v1.SettingsR\bsettings\x12\x17\n" +
 	"\adry_run\x18\r \x01(\bR\x06dryRun\x12'\n" +
-	"\x0finclude_cluster\x18\x0e \x01(\bR\x0eincludeClusterB\v\n" +
+	"\x0finclude_cluster\x18\x0e \x01(\bR\x0eincludeCluster\x12\x14\n" +
+	"\x05allow\x18\x0f \x03(\tR\x05allowB\v\n" +
 	"\t_replicasB\n" +
 	"\n" +
 	"\b_surviveB\x0f\n" +
-	"\r_jurisdiction\"\x82\x06\n" +
+	"\r_jurisdiction\"\x98\x06\n" +
 	"\x16UpdateNamespaceRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x13\n" +
 	"\x02id\x18\x02 \x01(\x04H\x00R\x02id\x88\x01\x01\x12\x1f\n" +
@@ -11829,7 +11943,8 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\tintent_id\x18\x0e \x01(\x04H\x04R\bintentId\x88\x01\x01\x12D\n" +
 	"\x10preferred_voters\x18\x0f \x01(\v2\x19.concur.admin.v1.NameListR\x0fpreferredVoters\x12?\n" +
 	"\fquorum_order\x18\x10 \x01(\v2\x1c.concur.admin.v1.QuorumOrderR\vquorumOrder\x122\n" +
-	"\x15replace_newer_survive\x18\x11 \x01(\bR\x13replaceNewerSurviveB\x05\n" +
+	"\x15replace_newer_survive\x18\x11 \x01(\bR\x13replaceNewerSurvive\x12\x14\n" +
+	"\x05allow\x18\x12 \x03(\tR\x05allowB\x05\n" +
 	"\x03_idB\v\n" +
 	"\t_replicasB\n" +
 	"\n" +
@@ -11874,13 +11989,14 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\x1aReleaseFormerCopiesRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x17\n" +
 	"\adry_run\x18\x02 \x01(\bR\x06dryRun\x12'\n" +
-	"\x0finclude_cluster\x18\x03 \x01(\bR\x0eincludeCluster\"\xb8\x01\n" +
+	"\x0finclude_cluster\x18\x03 \x01(\bR\x0eincludeCluster\"\xce\x01\n" +
 	"\x1aSetTransactionScopeRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05scope\x18\x02 \x01(\tR\x05scope\x12\x17\n" +
 	"\adry_run\x18\x03 \x01(\bR\x06dryRun\x12'\n" +
 	"\x0finclude_cluster\x18\x04 \x01(\bR\x0eincludeCluster\x12 \n" +
-	"\tintent_id\x18\x05 \x01(\x04H\x00R\bintentId\x88\x01\x01B\f\n" +
+	"\tintent_id\x18\x05 \x01(\x04H\x00R\bintentId\x88\x01\x01\x12\x14\n" +
+	"\x05allow\x18\x06 \x03(\tR\x05allowB\f\n" +
 	"\n" +
 	"_intent_id\"\xbb\x01\n" +
 	"\x11NamespaceResponse\x128\n" +
@@ -11927,14 +12043,15 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\x12ListMembersRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12&\n" +
 	"\fnamespace_id\x18\x02 \x01(\x04H\x00R\vnamespaceId\x88\x01\x01B\x0f\n" +
-	"\r_namespace_id\"\x9f\x01\n" +
+	"\r_namespace_id\"\xb5\x01\n" +
 	"\rMemberRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12&\n" +
 	"\fnamespace_id\x18\x02 \x01(\x04H\x00R\vnamespaceId\x88\x01\x01\x12\x19\n" +
 	"\x05epoch\x18\x03 \x01(\x04H\x01R\x05epoch\x88\x01\x01\x12\x12\n" +
-	"\x04name\x18\x04 \x01(\tR\x04nameB\x0f\n" +
+	"\x04name\x18\x04 \x01(\tR\x04name\x12\x14\n" +
+	"\x05allow\x18\x05 \x03(\tR\x05allowB\x0f\n" +
 	"\r_namespace_idB\b\n" +
-	"\x06_epoch\"\xac\x02\n" +
+	"\x06_epoch\"\xc2\x02\n" +
 	"\x10AddMemberRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12&\n" +
 	"\fnamespace_id\x18\x02 \x01(\x04H\x00R\vnamespaceId\x88\x01\x01\x12\x19\n" +
@@ -11945,7 +12062,9 @@ const file_concur_admin_proto_rawDesc = "" +
 	"client_url\x18\x06 \x01(\tR\tclientUrl\x12\x16\n" +
 	"\x06region\x18\a \x01(\tR\x06region\x12\x1a\n" +
 	"\bobserver\x18\b \x01(\bR\bobserver\x12\x1a\n" +
-	"\breplaces\x18\t \x01(\tR\breplacesB\x0f\n" +
+	"\breplaces\x18\t \x01(\tR\breplaces\x12\x14\n" +
+	"\x05allow\x18\n" +
+	" \x03(\tR\x05allowB\x0f\n" +
 	"\r_namespace_idB\b\n" +
 	"\x06_epoch\"\x8b\x02\n" +
 	"\x19SetMemberAddressesRequest\x12\x1c\n" +
@@ -11959,27 +12078,30 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\r_namespace_idB\b\n" +
 	"\x06_epochB\v\n" +
 	"\t_peer_urlB\r\n" +
-	"\v_client_url\"\xc0\x01\n" +
+	"\v_client_url\"\xd6\x01\n" +
 	"\x16SetMemberWeightRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12&\n" +
 	"\fnamespace_id\x18\x02 \x01(\x04H\x00R\vnamespaceId\x88\x01\x01\x12\x19\n" +
 	"\x05epoch\x18\x03 \x01(\x04H\x01R\x05epoch\x88\x01\x01\x12\x12\n" +
 	"\x04name\x18\x04 \x01(\tR\x04name\x12\x16\n" +
-	"\x06weight\x18\x05 \x01(\x04R\x06weightB\x0f\n" +
+	"\x06weight\x18\x05 \x01(\x04R\x06weight\x12\x14\n" +
+	"\x05allow\x18\x06 \x03(\tR\x05allowB\x0f\n" +
 	"\r_namespace_idB\b\n" +
-	"\x06_epoch\"\xaf\x01\n" +
+	"\x06_epoch\"\xc5\x01\n" +
 	"\x15SwitchStrategyRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12&\n" +
 	"\fnamespace_id\x18\x02 \x01(\x04H\x00R\vnamespaceId\x88\x01\x01\x12\x19\n" +
 	"\x05epoch\x18\x03 \x01(\x04H\x01R\x05epoch\x88\x01\x01\x12\x1a\n" +
-	"\bstrategy\x18\x04 \x01(\tR\bstrategyB\x0f\n" +
+	"\bstrategy\x18\x04 \x01(\tR\bstrategy\x12\x14\n" +
+	"\x05allow\x18\x05 \x03(\tR\x05allowB\x0f\n" +
 	"\r_namespace_idB\b\n" +
-	"\x06_epoch\"\xc3\x01\n" +
+	"\x06_epoch\"\xd9\x01\n" +
 	"\x11SetQuorumsRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12&\n" +
 	"\fnamespace_id\x18\x02 \x01(\x04H\x00R\vnamespaceId\x88\x01\x01\x12\x19\n" +
 	"\x05epoch\x18\x03 \x01(\x04H\x01R\x05epoch\x88\x01\x01\x122\n" +
-	"\aquorums\x18\x04 \x01(\v2\x18.concur.admin.v1.QuorumsR\aquorumsB\x0f\n" +
+	"\aquorums\x18\x04 \x01(\v2\x18.concur.admin.v1.QuorumsR\aquorums\x12\x14\n" +
+	"\x05allow\x18\x05 \x03(\tR\x05allowB\x0f\n" +
 	"\r_namespace_idB\b\n" +
 	"\x06_epoch\"\xc8\x01\n" +
 	"\x15ConfigurationResponse\x12D\n" +
@@ -12357,7 +12479,7 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\x15CreateKeyspaceRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x17\n" +
 	"\adry_run\x18\x02 \x01(\bR\x06dryRun\x12'\n" +
-	"\x0finclude_cluster\x18\x03 \x01(\bR\x0eincludeCluster\"\xfb\x03\n" +
+	"\x0finclude_cluster\x18\x03 \x01(\bR\x0eincludeCluster\"\x91\x04\n" +
 	"\x0fAddRouteRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06prefix\x18\x02 \x01(\fR\x06prefix\x12\x16\n" +
@@ -12371,19 +12493,21 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\adry_run\x18\n" +
 	" \x01(\bR\x06dryRun\x12'\n" +
 	"\x0finclude_cluster\x18\v \x01(\bR\x0eincludeCluster\x12*\n" +
-	"\x0erestored_shard\x18\f \x01(\tH\x03R\rrestoredShard\x88\x01\x01B\v\n" +
+	"\x0erestored_shard\x18\f \x01(\tH\x03R\rrestoredShard\x88\x01\x01\x12\x14\n" +
+	"\x05allow\x18\r \x03(\tR\x05allowB\v\n" +
 	"\t_replicasB\n" +
 	"\n" +
 	"\b_surviveB\x0f\n" +
 	"\r_jurisdictionB\x11\n" +
-	"\x0f_restored_shard\"\x86\x02\n" +
+	"\x0f_restored_shard\"\x9c\x02\n" +
 	"\x15UpdateKeyspaceRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1b\n" +
 	"\x06prefix\x18\x02 \x01(\fH\x00R\x06prefix\x88\x01\x01\x12?\n" +
 	"\x06update\x18\x03 \x01(\v2'.concur.admin.v1.UpdateNamespaceRequestR\x06update\x12\x17\n" +
 	"\adry_run\x18\x04 \x01(\bR\x06dryRun\x12'\n" +
 	"\x0finclude_cluster\x18\x05 \x01(\bR\x0eincludeCluster\x12 \n" +
-	"\tintent_id\x18\x06 \x01(\x04H\x01R\bintentId\x88\x01\x01B\t\n" +
+	"\tintent_id\x18\x06 \x01(\x04H\x01R\bintentId\x88\x01\x01\x12\x14\n" +
+	"\x05allow\x18\a \x03(\tR\x05allowB\t\n" +
 	"\a_prefixB\f\n" +
 	"\n" +
 	"_intent_id\"\xa8\x01\n" +

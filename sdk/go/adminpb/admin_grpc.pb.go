@@ -95,6 +95,10 @@ const (
 // `include_cluster`, the response has the whole `Cluster` after the change. A request's `id`, `namespace_id` and `epoch`, if present,
 // make it fail in any other namespace or epoch. An empty `namespace` means `default`.
 //
+// From feature level 9, a change that widens residency, lowers fault tolerance or affects clients fails with MISSING_CONSENT, also as a
+// dry run, unless its `allow` has the consents that the error names: `residency:NAME=REGION`, `tolerance:NAME` or `clients:NAME`. The
+// steps of `concur apply`, of a recovery and of a restore are checked as a whole, and have the single entry `reviewed` instead.
+//
 // An error may have this metadata:
 // - `concur-not-applied`: the request certainly had no effect.
 // - `concur-reason`: the name of a `Rejection.Reason`.
@@ -893,6 +897,10 @@ type Admin_RequestsClient = grpc.ServerStreamingClient[RequestsResponse]
 // A change returns once it is recorded; its `Operation` follows the nodes. With `dry_run`, it returns the result and changes nothing. With
 // `include_cluster`, the response has the whole `Cluster` after the change. A request's `id`, `namespace_id` and `epoch`, if present,
 // make it fail in any other namespace or epoch. An empty `namespace` means `default`.
+//
+// From feature level 9, a change that widens residency, lowers fault tolerance or affects clients fails with MISSING_CONSENT, also as a
+// dry run, unless its `allow` has the consents that the error names: `residency:NAME=REGION`, `tolerance:NAME` or `clients:NAME`. The
+// steps of `concur apply`, of a recovery and of a restore are checked as a whole, and have the single entry `reviewed` instead.
 //
 // An error may have this metadata:
 // - `concur-not-applied`: the request certainly had no effect.

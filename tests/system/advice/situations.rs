@@ -121,7 +121,7 @@ async fn misplaced_leader_is_reported_and_moves_only_with_apply() {
     assert_eq!(advise("advise")["namespaces"][0]["present"]["leader"], "n2");
     // The operator's choice outlasts this epoch, and would override `lead`.
     cluster.cli_at(&[0]).retry("region add paris");
-    command(&cluster, "quorums set --prepare 2 --accept 2 --fast 2").json_output();
+    command(&cluster, "quorums set --prepare 2 --accept 2 --fast 2 --allow tolerance:default").json_output();
     let apply = || advise("advise --window 8s --apply --verify-time 4s")["applied"].get(0).cloned();
     assert_eq!(cluster.wait_for("applied advice", apply)["namespace"], "orders");
     assert_eq!(advise("advise")["namespaces"][0]["present"]["leader"], "n0");

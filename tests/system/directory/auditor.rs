@@ -201,7 +201,8 @@ fn erase_while_a_holder_is_down(nodes: &mut TappedFleet) {
 }
 
 fn move_through_crashes(nodes: &mut TappedFleet) {
-    nodes.run("namespace move patients --jurisdiction us --wait false");
+    let consents = US.map(|i| format!("--allow residency:patients={}", REGIONS[i])).join(" ");
+    nodes.run(&format!("namespace move patients --jurisdiction us --wait false {consents}"));
     nodes.restart(0);
     nodes.fleet.cluster.kill(3);
     let describe = || nodes.fleet.json(&format!("namespace describe patients {ROOT}"));

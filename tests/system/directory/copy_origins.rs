@@ -107,7 +107,7 @@ fn matrix_source_does_not_return_beside_its_unavailable_target() {
         "node list --settled",
         "keyspace create a",
         "keyspace add-route a k --shards 1 --replicas 1 --regions paris",
-        "keyspace set a --regions paris,ohio",
+        "keyspace set a --regions paris,ohio --allow residency:a=ohio",
         "keyspace create b",
         "keyspace add-route b k --shards 1 --replicas 1 --regions ohio",
         "backup save before --keyspace a --region paris",

@@ -16,7 +16,7 @@ fn start(name: &str) -> Fleet {
 #[test]
 fn lost_voters_return_with_their_namespace_and_follow_the_recovered_directory() {
     let mut fleet = start("directory-successor");
-    fleet.run("namespace set default --members n0");
+    fleet.run("namespace set default --members n0 --allow tolerance:default");
     assert_eq!(fleet.json(&format!("{RECOVER} --yes"))["quorum_lost"], false);
     (1..3).for_each(|i| fleet.cluster.kill(i));
     let error = || text(&fleet.command("namespace recover orders --timeout 1s").output().unwrap().stderr);
@@ -32,7 +32,7 @@ fn lost_voters_return_with_their_namespace_and_follow_the_recovered_directory() 
     fleet.retry(&format!("{RECOVER} --yes"));
     fleet.add_node(3);
     fleet.run("node list --settled");
-    fleet.run("namespace set later --members n1,n3");
+    fleet.run("namespace set later --members n1,n3 --allow tolerance:later");
     assert!(fleet.run("audit list -o json").contains("directory_recovered"));
 }
 
@@ -57,7 +57,7 @@ fn old_majority_that_has_continued_keeps_its_namespaces_and_waits_for_an_order()
     assert_eq!(fleet.json(&format!("{RECOVER} --yes"))["followers"], serde_json::json!(["n1", "n2"]));
     fleet.retry("status");
     for namespace in ["orders", "missed", "recovered"] {
-        fleet.retry(&format!("namespace set {namespace} --members n0"));
+        fleet.retry(&format!("namespace set {namespace} --members n0 --allow tolerance:{namespace}"));
         assert!(fleet.retry(&format!("get key -n {namespace}")).contains("value"), "{namespace}");
     }
     assert_eq!(fleet.json("namespace describe missed")["quota_bytes"], 64 << 20);

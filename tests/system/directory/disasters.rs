@@ -108,7 +108,12 @@ fn cluster_without_a_directory_rebuilds_a_minority_and_recovers_a_majority_offli
 #[test]
 #[ignore = "run by `cargo xtask full drill`"]
 fn open_cluster_survives_the_loss_of_its_primary_namespace_and_its_directory() {
-    let lines = ["namespace create orders --members n2", "namespace set default --members n0", "put key saved", "backup save monday"];
+    let lines = [
+        "namespace create orders --members n2",
+        "namespace set default --members n0 --allow tolerance:default",
+        "put key saved",
+        "backup save monday",
+    ];
     let mut cluster = start(cluster("disaster-open", 3), &lines);
     cluster.cli().run("put key kept -n orders");
     (0..2).for_each(|i| cluster.lose_disk(i));
@@ -159,7 +164,7 @@ fn moving_namespaces_are_never_proposed_for_recovery() {
     let move_repeatedly = |name: &str| {
         cluster.cli().retry(&format!("namespace create {name} --members n0"));
         for members in ["n1", "n1,n2", "n2", "n0,n2", "n0"].repeat(12) {
-            cluster.cli().retry(&format!("namespace set {name} --members {members}"));
+            cluster.cli().retry(&format!("namespace set {name} --members {members} --allow tolerance:{name}"));
         }
     };
 

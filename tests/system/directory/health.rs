@@ -15,7 +15,7 @@ const BASIC_ROOT: &str = "Authorization: Basic cm9vdDpzZWNyZXQ=\r\n";
 async fn tenant_problems_are_reported_and_leave_the_node_ready() {
     let cluster = Fleet::in_regions("health", &["virginia", "frankfurt", "paris"], "").cluster;
     let mut fleet = Fleet::of(cluster.with_args(&["--bcrypt-cost", "4", "--private-metrics"]).start_all());
-    fleet.run("namespace set default --members n0");
+    fleet.run("namespace set default --members n0 --allow tolerance:default");
     for namespace in ["greedy --members n1 --quota 256KiB", "split --members n0,n1 --strategy epaxos", "forest --members n0 --kind tree"] {
         fleet.run(&format!("namespace create {namespace}"));
     }

@@ -35,7 +35,7 @@ fn leave_founder(fleet: &mut Fleet) {
     fleet.add_node(1);
     fleet.run("node list --settled");
     fleet.run("namespace remove orders --yes");
-    fleet.run("namespace set default --members n1");
+    fleet.run("namespace set default --members n1 --allow tolerance:default");
     move_away(fleet, 0, "drained");
 }
 
@@ -80,7 +80,7 @@ fn restored_quorum_accepts_a_late_member_but_not_a_second_restore() {
 
     // The removal concerns the first restore's n2, so the second one's must not exit.
     move_away(&mut fleet, 2, "first");
-    fleet.retry("member remove n2");
+    fleet.retry("member remove n2 --allow tolerance:default");
     restore_and_start(&mut fleet, 2, "snapshot");
     fleet.cluster.process(2).wait_for_log(REFUSAL);
     assert_refusal(&mut fleet, 0);

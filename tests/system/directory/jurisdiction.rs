@@ -30,7 +30,7 @@ fn node_outside_the_jurisdiction_gets_no_data_until_the_rule_is_lifted() {
     fleet.command(&format!("member replace n1 {newcomer}")).assert_fails_with(3, &["jurisdiction", "n2, which has no region"]);
 
     let refusal = "excludes n2, which is in the region nyc (allowed regions: fra); n2 gets no data";
-    fleet.command(&format!("member add {newcomer} --region fra")).assert_fails_with(1, &[refusal]);
+    fleet.command(&format!("member add {newcomer} --region fra --allow tolerance:patients")).assert_fails_with(1, &[refusal]);
     fleet.cluster.process(2).wait_for_log(refusal);
     assert!(fleet.run("members -n patients").contains(refusal));
     fleet.cluster.cli().retry_until("status", |output| text(&output.stdout).contains(refusal));
@@ -45,7 +45,7 @@ fn node_outside_the_jurisdiction_gets_no_data_until_the_rule_is_lifted() {
     relabelled.assert_fails_with(1, &["this node is in the region nyc, but its file or flags say fra"]);
 
     // The file still has the jurisdiction when the members restart.
-    fleet.run("namespace set patients --any-region --wait false");
+    fleet.run("namespace set patients --any-region --allow residency:patients=any --wait false");
     fleet.cluster.wait_for("the rule to be lifted", || (!fleet.retry("members -n patients").contains("warning")).then_some(()));
     (0..2).for_each(|i| fleet.cluster.kill(i));
     (0..3).for_each(|i| fleet.cluster.start(i));

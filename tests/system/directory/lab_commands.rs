@@ -25,11 +25,19 @@ jurisdiction = "eu"
 reads = "eventual"
 "#;
 
-/// Runs printed commands in a shell.
+/// Runs printed commands in a shell, and gives each the consents that it asks for.
 fn run_script(fleet: &Fleet, lines: &Value) {
     for line in names(lines) {
-        let script = format!("concur() {{ \"$0\" \"$@\"; }}; {line}");
-        fleet.assert_success(&mut fleet.command("").with_wrapper(&["sh", "-c", &script]));
+        let command = |flags: &str| {
+            let script = format!("concur() {{ \"$0\" \"$@\" {flags}; }}; {line}");
+            fleet.command("").with_wrapper(&["sh", "-c", &script])
+        };
+        let output = command("").output().unwrap();
+        if !output.status.success() {
+            let message = String::from_utf8_lossy(&output.stderr);
+            let flags = message.split_once("to accept that, add ").and_then(|(_, rest)| rest.split_once(" (`allow`"));
+            fleet.assert_success(&mut command(flags.unwrap_or_else(|| panic!("{line}: {message}")).0));
+        }
     }
 }
 

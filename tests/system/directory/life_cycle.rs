@@ -54,7 +54,7 @@ fn acknowledged_writes_survive_creation_moves_removal_and_crashes() {
         workloads.push(Workload::start(fleet.endpoints(), &format!("ns{index}"), true));
     }
     let targets: Vec<_> = (0..count).map(|_| random.members(node_count)).collect();
-    let set_members = |index: usize| format!("namespace set ns{index} --members {}", targets[index].join(","));
+    let set_members = |index: usize| format!("namespace set ns{index} --members {} --allow tolerance:ns{index}", targets[index].join(","));
     (0..count).for_each(|index| start_and_crash(&mut fleet, &mut random, &set_members(index)));
     for (index, target) in targets.iter().enumerate() {
         assert_eq!(names(&fleet.json(&set_members(index))["voters"]), *target);
@@ -108,7 +108,7 @@ fn node_that_is_down_through_removal_and_recreation_erases_the_old_copy() {
     fleet.run("put new 2 --namespace orders");
 
     fleet.start_node(2);
-    fleet.retry("namespace set orders --members n2");
+    fleet.retry("namespace set orders --members n2 --allow tolerance:orders");
     let read_at_n2 = format!("get a --from-key --keys-only --namespace orders --endpoints {}", fleet.cluster.client_address(2));
     assert_eq!(fleet.run(&read_at_n2).lines().skip(1).collect::<Vec<_>>(), ["new"]);
     assert_eq!(fleet.json("namespace list").as_array().unwrap().len(), 2);

@@ -46,7 +46,7 @@ fn member_commands_cover_pinned_and_planned_namespaces() {
     }
 
     fleet.command("member remove n3").assert_fails_with(5, &["namespace planned stays on n3"]);
-    fleet.run("namespace set planned --replicas 2");
+    fleet.run("namespace set planned --replicas 2 --allow tolerance:planned");
     assert!(fleet.cluster.process(3).wait_for_exit().success());
 }
 
@@ -89,7 +89,7 @@ fn empty_founder_erases_the_namespaces_of_its_file_that_it_has_left() {
     fleet.run("put key value");
     fleet.retry("namespace create orders");
     fleet.run("namespace remove filed --yes");
-    fleet.run("namespace set default --members n0,n1");
+    fleet.run("namespace set default --members n0,n1 --allow tolerance:default");
     let has_erased = || fleet.json("namespace describe default")["leavers"] == serde_json::json!([]);
     fleet.cluster.wait_for("n2 to erase its copy", || has_erased().then_some(()));
 
@@ -115,7 +115,7 @@ fn member_that_left_before_the_directory_existed_can_return() {
     let config = "[[namespace]]\nname = \"filed\"\n";
     let fleet = Fleet::of(cluster("directory-early-leaver", 3).with_config(config).with_args(&SHORT_TIMEOUTS).start_all());
     fleet.run("put key value -n filed");
-    fleet.retry("member remove n2 -n filed");
+    fleet.retry("member remove n2 -n filed --allow tolerance:filed");
     fleet.retry("namespace create orders");
     fleet.run("namespace set filed --members n0,n1,n2");
     assert_stores_key(&fleet, 2, "filed");
@@ -129,7 +129,7 @@ fn key_commands_follow_the_primary_namespace() {
     let mut watch = Process::start(&mut fleet.command(&at_leaver("watch key --revision 1 --count 2")).with_shell_setup("exec 1>&2"), &log);
     fleet.run(&at_leaver("put key before"));
     watch.wait_for_log("before");
-    fleet.run("namespace set default --members n0,n1");
+    fleet.run("namespace set default --members n0,n1 --allow tolerance:default");
     let has_erased = || fleet.json("namespace describe default")["leavers"] == serde_json::json!([]);
     fleet.cluster.wait_for("n2 to erase its copy", || has_erased().then_some(()));
 
@@ -149,7 +149,7 @@ fn node_leaves_and_is_added_again() {
     fleet.run("put key value --namespace orders");
     // The same disk leaves a namespace and joins it again.
     for members in ["n0,n1,n2", "n0,n1,n3"] {
-        fleet.run(&format!("namespace set orders --members {members}"));
+        fleet.run(&format!("namespace set orders --members {members} --allow tolerance:orders"));
     }
     assert_stores_key(&fleet, 3, "orders");
     let paced_move = "namespace set orders --members n0,n1,n2 --move-interval 1h --wait-time 1us";
@@ -167,7 +167,7 @@ fn node_leaves_and_is_added_again() {
     std::fs::remove_dir_all(fleet.cluster.data_dir(3)).unwrap();
     fleet.add_node(3);
     fleet.run("node list --settled");
-    assert_eq!(names(&fleet.json("namespace set orders --members n3")["voters"]), ["n3"]);
+    assert_eq!(names(&fleet.json("namespace set orders --members n3 --allow tolerance:orders")["voters"]), ["n3"]);
     assert_stores_key(&fleet, 3, "orders");
 }
 
@@ -235,7 +235,7 @@ fn full_disk_outside_the_primary_namespace_is_reported_and_explains_a_stalled_mo
     (0..2).for_each(|i| fleet.cluster.start(i));
     fleet.cluster.spawn(2, &mut fleet.cluster.command(2).with_shell_setup("trap '' XFSZ"));
     fleet.retry("status");
-    fleet.retry("namespace set default --members n0,n1");
+    fleet.retry("namespace set default --members n0,n1 --allow tolerance:default");
     fleet.run("namespace create large --members n0");
     let value_path = fleet.cluster.dir().join("value");
     std::fs::write(&value_path, vec![b'v'; 1 << 20]).unwrap();
@@ -243,7 +243,7 @@ fn full_disk_outside_the_primary_namespace_is_reported_and_explains_a_stalled_mo
         fleet.assert_success(fleet.command(&format!("put key{i} -n large")).stdin(std::fs::File::open(&value_path).unwrap()));
     }
     fleet.cluster.process(2).limit_file_size(Some(6 << 20));
-    fleet.run("namespace set large --members n2 --wait false");
+    fleet.run("namespace set large --members n2 --allow tolerance:large --wait false");
     let is_explained = || {
         let status = fleet.command("status").output().unwrap();
         let has_alarm = text(&status.stdout).lines().any(|row| row.starts_with("n2") && row.contains("the disk is full"));

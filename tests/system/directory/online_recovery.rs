@@ -29,7 +29,7 @@ async fn recovery_keeps_acknowledged_writes_and_seals_a_returning_member() {
     fleet.command("get key -n orders --revision 2").assert_fails_with(3, &["compacted"]);
 
     fleet.start_node(2);
-    fleet.retry("namespace set orders --members n1,n2");
+    fleet.retry("namespace set orders --members n1,n2 --allow tolerance:orders");
     assert_eq!(names(&fleet.json("namespace describe orders")["former_holders"]), ["n1", "n2"]);
     fleet.command("erase key --yes -n orders").assert_fails_with(1, &["concur namespace release orders"]);
     fleet.command("namespace release orders").assert_fails_with(64, &["n1, n2", "--yes"]);
@@ -40,7 +40,7 @@ async fn recovery_keeps_acknowledged_writes_and_seals_a_returning_member() {
 #[tokio::test]
 async fn recovered_primary_namespace_still_defines_the_operators() {
     let mut fleet = Fleet::start("online-recovery-primary", 3, [0, 1, 2]);
-    fleet.run("namespace set default --members n0,n2");
+    fleet.run("namespace set default --members n0,n2 --allow tolerance:default");
     fleet.run("put key value");
     enable_auth(&fleet).await;
     lose_node(&mut fleet, 2, ROOT).await;
@@ -71,7 +71,7 @@ fn matrix_every_kind_is_recovered_under_every_strategy() {
     fleet.start_node(1);
     for (name, _, write, read) in &namespaces {
         fleet.retry(&format!("namespace recover {name} --yes"));
-        fleet.run(&format!("namespace set {name} --members n0"));
+        fleet.run(&format!("namespace set {name} --members n0 --allow tolerance:{name}"));
         fleet.retry(&format!("{write} /other value -n {name}"));
         assert!(fleet.run(&format!("{read} /key -n {name}")).contains("value"), "{name}");
     }
@@ -83,7 +83,7 @@ fn matrix_every_kind_is_recovered_under_every_strategy() {
 fn matrix_recovery_of_an_open_primary_namespace_survives_a_crash_of_every_node() {
     let mut fleet = Fleet::start("online-recovery-crash", 3, [0, 1, 2]);
     fleet.run("namespace create orders --members n0,n2");
-    fleet.run("namespace set default --members n0,n2");
+    fleet.run("namespace set default --members n0,n2 --allow tolerance:default");
     fleet.run("put key value");
     fleet.cluster.kill(2);
     fleet.retry("namespace recover default --dry-run");

@@ -78,7 +78,7 @@ async fn namespace_returns_whole_confirmed_and_inside_its_rule() {
 fn matrix_open_cluster_is_saved_and_restored_without_any_member_of_its_primary_namespace() {
     let mut fleet = Fleet::start("restore-primary", 3, [0, 1, 2]);
     let [before, after] = ["before", "after"].map(|name| fleet.cluster.dir().file(name));
-    for line in ["namespace create orders --members n1", "namespace set default --members n0", "put key saved"] {
+    for line in ["namespace create orders --members n1", "namespace set default --members n0 --allow tolerance:default", "put key saved"] {
         fleet.run(line);
     }
     fleet.run(&format!("backup save {before}"));
@@ -104,7 +104,7 @@ async fn matrix_restore_undoes_no_later_rule_revocation_or_quota_and_drops_no_me
         "user grant-role app root",
         &format!("backup save {backup}"),
         "user revoke-role app root",
-        "namespace set orders --replicas 2 --jurisdiction eu",
+        "namespace set orders --replicas 2 --allow tolerance:orders --jurisdiction eu",
         &format!("namespace restore orders --from {backup} --as copy"),
     ] {
         fleet.run(&format!("{line} {ROOT}"));

@@ -15,8 +15,8 @@ fn stalled_orders_are_explained_and_withdrawn() {
     for (name, node) in [("orders", "n0"), ("single", "n2")] {
         fleet.run(&format!("namespace create {name} --members {node}"));
     }
-    fleet.run("namespace set default --members n0,n1");
-    fleet.run("namespace set single --replicas 1");
+    fleet.run("namespace set default --members n0,n1 --allow tolerance:default");
+    fleet.run("namespace set single --replicas 1 --allow tolerance:single");
 
     let add = format!("member add n1 {}", fleet.cluster.peer_address(1));
     assert!(text(&fleet.assert_success(&mut fleet.command(&add)).stderr).contains("default already has this change"));
@@ -29,7 +29,7 @@ fn stalled_orders_are_explained_and_withdrawn() {
     fleet.cluster.kill(2);
     fleet.founders = [0, 1, 1];
     fleet.cluster.wait_for("n2 to be unreachable", || (fleet.json("node list")[2]["reachable"] == false).then_some(()));
-    fleet.run("namespace set orders --members n2 --wait false");
+    fleet.run("namespace set orders --members n2 --allow tolerance:orders --wait false");
     let reason = "its destination n2 is unreachable (to withdraw: `concur namespace cancel orders`)";
     fleet.cluster.wait_for(reason, || fleet.run("namespace list").contains(reason).then_some(()));
     let orders = fleet.json("namespace cancel orders");
@@ -41,7 +41,7 @@ fn stalled_orders_are_explained_and_withdrawn() {
     assert_eq!(fleet.json("node cancel n2")["state"], "active");
 
     fleet.start_node(2);
-    fleet.run("namespace set orders --members n0,n1");
+    fleet.run("namespace set orders --members n0,n1 --allow tolerance:orders");
     fleet.retry("member remove n1 -n orders --wait");
     assert!(!names(&fleet.json("namespace describe orders")["leavers"]).contains(&"n1".into()));
     fleet.retry("status");

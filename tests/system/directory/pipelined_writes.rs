@@ -30,7 +30,7 @@ async fn pipelined_writes_apply_once_while_their_namespace_moves() {
         store.get("a", Level::Strong).await.unwrap();
     }
     let writers = JoinSet::from_iter((0..8).map(|index| write_until_moved(store.clone(), format!("key{index}"), has_moved.clone())));
-    let mut command = fleet.command("namespace set orders --members n1");
+    let mut command = fleet.command("namespace set orders --members n1 --allow tolerance:orders");
     tokio::task::spawn_blocking(move || command.assert_success()).await.unwrap();
     has_moved.store(true, SeqCst);
     writers.join_all().await;

@@ -64,7 +64,7 @@ async fn assert_voters_are_refused(admin: &Admin, listing: &ClusterView) {
 /// Runs `concur quorums set`, and checks that the member which it has asked has the quorums when it returns.
 async fn run_command(fleet: &Fleet, setting: QuorumSetting, flags: &str) {
     let (rule, basis) = if setting == SIZES { ("--prepare 3 --accept 2", "size") } else { ("--by majority", "majority") };
-    let mut command = fleet.command(&format!("quorums set {rule} -n orders {flags}"));
+    let mut command = fleet.command(&format!("quorums set {rule} -n orders --allow tolerance:orders {flags}"));
     let output = tokio::task::spawn_blocking(move || command.stdin(Stdio::null()).output()).await.unwrap().unwrap();
     assert!(output.status.success(), "{output:?}");
     assert_eq!(fleet.json(&format!("quorums show -n orders {flags}"))["by"], basis);
@@ -75,7 +75,7 @@ async fn change_of_quorums_excludes_a_concurrent_change_of_voters() {
     let mut fleet = Fleet::start("quorum-orders", 3, [0, 1, 2]);
     let admin = open_admin(&fleet, None);
     // These quorums could not replace a lost leader, so the test does not keep them.
-    fleet.retry("quorums set --prepare 3 --accept 2");
+    fleet.retry("quorums set --prepare 3 --accept 2 --allow tolerance:default");
     fleet.retry("quorums set --by majority");
     assert!(!admin.list().await.unwrap().has_directory, "a change of quorums has founded a directory");
 
@@ -86,9 +86,10 @@ async fn change_of_quorums_excludes_a_concurrent_change_of_voters() {
     // This is the advisor's call.
     let change_in_epoch = async |setting| {
         let (change, epoch) = (Reconfiguration::SetQuorums(setting), admin.configuration("orders").await.unwrap().epoch.0);
-        let error = admin.reconfigure_in_epoch(&change, "orders", epoch - 1).await.unwrap_err();
+        let allow = ["tolerance:orders".parse().unwrap()];
+        let error = admin.reconfigure_in_epoch(&change, "orders", epoch - 1, &allow).await.unwrap_err();
         assert!(error.to_string().contains("another change was committed first"), "{error}");
-        assert_eq!(admin.reconfigure_in_epoch(&change, "orders", epoch).await.unwrap(), epoch + 1);
+        assert_eq!(admin.reconfigure_in_epoch(&change, "orders", epoch, &allow).await.unwrap(), epoch + 1);
     };
     assert_order_guards_voters(&admin, change_in_epoch).await;
 
@@ -105,7 +106,9 @@ async fn change_of_quorums_excludes_a_concurrent_change_of_voters() {
     }
 
     // The refusal is final, so it does not wait for the timeout.
-    fleet.command("quorums set --prepare 3 --accept 2 -n orders --timeout 1h").assert_fails_with(4, &["could not form a quorum"]);
+    fleet
+        .command("quorums set --prepare 3 --accept 2 -n orders --allow tolerance:orders --timeout 1h")
+        .assert_fails_with(4, &["could not form a quorum"]);
     assert_eq!(admin.list().await.unwrap().namespace("orders").unwrap().ordered_quorums, None);
 }
 
@@ -124,7 +127,7 @@ async fn operator_orders_quorums_and_tenant_sets_them_directly() {
     assert_order_guards_voters(&admin, async |setting| run_command(&fleet, setting, ROOT).await).await;
 
     // Without its third voter, the namespace cannot commit an order that the directory accepts, so the outcome is unknown.
-    fleet.retry(&format!("quorums set --prepare 2 --accept 3 -n orders {ROOT}"));
+    fleet.retry(&format!("quorums set --prepare 2 --accept 3 -n orders --allow tolerance:orders {ROOT}"));
     // An order needs a directory that knows the new epoch. Otherwise the command proposes the change directly, and reports no quorum.
     let epoch = admin.configuration("orders").await.unwrap().epoch.0;
     wait_until!(fleet.cluster, admin.list().await.unwrap().namespace("orders").unwrap().epoch == epoch);

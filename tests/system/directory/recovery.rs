@@ -62,7 +62,7 @@ fn forced_recovery_keeps_hosted_namespaces_and_drops_the_directory() {
 
     fleet.add_node(3);
     fleet.run("node list --settled");
-    fleet.run("namespace set orders --members n0,n3");
+    fleet.run("namespace set orders --members n0,n3 --allow tolerance:orders");
     assert_eq!(fleet.voters("orders"), ["n0", "n3"]);
 
     // With two, it recovers again.

@@ -128,7 +128,7 @@ fn majority_rejoins_after_an_offline_recovery() {
 #[test]
 fn sole_voter_of_a_recovered_namespace_refuses_its_first_write() {
     let mut cluster = cluster("return-namespace", 3).with_args(&SHORT_TIMEOUTS).start_all();
-    cluster.cli().run("namespace set default --members n2");
+    cluster.cli().run("namespace set default --members n2 --allow tolerance:default");
     cluster.cli().retry("namespace set default --observers n0");
     cluster.cli_at(&[0]).retry("put before 1");
     cluster.kill(2);

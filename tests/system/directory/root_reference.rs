@@ -10,7 +10,7 @@ async fn reference_is_resolved_or_replaced_by_a_new_password() {
     let mut fleet = Fleet::start("root-reference", 3, [0, 1, 2]);
     enable_auth(&fleet).await;
     fleet.retry(&format!("namespace create orders --members n2 {ROOT}"));
-    fleet.run(&format!("namespace set default --members n0,n1 {ROOT}"));
+    fleet.run(&format!("namespace set default --members n0,n1 --allow tolerance:default {ROOT}"));
     fleet.retry(&format!("put key value -n orders {ROOT}"));
     let [backup, export, config] = ["backup", "export", "other.toml"].map(|name| fleet.cluster.dir().file(name));
     fleet.run(&format!("backup save {backup} {ROOT}"));

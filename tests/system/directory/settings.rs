@@ -20,7 +20,7 @@ fn directory_adopts_the_jurisdiction_of_the_file_once() {
     assert_eq!((&orders["jurisdiction"], &orders["share"]), (&"EU".into(), &7.into()));
     assert_eq!(fleet.voters("orders"), ["n0", "n1"]);
 
-    fleet.run("namespace set orders --any-region");
+    fleet.run("namespace set orders --any-region --allow residency:orders=any");
     fleet.cluster.kill(0);
     fleet.cluster.start_and_wait([0]);
     fleet.run(&format!("region add attic --endpoints {}", fleet.cluster.client_address(0)));
@@ -39,7 +39,7 @@ fn settings_are_in_effect_when_the_command_returns() {
         TcpStream::connect(&address).unwrap();
         confirm(format!("namespace set {kind} --quota 64KiB"));
         assert!(!fleet.command(&format!("{write} {} -n {kind}", "v".repeat(100_000))).output().unwrap().status.success());
-        let line = format!("namespace set {kind} {flag} {}", taken.local_addr().unwrap().port());
+        let line = format!("namespace set {kind} {flag} {} --allow clients:{kind}", taken.local_addr().unwrap().port());
         fleet.cluster.wait_for("the port's error", || stderr_of(line.clone()).contains("is closed").then_some(()));
     }
 }

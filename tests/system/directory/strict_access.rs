@@ -176,7 +176,7 @@ async fn tree_needs_a_quorum_of_its_users_and_denies_nobody_without_it() {
     for line in [
         "namespace create tree --kind tree --members n0",
         "namespace create own --members n2 --root-password secret",
-        "namespace set default --members n0,n1",
+        "namespace set default --members n0,n1 --allow tolerance:default",
         "auth strict on --grace 5s --yes",
     ] {
         cluster.cli().retry(line);

@@ -18,7 +18,7 @@ async fn start_fleet(label: &str) -> Fleet {
     let fleet = Fleet::in_regions(label, &["virginia", "frankfurt", "paris"], "");
     let fleet = Fleet::of(fleet.cluster.with_args(&["--bcrypt-cost", "4"]).start_all());
     fleet.run("put key value");
-    fleet.retry("namespace set default --members n0");
+    fleet.retry("namespace set default --members n0 --allow tolerance:default");
     let file = fleet.cluster.dir().file("password");
     let create = format!("namespace create acme --jurisdiction eu --replicas 2 --root-password-file {file} {ROOT}");
     std::fs::write(&file, "\r\n").unwrap();
@@ -225,7 +225,7 @@ async fn renew_ended_tokens(endpoint: &str) {
 #[tokio::test]
 async fn password_change_is_pending_while_the_directory_has_no_quorum() {
     let mut fleet = Fleet::start("operator-pending", 3, [0, 1, 2]);
-    fleet.retry("namespace set default --members n0");
+    fleet.retry("namespace set default --members n0 --allow tolerance:default");
     enable_auth(&fleet).await;
     (1..3).for_each(|i| fleet.cluster.kill(i));
     let output = fleet.assert_success(&mut fleet.command(&format!("user passwd root:next {ROOT} -o json")));

@@ -45,7 +45,7 @@ async fn created_tree_keeps_its_sessions_through_a_crash_a_switch_and_a_move() {
     fleet.retry("strategy switch epaxos --namespace app");
     assert_eq!(owner.get("/lock").await, Ok("mine".into()));
 
-    fleet.retry("namespace move app --jurisdiction eu --replicas 2");
+    fleet.retry("namespace move app --jurisdiction eu --replicas 2 --allow tolerance:app");
     assert_eq!(fleet.voters("app"), ["n0", "n1"]);
     wait_until!(fleet.cluster, TcpStream::connect(&addresses[2]).is_err());
     let session = owner.connection.session.clone();
@@ -72,7 +72,7 @@ fn node_without_the_tree_requires_its_super_user() {
     // This read brings n0's copy of the directory up to date.
     let at_n0 = |words: &str| fleet.command(&format!("{words} --endpoints {}", fleet.endpoints()[0]));
     fleet.assert_success(&mut at_n0("namespace list --digest super:pw"));
-    at_n0("namespace set app --members n0").assert_fails_with(1, &["needs the super user"]);
+    at_n0("namespace set app --members n0 --allow tolerance:app").assert_fails_with(1, &["needs the super user"]);
 }
 
 #[tokio::test]

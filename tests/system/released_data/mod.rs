@@ -157,7 +157,9 @@ async fn released_clusters_found_a_directory_and_keep_their_namespaces() {
         let stem = release.join(strategy).display().to_string();
         let mut cluster = start_from_archive(&stem);
         // The commands are retried, because the groups raise their feature levels first.
-        for line in ["namespace create fresh", "put key value --namespace fresh", "namespace set orders --members n2,n3"] {
+        for line in
+            ["namespace create fresh", "put key value --namespace fresh", "namespace set orders --members n2,n3 --allow tolerance:orders"]
+        {
             cluster.cli().retry(line);
         }
         MEMBERS.into_iter().for_each(|i| cluster.kill(i));

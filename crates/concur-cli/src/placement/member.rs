@@ -6,12 +6,13 @@ mod quorums;
 
 pub(crate) use quorums::QuorumsCommand;
 
-use crate::connection::{ConnectArgs, block_on, parse_endpoint, parse_timeout};
+use crate::connection::{ConnectArgs, block_on, parse_endpoint, parse_timeout, validate_address};
+use crate::terminal::directory_args::ConsentArgs;
 use crate::terminal::exit::{CliResult, ExitStatus, Failure};
 use crate::terminal::flag_sources::FlagSources;
 use crate::terminal::output::OutputArgs;
 use clap::{Args, Subcommand};
-use concur_client::admin::{ChangeResult, Configuration, Newcomer, Reconfiguration, ReconfigureOptions};
+use concur_client::admin::{ChangeResult, Configuration, Consent, Newcomer, Reconfiguration, ReconfigureOptions};
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -83,7 +84,7 @@ pub(crate) struct AddArgs {
     /// Name of the new member
     name: String,
     /// Peer URL of the new member
-    #[arg(value_parser = parse_endpoint)]
+    #[arg(value_parser = validate_address)]
     peer_url: String,
     #[command(flatten)]
     placement: PlacementArgs,
@@ -93,6 +94,8 @@ pub(crate) struct AddArgs {
     #[command(flatten)]
     wait_args: WaitArgs,
     #[command(flatten)]
+    consent: ConsentArgs,
+    #[command(flatten)]
     common: ChangeArgs,
 }
 
@@ -100,6 +103,8 @@ pub(crate) struct AddArgs {
 pub(crate) struct MemberArgs {
     /// Member name
     name: String,
+    #[command(flatten)]
+    consent: ConsentArgs,
     #[command(flatten)]
     common: ChangeArgs,
 }
@@ -115,6 +120,8 @@ pub(crate) struct RemoveArgs {
     #[command(flatten)]
     wait_args: WaitArgs,
     #[command(flatten)]
+    consent: ConsentArgs,
+    #[command(flatten)]
     common: ChangeArgs,
 }
 
@@ -128,12 +135,14 @@ pub(crate) struct ReplaceArgs {
     #[arg(requires = "peer_url")]
     new_name: Option<String>,
     /// Peer URL of the new member
-    #[arg(value_parser = parse_endpoint)]
+    #[arg(value_parser = validate_address)]
     peer_url: Option<String>,
     #[command(flatten)]
     placement: PlacementArgs,
     #[command(flatten)]
     wait_args: WaitArgs,
+    #[command(flatten)]
+    consent: ConsentArgs,
     #[command(flatten)]
     common: ChangeArgs,
 }
@@ -144,6 +153,8 @@ pub(crate) struct SetWeightArgs {
     name: String,
     /// Voting weight; members start with weight 1
     weight: u64,
+    #[command(flatten)]
+    consent: ConsentArgs,
     #[command(flatten)]
     common: ChangeArgs,
 }
@@ -161,7 +172,7 @@ pub(crate) struct UpdateAddressArgs {
     /// Member name
     name: String,
     /// New peer URL
-    #[arg(value_parser = parse_endpoint)]
+    #[arg(value_parser = validate_address)]
     peer_url: String,
     /// New client URL [default: unchanged]
     #[arg(long, env = "CONCUR_CLIENT_URL", value_parser = parse_endpoint, value_name = "URL")]
@@ -178,30 +189,42 @@ pub(crate) struct SwitchArgs {
     #[arg(long, env = "CONCUR_IF_DIFFERENT")]
     if_different: bool,
     #[command(flatten)]
+    consent: ConsentArgs,
+    #[command(flatten)]
     common: ChangeArgs,
 }
 
 impl MemberCommand {
     pub(crate) fn run(self) -> CliResult {
-        let (summary, change, common) = match self {
+        let (summary, change, allow, common) = match self {
             Self::List(list) => return list.run(),
             Self::Add(add) => return add.run(),
             Self::Replace(replace) => return replace.run(),
-            Self::Remove(RemoveArgs { name, wait_args, common }) => {
-                return block_on(common.apply(Reconfiguration::Remove(name.clone()), &format!("{name} is removed"), Some(&wait_args)));
+            Self::Remove(RemoveArgs { name, wait_args, consent, common }) => {
+                return block_on(common.apply(
+                    Reconfiguration::Remove(name.clone()),
+                    &format!("{name} is removed"),
+                    Some(&wait_args),
+                    &consent.allow,
+                ));
             }
-            Self::Promote(MemberArgs { name, common }) => (format!("{name} is now a voter"), Reconfiguration::Promote(name), common),
-            Self::Weigh(SetWeightArgs { name, weight, common }) => {
-                (format!("{name} now has voting weight {weight}"), Reconfiguration::SetWeight(name, weight), common)
+            Self::Promote(MemberArgs { name, consent, common }) => {
+                (format!("{name} is now a voter"), Reconfiguration::Promote(name), consent.allow, common)
+            }
+            Self::Weigh(SetWeightArgs { name, weight, consent, common }) => {
+                (format!("{name} now has voting weight {weight}"), Reconfiguration::SetWeight(name, weight), consent.allow, common)
             }
             Self::MoveLeader(MoveLeaderArgs { name, common }) => {
-                (format!("{name} is now the leader"), Reconfiguration::MoveLeader(name), common)
+                (format!("{name} is now the leader"), Reconfiguration::MoveLeader(name), Vec::new(), common)
             }
-            Self::Move(UpdateAddressArgs { name, peer_url: peer, client_url: client, common }) => {
-                (format!("{name} now has the peer address {peer}"), Reconfiguration::SetAddresses { name, peer, client }, common)
-            }
+            Self::Move(UpdateAddressArgs { name, peer_url: peer, client_url: client, common }) => (
+                format!("{name} now has the peer address {peer}"),
+                Reconfiguration::SetAddresses { name, peer, client },
+                Vec::new(),
+                common,
+            ),
         };
-        block_on(common.apply(change, &summary, None))
+        block_on(common.apply(change, &summary, None, &allow))
     }
 }
 
@@ -210,7 +233,7 @@ impl StrategyCommand {
         match self {
             Self::List(list) => list.run(),
             Self::Switch(switch) => {
-                let SwitchArgs { name, if_different, common } = *switch;
+                let SwitchArgs { name, if_different, consent, common } = *switch;
                 // The cluster may support strategies that this binary does not know.
                 let name = crate::placement::strategies::find(&name).map_or(name, |strategy| strategy.traits.name.to_owned());
                 let summary = format!("the strategy is {name}");
@@ -218,7 +241,7 @@ impl StrategyCommand {
                     if if_different && common.configuration().await?.strategy == name {
                         return common.print_unchanged(&summary);
                     }
-                    common.apply(Reconfiguration::SwitchStrategy(name), &summary, None).await
+                    common.apply(Reconfiguration::SwitchStrategy(name), &summary, None, &consent.allow).await
                 })
             }
         }
@@ -227,20 +250,20 @@ impl StrategyCommand {
 
 impl AddArgs {
     fn run(self) -> CliResult {
-        let Self { name, peer_url, placement, observer, wait_args, common } = self;
+        let Self { name, peer_url, placement, observer, wait_args, consent, common } = self;
         let summary = match (observer, wait_args.wait) {
             (true, _) => format!("{name} is a learner (observer)"),
             (false, true) => format!("{name} is now a voter"),
             (false, false) => format!("{name} is a learner, and becomes a voter once it has caught up"),
         };
         let add = if observer { Reconfiguration::AddLearner } else { Reconfiguration::AddVoter };
-        block_on(common.apply(add(placement.into_new_member(&name, peer_url)), &summary, Some(&wait_args)))
+        block_on(common.apply(add(placement.into_new_member(&name, peer_url)), &summary, Some(&wait_args), &consent.allow))
     }
 }
 
 impl ReplaceArgs {
     fn run(self) -> CliResult {
-        let Self { sources, name, new_name, peer_url, placement, wait_args, common } = self;
+        let Self { sources, name, new_name, peer_url, placement, wait_args, consent, common } = self;
         if new_name.is_none() && ["client_url", "region"].iter().any(|field| sources.is_from_command_line(field)) {
             let reason = "a rebuilt member keeps its addresses and its region: omit --client-url and --region, or name a new member";
             return Err(Failure::new(ExitStatus::UsageError, reason));
@@ -255,7 +278,7 @@ impl ReplaceArgs {
             Some((new_name, peer_url)) => Reconfiguration::Replace(name, placement.into_new_member(&new_name, peer_url)),
             None => Reconfiguration::Rebuild(name),
         };
-        block_on(common.apply(change, &summary, Some(&wait_args)))
+        block_on(common.apply(change, &summary, Some(&wait_args), &consent.allow))
     }
 }
 
@@ -278,9 +301,10 @@ impl ChangeArgs {
         self.output.print(&json!({ "namespace": self.namespace_or_default(), "done": summary }), |_| format!("{summary}   unchanged\n"))
     }
 
-    async fn apply(&self, change: Reconfiguration, summary: &str, wait_args: Option<&WaitArgs>) -> CliResult {
+    async fn apply(&self, change: Reconfiguration, summary: &str, wait_args: Option<&WaitArgs>, allow: &[Consent]) -> CliResult {
         let (no_wait, wait_time) = wait_args.map_or((false, None), |args| (!args.wait, args.wait_time));
-        let (options, mut printed) = (ReconfigureOptions { namespace: self.namespace.clone(), no_wait, wait_time }, Ok(()));
+        let options = ReconfigureOptions { namespace: self.namespace.clone(), no_wait, wait_time, allow: allow.to_vec() };
+        let mut printed = Ok(());
         self.connect_args.admin()?.reconfigure_with(&change, &options, |results| printed = self.print(results, summary)).await?;
         printed
     }

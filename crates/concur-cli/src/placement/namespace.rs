@@ -8,14 +8,14 @@ use crate::data::store::LevelParser;
 use crate::keyspace::tables::{needs_attention, routes_table, shard_filter};
 use crate::recovery::namespace::{RecoverArgs, ReleaseArgs};
 use crate::terminal::confirmation::confirm_at_terminal;
-use crate::terminal::directory_args::{ListArgs, ProgressArgs};
+use crate::terminal::directory_args::{ConsentArgs, ListArgs, ProgressArgs};
 use crate::terminal::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::terminal::flag_sources::FlagSources;
 use crate::terminal::output::{Table, or_dash};
 use clap::{Args, Subcommand, ValueEnum};
 use concur::shard_names::fold_shard_messages;
 use concur_client::admin::etcd::Target;
-use concur_client::admin::{Admin, ErrorKind, Goal};
+use concur_client::admin::{Admin, Consent, ErrorKind, Goal};
 use concur_client::directory::{
     ClusterView, CopyState, DirectoryError, DirectoryRequest, History, NamespaceSettings, NamespaceUpdate, NamespaceView, NewNamespace,
     Placement, RegionRule, Survival,
@@ -190,6 +190,8 @@ pub(crate) struct SpecArgs {
     /// Scope within which transactions may span namespaces; `none` leaves it
     #[arg(long, env = "CONCUR_TXN_SCOPE", value_name = "NAME")]
     txn_scope: Option<String>,
+    #[command(flatten)]
+    pub(crate) consent: ConsentArgs,
 }
 
 fn kind_names() -> Vec<&'static str> {
@@ -266,6 +268,7 @@ impl SpecArgs {
 impl CreateArgs {
     async fn run(self) -> CliResult {
         let Self { name, kind, machine, strategy, order, password_args, spec, progress } = self;
+        let allow = &spec.consent.allow.clone();
         let kind = kind.or(machine).unwrap_or_default();
         let scope = spec.scope_change().flatten();
         if let Some(Err(error)) = scope.as_deref().map(concur_client::directory::check_txn_scope_name) {
@@ -292,7 +295,7 @@ impl CreateArgs {
         if root_password.is_some() {
             check_root_password_applies(&progress, &admin, &kind).await?;
         }
-        let view = match admin.send(progress.request.prepare(DirectoryRequest::create_namespace(new.clone()))).await {
+        let view = match admin.send(progress.request.prepare(DirectoryRequest::create_namespace(new.clone()).allow(allow))).await {
             Err(error) if matches!(error.downcast_ref(), Some(DirectoryError::AlreadyExists(_))) => {
                 let view = admin.send(DirectoryRequest::list()).await?;
                 if !view.namespace(&name).is_some_and(|existing| is_same_namespace(existing, &new)) {
@@ -321,7 +324,9 @@ impl CreateArgs {
             started = progress.follow(&admin, view.clone(), Goal::NamespacePlaced { name: &name, placement_id: None }).await;
         }
         if started.is_ok() && scope.is_some() && !progress.request.dry_run {
-            started = apply_scope(&progress, &admin, &name, scope).await.map_err(|failure| failure.with_context(&format!("{name} exists")));
+            started = apply_scope(&progress, &admin, &name, scope, allow)
+                .await
+                .map_err(|failure| failure.with_context(&format!("{name} exists")));
         }
         if started.is_ok() {
             follow_settings(&progress, &admin, &name, &new.settings).await;
@@ -395,6 +400,7 @@ fn is_same_namespace(existing: &NamespaceView, new: &NewNamespace) -> bool {
 impl SetArgs {
     async fn run(self) -> CliResult {
         let Self { sources, name, spec, voters, any_region, progress } = self;
+        let allow = &spec.consent.allow.clone();
         let voters: Option<Vec<String>> = voters.map(|names| names.into_iter().filter(|name| !name.is_empty()).collect());
         let admin = progress.request.admin()?;
         let view = admin.send(DirectoryRequest::list()).await?;
@@ -410,23 +416,24 @@ impl SetArgs {
         if let Some(voters) = voters {
             // An invalid flag must change nothing.
             if update != NamespaceUpdate::default() {
-                admin.send(DirectoryRequest::update_namespace(&name, update.clone()).dry_run()).await?;
+                admin.send(DirectoryRequest::update_namespace(&name, update.clone()).allow(allow).dry_run()).await?;
             }
             if let Some(scope) = &scope {
-                admin.send(DirectoryRequest::set_txn_scope(&name, scope.clone()).dry_run()).await?;
+                admin.send(DirectoryRequest::set_txn_scope(&name, scope.clone()).allow(allow).dry_run()).await?;
             }
-            let view = apply_voters(&progress, &admin, &name, voters).await?;
+            let view = apply_voters(&progress, &admin, &name, voters, allow).await?;
             if !has_other_changes {
                 return print_result(&progress, &view, &name);
             }
         }
-        apply_update(&progress, &admin, &name, update, scope).await
+        apply_update(&progress, &admin, &name, update, scope, allow).await
     }
 }
 
 impl MoveArgs {
     async fn run(self) -> CliResult {
         let Self { sources, name, spec, progress } = self;
+        let allow = &spec.consent.allow.clone();
         let admin = progress.request.admin()?;
         let view = admin.send(DirectoryRequest::list()).await?;
         let current = require_namespace(&view, &name)?;
@@ -439,7 +446,7 @@ impl MoveArgs {
             );
             update.placement = Some(Placement::Planned { replicas: current.voters.len() as u32, survive: Survival::Node });
         }
-        apply_update(&progress, &admin, &name, update, scope).await?;
+        apply_update(&progress, &admin, &name, update, scope, allow).await?;
         if progress.waits() {
             // Lost disks and backups are beyond the reach of a move.
             let history = History::replay(admin.audit_entries().await?.0);
@@ -516,19 +523,26 @@ fn reject_inherited_changes(
     }
 }
 
-async fn apply_update(progress: &ProgressArgs, admin: &Admin, name: &str, update: NamespaceUpdate, scope: ScopeChange) -> CliResult {
+async fn apply_update(
+    progress: &ProgressArgs,
+    admin: &Admin,
+    name: &str,
+    update: NamespaceUpdate,
+    scope: ScopeChange,
+    allow: &[Consent],
+) -> CliResult {
     suggest_jurisdiction(admin, update.regions.as_ref()).await;
     if let Some(scope) = scope {
         if update == NamespaceUpdate::default() {
-            return print_result(progress, &apply_scope(progress, admin, name, scope).await?, name);
+            return print_result(progress, &apply_scope(progress, admin, name, scope, allow).await?, name);
         }
         // An invalid flag must change nothing.
-        admin.send(DirectoryRequest::update_namespace(name, update.clone()).dry_run()).await?;
-        apply_scope(progress, admin, name, scope).await?;
+        admin.send(DirectoryRequest::update_namespace(name, update.clone()).allow(allow).dry_run()).await?;
+        apply_scope(progress, admin, name, scope, allow).await?;
     }
     let changes_placement =
         update.placement.is_some() || update.members.is_some() || update.regions.is_some() || update.observers.is_some();
-    let view = admin.send(progress.request.prepare(DirectoryRequest::update_namespace(name, update.clone()))).await?;
+    let view = admin.send(progress.request.prepare(DirectoryRequest::update_namespace(name, update.clone()).allow(allow))).await?;
     warn_of_primary_votes(&view, update.placement.as_ref());
     let is_primary = view.namespace(name).is_some_and(|namespace| namespace.is_on_every_node);
     if is_primary && (update.regions.is_some() || update.settings.lead.is_some()) {
@@ -563,14 +577,26 @@ fn print_primary_votes_warning(view: &ClusterView) {
     }
 }
 
-async fn apply_voters(progress: &ProgressArgs, admin: &Admin, name: &str, voters: Vec<String>) -> CliResult<ClusterView> {
-    let view = admin.send(progress.request.prepare(DirectoryRequest::set_voters(name, voters))).await?;
+async fn apply_voters(
+    progress: &ProgressArgs,
+    admin: &Admin,
+    name: &str,
+    voters: Vec<String>,
+    allow: &[Consent],
+) -> CliResult<ClusterView> {
+    let view = admin.send(progress.request.prepare(DirectoryRequest::set_voters(name, voters).allow(allow))).await?;
     let placement_id = view.namespace(name).map(|namespace| namespace.placement_id);
     progress.follow(admin, view, Goal::NamespacePlaced { name, placement_id }).await
 }
 
-async fn apply_scope(progress: &ProgressArgs, admin: &Admin, name: &str, scope: Option<String>) -> CliResult<ClusterView> {
-    let view = admin.send(progress.request.prepare(DirectoryRequest::set_txn_scope(name, scope))).await?;
+async fn apply_scope(
+    progress: &ProgressArgs,
+    admin: &Admin,
+    name: &str,
+    scope: Option<String>,
+    allow: &[Consent],
+) -> CliResult<ClusterView> {
+    let view = admin.send(progress.request.prepare(DirectoryRequest::set_txn_scope(name, scope).allow(allow))).await?;
     progress.follow(admin, view, Goal::TxnScopeApplied(name)).await
 }
 
@@ -591,9 +617,6 @@ fn print_result(progress: &ProgressArgs, view: &ClusterView, name: &str) -> CliR
     let text =
         format!("{name} is {}   {}   voters {}{target}{scope}", state_name(namespace), namespace.strategy, namespace.voters.join(","));
     namespace.outage.iter().for_each(|outage| print_message(MessageKind::Warning, &outage.message));
-    if let Some(warning) = view.zone_warning(namespace) {
-        print_message(MessageKind::Warning, &warning);
-    }
     let members = namespace.voters.iter().chain(&namespace.learners).filter_map(|member| view.node(member));
     for node in members.filter(|node| !node.is_reachable && namespace.outage.is_none()) {
         print_message(MessageKind::Warning, &format!("{} is unreachable, and follows when it returns", node.name));

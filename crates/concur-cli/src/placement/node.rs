@@ -1,7 +1,7 @@
 //! `concur node`: the machines of a cluster, which the planner fills with namespaces.
 
 use crate::connection::{block_on, parse_timeout, validate_address};
-use crate::terminal::directory_args::{ListArgs, ProgressArgs, RequestArgs};
+use crate::terminal::directory_args::{ConsentArgs, ListArgs, ProgressArgs, RequestArgs};
 use crate::terminal::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::terminal::output::{Table, or_dash};
 use clap::{Args, Subcommand};
@@ -60,6 +60,8 @@ pub(crate) struct DrainArgs {
     /// Name of the node
     name: String,
     #[command(flatten)]
+    consent: ConsentArgs,
+    #[command(flatten)]
     progress: ProgressArgs,
 }
 
@@ -70,6 +72,8 @@ pub(crate) struct RemoveArgs {
     /// Remove it although it has namespaces, for example because it is lost; the planner replaces it in them first
     #[arg(long)]
     force: bool,
+    #[command(flatten)]
+    consent: ConsentArgs,
     #[command(flatten)]
     progress: ProgressArgs,
 }
@@ -142,9 +146,9 @@ impl NodeListArgs {
 
 impl DrainArgs {
     async fn run(self) -> CliResult {
-        let Self { name, progress } = self;
+        let Self { name, consent, progress } = self;
         let admin = progress.request.admin()?;
-        let view = admin.send(progress.request.prepare(DirectoryRequest::drain_node(&name))).await?;
+        let view = admin.send(progress.request.prepare(DirectoryRequest::drain_node(&name).allow(&consent.allow))).await?;
         let view = follow_evacuation(&admin, view, &name, &progress).await?;
         let text = if progress.waits() { format!("{name} is drained") } else { format!("{name} is draining") };
         progress.request.print(&view, view.node(&name).map_or(json!({ "name": name }), node_json), &text)
@@ -153,9 +157,9 @@ impl DrainArgs {
 
 impl RemoveArgs {
     async fn run(self) -> CliResult {
-        let Self { name, force, progress } = self;
+        let Self { name, force, consent, progress } = self;
         let admin = progress.request.admin()?;
-        let view = admin.send(progress.request.prepare(DirectoryRequest::remove_node(&name, force))).await?;
+        let view = admin.send(progress.request.prepare(DirectoryRequest::remove_node(&name, force).allow(&consent.allow))).await?;
         let view = follow_evacuation(&admin, view, &name, &progress).await?;
         let state = if view.node(&name).is_some() { "leaving" } else { "removed" };
         progress.request.print(&view, json!({ "name": name, "state": state }), &format!("{name} is {state}"))

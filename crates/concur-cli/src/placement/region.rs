@@ -1,7 +1,7 @@
 //! `concur region`: the regions in which nodes may be.
 
 use crate::connection::block_on;
-use crate::terminal::directory_args::{ListArgs, RequestArgs};
+use crate::terminal::directory_args::{ConsentArgs, ListArgs, RequestArgs};
 use crate::terminal::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::terminal::flag_sources::FlagSources;
 use crate::terminal::output::{Table, or_dash};
@@ -33,6 +33,8 @@ pub(crate) struct AddArgs {
     #[arg(long, env = "CONCUR_ZONE_OF", value_name = "REGION")]
     zone_of: Option<String>,
     #[command(flatten)]
+    consent: ConsentArgs,
+    #[command(flatten)]
     request: RequestArgs,
 }
 
@@ -47,7 +49,7 @@ impl RegionCommand {
 
 impl AddArgs {
     async fn run(self) -> CliResult {
-        let Self { sources, name, jurisdiction: mut jurisdictions, zone_of, request } = self;
+        let Self { sources, name, jurisdiction: mut jurisdictions, zone_of, consent, request } = self;
         if let Some(contradiction) = find_contradiction(&name, &jurisdictions) {
             if sources.is_from_environment("jurisdiction") {
                 let message = format!("{contradiction}: unset CONCUR_JURISDICTION, or pass --jurisdiction to overrule the catalog");
@@ -61,9 +63,12 @@ impl AddArgs {
         if jurisdictions.is_empty() && !admin.send(DirectoryRequest::list()).await?.regions.iter().any(is_declared) {
             jurisdictions = infer_jurisdictions(&name)?;
         }
-        let addition = DirectoryRequest::add_region(&name, jurisdictions);
+        let addition = DirectoryRequest::add_region(&name, jurisdictions).allow(&consent.allow);
         let view = match zone_of {
-            Some(region) => add_zone(&admin, &request, addition, &name, region).await?,
+            Some(region) => {
+                let statement = DirectoryRequest::set_zone(&name, Some(region).filter(|region| !region.is_empty())).allow(&consent.allow);
+                add_zone(&admin, &request, addition, statement, &name).await?
+            }
             None => admin.send(request.prepare(addition)).await?,
         };
         if let Some(other) = view.regions.iter().find(|region| region.name != name && region.name.eq_ignore_ascii_case(&name)) {
@@ -79,8 +84,13 @@ impl AddArgs {
 }
 
 /// Adds a label, and states its region. Both requests are tried first, so that a refusal of either changes nothing.
-async fn add_zone(admin: &Admin, args: &RequestArgs, addition: DirectoryRequest, name: &str, region: String) -> CliResult<ClusterView> {
-    let statement = DirectoryRequest::set_zone(name, Some(region).filter(|region| !region.is_empty()));
+async fn add_zone(
+    admin: &Admin,
+    args: &RequestArgs,
+    addition: DirectoryRequest,
+    statement: DirectoryRequest,
+    name: &str,
+) -> CliResult<ClusterView> {
     let preview = admin.send(addition.clone().dry_run()).await?;
     let mut view = admin.send(statement.clone().dry_run()).await?;
     if !args.dry_run {

@@ -4,7 +4,7 @@ use crate::connection::{ConnectArgs, parse_timeout};
 use crate::terminal::exit::CliResult;
 use crate::terminal::output::{OutputArgs, Table, or_dash};
 use clap::Args;
-use concur_client::admin::{Admin, Goal};
+use concur_client::admin::{Admin, Consent, Goal};
 use concur_client::directory::{ClusterView, DirectoryRequest, PlannedMove};
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -41,6 +41,14 @@ pub(crate) struct ProgressArgs {
     pub(crate) wait_time: Duration,
     #[command(flatten)]
     pub(crate) request: RequestArgs,
+}
+
+/// The flag of a command whose change may be risky.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct ConsentArgs {
+    /// Consent to a risk that the command names: residency:NAME=REGION, tolerance:NAME or clients:NAME. It may be repeated
+    #[arg(long, value_name = "CONSENT")]
+    pub(crate) allow: Vec<Consent>,
 }
 
 impl ListArgs {

@@ -248,7 +248,7 @@ impl Admin {
             }
 
             if mode == Mode::Restore {
-                view = self.send(DirectoryRequest::add_region(name.clone(), jurisdictions.into_iter().collect())).await?;
+                view = self.send(DirectoryRequest::add_region(name.clone(), jurisdictions.into_iter().collect()).reviewed()).await?;
             } else if let Some(region) = view.regions.iter_mut().find(|region| region.name == name) {
                 region.jurisdictions = jurisdictions.iter().map(|jurisdiction| jurisdiction.to_lowercase()).collect();
             }
@@ -343,7 +343,7 @@ impl Admin {
         if options.namespace.is_none() && plan.replaced.is_some() && !plan.is_rollback && plan.settings() != NamespaceSettings::default() {
             let mut update = NamespaceUpdate::default();
             update.settings = namespace.spec.settings.or(&plan.settings());
-            if let Err(error) = self.send(DirectoryRequest::update_namespace(name, update)).await {
+            if let Err(error) = self.send(DirectoryRequest::update_namespace(name, update).reviewed()).await {
                 report.warn(self, &format!("{name} lacks its saved settings: {error}"));
             }
         }

@@ -41,6 +41,6 @@ impl Directory {
 
 /// The node's address, if it reads the directory through a quorum.
 async fn confirm_quorum(node: Arc<NodeChannel>) -> Option<String> {
-    let view = transport::send(&node, &AdminRequest::List, false).await.ok()?.view;
+    let view = transport::send(&node, &AdminRequest::List, &transport::SendOptions::default()).await.ok()?.view;
     (view.has_directory && !view.is_stale).then(|| node.address.clone())
 }

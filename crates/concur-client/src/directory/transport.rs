@@ -18,6 +18,13 @@ pub(crate) struct DirectoryReply {
     pub(crate) total_count: u64,
 }
 
+/// The fields that the messages of all changes share.
+#[derive(Default)]
+pub(super) struct SendOptions {
+    pub(super) dry_run: bool,
+    pub(super) allow: Vec<String>,
+}
+
 /// Why an attempt failed.
 pub(crate) enum AttemptError {
     /// Another attempt cannot help.
@@ -26,7 +33,8 @@ pub(crate) enum AttemptError {
     Status(Status),
 }
 
-pub(super) async fn send(node: &NodeChannel, request: &AdminRequest, dry_run: bool) -> Result<DirectoryReply, AttemptError> {
+pub(super) async fn send(node: &NodeChannel, request: &AdminRequest, options: &SendOptions) -> Result<DirectoryReply, AttemptError> {
+    let dry_run = options.dry_run;
     let mut intent_id = None;
     if let AdminRequest::IfUnchanged(conditional) = request {
         conditional.check().map_err(rejected)?;
@@ -36,7 +44,7 @@ pub(super) async fn send(node: &NodeChannel, request: &AdminRequest, dry_run: bo
     let states_zone = matches!(request, AdminRequest::SetZone { .. });
     let needs_apply_level = matches!(request, AdminRequest::SetVoters { .. } | AdminRequest::OrderQuorums { .. });
 
-    match Box::pin(send_typed(node.admin_client().await?, request, *id, intent_id, dry_run)).await {
+    match Box::pin(send_typed(node.admin_client().await?, request, *id, intent_id, options)).await {
         // An earlier release ignores the field, and reports no feature level.
         Ok(Some(reply)) if needs_apply_level && reply.view.feature_level == 0 => Err(earlier_release(node)),
         Ok(Some(reply)) if has_lost_local_reads(request, &reply) => Err(ignored_local_reads(node)),
@@ -108,21 +116,23 @@ async fn send_typed(
     request: &AdminRequest,
     id: Option<u64>,
     intent_id: Option<u64>,
-    dry_run: bool,
+    options: &SendOptions,
 ) -> Result<Option<DirectoryReply>, AttemptError> {
     let (include_cluster, mut entries, mut total_count) = (true, Vec::new(), 0);
-    let node = |name| pb::NodeRequest { name, dry_run, include_cluster };
+    let (dry_run, allow) = (options.dry_run, options.allow.clone());
+    let node = |name| pb::NodeRequest { name, dry_run, include_cluster, allow: options.allow.clone() };
     let cluster = match request.clone() {
         AdminRequest::List => Some(admin.get_cluster(pb::GetClusterRequest {}).await?.into_inner()),
         AdminRequest::Bootstrap => Some(admin.bootstrap(pb::BootstrapRequest { dry_run }).await?.into_inner()),
         AdminRequest::AddRegion { name, jurisdictions } => {
             let message =
-                pb::AddRegionRequest { name, jurisdictions, skip_catalog: true, dry_run, include_cluster, intent_id, zone_of: None };
+                pb::AddRegionRequest { name, jurisdictions, skip_catalog: true, dry_run, include_cluster, intent_id, zone_of: None, allow };
             admin.add_region(message).await?.into_inner().cluster
         }
         AdminRequest::SetZone { name, region } => {
             let (jurisdictions, zone_of) = (Vec::new(), Some(region.unwrap_or_default()));
-            let message = pb::AddRegionRequest { name, jurisdictions, skip_catalog: true, dry_run, include_cluster, intent_id, zone_of };
+            let message =
+                pb::AddRegionRequest { name, jurisdictions, skip_catalog: true, dry_run, include_cluster, intent_id, zone_of, allow };
             admin.add_region(message).await?.into_inner().cluster
         }
         AdminRequest::AddNode(new) => {
@@ -134,25 +144,27 @@ async fn send_typed(
         AdminRequest::RebuildNode(name) => admin.rebuild_node(node(name)).await?.into_inner().cluster,
         AdminRequest::CancelNodeChange(name) => admin.cancel_node_change(node(name)).await?.into_inner().cluster,
         AdminRequest::RemoveNode { name, force } => {
-            admin.remove_node(pb::RemoveNodeRequest { name, force, dry_run, include_cluster }).await?.into_inner().cluster
+            admin.remove_node(pb::RemoveNodeRequest { name, force, dry_run, include_cluster, allow }).await?.into_inner().cluster
         }
         AdminRequest::CreateNamespace { .. } => {
             let Some(message) = creation_to_proto(request) else { return Ok(None) };
-            admin.create_namespace(pb::CreateNamespaceRequest { dry_run, include_cluster, ..message }).await?.into_inner().cluster
+            admin.create_namespace(pb::CreateNamespaceRequest { dry_run, include_cluster, allow, ..message }).await?.into_inner().cluster
         }
         AdminRequest::UpdateNamespace { name, update } => {
             let Some(message) = update_to_proto(&update) else { return Ok(None) };
-            let message = pb::UpdateNamespaceRequest { name, id, dry_run, include_cluster, intent_id, ..message };
+            let message = pb::UpdateNamespaceRequest { name, id, dry_run, include_cluster, intent_id, allow, ..message };
             admin.update_namespace(message).await?.into_inner().cluster
         }
         AdminRequest::SetVoters { name, voters } => {
             let preferred_voters = Some(pb::NameList { names: voters });
-            let message = pb::UpdateNamespaceRequest { name, preferred_voters, dry_run, include_cluster, intent_id, ..Default::default() };
+            let message =
+                pb::UpdateNamespaceRequest { name, preferred_voters, dry_run, include_cluster, intent_id, allow, ..Default::default() };
             admin.update_namespace(message).await?.into_inner().cluster
         }
         AdminRequest::OrderQuorums { name, order } => {
             let quorum_order = Some(order.into());
-            let message = pb::UpdateNamespaceRequest { name, quorum_order, dry_run, include_cluster, intent_id, ..Default::default() };
+            let message =
+                pb::UpdateNamespaceRequest { name, quorum_order, dry_run, include_cluster, intent_id, allow, ..Default::default() };
             admin.update_namespace(message).await?.into_inner().cluster
         }
         AdminRequest::RemoveNamespace { name, force } => {
@@ -174,11 +186,12 @@ async fn send_typed(
             admin.release_former_copies(pb::ReleaseFormerCopiesRequest { name, dry_run, include_cluster }).await?.into_inner().cluster
         }
         AdminRequest::SetTxnScope { name, scope } => {
-            let message = pb::SetTransactionScopeRequest { name, scope: scope.unwrap_or_default(), dry_run, include_cluster, intent_id };
+            let message =
+                pb::SetTransactionScopeRequest { name, scope: scope.unwrap_or_default(), dry_run, include_cluster, intent_id, allow };
             admin.set_transaction_scope(message).await?.into_inner().cluster
         }
         AdminRequest::ChangeKeyspace { name, change, .. } => {
-            let Some(response) = Box::pin(change_keyspace(admin, name, change, intent_id, dry_run)).await? else { return Ok(None) };
+            let Some(response) = Box::pin(change_keyspace(admin, name, change, intent_id, options)).await? else { return Ok(None) };
             response.cluster
         }
         AdminRequest::Erase { id, name, epoch, key_count, revision } => {
@@ -201,18 +214,19 @@ async fn change_keyspace(
     name: String,
     change: KeyspaceChange,
     intent_id: Option<u64>,
-    dry_run: bool,
+    options: &SendOptions,
 ) -> Result<Option<pb::KeyspaceResponse>, Status> {
     let include_cluster = true;
+    let (dry_run, allow) = (options.dry_run, options.allow.clone());
     let response = match change {
         KeyspaceChange::Create => admin.create_keyspace(pb::CreateKeyspaceRequest { name, dry_run, include_cluster }).await,
         KeyspaceChange::AddRoute(route) => {
             let Some(message) = route_to_proto(&route) else { return Ok(None) };
-            admin.add_route(pb::AddRouteRequest { name, dry_run, include_cluster, ..message }).await
+            admin.add_route(pb::AddRouteRequest { name, dry_run, include_cluster, allow, ..message }).await
         }
         KeyspaceChange::Update { prefix, update } => {
             let update @ Some(_) = update_to_proto(&update) else { return Ok(None) };
-            admin.update_keyspace(pb::UpdateKeyspaceRequest { name, prefix, update, dry_run, include_cluster, intent_id }).await
+            admin.update_keyspace(pb::UpdateKeyspaceRequest { name, prefix, update, dry_run, include_cluster, intent_id, allow }).await
         }
         KeyspaceChange::RemoveRoute { prefix, force } => {
             admin.remove_route(pb::RemoveRouteRequest { name, prefix: Some(prefix), force, dry_run, include_cluster }).await

@@ -72,7 +72,7 @@ async fn invalid_addresses_are_rejected() {
 fn operations_can_be_spawned(admin: Admin, change: Reconfiguration) {
     tokio::spawn(async move {
         admin.reconfigure(&change, &Default::default()).await?;
-        admin.reconfigure_in_epoch(&change, "", 0).await?;
+        admin.reconfigure_in_epoch(&change, "", 0, &[]).await?;
         admin.save_snapshot("", &Default::default()).await?;
         admin.save_backup("", &Default::default()).await?;
         admin.wait_for(Goal::Settled, admin.erase("", "", &Default::default()).await?.view, None).await?;

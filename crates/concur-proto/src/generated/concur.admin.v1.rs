@@ -36,6 +36,8 @@ pub mod rejection {
         NotMember = 8,
         /// NOT_FOUND: the namespace of that name has another id.
         NamespaceReplaced = 9,
+        /// FAILED_PRECONDITION: the change has a risk that `allow` does not name.
+        MissingConsent = 10,
     }
     impl Reason {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -54,6 +56,7 @@ pub mod rejection {
                 Self::NoQuorum => "NO_QUORUM",
                 Self::NotMember => "NOT_MEMBER",
                 Self::NamespaceReplaced => "NAMESPACE_REPLACED",
+                Self::MissingConsent => "MISSING_CONSENT",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -69,6 +72,7 @@ pub mod rejection {
                 "NO_QUORUM" => Some(Self::NoQuorum),
                 "NOT_MEMBER" => Some(Self::NotMember),
                 "NAMESPACE_REPLACED" => Some(Self::NamespaceReplaced),
+                "MISSING_CONSENT" => Some(Self::MissingConsent),
                 _ => None,
             }
         }
@@ -633,6 +637,8 @@ pub struct AddRegionRequest {
     /// Sets `Region.zone_of`, or if empty withdraws it. It excludes `jurisdictions`, and needs feature level 8; earlier releases ignore it.
     #[prost(string, optional, tag = "7")]
     pub zone_of: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "8")]
+    pub allow: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RegionResponse {
@@ -764,6 +770,8 @@ pub struct NodeRequest {
     pub dry_run: bool,
     #[prost(bool, tag = "3")]
     pub include_cluster: bool,
+    #[prost(string, repeated, tag = "4")]
+    pub allow: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RemoveNodeRequest {
@@ -776,6 +784,8 @@ pub struct RemoveNodeRequest {
     pub dry_run: bool,
     #[prost(bool, tag = "4")]
     pub include_cluster: bool,
+    #[prost(string, repeated, tag = "5")]
+    pub allow: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NodeResponse {
@@ -1167,6 +1177,8 @@ pub struct CreateNamespaceRequest {
     pub dry_run: bool,
     #[prost(bool, tag = "14")]
     pub include_cluster: bool,
+    #[prost(string, repeated, tag = "15")]
+    pub allow: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Absent fields and settings, and empty `members` and `regions`, keep their values.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1214,6 +1226,8 @@ pub struct UpdateNamespaceRequest {
     /// would erase it by sending back the `survive` of a listing.
     #[prost(bool, tag = "17")]
     pub replace_newer_survive: bool,
+    #[prost(string, repeated, tag = "18")]
+    pub allow: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// A change of quorums that the directory decides, and that the namespace's leader then proposes. Unlike `SetQuorums`, it cannot overlap
 /// with a conditional change of the voters. It lapses if another change ends the epoch first, or if a namespace with a quorum has not
@@ -1307,6 +1321,8 @@ pub struct SetTransactionScopeRequest {
     /// See `Cluster.intent_id`.
     #[prost(uint64, optional, tag = "5")]
     pub intent_id: ::core::option::Option<u64>,
+    #[prost(string, repeated, tag = "6")]
+    pub allow: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NamespaceResponse {
@@ -1480,6 +1496,8 @@ pub struct MemberRequest {
     pub epoch: ::core::option::Option<u64>,
     #[prost(string, tag = "4")]
     pub name: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "5")]
+    pub allow: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AddMemberRequest {
@@ -1503,6 +1521,8 @@ pub struct AddMemberRequest {
     /// A member whose role it takes over once it has caught up.
     #[prost(string, tag = "9")]
     pub replaces: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "10")]
+    pub allow: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetMemberAddressesRequest {
@@ -1532,6 +1552,8 @@ pub struct SetMemberWeightRequest {
     pub name: ::prost::alloc::string::String,
     #[prost(uint64, tag = "5")]
     pub weight: u64,
+    #[prost(string, repeated, tag = "6")]
+    pub allow: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SwitchStrategyRequest {
@@ -1543,6 +1565,8 @@ pub struct SwitchStrategyRequest {
     pub epoch: ::core::option::Option<u64>,
     #[prost(string, tag = "4")]
     pub strategy: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "5")]
+    pub allow: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetQuorumsRequest {
@@ -1554,6 +1578,8 @@ pub struct SetQuorumsRequest {
     pub epoch: ::core::option::Option<u64>,
     #[prost(message, optional, tag = "4")]
     pub quorums: ::core::option::Option<Quorums>,
+    #[prost(string, repeated, tag = "5")]
+    pub allow: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ConfigurationResponse {
@@ -2673,6 +2699,8 @@ pub struct AddRouteRequest {
     /// Lists the saved route of this restored shard, and creates no shards. Only custom state machines need it: a store lists its own.
     #[prost(string, optional, tag = "12")]
     pub restored_shard: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "13")]
+    pub allow: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UpdateKeyspaceRequest {
@@ -2691,6 +2719,8 @@ pub struct UpdateKeyspaceRequest {
     /// See `Cluster.intent_id`.
     #[prost(uint64, optional, tag = "6")]
     pub intent_id: ::core::option::Option<u64>,
+    #[prost(string, repeated, tag = "7")]
+    pub allow: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RemoveRouteRequest {
@@ -3080,6 +3110,10 @@ pub mod admin_client {
     /// A change returns once it is recorded; its `Operation` follows the nodes. With `dry_run`, it returns the result and changes nothing. With
     /// `include_cluster`, the response has the whole `Cluster` after the change. A request's `id`, `namespace_id` and `epoch`, if present,
     /// make it fail in any other namespace or epoch. An empty `namespace` means `default`.
+    ///
+    /// From feature level 9, a change that widens residency, lowers fault tolerance or affects clients fails with MISSING_CONSENT, also as a
+    /// dry run, unless its `allow` has the consents that the error names: `residency:NAME=REGION`, `tolerance:NAME` or `clients:NAME`. The
+    /// steps of `concur apply`, of a recovery and of a restore are checked as a whole, and have the single entry `reviewed` instead.
     ///
     /// An error may have this metadata:
     ///
@@ -4683,6 +4717,10 @@ pub mod admin_server {
     /// A change returns once it is recorded; its `Operation` follows the nodes. With `dry_run`, it returns the result and changes nothing. With
     /// `include_cluster`, the response has the whole `Cluster` after the change. A request's `id`, `namespace_id` and `epoch`, if present,
     /// make it fail in any other namespace or epoch. An empty `namespace` means `default`.
+    ///
+    /// From feature level 9, a change that widens residency, lowers fault tolerance or affects clients fails with MISSING_CONSENT, also as a
+    /// dry run, unless its `allow` has the consents that the error names: `residency:NAME=REGION`, `tolerance:NAME` or `clients:NAME`. The
+    /// steps of `concur apply`, of a recovery and of a restore are checked as a whole, and have the single entry `reviewed` instead.
     ///
     /// An error may have this metadata:
     ///

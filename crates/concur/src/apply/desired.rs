@@ -6,7 +6,7 @@ use super::{Error, QuorumChoice};
 use crate::system::group_spec::GroupSpec;
 use crate::system::registry::CUSTOM_KIND;
 use crate::validation::placement::{resolve_voters, spelling_of};
-use crate::{Freshness, Keyspace, Member, Namespace, Order, Quorums, Route, System};
+use crate::{Finding, Freshness, Keyspace, Member, Namespace, Order, Quorums, Route, Severity, System, ValidationError};
 use concur_core::{Ordering, ReplicaSet};
 use concur_directory::apply::{ClusterSpec, DesiredGroup, DesiredKeyspace, DesiredNamespace, DesiredRoute, Voters};
 use concur_directory::{ClusterView, NamespaceSettings, NewNode, NodeView, RegionRule, STORE_KIND, Survival};
@@ -64,6 +64,18 @@ pub(super) fn check_cluster(system: &System, view: &ClusterView) -> Result<(), E
         )),
         _ => Ok(()),
     }
+}
+
+/// Refuses a new region that a rule would admit by a guess from a part of its name. For a region of the cluster, that stays a warning.
+pub(super) fn check_new_regions(system: &System, view: &ClusterView, warnings: &[Finding]) -> Result<(), Error> {
+    let is_new = |member: &Member| view.regions.iter().all(|known| known.name != member.region);
+    for (index, _) in system.members.iter().enumerate().filter(|(_, member)| is_new(member)) {
+        let field = format!("members[{index}].region");
+        if let Some(warning) = warnings.iter().find(|warning| warning.code == "C019" && warning.field == field) {
+            return Err(Error::Invalid(ValidationError { findings: vec![Finding { severity: Severity::Error, ..warning.clone() }] }));
+        }
+    }
+    Ok(())
 }
 
 /// Describes the voters whose weights differ from the file's. No step changes a weight.

@@ -103,6 +103,9 @@ impl System {
 
         self.members = self.numbered_members();
         self.refuse_added_members()?;
+        if self.require_data().is_err() {
+            self.refuse_guessed_jurisdictions()?;
+        }
         let network = InProcessTransport::default();
         #[cfg(feature = "serve")]
         let BoundMembers { listeners, moved_addresses } = self.bind_local_members(&network)?;

@@ -134,6 +134,10 @@ impl System {
             self.node_config(name)?
         };
         let config = NodeConfig { data_dir: self.member_data_dir(name, options), may_found: self.may_found(options), ..config };
+        let founds_cluster = options.new_cluster && !options.joins && !config.data_dir.join("identity").exists();
+        if founds_cluster && options.node_list.is_none() {
+            self.refuse_guessed_jurisdictions()?;
+        }
 
         let addresses = listen_addresses(&config.members[usize::from(config.me.0)], options);
         if addresses.peers.is_empty() && config.members.len() > 1 {

@@ -107,7 +107,8 @@ const EXPLANATIONS: &[Explanation] = &[
         "C019",
         "jurisdiction inferred from a part of a region's name",
         "The catalog knows only a part of the name. Providers use the same IDs for different places, so the rest may name another country. \
-         Likewise, AWS's `me-west-1` is in Saudi Arabia, but a rule for Israel still admits it as Google Cloud's `me-west1`.",
+         Likewise, AWS's `me-west-1` is in Saudi Arabia, and Google Cloud's `me-west1` in Israel. A cluster keeps such a region in the \
+         jurisdiction that it has, but a new one must state its own.",
     ),
     entry(
         "C020",
@@ -459,9 +460,9 @@ const EXPLANATIONS: &[Explanation] = &[
     entry(
         "C100",
         "survives a zone, but no region",
-        "The zones of a region fail together, so `survive = \"region\"` needs nodes in three regions. On the zones of fewer regions the \
-         setting is accepted, and the cluster spreads the voters over zones. State `survive = \"zone\"` if that is enough. With two \
-         regions and a third site, `survive = \"either-region\"` survives the loss of a whole region.",
+        "The zones of a region fail together, so `survive = \"region\"` needs nodes in three regions. On the zones of fewer regions, a \
+         namespace cannot get the setting; one that has it spreads its voters over zones. State `survive = \"zone\"` if that is enough. \
+         With two regions and a third site, `survive = \"either-region\"` survives the loss of a whole region.",
     ),
     entry(
         "C101",

@@ -1,11 +1,20 @@
 //! Validation rules for zones, and for labels that the catalog has learned to read differently.
 
 use super::names::{NAMESPACE_CHARS_MAX, invalid_name_finding, is_valid_name, region_table_header};
-use crate::{Finding, System, regions};
+use crate::{Finding, Severity, System, ValidationError, regions};
 use std::collections::BTreeSet;
 
 /// Aligns the further lines of a fix with its first.
 const FIX_INDENT: &str = "       ";
+
+impl System {
+    /// Refuses to found a cluster whose rule admits a region by a guess from a part of its name. A cluster that has data must still start.
+    pub(crate) fn refuse_guessed_jurisdictions(&self) -> Result<(), ValidationError> {
+        let guesses = self.validate()?.warnings.into_iter().filter(|warning| warning.code == "C019");
+        let findings: Vec<Finding> = guesses.map(|guess| Finding { severity: Severity::Error, ..guess }).collect();
+        if findings.is_empty() { Ok(()) } else { Err(ValidationError { findings }) }
+    }
+}
 
 pub(super) fn check_zones(system: &System, findings: &mut Vec<Finding>) {
     check_stated_zones(system, findings);

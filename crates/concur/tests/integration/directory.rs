@@ -72,7 +72,10 @@ async fn namespace_is_created_moved_and_removed() {
 
     let mut update = NamespaceUpdate::default();
     update.members = Some(vec![last.name().into()]);
-    directory.send(DirectoryRequest::update_namespace("orders", update)).await.unwrap();
+    directory
+        .send(DirectoryRequest::update_namespace("orders", update).allow(&[concur::apply::Consent::Tolerance("orders".into())]))
+        .await
+        .unwrap();
     wait_for(async || first.store("orders").is_none().then_some(())).await;
     let view = observer.next().await.unwrap();
     assert!(view.state == concur_core::MemberState::Removed && view.leader.is_none() && view.configuration.members.is_empty());

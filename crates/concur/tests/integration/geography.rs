@@ -176,3 +176,15 @@ fn predicted_voters_are_near_their_lead() {
     let at_leader = prediction.latencies.iter().find(|latency| latency.member == "n6").unwrap();
     assert!(at_leader.usual < Duration::from_millis(25), "{at_leader:?}");
 }
+
+#[tokio::test]
+async fn cluster_is_not_founded_on_a_jurisdiction_that_is_guessed_from_a_part_of_a_name() {
+    let mut system = System::in_regions(["frankfurt", "paris", "eu-west-1 (Slough)"]);
+    let mut patients = concur::Namespace::new("patients");
+    patients.jurisdiction = "eu".into();
+    system.namespaces.push(patients);
+
+    assert!(system.validate().is_ok(), "a cluster that has data must still start");
+    let error = system.concur().await.err().unwrap().to_string();
+    assert!(error.contains("error[C019]") && error.contains("`slough` is ignored"), "{error}");
+}

@@ -20,7 +20,9 @@ pub fn rejection(reason: Reason, message: impl ToString) -> Status {
         Reason::NotFound | Reason::NamespaceReplaced => Code::NotFound,
         Reason::AlreadyExists => Code::AlreadyExists,
         Reason::Conflict => Code::Aborted,
-        Reason::Unspecified | Reason::Impossible | Reason::NotReady | Reason::NoQuorum | Reason::NotMember => Code::FailedPrecondition,
+        Reason::Unspecified | Reason::Impossible | Reason::NotReady | Reason::NoQuorum | Reason::NotMember | Reason::MissingConsent => {
+            Code::FailedPrecondition
+        }
     };
     let mut message: Vec<char> = message.to_string().chars().collect();
     if message.len() > 2 * MESSAGE_END_CHARS {

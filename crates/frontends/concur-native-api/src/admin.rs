@@ -22,6 +22,7 @@ mod usage;
 mod users;
 
 use crate::access::credentials_of;
+use crate::directory::approval_of;
 use crate::{NativeFrontend, check_namespace_name};
 use concur_access::AdminScope;
 use concur_directory::{AdminRequest, KeyspaceChange, NamespaceChange};
@@ -75,9 +76,9 @@ concur_kv_grpc::grpc_service!(
         }
 
         async fn add_region(&self, request: Request<pb::AddRegionRequest>) -> CallResult<pb::RegionResponse> {
-            let pb::AddRegionRequest { name, jurisdictions, skip_catalog, dry_run, include_cluster, intent_id, zone_of } =
+            let pb::AddRegionRequest { name, jurisdictions, skip_catalog, dry_run, include_cluster, intent_id, zone_of, allow } =
                 request.get_ref().clone();
-            let call = self.directory_call(&request).with_options(dry_run, include_cluster).with_condition(intent_id);
+            let call = self.risky_call(&request, &allow)?.with_options(dry_run, include_cluster).with_condition(intent_id);
             match zone_of {
                 Some(region) => call.set_zone(name, region, &jurisdictions).await,
                 None => call.add_region(name, jurisdictions, skip_catalog).await,
@@ -98,26 +99,26 @@ concur_kv_grpc::grpc_service!(
         }
 
         async fn drain_node(&self, request: Request<pb::NodeRequest>) -> CallResult<pb::NodeResponse> {
-            let pb::NodeRequest { name, dry_run, include_cluster } = request.get_ref().clone();
-            let call = self.directory_call(&request).with_options(dry_run, include_cluster);
+            let pb::NodeRequest { name, dry_run, include_cluster, allow } = request.get_ref().clone();
+            let call = self.risky_call(&request, &allow)?.with_options(dry_run, include_cluster);
             call.change_node(name, AdminRequest::DrainNode, Some(NodeGoal::Evacuation)).await
         }
 
         async fn rebuild_node(&self, request: Request<pb::NodeRequest>) -> CallResult<pb::NodeResponse> {
-            let pb::NodeRequest { name, dry_run, include_cluster } = request.get_ref().clone();
+            let pb::NodeRequest { name, dry_run, include_cluster, allow: _ } = request.get_ref().clone();
             let call = self.directory_call(&request).with_options(dry_run, include_cluster);
             call.change_node(name, AdminRequest::RebuildNode, Some(NodeGoal::Rebuild)).await
         }
 
         async fn cancel_node_change(&self, request: Request<pb::NodeRequest>) -> CallResult<pb::NodeResponse> {
-            let pb::NodeRequest { name, dry_run, include_cluster } = request.get_ref().clone();
+            let pb::NodeRequest { name, dry_run, include_cluster, allow: _ } = request.get_ref().clone();
             let call = self.directory_call(&request).with_options(dry_run, include_cluster);
             call.change_node(name, AdminRequest::CancelNodeChange, None).await
         }
 
         async fn remove_node(&self, request: Request<pb::RemoveNodeRequest>) -> CallResult<pb::NodeResponse> {
-            let pb::RemoveNodeRequest { name, force, dry_run, include_cluster } = request.get_ref().clone();
-            let call = self.directory_call(&request).with_options(dry_run, include_cluster);
+            let pb::RemoveNodeRequest { name, force, dry_run, include_cluster, allow } = request.get_ref().clone();
+            let call = self.risky_call(&request, &allow)?.with_options(dry_run, include_cluster);
             call.change_node(name, |name| AdminRequest::RemoveNode { name, force }, Some(NodeGoal::Evacuation)).await
         }
 
@@ -134,12 +135,12 @@ concur_kv_grpc::grpc_service!(
 
         async fn create_namespace(&self, request: Request<pb::CreateNamespaceRequest>) -> CallResult<pb::NamespaceResponse> {
             let message = request.get_ref().clone();
-            self.directory_call(&request).with_options(message.dry_run, message.include_cluster).create_namespace(message).await
+            self.risky_call(&request, &message.allow)?.with_options(message.dry_run, message.include_cluster).create_namespace(message).await
         }
 
         async fn update_namespace(&self, request: Request<pb::UpdateNamespaceRequest>) -> CallResult<pb::NamespaceResponse> {
             let message = request.get_ref().clone();
-            let call = self.directory_call(&request).with_options(message.dry_run, message.include_cluster);
+            let call = self.risky_call(&request, &message.allow)?.with_options(message.dry_run, message.include_cluster);
             call.with_condition(message.intent_id).update_namespace(message).await
         }
 
@@ -165,8 +166,9 @@ concur_kv_grpc::grpc_service!(
         }
 
         async fn set_transaction_scope(&self, request: Request<pb::SetTransactionScopeRequest>) -> CallResult<pb::NamespaceResponse> {
-            let pb::SetTransactionScopeRequest { name, scope, dry_run, include_cluster, intent_id } = request.get_ref().clone();
-            self.directory_call(&request).with_options(dry_run, include_cluster).with_condition(intent_id).set_txn_scope(name, scope).await
+            let pb::SetTransactionScopeRequest { name, scope, dry_run, include_cluster, intent_id, allow } = request.get_ref().clone();
+            let call = self.risky_call(&request, &allow)?.with_options(dry_run, include_cluster);
+            call.with_condition(intent_id).set_txn_scope(name, scope).await
         }
 
         async fn locate_keyspace(&self, request: Request<pb::LocateKeyspaceRequest>) -> CallResult<pb::LocateKeyspaceResponse> {
@@ -182,12 +184,12 @@ concur_kv_grpc::grpc_service!(
 
         async fn add_route(&self, request: Request<pb::AddRouteRequest>) -> CallResult<pb::KeyspaceResponse> {
             let message = request.get_ref().clone();
-            self.directory_call(&request).with_options(message.dry_run, message.include_cluster).add_route(message).await
+            self.risky_call(&request, &message.allow)?.with_options(message.dry_run, message.include_cluster).add_route(message).await
         }
 
         async fn update_keyspace(&self, request: Request<pb::UpdateKeyspaceRequest>) -> CallResult<pb::KeyspaceResponse> {
             let message = request.get_ref().clone();
-            let call = self.directory_call(&request).with_options(message.dry_run, message.include_cluster);
+            let call = self.risky_call(&request, &message.allow)?.with_options(message.dry_run, message.include_cluster);
             call.with_condition(message.intent_id).update_keyspace(message).await
         }
 
@@ -210,33 +212,36 @@ concur_kv_grpc::grpc_service!(
         }
 
         async fn add_member(&self, request: Request<pb::AddMemberRequest>) -> CallResult<pb::ConfigurationResponse> {
-            let pb::AddMemberRequest { namespace, namespace_id, epoch, name, peer_url, client_url, region, observer, replaces } =
+            let pb::AddMemberRequest { namespace, namespace_id, epoch, name, peer_url, client_url, region, observer, replaces, allow } =
                 request.get_ref();
             let call = self.member_call(&request, namespace, *namespace_id, *epoch, AdminScope::Node).await?;
+            let call = call.with_approval(approval_of(&request, allow)?);
             let newcomer = Newcomer { name: name.clone(), peer: parse_url(peer_url)?, client: parse_url(client_url)?, region: region.clone() };
             call.add_member(newcomer, *observer, replaces).await
         }
 
         async fn remove_member(&self, request: Request<pb::MemberRequest>) -> CallResult<pb::ConfigurationResponse> {
-            let pb::MemberRequest { namespace, namespace_id, epoch, name } = request.get_ref();
+            let pb::MemberRequest { namespace, namespace_id, epoch, name, allow } = request.get_ref();
             let call = self.member_call(&request, namespace, *namespace_id, *epoch, AdminScope::Node).await?;
+            let call = call.with_approval(approval_of(&request, allow)?);
             call.propose(Change::Remove { id: call.find_member(name)?.id }).await
         }
 
         async fn promote_member(&self, request: Request<pb::MemberRequest>) -> CallResult<pb::ConfigurationResponse> {
-            let pb::MemberRequest { namespace, namespace_id, epoch, name } = request.get_ref();
+            let pb::MemberRequest { namespace, namespace_id, epoch, name, allow } = request.get_ref();
             let call = self.member_call(&request, namespace, *namespace_id, *epoch, AdminScope::Node).await?;
+            let call = call.with_approval(approval_of(&request, allow)?);
             call.propose(Change::Promote { id: call.find_member(name)?.id, incarnation: 0 }).await
         }
 
         async fn rebuild_member(&self, request: Request<pb::MemberRequest>) -> CallResult<pb::ConfigurationResponse> {
-            let pb::MemberRequest { namespace, namespace_id, epoch, name } = request.get_ref();
+            let pb::MemberRequest { namespace, namespace_id, epoch, name, allow: _ } = request.get_ref();
             let call = self.member_call(&request, namespace, *namespace_id, *epoch, AdminScope::Node).await?;
             call.propose(Change::Rebuild { id: call.find_member(name)?.id }).await
         }
 
         async fn transfer_leadership(&self, request: Request<pb::MemberRequest>) -> CallResult<pb::ConfigurationResponse> {
-            let pb::MemberRequest { namespace, namespace_id, epoch, name } = request.get_ref();
+            let pb::MemberRequest { namespace, namespace_id, epoch, name, allow: _ } = request.get_ref();
             let call = self.member_call(&request, namespace, *namespace_id, *epoch, AdminScope::Consensus).await?;
             call.propose(Change::Lead { id: call.find_member(name)?.id }).await
         }
@@ -251,21 +256,24 @@ concur_kv_grpc::grpc_service!(
         }
 
         async fn set_member_weight(&self, request: Request<pb::SetMemberWeightRequest>) -> CallResult<pb::ConfigurationResponse> {
-            let pb::SetMemberWeightRequest { namespace, namespace_id, epoch, name, weight } = request.get_ref();
+            let pb::SetMemberWeightRequest { namespace, namespace_id, epoch, name, weight, allow } = request.get_ref();
             let call = self.member_call(&request, namespace, *namespace_id, *epoch, AdminScope::Consensus).await?;
+            let call = call.with_approval(approval_of(&request, allow)?);
             call.propose(Change::Weigh { id: call.find_member(name)?.id, weight: *weight }).await
         }
 
         async fn switch_strategy(&self, request: Request<pb::SwitchStrategyRequest>) -> CallResult<pb::ConfigurationResponse> {
-            let pb::SwitchStrategyRequest { namespace, namespace_id, epoch, strategy } = request.get_ref();
+            let pb::SwitchStrategyRequest { namespace, namespace_id, epoch, strategy, allow } = request.get_ref();
             let call = self.member_call(&request, namespace, *namespace_id, *epoch, AdminScope::Consensus).await?;
+            let call = call.with_approval(approval_of(&request, allow)?);
             let change = Change::Switch { strategy: self.strategy_name(strategy) };
             call.propose(change).await
         }
 
         async fn set_quorums(&self, request: Request<pb::SetQuorumsRequest>) -> CallResult<pb::ConfigurationResponse> {
-            let pb::SetQuorumsRequest { namespace, namespace_id, epoch, quorums } = request.get_ref();
+            let pb::SetQuorumsRequest { namespace, namespace_id, epoch, quorums, allow } = request.get_ref();
             let call = self.member_call(&request, namespace, *namespace_id, *epoch, AdminScope::Consensus).await?;
+            let call = call.with_approval(approval_of(&request, allow)?);
             call.set_quorums(quorums.unwrap_or_default()).await
         }
 

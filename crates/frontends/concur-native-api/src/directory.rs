@@ -7,15 +7,17 @@ use crate::access::{credentials_of, store_of};
 use bytes::Bytes;
 use concur_access::{AdminScope, Caller};
 use concur_core::Wire;
+use concur_directory::apply::Approval;
 use concur_directory::{AdminReply, AdminRequest, BackupRecord, DirectoryError, Lifecycle, Namespace, NodeState, PRIMARY_ALIAS};
-use concur_kv_grpc::{absence_status, denial_status};
+use concur_kv_grpc::{absence_status, denial_status, directory_error_status};
 use concur_kv_service::auth::Credentials;
 use concur_kv_service::reference_commands;
 use concur_node::handle::{MemberState, Refused};
-use concur_node::{AdminError, GroupEntry};
+use concur_node::{AdminError, ConsentCheck, GroupEntry};
 use concur_proto::cause::ErrorCause;
 use concur_proto::concur::v1 as pb;
 use concur_proto::concur::v1::directory_server::Directory;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 use tonic::{Request, Response, Status};
@@ -30,13 +32,26 @@ pub(crate) struct Sender {
     pub(crate) credentials: Credentials,
     /// The namespace whose `root` it claims to be, or empty.
     pub(crate) namespace: String,
+    /// The risks that it allows.
+    pub(crate) approval: Approval,
 }
 
 impl Sender {
     pub(crate) fn of<R>(request: &Request<R>) -> Self {
         let namespace = request.metadata().get("concur-namespace").and_then(|name| name.to_str().ok());
-        Self { credentials: credentials_of(request), namespace: namespace.unwrap_or_default().to_owned() }
+        Self { credentials: credentials_of(request), namespace: namespace.unwrap_or_default().to_owned(), approval: Approval::Reviewed }
     }
+}
+
+/// The risks that a call allows with its field `allow`.
+pub(crate) fn approval_of<R>(request: &Request<R>, allow: &[String]) -> Result<Approval, Status> {
+    // The Rust client of feature level 8 has only its library's name. It cannot send the field, not even for the steps of an `apply`
+    // that has its consents, or for those of a recovery.
+    let user_agent = request.metadata().get("user-agent").and_then(|agent| agent.to_str().ok());
+    if allow.is_empty() && user_agent.is_some_and(|agent| agent.starts_with("tonic/")) {
+        return Ok(Approval::Reviewed);
+    }
+    Approval::from_field(allow).map_err(directory_error_status)
 }
 
 concur_kv_grpc::grpc_service!(
@@ -111,7 +126,10 @@ impl NativeFrontend {
             }
             let is_protected_change = scope == AdminScope::Cluster && matches!(caller, Caller::Operator(_));
             let initial_commands = if is_protected_change { self.prepare_protection(&request).await? } else { Vec::new() };
-            self.shared.directory.request(request, dry_run, initial_commands, caller.audit_name()).await
+            let needs_sizes = request.changes_quota() && sender.approval != Approval::Reviewed;
+            let used_bytes = if needs_sizes { self.used_bytes().await.ok_or(Refused::Stopping)? } else { BTreeMap::new() };
+            let consent = ConsentCheck { approval: sender.approval.clone(), used_bytes };
+            self.shared.directory.request_with_consent(request, &consent, dry_run, initial_commands, caller.audit_name()).await
         };
         let mut reply = match split_rejection(send.await)? {
             Ok(reply) => reply,
@@ -122,6 +140,16 @@ impl NativeFrontend {
             Some(tenant) => filter_reply(reply, move |reply| reply.restrict_to(tenant.id, audit_index)).await.map(Ok),
             None => Ok(Ok(reply)),
         }
+    }
+
+    /// The size of each namespace's largest replica, on the nodes that respond; `None` if this node is stopping.
+    async fn used_bytes(&self) -> Option<BTreeMap<String, u64>> {
+        let mut sizes = BTreeMap::new();
+        for replica in self.shared.surveyor.status().await?.nodes.into_iter().flat_map(|node| node.replicas) {
+            let size = sizes.entry(replica.namespace).or_default();
+            *size = replica.used_bytes.max(*size);
+        }
+        Some(sizes)
     }
 
     /// Authorises a call to the directory. Until that supports operators, only members of the primary namespace serve one: only they can

@@ -9,6 +9,8 @@
 //!
 //! [`forecast_moves`] adds what the cluster will do by itself when nodes join or retire.
 //!
+//! A change outside a plan needs the same consents: [`request_risks`] and [`reconfiguration_risk`] find them, and [`Approval`] checks them.
+//!
 //! Nothing here removes a namespace, changes a node or touches a user.
 
 mod consent;
@@ -25,18 +27,21 @@ mod path;
 mod pending;
 mod plan;
 mod planner;
+mod region_survival;
+mod request_risks;
 mod rollout;
 mod settled;
 mod spec;
 mod step;
 
 pub use crate::Tolerance;
-pub use consent::{Consent, InvalidConsent, Risk};
+pub use consent::{Approval, Consent, InvalidConsent, Risk};
 pub use differences::Difference;
 pub use forecast::{ExpectedMove, MoveForecast, forecast_moves};
 pub use layout::{Layout, Replica};
 pub use plan::{ChangePlan, PlanError, PlannedChange};
 pub use planner::{Observation, plan_changes};
+pub use request_risks::{reconfiguration_risk, request_risks};
 pub use rollout::{Instruction, Rollout};
 pub use spec::{ClusterSpec, DesiredGroup, DesiredKeyspace, DesiredNamespace, DesiredRoute, Voters};
 pub use step::{Action, Step, Subject};

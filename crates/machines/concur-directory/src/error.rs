@@ -24,6 +24,9 @@ pub enum DirectoryError {
     /// The directory changed since the command was prepared. Prepare it again.
     #[error("the directory was changed concurrently; retry")]
     Conflict,
+    /// The request has a risk that its sender has not [allowed](crate::DirectoryRequest::allow).
+    #[error("{0}")]
+    MissingConsent(String),
 }
 
 concur_core::debug_as_display!(DirectoryError);
@@ -35,4 +38,5 @@ wire_enum!(DirectoryError {
     3 => Impossible(message),
     4 => NotReady(message),
     5 => Conflict,
+    6 => MissingConsent(message),
 });

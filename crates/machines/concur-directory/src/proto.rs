@@ -25,6 +25,7 @@ pub fn error_reason(error: &DirectoryError) -> Reason {
         DirectoryError::Impossible(_) => Reason::Impossible,
         DirectoryError::NotReady(_) => Reason::NotReady,
         DirectoryError::Conflict => Reason::Conflict,
+        DirectoryError::MissingConsent(_) => Reason::MissingConsent,
     }
 }
 
@@ -37,6 +38,7 @@ pub fn error_from_reason(reason: Reason, message: String) -> Option<DirectoryErr
         Reason::Impossible => DirectoryError::Impossible(message),
         Reason::NotReady | Reason::NoQuorum => DirectoryError::NotReady(message),
         Reason::Conflict => DirectoryError::Conflict,
+        Reason::MissingConsent => DirectoryError::MissingConsent(message),
         Reason::Unspecified | Reason::NotMember => return None,
     })
 }

@@ -5,12 +5,14 @@
 
 pub(crate) mod admin;
 pub(crate) mod conditional;
+pub(crate) mod consent;
 pub(crate) mod environment;
 pub(crate) mod goal;
 pub(crate) mod local_reads;
 pub(crate) mod namespace_change;
 pub(crate) mod waits;
 
+use crate::apply::{Approval, Consent};
 use crate::{
     AdminRequest, ClusterView, KeyspaceChange, NamespaceSettings, NamespaceSpec, NamespaceUpdate, Placement, QuorumChoice, QuorumOrder,
     RegionRule,
@@ -25,6 +27,7 @@ pub struct DirectoryRequest {
     request: AdminRequest,
     is_dry_run: bool,
     intent_id: Option<u64>,
+    approval: Approval,
 }
 
 /// A namespace to create.
@@ -265,6 +268,24 @@ impl DirectoryRequest {
         Self { intent_id: Some(view.intent_id), ..self }
     }
 
+    /// Consents to risks. A request that widens residency, lowers fault tolerance or affects clients otherwise fails with
+    /// [`DirectoryError::MissingConsent`](crate::DirectoryError::MissingConsent), also as a dry run. An unneeded consent is ignored.
+    pub fn allow(self, consents: &[Consent]) -> Self {
+        Self { approval: Approval::Consents(consents.to_vec()), ..self }
+    }
+
+    /// Marks it as a part of a recovery or a restore, or of a plan whose consents have been checked.
+    #[doc(hidden)]
+    pub fn reviewed(self) -> Self {
+        Self { approval: Approval::Reviewed, ..self }
+    }
+
+    /// The risks that it may have.
+    #[doc(hidden)]
+    pub fn approval(&self) -> &Approval {
+        &self.approval
+    }
+
     /// The request as it is sent, and whether it is a dry run. A new namespace gets `random_id`.
     #[doc(hidden)]
     pub fn into_parts(mut self, random_id: u64) -> (AdminRequest, bool) {
@@ -277,6 +298,6 @@ impl DirectoryRequest {
     }
 
     fn new(request: AdminRequest) -> Self {
-        Self { request, is_dry_run: false, intent_id: None }
+        Self { request, is_dry_run: false, intent_id: None, approval: Approval::Consents(Vec::new()) }
     }
 }

@@ -67,8 +67,11 @@ pub fn implied_jurisdictions(name: &str) -> Vec<String> {
 }
 
 /// The jurisdictions that an operator's request gives a label if it names none: the [implied](implied_jurisdictions) ones, unless the
-/// catalog now places the label in another country. A request that worked before therefore never admits more.
+/// catalog places the label in another country, or knows only a part of it.
 pub fn default_jurisdictions(name: &str) -> Vec<String> {
+    if ignored_word(name).is_some() {
+        return Vec::new();
+    }
     let region = find(name).or_else(|| find_by_zone(name));
     implied_jurisdictions(name).into_iter().filter(|jurisdiction| region.is_some_and(|region| region.is_in(jurisdiction))).collect()
 }

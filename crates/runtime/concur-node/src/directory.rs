@@ -15,6 +15,7 @@ mod agent;
 mod backup_times;
 mod backups;
 mod checked_copy;
+mod consent;
 #[cfg(feature = "serve")]
 mod enrolment;
 #[cfg(feature = "serve")]
@@ -52,6 +53,7 @@ pub(crate) use agent::Agent;
 pub(crate) use backup_times::BackupTimes;
 pub use backups::SnapshotLabel;
 pub use checked_copy::CheckedCopy;
+pub use consent::ConsentCheck;
 pub use hosted_groups::{HostedGroups, HostedRecord};
 #[cfg(feature = "serve")]
 pub(crate) use kind::load_stored_copy;

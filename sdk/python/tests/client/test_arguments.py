@@ -94,6 +94,15 @@ def test_update_replaces_a_survival_that_earlier_clients_cannot_see(connect):
         cluster.update_namespace("zonal", survive="node")
         assert "newer_survive" not in cluster.admin("namespace/get", name="zonal")["namespace"]
 
+        with pytest.raises(concurdb.Rejected, match="cannot survive the loss of a region"):
+            cluster.update_namespace("zonal", survive="region")
+        for change in [lambda: cluster.update_namespace("zonal", replicas=1), lambda: cluster.admin("member/weight", namespace="zonal", name="n1", weight=5)]:
+            with pytest.raises(concurdb.Rejected, match="--allow tolerance:zonal") as refusal:
+                change()
+            assert refusal.value.reason == "MISSING_CONSENT"
+        cluster.update_namespace("zonal", replicas=1, allow=["tolerance:zonal"], wait=60)
+        assert len(cluster.admin("namespace/get", name="zonal")["namespace"]["voters"]) == 1
+
 
 def test_scenario_keeps_the_clients_of_an_iterator():
     scenario = concurdb.Scenario(iter(["paris", "tokyo"]))

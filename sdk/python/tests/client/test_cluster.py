@@ -64,7 +64,7 @@ def test_tenant_reaches_only_members_through_its_lifecycle(connect):
             with pytest.raises(concurdb.PermissionDenied, match=keys):
                 call()
         with pytest.raises(concurdb.OperationPending) as pending:
-            admin.update_namespace("orders", members=["n3"], wait=0)
+            admin.update_namespace("orders", members=["n3"], allow=["tolerance:orders"], wait=0)
         admin.wait(pending.value.operation)
         admin.switch_strategy("orders", "epaxos")
         store.put("secret", "2")

@@ -224,7 +224,7 @@ impl Fixture {
         let metrics_address = free_address();
         cluster.set_args(0, &["--listen-metrics-urls", &format!("http://{metrics_address}")]);
         let fleet = Fleet::of(cluster.with_args(&["--zookeeper-super-digest", &Identity::digest("super:tenant").id]).start_all());
-        fleet.run("namespace set default --members n0 --move-interval 0");
+        fleet.run("namespace set default --members n0 --allow tolerance:default --move-interval 0");
         let mut fixture =
             Self { fleet, nodes: Vec::new(), metrics_address, credentials: Default::default(), has_directory_quorum: true, zxid: 0 };
         for i in 0..3 {

@@ -43,7 +43,7 @@ pub(super) async fn perform(admin: &Admin, basis: &ClusterMeasurements, advice: 
                     // The directory changes the members in the background. That ends the epoch, and only a voter can take over.
                     epoch = ChangeWaiter::new(Instant::now()).await_setup(admin, name, &expected).await?;
                 }
-                admin.reconfigure_in_epoch(&change, name, epoch).await.map(|next_epoch| epoch = next_epoch)
+                admin.reconfigure_in_epoch(&change, name, epoch, &[]).await.map(|next_epoch| epoch = next_epoch)
             }
             Operation::Send(request) => admin.send(*request).await.map(drop),
         };

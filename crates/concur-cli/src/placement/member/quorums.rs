@@ -2,6 +2,7 @@
 
 use super::ChangeArgs;
 use crate::connection::block_on;
+use crate::terminal::directory_args::ConsentArgs;
 use crate::terminal::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::terminal::output::{cell_text, records_table};
 use clap::{Args, Subcommand, ValueEnum};
@@ -47,6 +48,8 @@ pub(crate) struct SetArgs {
     #[arg(long, env = "CONCUR_IF_DIFFERENT")]
     if_different: bool,
     #[command(flatten)]
+    consent: ConsentArgs,
+    #[command(flatten)]
     common: ChangeArgs,
 }
 
@@ -68,7 +71,7 @@ impl QuorumsCommand {
 
 impl SetArgs {
     fn run(self) -> CliResult {
-        let Self { by, prepare, accept, fast, if_different, common } = self;
+        let Self { by, prepare, accept, fast, if_different, consent, common } = self;
         let (setting, summary) = match by {
             Some(QuorumBasis::Majority) => (QuorumSetting::Majority, "quorums are majorities"),
             Some(QuorumBasis::Region) => (QuorumSetting::ByRegion, "quorums are counted by region"),
@@ -78,7 +81,7 @@ impl SetArgs {
             if if_different && setting.matches(&common.configuration().await?) {
                 return common.print_unchanged(summary);
             }
-            common.apply(Reconfiguration::SetQuorums(setting), summary, None).await
+            common.apply(Reconfiguration::SetQuorums(setting), summary, None, &consent.allow).await
         })
     }
 }

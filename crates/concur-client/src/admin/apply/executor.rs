@@ -151,7 +151,9 @@ impl<'a> Executor<'a> {
             return Ok(());
         }
 
-        match self.admin.reconfigure_in_epoch(&Reconfiguration::SwitchStrategy(strategy), &namespace, epoch).await {
+        // The rollout has checked the consents of this step.
+        let allow = [Consent::Tolerance(namespace.clone())];
+        match self.admin.reconfigure_in_epoch(&Reconfiguration::SwitchStrategy(strategy), &namespace, epoch, &allow).await {
             Err(error) if error.downcast_ref::<SupersededChange>().is_none() => Err(error),
             _ => {
                 self.ended_epoch = Some((namespace, epoch));

@@ -5,6 +5,7 @@
 //! several namespaces (`scope`), and to the node in the cluster's directory (`node_change`). Where it can, a change of quorums goes
 //! through the directory (`quorum_order`).
 
+mod consent;
 mod group_view;
 mod node_change;
 mod proposal;
@@ -22,6 +23,7 @@ pub use target::ChangeResult;
 use crate::admin::connection::connector::Connector;
 use crate::admin::error::Result;
 use crate::admin::handle::Admin;
+use concur::apply::Consent;
 use concur::membership::Configuration;
 use group_view::{GroupView, PendingVoter};
 use node_change::NodeChange;
@@ -34,8 +36,8 @@ impl Admin {
     ///
     /// # Errors
     ///
-    /// Fails if a namespace rejects the change or has no quorum, or the wait time passes. Repeating
-    /// the call finishes a change that only some namespaces have.
+    /// Fails if a [consent](ReconfigureOptions::allow) is missing, a namespace rejects the change or has no quorum, or the wait
+    /// time passes. Repeating the call finishes a change that only some namespaces have.
     ///
     /// # Examples
     ///
@@ -65,7 +67,14 @@ impl Admin {
         options: &ReconfigureOptions,
         on_changed: impl FnOnce(&[ChangeResult]),
     ) -> Result<Vec<ChangeResult>> {
+        let written_change = change;
         let change = &change.with_parsed_addresses()?;
+        if let Some(address) = written_change.peer_without_scheme()
+            && let Ok(configuration) = Box::pin(self.configuration(&options.namespace)).await
+        {
+            request::refuse_implied_plaintext(address, &configuration)?;
+        }
+
         let (connector, namespace) = (&self.connector, options.namespace.as_str());
         let covers_node = namespace.is_empty() && !change.is_setting();
         let node_change = if covers_node { NodeChange::begin(change, connector).await? } else { None };
@@ -79,6 +88,12 @@ impl Admin {
                 vec![(target, if is_applied { NamespaceAction::AwaitCompletion } else { NamespaceAction::Propose })]
             }
         };
+        let proposals = actions.iter().filter(|(_, action)| *action == NamespaceAction::Propose);
+        change.check_consent(&Vec::from_iter(proposals.map(|(target, _)| target)), &options.allow).await?;
+        if let Some(node_change) = &node_change {
+            node_change.check_consent(&options.allow).await?;
+        }
+
         // Propose all changes before waiting: a node joins only once no namespace depends on its old disk.
         let (mut results, mut proposers) = (Vec::new(), Vec::new());
         for (target, action) in actions {
@@ -93,9 +108,6 @@ impl Admin {
                     proposers.push((target, connection));
                 }
             }
-        }
-        if let Some((newcomer, last)) = change.newcomer().zip(results.last()) {
-            warnings::warn_about_plaintext(connector, newcomer, &last.configuration);
         }
         if let Some(node_change) = &node_change {
             node_change.record(!results.is_empty()).await?;
@@ -128,14 +140,15 @@ impl Admin {
     }
 
     /// Makes a change that is valid only in one epoch of one namespace, such as advice, and returns the next epoch. It waits only for
-    /// quorums that it has [ordered](Reconfiguration::SetQuorums) through the directory.
+    /// quorums that it has [ordered](Reconfiguration::SetQuorums) through the directory. `allow` is as in [`ReconfigureOptions`].
     ///
     /// # Errors
     ///
     /// As for [`reconfigure`](Self::reconfigure). The namespace rejects the change in any other epoch.
-    pub async fn reconfigure_in_epoch(&self, change: &Reconfiguration, namespace: &str, epoch: u64) -> Result<u64> {
+    pub async fn reconfigure_in_epoch(&self, change: &Reconfiguration, namespace: &str, epoch: u64, allow: &[Consent]) -> Result<u64> {
         let change = &change.with_parsed_addresses()?;
         let target = NamespaceTarget::locate(namespace, change.is_setting(), &self.connector).await?;
+        change.check_consent(&[&target], allow).await?;
         if matches!(change, Reconfiguration::SetQuorums(_))
             && let Ok((connection, _)) = target.connect_to_voter().await
             && quorum_order::order_quorums(&connection, &target.namespace, change, Some(epoch)).await?.is_some()

@@ -45,7 +45,7 @@ impl Admin {
             if view.serving_namespaces().any(|it| it.name == entry.name && it.keyspace.is_none() && !it.kind.is_empty()) {
                 let mut route = NewRoute::new(prefix, shard_count);
                 route.restored_shard = Some(entry.name.clone());
-                match self.send(DirectoryRequest::change_keyspace(keyspace, KeyspaceChange::AddRoute(route))).await {
+                match self.send(DirectoryRequest::change_keyspace(keyspace, KeyspaceChange::AddRoute(route)).reviewed()).await {
                     Ok(next_view) => view = next_view,
                     Err(error) => drop(report.failed.insert(entry.name.clone(), error.with_context("its route is not listed"))),
                 }

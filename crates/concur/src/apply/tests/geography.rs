@@ -216,3 +216,43 @@ fn other_changes_that_end_the_protection_of_an_omitted_namespace_need_consent() 
         assert!(consents(&plan).contains(&"tolerance:orders".to_owned()), "{plan}");
     }
 }
+
+#[test]
+fn survival_of_a_region_on_zones_is_refused_unless_the_cluster_has_it() {
+    let in_zones = EUROPE.replace("\"frankfurt\"", "\"eu-west-3a\"").replace("\"ireland\"", "\"eu-west-3b\"");
+    let in_zones = edit(&in_zones, "region = \"paris\"", "region = \"eu-west-3c\"");
+    let changed = edit(&in_zones, "name = \"carts\",", "name = \"carts\", survive = \"region\",");
+    let added = edit(&in_zones, "name = \"carts\",", "name = \"new\", survive = \"region\",");
+    for text in [&changed, &added] {
+        let error = plan(&system(text), &cluster(&in_zones)).unwrap_err().to_string();
+        assert!(error.contains("namespace[0].survive") && error.contains("only in eu-west-3,"), "{error}");
+    }
+
+    assert!(plan(&system(&changed), &cluster(&changed)).unwrap().is_empty());
+    assert_eq!(plan_edit(&changed, "name = \"carts\",", "name = \"carts\", share = 2,").steps().count(), 1);
+}
+
+#[test]
+fn jurisdiction_is_not_guessed_for_a_new_region_and_a_stored_guess_stays() {
+    let in_israel = r#"
+members = [
+    { name = "n1", region = "il-central-1", peer = "127.0.0.1:2380" },
+    { name = "n2", region = "il-central-1", peer = "127.0.0.1:2382" },
+    { name = "n3", region = "il-central-1", peer = "127.0.0.1:2384" },
+    # more
+]
+system = { node_list = true, decision_making = "raft" }
+namespace = [{ name = "patients", jurisdiction = "il" }]
+"#;
+    let guessed = edit(in_israel, "# more", r#"{ name = "n4", region = "me-west-1", peer = "127.0.0.1:2386" },"#);
+    let error = plan(&system(&guessed), &cluster(in_israel)).unwrap_err().to_string();
+    assert!(error.contains("error[C019]") && error.contains("state its `jurisdiction`"), "{error}");
+    assert!(system(&guessed).jurisdictions_by_region()["me-west-1"].is_empty(), "a node that starts with the file must not report it");
+
+    let stated = format!("{guessed}regions = {{ me-west-1 = {{ jurisdiction = \"il\" }} }}\n");
+    assert_eq!(consents(&plan(&system(&stated), &cluster(in_israel)).unwrap()), ["residency:patients=me-west-1"]);
+    assert!(plan(&system(&guessed), &cluster(&stated)).unwrap().is_empty());
+    assert!(system(&guessed).validate().unwrap().warnings.iter().any(|warning| warning.code == "C019"));
+
+    assert_eq!(crate::regions::default_jurisdictions("eu-west-1 (Slough)"), [""; 0]);
+}

@@ -3,7 +3,7 @@
 use super::operation::{NamespaceGoal, NodeGoal, OperationHandle};
 use super::{CallResult, Reason, id_or_random, pb, unknown_namespace};
 use crate::NativeFrontend;
-use crate::directory::{Sender, filter_reply};
+use crate::directory::{Sender, approval_of, filter_reply};
 use concur_core::GroupId;
 use concur_directory::proto::{check_blind_survive, has_blind_survive};
 use concur_directory::{
@@ -38,6 +38,13 @@ impl NativeFrontend {
     pub(super) fn directory_call<'a, R>(&'a self, request: &'a Request<R>) -> DirectoryCall<'a> {
         let (headers, sender) = (request.metadata().as_ref(), Sender::of(request));
         DirectoryCall { frontend: self, headers, sender, is_dry_run: false, includes_cluster: false, intent_id: None }
+    }
+
+    /// A call whose change may need the consents in `allow`.
+    pub(super) fn risky_call<'a, R>(&'a self, request: &'a Request<R>, allow: &[String]) -> Result<DirectoryCall<'a>, Status> {
+        let mut call = self.directory_call(request);
+        call.sender.approval = approval_of(request, allow)?;
+        Ok(call)
     }
 
     /// The audit log's entry of an erasure.

@@ -16,9 +16,9 @@ impl DirectoryCall<'_> {
     }
 
     pub(super) async fn update_keyspace(&self, message: pb::UpdateKeyspaceRequest) -> CallResult<pb::KeyspaceResponse> {
-        let pb::UpdateKeyspaceRequest { name, prefix, update, dry_run: _, include_cluster: _, intent_id: _ } = message;
+        let pb::UpdateKeyspaceRequest { name, prefix, update, dry_run: _, include_cluster: _, intent_id: _, allow: _ } = message;
         let update = update.unwrap_or_default();
-        let has_options = update.dry_run || update.include_cluster || update.intent_id.is_some();
+        let has_options = update.dry_run || update.include_cluster || update.intent_id.is_some() || !update.allow.is_empty();
         let is_for_one_namespace = update.preferred_voters.is_some() || update.quorum_order.is_some();
         if !update.name.is_empty() || update.id.is_some() || is_for_one_namespace || has_options {
             return Err(rejection(Reason::Invalid, "`update` may have only a placement, a rule, observers and settings"));

@@ -7,11 +7,15 @@ use crate::{NativeFrontend, check_namespace_header, rejection_status};
 use concur_access::AdminScope;
 use concur_core::{Epoch, GroupId, Phase, Strategy, Wire};
 use concur_directory::PRIMARY_ALIAS;
+use concur_directory::apply::{Approval, reconfiguration_risk};
 use concur_directory::proto::{change_reason, configuration_to_proto, url_of};
-use concur_kv_grpc::{absence_status, check_namespace_id, denial_status, locate_response, namespace_response, parse_timeout, rejection};
+use concur_kv_grpc::{
+    absence_status, check_namespace_id, denial_status, directory_error_status, locate_response, namespace_response, parse_timeout,
+    rejection,
+};
 use concur_node::GroupEntry;
 use concur_node::handle::{GroupStatus, MemberStatus};
-use concur_peers::{Change, ChangeError, Configuration, Member, Newcomer, Outcome, Role};
+use concur_peers::{Change, ChangeError, Configuration, Member, Newcomer, Outcome, Role, SAFE_DEFAULTS_LEVEL};
 use pb::quorums::Rule;
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,6 +32,7 @@ pub(super) struct MemberCall<'a> {
     status: GroupStatus,
     epoch: Option<u64>,
     timeout: Duration,
+    approval: Approval,
 }
 
 impl NativeFrontend {
@@ -112,7 +117,7 @@ impl NativeFrontend {
         // The server responds before the client gives up, because only the server knows why a change waits.
         let client_timeout = request.metadata().get("grpc-timeout").and_then(|value| parse_timeout(value.as_bytes()));
         let timeout = client_timeout.map_or(Duration::MAX, |timeout| timeout / 10 * 9).min(self.shared.request_timeout);
-        Ok(MemberCall { frontend: self, status: status_of(&group).await?, group, epoch, timeout })
+        Ok(MemberCall { frontend: self, status: status_of(&group).await?, group, epoch, timeout, approval: Approval::Reviewed })
     }
 
     /// The group of a call that only members serve.
@@ -149,6 +154,11 @@ impl NativeFrontend {
 }
 
 impl MemberCall<'_> {
+    /// Makes the change fail if it has a risk beyond these.
+    pub(super) fn with_approval(self, approval: Approval) -> Self {
+        Self { approval, ..self }
+    }
+
     pub(super) fn find_member(&self, name: &str) -> Result<&Member, Status> {
         let by_shown_name = || self.status.members.iter().find(|status| status.name() == name).map(|status| &status.member);
         let member = self.status.configuration.member_by_name(name).or_else(by_shown_name);
@@ -218,6 +228,7 @@ impl MemberCall<'_> {
     }
 
     pub(super) async fn propose(&self, change: Change) -> CallResult<pb::ConfigurationResponse> {
+        self.check_consent(&change)?;
         let subject = match &change {
             Change::Add { newcomer, .. } | Change::Replace { newcomer, .. } => Some(newcomer.name.clone()),
             Change::Rebuild { id } => self.status.configuration.member(*id).map(|member| member.name.clone()),
@@ -229,6 +240,23 @@ impl MemberCall<'_> {
             Ok(Outcome::Refused(error)) => Err(self.refusal(&error)),
             Err(_) => Err(Status::internal("cannot decode the outcome of the change")),
         }
+    }
+
+    fn check_consent(&self, change: &Change) -> Result<(), Status> {
+        let configuration = &self.status.configuration;
+        // A planned namespace rejects a change of its members, and so does any namespace in another epoch.
+        let is_membership_change = matches!(change, Change::Add { .. } | Change::Remove { .. } | Change::Replace { .. });
+        let is_rejected =
+            (self.group.is_planned() && is_membership_change) || self.epoch.is_some_and(|epoch| epoch < configuration.epoch.0);
+        if is_rejected || configuration.level < SAFE_DEFAULTS_LEVEL {
+            return Ok(());
+        }
+
+        let shared = &self.frontend.shared;
+        let domains = shared.directory.local_copy().map(|directory| directory.failure_domains()).unwrap_or_default();
+        let is_absent = |name: &str| self.status.members.iter().any(|status| status.member.name == name && !status.heard);
+        let risk = reconfiguration_risk(&self.group.name, configuration, change, &domains, is_absent, shared.find_strategy);
+        self.approval.check(risk).map_err(directory_error_status)
     }
 
     /// Reports that a condition holds already. A member that is cut off may have an old configuration, so this takes a quorum.

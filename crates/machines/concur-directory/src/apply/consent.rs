@@ -1,7 +1,7 @@
 //! The risks of a change, and the consent that an operator gives for each by name.
 
 use super::spec::read_level;
-use crate::{NamespaceSettings, local_reads_wait};
+use crate::{DirectoryError, NamespaceSettings, local_reads_wait};
 use concur_core::Freshness;
 use std::collections::BTreeSet;
 use std::fmt;
@@ -9,6 +9,10 @@ use std::str::FromStr;
 
 /// The region in the consent for lifting a residency rule.
 const ANY_REGION: &str = "any";
+/// The entry of `allow` that stands for [`Approval::Reviewed`] in the administration API.
+const REVIEWED: &str = "reviewed";
+/// The number of risks that a refusal explains. It names the consents of all.
+const EXPLAINED_RISKS_MAX: usize = 3;
 
 /// An operator's consent to one risk of one namespace or keyspace. Its text form is the value of `--allow`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -35,6 +39,15 @@ pub struct Risk {
     pub consent: Consent,
     /// The reason, as a sentence without a full stop.
     pub reason: String,
+}
+
+/// What the sender of a single change allows.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Approval {
+    /// The risks with these consents.
+    Consents(Vec<Consent>),
+    /// Any risk. The change is a part of a recovery or a restore, or of a plan whose consents the sender has checked.
+    Reviewed,
 }
 
 /// A text that is not a [`Consent`].
@@ -69,6 +82,60 @@ impl FromStr for Consent {
             _ => Err(invalid()),
         }
     }
+}
+
+impl Approval {
+    /// Reads the field `allow` of the administration API.
+    ///
+    /// # Errors
+    ///
+    /// [`DirectoryError::Invalid`] if an entry is not a consent.
+    pub fn from_field(allow: &[String]) -> Result<Self, DirectoryError> {
+        if allow == [REVIEWED] {
+            return Ok(Self::Reviewed);
+        }
+        let consents: Result<Vec<Consent>, InvalidConsent> = allow.iter().map(|text| text.parse()).collect();
+        consents.map(Self::Consents).map_err(|error| DirectoryError::Invalid(error.to_string()))
+    }
+
+    /// The value of that field.
+    pub fn to_field(&self) -> Vec<String> {
+        match self {
+            Self::Consents(consents) => consents.iter().map(Consent::to_string).collect(),
+            Self::Reviewed => vec![REVIEWED.into()],
+        }
+    }
+
+    /// Checks the risks of a change.
+    ///
+    /// # Errors
+    ///
+    /// [`DirectoryError::MissingConsent`], which names every consent that is missing.
+    pub fn check(&self, risks: impl IntoIterator<Item = Risk>) -> Result<(), DirectoryError> {
+        let Self::Consents(granted) = self else { return Ok(()) };
+        let missing: Vec<Risk> = risks.into_iter().filter(|risk| !granted.contains(&risk.consent)).collect();
+        if missing.is_empty() {
+            return Ok(());
+        }
+
+        let mut reasons: Vec<String> = missing.iter().take(EXPLAINED_RISKS_MAX).map(|risk| risk.reason.clone()).collect();
+        if missing.len() > EXPLAINED_RISKS_MAX {
+            reasons.push(format!("and {} more", missing.len() - EXPLAINED_RISKS_MAX));
+        }
+        let consents: BTreeSet<&Consent> = missing.iter().map(|risk| &risk.consent).collect();
+        let flags: Vec<String> = consents.iter().map(|consent| format!("--allow {consent}")).collect();
+        Err(DirectoryError::MissingConsent(format!(
+            "the change needs consent: {}. Nothing was changed; to accept that, add {} (`allow` in the API)",
+            reasons.join("; "),
+            flags.join(" ")
+        )))
+    }
+}
+
+/// The risk of leaving a transaction scope.
+pub(super) fn scope_risk(name: &str, scope: &str) -> Risk {
+    let reason = format!("transactions can no longer span {name} and the rest of the scope {scope}");
+    Risk { consent: Consent::Clients(name.into()), reason }
 }
 
 /// A risk for each region that a rule newly allows. `None` allows any region.

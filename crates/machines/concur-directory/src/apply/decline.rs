@@ -1,6 +1,6 @@
 //! [`Decline`] explains why a change needs consent to lower a namespace's fault tolerance.
 
-use super::Tolerance;
+use super::{Consent, Risk, Tolerance};
 
 /// A namespace's fault tolerance around the first step that lowers it, and at both ends of the whole change.
 pub(super) struct Decline {
@@ -21,6 +21,18 @@ impl Decline {
             format!("{name} will survive {}", describe_change(at_start, at_end))
         }
     }
+}
+
+/// The tolerance before and after the first change that lowers it. A namespace needs consent for any such change.
+pub(super) fn first_decline(tolerances: &[Tolerance]) -> Option<(Tolerance, Tolerance)> {
+    tolerances.array_windows().map(|&[before, after]| (before, after)).find(|(before, after)| !after.covers(*before))
+}
+
+/// The risk of a namespace that has these tolerances one after the other.
+pub(super) fn decline_risk(name: &str, tolerances: &[Tolerance]) -> Option<Risk> {
+    let (before, after) = first_decline(tolerances)?;
+    let decline = Decline { at_start: *tolerances.first()?, before, after, at_end: *tolerances.last()? };
+    Some(Risk { consent: Consent::Tolerance(name.into()), reason: decline.describe(name) })
 }
 
 fn describe_change(old: Tolerance, new: Tolerance) -> String {

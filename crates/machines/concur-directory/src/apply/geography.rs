@@ -3,7 +3,7 @@
 //! The cluster starts no move for these needs on a namespace that an earlier release has placed, so an upgrade moves nothing. The *repair*
 //! is then a difference. Its step orders the present intent again, after which the cluster keeps the needs met by itself.
 
-use super::decline::Decline;
+use super::decline::decline_risk;
 use super::model::Model;
 use super::path::placement_action;
 use super::spec::{ClusterSpec, DesiredGroup, Voters};
@@ -142,12 +142,7 @@ pub(super) fn explain_spread_of_votes(change: &mut PlannedChange) {
     *reason = "its votes spread over real regions, because the namespaces above rely on it when a region is lost".into();
 
     let Some((before, after)) = change.before.as_ref().zip(change.after.as_ref()) else { return };
-    let (before, after) = (before.tolerance, after.tolerance);
-    if !after.covers(before) {
-        let name = change.subject.name();
-        let reason = Decline { at_start: before, before, after, at_end: after }.describe(name);
-        change.risks.push(Risk { consent: Consent::Tolerance(name.into()), reason });
-    }
+    change.risks.extend(decline_risk(change.subject.name(), &[before.tolerance, after.tolerance]));
 }
 
 impl Model {

@@ -166,6 +166,19 @@ impl Model {
         }
     }
 
+    /// The labels of the primary namespace's voters once it has finished its moves.
+    pub(super) fn settled_primary_labels(&self) -> Vec<String> {
+        let id = self.environment.primary_group;
+        if !self.directory.namespaces.contains_key(&id) {
+            return Vec::new();
+        }
+        let mut settled = self.isolate(id);
+        if settled.settle(id).is_err() {
+            return self.primary_labels.clone();
+        }
+        settled.namespace(id).voters().iter().map(|name| self.label_of(name).to_owned()).collect()
+    }
+
     /// The region or zone of a node.
     pub(super) fn label_of(&self, node: &str) -> &str {
         self.directory.nodes.get(node).map_or("", |node| &node.region)

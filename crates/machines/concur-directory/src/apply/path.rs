@@ -4,6 +4,7 @@
 //! *any* of its configurations survives fewer failures than the one before. The rest of a path therefore never needs more consent than
 //! the whole, which lets an operator repeat an interrupted command unchanged.
 
+use super::decline::first_decline;
 use super::model::Model;
 use super::spec::{DesiredGroup, Voters};
 use super::{Action, Subject, Tolerance};
@@ -105,8 +106,7 @@ impl Path {
 
     /// The tolerance before and after the first change that lowers it.
     pub(super) fn first_decline(&self) -> Option<(Tolerance, Tolerance)> {
-        let changes = self.groups.iter().flat_map(|group| group.tolerances.windows(2));
-        changes.map(|pair| (pair[0], pair[1])).find(|(before, after)| !after.covers(*before))
+        self.groups.iter().find_map(|group| first_decline(&group.tolerances))
     }
 
     /// The group that ends with the lowest tolerance. Of equal shards, it is the one that changes most.

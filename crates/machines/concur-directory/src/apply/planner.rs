@@ -1,6 +1,6 @@
 //! [`plan_changes`] compares each region, namespace and route, and rehearses its change.
 
-use super::consent::{residency_risks, setting_risks};
+use super::consent::{residency_risks, scope_risk, setting_risks};
 use super::decline::Decline;
 use super::differences::{UNSET, changed_settings, describe_names, group_differences, immutable_values, new_values, setting_values};
 use super::geography::{
@@ -462,8 +462,7 @@ impl Planner<'_> {
             let from = if present.is_some() { describe_names(present_scope) } else { String::new() };
             change.differences.push(Difference { key: "txn_scope", from, to: desired.txn_scope.clone().unwrap_or(UNSET.into()) });
             if let Some(scope) = present_scope {
-                let reason = format!("transactions can no longer span {name} and the rest of the scope {scope}");
-                change.risks.push(Risk { consent: Consent::Clients(name.clone()), reason });
+                change.risks.push(scope_risk(name, scope));
                 change.steps.push(change.subject.step(Action::SetTxnScope(None)));
             }
             if desired.txn_scope.is_some() {

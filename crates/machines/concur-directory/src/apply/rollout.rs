@@ -199,7 +199,7 @@ fn instruction_for(step: Step, view: &ClusterView) -> Result<Instruction, PlanEr
     if let Some(request) = step.request() {
         // A creation fails by itself if its name has been taken.
         let request = if step.action.is_creation() { request } else { request.if_unchanged(view) };
-        return Ok(Instruction::Send { step, request });
+        return Ok(Instruction::Send { step, request: request.reviewed() });
     }
     match step.action.clone() {
         Action::Switch { namespace, strategy } => {
@@ -208,7 +208,7 @@ fn instruction_for(step: Step, view: &ClusterView) -> Result<Instruction, PlanEr
         }
         Action::SetQuorums { namespace, quorums } => {
             let request = DirectoryRequest::order_quorums(&namespace, epoch_of(&namespace, view)?, quorums).if_unchanged(view);
-            Ok(Instruction::Send { step, request })
+            Ok(Instruction::Send { step, request: request.reviewed() })
         }
         _ => Ok(Instruction::Wait { reason: step.to_string(), step }),
     }

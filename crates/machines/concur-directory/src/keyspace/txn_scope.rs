@@ -140,5 +140,5 @@ fn order_key(id: GroupId) -> GroupId {
 }
 
 fn departure_advice(name: &str) -> String {
-    format!("first run `concur namespace set {name} --txn-scope none`, which waits for its transactions")
+    format!("first run `concur namespace set {name} --txn-scope none --allow clients:{name}`, which waits for its transactions")
 }

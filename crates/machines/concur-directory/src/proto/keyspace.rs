@@ -43,6 +43,7 @@ impl TryFrom<pb::AddRouteRequest> for NewRoute {
             name: _,
             dry_run: _,
             include_cluster: _,
+            allow: _,
         } = message;
         Ok(Self {
             prefix,

@@ -52,6 +52,7 @@ impl TryFrom<pb::CreateNamespaceRequest> for AdminRequest {
             settings,
             dry_run: _,
             include_cluster: _,
+            allow: _,
         } = message;
         Ok(Self::CreateNamespace {
             id: GroupId(id),
@@ -114,6 +115,7 @@ impl TryFrom<pb::UpdateNamespaceRequest> for NamespaceUpdate {
             replace_newer_survive: _,
             dry_run: _,
             include_cluster: _,
+            allow: _,
         } = message;
         Ok(Self {
             placement: placement_from_proto(replicas, survive, pin)?,

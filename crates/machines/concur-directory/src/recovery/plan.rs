@@ -216,9 +216,9 @@ impl RecoveryStep {
                 Some(if planned.namespace(name)?.outage.is_some() { request } else { request.ignore_quorum() })
             }
             Self::WithdrawOrder { name, id } => (view.succession(name)?.id == *id).then(|| DirectoryRequest::cancel_namespace_change(name)),
-            Self::PlaceNamespace { name, update, .. } => Some(DirectoryRequest::update_namespace(name, (**update).clone())),
+            Self::PlaceNamespace { name, update, .. } => Some(DirectoryRequest::update_namespace(name, (**update).clone()).reviewed()),
             Self::RebuildNode { node } => is_unreachable(node).then(|| DirectoryRequest::rebuild_node(node)),
-            Self::RemoveNode { node } => is_unreachable(node).then(|| DirectoryRequest::remove_node(node, true)),
+            Self::RemoveNode { node } => is_unreachable(node).then(|| DirectoryRequest::remove_node(node, true).reviewed()),
             Self::RecoverDirectory | Self::SwitchDirectory { .. } | Self::ResumeDirectory | Self::AwaitOrder { .. } => None,
         }
     }

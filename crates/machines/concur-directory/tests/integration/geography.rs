@@ -73,7 +73,7 @@ fn voter_labels<'a>(model: &'a Model, configuration: &Configuration) -> Vec<&'a 
 }
 
 #[test]
-fn region_survival_spreads_over_real_regions_and_warns_where_only_zones_exist() {
+fn region_survival_spreads_over_real_regions_and_is_unmet_where_only_zones_exist() {
     let mut model = Model::with_nodes(&ZONES_AND_TWO_REGIONS);
     for name in ["a", "b", "c", "d", "e", "f"] {
         create(&mut model, name, 3, Survival::Region, &[]).unwrap();
@@ -82,13 +82,11 @@ fn region_survival_spreads_over_real_regions_and_warns_where_only_zones_exist() 
     let view = model.view();
     for namespace in &view.namespaces {
         assert_eq!(model.directory.failure_domains().region_count(labels(&model, &namespace.name)), 3);
-        assert_eq!(view.zone_warning(namespace), None);
     }
 
     let mut model = Model::with_nodes(&ZONES_AND_TWO_REGIONS[..3]);
     let id = create(&mut model, "orders", 3, Survival::Region, &[]).unwrap();
     let view = model.view();
-    assert!(view.zone_warning(&view.namespaces[0]).unwrap().contains("a zone, but not of the region eu-west-1"));
     assert_eq!(view.namespaces[0].blocked, None);
     let needs = &model.directory.unmet_needs(&model.availability)[&id];
     assert_eq!(needs.survival, Some(Survival::Region));

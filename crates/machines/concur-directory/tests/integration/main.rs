@@ -5,6 +5,7 @@ mod apply_geography;
 mod audit;
 mod bootstrap;
 mod conditional;
+mod consent;
 mod directory_recovery;
 mod erasure_trace;
 mod failure_domains;

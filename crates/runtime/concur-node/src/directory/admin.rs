@@ -1,18 +1,19 @@
 //! `DirectoryHandle` carries out operators' requests. The first request that changes something bootstraps the directory.
 
 use super::agent::{missing_extensions, own_node, unreachable_nodes};
-use super::{AdminError, DirectoryContext, HostedGroups, PendingPlacements, directory_id};
+use super::{AdminError, ConsentCheck, DirectoryContext, HostedGroups, PendingPlacements, directory_id};
 use crate::groups::control::{LocalGroup, NodeSnapshot};
 use crate::groups::group_table::GroupEntry;
 use crate::handle::{Level, Refused};
 use crate::ids::{is_directory_id, member_id};
 use bytes::Bytes;
 use concur_core::{Footprint, GroupId, Wire};
+use concur_directory::apply::Approval;
 use concur_directory::{
     AdminReply, AdminRequest, Availability, Command, Directory, DirectoryError, Environment, NamespaceChange, Node, RestoreRequest,
 };
 use concur_peers::{Change, ChangeError, Configuration, Outcome};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -84,7 +85,24 @@ impl DirectoryHandle {
     /// [`AdminError::Rejected`] if the request is invalid or impossible, and [`AdminError::Unavailable`] without a quorum.
     pub async fn request(
         &self,
+        request: AdminRequest,
+        is_dry_run: bool,
+        initial_commands: Vec<Bytes>,
+        operator: &str,
+    ) -> Result<AdminReply, AdminError> {
+        let consent = ConsentCheck { approval: Approval::Reviewed, used_bytes: BTreeMap::new() };
+        self.request_with_consent(request, &consent, is_dry_run, initial_commands, operator).await
+    }
+
+    /// Like [`request`](Self::request), for an operator's own change, which may need consent.
+    ///
+    /// # Errors
+    ///
+    /// As for [`request`](Self::request).
+    pub async fn request_with_consent(
+        &self,
         mut request: AdminRequest,
+        consent: &ConsentCheck,
         is_dry_run: bool,
         initial_commands: Vec<Bytes>,
         operator: &str,
@@ -97,7 +115,10 @@ impl DirectoryHandle {
             // An invalid request must not found the directory.
             let mut preview = self.preview_directory(&snapshot);
             let environment = self.environment(&preview, &snapshot, initial_commands.clone());
-            self.prepare(&preview, request.clone(), &environment)?.map_or(Ok(()), |command| preview.execute(command))?;
+            if let Some(command) = self.prepare(&preview, request.clone(), &environment)? {
+                self.check_consent(consent, (&request, &command), &preview, &snapshot, &environment)?;
+                preview.execute(command)?;
+            }
             if is_read_only {
                 let mut reply = self.reply(&request, preview, Configuration::default(), environment.availability);
                 reply.feature_level = environment.feature_level;
@@ -130,7 +151,11 @@ impl DirectoryHandle {
                 environment.availability.unreachable.insert(name.clone());
             }
             let precondition = directory.precondition_of(&request);
-            match self.prepare(&directory, request.clone(), &environment)? {
+            let command = self.prepare(&directory, request.clone(), &environment)?;
+            if let Some(command) = &command {
+                self.check_consent(consent, (&request, command), &directory, &snapshot, &environment)?;
+            }
+            match command {
                 None => {}
                 Some(_) if request.checked_namespace().is_some() => {}
                 Some(command) if is_dry_run => directory.execute(command)?,
@@ -174,7 +199,13 @@ impl DirectoryHandle {
         self.0.seeder.upload_path(id)
     }
 
-    fn reply(&self, request: &AdminRequest, directory: Directory, members: Configuration, availability: Availability) -> AdminReply {
+    pub(super) fn reply(
+        &self,
+        request: &AdminRequest,
+        directory: Directory,
+        members: Configuration,
+        availability: Availability,
+    ) -> AdminReply {
         let mut reply = AdminReply::new(directory, members, availability);
         if let AdminRequest::ReadAudit(index) = request {
             reply.audit = reply.directory.audit.page(*index);

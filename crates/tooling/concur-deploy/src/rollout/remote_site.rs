@@ -123,7 +123,7 @@ impl Site for RemoteSite<'_> {
                 Some(listed) if listed.state == NodeState::Leaving => {}
                 // It still observes the primary namespace, so the request needs force.
                 Some(_) if view.has_handed_over(name) => {
-                    drop(admin.send(DirectoryRequest::remove_node(name, true)).await.map_err(classify)?)
+                    drop(admin.send(DirectoryRequest::remove_node(name, true).reviewed()).await.map_err(classify)?)
                 }
                 Some(_) => return Err(Error::unreachable(format!("{name} has not handed over its votes and namespaces"))),
             }

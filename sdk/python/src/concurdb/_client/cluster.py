@@ -31,7 +31,10 @@ _WAIT_SECONDS = 300
 
 
 class NamespaceOptions(TypedDict, total=False):
-    """A namespace's placement and settings, as `admin.proto` describes them. `survive` is `node`, `zone`, `region` or `either-region`."""
+    """A namespace's placement and settings, as `admin.proto` describes them. `survive` is `node`, `zone`, `region` or `either-region`.
+
+    `allow` has the consents for a risky change, such as `tolerance:orders`. A change that lacks one is `Rejected`, and the error names it.
+    """
 
     replicas: int
     survive: str
@@ -44,6 +47,7 @@ class NamespaceOptions(TypedDict, total=False):
     lead: Sequence[str]
     reads: str
     etcd_port: int
+    allow: Sequence[str]
 
 
 @dataclass(frozen=True, slots=True)
@@ -183,13 +187,17 @@ class Cluster:
         """Removes a namespace and its data. `force` frees the name although a node is unreachable."""
         await self._change("namespace/remove", {"name": name, "id": (await self._describe(name))["id"], "force": force}, Effect.IDEMPOTENT, wait)
 
-    async def set_txn_scope(self, name: str, scope: str | None, *, wait: Duration = _WAIT_SECONDS) -> None:
-        """Makes a store join a scope, within which transactions may span namespaces. With None it leaves, once its transactions have ended."""
-        await self._change("namespace/txn-scope", {"name": name, "scope": scope or ""}, Effect.WRITE, wait)
+    async def set_txn_scope(self, name: str, scope: str | None, *, allow: Sequence[str] = (), wait: Duration = _WAIT_SECONDS) -> None:
+        """Makes a store join a scope, within which transactions may span namespaces. With None it leaves, once its transactions have ended.
 
-    async def switch_strategy(self, name: str, strategy: str) -> None:
-        """Changes a namespace's consensus protocol."""
-        await self.admin("strategy/switch", namespace=name, strategy=strategy)
+        Leaving needs the consent `clients:NAME` in `allow`.
+        """
+        message = {"name": name, "scope": scope or "", **_encode_options({"allow": allow})}
+        await self._change("namespace/txn-scope", message, Effect.WRITE, wait)
+
+    async def switch_strategy(self, name: str, strategy: str, *, allow: Sequence[str] = ()) -> None:
+        """Changes a namespace's consensus protocol. One that survives fewer failures needs the consent `tolerance:NAME` in `allow`."""
+        await self.admin("strategy/switch", namespace=name, strategy=strategy, **_encode_options({"allow": allow}))
 
     async def namespaces(self) -> list[NamespaceInfo]:
         """Lists the namespaces."""
@@ -275,10 +283,13 @@ def _encode_options(options: NamespaceOptions) -> Json:
     for name, value in options.items():
         if name not in NamespaceOptions.__annotations__:
             raise TypeError(f"{name!r} is not an option of a namespace; use {', '.join(NamespaceOptions.__annotations__)}")
-        if name in ("members", "regions", "observers", "lead") and isinstance(value, str):
+        if name in ("members", "regions", "observers", "lead", "allow") and isinstance(value, str):
             raise TypeError(f"{name} must be a list of names, such as [{value!r}]")
         # An absent list keeps its value, but `{"names": null}` is an empty one.
         if value is None:
+            continue
+        # A node of an earlier release rejects this field.
+        if name == "allow" and not value:
             continue
         fields = message.setdefault("settings", {}) if name in ("quota_bytes", "share", "lead", "reads", "etcd_port") else message
         fields[name] = {"names": value} if name in ("observers", "lead") else _encode_survival(value) if name == "survive" else value

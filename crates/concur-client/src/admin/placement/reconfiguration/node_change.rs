@@ -13,6 +13,7 @@ use crate::admin::error::{Error, ErrorKind, Result};
 use crate::admin::placement::nodes::{default_client_address, start_command};
 use crate::connection::scope::locate;
 use crate::directory::{ClusterView, DirectoryError, DirectoryRequest, NamespaceView, NewNode, Outage, Placement};
+use concur::apply::Consent;
 use concur::membership::{ChangeError, Newcomer};
 use concur_directory::{Goal, PRIMARY_ALIAS, Progress};
 use std::time::Duration;
@@ -102,6 +103,16 @@ impl<'a> NodeChange<'a> {
         Ok(actions)
     }
 
+    /// Fails if the planner's moves off a departing node need a consent that `allow` lacks.
+    pub(super) async fn check_consent(&self, allow: &[Consent]) -> Result {
+        let departs = matches!(self.change, Reconfiguration::Remove(_) | Reconfiguration::Replace(..));
+        // A directory without a quorum orders no move.
+        if departs && !self.cluster.is_stale {
+            self.session.send(DirectoryRequest::drain_node(&self.node).allow(allow).dry_run()).await?;
+        }
+        Ok(())
+    }
+
     /// Whether the client continues if a namespace cannot take the change. A node that is rebuilt needs only the primary
     /// namespace to join, and the leaders of the others demote it later.
     pub(super) fn can_defer(&self, name: &str) -> bool {
@@ -118,7 +129,7 @@ impl<'a> NodeChange<'a> {
         }
         match self.change {
             Reconfiguration::Rebuild(_) => self.session.send(DirectoryRequest::rebuild_node(&self.node)).await.map(drop),
-            Reconfiguration::Replace(..) => self.session.send(DirectoryRequest::drain_node(&self.node)).await.map(drop),
+            Reconfiguration::Replace(..) => self.session.send(DirectoryRequest::drain_node(&self.node).reviewed()).await.map(drop),
             Reconfiguration::AddVoter(new_member)
                 if self.cluster.node(&new_member.name).is_none() && !self.cluster.namespaces.iter().all(is_pinned) =>
             {
@@ -253,10 +264,10 @@ impl<'a> NodeChange<'a> {
             }
         };
         let view = self.session.wait(self.session.list().await?, Some(self.connector.timeout()), progress_of, None).await?;
-        let view = match self.session.send(DirectoryRequest::remove_node(name, true)).await {
+        let view = match self.session.send(DirectoryRequest::remove_node(name, true).reviewed()).await {
             Err(error) if matches!(error.downcast_ref(), Some(DirectoryError::NotFound(_))) => self.session.list().await?,
             Err(error) if matches!(error.downcast_ref(), Some(DirectoryError::NotReady(_))) && view.nodes.len() > 1 => {
-                self.session.send(DirectoryRequest::drain_node(name)).await?
+                self.session.send(DirectoryRequest::drain_node(name).reviewed()).await?
             }
             result => result?,
         };

@@ -16,6 +16,7 @@ use crate::directory::{ClusterView, QuorumChoice};
 use crate::error::{proves_not_applied, rejection_reason};
 use concur::membership::{Change, ChangeError, Configuration};
 use concur_core::ReplicaSet;
+use concur_directory::apply::Approval;
 use concur_peers::APPLY_LEVEL;
 use concur_proto::concur::admin::v1 as pb;
 use pb::admin_client::AdminClient;
@@ -97,6 +98,7 @@ async fn attempt_order(connection: &Connection, namespace: &str, request: &Recon
         id: Some(listed.id.0),
         intent_id: Some(cluster.intent_id),
         quorum_order: Some(pb::QuorumOrder { epoch: present_epoch.0, quorums: Some(quorums_message(counts, by_region)) }),
+        allow: Approval::Reviewed.to_field(),
         ..Default::default()
     };
     if let Err(status) = connection.attempt(client!(AdminClient, connection).update_namespace(message)).await {

@@ -3,6 +3,7 @@
 use super::group_view::{GroupView, PendingVoter};
 use crate::admin::error::{Error, Result};
 use crate::admin::placement::nodes::{parse_address, parse_optional_address};
+use concur::apply::Consent;
 use concur::membership::{Change, Configuration, Newcomer};
 use concur_core::Phase;
 use std::time::Duration;
@@ -72,6 +73,8 @@ pub struct ReconfigureOptions {
     pub no_wait: bool,
     /// The longest time to wait for it; if `None`, there is no limit.
     pub wait_time: Option<Duration>,
+    /// The consents for a change that lowers fault tolerance. Removing or replacing a member that is down needs none.
+    pub allow: Vec<Consent>,
 }
 
 impl Reconfiguration {
@@ -90,6 +93,16 @@ impl Reconfiguration {
             _ => {}
         }
         Ok(change)
+    }
+
+    /// Its new peer address, if that does not say whether it uses TLS.
+    pub(super) fn peer_without_scheme(&self) -> Option<&str> {
+        let peer = match self {
+            Self::SetAddresses { peer, .. } => peer,
+            _ => &self.newcomer()?.peer,
+        };
+        let has_scheme = peer.contains(":/");
+        (!has_scheme).then_some(peer)
     }
 
     /// Whether it leaves the members as they are. A namespace's own `root` may make such a change, as well as the operator.
@@ -172,9 +185,33 @@ impl QuorumSetting {
     }
 }
 
+/// An address without a scheme means plaintext, which would expose the traffic of members that all use TLS.
+pub(super) fn refuse_implied_plaintext(address: &str, configuration: &Configuration) -> Result {
+    if configuration.members.iter().all(|member| concur_tls::is_tls(&member.peer)) {
+        return Err(Error::invalid(format!("the members use TLS, so write https://{address}, or http://{address} for plaintext")));
+    }
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn peer_address_needs_a_scheme_if_all_members_use_tls() {
+        let add = |peer: &str| Reconfiguration::AddVoter(Newcomer { peer: peer.into(), ..Newcomer::default() });
+        let relocate = Reconfiguration::SetAddresses { name: "n1".into(), peer: "b:1".into(), client: None };
+        assert_eq!(add("b:1").peer_without_scheme(), Some("b:1"));
+        assert_eq!(relocate.peer_without_scheme(), Some("b:1"));
+        assert_eq!(add("http://b:1").peer_without_scheme(), None);
+
+        let beside = |peer: &str| {
+            let member = concur::membership::Member { peer: peer.into(), ..Default::default() };
+            refuse_implied_plaintext("b:1", &Configuration::initial("raft", vec![member]))
+        };
+        assert!(beside("https://a:1").unwrap_err().to_string().contains("write https://b:1"));
+        assert!(beside("a:1").is_ok());
+    }
 
     #[test]
     fn urls_become_the_addresses_that_the_cluster_stores() {

@@ -6,6 +6,7 @@ use crate::error::rejection_reason;
 use crate::legacy::{self, lacks_admin_service};
 use concur::membership::{Change, ChangeError, Configuration, Newcomer, Outcome};
 use concur_core::Wire;
+use concur_directory::apply::Approval;
 use concur_directory::proto::{change_reason, configuration_from_proto, url_of};
 use concur_proto::concur::admin::v1 as pb;
 use concur_proto::concur::v1::ChangeReply;
@@ -43,11 +44,29 @@ async fn send_typed(
     epoch: Option<u64>,
 ) -> Result<Response<pb::ConfigurationResponse>, Status> {
     let (mut admin, namespace, namespace_id) = (client!(AdminClient, connection), view.group.namespace.clone(), None);
+    // The operation has checked the consents of all its namespaces.
+    let allow = Approval::Reviewed.to_field();
     let name_of = |id| view.configuration.member(id).map(|member| member.name.clone()).unwrap_or_default();
-    let member = |id| with_timeout(connection, pb::MemberRequest { namespace: namespace.clone(), namespace_id, epoch, name: name_of(id) });
+    let member = |id| {
+        with_timeout(
+            connection,
+            pb::MemberRequest { namespace: namespace.clone(), namespace_id, epoch, name: name_of(id), allow: allow.clone() },
+        )
+    };
     let addition = |Newcomer { name, peer, client, region }, observer, replaces| {
         let (namespace, peer_url, client_url) = (namespace.clone(), url_of(&peer), url_of(&client));
-        let message = pb::AddMemberRequest { namespace, namespace_id, epoch, name, peer_url, client_url, region, observer, replaces };
+        let message = pb::AddMemberRequest {
+            namespace,
+            namespace_id,
+            epoch,
+            name,
+            peer_url,
+            client_url,
+            region,
+            observer,
+            replaces,
+            allow: allow.clone(),
+        };
         with_timeout(connection, message)
     };
     match change.clone() {
@@ -63,15 +82,17 @@ async fn send_typed(
             admin.set_member_addresses(with_timeout(connection, message)).await
         }
         Change::Weigh { id, weight } => {
-            let message = pb::SetMemberWeightRequest { namespace, namespace_id, epoch, name: name_of(id), weight };
+            let message = pb::SetMemberWeightRequest { namespace, namespace_id, epoch, name: name_of(id), weight, allow };
             admin.set_member_weight(with_timeout(connection, message)).await
         }
         Change::Switch { strategy } => {
-            admin.switch_strategy(with_timeout(connection, pb::SwitchStrategyRequest { namespace, namespace_id, epoch, strategy })).await
+            admin
+                .switch_strategy(with_timeout(connection, pb::SwitchStrategyRequest { namespace, namespace_id, epoch, strategy, allow }))
+                .await
         }
         Change::Quorums { counts, by_region } => {
             let quorums = Some(quorums_message(counts, by_region));
-            admin.set_quorums(with_timeout(connection, pb::SetQuorumsRequest { namespace, namespace_id, epoch, quorums })).await
+            admin.set_quorums(with_timeout(connection, pb::SetQuorumsRequest { namespace, namespace_id, epoch, quorums, allow })).await
         }
         _ => Err(Status::invalid_argument(format!("only the members themselves can {change}"))),
     }

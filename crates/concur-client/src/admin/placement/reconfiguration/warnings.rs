@@ -2,10 +2,10 @@
 
 use super::group_view::GroupView;
 use crate::admin::connection::connector::Connector;
-use concur::membership::{Change, Configuration, Newcomer};
+use concur::membership::{Change, Configuration};
 use concur_core::Phase;
 
-/// Warns if a committed change has left a namespace with fragile custom quorums, or has added a region to quorums by region.
+/// Warns if a committed change has left a namespace with writes on a single disk, or has added a region to quorums by region.
 pub(super) fn warn_about_quorums(connector: &Connector, view: &GroupView, change: &Change, after: &Configuration) {
     let GroupView { group, configuration: before } = view;
     let namespace = &group.namespace;
@@ -21,17 +21,5 @@ pub(super) fn warn_about_quorums(connector: &Connector, view: &GroupView, change
     let quorums = after.quorums(&strategy);
     if quorums.voters.len() > 1 && quorums.size(Phase::Accept) == 1 {
         warn(format!("one voter of {namespace} commits a write alone, so the write is lost with that voter's disk"));
-    }
-    if quorums.voters.len() > 2 && quorums.tolerated_failures() == 0 {
-        warn(format!("with its quorums, the failure of one voter can stop {namespace}: see `concur quorums show`"));
-    }
-}
-
-/// Warns if a new member is the only one without TLS. Its address without a scheme means plaintext.
-pub(super) fn warn_about_plaintext(connector: &Connector, Newcomer { name, peer, .. }: &Newcomer, configuration: &Configuration) {
-    let mut others = configuration.members.iter().filter(|member| member.peer != *peer);
-    if !concur_tls::is_tls(peer) && others.all(|member| concur_tls::is_tls(&member.peer)) {
-        let remedy = format!("to encrypt its traffic, run `concur member move {name} https://{peer}`");
-        connector.warn(&format!("{name} has a plaintext peer address, but the other members use TLS; {remedy}"));
     }
 }

@@ -94,7 +94,8 @@ impl TestCluster {
     async fn move_to(&self, name: &str, members: &[&str]) {
         let mut update = NamespaceUpdate::default();
         (update.members, update.settings.move_interval_ms) = (Some(members.iter().map(|name| name.to_string()).collect()), Some(0));
-        self.administer(name, DirectoryRequest::update_namespace(name, update)).await;
+        self.administer(name, DirectoryRequest::update_namespace(name, update).allow(&[concur::apply::Consent::Tolerance(name.into())]))
+            .await;
     }
 
     async fn put(&self, i: usize, caller: Caller<'_>, key: &str, value: &str) -> Result<i64, Status> {

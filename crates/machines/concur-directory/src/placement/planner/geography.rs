@@ -91,8 +91,8 @@ impl Geography {
         [self.zones.crowding(voters), self.regions.crowding(voters)]
     }
 
-    /// Whether voters have the spread without which a request is refused. For [`Survival::Region`] that is a spread over labels, which
-    /// earlier releases accepted, and which may be the zones of one region.
+    /// Whether voters have the spread without which the directory stores no placement. For [`Survival::Region`] that is a spread over
+    /// labels, which may be the zones of one region; an operator's request must also pass `Directory::check_region_survival`.
     pub(super) fn is_acceptable(&self, survive: Survival, voters: NodeSet) -> bool {
         match survive {
             Survival::Node => true,

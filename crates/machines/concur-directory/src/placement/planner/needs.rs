@@ -2,7 +2,7 @@
 
 use super::node_set::{NodeSet, nodes_in};
 use super::{Group, Planner};
-use crate::{Availability, ClusterView, Directory, NamespaceState, NamespaceView, Placement, Survival};
+use crate::{Availability, Directory, Survival};
 use concur_core::GroupId;
 use std::collections::BTreeMap;
 
@@ -86,30 +86,6 @@ enum PrimarySpread {
     AwaitsOrder,
     /// The nodes that it needs are down.
     AwaitsNodes,
-}
-
-impl ClusterView {
-    /// The warning for a namespace that should survive a region, but whose voters are in the zones of too few regions. A namespace
-    /// that is still moving gets none.
-    pub fn zone_warning(&self, namespace: &NamespaceView) -> Option<String> {
-        let Placement::Planned { survive: Survival::Region, .. } = namespace.spec.placement else { return None };
-        if !self.is_settled(&namespace.name) && namespace.state != NamespaceState::Creating {
-            return None;
-        }
-        let domains = self.failure_domains();
-        let labels = || namespace.voters.iter().filter_map(|name| Some(self.node(name)?.region.as_str()));
-        if domains.meets(labels(), Survival::Region) || !domains.meets(labels(), Survival::Zone) {
-            return None;
-        }
-
-        let crowded_label = labels().find(|label| !domains.survives_region(labels(), label))?;
-        Some(format!(
-            "{} survives the loss of a zone, but not of the region {}, whose zones have too many of its voters. Add nodes until it may use \
-             three regions, or use --survive zone; with two regions and a third site, use --survive either-region",
-            namespace.name,
-            domains.region_of(crowded_label)
-        ))
-    }
 }
 
 /// Thousands of namespaces share a few sets of voters and a few rules, so each answer is computed once.

@@ -152,7 +152,8 @@ impl Fixture {
         update.members = Some(vec!["n1".into(), "n3".into()]);
         update.settings.move_interval_ms = Some(0);
         let directory = self.members["n1"].directory();
-        retry(async || directory.send(DirectoryRequest::update_namespace("default", update.clone())).await).await;
+        let request = DirectoryRequest::update_namespace("default", update).allow(&[concur::apply::Consent::Tolerance("default".into())]);
+        retry(async || directory.send(request.clone()).await).await;
 
         retry(async || match directory.send(DirectoryRequest::list()).await {
             Ok(view) if view.is_settled("default") && self.members["n2"].store("default").is_none() => Ok(()),
