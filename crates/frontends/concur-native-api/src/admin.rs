@@ -33,7 +33,13 @@ use concur_proto::concur::admin::v1 as pb;
 use operation::{NodeGoal, OperationHandle};
 use pb::admin_server::Admin;
 use pb::rejection::Reason;
+use std::time::Duration;
 use tonic::{Request, Response, Status};
+
+/// The header of a status response with the bounds of the [cluster's time](concur_peers::ClusterTime), by which backups check their dates.
+const TIME_HEADER: &str = "concur-time-ms";
+/// No longer than a status waits for a silent peer anyway.
+const CLOCKS_TIMEOUT: Duration = Duration::from_secs(3);
 
 type CallResult<T> = Result<Response<T>, Status>;
 
@@ -47,9 +53,17 @@ concur_kv_grpc::grpc_service!(
         async fn status(&self, request: Request<pb::StatusRequest>) -> CallResult<pb::StatusResponse> {
             let pb::StatusRequest {} = request.get_ref();
             let caller = self.shared.access.authorize_cluster(&credentials_of(&request), AdminScope::View).await.map_err(denial_status)?;
-            let mut status = self.shared.surveyor.status().await.ok_or_else(|| Status::unavailable("the node is stopping"))?;
+            let read_clocks = tokio::time::timeout(CLOCKS_TIMEOUT, self.shared.directory.cluster_time());
+            let (status, time) = tokio::join!(self.shared.surveyor.status(), read_clocks);
+            let mut status = status.ok_or_else(|| Status::unavailable("the node is stopping"))?;
             status.strict_access.take_if(|_| caller == concur_access::Caller::Anonymous);
-            Ok(Response::new(status))
+
+            let mut response = Response::new(status);
+            if let Ok(time) = time {
+                response.metadata_mut().append(TIME_HEADER, time.earliest_ms.into());
+                response.metadata_mut().append(TIME_HEADER, time.latest_ms.into());
+            }
+            Ok(response)
         }
 
         async fn get_cluster(&self, request: Request<pb::GetClusterRequest>) -> CallResult<pb::Cluster> {
