@@ -36,7 +36,10 @@ async fn namespace_returns_whole_confirmed_and_inside_its_rule() {
     fleet.run(&format!("backup save {backup} --region paris"));
     fleet.run("erase key --yes -n orders");
     fleet.run("put later write -n orders");
-    let restore = format!("restore orders --from {backup}");
+    let unconfirmed = format!("restore orders --from {backup} --yes");
+    fleet.command(&unconfirmed).assert_fails_with(64, &["erased keys", "--revive-erased orders"]);
+    assert!(fleet.run(&format!("{unconfirmed} --dry-run")).ends_with("the restore needs --revive-erased orders\n"));
+    let restore = format!("restore orders --from {backup} --revive-erased orders,copy,default");
     fleet.command(&restore).assert_fails_with(64, &["--yes", "later erasure"]);
     fleet.command(&format!("{restore} --as default --yes")).assert_fails_with(1, &["must stay in jurisdiction eu"]);
 

@@ -19,7 +19,7 @@ use super::handle::Admin;
 use super::keyspace::shard_messages::{fold_shard_messages, join_namespaces};
 use crate::connection::scope::Scope;
 use crate::directory::{AuditEvent, ClusterView, DirectoryRequest, History, NamespaceSettings, NamespaceUpdate, NamespaceView, RegionRule};
-use concur_backup::{Backup, MergedBackup, SavedBackup};
+use concur_backup::{Backup, MergedBackup, SavedBackup, UnconfirmedRevival};
 use concur_directory::{PlacementGap, RestoreGap, RestoreGapKind, STORE_KIND, keyspace_of_shard, parse_backup_id};
 use concur_proto::concur::admin::v1::{OperatorRole, RestoreTarget, SavedOperator, SavedOperators};
 use copies::CopyChecker;
@@ -39,7 +39,8 @@ impl Admin {
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::MissingInput`] if a namespace exists and may not be replaced. Also fails if the backups lack the namespace, or come from
+    /// [`ErrorKind::MissingInput`] if a namespace exists and may not be replaced, or would get erased keys back without
+    /// [`RestoreOptions::revive_erased`]. Also fails if the backups lack the namespace, or come from
     /// a protected cluster while this one is open. Nothing is changed then.
     ///
     /// # Examples
@@ -62,7 +63,7 @@ impl Admin {
     ///
     /// # Errors
     ///
-    /// As for [`restore`](Self::restore), but it needs no consent to replace a namespace.
+    /// As for [`restore`](Self::restore), but it needs no consent to replace a namespace, or to bring erased keys back.
     pub async fn preview_restore(&self, backups: &[SavedBackup], options: &RestoreOptions) -> Result<RestoreReport> {
         self.run_restore(backups, &RestoreOptions { replace: true, ..options.clone() }, Mode::Preview).await
     }
@@ -70,7 +71,7 @@ impl Admin {
     async fn run_restore(&self, backups: &[SavedBackup], options: &RestoreOptions, mode: Mode) -> Result<RestoreReport> {
         let (connector, identity) = self.connector.pinned().await?;
         let (admin, mut report) = (Self::new(connector), RestoreReport::default());
-        let (merged, history) = admin.select_snapshots(backups, options, &mut report).await?;
+        let (merged, history) = admin.select_snapshots(backups, options, mode, &mut report).await?;
         let backup = options.to_backup(&merged);
         if backup.is_protected && !admin.operators_known_to_node().await?.protected {
             return Err(Error::failed(
@@ -165,6 +166,7 @@ impl Admin {
         &self,
         backups: &'a [SavedBackup],
         options: &RestoreOptions,
+        mode: Mode,
         report: &mut RestoreReport,
     ) -> Result<(MergedBackup<'a>, History)> {
         let input_error = |error: std::io::Error| Error::invalid(error.to_string());
@@ -209,6 +211,7 @@ impl Admin {
         let is_whole = options.namespace.is_none() && options.keyspace.is_none();
         report.gaps = merged.gaps(options.audit_log.as_deref()).map_err(input_error)?;
         report.undone_erasures = report.gaps.iter().filter_map(|gap| Some((gap.namespace.clone(), gap.erasures()?.clone()))).collect();
+        let revival = UnconfirmedRevival::check(&report.gaps, &options.revive_erased);
         report.gaps.retain(|gap| gap.erasures().is_none() && options.new_name.is_none() && (is_whole || !gap.namespace.is_empty()));
         let scopes = BTreeSet::from_iter(merged.snapshots().filter_map(|(_, entry)| entry.txn_scope.as_ref()));
         let mut warnings = Vec::new();
@@ -234,6 +237,10 @@ impl Admin {
         } else if !options.replace && !existing_names.is_empty() {
             let consequence = format!("the restore replaces the data and the users of {existing_names}, and loses every later write");
             return Err(Error::new(ErrorKind::MissingInput, format!("nothing was changed, because --yes is missing: {consequence}")));
+        }
+        match revival {
+            Err(refusal) if mode == Mode::Restore => return Err(Error::caused_by(ErrorKind::MissingInput, refusal)),
+            revival => report.unconfirmed_revival = revival.err(),
         }
         Ok((merged, history))
     }
