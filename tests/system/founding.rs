@@ -50,7 +50,11 @@ fn nodes_whose_volumes_are_missing_wait_for_their_data() {
         }
 
         for i in 0..2 {
-            cluster.lose_disk(i);
+            cluster.kill(i);
+            // Only a node of a list writes anything while it waits.
+            if mode == StartMode::NodeList {
+                cluster.lose_disk(i);
+            }
             std::fs::rename(volume(&cluster, i), cluster.data_dir(i)).unwrap();
         }
         start_all_with(&mut cluster, &[]);

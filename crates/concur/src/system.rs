@@ -87,8 +87,8 @@ pub struct System {
     pub namespaces: Vec<Namespace>,
     /// The namespace that the etcd API serves; if empty, the default one.
     pub etcd_namespace: String,
-    /// The parent of the members' data directories, each named after its member. If empty, a standalone node uses `NAME.concur`, and an
-    /// in-process cluster uses a temporary directory that is removed when it stops.
+    /// The parent of the members' data directories, each named after its member. If empty, a member uses `NAME.concur` in the
+    /// working directory, except that an in-process cluster without addresses is [temporary](crate::Builder::temporary).
     pub data_dir: PathBuf,
     /// A token that distinguishes clusters with the same members.
     pub cluster_token: String,
