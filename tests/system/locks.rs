@@ -228,16 +228,21 @@ async fn holder_and_waiter_outlast_their_auth_tokens() {
 }
 
 #[test]
-fn lock_without_permission_for_its_queue_warns() {
+fn lock_without_permission_for_its_queue_is_refused() {
     let cluster = cluster("locks", 1).with_args(&SHORT_TIMEOUTS).with_args(&["--bcrypt-cost", "4"]).start_all();
     let user = ["role add app", "role grant-permission app readwrite n", "user add ada:secret", "user grant-role ada app"];
     for line in user.into_iter().chain(["user add root:secret", "user grant-role root root", "auth enable"]) {
         cluster.cli().run(line);
     }
-    for (user, warns) in [("ada:secret", true), ("root:secret", false)] {
-        let output = cli(&cluster, &["lock", "n", "--user", user, "--", "true"]).output().unwrap();
-        assert!(output.status.success() && String::from_utf8_lossy(&output.stderr).contains("does not exclude") == warns, "{output:?}");
+    let run_job = |subcommand| cli(&cluster, &[subcommand, "n", "--user", "ada:secret", "--", "echo", "ran"]);
+    for subcommand in ["lock", "elect"] {
+        let output = run_job(subcommand).output().unwrap();
+        assert!(!output.status.success() && output.stdout.is_empty(), "{output:?}");
+        assert!(String::from_utf8_lossy(&output.stderr).contains("the prefix `n/`"), "{output:?}");
     }
+
+    cluster.cli().run("role grant-permission app readwrite n/ --prefix --user root:secret");
+    assert_eq!(run_job("lock").assert_success(), "ran\n");
 }
 
 /// Each round stops or kills a holder, whose command the watchdog must then end.

@@ -15,7 +15,6 @@ use concur_kv::lock::{Acquisition, Claim, LockMode, Progress, Sequencer, Wakeup}
 use concur_kv::{Answer, KvError, LeaseId, Query, RangeQuery, Revision, Txn};
 use std::fmt;
 use std::num::NonZeroU32;
-use std::sync::Once;
 use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
@@ -33,8 +32,7 @@ const SLOW_POLL_INTERVAL: Duration = Duration::from_secs(2);
 static HOLDER_PERMITS: Semaphore = Semaphore::const_new(256);
 
 /// The token that a lock's holder presents to the protected resource. Every later holder of the same lock has a larger token. This also
-/// holds across a restore from a snapshot, if the restored cluster starts in an epoch that the old one never reached: by default a thousand
-/// after the snapshot's. A second restore from the same snapshot therefore needs `--min-epoch`.
+/// holds across a restore, a recovery and a new creation of the namespace, which all take their epoch from the clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct FencingToken {
     /// The epoch in which the lock was held.
@@ -87,7 +85,7 @@ pub struct LockOptions {
     /// How long to wait; zero only tries, and `None` has no limit.
     pub wait_time: Option<Duration>,
     value: Bytes,
-    /// Whether the caller cannot use the key alone instead of the queue.
+    /// Whether the caller needs the queue, which a namespace that is ordered per key does not have.
     needs_queue: bool,
 }
 
@@ -160,7 +158,6 @@ pub struct Lock {
     contender: Contender,
     sequencer: Sequencer,
     lock_delay: Duration,
-    lacks_queue_permission: bool,
 }
 
 impl Lock {
@@ -182,11 +179,6 @@ impl Lock {
     /// The store, in the history in which the lock was acquired.
     pub(crate) fn bound_store(&self) -> &Store {
         &self.contender.lease.bound_store
-    }
-
-    /// Whether the user has no permission for the prefix `name/`. The lock then has no queue, and does not exclude etcd's lock clients.
-    pub fn lacks_queue_permission(&self) -> bool {
-        self.lacks_queue_permission
     }
 
     /// Whether the state is [`LockState::Held`].
@@ -323,8 +315,8 @@ impl Store {
 
     /// Acquires an exclusive lock, a shared one or a semaphore's permit, in order of arrival. Dropping the future leaves the queue.
     ///
-    /// A waiter keeps its place through failures and outages. If its lease has ended, it joins again with a new one. An exclusive lock
-    /// uses only the key `name`, without a queue, if the namespace is ordered per key or the user has no permission for the prefix `name/`.
+    /// A waiter keeps its place through failures and outages. If its lease has ended, it joins again with a new one. The user needs
+    /// permission for the key `name` and the prefix `name/`. In a namespace that is ordered per key, a lock has only that key, and no queue.
     ///
     /// # Errors
     ///
@@ -351,32 +343,24 @@ impl Store {
         let grant = || retry_until(deadline, || Lease::grant_with_delay(self, options.ttl, options.lock_delay));
         // The probe ends the call if the cluster does not answer.
         let (is_per_key, mut lease) = tokio::try_join!(probe, grant())?;
-        let mut has_queue = !is_per_key;
-        if needs_queue && !has_queue {
+        if needs_queue && is_per_key {
             return Err(needs_total_order().into());
         }
         loop {
             let claim = Claim::new(name.clone(), options.mode, lease.id());
             let mut contender = Contender { cleanup: Cleanup { store: self.clone(), lease: lease.id(), txn: claim.cleanup() }, lease };
-            let acquisition = match has_queue {
-                true => Acquisition::new(claim, options.value.clone()),
-                false => Acquisition::without_queue(name.clone(), contender.lease.id()),
+            let acquisition = match is_per_key {
+                true => Acquisition::without_queue(name.clone(), contender.lease.id()),
+                false => Acquisition::new(claim, options.value.clone()),
             };
             let store = contender.lease.bound_store.clone();
             match store.acquire_with_lease(&mut contender.lease, options.lock_delay, acquisition, deadline).await {
                 Ok(sequencer) => {
                     contender.lease.lose_after(store.wait_for_loss(sequencer.clone(), is_per_key));
-                    let lacks_queue_permission = !has_queue && !is_per_key;
-                    return Ok(Lock { contender, sequencer, lock_delay: options.lock_delay, lacks_queue_permission });
+                    return Ok(Lock { contender, sequencer, lock_delay: options.lock_delay });
                 }
                 Err(LockError::Client(ClientError::Store(KvError::LeaseNotFound))) => {}
                 Err(LockError::Client(error)) if error.is_history_ended() => {}
-                Err(LockError::Client(ClientError::Store(KvError::PermissionDenied))) if has_queue && !needs_queue => {
-                    static WARNING: Once = Once::new();
-                    WARNING
-                        .call_once(|| tracing::warn!("without permission for the prefix `NAME/`, a lock does not exclude etcd's clients"));
-                    has_queue = false;
-                }
                 Err(LockError::Client(error)) => {
                     // A program that exits on this error would end a revocation in the background, and block the queue for a time to live.
                     if !error.is_transient() {
@@ -406,6 +390,7 @@ impl Store {
     /// As [`Sequencer::held_until`], from a new read.
     async fn held_until(&self, sequencer: &Sequencer) -> Result<Option<(Wakeup, Option<Wakeup>)>, ClientError> {
         let reply = match self.txn(sequencer.inspect()).await {
+            // A resource that only checks sequencers needs no permission for the queue.
             Err(ClientError::Store(KvError::PermissionDenied)) => self.txn(sequencer.check()).await?,
             result => result?,
         };

@@ -202,10 +202,6 @@ impl HolderArgs {
                 return from_exit_code(128 + signal.as_raw());
             }
         };
-        if lock.lacks_queue_permission() {
-            let warning = "this lock does not exclude etcd's lock clients: the user needs permission for the prefix `NAME/` too";
-            print_message(MessageKind::Warning, warning);
-        }
         let mut outcome = supervisor::run(&self.command, &lock, self.lock_delay, &mut signals).await;
         // The command may have ended before the news of a loss arrived.
         if matches!(outcome, Ok(Some(_))) && store.check(lock.sequencer()).await == Ok(false) {
