@@ -293,8 +293,9 @@ impl Configuration {
         let mut next = self.clone();
         // This epoch's first leader may no longer lead, so the next epoch has a first leader only if the change names one.
         (next.epoch, next.first, next.chosen) = (Epoch(self.epoch.0 + 1), None, false);
-        if self.is_provisional {
-            (next.is_provisional, next.confirmed_epoch) = (false, next.epoch);
+        next.is_provisional = false;
+        if self.is_provisional && self.history > Epoch(0) {
+            next.confirmed_epoch = next.epoch;
         }
         if let Change::Add { newcomer, .. } | Change::Replace { newcomer, .. } = change {
             self.check_newcomer_region(newcomer)?;

@@ -3,6 +3,8 @@
 //! Fencing tokens start with the epoch, so it must exceed the epochs of earlier histories, of which no record may be left. Only the clock
 //! can ensure that. Members that are restored separately must write equal states, and so cannot use their clocks. They begin in a
 //! *provisional* epoch, in which they propose no command. Their first reconfiguration skips to the epoch of its proposer's clock.
+//!
+//! A namespace whose name may have been used before begins in a provisional epoch too. It continues nothing, so its history stays 0.
 
 use crate::configuration::Configuration;
 use concur_core::Epoch;
@@ -30,10 +32,11 @@ impl Configuration {
         Self { epoch, asked: epoch, history: epoch, term_base: last_term + EPOCH_GAP, arbiter: None, ..self }
     }
 
-    /// The history in read tokens, which also differs between two restores of one state. A provisional epoch has none yet.
+    /// The history in read tokens, which also differs between two restores of one state. A restore's provisional epoch has none yet.
     #[doc(hidden)]
     pub fn token_history(&self) -> Option<Epoch> {
-        (!self.is_provisional).then(|| self.history.max(self.confirmed_epoch))
+        let is_known = !self.is_provisional || self.history == Epoch(0);
+        is_known.then(|| self.history.max(self.confirmed_epoch))
     }
 
     /// Whether a reconfiguration may lead to this epoch.

@@ -145,10 +145,12 @@ impl Directory {
         let chosen = environment
             .availability
             .among_fit_nodes(&NamespaceNeeds::new("", &strategy), |nodes| choose_shard_voters(self, &spec, shard_count, nodes))?;
+        let is_provisional = self.needs_provisional_epoch(name, environment);
         for (name, voters) in route.shard_names(name).zip(chosen) {
             let id = GroupId(random(shards.len() as u32));
             self.check_new_namespace(id, &name)?;
-            let configuration = self.first_configuration("", &strategy, false, &pinned, &Vec::from_iter(voters), environment)?;
+            let mut configuration = self.first_configuration("", &strategy, false, &pinned, &Vec::from_iter(voters), environment)?;
+            configuration.is_provisional = is_provisional;
             shards.push(GroupReport { id, name, is_per_key: false, configuration });
         }
         Ok(Some(KeyspaceStep::AddRoute { route, shards, spec, initial_commands: environment.initial_commands.clone() }))

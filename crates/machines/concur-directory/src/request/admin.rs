@@ -368,7 +368,8 @@ impl Directory {
                 check_kind(&kind, is_per_key, &spec.settings)?;
                 // The initial commands are a store's.
                 let initial_commands = if kind.is_empty() { environment.initial_commands.clone() } else { Vec::new() };
-                let configuration = self.first_configuration(&kind, &strategy, is_per_key, &spec, &members, environment)?;
+                let mut configuration = self.first_configuration(&kind, &strategy, is_per_key, &spec, &members, environment)?;
+                configuration.is_provisional = self.needs_provisional_epoch(&name, environment);
                 let target = LocalReadsTarget { id, name: &name, is_per_key, configuration: &configuration };
                 self.check_local_reads(&target, &mut spec.settings, environment)?;
                 let group = GroupReport { id, name, is_per_key, configuration };

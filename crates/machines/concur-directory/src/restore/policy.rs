@@ -1,4 +1,4 @@
-//! A [`RestorePolicy`] holds the differences between the ways to restore a backup. Released commands rely on each of them.
+//! A [`RestorePolicy`] holds the differences between the ways to restore a backup.
 
 /// The choices in which restores differ.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -13,7 +13,7 @@ pub struct RestorePolicy {
 }
 
 impl RestorePolicy {
-    /// An operator restores each member's data directory. As in etcd, the result depends only on the files and the flags.
+    /// An operator restores each member's data directory. The result depends only on the files and the flags.
     pub const OFFLINE: Self = Self {
         revisions: RevisionPolicy::FromSnapshot,
         placement_fallback: PlacementFallback::Pinned,
@@ -32,7 +32,7 @@ impl RestorePolicy {
 /// Where a restored store's revisions continue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RevisionPolicy {
-    /// At the snapshot's revision, unless the operator raises it.
+    /// A fixed gap above the snapshot's revision. Once the members run, they agree on a revision from the clock.
     FromSnapshot,
     /// At the [`restored_revision`](crate::restored_revision), above any that clients have seen.
     FromClock,

@@ -205,6 +205,22 @@ fn predecessors_outlast_their_copies_and_a_restart() {
 }
 
 #[test]
+fn only_a_recreated_namespace_takes_its_epoch_from_the_clock() {
+    for (level, is_provisional) in [(concur_peers::SAFE_DEFAULTS_LEVEL - 1, false), (concur_peers::SAFE_DEFAULTS_LEVEL, true)] {
+        let (mut model, _) = start();
+        model.feature_level = Some(level);
+        model.send(DirectoryRequest::remove_namespace("app", true)).unwrap();
+
+        for (name, is_provisional) in [("app", is_provisional), ("other", false)] {
+            let id = model.create(name, |new| new.members = names(&["n0", "n1"])).unwrap();
+            let first = model.directory.namespaces[&id].first_configuration.as_ref().unwrap();
+            assert_eq!(first.is_provisional, is_provisional, "{name} at level {level}");
+            assert_eq!(first.token_history(), Some(Epoch(0)), "clients must not take it for a restore");
+        }
+    }
+}
+
+#[test]
 fn recreated_namespace_inherits_no_predecessors() {
     let (mut model, _) = start();
     replace(&mut model);

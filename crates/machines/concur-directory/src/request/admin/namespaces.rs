@@ -8,11 +8,11 @@ use crate::placement::survival::check_survival;
 use crate::placement::withdrawal::placement_command;
 use crate::request::local_reads::LocalReadsTarget;
 use crate::{
-    Command, Directory, Lifecycle, NAMESPACES_MAX, NAMESPACES_PER_NODE_MAX, NODES_MAX, Namespace, NamespaceSettings, NamespaceSpec, Node,
-    NodeState, Placement, REPLICAS_PER_NAMESPACE_MAX, RegionRule,
+    AuditEvent, Command, Directory, Lifecycle, NAMESPACES_MAX, NAMESPACES_PER_NODE_MAX, NODES_MAX, Namespace, NamespaceSettings,
+    NamespaceSpec, Node, NodeState, Placement, REPLICAS_PER_NAMESPACE_MAX, RegionRule, keyspace_of_shard,
 };
 use concur_core::{Freshness, GroupId, Ordering, ReplicaId};
-use concur_peers::{Configuration, GEOGRAPHY_LEVEL, Member, Role, SHORTCUT_LEVEL};
+use concur_peers::{Configuration, GEOGRAPHY_LEVEL, Member, Role, SAFE_DEFAULTS_LEVEL, SHORTCUT_LEVEL};
 use std::collections::BTreeSet;
 
 const OBSERVERS_MAX: usize = 32;
@@ -194,6 +194,24 @@ impl Directory {
         configuration.allowed_regions = self.allowed_regions(&spec.regions).map(Vec::from_iter);
         configuration.check_strategy(&strategy).map_err(|error| Impossible(error.to_string()))?;
         Ok(configuration)
+    }
+
+    /// Whether a new namespace or keyspace of this name must take its epoch from the clock, because resources may have seen the fencing
+    /// tokens of an earlier one.
+    pub(crate) fn needs_provisional_epoch(&self, name: &str, environment: &Environment) -> bool {
+        if environment.feature_level < SAFE_DEFAULTS_LEVEL {
+            return false;
+        }
+
+        // The audit log of a restored or recovered cluster may lack the name.
+        let is_primary_restored =
+            self.namespaces.get(&environment.primary_group).is_some_and(|primary| primary.configuration.history.0 > 0);
+        if is_primary_restored || self.recovery.history.0 > 0 {
+            return true;
+        }
+
+        let mut removals = self.audit.entries_from(0).filter(|entry| entry.event == AuditEvent::NamespaceRemoved);
+        !self.removed_ids.is_empty() && removals.any(|entry| keyspace_of_shard(&entry.namespace).unwrap_or(&entry.namespace) == name)
     }
 
     pub(crate) fn prepare_update(
