@@ -120,10 +120,14 @@ func (a *application) expectStoreBack(t *testing.T, ctx context.Context) {
 	})
 	awaitEntries(t, a.instances, map[string]string{"host": "address"})
 
-	// The server still has the session's lease and its mutex.
+	// The server still has the session's lease and its mutex, but under another revision.
+	entry, err := a.store.Get(ctx, a.mutex.Key())
+	if err != nil || entry.Count != 1 {
+		t.Fatal("the mutex was not restored:", entry, err)
+	}
 	owned, err := a.store.Txn(ctx).If(a.mutex.IsOwner()).Commit()
-	if err != nil || !owned.Succeeded {
-		t.Fatal("the mutex was not restored:", owned, err)
+	if err != nil || owned.Succeeded {
+		t.Fatal("the guard of the earlier history does not fail:", owned, err)
 	}
 	expectError(t, errorOf(a.store.KeepAliveOnce(ctx, a.session.Lease())), rpctypes.ErrLeaseNotFound)
 	expectError(t, concur.Run(ctx, a.store, func(tx *concur.Tx) error {

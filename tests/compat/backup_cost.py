@@ -21,8 +21,7 @@ KEYS_PER_TXN = 125
 # A million keys take about 280 MiB.
 STREAMING_MIB_MAX = 96
 # An offline restore also has the engine's cache and write buffers.
-RESTORE_MIB_MAX = STREAMING_MIB_MAX + 32
-BUMP_MIB_MAX = STREAMING_MIB_MAX + 80
+RESTORE_MIB_MAX = STREAMING_MIB_MAX + 80
 
 if len(sys.argv) not in (3, 4):
     sys.exit(__doc__)
@@ -88,13 +87,12 @@ def restore_offline(label, program, arguments, server, mib_max=None):
 
 
 print(f"| {key_count} keys with values of {VALUE_BYTES} bytes | time | peak memory |\n| --- | --- | --- |")
-serve, bump = [concur, "serve"], "--bump-revision 1000000 --mark-compacted"
+serve = [concur, "serve"]
 source = fill(start(testkit.Member("source", "source"), serve))
 measure("concur backup save", concur, f"backup save backup --endpoints {source.client} --timeout 60s", STREAMING_MIB_MAX)
 check_and_stop(source, "its server")
 measure("concur backup verify", concur, "backup verify backup")
 restore_offline("concur backup restore", concur, "backup restore backup", serve, RESTORE_MIB_MAX)
-restore_offline("concur backup restore --bump-revision", concur, f"backup restore backup {bump}", serve, BUMP_MIB_MAX)
 empty = start(testkit.Member("empty", "empty"), serve)
 measure("concur namespace restore", concur, f"namespace restore --all --from backup --yes --endpoints {empty.client}", STREAMING_MIB_MAX)
 empty.wait_until_serving()

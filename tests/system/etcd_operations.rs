@@ -218,7 +218,7 @@ async fn native_snapshot_restores_in_place_with_a_bumped_revision() {
     assert!(cluster.data_dir(0).join("lost+found").exists());
     cluster.start(0);
     assert_eq!(cluster.get(0, "kept").await.as_deref(), Some("yes"));
-    assert_eq!(cluster.put(0, "next", "").await, revision + 1_000_001);
+    assert!(cluster.put(0, "next", "").await > revision + 1_000_000);
     let compacted_read = grpc::kv_client(cluster.client_address(0))
         .range(pb::RangeRequest { key: "kept".into(), revision: old_revision, ..Default::default() })
         .await;

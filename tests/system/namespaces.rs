@@ -181,7 +181,7 @@ async fn forced_cluster_serves_its_namespaces_and_former_members_exit() {
     let mut recover = cluster.cli().command("recover --force-new-cluster --yes --data-dir n1");
     recover.assert_fails_with(1, &["default (n0)", "open (n0)"]);
     let recover_output = recover.arg("--ignore-quorum").assert_success();
-    assert!(recover_output.contains("listed: continues at revision"), "{recover_output}");
+    assert!(recover_output.contains("listed: continues from revision"), "{recover_output}");
 }
 
 #[test]

@@ -22,7 +22,6 @@ const BACKUP: &str = "tests/released/data/c1b169fd/node-list/backup.txz";
 const PRIMARY_FILE: &str = "0000-default.snapshot";
 const TENANT_FILE: &str = "0001-eu.snapshot";
 const TENANT: &str = "eu";
-const SAVED_REVISION: i64 = 3;
 const REVISION_BUMP: u64 = 1000;
 /// The clock's revisions have been above this since the backup was saved.
 const CLOCK_REVISION_MIN: i64 = 1 << 40;
@@ -44,13 +43,6 @@ enum EntryPoint {
     RunningCluster,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Revision {
-    Saved,
-    Bumped,
-    FromClock,
-}
-
 /// The placement of the tenant on a single node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Fallback {
@@ -69,19 +61,19 @@ enum TenantRoot {
 
 #[tokio::test]
 async fn entry_points_differ_only_as_their_policies_say() {
-    use {EntryPoint::*, Fallback::*, Revision::*, TenantRoot::*};
+    use {EntryPoint::*, Fallback::*, TenantRoot::*};
 
     let table = [
-        (SnapshotFunction, Saved, Unplaced, OwnPassword, SAVED_PASSWORD),
-        (SnapshotCommand, Saved, Unplaced, OwnPassword, SAVED_PASSWORD),
-        (BackupFunction, Saved, Pinned, OwnPassword, SAVED_PASSWORD),
-        (BackupCommand, Bumped, Pinned, OwnPassword, SAVED_PASSWORD),
-        (Builder, Saved, Pinned, Reference, SAVED_PASSWORD),
-        (FirstStart, FromClock, Planned, Reference, SAVED_PASSWORD),
-        (RunningCluster, FromClock, Planned, Reference, NEW_PASSWORD),
+        (SnapshotFunction, Unplaced, OwnPassword, SAVED_PASSWORD),
+        (SnapshotCommand, Unplaced, OwnPassword, SAVED_PASSWORD),
+        (BackupFunction, Pinned, OwnPassword, SAVED_PASSWORD),
+        (BackupCommand, Pinned, OwnPassword, SAVED_PASSWORD),
+        (Builder, Pinned, Reference, SAVED_PASSWORD),
+        (FirstStart, Planned, Reference, SAVED_PASSWORD),
+        (RunningCluster, Planned, Reference, NEW_PASSWORD),
     ];
     let backup = unpack_backup();
-    let rows = table.map(async |(entry_point, revision, fallback, tenant_root, operator_password)| {
+    let rows = table.map(async |(entry_point, fallback, tenant_root, operator_password)| {
         let cluster = crate::cluster("restore-entry-points", 1).with_config("");
         let node = restore_and_start(entry_point, &cluster, &backup).await;
         let admin = log_in(&cluster, operator_password);
@@ -89,7 +81,7 @@ async fn entry_points_differ_only_as_their_policies_say() {
 
         let tenant = read_tenant(&cluster, &admin).await;
         assert_eq!(tenant.keys, [(Bytes::from("ada"), Bytes::from("70"))], "{entry_point:?}");
-        assert_eq!(tenant.revision, revision, "{entry_point:?}");
+        assert!(tenant.revision >= CLOCK_REVISION_MIN, "{entry_point:?} gave the revision {}", tenant.revision);
         assert_eq!(tenant.root, tenant_root, "{entry_point:?}");
         node.stop().await.unwrap();
     });
@@ -251,7 +243,7 @@ async fn wait_for_placement(entry_point: EntryPoint, cluster: &Cluster, admin: &
 
 struct Tenant {
     keys: Vec<(Bytes, Bytes)>,
-    revision: Revision,
+    revision: i64,
     root: TenantRoot,
 }
 
@@ -271,14 +263,8 @@ async fn read_tenant(cluster: &Cluster, admin: &Admin) -> Tenant {
         }
     }
 
-    let revision = match summary.revision {
-        SAVED_REVISION => Revision::Saved,
-        revision if revision == SAVED_REVISION + REVISION_BUMP as i64 => Revision::Bumped,
-        CLOCK_REVISION_MIN.. => Revision::FromClock,
-        revision => panic!("no policy gives the revision {revision}"),
-    };
     let root = if summary.has_own_root_password() { TenantRoot::OwnPassword } else { TenantRoot::Reference };
-    Tenant { keys: keys.into_iter().collect(), revision, root }
+    Tenant { keys: keys.into_iter().collect(), revision: summary.revision, root }
 }
 
 /// The entries of each group of a stopped member.

@@ -98,6 +98,37 @@ fn tokens_increase_across_restores_and_a_recovery() {
 }
 
 #[test]
+fn offline_restores_and_a_recovery_repeat_no_revision_and_no_guard() {
+    let mut cluster = cluster("locks", 1).with_args(&SHORT_TIMEOUTS).start_all();
+    let snapshot = cluster.dir().file("state.snapshot");
+    let script = r#""$0" snapshot save "$1" --endpoints "$2" >&2 && echo "$CONCUR_LOCK_SEQUENCER""#;
+    let mut holder = cli(&cluster, &["lock", "n", "--ttl", "3600", "--", "sh", "-c", script]);
+    let sequencer = holder.arg(concur().get_program()).args([&snapshot, cluster.client_address(0)]).assert_success();
+
+    let put = |cluster: &Cluster| cluster.cli().json("put key value")["revision"].as_i64().unwrap();
+    let mut seen_revision = put(&cluster);
+    for is_recovery in [false, false, true] {
+        if is_recovery {
+            cluster.kill(0);
+            concur().args(["recover", "--force-new-cluster", "--yes", "--data-dir"]).arg(cluster.data_dir(0)).assert_success();
+        } else {
+            cluster.lose_disk(0);
+            cluster.restore(0, &format!("snapshot restore {snapshot}"));
+        }
+        cluster.start(0);
+
+        // The lost history may have had further writes.
+        let revision = put(&cluster);
+        assert!(revision > seen_revision + 1000, "{revision} follows {seen_revision}");
+        seen_revision = revision;
+
+        let check = cli(&cluster, &["lock", "--check", sequencer.trim()]).output().unwrap();
+        assert_eq!(check.status.code(), Some(1), "{check:?}");
+        cli(&cluster, &["lock", "n", "--wait-time", "0", "--", "true"]).assert_fails_with(75, &["held by another client"]);
+    }
+}
+
+#[test]
 #[ignore = "run by `cargo xtask full matrix`"]
 fn matrix_separately_restored_members_agree_on_a_later_epoch() {
     for strategy in concur::strategies().iter().map(|strategy| strategy.traits.name) {

@@ -104,7 +104,7 @@ pub(crate) struct NewMemberArgs {
 // The flags that set the revision and the epoch at which the restored store continues.
 #[derive(Debug, Args)]
 pub(crate) struct BumpRevisionArgs {
-    /// Increase the revision by this amount, so that clients never see a revision twice
+    /// Increase the revision by this amount, so that clients never see a revision twice. Only a file in etcd's format needs it
     #[arg(
         long,
         env = "CONCUR_BUMP_REVISION",

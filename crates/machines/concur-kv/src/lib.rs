@@ -98,6 +98,6 @@ pub use reply::*;
 pub use retention::{AutoCompaction, Retention};
 pub use revision_bump::RevisionBump;
 pub use stored_state::state_summary;
-pub use successor_state::write_successor_state;
+pub use successor_state::{OFFLINE_REVISION_GAP, write_offline_successor_state, write_successor_state};
 pub use validation::{LEASE_TTL_MAX_S, TXN_OPS_MAX, check, check_query, check_range, check_txn};
 pub use values::StoredValue;

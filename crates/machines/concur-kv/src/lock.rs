@@ -165,7 +165,7 @@ impl Sequencer {
     /// Conditions that are true only while this acquisition holds the lock. Add them to a transaction to fence it.
     pub fn guard(&self) -> Vec<Compare> {
         let key = self.claim.token_key();
-        // A restore may repeat a revision, but not with the same lease.
+        // A restore gives the key a new revision. One from etcd's format may repeat a revision, but not with the same lease.
         vec![compare(&key, Target::Mod(self.revision)), compare(&key, Target::Lease(self.claim.lease))]
     }
 
@@ -521,6 +521,17 @@ impl LeaderSearch {
         let leader = entry.map(|entry| Leader { lease: entry.lease, value: entry.value.clone(), revision: entry.create_revision });
         Some((leader, Wakeup::after(reply, keys)))
     }
+}
+
+/// Whether a key is an exclusive holder's `NAME`, or a contender's key in any lock's queue.
+pub(crate) fn is_lock_key(key: &[u8], value: &[u8], lease: LeaseId) -> bool {
+    if lease == LeaseId::NONE {
+        return false;
+    }
+
+    let Some(slash) = key.iter().rposition(|&byte| byte == b'/') else { return value == QUEUED_VALUE };
+    let suffix = key[slash + 1..].strip_prefix(lease_text(lease).as_bytes());
+    value == QUEUED_VALUE || matches!(suffix, Some([] | [b'.', ..]))
 }
 
 /// The mode of a key that is an entry of this lock's queue.

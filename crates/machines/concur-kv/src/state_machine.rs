@@ -14,7 +14,8 @@ use crate::{Kv, KvError, Ordering};
 use bytes::Bytes;
 use concur_core::wire::encode_with_capacity;
 use concur_core::{
-    ApplyContext, ApplyStep, Change, Corrupt, Footprint, KeyLocks, Loader, ReplyNeeds, ReplyRedactor, StateMachine, StoredState, Wire,
+    ApplyContext, ApplyStep, Change, Corrupt, EpochContext, Footprint, KeyLocks, Loader, ReplyNeeds, ReplyRedactor, StateMachine,
+    StoredState, Wire,
 };
 use std::sync::Arc;
 use std::time::Duration;
@@ -159,6 +160,10 @@ impl StateMachine for Kv {
 
     fn set_pending_skip_ms(&mut self, skipped_ms: u64) {
         self.leases.pending_skip_ms = skipped_ms;
+    }
+
+    fn set_epoch_context(&mut self, context: EpochContext) {
+        self.skip_to_history(context.history);
     }
 
     fn deadline_tolerance_ms(&self) -> Option<u64> {

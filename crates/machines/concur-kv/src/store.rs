@@ -38,7 +38,8 @@ pub(crate) struct Store {
     pub(crate) compacted_revision: Revision,
     /// The first change that a pending compaction has not processed yet.
     pub(crate) compaction_cursor: Option<(Revision, u64)>,
-    /// With per-key ordering, a new key starts above this revision.
+    /// With per-key ordering, a new key starts above this revision. With total ordering, it is the revision at which the store began after
+    /// an [offline restore](crate::successor_state), or 0.
     pub(crate) revision_floor: Revision,
     pub(crate) keys: Index,
     pub(crate) count_cursors: CountCursors,
@@ -151,6 +152,18 @@ impl Store {
     /// The first revision whose changes are retained, in memory or on disk.
     pub(crate) fn first_revision(&self) -> Revision {
         self.compaction_cursor.map_or(self.compacted_revision.max(Revision::EMPTY.next()), |(revision, _)| revision)
+    }
+
+    /// Continues at a higher revision, and compacts all earlier ones. The store must have only live versions.
+    pub(crate) fn skip_to(&mut self, revision: Revision) {
+        self.revision = revision;
+        self.compacted_revision = revision;
+        self.revision_floor = revision;
+
+        self.log_start = revision;
+        self.log = [RevisionRecords::new(&[])].into();
+        self.outlines.clear();
+        self.history_blocks.take();
     }
 
     /// Starts a command.

@@ -214,8 +214,7 @@ impl BackupRestoreArgs {
             Ok(restored.namespaces)
         })?;
         for restored in member.namespaces.iter().filter(|restored| restored.from.is_none()) {
-            // Only a protected primary namespace is written without a snapshot, and so begins in a later epoch.
-            let auth = if restored.after.epoch.0 > 0 { "the new password for `root`" } else { "auth disabled" };
+            let auth = if restored.has_new_root { "the new password for `root`" } else { "auth disabled" };
             warn(format!("the backup has no namespace {}, so it starts empty and with {auth}", restored.namespace));
         }
         if backup.rule_overrides.root_password.is_some() {

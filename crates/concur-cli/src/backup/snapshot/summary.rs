@@ -78,7 +78,7 @@ pub(super) fn restored_json(restored: &RestoredNamespace) -> Value {
 
 pub(super) fn restored_text(name: &str, data_dir: &Path, restored: &[RestoredNamespace]) -> String {
     let mut text = format!("created the data directory of {name}: {}\n", data_dir.display());
-    for RestoredNamespace { namespace, from, after } in restored {
+    for RestoredNamespace { namespace, from, after, .. } in restored {
         text += &match from {
             Some(snapshot) => {
                 let origin = snapshot.epoch().map_or("from etcd".into(), |epoch| format!("epoch {}", epoch.0));
@@ -134,7 +134,7 @@ pub(super) fn recovery_text(data_dir: &Path, recovered: &[RecoveredGroup]) -> St
         } else {
             String::new()
         };
-        text += &format!("{namespace}: continues at {}{checkpoint_note}\n", format_position(after, *revision));
+        text += &format!("{namespace}: continues from {}{checkpoint_note}\n", format_position(after, *revision));
     }
     text += concur_backup::EFFECT_ON_APPLICATIONS;
     let name = recovered.first().and_then(|recovered| recovered.after.members.first()).map_or("NAME", |member| &member.name);

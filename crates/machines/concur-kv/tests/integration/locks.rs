@@ -1,7 +1,10 @@
 //! The rules of locks, on a store without replication.
 
+use bytes::Bytes;
+use concur_core::{Corrupt, Epoch, EpochContext, GroupId, StateMachine};
 use concur_kv::lock::{AcquireCall, Acquisition, Claim, ClaimSearch, LockMode, Progress, Sequencer, Wakeup};
-use concur_kv::{Command, Config, Kv, LeaseId, Reply, Txn, TxnReply};
+use concur_kv::{Command, Config, Kv, KvError, LeaseId, OFFLINE_REVISION_GAP, Op, Put, RangeQuery, Reply, Revision, Txn, TxnReply};
+use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 
 struct Contender {
@@ -254,4 +257,77 @@ fn sequencer_survives_its_text_and_cannot_match_a_free_lock() {
     for text in ["", "exclusive:1.0:0:n", "exclusive:1.2:3:", "limit-0:1.2:3:n", "shared:1.2:3:%é", "shared:1.2:3:%4"] {
         assert!(text.parse::<Sequencer>().is_err(), "{text}");
     }
+}
+
+type Visitor<'a> = dyn FnMut(Bytes, Bytes) -> Result<bool, Corrupt> + 'a;
+
+fn load(entries: impl IntoIterator<Item = (Bytes, Bytes)>) -> Kv {
+    let mut kv = Kv::new(Config::default());
+    kv.load(&mut entries.into_iter()).unwrap();
+    kv
+}
+
+fn restore_offline(saved: &Kv) -> Kv {
+    let scan = |visit: &mut Visitor<'_>| {
+        for (key, value) in saved.state_entries() {
+            if !visit(key, value)? {
+                break;
+            }
+        }
+        Ok(())
+    };
+    let mut entries = BTreeMap::new();
+    concur_kv::write_offline_successor_state(scan, 0, &mut |key, value| Ok(entries.insert(key, value).is_none())).unwrap();
+    load(entries)
+}
+
+#[test]
+fn restored_lock_keeps_its_queue_but_fails_earlier_guards() {
+    for mode in [LockMode::Exclusive, LockMode::Shared, counted(1)] {
+        let saved = &mut Kv::new(Config::default());
+        let holder = Contender::join(saved, "a/n", mode, 3);
+        Contender::join(saved, "a/n", LockMode::Exclusive, 2);
+        let leased = Put { key: "a/30".into(), lease: LeaseId(3), ..Put::default() };
+        run(saved, Txn { success: vec![Op::Put(leased)], ..Txn::default() });
+
+        let kv = &mut restore_offline(saved);
+        assert!(!run(kv, holder.sequencer().unwrap().check()).succeeded, "{mode}");
+        let other_key = RangeQuery { key: "a/30".into(), ..RangeQuery::default() };
+        assert_eq!(kv.range(&other_key).unwrap().kvs, saved.range(&other_key).unwrap().kvs, "other leased keys keep their revisions");
+
+        let mut queue = [1, 2].map(|lease| Contender::join(kv, "a/n", LockMode::Exclusive, lease));
+        assert!(queue.iter().all(|waiter| waiter.sequencer().is_none()), "the restored {mode} holder still excludes others");
+        holder.release(kv);
+        queue.iter_mut().for_each(|waiter| waiter.resume(kv));
+        let [newcomer, restored_waiter] = queue;
+        assert!(restored_waiter.sequencer().is_some() && newcomer.sequencer().is_none(), "{mode}");
+    }
+}
+
+#[test]
+fn restored_store_skips_to_its_history_only_before_its_first_write() {
+    let enter_history = |kv: &mut Kv, history: i64| kv.set_epoch_context(EpochContext::new(GroupId(0), Epoch(history as u64), 9));
+    let history = 5 * OFFLINE_REVISION_GAP as i64;
+    let saved = &mut Kv::new(Config::default());
+    Contender::join(saved, "n", LockMode::Exclusive, 1);
+    enter_history(saved, history);
+    assert_eq!(saved.revision(), Revision(2), "no other store skips");
+
+    let kv = &mut restore_offline(saved);
+    enter_history(kv, 1000);
+    assert_eq!(kv.revision(), Revision(2 + OFFLINE_REVISION_GAP as i64));
+    enter_history(kv, history);
+    assert_eq!(kv.changes_between(Revision(history - 1), Revision(history)).err(), Some(KvError::Compacted));
+
+    // A member that has restarted must agree with one that has not.
+    let restarted = &mut load(kv.state_entries());
+    for member in [&mut *kv, &mut *restarted] {
+        Contender::join(member, "other", LockMode::Exclusive, 2);
+        enter_history(member, 2 * history);
+        assert_eq!(member.revision(), Revision(history + 1));
+        assert_eq!(member.changes_between(Revision(history), member.revision()).unwrap().count(), 2);
+        member.execute(&Command::Compact { revision: member.revision() }, 0);
+    }
+    assert!(kv.state_entries().eq(restarted.state_entries()));
+    assert_eq!(kv.digest(), restarted.digest());
 }

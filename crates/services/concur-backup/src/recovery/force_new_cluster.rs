@@ -11,7 +11,7 @@
 //! may be repeated.
 
 use crate::archive::{known_warnings, read_audit_file, unknown_erasures_note};
-use crate::restore::engine_sink::EngineSink;
+use crate::restore::engine_sink::{EngineSink, visit_entries};
 use crate::restore::inspection::{CUSTOM_KIND, kind_name};
 use crate::restore::ownership::OwnerGuard;
 use crate::restore::root_password::{RootPassword, check_no_references};
@@ -19,7 +19,7 @@ use crate::restore::{CACHE_BYTES, OfflineError, begin_history, group_id, namespa
 use bytes::Bytes;
 use concur_core::{BootCount, Config, Corrupt, Epoch, GroupId, Ordering, ReplicaId, StateMachine, Strategy};
 use concur_directory::{AuditEntry, History, UndoneErasures, UnknownErasures};
-use concur_kv::{Kv, Revision};
+use concur_kv::{Kv, Revision, write_offline_successor_state};
 use concur_kv_service::{RootState, replace_root_reference};
 use concur_node::join::{JoinRecord, added_namespaces, find_running_quorums};
 use concur_node::metadata_files::{
@@ -27,8 +27,9 @@ use concur_node::metadata_files::{
 };
 use concur_node::random::random_id;
 use concur_node::{
-    EntryWriter, GroupOptions, HostedGroups, HostedRecord, Kinds, NodeError, PendingPlacements, Placement, ReplayedState, RestoreGap,
-    RestoreGapKind, Survival, add_pending_gaps, directory_id, is_directory_id, record_forced_recovery, replay_state, write_first_state,
+    EntryScan, EntryVisitor, EntryWriter, GroupOptions, HostedGroups, HostedRecord, Kinds, NodeError, PendingPlacements, Placement,
+    ReplayedState, RestoreGap, RestoreGapKind, Survival, add_pending_gaps, copy_state, directory_id, is_directory_id,
+    record_forced_recovery, replay_state, write_first_state,
 };
 use concur_peers::{Configuration, Role};
 use concur_replica::{RecoveredState, Settings, configuration_of, is_diverged, machine_key, read_replica_entries, rebase_to_epoch};
@@ -70,7 +71,7 @@ pub struct RecoveredGroup {
     pub before: Configuration,
     /// The new configuration.
     pub after: Configuration,
-    /// The store's revision or the tree's zxid after the recovery. For another machine, the number of decisions in its last epoch.
+    /// The store's revision or the tree's zxid at the end of the log. For another machine, the number of decisions in its last epoch.
     pub revision: i64,
     /// The revision of the stored state, before the log was replayed.
     pub kept_revision: i64,
@@ -333,7 +334,12 @@ fn recover_groups(
         let Some(replayed) = replayed.map_or_else(|| node.replay_group(group, custom_replay), |replayed| Ok(Some(replayed)))? else {
             continue;
         };
-        install_state(&mut node.engine, group, replayed.entries, &replayed.result.after, root_hash.as_ref())?;
+        let mut entries = replayed.entries;
+        // etcd's flag keeps the revisions, as it does in etcd.
+        if replayed.is_store && mode != Mode::SkipSoleVoter {
+            entries = raise_revisions(entries).map_err(|error| node.corruption_error(group, error))?;
+        }
+        install_state(&mut node.engine, group, entries, &replayed.result.after, root_hash.as_ref())?;
         recovered_groups.push(replayed.result);
     }
     recovered_groups.reverse();
@@ -422,6 +428,7 @@ struct ReplayedGroup {
     /// The configuration at the end of the log.
     configuration: Configuration,
     entries: StateEntries,
+    is_store: bool,
     result: RecoveredGroup,
 }
 
@@ -598,7 +605,8 @@ impl<'a> StoppedNode<'a> {
         let (after, _) =
             rebase_to_epoch(&entries, |configuration| survivor.sole_member_configuration(configuration, term)).map_err(corruption_error)?;
         let result = RecoveredGroup { group, before, after, revision, kept_revision };
-        Ok(Some(ReplayedGroup { configuration, entries, result }))
+        let is_store = custom_replay.is_none() && kind_name(&configuration.kind) == "store";
+        Ok(Some(ReplayedGroup { configuration, entries, is_store, result }))
     }
 
     /// The ordering with which the node runs a group.
@@ -628,6 +636,20 @@ impl<'a> StoppedNode<'a> {
 /// The name under which an application would have registered a group's kind.
 fn registered_name(kind: &str) -> &str {
     if kind.is_empty() { CUSTOM_KIND } else { kind }
+}
+
+/// A store's entries as after an offline restore, because clients may have seen the revisions of the lost writes.
+fn raise_revisions(entries: StateEntries) -> Result<StateEntries, Corrupt> {
+    let state = BTreeMap::from_iter(entries);
+    let scan = |visit: &mut EntryVisitor<'_>| visit_entries(&state, visit);
+    let rewrite = |scan: &EntryScan<'_>, emit: &mut EntryVisitor<'_>| write_offline_successor_state(scan, 0, emit);
+
+    let mut raised = Vec::new();
+    copy_state(&scan, rewrite, &mut |key, value| {
+        raised.push((key, value));
+        true
+    })?;
+    Ok(raised)
 }
 
 /// Replaces a group's state with these entries, at the start of the configuration's epoch.

@@ -2,9 +2,10 @@
 
 use super::OfflineError;
 use bytes::Bytes;
-use concur_core::GroupId;
-use concur_node::StateSink;
+use concur_core::{Corrupt, GroupId};
+use concur_node::{EntryVisitor, StateSink};
 use concur_store::engine::{Engine, RedbEngine, WriteBatch};
+use std::collections::BTreeMap;
 
 pub(crate) struct EngineSink<'a> {
     pub(crate) engine: &'a mut RedbEngine,
@@ -27,4 +28,14 @@ impl StateSink for EngineSink<'_> {
     fn finish(self, mark: Bytes) -> Result<(), OfflineError> {
         Ok(self.engine.finish_install(self.group, &mark)?)
     }
+}
+
+/// Scans a first state that is prepared in memory.
+pub(crate) fn visit_entries(state: &BTreeMap<Bytes, Bytes>, visit: &mut EntryVisitor<'_>) -> Result<(), Corrupt> {
+    for (key, value) in state {
+        if !visit(key.clone(), value.clone())? {
+            break;
+        }
+    }
+    Ok(())
 }

@@ -3,7 +3,7 @@
 //! Every member of the new cluster is restored from the same files, and all derive the same cluster id. That id differs from any earlier
 //! cluster's, because it depends on the files' contents as well as on the member names and the token.
 
-use super::engine_sink::EngineSink;
+use super::engine_sink::{EngineSink, visit_entries};
 use super::inspection::{CUSTOM_KIND, SnapshotInfo, Summary};
 use super::ownership::OwnerGuard;
 use super::root_password::{RootPassword, check_no_references, open_cluster_error, refusal};
@@ -13,7 +13,7 @@ use bytes::Bytes;
 use concur_core::internal::hash_field;
 use concur_core::{Corrupt, Epoch, GroupId, Ordering};
 use concur_directory::{RestorePolicy, RevisionPolicy, RootPasswordScope};
-use concur_kv::Kv;
+use concur_kv::{Kv, OFFLINE_REVISION_GAP, write_offline_successor_state, write_successor_state};
 use concur_kv_service::{NewClusterUsers, RootState, USERS_END_KEY, UserPolicy};
 use concur_node::ids::{member_id, restored_cluster_id};
 use concur_node::random::random;
@@ -43,6 +43,8 @@ pub struct RestoredNamespace {
     pub from: Option<SnapshotInfo>,
     /// The new membership and its epoch.
     pub after: Configuration,
+    /// Whether it had no snapshot, and the new password of `root` protects it.
+    pub has_new_root: bool,
 }
 
 impl RestoredNamespace {
@@ -139,6 +141,10 @@ impl RestorePlan<'_> {
         if self.file_options.epoch_min > 0 {
             fingerprint = hash_field(fingerprint, &self.file_options.epoch_min.to_le_bytes());
         }
+        // A release that keeps the revisions writes other states.
+        if self.has_native_store() {
+            fingerprint = hash_field(fingerprint, &OFFLINE_REVISION_GAP.to_le_bytes());
+        }
         let root_hash = self.root_password.map(|password| password.hash(fingerprint)).transpose()?;
         let fingerprint = root_hash.as_ref().map_or(fingerprint, |hash| hash_field(fingerprint, hash));
 
@@ -189,32 +195,44 @@ impl RestorePlan<'_> {
             let users = self.users_of(config, group, root_hash);
             let corruption_error = |error| OfflineError::from(NodeError::Corrupt { group: group.name.clone(), error });
             let sink = EngineSink { engine: &mut engine, group: group.id };
+            let mut has_new_root = false;
             if let Some(file) = file {
                 after = self.first_configuration(after, Some(file));
                 let source = |write: &mut EntryWriter<'_>| match &file.info {
                     SnapshotInfo::Concur(summary) => {
-                        copy_snapshot(write, file.path, summary, revision_clock_ms(config), users).map_err(corruption_error)
+                        let revisions = revision_clock_ms(config)
+                            .map_or(Revisions::Offline { extra_gap: self.file_options.raise }, Revisions::FromClock);
+                        copy_snapshot(write, file.path, summary, revisions, users).map_err(corruption_error)
                     }
                     SnapshotInfo::Etcd(summary) => etcd::import(write, file.path, summary, logged_ms),
                 };
                 write_first_state(source, &after, sink)?;
-            } else if self.is_store(group)
-                && let Some(users) = users.of_empty_store().map_err(corruption_error)?
-            {
-                after = self.first_configuration(after, None);
-                let source = |write: &mut EntryWriter<'_>| {
-                    write_empty_store(write, group, users);
-                    Ok(())
-                };
-                write_first_state(source, &after, sink)?;
+            } else if self.is_store(group) {
+                let users = users.of_empty_store().map_err(corruption_error)?;
+                has_new_root = users.is_some();
+                // The lost cluster may have had this store, so its fencing tokens and revisions must not start again.
+                let is_successor = self.has_native_store();
+                if has_new_root || is_successor {
+                    after = self.first_configuration(after, None);
+                    let source = |write: &mut EntryWriter<'_>| {
+                        write_empty_store(write, group, users.unwrap_or_default(), is_successor).map_err(corruption_error)
+                    };
+                    write_first_state(source, &after, sink)?;
+                }
             }
-            restored_namespaces.push(RestoredNamespace { namespace: group.name.clone(), from: file.map(|file| file.info.clone()), after });
+            let from = file.map(|file| file.info.clone());
+            restored_namespaces.push(RestoredNamespace { namespace: group.name.clone(), from, after, has_new_root });
         }
 
         if !self.files.is_empty() {
             metadata_files::record_last_alive(&dir, logged_ms)?;
         }
         Ok(restored_namespaces)
+    }
+
+    /// Whether any file has a store in Concur's format.
+    fn has_native_store(&self) -> bool {
+        self.files.iter().any(|file| matches!(&file.info, SnapshotInfo::Concur(summary) if summary.kind() == "store"))
     }
 
     fn users_of(&self, config: &NodeConfig, group: &GroupOptions, root_hash: Option<&Bytes>) -> NewClusterUsers {
@@ -263,12 +281,21 @@ fn revision_clock_ms(config: &NodeConfig) -> Option<u64> {
     config.initial_configuration(primary).members.iter().map(|founder| founder.incarnation).max()
 }
 
-/// Writes a snapshot's entries. A store's revisions rise as the operator has asked, or as in an online restore at the time `wall_ms`.
+/// How a store's revisions rise.
+#[derive(Clone, Copy)]
+enum Revisions {
+    /// By a fixed gap, and by the one that the operator has asked for.
+    Offline { extra_gap: u64 },
+    /// As in an online restore at this time, in milliseconds.
+    FromClock(u64),
+}
+
+/// Writes a snapshot's entries.
 fn copy_snapshot(
     write: &mut EntryWriter<'_>,
     path: &Path,
     summary: &Summary,
-    wall_ms: Option<u64>,
+    revisions: Revisions,
     cluster: NewClusterUsers,
 ) -> Result<(), Corrupt> {
     let is_store = summary.kind() == "store";
@@ -290,13 +317,12 @@ fn copy_snapshot(
         scan_snapshot(path, &description, &mut |key, value| if head.contains_key(&key) { Ok(true) } else { visit(key, value) })
     };
 
-    let wall_ms = wall_ms.filter(|_| is_store);
-    let raise = |revision| wall_ms.map_or(summary.revision.cast_unsigned(), |wall_ms| restored_revision(revision, wall_ms));
-    let rewrite = |scan: &EntryScan<'_>, emit: &mut EntryVisitor<'_>| {
-        if wall_ms.is_none() && !summary.is_bumped {
-            return scan(emit);
+    let rewrite = |scan: &EntryScan<'_>, emit: &mut EntryVisitor<'_>| match revisions {
+        _ if !is_store => scan(emit),
+        Revisions::Offline { extra_gap } => write_offline_successor_state(scan, extra_gap, emit),
+        Revisions::FromClock(wall_ms) => {
+            write_successor_state(scan, |revision| restored_revision(revision, wall_ms), 0, false, emit).map(drop)
         }
-        concur_kv::write_successor_state(scan, raise, 0, false, emit).map(drop)
     };
     copy_state(&scan, rewrite, write)
 }
@@ -315,12 +341,18 @@ fn read_users(path: &Path, description: &str) -> Result<BTreeMap<Bytes, Bytes>, 
     Ok(users)
 }
 
-/// Writes a store that has only these users.
-fn write_empty_store(write: &mut EntryWriter<'_>, group: &GroupOptions, users: BTreeMap<Bytes, Bytes>) {
+/// Writes a store that has only these users. A successor's revisions rise as in an offline restore.
+fn write_empty_store(
+    write: &mut EntryWriter<'_>,
+    group: &GroupOptions,
+    users: BTreeMap<Bytes, Bytes>,
+    is_successor: bool,
+) -> Result<(), Corrupt> {
     let ordering = if group.order == Ordering::Total { concur_kv::Ordering::Total } else { concur_kv::Ordering::PerKey };
     let mut state: BTreeMap<Bytes, Bytes> = Kv::new(concur_kv::Config { ordering, ..Default::default() }).image().collect();
     state.extend(users);
-    for (key, value) in state {
-        write(stored_key(&key), value);
-    }
+
+    let scan = |visit: &mut EntryVisitor<'_>| visit_entries(&state, visit);
+    let mut emit = |key: Bytes, value| Ok(write(stored_key(&key), value));
+    if is_successor { write_offline_successor_state(scan, 0, &mut emit) } else { scan(&mut emit) }
 }
