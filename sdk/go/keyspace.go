@@ -184,7 +184,8 @@ func (k *Keyspace) fetchRoutes(ctx context.Context, needsQuorum bool) (routes ro
 		known := k.routes.Load()
 		fetched, err := k.cluster.locateKeyspace(ctx, k.name, needsQuorum)
 		if err == nil {
-			return k.keepLater(known, fetched), fetched.isStale, nil
+			routes, err = k.keepLater(known, fetched)
+			return routes, fetched.isStale, err
 		}
 		if !retry.awaitRetry(ctx, err) {
 			return nil, false, unsentError(ctx, err)
@@ -193,15 +194,18 @@ func (k *Keyspace) fetchRoutes(ctx context.Context, needsQuorum bool) (routes ro
 }
 
 // keepLater stores fetched routes, unless they are older. Confirmed ones always replace those that were known before their request,
-// because an offline restore lowers the version.
-func (k *Keyspace) keepLater(known, fetched *versionedRoutes) routeMap {
+// because an offline restore lowers the version. Routes without any known shard belong to another keyspace of the same name.
+func (k *Keyspace) keepLater(known, fetched *versionedRoutes) (routeMap, error) {
 	for {
 		current := k.routes.Load()
 		if current != nil && slices.Compare(fetched.version, current.version) < 0 && (fetched.isStale || current != known) {
-			return current.routeMap
+			return current.routeMap, nil
+		}
+		if current != nil && len(current.routeMap) > 0 && !current.sharesRoute(fetched.routeMap) {
+			return nil, replacedError(k.name)
 		}
 		if k.routes.CompareAndSwap(current, fetched) {
-			return fetched.routeMap
+			return fetched.routeMap, nil
 		}
 	}
 }

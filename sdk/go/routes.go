@@ -24,6 +24,16 @@ type versionedRoutes struct {
 	isStale bool
 }
 
+// sharesRoute reports whether both maps have a route with the same shards.
+func (m routeMap) sharesRoute(other routeMap) bool {
+	for prefix, shards := range m {
+		if slices.Equal(shards, other[prefix]) {
+			return true
+		}
+	}
+	return false
+}
+
 // A span is a range of keys, or one key if its end is empty.
 type span struct{ key, end string }
 

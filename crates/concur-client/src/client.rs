@@ -113,9 +113,9 @@ pub(crate) struct ClientInner {
 }
 
 impl ClientInner {
-    /// The id of the only namespace that may serve a request.
-    pub(crate) fn required_namespace_id(&self, uses_token: bool) -> Option<u64> {
-        (uses_token || self.options.pin_namespace).then(|| self.token_tracker.first_namespace_id())?
+    /// The id of the only namespace that may serve a request. A read token says nothing about a successor.
+    fn required_namespace_id(&self, uses_token: bool) -> Option<u64> {
+        if uses_token { self.token_tracker.first_namespace_id() } else { self.token_tracker.latest_namespace_id() }
     }
 
     pub(crate) fn distance(&self) -> &Distance {
@@ -185,7 +185,7 @@ impl Client {
         self.bound_history.as_ref()?.get()
     }
 
-    /// With `pin_namespace`, a member rejects the namespace's id before it looks at the history.
+    /// A member rejects the namespace's id before it looks at the history.
     fn ends_bound_history(&self, status: &tonic::Status) -> bool {
         self.bound_history().is_some() && rejection_reason(status) == Some(Reason::NamespaceReplaced)
     }
@@ -282,14 +282,14 @@ impl Client {
         self.inner.token_tracker.merge(token)
     }
 
-    /// The id of the namespace that sent the latest response. It changes if the namespace is removed and created again. `None` before
+    /// The id of the client's namespace. It may change in a restore or a recovery. `None` before
     /// the first response, and with members of a release that sends no ids.
     pub fn namespace_id(&self) -> Option<u64> {
         self.inner.token_tracker.latest_namespace_id()
     }
 
-    /// Clears this client's read token and namespace id. Call it after the cluster was restored, or the namespace was created again: until
-    /// then, reads that depend on the token are rejected.
+    /// Clears this client's read token and namespace id. After a restore or a recovery, reads that depend on the token are rejected until
+    /// then. After the namespace was removed and created again, all calls are.
     pub fn reset_token(&self) {
         self.inner.token_tracker.reset();
     }
@@ -328,7 +328,7 @@ impl Client {
         deadline: Instant,
     ) -> Result<(Stamped<Bytes>, Freshness), CallFailure> {
         let level = options.level.unwrap_or(Freshness::Strong);
-        let mut plan = RetryPlan::read(deadline);
+        let mut plan = RetryPlan { follows_successor: !level.uses_token(), ..RetryPlan::read(deadline) };
         let is_weak = level != Freshness::Strong || (options.level.is_none() && self.inner.is_default_level_weak.load(Ordering::Relaxed));
         if is_weak || self.inner.has_local_reads.load(Ordering::Relaxed) {
             plan.route = Route::Member;

@@ -12,8 +12,8 @@ pub struct Options {
     pub endpoints: Vec<String>,
     /// The namespace; if empty, the default one.
     pub namespace: String,
-    /// Whether all requests are rejected once the namespace has been removed and created again, until
-    /// [`Client::reset_token`](crate::Client::reset_token). Otherwise only reads at a level that uses the read token are.
+    /// Whether the client also stops at a restore or a recovery that gives the namespace a new id, until
+    /// [`Client::reset_token`](crate::Client::reset_token). It never follows a namespace that was removed and created again.
     pub pin_namespace: bool,
     /// Whether a program may start while the cluster is down. A client always connects at its first call. With this option, the calls that
     /// start a cache, a registration, a discovery or the wait for a lock, and those that select a keyspace's shard, wait for the cluster

@@ -1,6 +1,7 @@
 //! Client sessions: each command has a sequence number in a session, and the replicas record which numbers were applied.
 
 pub(crate) mod history;
+pub(crate) mod succession;
 pub(crate) mod token_tracker;
 
 use crate::retry::random_nonzero;

@@ -129,7 +129,7 @@ impl Watcher {
 
     async fn start(client: Client, watch: Watch, is_subtree: bool, seen_revision: Option<u64>) -> Result<Self, ClientError> {
         let mut watcher = Self {
-            namespace_id: client.inner.required_namespace_id(false).unwrap_or(0),
+            namespace_id: 0,
             client,
             watch,
             is_subtree,
@@ -251,6 +251,8 @@ impl Watcher {
         }
         if self.namespace_id == 0 {
             self.namespace_id = reply.namespace_id;
+            // The first reply of an early release has no id, which looks like that of `default`.
+            self.client.inner.token_tracker.record_namespace_id(Some(reply.namespace_id).filter(|&id| id != 0));
         }
         self.journal_miss_count.store(0, Relaxed);
         self.seen_revision = self.seen_revision.max(Some(reply.revision));
@@ -274,7 +276,8 @@ impl Watcher {
 
     /// Opens a stream at one member, and reads its history meanwhile.
     async fn open_at(&self, attempt: Attempt) -> Result<Opening, AttemptFailure> {
-        let history_request = self.history_request(attempt.deadline_ms()?);
+        // The read names the namespace's id, so a new watch follows the namespace exactly as far as other calls do.
+        let history_request = self.client.inner.request(false, self.history_request(attempt.deadline_ms()?));
         let read = async { attempt.node.member_client().await?.read(history_request).await };
         let open = self.open_stream(attempt.node.clone());
         let status = match tokio::join!(with_timeout(attempt.timeout(), open), with_timeout(attempt.timeout(), read)) {

@@ -62,8 +62,7 @@ impl Driver {
                 let mut options = Options {
                     endpoints: serde_json::from_value(request["endpoints"].clone())?,
                     namespace: text("namespace"),
-                    // Like Python and Go, the store refuses a namespace that was created again. Only an application, which connects
-                    // lazily, must follow a restore.
+                    // Python and Go report a restore by failing one call. Only an application, which connects lazily, must continue.
                     pin_namespace: request["lazy"] != true,
                     lazy: request["lazy"] == true,
                     timeout: Duration::from_millis(number("timeout_ms")),

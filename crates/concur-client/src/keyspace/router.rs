@@ -1,7 +1,7 @@
 //! `Router` caches a keyspace's routes, and keeps a client for each shard that has been used.
 //!
 //! A key's shard never changes, and no shard's name is reused. The routes are therefore fetched again only for a request that they do
-//! not cover, and when a shard no longer exists.
+//! not cover, and when a shard no longer exists. Routes without any known shard belong to another keyspace of the same name.
 //!
 //! A node without the directory's quorum answers from its own copy. Such routes never replace later ones, and serve no atomic request.
 
@@ -227,6 +227,12 @@ impl Router {
         // An offline restore lowers the version.
         let is_later = !is_stale && cache.stored_at <= Some(requested_at);
         if is_later || (history, version) >= cache.version {
+            if !cache.members.is_empty() && !cache.members.keys().any(|shard| members.contains_key(shard)) {
+                return Err(refused(format!(
+                    "the keyspace `{}` has none of its shards left: it was removed or created again; open it again",
+                    self.name
+                )));
+            }
             cache.clients.retain(|shard, _| members.contains_key(shard));
             (cache.map, cache.members) = (map.into(), members);
             (cache.version, cache.stored_at) = ((history, version), Some(Instant::now()));

@@ -13,6 +13,7 @@ use crate::retry::call_failure::CallFailure;
 use crate::retry::failures::failure_of;
 use crate::retry::retry_loop::{Failover, RepeatPolicy, RetryState};
 use crate::retry::retry_pushback;
+use crate::session::succession::Succession;
 use concur_proto::concur::admin::v1::rejection::Reason;
 use concur_proto::concur::v1 as pb;
 use std::collections::BTreeSet;
@@ -45,11 +46,13 @@ pub(crate) struct RetryPlan {
     pub(crate) route: Route,
     /// An earlier deadline for the retries, which holds while no attempt may have been applied.
     pub(crate) unapplied_deadline: Option<Instant>,
+    /// Whether the request may continue in the namespace's [successor](crate::session::succession).
+    pub(crate) follows_successor: bool,
 }
 
 impl RetryPlan {
     pub(crate) fn read(deadline: Instant) -> Self {
-        Self { policy: RepeatPolicy::Read, deadline, route: Route::Quorum, unapplied_deadline: None }
+        Self { policy: RepeatPolicy::Read, deadline, route: Route::Quorum, unapplied_deadline: None, follows_successor: true }
     }
 
     pub(crate) fn idempotent_write(deadline: Instant) -> Self {
@@ -154,6 +157,8 @@ pub(crate) struct MemberFailover<'c> {
     tls_failures: BTreeSet<String>,
     /// The node of the current attempt.
     node: Option<Arc<NodeChannel>>,
+    /// The namespace's id when that attempt began.
+    namespace_id: Option<u64>,
     last_status: Option<Status>,
     last_error: String,
     /// The last error of a node that did not refer to others. It explains an outage better than a referral does.
@@ -177,6 +182,7 @@ impl Failover for MemberFailover<'_> {
 
         let node = NearestMember::choose(self.client, self.plan.route).unwrap_or_else(|| self.client.members.current());
         self.node = Some(node.clone());
+        self.namespace_id = self.client.token_tracker.latest_namespace_id();
         Ok(Attempt { node, state, time_left: self.remaining_attempt_time(), request_deadline: self.plan.deadline })
     }
 
@@ -198,7 +204,20 @@ impl Failover for MemberFailover<'_> {
             }
             AttemptFailure::Expired => return Err(self.final_failure(state)),
         };
-        self.back_off(&status, classify(&status), state).await.map(Some)
+        let class = match self.find_succession(&status).await {
+            Some(Succession::Successor) => {
+                self.record_failure(&status, state);
+                return Ok(Some(Duration::ZERO));
+            }
+            Some(Succession::Undecided) => ErrorClass::Unavailable,
+            Some(Succession::Unrelated) => {
+                // The node may be cut off, and have missed a recovery.
+                self.client.fail_over(&self.current_node());
+                classify(&status)
+            }
+            None => classify(&status),
+        };
+        self.back_off(&status, class, state).await.map(Some)
     }
 }
 
@@ -212,6 +231,7 @@ impl<'c> MemberFailover<'c> {
             redirecting_addresses: BTreeSet::new(),
             tls_failures: BTreeSet::new(),
             node: None,
+            namespace_id: None,
             last_status: None,
             last_error: String::new(),
             member_error: None,
@@ -279,6 +299,20 @@ impl<'c> MemberFailover<'c> {
             return Err(self.final_failure(state));
         }
         Ok(delay)
+    }
+
+    /// What has replaced the namespace, if the member has rejected its id and the request may follow it.
+    async fn find_succession(&self, status: &Status) -> Option<Succession> {
+        let may_follow = self.plan.follows_successor && !self.client.options.pin_namespace;
+        if !may_follow || rejection_reason(status) != Some(Reason::NamespaceReplaced) {
+            return None;
+        }
+
+        // The id may have become known only during the attempt.
+        let known_id = self.namespace_id.or(self.client.token_tracker.latest_namespace_id())?;
+        let node = self.current_node();
+        let lookup = Box::pin(self.client.follow_successor(&node, known_id));
+        Some(with_timeout(self.remaining_attempt_time(), lookup).await.unwrap_or(Succession::Undecided))
     }
 
     /// Whether TLS has failed at every endpoint of a client that has never connected. Any other may only have met a rotation.

@@ -25,7 +25,7 @@ struct TrackedToken {
     /// The cluster has moved to another history. Writes no longer carry the token, and reads that depend on it are rejected until it is
     /// reset.
     is_invalid: bool,
-    /// The ids of the namespaces that sent the first and the latest response.
+    /// The id of the namespace that sent the first response, and that of its latest known successor.
     namespace_ids: Option<(u64, u64)>,
 }
 
@@ -77,9 +77,20 @@ impl TokenTracker {
         }
     }
 
-    /// Records the id of the namespace that sent a response, and returns whether the response has one.
+    /// Records the id of the namespace that sent the first response, and returns whether this response has one.
     pub(crate) fn record_namespace_id(&self, id: Option<u64>) -> bool {
-        id.inspect(|&id| self.lock().namespace_ids.get_or_insert((id, id)).1 = id).is_some()
+        let Some(id) = id else { return false };
+        self.lock().namespace_ids.get_or_insert((id, id));
+        true
+    }
+
+    /// Moves on to a namespace's successor, unless another request has already done so.
+    pub(crate) fn replace_namespace_id(&self, known_id: u64, successor_id: u64) {
+        if let Some((_, latest_id)) = &mut self.lock().namespace_ids
+            && *latest_id == known_id
+        {
+            *latest_id = successor_id;
+        }
     }
 
     pub(crate) fn first_namespace_id(&self) -> Option<u64> {
@@ -90,7 +101,7 @@ impl TokenTracker {
         self.lock().namespace_ids.map(|(_, latest)| latest)
     }
 
-    /// The history of the namespace that sent the latest response.
+    /// The history of the latest response, unless the client has followed its namespace since.
     pub(crate) fn latest_history(&self) -> Option<Epoch> {
         let state = self.lock();
         let (_, latest_id) = state.namespace_ids?;

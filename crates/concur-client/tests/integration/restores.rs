@@ -2,8 +2,9 @@
 
 use crate::admin::start_sole_member;
 use concur_client::admin::{Admin, RestoreOptions, SavedBackup};
+use concur_client::directory::{DirectoryRequest, KeyspaceChange, NewRoute, Placement, Survival};
 use concur_client::kv::{KvError, LeaseId};
-use concur_client::{CacheOptions, ClientError, Level, Lock, LockError, LockOptions, Options, Store};
+use concur_client::{CacheOptions, ClientError, Keyspace, Level, Lock, LockError, LockOptions, Options, Store};
 use concur_testkit::{POLL_INTERVAL, TIMEOUT};
 use std::net::SocketAddr;
 use std::path::Path;
@@ -116,7 +117,8 @@ async fn application_continues_in_the_restored_history() {
     timeout(TIMEOUT, lock.lost()).await.expect("the lock is lost");
     timeout(TIMEOUT, pinned_lock.lost()).await.expect("the lock of a pinned client is lost");
 
-    assert!(store.check(lock.sequencer()).await.unwrap(), "the store keeps the restored lock");
+    assert!(store.try_lock("held", TTL).await.unwrap().is_none(), "the store keeps the restored lock");
+    assert!(!store.check(lock.sequencer()).await.unwrap(), "a guard belongs to its history");
     assert!(write_as(&store, &lock).await.unwrap_err().is_lock_lost());
     assert!(!lock.proclaim("late").await.unwrap());
 
@@ -124,6 +126,32 @@ async fn application_continues_in_the_restored_history() {
     assert!(second_token.epoch > first_token.epoch, "{second_token} after {first_token}");
     let has_new_lease = async || ![None, first_registration_lease].contains(&lease_of(&store, "search#service/one").await);
     wait_until("a new registration", has_new_lease).await;
+    cluster.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn keyspace_that_was_created_again_is_refused() {
+    let (cluster, admin) = start_sole_member().await;
+    let options = Options { timeout: TIMEOUT, ..Options::new([cluster.members()[0].client_addresses()[0].to_string()]) };
+    let create = async || {
+        let mut route = NewRoute::new("", 1);
+        route.placement = Placement::Planned { replicas: 1, survive: Survival::Node };
+        for change in [KeyspaceChange::Create, KeyspaceChange::AddRoute(route)] {
+            admin.send(DirectoryRequest::change_keyspace("players", change)).await.unwrap();
+        }
+
+        let keyspace = Keyspace::open("players", options.clone()).unwrap();
+        wait_until("the shard", async || keyspace.put("k", "").await.is_ok()).await;
+        keyspace
+    };
+
+    let former = create().await;
+    admin.send(DirectoryRequest::change_keyspace("players", KeyspaceChange::Remove { force: true })).await.unwrap();
+    let later = create().await;
+
+    let is_refused = |error| matches!(error, ClientError::Refused(reason) if reason.contains("created again"));
+    wait_until("the refusal", async || former.put("stale", "").await.is_err_and(is_refused)).await;
+    assert_eq!(later.get("stale", Level::Strong).await.unwrap().value, None);
     cluster.stop().await.unwrap();
 }
 

@@ -65,7 +65,8 @@ def test_store_reports_a_restore_once_after_its_background_jobs_have_followed(ba
 
     assert store.get("config/a", level="causal").value == b"saved"
     assert cache.wait_for(store.put("config/a", "new").revision, TIMEOUT_SECONDS)
-    assert store.check(lock.sequencer), "the server keeps a restored lock until it expires"
+    assert store.get("lock"), "the server keeps a restored lock until it expires"
+    assert not store.check(lock.sequencer) and not store.txn(lock.guard).succeeded
     assert store.lock("other").token > lock.token
     wait_for("a new lease", lambda: store.get("search#service/host-7").lease != registered_lease)
     registration.deregister()
@@ -102,6 +103,27 @@ def test_keyspace_and_its_shard_follow_a_restore(shared_cluster, node, connect):
             shard.get("eu/{a}/k")
         assert shard.get("eu/{a}/k").value == b"saved"
         wait_for("the registration", lambda: shared_cluster.attempt(f"get 'eu/{{search}}#service/one' --keyspace {name} --value-only").stdout.strip() == "here")
+
+
+def test_keyspace_that_was_created_again_is_refused(shared_cluster, node, connect):
+    cluster, name = connect(node.address), f"shop-{next(numbers)}"
+
+    def create():
+        keyspace = cluster.create_keyspace(name)
+        cluster.add_route(name, "eu/", shards=1, replicas=1)
+        keyspace.put("eu/k", "")
+        return keyspace
+
+    former = create()
+    token = former.shard("eu/{a}").lock("eu/{a}").token
+    shared_cluster.run(f"keyspace remove {name} --yes")
+    later = create()
+
+    for _ in range(3):
+        with pytest.raises(concurdb.NamespaceReplaced):
+            former.put("eu/stale", "")
+    assert later.get("eu/stale") is None
+    assert later.shard("eu/{a}").lock("eu/{a}").token.epoch > token.epoch + 1000
 
 
 @pytest.mark.slow

@@ -40,7 +40,10 @@ class Shards:
         with self._mutex.get():
             # An offline restore lowers the version.
             if version >= self.routes.version or (is_confirmed and self.routes is known):
-                self.routes = RouteMap(routes, version)
+                fetched = RouteMap(routes, version)
+                if self.routes.shards and self.routes.shards.isdisjoint(fetched.shards):
+                    raise removal_error(f"the keyspace {self.keyspace!r} has none of its shards left: it was removed or created again; open it again")
+                self.routes = fetched
         return is_confirmed
 
     async def split(self, spans: Sequence[Span], *, confirmed: bool = False) -> list[dict[str, Span]]:

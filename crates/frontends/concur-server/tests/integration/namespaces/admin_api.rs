@@ -135,6 +135,7 @@ async fn check_recreation(cluster: &TestCluster) {
     for store in [&pinned, &unpinned] {
         store.put("k", "").await.unwrap();
     }
+    let former_token = unpinned.lock("lock", TIMEOUT).await.unwrap().token();
     cluster.assert_rejected(0, "operation", json!({"name": "remove/a/9"}), "no record").await;
     cluster.complete(0, "namespace/remove", json!({"name": "a"})).await;
     cluster.complete(0, "namespace/remove", json!({"name": "a", "id": 1})).await;
@@ -156,12 +157,16 @@ async fn check_recreation(cluster: &TestCluster) {
     }
 
     let is_replaced = |error| matches!(error, ClientError::Refused(reason) if reason.contains("created again"));
-    assert!(pinned.put("k", "").await.is_err_and(is_replaced));
-    unpinned.put("k", "").await.unwrap();
-    assert_eq!([&pinned, &unpinned].map(|store| store.client().namespace_id()), [Some(1), Some(2)]);
-    for store in [pinned, unpinned] {
+    for store in [&pinned, &unpinned] {
+        assert!(store.put("k", "").await.is_err_and(is_replaced));
+        assert!(store.get("k", Freshness::Strong).await.is_err_and(is_replaced));
+        assert!(store.watch(concur_client::Watch { key: "k".into(), ..Default::default() }).await.is_err_and(is_replaced));
         assert!(store.get("k", Freshness::ReadYourWrites).await.is_err_and(is_replaced));
         store.client().reset_token();
-        assert_eq!(store.get("k", Freshness::ReadYourWrites).await.unwrap().value.unwrap().version, 3);
+        assert_eq!(store.get("k", Freshness::ReadYourWrites).await.unwrap().value.unwrap().version, 2);
+        assert_eq!(store.client().namespace_id(), Some(2));
     }
+
+    let token = unpinned.lock("lock", TIMEOUT).await.unwrap().token();
+    assert!(token.epoch > former_token.epoch + 1000, "{token} follows {former_token}");
 }
