@@ -87,6 +87,9 @@ pub(crate) struct BackupRestoreArgs {
     /// Accept snapshots from different cuts, which may have partial transactions or make both keyspaces of a copy writable
     #[arg(long)]
     allow_mixed_cuts: bool,
+    /// Let these namespaces or keyspaces get keys back that were erased after the backup
+    #[arg(long, value_delimiter = ',', value_name = "NAME,…")]
+    revive_erased: Vec<String>,
     #[command(flatten)]
     output: OutputArgs,
 }
@@ -204,6 +207,7 @@ impl BackupRestoreArgs {
             print_message(MessageKind::Warning, &note);
         }
         backup.rule_overrides = self.rule_args.to_overrides()?;
+        backup.rule_overrides.revive_erased.extend(self.revive_erased.iter().cloned());
         let mut warn = |warning: String| {
             print_message(MessageKind::Warning, &warning);
             warnings.push(warning);
