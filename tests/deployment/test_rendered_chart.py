@@ -25,7 +25,7 @@ from object_storage import ObjectStorage
 from testkit import free_port, isolate_network, wait_for
 
 CHART, CERTIFICATES, CONCUR = "packaging/helm/concur", REPOSITORY / "tests/system/certificates", os.environ["CONCUR_BINARY"]
-RELEASED_TREES = [Path(tree) for tree in os.environ["RELEASED_TREES"].split(os.pathsep)]
+RELEASED_TREE = Path(os.environ["RELEASED_TREE"])
 # Together, these change every value.
 VARIANTS = {
     "plain": "tls.mode=none,backup.claim=backups",
@@ -193,7 +193,7 @@ def test_nodes_have_the_identity_of_a_restore_only_while_it_is_configured():
 
 def test_released_and_current_values_are_accepted_and_read():
     paths = set()
-    for tree in [*RELEASED_TREES, REPOSITORY]:
+    for tree in [RELEASED_TREE, REPOSITORY]:
         render(["image=x", "tls.mode=none"], f"--values={tree / CHART}/values.yaml")
         paths.update(value_paths(json.loads((tree / CHART / "values.schema.json").read_text())))
 
@@ -344,8 +344,8 @@ def test_custom_settings_add_to_those_of_the_chart():
 def test_upgrade_with_reused_values_needs_no_new_defaults(tmp_path):
     settings = ["image=x", "tls.mode=certManager", "backup.claim=backups"]
     copy = shutil.copytree(REPOSITORY / CHART, tmp_path / "concur")
-    for tree, variant in itertools.product(RELEASED_TREES, [settings, [*settings, *APPLY], VARIANTS["bucket"], VARIANTS["buckets"]]):
-        shutil.copy(tree / CHART / "values.yaml", copy)
+    shutil.copy(RELEASED_TREE / CHART / "values.yaml", copy)
+    for variant in [settings, [*settings, *APPLY], VARIANTS["bucket"], VARIANTS["buckets"]]:
         assert render(variant, chart=copy) == render(variant)
 
 

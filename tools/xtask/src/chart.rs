@@ -13,6 +13,6 @@ pub(crate) fn check() -> Result<()> {
 pub(crate) fn chart_tests() -> Result<Command> {
     let mut tests = sdk::pytest_command(&sdk::python(), "tests/deployment/test_rendered_chart.py")?;
     tests.env("HELM", tools::helm()?).env("PROMTOOL", tools::promtool()?);
-    tests.env("RELEASED_TREES", released::checkout(LAST_RELEASE_COMMIT)?);
+    tests.env("RELEASED_TREE", released::checkout(LAST_RELEASE_COMMIT)?);
     Ok(tests)
 }
