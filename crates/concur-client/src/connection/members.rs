@@ -41,8 +41,6 @@ type AuthenticatedChannel = InterceptedService<Channel, RequestHeaders>;
 /// A gRPC client of one member.
 pub(crate) type MemberClient = ConcurClient<AuthenticatedChannel>;
 /// A gRPC client of one node's administration service.
-const USER_AGENT: &str = concat!("concur-client/", env!("CARGO_PKG_VERSION"));
-
 pub(crate) type AdminServiceClient = AdminClient<AuthenticatedChannel>;
 
 /// A watch's place on a connection.
@@ -82,8 +80,6 @@ impl NodeChannel {
             return Err(invalid_endpoint(&"expected host:port, http://host:port or https://host:port"));
         }
         let builder = Endpoint::from_shared(concur_tls::url(&address)).map_err(|error| invalid_endpoint(&error))?;
-        // Nodes demand no consent from a client that has only tonic's name.
-        let builder = builder.user_agent(USER_AGENT).map_err(|error| invalid_endpoint(&error))?;
         let builder =
             builder.connect_timeout(options.attempt_time_max).http2_keep_alive_interval(PING_INTERVAL).keep_alive_timeout(PING_TIMEOUT);
         let endpoint = builder.initial_stream_window_size(STREAM_WINDOW_BYTES).initial_connection_window_size(CONNECTION_WINDOW_BYTES);

@@ -229,7 +229,7 @@ concur_kv_grpc::grpc_service!(
             let pb::AddMemberRequest { namespace, namespace_id, epoch, name, peer_url, client_url, region, observer, replaces, allow } =
                 request.get_ref();
             let call = self.member_call(&request, namespace, *namespace_id, *epoch, AdminScope::Node).await?;
-            let call = call.with_approval(approval_of(&request, allow)?);
+            let call = call.with_approval(approval_of(allow)?);
             let newcomer = Newcomer { name: name.clone(), peer: parse_url(peer_url)?, client: parse_url(client_url)?, region: region.clone() };
             call.add_member(newcomer, *observer, replaces).await
         }
@@ -237,14 +237,14 @@ concur_kv_grpc::grpc_service!(
         async fn remove_member(&self, request: Request<pb::MemberRequest>) -> CallResult<pb::ConfigurationResponse> {
             let pb::MemberRequest { namespace, namespace_id, epoch, name, allow } = request.get_ref();
             let call = self.member_call(&request, namespace, *namespace_id, *epoch, AdminScope::Node).await?;
-            let call = call.with_approval(approval_of(&request, allow)?);
+            let call = call.with_approval(approval_of(allow)?);
             call.propose(Change::Remove { id: call.find_member(name)?.id }).await
         }
 
         async fn promote_member(&self, request: Request<pb::MemberRequest>) -> CallResult<pb::ConfigurationResponse> {
             let pb::MemberRequest { namespace, namespace_id, epoch, name, allow } = request.get_ref();
             let call = self.member_call(&request, namespace, *namespace_id, *epoch, AdminScope::Node).await?;
-            let call = call.with_approval(approval_of(&request, allow)?);
+            let call = call.with_approval(approval_of(allow)?);
             call.propose(Change::Promote { id: call.find_member(name)?.id, incarnation: 0 }).await
         }
 
@@ -272,14 +272,14 @@ concur_kv_grpc::grpc_service!(
         async fn set_member_weight(&self, request: Request<pb::SetMemberWeightRequest>) -> CallResult<pb::ConfigurationResponse> {
             let pb::SetMemberWeightRequest { namespace, namespace_id, epoch, name, weight, allow } = request.get_ref();
             let call = self.member_call(&request, namespace, *namespace_id, *epoch, AdminScope::Consensus).await?;
-            let call = call.with_approval(approval_of(&request, allow)?);
+            let call = call.with_approval(approval_of(allow)?);
             call.propose(Change::Weigh { id: call.find_member(name)?.id, weight: *weight }).await
         }
 
         async fn switch_strategy(&self, request: Request<pb::SwitchStrategyRequest>) -> CallResult<pb::ConfigurationResponse> {
             let pb::SwitchStrategyRequest { namespace, namespace_id, epoch, strategy, allow } = request.get_ref();
             let call = self.member_call(&request, namespace, *namespace_id, *epoch, AdminScope::Consensus).await?;
-            let call = call.with_approval(approval_of(&request, allow)?);
+            let call = call.with_approval(approval_of(allow)?);
             let change = Change::Switch { strategy: self.strategy_name(strategy) };
             call.propose(change).await
         }
@@ -287,7 +287,7 @@ concur_kv_grpc::grpc_service!(
         async fn set_quorums(&self, request: Request<pb::SetQuorumsRequest>) -> CallResult<pb::ConfigurationResponse> {
             let pb::SetQuorumsRequest { namespace, namespace_id, epoch, quorums, allow } = request.get_ref();
             let call = self.member_call(&request, namespace, *namespace_id, *epoch, AdminScope::Consensus).await?;
-            let call = call.with_approval(approval_of(&request, allow)?);
+            let call = call.with_approval(approval_of(allow)?);
             call.set_quorums(quorums.unwrap_or_default()).await
         }
 

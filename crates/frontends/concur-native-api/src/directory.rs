@@ -44,13 +44,7 @@ impl Sender {
 }
 
 /// The risks that a call allows with its field `allow`.
-pub(crate) fn approval_of<R>(request: &Request<R>, allow: &[String]) -> Result<Approval, Status> {
-    // The Rust client of feature level 8 has only its library's name. It cannot send the field, not even for the steps of an `apply`
-    // that has its consents, or for those of a recovery.
-    let user_agent = request.metadata().get("user-agent").and_then(|agent| agent.to_str().ok());
-    if allow.is_empty() && user_agent.is_some_and(|agent| agent.starts_with("tonic/")) {
-        return Ok(Approval::Reviewed);
-    }
+pub(crate) fn approval_of(allow: &[String]) -> Result<Approval, Status> {
     Approval::from_field(allow).map_err(directory_error_status)
 }
 

@@ -43,7 +43,7 @@ impl NativeFrontend {
     /// A call whose change may need the consents in `allow`.
     pub(super) fn risky_call<'a, R>(&'a self, request: &'a Request<R>, allow: &[String]) -> Result<DirectoryCall<'a>, Status> {
         let mut call = self.directory_call(request);
-        call.sender.approval = approval_of(request, allow)?;
+        call.sender.approval = approval_of(allow)?;
         Ok(call)
     }
 
