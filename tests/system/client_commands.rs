@@ -130,7 +130,7 @@ async fn cli_changes_membership_and_strategy() {
     };
     let list_members = || cli.run_ok(&["members", "-o", "json"]);
 
-    cli.run_until_exit_code(0, &["member", "weigh", "n1", "2"]);
+    cli.run_until_exit_code(0, &["member", "weigh", "n1", "2", "--allow", "tolerance:default"]);
     assert!(list_members().contains("\"weight\": 2"), "{}", list_members());
     assert_rejected(1, "nothing would change", &["member", "weigh", "n1", "2"]);
     assert_rejected(3, "counts every vote as one", &["strategy", "switch", "epaxos"]);

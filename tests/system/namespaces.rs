@@ -154,7 +154,7 @@ fn rebuilt_members_found_a_namespace_that_is_added_to_the_file() {
 fn status_reports_a_lost_voter_that_only_another_namespace_lists() {
     let mut cluster = bootstrap_cluster("namespaces-status", OPEN_NAMESPACE_TOML, &["open"]);
     cluster.kill(2);
-    cluster.cli_at(&[0]).run("member remove n2 --namespace default");
+    cluster.cli_at(&[0]).run("member remove n2 --namespace default --allow tolerance:default");
     let warning = "voter n2 of namespace open is unreachable";
     cluster.cli_at(&[0]).retry_until("status", |status| status.status.code() == Some(5) && text(&status.stdout).contains(warning));
     cluster.cli_at(&[0]).run("member remove n2");

@@ -97,7 +97,7 @@ fn matrix_keyspace_is_maintained_and_monitored_as_one() {
     assert_eq!(fleet.json("erase a/b --keyspace k --all-shards")["receipts"].as_array().unwrap().len(), 6);
     fleet.command("erase b --keyspace k").assert_fails_with(3, &["no route"]);
 
-    fleet.run("keyspace set k --quota 16KiB");
+    fleet.run("keyspace set k --quota 16KiB --allow clients:k");
     let large_put = format!("put {} {}", in_shard(&shards, "a/b"), "x".repeat(20_000));
     fleet.cluster.wait_for("the quota", || (!fleet.command(&large_put).output().unwrap().status.success()).then_some(()));
     fleet.cluster.wait_for("the alarm", || fleet.run("alarm list --keyspace k").contains("NOSPACE is armed in k.").then_some(()));
@@ -120,7 +120,7 @@ fn matrix_keyspace_is_maintained_and_monitored_as_one() {
     fleet.retry("role add app --keyspace k");
     assert_eq!(fleet.run("role list --keyspace k"), "app\n");
 
-    fleet.run("keyspace set k --replicas 2");
+    fleet.run("keyspace set k --replicas 2 --allow tolerance:k");
     fleet.cluster.kill(2);
     let lost_count = shards.iter().filter(|shard| fleet.voters(shard).contains(&"n2".into())).count();
     fleet.cluster.wait_for("the outage", || fleet.run("keyspace list").contains(&format!("{lost_count} unavailable")).then_some(()));

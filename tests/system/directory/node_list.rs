@@ -1,6 +1,7 @@
 //! `concur serve --nodes`: bootstrap, growth, lost disks and retirement without an operator.
 
 mod adoption;
+mod consent;
 mod from_file;
 mod preferred_voters;
 mod relocation;

@@ -88,7 +88,7 @@ fn cluster_finishes_the_transactions_of_a_crashed_client() {
     assert_eq!([0, 1].map(|i| &parts[i]["reads"][0]["kvs"][0]["value"]), ["new", "old"]);
 
     fleet.command("namespace remove us").assert_fails_with(1, &["--txn-scope none"]);
-    assert_eq!(fleet.json("namespace set us --txn-scope none")["txn_scope"], Value::Null);
+    assert_eq!(fleet.json("namespace set us --txn-scope none --allow clients:us")["txn_scope"], Value::Null);
     fleet.run("namespace remove us");
 }
 
@@ -187,7 +187,7 @@ fn matrix_each_region_saves_its_share_of_one_cut() {
 
     old.command(&format!("namespace restore us --from {us}")).assert_fails_with(64, &["eu is in the same transaction scope"]);
     old.command(&format!("namespace restore --all --from {eu} --from {later} --yes")).assert_fails_with(3, &["--allow-mixed-cuts"]);
-    old.run("namespace set us --txn-scope none");
+    old.run("namespace set us --txn-scope none --allow clients:us");
     old.run("namespace remove us");
     for sources in [later.clone(), format!("{later} --from {eu}")] {
         old.command(&format!("namespace restore --all --from {sources} --skip-existing")).assert_fails_with(3, &["--allow-mixed-cuts"]);
@@ -213,7 +213,7 @@ fn matrix_locks_of_a_store_that_is_restored_alone_can_be_released() {
     let (id, snapshot) = (new_id(&old, 0), old.cluster.dir().file("snapshot"));
     old.cluster.kill(1);
     prepare_in(&old, "default", &id);
-    old.retry("namespace set default --txn-scope none --wait false");
+    old.retry("namespace set default --txn-scope none --allow clients:default --wait false");
     let has_left = || call(&old, "default", "concur/txn/begin", json!({})).to_string().contains("not in a transaction scope");
     old.cluster.wait_for("the departure", || has_left().then_some(()));
     old.run(&format!("snapshot save {snapshot}"));
