@@ -177,7 +177,7 @@ fn matrix_each_region_saves_its_share_of_one_cut() {
     old.run(&format!("backup save {eu} --region ireland --cut {cut}"));
     put_both(&old, "", "later").assert_success();
     old.run(&format!("backup save {us} --region virginia --cut {cut}"));
-    old.run(&format!("backup save {later} --region virginia"));
+    old.run(&format!("backup save {later} --region virginia --other-regions ireland"));
     old.run("erase k -n us");
     old.command(&format!("backup save {expired} --region virginia --cut {cut}")).assert_fails_with(2, &["make a new cut"]);
     let assert_restored = |fleet: &Fleet| {
