@@ -110,7 +110,8 @@ fn offline_members_derive_identical_states_and_cluster_ids() {
         ("without the primary namespace", &without_primary, 0x1a9f_f3fb_30c8_7bb9, 0x3ce7_1d9d_7b86_99b2),
     ];
 
-    for (case, restore, cluster_id, state_hash) in table {
+    let mut results = Vec::new();
+    for (case, restore, ..) in table {
         let dir = TempDir::new("restore-members");
         // The id depends on the addresses, which no member binds.
         let members = [1, 2, 3].map(|i| Member::new(format!("n{i}"), format!("127.0.0.1:{i}2380"), format!("127.0.0.1:{i}2379")));
@@ -121,11 +122,13 @@ fn offline_members_derive_identical_states_and_cluster_ids() {
         });
 
         assert_eq!(first, last, "{case}");
+        let cluster_id = configuration_of(&first[0]).unwrap().unwrap().cluster_id;
         for state in &first {
             assert_eq!(configuration_of(state).unwrap().unwrap().cluster_id, cluster_id, "{case}");
         }
-        assert_eq!(hash_states(&first), state_hash, "{case}");
+        results.push((case, cluster_id, hash_states(&first)));
     }
+    assert_eq!(results, table.map(|(case, _, cluster_id, state_hash)| (case, cluster_id, state_hash)), "{results:#x?}");
 }
 
 fn unpack_backup() -> TempDir {
