@@ -109,7 +109,7 @@ fn printed_commands_found_grow_and_restore_a_protected_cluster() {
         assert!(report["was_running"] == true && report["changed"] == false, "{report}");
     }
     assert_eq!(operator.retry_as_root("get key --value-only").trim(), "kept");
-    operator.retry_as_root("auth strict on --grace 1h");
+    operator.retry_as_root("auth strict on --grace 1h --yes");
     operator.retry_as_root("backup save monday");
 
     nodes.clear();

@@ -101,7 +101,9 @@ async fn cli_handles_keys_leases_and_transactions() {
 
     let txn = ["txn", "--if", "version lock = 0", "--then", "put lock \"held by a\"", "--else", "get lock"];
     assert!(cli.run_ok(&txn).starts_with("the conditions hold\n"));
-    assert_eq!(cli.run_ok(&txn), "the conditions do not hold\ngot lock  held by a\n");
+    let repetition = cli.run(&txn);
+    assert_eq!(repetition.code, 7);
+    assert_eq!(repetition.stdout, "the conditions do not hold\ngot lock  held by a\n");
     assert_eq!(cli.run_ok(&["get", "--prefix", "", "--count-only"]), "3\n");
     assert_eq!(cli.run_ok(&["del", "h", "--prefix"]), "deleted 1\n");
     assert_eq!(cli.run(&["put", "", "v"]).code, 3);

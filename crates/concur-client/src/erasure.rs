@@ -2,8 +2,8 @@
 
 use crate::client::Stamped;
 use crate::error::ClientError;
+use crate::store::removed_prefix_range;
 use crate::store::{MISMATCHED_REPLY, Store};
-use crate::watch::prefix_range;
 use bytes::Bytes;
 use concur_kv::{Command, KvError, Reply, Revision};
 
@@ -37,13 +37,13 @@ impl Store {
         self.erase_range(key, Bytes::new()).await
     }
 
-    /// [Erases](Self::erase) all keys that begin with `prefix`.
+    /// [Erases](Self::erase) all keys that begin with `prefix`, which must not be empty.
     ///
     /// # Errors
     ///
     /// As for [`erase`](Self::erase).
     pub async fn erase_prefix(&self, prefix: impl Into<Bytes>) -> Result<Erased, ClientError> {
-        let range = prefix_range(&prefix.into());
+        let range = removed_prefix_range(&prefix.into())?;
         self.erase_range(range.key, range.range_end).await
     }
 

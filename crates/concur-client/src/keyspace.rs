@@ -13,6 +13,7 @@ pub use watcher::{KeyspaceWatcher, ShardChange};
 
 use crate::connection::cluster_check::ClusterCheck;
 use crate::retry::outage::retry_if_lazy;
+use crate::store::removed_prefix_range;
 use crate::watch::prefix_range;
 use crate::{ClientError, Freshness, Options, Stamped, Store, Watch};
 use bytes::Bytes;
@@ -155,9 +156,9 @@ impl Keyspace {
     ///
     /// # Errors
     ///
-    /// As for [`txn`](Self::txn).
+    /// [`ClientError::Refused`] if the prefix is empty; otherwise as for [`txn`](Self::txn).
     pub async fn delete_prefix(&self, prefix: impl Into<Bytes>) -> Result<DeleteReply, ClientError> {
-        let RangeQuery { key, range_end, .. } = prefix_range(&prefix.into());
+        let RangeQuery { key, range_end, .. } = removed_prefix_range(&prefix.into())?;
         self.delete_range(DeleteRange { key, range_end, prev_kv: false }).await
     }
 

@@ -172,13 +172,13 @@ impl Store {
         self.delete_range(DeleteRange { key: key.into(), ..DeleteRange::default() }).await
     }
 
-    /// Deletes all keys with a prefix. The empty prefix deletes every key.
+    /// Deletes all keys with a prefix. All keys are the [range](Self::delete_range) from `\0` to `\0`.
     ///
     /// # Errors
     ///
-    /// As for [`execute`](Self::execute).
+    /// [`ClientError::Refused`] if the prefix is empty; otherwise as for [`execute`](Self::execute).
     pub async fn delete_prefix(&self, prefix: impl Into<Bytes>) -> Result<Stamped<DeleteReply>, ClientError> {
-        let RangeQuery { key, range_end, .. } = prefix_range(&prefix.into());
+        let RangeQuery { key, range_end, .. } = removed_prefix_range(&prefix.into())?;
         self.delete_range(DeleteRange { key, range_end, ..DeleteRange::default() }).await
     }
 
@@ -353,3 +353,11 @@ fn decode_answer(body: &Bytes) -> Result<Answer, ClientError> {
 
 /// The error for a reply of the wrong type.
 pub(crate) const MISMATCHED_REPLY: ClientError = ClientError::Malformed("the reply does not match the request");
+
+/// Like [`prefix_range`], for a deletion or an erasure, in which an empty variable must not stand for all keys.
+pub(crate) fn removed_prefix_range(prefix: &Bytes) -> Result<RangeQuery, ClientError> {
+    if prefix.is_empty() {
+        return Err(ClientError::Refused(r#"the prefix is empty; to remove all keys, pass the range from "\0" to "\0""#.into()));
+    }
+    Ok(prefix_range(prefix))
+}

@@ -75,6 +75,8 @@ async fn two_thousand_keys_move_atomically_and_an_oversized_move_fails_whole() {
     fill(shop, "eu/bob/more/", 100).await.unwrap();
     assert_refused(move_prefix(shop, "eu/bob/", "eu/robert/").await, "1.5 MiB");
     assert_eq!(count(shop, "eu/robert/").await, 0);
+    let refusal = shop.run(|txn| async move { txn.delete_prefix("").await }).await.unwrap_err();
+    assert!(refusal.to_string().contains("the prefix is empty"), "{refusal}");
     assert_eq!(shop.run(|txn| async move { txn.delete_prefix("eu/bob/").await }).await, Ok(2100));
     assert_eq!(count(shop, "eu/").await, 0);
 }

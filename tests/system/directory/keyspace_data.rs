@@ -85,10 +85,10 @@ async fn ranges_transactions_and_watches_span_shards() {
 
     let swap = ["--if", "value eu/00 = old", "--then", "get eu/08 us/01", "--then", "put us/00 new", "--then", "put eu/00 new"];
     assert_eq!(fleet.command("txn --keyspace k").args(swap).json_output()["reads"][0]["kvs"][2]["value"], "old");
-    assert_eq!(fleet.command("txn --keyspace k").args(swap).json_output()["succeeded"], false);
+    assert_eq!(fleet.command("txn --keyspace k").args(swap).output().unwrap().status.code(), Some(7));
     assert_eq!(fleet.run("get us/00 --value-only --keyspace k"), "new");
-    assert_eq!(fleet.json("del eu/05 us/05 --keyspace k")["deleted"], 10);
-    assert_eq!(fleet.json("del a z --per-shard --keyspace k")["deleted"], 9);
+    assert_eq!(fleet.json("del eu/05 --range-end us/05 --keyspace k")["deleted"], 10);
+    assert_eq!(fleet.json("del a --range-end z --per-shard --keyspace k")["deleted"], 9);
     fleet.command("watch a z --keyspace k --cursor other=1").assert_fails_with(3, &["not a shard of this keyspace"]);
     fleet.command("del ue/ --prefix --keyspace k").assert_fails_with(3, &["no route"]);
     let ahead = format!("watch a z --keyspace k --cursor {}=999", before.shards().next().unwrap());
@@ -175,7 +175,8 @@ async fn matrix_copy_loses_no_keys_leases_or_users_and_can_be_undone() {
     copy("--finish --dry-run").assert_success();
     new.put("a1", "").await.unwrap();
     copy("").assert_fails_with(3, &["already has keys"]);
-    new.delete_prefix("").await.unwrap();
+    assert!(new.delete_prefix("").await.unwrap_err().to_string().contains("the prefix is empty"));
+    new.delete_range(all_keys()).await.unwrap();
     let shard = old.shard("a").await.unwrap();
     let lease = shard.lease(TIMEOUT * 10).await.unwrap();
     old.put_with(Put { key: "a1".into(), lease: lease.id(), ..Put::default() }).await.unwrap();
@@ -245,7 +246,7 @@ async fn matrix_copy_survives_a_rival_an_interrupted_pause_and_a_lost_source() {
     fleet.command("keyspace copy new last --finish").assert_fails_with(3, &["already has keys"]);
     fleet.run("keyspace remove new --yes");
     fleet.run("keyspace copy new last --cancel");
-    assert_eq!(last.delete_prefix("").await.unwrap().deleted, key_count + 1);
+    assert_eq!(last.delete_range(all_keys()).await.unwrap().deleted, key_count + 1);
 }
 
 #[tokio::test]
@@ -279,4 +280,8 @@ async fn matrix_copy_restarts_after_a_compaction_unless_it_was_cancelled() {
         );
         assert_eq!(old.put("a2", "").await.is_ok(), is_cancelled);
     }
+}
+
+fn all_keys() -> concur_client::kv::DeleteRange {
+    concur_client::kv::DeleteRange { key: "\0".into(), range_end: "\0".into(), prev_kv: false }
 }

@@ -42,8 +42,8 @@ async fn later_route_gets_the_users_on_which_all_shards_agree() {
     for line in ["user add ada:pw", "role add app", "user grant-role ada app", "role grant-permission app write eu/ --prefix"] {
         as_tenant(line).assert_success();
     }
-    as_tenant("role grant-permission app read --prefix").arg("").assert_success();
-    as_tenant("role grant-permission app read a z").assert_fails_with(3, &["no route"]);
+    as_tenant("role grant-permission app read --all-keys").assert_success();
+    as_tenant("role grant-permission app read a --range-end z").assert_fails_with(3, &["no route"]);
     as_tenant("user add ada:other").assert_fails_with(1, &["already exists"]);
     fleet.run(&format!("user add bob:old -n {} {ROOT}", eu[0]));
 
@@ -88,14 +88,14 @@ fn matrix_keyspace_is_maintained_and_monitored_as_one() {
     }
     assert_eq!(fleet.json("erase a --prefix --keyspace k --dry-run")["deleted"], 4);
     for (prefix, shard_count) in [("a/{ada}/", 1), ("a/", 6)] {
-        let erased = fleet.json(&format!("erase {prefix} --prefix --keyspace k"));
+        let erased = fleet.json(&format!("erase {prefix} --yes --prefix --keyspace k"));
         assert_eq!((&erased["deleted"], erased["receipts"].as_array().unwrap().len()), (&json!(2), shard_count));
         assert_eq!(erased["shards_left_out"].as_array().unwrap().len(), 6 - shard_count);
     }
     fleet.command("erase a/b --keyspace k --yes").assert_fails_with(1, &["no key matches in k"]);
     fleet.run(&format!("put {} 1", in_shard(&shards, "a/b")));
-    assert_eq!(fleet.json("erase a/b --keyspace k --all-shards")["receipts"].as_array().unwrap().len(), 6);
-    fleet.command("erase b --keyspace k").assert_fails_with(3, &["no route"]);
+    assert_eq!(fleet.json("erase a/b --yes --keyspace k --all-shards")["receipts"].as_array().unwrap().len(), 6);
+    fleet.command("erase b --yes --keyspace k").assert_fails_with(3, &["no route"]);
 
     fleet.run("keyspace set k --quota 16KiB --allow clients:k");
     let large_put = format!("put {} {}", in_shard(&shards, "a/b"), "x".repeat(20_000));

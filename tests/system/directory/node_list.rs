@@ -226,7 +226,7 @@ fn rebuilt_node_is_unready_while_its_namespace_lacks_a_quorum() {
     cluster.lose_disk(2);
     cluster.start(2);
     cluster.wait_for_probe(2, "pair failed: this node has lost its copy");
-    cluster.cli_at(&[0]).run("namespace remove pair");
+    cluster.cli_at(&[0]).run("namespace remove pair --yes");
     wait_until_ready(&cluster, 0..3);
 }
 

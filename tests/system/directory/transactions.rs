@@ -59,7 +59,9 @@ fn cluster_finishes_the_transactions_of_a_crashed_client() {
     let fleet = start_bank("n1");
     put_both(&fleet, "", "old").assert_success();
     for name in ["eu", "us"] {
-        let result = put_both(&fleet, "--home eu", "wrong").args(["--if", &format!("{name}: value k = other")]).json_output();
+        let output = put_both(&fleet, "--home eu -o json", "wrong").args(["--if", &format!("{name}: value k = other")]).output().unwrap();
+        assert_eq!(output.status.code(), Some(7));
+        let result: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
         assert_eq!([&result["outcome"], &result["namespace"]], ["condition-failed", name]);
     }
     txn(&fleet, "--home us", &["eu: put k wrong", "default: put k wrong"]).assert_fails_with(3, &["default", "not in a transaction scope"]);
@@ -87,9 +89,9 @@ fn cluster_finishes_the_transactions_of_a_crashed_client() {
     let parts = &txn(&fleet, "", &["eu: get k", "us: get a z"]).json_output()["parts"];
     assert_eq!([0, 1].map(|i| &parts[i]["reads"][0]["kvs"][0]["value"]), ["new", "old"]);
 
-    fleet.command("namespace remove us").assert_fails_with(1, &["--txn-scope none"]);
+    fleet.command("namespace remove us --yes").assert_fails_with(1, &["--txn-scope none"]);
     assert_eq!(fleet.json("namespace set us --txn-scope none --allow clients:us")["txn_scope"], Value::Null);
-    fleet.run("namespace remove us");
+    fleet.run("namespace remove us --yes");
 }
 
 #[tokio::test]
@@ -155,7 +157,7 @@ async fn matrix_only_an_operator_decides_a_lost_outcome() {
     fleet.start_node(2);
     fleet.cluster.kill(1);
     prepare_in(&fleet, "eu", &id);
-    fleet.retry("namespace remove us --force --wait false");
+    fleet.retry("namespace remove us --yes --force --wait false");
     wait_for_warning(&fleet, &format!("concur txn resolve {id} --commit"));
     fleet.command(&format!("txn resolve {id}")).assert_fails_with(1, &["in doubt"]);
     fleet.command(&format!("backup save {}", fleet.cluster.dir().file("backup"))).assert_fails_with(1, &["saved without a cut"]);
@@ -178,7 +180,7 @@ fn matrix_each_region_saves_its_share_of_one_cut() {
     put_both(&old, "", "later").assert_success();
     old.run(&format!("backup save {us} --region virginia --cut {cut}"));
     old.run(&format!("backup save {later} --region virginia --other-regions ireland"));
-    old.run("erase k -n us");
+    old.run("erase k --yes -n us");
     old.command(&format!("backup save {expired} --region virginia --cut {cut}")).assert_fails_with(2, &["make a new cut"]);
     let assert_restored = |fleet: &Fleet| {
         assert_eq!(["eu", "us"].map(|name| value_in(fleet, name)), ["saved"; 2]);
@@ -188,7 +190,7 @@ fn matrix_each_region_saves_its_share_of_one_cut() {
     old.command(&format!("namespace restore us --from {us}")).assert_fails_with(64, &["eu is in the same transaction scope"]);
     old.command(&format!("namespace restore --all --from {eu} --from {later} --yes")).assert_fails_with(3, &["--allow-mixed-cuts"]);
     old.run("namespace set us --txn-scope none --allow clients:us");
-    old.run("namespace remove us");
+    old.run("namespace remove us --yes");
     for sources in [later.clone(), format!("{later} --from {eu}")] {
         old.command(&format!("namespace restore --all --from {sources} --skip-existing")).assert_fails_with(3, &["--allow-mixed-cuts"]);
     }

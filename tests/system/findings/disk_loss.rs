@@ -30,7 +30,8 @@ fn cluster_is_saved_from_its_most_advanced_node() {
     cluster.cli().run("namespace create removed --members n1");
     for i in 0..3 {
         if i == 1 {
-            for line in ["namespace remove removed", "namespace create added --members n1", "put key saved", "put key saved -n added"] {
+            for line in ["namespace remove removed --yes", "namespace create added --members n1", "put key saved", "put key saved -n added"]
+            {
                 cluster.cli_at(&[1, 2]).retry(line);
             }
         }

@@ -3,6 +3,7 @@
 use super::view::{Found, TransactionView};
 use crate::keyspace::router::refused;
 use crate::store::MISMATCHED_REPLY;
+use crate::store::removed_prefix_range;
 use crate::watch::prefix_range;
 use crate::{Client, ClientError, Level, Store};
 use bytes::Bytes;
@@ -51,9 +52,9 @@ impl TransactionView {
     ///
     /// # Errors
     ///
-    /// As for [`delete_range`](Self::delete_range).
+    /// [`ClientError::Refused`] if the prefix is empty; otherwise as for [`delete_range`](Self::delete_range).
     pub async fn delete_prefix(&self, prefix: impl Into<Bytes>) -> Result<usize, ClientError> {
-        let RangeQuery { key, range_end, .. } = prefix_range(&prefix.into());
+        let RangeQuery { key, range_end, .. } = removed_prefix_range(&prefix.into())?;
         self.delete_range(key, range_end).await
     }
 

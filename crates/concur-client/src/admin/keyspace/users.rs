@@ -96,7 +96,7 @@ impl KeyspaceAdmin {
         let range = confined_range(command);
         if range.is_some_and(|(key, range_end)| !self.map.covers(key, range_end)) {
             return Err(Error::invalid(
-                "no route has this whole range: a permission is for keys of one route, or for all keys ('' --prefix)",
+                "no route has this whole range: a permission is for keys of one route, or for all keys (--all-keys)",
             ));
         }
         let calls = self.shards_of(range).map(|shard| (shard.clone(), self.execute(shard, vec![command.clone()]))).collect();
