@@ -87,7 +87,19 @@ func TestKeyspaceOnARealCluster(t *testing.T) {
 		if count, err := players.DeletePerShard(ctx, "eu/80", clientv3.WithRange("us/90")); err != nil || count != 10 {
 			t.Error(count, err)
 		}
-		if response, err := players.Delete(ctx, "", all); err != nil || response.Deleted != 20 {
+		_, deleteError := players.Delete(ctx, "", all)
+		_, perShardError := players.DeletePerShard(ctx, "", clientv3.WithFromKey())
+		_, txnError := players.Txn(ctx, nil, clientv3.OpDelete("", all))
+		runError := players.Run(ctx, func(tx *concur.Tx) error {
+			_, err := tx.DeletePrefix("")
+			return err
+		})
+		for _, err := range []error{deleteError, perShardError, txnError, runError} {
+			if err == nil || !strings.Contains(err.Error(), "is empty") {
+				t.Error("an empty key is not refused:", err)
+			}
+		}
+		if response, err := players.Delete(ctx, "\x00", clientv3.WithFromKey()); err != nil || response.Deleted != 20 {
 			t.Error(response, err)
 		}
 		var kvs []*mvccpb.KeyValue
@@ -218,7 +230,7 @@ func TestKeyspaceOnARealCluster(t *testing.T) {
 		copied, err := cluster.Keyspace(ctx, "copied")
 		check(t, err)
 		_, putError := copied.Put(ctx, "k", "")
-		if _, err := copied.Delete(ctx, "", all); !concur.IsReadOnly(err) || !concur.IsReadOnly(putError) {
+		if _, err := copied.Delete(ctx, "\x00", clientv3.WithFromKey()); !concur.IsReadOnly(err) || !concur.IsReadOnly(putError) {
 			t.Error(putError, err)
 		}
 

@@ -98,6 +98,8 @@ func checkTxn(conditions []clientv3.Cmp, ops []clientv3.Op) (queries []rangeQuer
 			queries = append(queries, query)
 		} else if !op.IsPut() && !op.IsDelete() || op.IsPrevKV() {
 			return nil, nil, rejectf(codes.InvalidArgument, "concur: a keyspace's transaction has reads and then writes, without OpTxn or WithPrevKV")
+		} else if deletesEmptyPrefix(op) {
+			return nil, nil, errEmptyBound
 		}
 		spans = append(spans, spanOf(op))
 	}

@@ -204,6 +204,8 @@ func newPartState(part Part) (*partState, error) {
 			p.readCount++
 		} else if !op.IsPut() && !op.IsDelete() {
 			return nil, rejectf(codes.InvalidArgument, "concur: a part may only have OpGet, OpPut and OpDelete; check %q", p.router.name)
+		} else if deletesEmptyPrefix(op) {
+			return nil, errEmptyBound
 		}
 	}
 	p.request, p.options = recordRequest(part)

@@ -24,6 +24,7 @@ var (
 	ErrOrdinaryLease = rejectf(codes.FailedPrecondition, "concur: a key of the source has an ordinary lease, "+
 		"which cannot move; MoveConvertingLeases gives it the lease's remaining time instead")
 
+	errEmptyBound = rejectf(codes.InvalidArgument, `concur: a deletion's key, prefix or end is empty; all keys are the range from "\x00" to "\x00"`)
 	errTooManyKeys = rejectf(codes.InvalidArgument,
 		"concur: the range has more than %d keys, which one function cannot write; use fewer keys", partEntriesMax)
 )
@@ -59,7 +60,11 @@ func (tx *Tx) PrefixWithLeases(prefix string, limit uint) ([]LeasedEntry, error)
 }
 
 // DeleteRange deletes the keys that [Tx.Range] would return, up to 4,096, and returns their number.
+// Neither bound may be empty. "\x00" is both the smallest key, and the end of an unbounded range.
 func (tx *Tx) DeleteRange(start, end string) (int, error) {
+	if start == "" || end == "" {
+		return 0, tx.refuse(errEmptyBound)
+	}
 	entries, err := tx.readRange(start, end, partEntriesMax+1, true)
 	if err != nil {
 		return 0, err
@@ -165,3 +170,8 @@ func (tx *Tx) withTTLs(entries []LeasedEntry, err error) ([]LeasedEntry, error) 
 
 // isPrivateLease reports whether the store has created the lease for a put with a TTL.
 func isPrivateLease(lease clientv3.LeaseID) bool { return lease>>40 == -1<<22 }
+
+// deletesEmptyPrefix reports whether etcd's client has widened an empty prefix to all keys.
+func deletesEmptyPrefix(op clientv3.Op) bool {
+	return op.IsDelete() && op.IsOptsWithPrefix() && spanOf(op) == span{unbounded, unbounded}
+}

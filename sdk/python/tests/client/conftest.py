@@ -58,7 +58,7 @@ def direct(node):
     """The empty default store, without the proxy."""
     with concurdb.connect(node.target, timeout=TIMEOUT_SECONDS, endpoints_only=True) as cluster:
         store = cluster.namespace()
-        store.delete(prefix="")
+        store.delete("\0", end="\0")
         yield store
 
 

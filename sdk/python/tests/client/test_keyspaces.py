@@ -25,7 +25,7 @@ def writer(shared_node):
 
 @pytest.fixture
 def players(writer, node, connect):
-    writer.delete_range(prefix="")
+    writer.delete_range("\0", end="\0")
     writer.txn(success=[Put(key, "old") for key in KEYS])
     return connect(node.address).keyspace("players")
 
@@ -99,7 +99,10 @@ def test_store_and_keyspace_delete_and_page_alike(players, store, kind):
     deleted = target.delete(prefix="eu/", previous=True)
     assert deleted.count == 15
     assert keys(deleted.previous) == KEYS[:15]
-    assert target.delete("us/0", "us/10").count == 2
+    for per_shard in (False, True):
+        with pytest.raises(ValueError, match="not empty"):
+            target.delete(prefix="", per_shard=per_shard)
+    assert target.delete("us/0", end="us/10").count == 2
     assert target.delete_range(prefix="us/") == 13
 
     while page := next(pages, None):
@@ -111,7 +114,7 @@ def test_store_and_keyspace_delete_and_page_alike(players, store, kind):
 def test_pages_keep_their_revisions_through_writes_and_errors(players, writer, node, reverse):
     pages = players.pages(prefix="", page_keys=2, reverse=reverse)
     items = next(pages)
-    writer.delete_range(prefix="")
+    writer.delete_range("\0", end="\0")
     node.on_request = lambda request: error_response(403, 7, "etcdserver: permission denied")
     with pytest.raises(concurdb.PermissionDenied):
         next(pages)
@@ -178,7 +181,7 @@ def test_deletion_reports_a_route_that_it_has_missed(node, connect):
 
         node.on_request = add_route
         with pytest.raises(concurdb.OutcomeUnknown, match="was applied, but may have missed"):
-            connect(node.address).keyspace(name).delete_range(prefix="")
+            connect(node.address).keyspace(name).delete_range("\0", end="\0")
 
 
 def test_invalid_calls_send_no_key(players, node, connect):
@@ -229,7 +232,7 @@ def test_copied_keyspace_is_read_only(copied):
     with pytest.raises(concurdb.ReadOnly):
         copied.put("k", "")
     with pytest.raises(concurdb.ReadOnly):
-        copied.delete_range(prefix="")
+        copied.delete_range("\0", end="\0")
     with pytest.raises(concurdb.ReadOnly):
         copied.range(prefix="", atomic=True)
     for read in (lambda: copied.get("k", level="eventual"), lambda: copied.range("k", atomic=True), lambda: copied.watch(prefix="").next(60)):
@@ -286,7 +289,7 @@ def test_route_with_one_shard_needs_no_tag(node, connect):
 
 
 def test_go_keyspaces(writer, copied, node):
-    writer.delete_range(prefix="")
+    writer.delete_range("\0", end="\0")
     environment = {**os.environ, "CGO_ENABLED": "0", "CONCUR_TEST_KEYSPACE": node.address}
     run("go", "test", "-count=1", "-run=KeyspaceOnARealCluster", cwd=ROOT / "sdk/go", env=environment)
     assert writer.get("eu/go")

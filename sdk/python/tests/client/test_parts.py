@@ -42,8 +42,8 @@ def test_function_has_the_expected_part(direct, vector):
         assert not ttls
 
         scope = FunctionScope(parts, {})
-        assert all(scope.has_read(store, [Delete(key, end or None)]) for key, end in vector["invalidated_by"])
-        assert not any(scope.has_read(store, [Delete(key, end or None)]) for key, end in vector["unaffected_by"])
+        assert all(scope.has_read(store, [Delete(key, end=end or None)]) for key, end in vector["invalidated_by"])
+        assert not any(scope.has_read(store, [Delete(key, end=end or None)]) for key, end in vector["unaffected_by"])
         raise Discard
 
     direct.txn(success=[Put(key, "") for key in "abcd"])

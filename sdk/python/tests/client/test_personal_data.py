@@ -25,7 +25,7 @@ def writer(shared_node):
 
 @pytest.fixture
 def users(writer, node, connect):
-    writer.delete(prefix="", per_shard=True)
+    writer.delete("\0", end="\0", per_shard=True)
     return connect(node.address).keyspace("users")
 
 

@@ -72,6 +72,12 @@ def test_bad_input_is_refused(store, connect, node):
     for error, call in [
         (ValueError, lambda: store.delete()),
         (ValueError, lambda: store.delete("k", prefix="")),
+        (ValueError, lambda: store.delete(prefix="")),
+        (ValueError, lambda: store.delete_range("", "z")),
+        (ValueError, lambda: store.erase("", end="z", within=60)),
+        (ValueError, lambda: store.txn(success=[Delete(prefix="")])),
+        (ValueError, lambda: store.run(lambda txn: txn.delete(prefix=""))),
+        (TypeError, lambda: store.delete("a", "z")),
         (TypeError, lambda: store.put("k", 3)),
         (ValueError, lambda: store.get("k", level="strong\r\nx: y")),
         (ValueError, lambda: store.merge_token("01\r\n23")),

@@ -28,7 +28,7 @@ def bank(shared_node):
 @pytest.fixture
 def stores(bank, node, connect):
     for store in bank:
-        store.delete(prefix="")
+        store.delete("\0", end="\0")
     return list(map(connect(node.address).namespace, NAMES))
 
 

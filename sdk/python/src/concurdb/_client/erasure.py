@@ -10,7 +10,7 @@ from datetime import UTC, datetime, timedelta
 from .._error import ConcurError
 from .errors import NothingErased, OutcomeUnknown, Rejected
 from .function_scope import record_writes
-from .messages import Data, Delete, Duration, Span, select_span, to_seconds
+from .messages import Delete, Duration, Span, to_seconds
 from .operation import wait_for_operation
 from .parallel import in_parallel
 from .participant import Participant
@@ -72,13 +72,6 @@ class Erasure(ErasureView):
                 await wait_for_operation(store.router, operation["name"], round(max(deadline - now(), 0), 1))
 
 
-def select_erased_span(key: Data | None, end: Data | None, prefix: Data | None) -> Span:
-    span = select_span(key, end, prefix)
-    if not (key or end or prefix):
-        raise ValueError("pass a key or a prefix that is not empty; to erase all keys, remove the namespace")
-    return span
-
-
 def encode_options(within: float | timedelta, history_only: bool, dry_run: bool, receipt: str | None) -> Json:
     seconds = within.total_seconds() if isinstance(within, timedelta) else within
     if not isinstance(seconds, int | float) or not 0 <= seconds <= _WITHIN_MAX.total_seconds():
@@ -119,7 +112,7 @@ async def erase(context: Context, spans: Mapping[Participant, Span], options: Js
 
     for store, reply in replies.items():
         if int(reply.get("key_count", 0)) and not (options["dry_run"] or options["history_only"]):
-            record_writes(store, [Delete(spans[store].key, spans[store].end or None)])
+            record_writes(store, [Delete(spans[store].key, end=spans[store].end or None)])
 
     if replies and all(reply.get("found_nothing") for reply in replies.values()):
         raise NothingErased(_NO_MATCH_MESSAGE, receipt)

@@ -9,14 +9,14 @@ from datetime import timedelta
 
 from .._error import ConcurError
 from .discovery import Discovery, Registration
-from .erasure import Erasure, detect_omitted_within, encode_options, erase, select_erased_span
+from .erasure import Erasure, detect_omitted_within, encode_options, erase
 from .errors import OutcomeUnknown, Rejected
 from .function_run import Split
 from .function_scope import record_writes
 from .keyspace_watch import KeyspaceWatch
 from .lineage import outlast_outages, start_job
 from .lock import Lock
-from .messages import Compare, Data, Delete, DeleteResult, Duration, KeyValue, Operation, Put, PutResult, Range, RangeResult, Span, Txn, select_span, step_span
+from .messages import Compare, Data, Delete, DeleteResult, Duration, KeyValue, Operation, Put, PutResult, Range, RangeResult, Span, Txn, select_removed_span, select_span, step_span
 from .named_keys import NamedKeys
 from .parallel import in_parallel
 from .range_merge import PAGE_KEYS as _PAGE_KEYS
@@ -75,8 +75,8 @@ class Keyspace:
     async def delete(
         self,
         key: Data | None = None,
-        end: Data | None = None,
         *,
+        end: Data | None = None,
         prefix: Data | None = None,
         previous: bool = False,
         per_shard: bool = False,
@@ -85,7 +85,7 @@ class Keyspace:
 
         With `per_shard`, each shard deletes any number of keys at its own instant. Repeat that after an error.
         """
-        span = select_span(key, end, prefix)
+        span = select_removed_span(key, end, prefix)
         if not span.end:
             return await (await self._open_shard(span.key)).delete(span.key, previous=previous)
         if (result := await self._delete_span(span, previous, per_shard)) is None:
@@ -94,15 +94,15 @@ class Keyspace:
 
     async def delete_range(self, key: Data | None = None, end: Data | None = None, *, prefix: Data | None = None, per_shard: bool = False) -> int | None:
         """Like `delete`, but returns only the number of keys, or None if they are deleted but a reply was lost."""
-        result = await self._delete_span(select_span(key, end, prefix), False, per_shard)
+        result = await self._delete_span(select_removed_span(key, end, prefix), False, per_shard)
         return result.count if result else None
 
     @detect_omitted_within
     async def erase(
         self,
         key: Data | None = None,
-        end: Data | None = None,
         *,
+        end: Data | None = None,
         prefix: Data | None = None,
         within: float | timedelta = 0,
         history_only: bool = False,
@@ -114,7 +114,7 @@ class Keyspace:
 
         `all_shards` includes every shard of the keys' routes. Their logs may have a key as the bound of a range.
         """
-        span, options = select_erased_span(key, end, prefix), encode_options(within, history_only, dry_run, receipt)
+        span, options = select_removed_span(key, end, prefix), encode_options(within, history_only, dry_run, receipt)
         [spans] = await self._shards.split([span], confirmed=True)
         if all_shards:
             spans = self._shards.routes.split_over_all_shards(span)
@@ -277,19 +277,19 @@ class Keyspace:
     async def _delete_span(self, span: Span, previous: bool, per_shard: bool) -> DeleteResult | None:
         if not per_shard:
             key, end = span.key, span.end or None
-            reads = (await self.txn(success=[Range(key, end, count_only=not previous), Delete(key, end)])).reads
+            reads = (await self.txn(success=[Range(key, end, count_only=not previous), Delete(key, end=end)])).reads
             return DeleteResult(0, reads[0].count, reads[0].items) if reads else None
 
         [spans] = await self._shards.split([span], confirmed=True)
         stores = await self._shards.open(spans)
         try:
-            results = await in_parallel(self._context, lambda name: stores[name].delete(*spans[name], previous=previous), spans)
+            results = await in_parallel(self._context, lambda name: stores[name].delete(spans[name].key, end=spans[name].end, previous=previous), spans)
         except ConcurError as error:
             raise OutcomeUnknown(f"some shards may have deleted their keys: {error}") from error
 
         for name, result in results.items():
             if result.count:
-                record_writes(stores[name]._participant, [Delete(*spans[name])])
+                record_writes(stores[name]._participant, [Delete(spans[name].key, end=spans[name].end)])
         deleted = sorted((item for result in results.values() for item in result.previous), key=lambda item: item.key)
         return DeleteResult(0, sum(result.count for result in results.values()), deleted)
 

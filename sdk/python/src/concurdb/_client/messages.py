@@ -123,17 +123,18 @@ class Put:
 
 @dataclass(frozen=True, slots=True)
 class Delete:
-    """Deletes keys, which are selected as in `Range`."""
+    """Deletes a key, the range from it up to `end`, or the keys with a `prefix`. Neither a key nor a prefix may be empty."""
 
     FIELD: ClassVar = "delete_range"
     key: Data | None = None
-    end: Data | None = None
     _: KW_ONLY
+    end: Data | None = None
     prefix: Data | None = None
     previous: bool = False
 
     def encode(self) -> Json:
-        return encode_range(self.key, self.end, self.prefix) | _omit_defaults(prev_kv=self.previous)
+        span = step_span(self)
+        return encode_range(span.key, span.end, None) | _omit_defaults(prev_kv=self.previous)
 
     def decode(self, message: Json) -> DeleteResult:
         return DeleteResult(decode_revision(message), int(message.get("deleted", 0)), [decode_key_value(item) for item in message.get("prev_kvs", ())])
@@ -243,7 +244,17 @@ def select_span(key: Data | None, end: Data | None, prefix: Data | None) -> Span
     return Span(to_bytes(key), b"") if end is None else Span(to_bytes(key) or b"\0", to_bytes(end))
 
 
+def select_removed_span(key: Data | None, end: Data | None, prefix: Data | None) -> Span:
+    """Like `select_span`, but an empty variable never stands for all keys."""
+    span = select_span(key, end, prefix)
+    if not (key or prefix):
+        raise ValueError(r'pass a key or a prefix that is not empty; all keys are key="\0", end="\0"')
+    return span
+
+
 def step_span(step: Range | Put | Delete) -> Span:
+    if isinstance(step, Delete):
+        return select_removed_span(step.key, step.end, step.prefix)
     return select_span(step.key, None, None) if isinstance(step, Put) else select_span(step.key, step.end, step.prefix)
 
 

@@ -9,7 +9,7 @@ from datetime import timedelta
 
 from .cache import Cache
 from .discovery import Discovery, Registration
-from .erasure import Erasure, detect_omitted_within, encode_options, erase, select_erased_span
+from .erasure import Erasure, detect_omitted_within, encode_options, erase
 from .errors import Rejected
 from .expiring_put import put_with_ttl
 from .function_run import Split
@@ -37,6 +37,7 @@ from .messages import (
     encode_data,
     encode_name,
     encode_range,
+    select_removed_span,
     select_span,
     step_span,
     to_bytes,
@@ -125,9 +126,9 @@ class Store:
         record_writes(store, [put])
         return put.decode(reply.message)
 
-    async def delete(self, key: Data | None = None, end: Data | None = None, *, prefix: Data | None = None, previous: bool = False) -> DeleteResult:
-        """Deletes keys, which are selected as in `range`."""
-        delete = Delete(key, end, prefix=prefix, previous=previous)
+    async def delete(self, key: Data | None = None, *, end: Data | None = None, prefix: Data | None = None, previous: bool = False) -> DeleteResult:
+        """Deletes a key, the range from it up to `end`, or the keys with a `prefix`. Neither a key nor a prefix may be empty."""
+        delete = Delete(key, end=end, prefix=prefix, previous=previous)
         async with self._lineage.call() as store:
             result = delete.decode((await store.tokens.call("kv/deleterange", delete.encode(), Effect.WRITE)).message)
         if result.count:
@@ -136,14 +137,14 @@ class Store:
 
     async def delete_range(self, key: Data | None = None, end: Data | None = None, *, prefix: Data | None = None) -> int:
         """Like `delete`, but returns only the number of keys."""
-        return (await self.delete(key, end, prefix=prefix)).count
+        return (await self.delete(key, end=end, prefix=prefix)).count
 
     @detect_omitted_within
     async def erase(
         self,
         key: Data | None = None,
-        end: Data | None = None,
         *,
+        end: Data | None = None,
         prefix: Data | None = None,
         within: float | timedelta = 0,
         history_only: bool = False,
@@ -163,7 +164,7 @@ class Store:
             dry_run: Only counts the keys.
             receipt: The receipt's id, from `new_receipt`. A prompt repetition with the same id erases nothing more.
         """
-        span, options = select_erased_span(key, end, prefix), encode_options(within, history_only, dry_run, receipt)
+        span, options = select_removed_span(key, end, prefix), encode_options(within, history_only, dry_run, receipt)
         async with self._lineage.call() as store:
             return await erase(self._context, {store: span}, options)
 

@@ -10,7 +10,7 @@ from .errors import OwnWriteConflict, Rejected
 from .function_run import FunctionRun, Source
 from .function_scope import FunctionScope
 from .lock import Lock
-from .messages import Data, Duration, Range, Span, select_span, to_bytes
+from .messages import Data, Duration, Range, Span, select_removed_span, select_span, to_bytes
 from .participant import Participant
 from .status import Code
 from .tracked_part import Entry, check_ttl, is_private_lease
@@ -62,10 +62,10 @@ class Transaction:
         return self._begin_write(partial(self._write, {to_bytes(key): entry}))
 
     def delete(
-        self, key: Data | None = None, end: Data | None = None, *, prefix: Data | None = None
+        self, key: Data | None = None, *, end: Data | None = None, prefix: Data | None = None
     ) -> Coroutine[Any, Any, int | None]:
         """Deletes a key without reading it, or a range as `delete_range` does."""
-        span = select_span(key, end, prefix)
+        span = select_removed_span(key, end, prefix)
         if span.end:
             return self.delete_range(*span)
         return self._begin_write(partial(self._write, {span.key: None}))
@@ -73,8 +73,8 @@ class Transaction:
     def delete_range(
         self, key: Data | None = None, end: Data | None = None, *, prefix: Data | None = None
     ) -> Coroutine[Any, Any, int]:
-        """Reads and deletes up to 4,096 keys, which are selected as in `range`. Returns their number."""
-        return self._begin_write(partial(self._delete_span, select_span(key, end, prefix)))
+        """Reads and deletes up to 4,096 keys, which are selected as in `Store.delete`. Returns their number."""
+        return self._begin_write(partial(self._delete_span, select_removed_span(key, end, prefix)))
 
     def move(self, source: Data, target: Data, *, convert_leases: bool = False) -> Coroutine[Any, Any, int]:
         """Gives the keys with the prefix `source` the prefix `target`, and returns their number.
