@@ -64,7 +64,8 @@ def check_access(step):
             for line in guarded_commands:
                 result = await_anonymous_result(line, program, name)
                 checks.expect_contains(f"anonymous `{line}` is refused at {name}", "user name is empty", result.stderr)
-        for line in ("status", "members -n acme", "put other value -n acme", "erase other -n acme"):
+        erase = "erase other -n acme" + (" --yes" if program == new else "")
+        for line in ("status", "members -n acme", "put other value -n acme", erase):
             succeed(line, program=program)
 
         def save_backup(program=program):

@@ -55,7 +55,7 @@ def remaining_copies(erase_command: str) -> set[tuple[str, str]]:
 
 
 NEW_CALLS = {
-    "an erasure with a deadline": lambda: run("erase ada --within 1h -n app"),
+    "an erasure with a deadline": lambda: run("erase ada --yes --within 1h -n app"),
     "a put with a TTL": lambda: commit("session/", 1, ttl_s=3600),
     "a large transaction": lambda: commit("large/", 200),
     "the removal of a backup": lambda: run("backup remove saved --yes"),
@@ -77,7 +77,7 @@ with Cluster(new) as cluster:
     assert state() == before, "a refused call has changed something"
 
     assert not commit("small/", 128)
-    cluster.run("erase bob -n app")
+    cluster.run("erase bob --yes -n app")
     assert [count_keys(prefix) for prefix in ("small/", "bob")] == [128, 0]
 
     cluster.run("namespace restore app --from saved --as drill", program=old)
@@ -92,8 +92,8 @@ with Cluster(new) as cluster:
     assert [count_keys(prefix) for prefix in ("ada", "session/", "large/")] == [0, 1, 200]
     assert not (cluster.directory / "saved").exists()
 
-    assert ("unknown_source", "drill") in remaining_copies("erase small/ --prefix -n app")
+    assert ("unknown_source", "drill") in remaining_copies("erase small/ --yes --prefix -n app")
     cluster.run("audit source drill app")
-    assert ("restored_copy", "drill") in remaining_copies("erase large/ --prefix -n app")
-    wait_for("the keyspace's source", lambda: ("keyspace_copy", "source") in remaining_copies("erase ada --keyspace target --history-only"), 0.5)
+    assert ("restored_copy", "drill") in remaining_copies("erase large/ --yes --prefix -n app")
+    wait_for("the keyspace's source", lambda: ("keyspace_copy", "source") in remaining_copies("erase ada --yes --keyspace target --history-only"), 0.5)
     print("ok: the new calls waited for the upgrade, and receipts list the released program's copies")

@@ -125,7 +125,7 @@ def record_deadlines(concur, output):
         cluster.retry("namespace create patients")
         cluster.retry("put patient/1 kept-diagnosis -n patients")
         revision = cluster.query("put patient/2 erased-diagnosis -n patients")["revision"]
-        receipt = cluster.query("erase patient/2 --within 24h -n patients")["id"]
+        receipt = cluster.query("erase patient/2 --yes --within 24h -n patients")["id"]
         (output / "receipt.json").write_text(cluster.attempt(f"audit receipt {receipt} -o json").stdout)
         assert cluster.run(f"get patient/2 --revision {revision} --value-only -n patients") == "erased-diagnosis"
 

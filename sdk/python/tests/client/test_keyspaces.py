@@ -99,9 +99,9 @@ def test_store_and_keyspace_delete_and_page_alike(players, store, kind):
     deleted = target.delete(prefix="eu/", previous=True)
     assert deleted.count == 15
     assert keys(deleted.previous) == KEYS[:15]
-    for per_shard in (False, True):
+    for delete in (target.delete, target.delete_range):
         with pytest.raises(ValueError, match="not empty"):
-            target.delete(prefix="", per_shard=per_shard)
+            delete(prefix="")
     assert target.delete("us/0", end="us/10").count == 2
     assert target.delete_range(prefix="us/") == 13
 
