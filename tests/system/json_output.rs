@@ -1,7 +1,7 @@
 //! With `-o json`, a command writes one JSON value to standard output, and nothing else.
 
 use crate::{SHORT_TIMEOUTS, cluster};
-use concur_testkit::{CommandExt, text};
+use concur_testkit::CommandExt;
 use serde_json::{Value, json};
 
 const COMMANDS: &str = "put k v; get k; watch k --revision 1 --count 1; del k; compact; defrag; alarm list; alarm disarm
