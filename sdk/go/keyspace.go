@@ -85,6 +85,9 @@ func (k *Keyspace) Put(ctx context.Context, key, value string, options ...client
 
 // Delete deletes a key, or counts and deletes a range in one [Keyspace.Txn]. Deleted is -1 if only the count was lost.
 func (k *Keyspace) Delete(ctx context.Context, key string, options ...clientv3.OpOption) (*clientv3.DeleteResponse, error) {
+	if key == "" {
+		return nil, errEmptyBound
+	}
 	op := clientv3.OpDelete(key, options...)
 	if len(op.RangeBytes()) == 0 {
 		shard, err := k.openShardOf(ctx, key)
@@ -106,6 +109,9 @@ func (k *Keyspace) Delete(ctx context.Context, key string, options ...clientv3.O
 
 // DeletePerShard deletes a range of any size, in each shard at its own instant, and returns the number of keys. Repeat it after an error.
 func (k *Keyspace) DeletePerShard(ctx context.Context, key string, options ...clientv3.OpOption) (int64, error) {
+	if key == "" {
+		return 0, errEmptyBound
+	}
 	op := clientv3.OpDelete(key, options...)
 	splits, err := k.splitConfirmed(ctx, spanOf(op))
 	if err != nil {

@@ -24,7 +24,7 @@ var (
 	ErrOrdinaryLease = rejectf(codes.FailedPrecondition, "concur: a key of the source has an ordinary lease, "+
 		"which cannot move; MoveConvertingLeases gives it the lease's remaining time instead")
 
-	errEmptyBound = rejectf(codes.InvalidArgument, `concur: a deletion's key, prefix or end is empty; all keys are the range from "\x00" to "\x00"`)
+	errEmptyBound  = rejectf(codes.InvalidArgument, `concur: a deletion's key, prefix or end is empty; all keys are the range from "\x00" to "\x00"`)
 	errTooManyKeys = rejectf(codes.InvalidArgument,
 		"concur: the range has more than %d keys, which one function cannot write; use fewer keys", partEntriesMax)
 )
