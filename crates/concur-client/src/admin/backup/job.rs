@@ -77,7 +77,7 @@ pub enum BackupProblem {
     #[error("the backup is saved, but --max-age is not met: {} had to stay. Remove each with `concur backup remove` once you can do without it", pluralise(*.0, "older backup"))]
     Overdue(usize),
     /// This many backups of the series are dated in the future. [`PrunedBackups::from_future`] names them.
-    #[error("the backup is saved, but its series has {} from the future, which no limit removes. Remove each with `concur backup remove`", pluralise(*.0, "backup"))]
+    #[error("the backup is saved, but its series has {} from the future. Check this machine's clock; only if that is right, remove each with `concur backup remove`", pluralise(*.0, "backup"))]
     FromFuture(usize),
     /// Another run has already removed this backup. The text is the error that showed it.
     #[error("an overlapping run has pruned this backup: {0}")]
