@@ -20,9 +20,6 @@ const WAIT_MAX: Duration = Duration::from_secs(60);
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(25);
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(500);
 
-/// The feature level of the last release whose clients do not name theirs.
-const UNDECLARED_CLIENT_LEVEL: u32 = 6;
-
 /// One client's call, which may take several requests to the directory. Each of them is authorised.
 pub(super) struct DirectoryCall<'a> {
     pub(super) frontend: &'a NativeFrontend,
@@ -317,10 +314,9 @@ impl DirectoryCall<'_> {
 
     pub(super) async fn list_audit_entries(&self, offset: u64, limit: u32, feature_level: u32) -> CallResult<pb::ListAuditEntriesResponse> {
         let mut reply = self.request(AdminRequest::ReadAudit(offset), false).await?;
-        // A released client names no level, and fails on an event that it does not know.
-        let level = feature_level.max(UNDECLARED_CLIENT_LEVEL);
-        if level < AuditEvent::FEATURE_LEVEL_MAX {
-            reply = filter_reply(reply, move |reply| reply.audit = reply.directory.audit.page_for_level(level, offset)).await?;
+        // A client that would fail on an unknown event declares its level.
+        if (1..AuditEvent::FEATURE_LEVEL_MAX).contains(&feature_level) {
+            reply = filter_reply(reply, move |reply| reply.audit = reply.directory.audit.page_for_level(feature_level, offset)).await?;
         }
 
         let (page, limit) = (std::mem::take(&mut reply.audit), if limit == 0 { usize::MAX } else { limit as usize });

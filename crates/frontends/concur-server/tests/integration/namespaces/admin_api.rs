@@ -127,6 +127,13 @@ async fn check_erasure(cluster: &TestCluster) {
     cluster.assert_rejected(0, "scrub", json!({"erasure_id": 5}), "ALREADY_EXISTS").await;
     assert_ne!(cluster.call(0, "scrub", json!({"dry_run": true})).await["erasure_id"].as_str().unwrap(), "0");
     assert_eq!(cluster.call(1, "audit/list", json!({})).await.to_string().matches("KEYS_ERASED").count(), 1);
+
+    // A queued erasure is an event of feature level 7.
+    cluster.call(2, "erase/within", json!({"namespace": "a", "erasure_id": 6, "key": "azI=", "within_ms": 3_600_000})).await;
+    for (request, is_listed) in [(json!({}), true), (json!({"feature_level": 7}), true), (json!({"feature_level": 6}), false)] {
+        let page = cluster.call(2, "audit/list", request.clone()).await;
+        assert_eq!(page.to_string().contains("ERASURE_QUEUED"), is_listed, "{request}");
+    }
 }
 
 async fn check_recreation(cluster: &TestCluster) {
