@@ -1,10 +1,8 @@
 """No part of a call's arguments is dropped, with threads or with asyncio."""
 
 import asyncio
-import base64
 import inspect
 import itertools
-import warnings
 from datetime import timedelta
 
 import concurdb
@@ -109,7 +107,7 @@ def test_scenario_keeps_the_clients_of_an_iterator():
     assert [encode_scenario(scenario)["tables"]["clients"] for _ in range(2)] == [{"paris": 1, "tokyo": 1}] * 2
 
 
-def test_raw_call_takes_bytes_and_warns_of_text_that_is_no_base64(shared_node, direct):
+def test_raw_call_takes_bytes_and_refuses_text(shared_node, direct):
     with concurdb.connect(shared_node.target, timeout=TIMEOUT_SECONDS, endpoints_only=True) as cluster:
         cluster.create_keyspace("raw")
 
@@ -117,13 +115,9 @@ def test_raw_call_takes_bytes_and_warns_of_text_that_is_no_base64(shared_node, d
             reply = cluster.admin("keyspace/add-route", name="raw", prefix=prefix, shards=1, replicas=1, strategy="raft")
             cluster.wait(reply["operation"]["name"])
 
-        with warnings.catch_warnings(action="error"):
-            add_route(b"eu1/")
-            add_route(base64.b64encode(b"us1/").decode())
-        for key in ("eu1/k", "us1/k"):
-            assert cluster.keyspace("raw").get(key) is None
+        add_route(b"eu1/")
+        assert cluster.keyspace("raw").get("eu1/k") is None
 
         for call in (lambda: add_route("as1/"), lambda: direct.call("kv/txn", success=[{"request_range": {"key": "eu1/"}}])):
-            with pytest.warns(UserWarning, match="pass bytes") as caught:
+            with pytest.raises(TypeError, match="as bytes"):
                 call()
-            assert caught[0].filename == __file__

@@ -16,7 +16,7 @@ from .location import ClusterRouter, MemberRouter, check_namespace
 from .messages import Data, Duration, check_seconds, encode_data
 from .operation import wait_for_operation
 from .profile import Profile
-from .raw_fields import warn_of_text
+from .raw_fields import refuse_text
 from .receipts import ReceiptStatus, list_open_receipts, read_receipt
 from .router import Context, Effect, Request, Router
 from .runtime import Runtime, now
@@ -224,9 +224,7 @@ class Cluster:
         """Makes any call of the administration API, such as `admin("node/drain", name="n1")`, at a node that serves it. Pass keys and prefixes as bytes."""
         effect = Effect.NONE if path.endswith(_READ_PATHS) or fields.get("dry_run") is True else Effect.WRITE
         router: Router = self._router
-        if any(isinstance(fields.get(name), str) for name in ("key", "range_end")):
-            raise TypeError("pass `key` and `range_end` as bytes: the node would read text as base64, and select other keys")
-        warn_of_text(fields)
+        refuse_text(fields)
         if check_path(path).startswith(_MEMBER_PATHS) or (path == "login" and fields.get("namespace")):
             router = await MemberRouter.open(self._router, str(fields.get("namespace") or "default"))
         return (await router.call(Request(f"concur/admin/{path}", fields, effect))).message

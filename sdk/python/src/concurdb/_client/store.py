@@ -45,7 +45,7 @@ from .messages import (
 from .named_keys import NamedKeys, service_prefix
 from .participant import Participant
 from .range_merge import PAGE_KEYS, Pages, check_page_keys
-from .raw_fields import warn_of_text
+from .raw_fields import refuse_text
 from .read_tokens import TokenTracker
 from .router import Effect, Request
 from .routes import RouteMap
@@ -318,7 +318,7 @@ class Store:
 
     async def call(self, path: str, /, **fields: object) -> Json:
         """Makes another call of the JSON API at a member, such as `call("auth/role/add", name="app")`. It counts as a write. Pass keys as bytes."""
-        warn_of_text(fields)
+        refuse_text(fields)
         async with self._lineage.call() as store:
             return (await store.router.call(Request(check_path(path), fields, Effect.WRITE))).message
 
