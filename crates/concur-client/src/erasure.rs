@@ -32,7 +32,7 @@ impl Store {
     /// # Errors
     ///
     /// [`ClientError::Refused`] if the namespace is below feature level 4; otherwise as for [`execute`](Self::execute). With auth enabled,
-    /// the user needs the `root` role. [`KvError::PrefixAsKey`] if the key ends in `/` and has no version, but live keys begin with it.
+    /// the user needs the `root` role. It is also refused if the key ends in `/` and has no version, but live keys begin with it.
     pub async fn erase(&self, key: impl Into<Bytes>) -> Result<Erased, ClientError> {
         self.erase_range(key, Bytes::new()).await
     }

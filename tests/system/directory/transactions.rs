@@ -194,7 +194,7 @@ fn matrix_each_region_saves_its_share_of_one_cut() {
     for sources in [later.clone(), format!("{later} --from {eu}")] {
         old.command(&format!("namespace restore --all --from {sources} --skip-existing")).assert_fails_with(3, &["--allow-mixed-cuts"]);
     }
-    old.run(&format!("namespace restore --all --from {eu} --from {us} --yes"));
+    old.run(&format!("namespace restore --all --from {eu} --from {us} --yes --revive-erased us"));
     assert_restored(&old);
     (0..3).for_each(|i| old.cluster.kill(i));
 

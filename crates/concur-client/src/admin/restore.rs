@@ -40,8 +40,8 @@ impl Admin {
     /// # Errors
     ///
     /// [`ErrorKind::MissingInput`] if a namespace exists and may not be replaced, or would get erased keys back without
-    /// [`RestoreOptions::revive_erased`]. Also fails if the backups lack the namespace, or come from
-    /// a protected cluster while this one is open. Nothing is changed then.
+    /// [`RestoreOptions::revive_erased`]. Also fails if the backups lack the namespace, or come from a protected cluster while this one is
+    /// open. Nothing is changed then.
     ///
     /// # Examples
     ///

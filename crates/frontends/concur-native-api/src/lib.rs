@@ -357,11 +357,16 @@ impl NativeFrontend {
             store_of(group).is_some_and(|store| store.lacks_space_for(&command))
                 || tree_access::tree_of(group).is_some_and(|tree| tree.is_disk_full() && concur_tree::Command::needs_space(&command))
         };
+        let is_erasure = || {
+            store_of(group).is_some() && Command::from_bytes(&command).is_ok_and(|it| matches!(it.split_account().1, Command::Erase { .. }))
+        };
         let result = result.map_err(|reason| {
             token_rejection_status(reason, |reason| match reason {
                 Refused::Busy if lacks_space() => ErrorCause::NoSpace.attach(Status::resource_exhausted(
                     "the disk is full or has failed, on this member or on too many voters: writes that need space are rejected",
                 )),
+                // A member's refusal of a session's command carries no reason, and an erasure has only this one.
+                Refused::TooLarge if is_erasure() => Status::invalid_argument(concur_kv::KvError::PrefixAsKey.text()),
                 reason => rejection_status(reason),
             })
         });
