@@ -1,8 +1,11 @@
 //! `Admin::run_backup`: pruning, shared cuts and the verdict.
 
 use crate::admin::{create_keyspace, start_sole_member};
-use concur::offline::{BackupSeries, BackupUpload, LocalStorage};
-use concur_client::admin::{BackupDestination, BackupJob, BackupProblem, ErrorKind, Notice};
+use concur::offline::{BackupSeries, BackupStorage, BackupUpload, LocalStorage};
+use concur_client::admin::{BackupDestination, BackupJob, BackupProblem, BackupToRemove, ErrorKind, Notice};
+use concur_client::directory::{DirectoryRequest, History};
+use std::collections::BTreeMap;
+use std::io::{self, Read};
 use std::num::NonZeroUsize;
 use std::path::Path;
 use std::sync::{Arc, mpsc};
@@ -39,6 +42,60 @@ async fn good_backup_replaces_the_older_one_of_its_series() {
         assert_eq!(admin.run_backup(outside_series, &job).await.unwrap_err().kind(), ErrorKind::InvalidInput);
     }
     assert!(!root.path().join("monday").exists());
+    cluster.stop().await.unwrap();
+}
+
+/// A bucket that says whether it keeps the versions of deleted objects.
+struct Bucket {
+    objects: LocalStorage,
+    has_versioning: bool,
+}
+
+impl BackupStorage for Bucket {
+    fn put(&self, key: &str, contents: &mut dyn Read) -> io::Result<Option<String>> {
+        self.objects.put(key, contents)
+    }
+
+    fn create(&self, key: &str, contents: &[u8]) -> io::Result<()> {
+        self.objects.create(key, contents)
+    }
+
+    fn get(&self, key: &str) -> io::Result<Box<dyn Read + Send>> {
+        self.objects.get(key)
+    }
+
+    fn list(&self, prefix: &str) -> io::Result<BTreeMap<String, Option<String>>> {
+        self.objects.list(prefix)
+    }
+
+    fn delete(&self, key: &str) -> io::Result<()> {
+        self.objects.delete(key)
+    }
+
+    fn has_kept_deleted_versions(&self) -> bool {
+        self.has_versioning
+    }
+}
+
+#[tokio::test]
+async fn backup_that_a_bucket_only_hides_is_not_recorded_as_removed() {
+    let (cluster, admin) = start_sole_member().await;
+    admin.send(DirectoryRequest::add_region("paris", Vec::new())).await.unwrap();
+
+    for (has_versioning, removed_count) in [(true, 0), (false, 2)] {
+        let root = tempfile::tempdir().unwrap();
+        let series = BackupSeries::new("bucket", Arc::new(Bucket { objects: LocalStorage::new(root.path()), has_versioning }));
+        let mut last_name = String::new();
+        for day in ["1", "2"] {
+            let upload = BackupUpload::new(&series, day, &[], &[]).unwrap();
+            last_name = upload.name().to_owned();
+            admin.run_backup(BackupDestination::Upload(upload), &job_that_keeps_one()).await.unwrap().check().unwrap();
+        }
+        admin.remove_backup(BackupToRemove::open_in_series(&series, &last_name).unwrap()).await.unwrap();
+
+        let (entries, _) = admin.audit_entries().await.unwrap();
+        assert_eq!(History::replay(entries).removed_backups.len(), removed_count, "with versioning: {has_versioning}");
+    }
     cluster.stop().await.unwrap();
 }
 

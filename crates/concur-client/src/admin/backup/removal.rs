@@ -48,6 +48,7 @@ impl BackupToRemove {
 impl Admin {
     /// Deletes a backup, and records that in the audit log. The user needs the role `backup`. Returns the
     /// [ids](crate::directory::Backup::id) under which the log listed it, which are none for a fetched copy, or another cluster's backup.
+    /// If a bucket keeps its versions, nothing is recorded: receipts list it until it is [declared gone](Self::declare_backups_gone).
     ///
     /// # Errors
     ///
@@ -76,6 +77,7 @@ impl Admin {
         }
 
         let backup = run_blocking("the removal is incomplete", move || backup.delete_data().map(|()| backup)).await?;
+        let ids = if backup.is_only_hidden() { BTreeSet::new() } else { ids };
         self.record_removal(&ids, false).await.map_err(|error| {
             let ids = Vec::from_iter(ids.iter().copied().map(format_backup_id)).join(",");
             error.with_context(&format!("the data is deleted, but that is not recorded; repeat the command, or pass --gone {ids}"))
@@ -120,12 +122,13 @@ impl Admin {
         self.send(DirectoryRequest::record_about_backups(BackupRecord::StatedCopy { id, source: GroupId(source_id) })).await.map(drop)
     }
 
-    /// Records that the data of these backups is deleted, and then deletes their marks.
+    /// Records that the data of these backups is deleted, unless it is only hidden, and then deletes their marks.
     pub(in crate::admin) async fn finish_removals(&self, backups: Vec<RemovableBackup>) -> Result {
         if backups.is_empty() {
             return Ok(());
         }
-        self.record_removal(&self.find_backup_ids(&backups).await?, false).await?;
+        let deleted = Vec::from_iter(backups.iter().filter(|backup| !backup.is_only_hidden()).cloned());
+        self.record_removal(&self.find_backup_ids(&deleted).await?, false).await?;
         run_blocking("the data is deleted", move || backups.iter().try_for_each(RemovableBackup::delete_mark)).await
     }
 

@@ -151,6 +151,11 @@ impl RemovableBackup {
         }
     }
 
+    /// Whether [`delete_data`](Self::delete_data) has only hidden it, in a bucket that keeps deleted versions.
+    pub fn is_only_hidden(&self) -> bool {
+        matches!(&self.place, Place::Series { series, .. } if series.has_kept_deleted_versions())
+    }
+
     /// Ends the removal.
     ///
     /// # Errors

@@ -67,7 +67,10 @@ impl BackupRemoveArgs {
         let original = backup.original().map(String::from);
         let ids = self.connect_args.admin()?.remove_backup(backup).await?;
 
-        if let Some(original) = original {
+        let versions_remain = series.is_some_and(|series| series.has_kept_deleted_versions());
+        if versions_remain {
+            print_message(MessageKind::Warning, KEPT_VERSIONS_WARNING);
+        } else if let Some(original) = original {
             print_message(MessageKind::Note, &format!("this was a fetched copy; receipts list the backup until you remove {original}"));
         } else if ids.is_empty() {
             let id = own_id.as_deref().unwrap_or("ID");
@@ -76,10 +79,6 @@ impl BackupRemoveArgs {
                  backup remove --gone {id}` on that cluster"
             );
             print_message(MessageKind::Note, &note);
-        }
-        let versions_remain = series.is_some_and(|series| series.has_kept_deleted_versions());
-        if versions_remain {
-            print_message(MessageKind::Warning, KEPT_VERSIONS_WARNING);
         }
 
         let value = json!({

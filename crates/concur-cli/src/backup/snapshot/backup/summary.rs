@@ -5,8 +5,8 @@ use concur_backup::{Manifest, ManifestEntry};
 
 pub(super) const ENTRY_HEADERS: [&str; 6] = ["NAMESPACE", "STRATEGY", "ORDER", "REVISION", "BYTES", "STATE"];
 
-pub(super) const KEPT_VERSIONS_WARNING: &str = "the bucket has versioning or Object Lock, so it keeps the data of hidden backups, which \
-    receipts no longer count. Let a lifecycle rule expire its noncurrent versions";
+pub(super) const KEPT_VERSIONS_WARNING: &str = "the bucket has versioning or Object Lock, so it keeps the data of hidden backups, and \
+    receipts list them. Once its noncurrent versions have expired, run `concur backup remove --gone` with the ids in the receipts";
 
 /// The line that reports a removal.
 pub(super) fn removal_line(location: impl std::fmt::Display, versions_remain: bool) -> String {
