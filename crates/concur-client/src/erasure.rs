@@ -2,11 +2,10 @@
 
 use crate::client::Stamped;
 use crate::error::ClientError;
-use crate::store::{MISMATCHED_REPLY, Store, removed_prefix_range};
-use crate::watch::prefix_range;
+use crate::store::removed_prefix_range;
+use crate::store::{MISMATCHED_REPLY, Store};
 use bytes::Bytes;
-use concur_core::Freshness;
-use concur_kv::{Command, KvError, RangeQuery, Reply, Revision};
+use concur_kv::{Command, KvError, Reply, Revision};
 
 /// The result of an erasure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -60,8 +59,7 @@ impl Store {
     }
 
     pub(crate) async fn erase_without_warnings(&self, key: Bytes, range_end: Bytes) -> Result<Erased, ClientError> {
-        let looks_like_prefix = range_end.is_empty() && key.ends_with(b"/");
-        match self.execute(Command::Erase { key: key.clone(), range_end }).await {
+        match self.execute(Command::Erase { key, range_end }).await {
             Ok(Stamped { value: Reply::DeleteRange(reply), stamp }) => {
                 Ok(Erased { deleted: reply.deleted, revision: reply.revision, epoch: stamp.epoch })
             }
@@ -69,17 +67,7 @@ impl Store {
             Err(ClientError::Store(KvError::Malformed)) => {
                 Err(ClientError::Refused("erasing keys needs feature level 4; upgrade every member of the namespace first".into()))
             }
-            // A member refuses a session's command without giving the store's reason.
-            Err(ClientError::Refused(_)) if looks_like_prefix && self.is_prefix_of_other_keys(&key).await => {
-                Err(KvError::PrefixAsKey.into())
-            }
             Err(error) => Err(error),
         }
-    }
-
-    async fn is_prefix_of_other_keys(&self, key: &Bytes) -> bool {
-        let first_key = RangeQuery { limit: 1, keys_only: true, ..prefix_range(key) };
-        let result = self.range(Freshness::Strong, first_key).await;
-        result.is_ok_and(|answer| answer.value.kvs.first().is_some_and(|first| first.key != *key))
     }
 }
