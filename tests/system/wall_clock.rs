@@ -115,6 +115,23 @@ fn backup_job_with_a_wrong_clock_removes_nothing_and_takes_the_nodes_date() {
     assert_eq!(cluster.cli().json(save)["removed"].as_array().unwrap().len(), 3);
 }
 
+#[test]
+fn node_with_a_wrong_clock_does_not_date_a_backup() {
+    let mut cluster = cluster("node-clock", 3);
+    let library = build_clock_shim(cluster.dir());
+    let offset_file = cluster.dir().join("by");
+    std::fs::write(&offset_file, (40 * 24 * HOUR_S).to_string()).unwrap();
+    cluster.set_env(0, "LD_PRELOAD", library);
+    cluster.set_env(0, "WALL_CLOCK_OFF_BY", offset_file);
+    let cluster = cluster.start_all();
+
+    // The cluster has no directory, so only its groups name the other nodes.
+    let cli = cluster.cli_at(&[0]);
+    cli.retry("put key value");
+    cli.run("backup save series --keep 2");
+    assert_eq!(cli.json("backup list series")[0]["state"], "complete");
+}
+
 /// The engine stores ticks and renewals late, so a restart must find them in the log.
 #[tokio::test]
 async fn renewal_and_elapsed_time_survive_a_crash() {

@@ -53,13 +53,13 @@ concur_kv_grpc::grpc_service!(
         async fn status(&self, request: Request<pb::StatusRequest>) -> CallResult<pb::StatusResponse> {
             let pb::StatusRequest {} = request.get_ref();
             let caller = self.shared.access.authorize_cluster(&credentials_of(&request), AdminScope::View).await.map_err(denial_status)?;
-            let read_clocks = tokio::time::timeout(CLOCKS_TIMEOUT, self.shared.directory.cluster_time());
+            let read_clocks = tokio::time::timeout(CLOCKS_TIMEOUT, self.shared.directory.compare_clocks());
             let (status, time) = tokio::join!(self.shared.surveyor.status(), read_clocks);
             let mut status = status.ok_or_else(|| Status::unavailable("the node is stopping"))?;
             status.strict_access.take_if(|_| caller == concur_access::Caller::Anonymous);
 
             let mut response = Response::new(status);
-            if let Ok(time) = time {
+            if let Ok(Some(time)) = time {
                 response.metadata_mut().append(TIME_HEADER, time.earliest_ms.into());
                 response.metadata_mut().append(TIME_HEADER, time.latest_ms.into());
             }

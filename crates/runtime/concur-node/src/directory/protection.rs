@@ -163,7 +163,7 @@ impl DirectoryHandle {
     }
 
     /// The peer addresses in this node's configuration and in those of its groups.
-    async fn known_peer_addresses(&self) -> BTreeSet<String> {
+    pub(crate) async fn known_peer_addresses(&self) -> BTreeSet<String> {
         let snapshot = self.0.control.snapshot().await;
         let members = snapshot.iter().flat_map(|snapshot| snapshot.groups.values()).flat_map(|group| &group.configuration.members);
         self.other_addresses(

@@ -6,40 +6,41 @@ use crate::queries::catalog::ClockQuery;
 use concur_peers::ClusterTime;
 
 impl DirectoryHandle {
-    /// Reads the clocks of a few reachable nodes, until one agrees with this node's. If none responds, this node's clock decides.
+    /// The [compared time](Self::compare_clocks). If no other node responds, this node's clock decides.
     pub async fn cluster_time(&self) -> ClusterTime {
-        #[cfg(feature = "serve")]
-        let others_ms = self.read_other_clocks().await;
-        #[cfg(not(feature = "serve"))]
-        let others_ms = Vec::new();
-        ClusterTime::from_readings(self.0.node.clock.wall_clock_ms(), &others_ms)
+        self.compare_clocks().await.unwrap_or_else(|| self.time_from(&[]))
     }
 
+    /// Reads the other nodes' clocks, until one agrees with this node's. Returns `None` if there are others, and none responds.
     #[cfg(feature = "serve")]
-    async fn read_other_clocks(&self) -> Vec<u64> {
-        use concur_peers::CLOCK_TOLERANCE_MS;
+    pub async fn compare_clocks(&self) -> Option<ClusterTime> {
         use futures_util::stream::{FuturesUnordered, StreamExt};
-        const ASKED_NODES_MAX: usize = 4;
 
-        let directory = self.local_copy().unwrap_or_default();
-        let unreachable = self.0.availability.borrow().unreachable.clone();
+        let addresses = self.known_peer_addresses().await;
         let mut replies = FuturesUnordered::new();
-        for (name, node) in &directory.nodes {
-            if name != self.node_name() && !unreachable.contains(name) && replies.len() < ASKED_NODES_MAX {
-                let address = concur_directory::peer_address(name, &node.peer);
-                replies.push(async move { self.0.peer_client.query(&address, &ClockQuery).await });
-            }
+        for address in &addresses {
+            replies.push(self.0.peer_client.query(address, &ClockQuery));
         }
 
         let deadline = tokio::time::Instant::now() + self.0.node.config.request_timeout / 2;
         let mut readings_ms = Vec::new();
         while let Ok(Some(reply)) = tokio::time::timeout_at(deadline, replies.next()).await {
             readings_ms.extend(reply);
-            if reply.is_some_and(|time_ms| time_ms.abs_diff(self.0.node.clock.wall_clock_ms()) <= CLOCK_TOLERANCE_MS) {
+            if reply.is_some_and(|time_ms| self.time_from(&[time_ms]).confirms_own_clock()) {
                 break;
             }
         }
-        readings_ms
+        (addresses.is_empty() || !readings_ms.is_empty()).then(|| self.time_from(&readings_ms))
+    }
+
+    /// All members share this process, and so its clock.
+    #[cfg(not(feature = "serve"))]
+    pub async fn compare_clocks(&self) -> Option<ClusterTime> {
+        Some(self.time_from(&[]))
+    }
+
+    fn time_from(&self, others_ms: &[u64]) -> ClusterTime {
+        ClusterTime::from_readings(self.0.node.clock.wall_clock_ms(), others_ms)
     }
 
     #[cfg(feature = "serve")]

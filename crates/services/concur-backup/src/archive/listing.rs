@@ -775,6 +775,20 @@ mod tests {
     }
 
     #[test]
+    fn jump_of_a_week_does_not_empty_a_series_with_a_short_age_limit() {
+        let (series, storage) = series_until(0, MemoryStorage::default());
+        for day in [1, 2, 9] {
+            storage.add(day, json!({ "time_ms": day * DAY_MS }));
+        }
+
+        let retention = Retention { age_max: Some(Duration::from_millis(3 * DAY_MS)), ..Retention::default() };
+        let mut result = PrunedBackups::default();
+        series.prune_by(&retention, &name(9), &mut result, &mut Vec::new()).unwrap();
+        assert_eq!(result.removed, paths(&[]));
+        assert_eq!(Vec::from_iter(result.overdue), paths(&[1, 2]));
+    }
+
+    #[test]
     fn long_pause_is_no_jump_if_it_is_the_usual_one() {
         let (series, storage) = series_until(0, MemoryStorage::default());
         for number in 1..=6 {

@@ -19,6 +19,7 @@ pub(super) const RENAMED_REASON: &str = "its name is not of this series";
 pub(super) const UNFINISHED_AGE_MAX: Duration = Duration::from_hours(7 * 24);
 const UNFINISHED_AGE_MIN: Duration = Duration::from_hours(24);
 /// By how much the pause before the newest backup may exceed the earlier pauses of its series, before its date needs confirmation.
+/// A short age limit lowers this to half of that limit.
 const EXTRA_PAUSE_MAX: Duration = Duration::from_hours(8 * 24);
 /// How much later a run must be to confirm another's date. A scheduler's immediate retry reads the same wrong clock.
 const CONFIRMATION_DELAY: Duration = Duration::from_hours(1);
@@ -154,7 +155,9 @@ impl Retention {
     ) -> Result<()> {
         let manifest = newest.manifest();
         let older = self.select_older(manifest, others, result);
-        let now_ms = confirmed_time_ms(manifest.time_ms, &Vec::from_iter(older.iter().map(|backup| backup.manifest().time_ms)));
+        let earlier_ms = Vec::from_iter(older.iter().map(|backup| backup.manifest().time_ms));
+        let extra_pause_max = self.age_max.map_or(EXTRA_PAUSE_MAX, |age_max| EXTRA_PAUSE_MAX.min(age_max / 2));
+        let now_ms = confirmed_time_ms(manifest.time_ms, &earlier_ms, extra_pause_max);
 
         let (mut retained, mut good_copies) = (vec![newest], Vec::<&ManifestEntry>::new());
         let mut quota = Quota::new(self.keep);
@@ -318,14 +321,14 @@ impl Prunable for SavedBackup {
 ///
 /// The job and the nodes may share one wrong clock, and then only the series shows it. A daily job whose newest backup is 40 days after the
 /// one before measures at the time of that earlier one. Its next run follows the usual pause, and measures at its own time.
-fn confirmed_time_ms(newest_ms: u64, earlier_ms: &[u64]) -> u64 {
+fn confirmed_time_ms(newest_ms: u64, earlier_ms: &[u64], extra_pause_max: Duration) -> u64 {
     let pause = |later_ms: u64, earlier_ms: u64| Duration::from_millis(later_ms.saturating_sub(earlier_ms));
     let recent_count = earlier_ms.partition_point(|time_ms| pause(newest_ms, *time_ms) < CONFIRMATION_DELAY);
     let earlier_ms = &earlier_ms[recent_count..];
 
     let usual_pause = earlier_ms.array_windows().map(|[later, earlier]| pause(*later, *earlier)).max().unwrap_or_default();
     match earlier_ms.first() {
-        Some(&previous_ms) if pause(newest_ms, previous_ms) > usual_pause + EXTRA_PAUSE_MAX => previous_ms,
+        Some(&previous_ms) if pause(newest_ms, previous_ms) > usual_pause + extra_pause_max => previous_ms,
         _ => newest_ms,
     }
 }
