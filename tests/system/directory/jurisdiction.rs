@@ -67,9 +67,9 @@ fn ambiguous_names_and_leftover_variables_change_nothing() {
     fleet.command("namespace create users --jurisdiction GDPR").assert_fails_with(3, &["the suggested jurisdiction is `EEA`"]);
 
     for change in ["set orders --share 2", "move orders --jurisdiction uk"] {
-        fleet.command(&format!("namespace {change}")).env("CONCUR_REPLICAS", "1").assert_fails_with(64, &["CONCUR_REPLICAS"]);
+        fleet.command(&format!("namespace {change}")).env("CONCUR_SURVIVE", "zone").assert_fails_with(64, &["CONCUR_SURVIVE"]);
     }
-    fleet.assert_success(fleet.command("namespace set orders --share 2").env("CONCUR_REPLICAS", "3"));
+    fleet.assert_success(fleet.command("namespace set orders --share 2").env("CONCUR_SURVIVE", "node"));
     fleet.assert_success(fleet.command("namespace set orders").env("CONCUR_SHARE", "3"));
     assert_eq!(fleet.voters("orders").len(), 3);
 }

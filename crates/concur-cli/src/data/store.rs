@@ -187,7 +187,7 @@ impl KeyRangeArgs {
     /// Like [`to_etcd_range`](Self::to_etcd_range), but fails if an empty shell variable or a list of keys may have made the range.
     pub(crate) fn to_explicit_range(&self) -> CliResult<(bytes::Bytes, bytes::Bytes)> {
         let problem = if self.second_key.is_some() {
-            "this command takes one key; for a range, write `KEY --range-end END`"
+            "this command takes one key, so run it once for each. For all keys from one up to another, write `KEY --range-end END`"
         } else if self.key_bytes().is_empty() && !self.all_keys {
             "the key is empty; to select all keys, pass --all-keys in its place"
         } else if self.range_end.as_ref().is_some_and(|end| end.is_empty()) {

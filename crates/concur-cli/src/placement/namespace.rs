@@ -149,7 +149,7 @@ type ScopeChange = Option<Option<String>>;
 #[derive(Debug, Clone, Args)]
 pub(crate) struct SpecArgs {
     /// Number of voters, which the planner places [default: 3, or 4 with --survive either-region]
-    #[arg(long, env = "CONCUR_REPLICAS", value_name = "COUNT")]
+    #[arg(long, value_name = "COUNT")]
     replicas: Option<u32>,
     /// Failure that the namespace must survive [default: node]
     #[arg(long, env = "CONCUR_SURVIVE", value_enum, value_name = "FAILURE")]
@@ -176,7 +176,7 @@ pub(crate) struct SpecArgs {
     #[arg(long, env = "CONCUR_SHARE", value_parser = parse_share, allow_negative_numbers = true, value_name = "WEIGHT")]
     share: Option<u32>,
     /// Default read level [default: strong]
-    #[arg(long, env = "CONCUR_READS", value_parser = LevelParser, value_name = "LEVEL", hide_possible_values = true)]
+    #[arg(long, value_parser = LevelParser, value_name = "LEVEL", hide_possible_values = true)]
     reads: Option<Freshness>,
     /// Port on which the members serve the namespace to etcd's clients; 0 for none
     #[arg(long, env = "CONCUR_ETCD_PORT", value_name = "PORT")]

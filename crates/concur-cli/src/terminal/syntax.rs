@@ -125,9 +125,13 @@ fn refuse_empty_target(command: &Command, flags: &ArgMatches) -> Result<(), clap
         let Some(long @ ("namespace" | "keyspace")) = flag.get_long() else { continue };
         let id = flag.get_id().as_str();
         let is_empty = flags.get_raw(id).into_iter().flatten().any(|name| name.is_empty());
-        if is_empty && flags.value_source(id) == Some(ValueSource::CommandLine) {
-            return Err(clap::Error::raw(ErrorKind::InvalidValue, format!("--{long} is empty; pass a name, or omit the flag\n")));
-        }
+        let message = match (flags.value_source(id), flag.get_env()) {
+            _ if !is_empty => continue,
+            (Some(ValueSource::CommandLine), _) => format!("--{long} is empty; pass a name, or omit the flag\n"),
+            (Some(ValueSource::EnvVariable), Some(variable)) => format!("{} is empty; set a name, or unset it\n", variable.display()),
+            _ => continue,
+        };
+        return Err(clap::Error::raw(ErrorKind::InvalidValue, message));
     }
     Ok(())
 }

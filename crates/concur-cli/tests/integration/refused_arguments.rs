@@ -95,6 +95,8 @@ fn destructive_command_names_all_keys_or_the_end_of_its_range() {
         }
     }
     command(&dir, "del key --namespace ").assert_fails_with(64, &["--namespace is empty"]);
+    command(&dir, "del key").env("CONCUR_NAMESPACE", "").assert_fails_with(64, &["CONCUR_NAMESPACE is empty"]);
+    command(&dir, "namespace create orders").env("CONCUR_READS", "eventual").assert_fails_with(64, &["CONCUR_READS is set"]);
     command(&dir, "tree remove -R /app/").assert_fails_with(64, &["omit the final slash"]);
 }
 

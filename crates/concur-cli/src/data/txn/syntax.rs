@@ -90,7 +90,7 @@ pub(super) fn parse_operation(text: &str) -> Result<pb::RequestOp, String> {
             Request::RequestRange(pb::RangeRequest { key: to_bytes(key), range_end: to_bytes(end), ..Default::default() })
         }
         [b"del", key] => Request::RequestDeleteRange(pb::DeleteRangeRequest { key: to_bytes(key), ..Default::default() }),
-        [b"del", _, _] => return Err("`del` takes one key; for a range, write `del KEY --range-end END`".into()),
+        [b"del", _, _] => return Err("`del` takes one key, so write one for each. For a range, write `del KEY --range-end END`".into()),
         [b"del", b"", b"--range-end", _] => return Err(r#"the key is empty; the smallest key is "\x00""#.into()),
         [b"del", key, b"--range-end", end] => {
             Request::RequestDeleteRange(pb::DeleteRangeRequest { key: to_bytes(key), range_end: to_bytes(end), ..Default::default() })

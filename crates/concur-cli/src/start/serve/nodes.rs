@@ -27,7 +27,7 @@ pub(super) struct NodeListArgs {
     #[arg(long, env = "CONCUR_AUDIT_LOG", value_name = "FILE")]
     audit_log: Option<PathBuf>,
     /// With --restore, let these namespaces or keyspaces get keys back that were erased after the backup
-    #[arg(long, value_delimiter = ',', value_name = "NAME,…")]
+    #[arg(long, env = "CONCUR_REVIVE_ERASED", value_delimiter = ',', value_name = "NAME,…")]
     revive_erased: Vec<String>,
 }
 
