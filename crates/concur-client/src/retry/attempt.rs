@@ -311,7 +311,7 @@ impl<'c> MemberFailover<'c> {
         // The id may have become known only during the attempt.
         let known_id = self.namespace_id.or(self.client.token_tracker.latest_namespace_id())?;
         let node = self.current_node();
-        let lookup = Box::pin(self.client.follow_successor(&node, known_id));
+        let lookup = Box::pin(self.client.token_tracker.follow_successor(&node, &self.client.options.namespace, known_id));
         Some(with_timeout(self.remaining_attempt_time(), lookup).await.unwrap_or(Succession::Undecided))
     }
 

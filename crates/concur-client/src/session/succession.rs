@@ -3,7 +3,7 @@
 //! Each request names the namespace's id. If a member has another, the client asks for the namespace's location, which lists its
 //! predecessors and names its history. `sdk/README.md` has the rules, which the Python and Go clients share.
 
-use crate::client::ClientInner;
+use super::token_tracker::TokenTracker;
 use crate::connection::members::NodeChannel;
 use concur_proto::concur::admin::v1::admin_client::AdminClient;
 use concur_proto::concur::admin::v1::{LocateRequest, LocateResponse};
@@ -23,25 +23,25 @@ pub(crate) enum Succession {
     Unrelated,
 }
 
-impl ClientInner {
+impl TokenTracker {
     /// Asks a node that has rejected `known_id` for the namespace's location, and moves the client to a successor.
-    pub(crate) async fn follow_successor(&self, node: &NodeChannel, known_id: u64) -> Result<Succession, Status> {
-        if self.token_tracker.latest_namespace_id() != Some(known_id) {
+    pub(crate) async fn follow_successor(&self, node: &NodeChannel, namespace: &str, known_id: u64) -> Result<Succession, Status> {
+        if self.latest_namespace_id() != Some(known_id) {
             // A concurrent request has followed it.
             return Ok(Succession::Successor);
         }
 
-        let request = LocateRequest { namespace: self.options.namespace.clone() };
+        let request = LocateRequest { namespace: namespace.into() };
         let response = match AdminClient::new(node.anonymous_channel.clone()).locate(request).await {
             Err(status) if matches!(status.code(), Code::NotFound | Code::Unimplemented) => return Ok(Succession::Unrelated),
             result => result?,
         };
         let history = response.metadata().get(HISTORY_METADATA_KEY).and_then(|value| value.to_str().ok());
-        let known_history = self.token_tracker.watch_history().borrow().0;
+        let known_history = self.watch_history().borrow().0;
 
         let succession = classify(response.get_ref(), history, known_id, known_history);
         if succession == Succession::Successor {
-            self.token_tracker.replace_namespace_id(known_id, response.get_ref().namespace_id);
+            self.replace_namespace_id(known_id, response.get_ref().namespace_id);
         }
         Ok(succession)
     }
