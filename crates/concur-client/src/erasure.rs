@@ -10,6 +10,7 @@ use concur_kv::{Command, KvError, Reply, Revision};
 /// The result of an erasure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
+#[must_use = "check `deleted`, because an erasure may match no key"]
 pub struct Erased {
     /// The number of keys that existed.
     pub deleted: u64,

@@ -142,8 +142,13 @@ fn released_backups_of_two_jurisdictions_restore_together() {
         let verify = |region: usize| fleet.command(&format!("backup verify {backups} --region {}", ["virginia", "frankfurt"][region]));
         verify(i).current_dir(&dir).assert_success();
         verify(1 - i).current_dir(&dir).assert_fails_with(3, &[".snapshot"]);
-        let warnings =
-            text(&fleet.assert_success(fleet.cluster.restore_command(i, &format!("backup restore {backups}")).current_dir(&dir)).stderr);
+        let warnings = text(
+            &fleet
+                .assert_success(
+                    fleet.cluster.restore_command(i, &format!("backup restore {backups} --revive-erased shop-eu")).current_dir(&dir),
+                )
+                .stderr,
+        );
         assert!(warnings.contains("shop-eu may again have the keys") && !warnings.contains("lacks"), "{warnings}");
         fleet.cluster.start(i);
     }
