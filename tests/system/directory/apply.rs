@@ -150,7 +150,8 @@ fn assert_refusals(cluster: &Cluster, moved: &str) {
     let consent = "--allow residency:orders=virginia";
 
     write_file(cluster, moved);
-    apply("").env("CONCUR_ALLOW", "residency:orders=virginia").assert_fails_with(1, &[consent]);
+    apply("").assert_fails_with(1, &[consent]);
+    apply("").env("CONCUR_ALLOW", "residency:orders=virginia").assert_fails_with(64, &["CONCUR_ALLOW is set"]);
     apply("--allow residency:orders=ohio").assert_fails_with(1, &[consent]);
     apply("--allow residence:orders=virginia").assert_fails_with(64, &["residency"]);
 

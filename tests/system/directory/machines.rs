@@ -45,7 +45,9 @@ fn member_commands_cover_pinned_and_planned_namespaces() {
         assert_stores_key(&fleet, 3, namespace);
     }
 
-    fleet.command("member remove n3").assert_fails_with(5, &["namespace planned stays on n3"]);
+    fleet
+        .command("member remove n3 --allow tolerance:default --allow tolerance:pinned")
+        .assert_fails_with(5, &["namespace planned stays on n3"]);
     fleet.run("namespace set planned --replicas 2 --allow tolerance:planned");
     assert!(fleet.cluster.process(3).wait_for_exit().success());
 }

@@ -144,7 +144,7 @@ fn empty_cluster_is_restored_from_released_backups_of_two_jurisdictions() {
     let (fixture, dir) =
         (crate::repository_path("tests/released/data/87b69355/directory/jurisdictions.txz"), fleet.cluster.dir().join("copy"));
     crate::released_data::unpack(fixture.to_str().unwrap(), &dir);
-    let restore = "restore --all --from in-eu --from in-us --yes";
+    let restore = "restore --all --from in-eu --from in-us --yes --revive-erased shop-eu";
     let namespaces = fleet.json("namespace list");
     let preview = fleet.command(&format!("{restore} --dry-run")).current_dir(&dir).json_output();
     assert_eq!(fleet.json("namespace list"), namespaces);

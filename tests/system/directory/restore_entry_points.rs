@@ -105,9 +105,9 @@ fn offline_members_derive_identical_states_and_cluster_ids() {
         system.restore_with_overrides(name, None, &[backup.join(TENANT_FILE)], FileOptions::default(), &new_password()).unwrap();
     };
     let table: [(&str, Restore<'_>, u64, u64); 3] = [
-        ("unchanged", &unchanged, 0x6599_6936_f0ec_597b, 0x3e49_ad40_eb00_df1e),
-        ("bumped, with a password", &bumped_with_password, 0x01cf_ef43_3878_0aaf, 0x95bf_c9e0_6375_766f),
-        ("without the primary namespace", &without_primary, 0x1a9f_f3fb_30c8_7bb9, 0x3ce7_1d9d_7b86_99b2),
+        ("unchanged", &unchanged, 0x7fc2_d9db_74d8_2f1e, 0xcf33_050d_c160_277b),
+        ("bumped, with a password", &bumped_with_password, 0x4cfe_01d0_b093_95b1, 0xe34b_df32_4ea0_099b),
+        ("without the primary namespace", &without_primary, 0x07c9_0125_30f5_c2ce, 0xea4d_f5a6_598c_c357),
     ];
 
     let mut results = Vec::new();

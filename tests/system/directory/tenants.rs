@@ -66,7 +66,8 @@ async fn credentials_of_a_tenant_reach_only_its_members() {
     let inside_tap = Tap::start(&inside, fleet.cluster.client_address(1));
     let as_tenant = |arguments: &str| format!("{arguments} {TENANT} --endpoints {outside}");
     let lease = fleet.json(&as_tenant("lease grant 600"))["id"].as_str().unwrap().to_owned();
-    let (renew, save) = (format!("lease keep-alive {lease} --once"), format!("snapshot save {}", fleet.cluster.dir().file("acme")));
+    let (renew, save) =
+        (format!("lease keep-alive {lease} --once"), format!("snapshot save {} --region paris", fleet.cluster.dir().file("acme")));
     let data_commands = ["put key value", "get key", "watch key --revision 1 --count 1", &renew, &save, "erase key --yes"];
     for command in data_commands.into_iter().chain(["user list", "role list", "members", "auth disable", "auth enable"]) {
         fleet.run(&as_tenant(command));

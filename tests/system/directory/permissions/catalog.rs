@@ -112,7 +112,8 @@ fn payloads() -> BTreeMap<String, (&'static str, Bytes)> {
         Command::Auth(AuthCommand::UserDelete { name: "absent".into() }),
         Command::Erase { key: "k1".into(), range_end: Bytes::new() },
     ]);
-    let mut queries = variants([Query::As { asker: Account::Node, query: read.clone().into() }, read, Query::Txn(txn)]);
+    let revalidation = Query::Revalidate { key: "k".into(), range_end: Bytes::new(), revision: Revision(1) };
+    let mut queries = variants([Query::As { asker: Account::Node, query: read.clone().into() }, read, revalidation, Query::Txn(txn)]);
     let login = AuthCommand::from_bytes(&variants::<AuthCommand>([])["Authenticate"]).unwrap();
     commands.insert("Authenticate".into(), Command::Auth(login).to_bytes());
     for (name, command) in variants::<CrossCommand>([]) {
