@@ -198,7 +198,9 @@ async fn member_rejoins_with_an_empty_disk_and_is_removed_only_with_its_last_nam
     cluster.lose_disk(2);
     cluster.set_env(2, "CONCUR_INITIAL_CLUSTER_STATE", "existing");
     cluster.start(2);
-    let run_member_command = |verb, namespace| drop(cluster.cli_at(&[0]).run(&format!("member {verb} n2 --namespace {namespace}")));
+    let run_member_command = |verb, namespace| {
+        drop(cluster.cli_at(&[0]).run(&format!("member {verb} n2 --namespace {namespace} --allow tolerance:{namespace}")))
+    };
     // The other members reject the new disk as long as any namespace still expects the old one.
     std::thread::scope(|scope| {
         NAMESPACES.into_iter().for_each(|namespace| drop(scope.spawn(move || run_member_command("replace", namespace))))

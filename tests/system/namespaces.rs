@@ -61,7 +61,8 @@ fn rebuild_replace_and_remove_cover_every_namespace_of_the_member() {
         assert_serves(&cluster, 3, namespace);
     }
 
-    let remove_output = cluster.cli_at(&[0]).json("member remove n3");
+    let remove_output =
+        cluster.cli_at(&[0]).json("member remove n3 --allow tolerance:default --allow tolerance:listed --allow tolerance:open");
     assert_eq!((remove_output["namespace"].as_str(), remove_output["namespaces"].as_array().unwrap().len()), (Some("default"), 3));
     cluster.cli_at(&[0]).run("member remove n3 --namespace open");
     cluster.cli_at(&[0]).command("member remove n9 --namespace open").assert_fails_with(3, &["there is no member n9"]);

@@ -117,7 +117,7 @@ fn erased_subtree_is_in_no_file_and_no_export() {
     cli.run("tree create /u/other kept-data --digest ann:pw");
     assert!(files_contain(cluster.dir(), "secret-"));
     let erase = |words: &str| cli.command(&format!("erase {words} --yes -n zookeeper --digest {SUPER}"));
-    for (words, reason) in [("/u", "has children"), ("/ --prefix", "built-in"), ("/u /w", "no ranges")] {
+    for (words, reason) in [("/u", "has children"), ("/ --prefix", "built-in"), ("/u --range-end /w", "no ranges")] {
         erase(words).assert_fails_with(3, &[reason]);
     }
     assert_eq!(erase("/u --prefix --dry-run").json_output()["deleted"], 4);

@@ -115,7 +115,7 @@ fn offline_restores_and_a_recovery_repeat_no_revision_and_no_guard() {
             cluster.lose_disk(0);
             cluster.restore(0, &format!("snapshot restore {snapshot}"));
         }
-        cluster.start(0);
+        cluster.start_and_wait([0]);
 
         // The lost history may have had further writes.
         let revision = put(&cluster);

@@ -10,7 +10,7 @@ const NAMED_RECEIPTS_MAX: usize = 8;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "nothing was restored, because it would serve erased keys again (receipts {}). Restore a later backup, or pass --revive-erased {}, \
-     and repeat the erasures with `concur erase --from` before clients return",
+     and repeat the erasures before clients return",
     describe_receipts(receipts),
     Vec::from_iter(names.iter().cloned()).join(",")
 )]
