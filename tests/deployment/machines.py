@@ -61,7 +61,8 @@ def check_protected_cluster():
 
 
 def check_compose_file():
-    project = json.loads(run("CONCUR_INITIAL_CLUSTER_STATE=new docker-compose -f - config --format json", (REPOSITORY / "packaging/container/compose.yaml").read_text()))
+    compose_file = (REPOSITORY / "packaging/container/compose.yaml").read_text()
+    project = json.loads(run("CONCUR_INITIAL_CLUSTER_STATE=new docker-compose -f - config --format json", compose_file))
     hosts, processes = {}, []
     for name, service in project["services"].items():
         hosts[name] = Host(service["hostname"], {mount["target"]: volume(mount["source"]) for mount in service["volumes"]})

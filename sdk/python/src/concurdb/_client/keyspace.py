@@ -16,7 +16,24 @@ from .function_scope import record_writes
 from .keyspace_watch import KeyspaceWatch
 from .lineage import outlast_outages, start_job
 from .lock import Lock
-from .messages import Compare, Data, Delete, DeleteResult, Duration, KeyValue, Operation, Put, PutResult, Range, RangeResult, Span, Txn, select_removed_span, select_span, step_span
+from .messages import (
+    Compare,
+    Data,
+    Delete,
+    DeleteResult,
+    Duration,
+    KeyValue,
+    Operation,
+    Put,
+    PutResult,
+    Range,
+    RangeResult,
+    Span,
+    Txn,
+    select_removed_span,
+    select_span,
+    step_span,
+)
 from .named_keys import NamedKeys
 from .parallel import in_parallel
 from .range_merge import PAGE_KEYS as _PAGE_KEYS
