@@ -65,6 +65,9 @@ class TemporaryCluster(LocalCluster):
                 if namespace.kind != "store":
                     continue
                 store = cluster.namespace(namespace.name)
-                store.delete(prefix=prefixes.get(namespace.name, b""))
+                if prefix := prefixes.get(namespace.name):
+                    store.delete(prefix=prefix)
+                else:
+                    store.delete("\0", end="\0")
                 for lease in store.call("lease/leases").get("leases", ()):
                     store.call("concur/locks/session/close", lease=lease["ID"])

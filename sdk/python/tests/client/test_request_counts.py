@@ -136,7 +136,8 @@ def test_packed_range_equals_its_json(node, store, direct, value_bytes):
     for options in [{}, {"limit": 3}, {"reverse": True}, {"keys_only": True}, {"count_only": True}]:
         query = concurdb.Range(prefix="", **options)
         replies.clear()
-        assert store.range(prefix="", **options) == query.decode(direct.call("kv/range", **query.encode()))
+        fields = query.encode() | {"key": b"\0", "range_end": b"\0"}
+        assert store.range(prefix="", **options) == query.decode(direct.call("kv/range", **fields))
         assert b"content-type: application/vnd.concur.packed-range" in b"".join(replies)
 
 

@@ -32,15 +32,15 @@ pub(crate) struct SumMachine {
     pub(crate) slow_step_count: usize,
     /// The command that is partly applied, and its remaining steps.
     pending_command: Option<(Bytes, ApplyContext, usize)>,
-    /// The logged time of the last command, in a total order, where the ordinary skew of the clocks must not decrease it.
-    last_logged_ms: Option<u64>,
+    /// The highest logged time in a total order. A command that is behind it by no more than the ordinary skew must be raised to it.
+    highest_logged_ms: Option<u64>,
     /// The time of each command that this process has applied.
     pub(crate) times_ms: Vec<u64>,
 }
 
 impl SumMachine {
     pub(crate) fn new(is_total_order: bool) -> Self {
-        Self { last_logged_ms: is_total_order.then_some(0), ..Self::default() }
+        Self { highest_logged_ms: is_total_order.then_some(0), ..Self::default() }
     }
 
     pub(crate) fn command_count(&self) -> u64 {
@@ -61,10 +61,10 @@ impl StateMachine for SumMachine {
     }
 
     fn apply(&mut self, command: &Bytes, context: &ApplyContext) -> Bytes {
-        if let Some(last_logged_ms) = &mut self.last_logged_ms {
-            let is_clock_set_back = context.time_ms + 60_000 < *last_logged_ms;
-            assert!(context.time_ms >= *last_logged_ms || is_clock_set_back, "logged time decreased");
-            *last_logged_ms = context.time_ms;
+        if let Some(highest_logged_ms) = &mut self.highest_logged_ms {
+            let lag_ms = highest_logged_ms.saturating_sub(context.time_ms);
+            assert!(lag_ms == 0 || lag_ms > 2000, "logged time decreased by {lag_ms} ms");
+            *highest_logged_ms = context.time_ms.max(*highest_logged_ms);
         }
         self.times_ms.push(context.time_ms);
         if command == LARGE_READ {
@@ -157,7 +157,7 @@ impl StateMachine for SumMachine {
             let numbers = u128::from_le_bytes(numbers);
             sums.insert(key[0], ((numbers >> 64) as u64, numbers as u64));
         }
-        (self.sums, self.dirty_keys, self.last_logged_ms) = (sums, BTreeSet::new(), self.last_logged_ms.map(|_| 0));
+        (self.sums, self.dirty_keys, self.highest_logged_ms) = (sums, BTreeSet::new(), self.highest_logged_ms.map(|_| 0));
         Ok(())
     }
 

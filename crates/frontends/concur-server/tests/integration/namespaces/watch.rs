@@ -26,7 +26,11 @@ async fn watch_ends_instead_of_resuming_in_a_namespace_of_the_same_name() {
             "{result:?}"
         );
     }
-    let mut watcher = store.watch(Watch { key: "k".into(), revision: 1, ..Watch::default() }).await.unwrap();
+
+    let from_the_start = Watch { key: "k".into(), revision: 1, ..Watch::default() };
+    assert!(matches!(store.watch(from_the_start.clone()).await, Err(ClientError::Refused(_))));
+    store.client().reset_token();
+    let mut watcher = store.watch(from_the_start).await.unwrap();
     assert_eq!(watcher.next().await.unwrap()[0].value.as_deref(), Some(&b"new"[..]));
     cluster.cluster.stop().await.unwrap();
 }
