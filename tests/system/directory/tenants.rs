@@ -107,7 +107,7 @@ async fn credentials_of_a_tenant_reach_only_its_members() {
     for command in [as_tenant("get customer"), as_tenant("user list"), format!("get customer -n acme {ROOT}"), "ls / -n app".into()] {
         await_outage(&fleet, &command, 4);
     }
-    fleet.retry(&format!("{save} -n acme --user nightly:secret"));
+    fleet.retry(&format!("{save} --allow-stale -n acme --user nightly:secret"));
     fleet.cluster.kill(1);
     ["get customer", "user list", "members", "erase key --yes", &save]
         .iter()
