@@ -122,7 +122,6 @@ fn erased_subtree_is_in_no_file_and_no_export() {
     }
     assert_eq!(erase("/u --prefix --dry-run").json_output()["deleted"], 4);
     assert!(erase("/u/secret-name --prefix").assert_success().contains("2 nodes of zookeeper"));
-    erase("/u/secret-name --prefix").assert_fails_with(1, &["no key matches in zookeeper"]);
 
     cli.run(&format!("snapshot save tree -n zookeeper --digest {SUPER}"));
     cli.run(&format!("snapshot save store --digest {SUPER}"));
@@ -131,6 +130,10 @@ fn erased_subtree_is_in_no_file_and_no_export() {
     assert_eq!(export("tree").json_output()["nodes"], 6);
     export("tree").assert_fails_with(3, &["not empty"]);
     assert!(files_contain(&cluster.dir().join("out"), "kept-data") && !files_contain(cluster.dir(), "secret-"));
+
+    // The failed command has written the path to the log again, and does not wait for the scrub that it has ordered.
+    erase("/u/secret-name --prefix").assert_fails_with(1, &["no key matches in zookeeper"]);
+    cluster.wait_for("the second scrub", || (!files_contain(cluster.dir(), "secret-")).then_some(()));
 }
 
 #[tokio::test]
