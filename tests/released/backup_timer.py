@@ -120,7 +120,7 @@ def main(old: str, new: str, sources: Path) -> None:
             run_stage(f"{name} is upgraded")
 
         def lowest_level() -> int:
-            return min(namespace["feature_level"] for node in cluster.query("status") for namespace in node["namespaces"])
+            return min(group["feature_level"] for node in cluster.query("status") for group in node["groups"])
 
         testkit.wait_for("every namespace to raise its feature level", lambda: lowest_level() > 8)
         run_stage("the feature level is raised")
