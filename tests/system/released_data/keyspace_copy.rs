@@ -22,6 +22,6 @@ fn released_copy_of_a_keyspace_can_be_finished() {
 
         assert_eq!(cli.retry("get p/ --prefix --keyspace players2"), CURRENT_KEYS);
         cli.run("put p/8 late --keyspace players2");
-        cli.command("put p/8 late --keyspace players").assert_fails_with(3, &["players2"]);
+        cli.command("put p/8 late --keyspace players").assert_fails_with(3, &["read-only"]);
     }
 }
