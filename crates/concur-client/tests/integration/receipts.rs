@@ -440,7 +440,7 @@ async fn first_erasure_after_the_last_backup_is_unknown_or_found_in_a_later_log(
         };
         if has_later_log {
             let options = ServeOptions { node_list: Some(list.clone()), ..ServeOptions::default() };
-            let refusal = node.builder(options).start().await.err().expect("the backup has erased keys");
+            let refusal = node.builder(options).start().await.expect_err("the backup has erased keys");
             assert!(refusal.to_string().contains("--revive-erased default"), "{refusal}");
             list.revive_erased.insert("default".into());
         }

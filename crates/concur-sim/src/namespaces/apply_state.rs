@@ -64,7 +64,7 @@ pub(super) enum Progress {
 
 /// A step on its way to a node.
 pub(super) enum Order {
-    Directory(DirectoryRequest),
+    Directory(Box<DirectoryRequest>),
     Group { namespace: String, epoch: Epoch, change: Change },
 }
 

@@ -27,7 +27,7 @@ pub(crate) enum BackupCommand {
     /// Save a snapshot of every namespace, the audit log and a manifest
     ///
     /// The snapshots are taken one after another, so they are not one point in time. Every transaction across namespaces is whole or absent.
-    Save(BackupSaveArgs),
+    Save(Box<BackupSaveArgs>),
     /// Make a consistent cut of a transaction scope, of which each region saves its share with `backup save --cut`
     Cut(cut::BackupCutArgs),
     /// List the backups at a URL or in a directory, or the snapshots that were saved according to the audit log

@@ -167,7 +167,7 @@ impl World<'_> {
 
     fn follow_instruction(&mut self, index: usize, instruction: Instruction) {
         let (step, order) = match instruction {
-            Instruction::Send { step, request } => (step, Order::Directory(request)),
+            Instruction::Send { step, request } => (step, Order::Directory(Box::new(request))),
             Instruction::Switch { step, namespace, epoch, strategy } => {
                 (step, Order::Group { namespace, epoch: Epoch(epoch), change: Change::Switch { strategy } })
             }
