@@ -59,7 +59,13 @@ impl Source {
         };
         let is_function = |&index: &usize| words[index] == "fn" && words.get(index + 1) != Some(&"(");
         let (signature, body) = (0..words.len()).rev().filter(is_function).find_map(enclosing_body)?;
-        let returns_opaque_type = signature.iter().skip_while(|word| **word != "-").any(|word| *word == "impl");
+        // A parameter's type may contain an arrow too.
+        let mut parentheses = 0;
+        let mut return_type = signature.iter().skip_while(|&&word| {
+            parentheses += i32::from(word == "(") - i32::from(word == ")");
+            parentheses > 0 || word != "-"
+        });
+        let returns_opaque_type = return_type.any(|word| *word == "impl");
         (signature[0] != "const" && !returns_opaque_type).then_some(body)
     }
 
@@ -92,6 +98,7 @@ mod tests {
         };
         assert_eq!(body("fn a() {} fn b(f: fn()) { if x { '}' } 7 } fn c() {}").unwrap(), "{ if x { '}' } 7 }");
         assert_eq!(body("fn a(S { x, .. }: S) { 7 }").unwrap(), "{ 7 }");
+        assert_eq!(body("fn a(f: impl Fn() -> u8, g: impl Copy) -> u8 { 7 }").unwrap(), "{ 7 }");
         for text in ["trait T { fn a(); } mod m { const N: u8 = 7; }", "const fn a() -> u8 { 7 }", "fn a() -> impl Copy { 7 }"] {
             assert_eq!(body(text), None, "{text}");
         }
