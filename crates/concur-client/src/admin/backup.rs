@@ -133,7 +133,8 @@ impl Admin {
                     .await?
             }
             BackupDestination::Upload(upload) => {
-                let (owner, context) = (identity.clone(), "no backup was made");
+                let owner = identity.clone();
+                let context = "no backup was made";
                 let upload = run_blocking(context, move || upload.begin(owner).map(|()| upload)).await?;
                 save_through_spool((connector, identity), upload.id(), options, context, move |backup| upload.finish(backup)).await?
             }

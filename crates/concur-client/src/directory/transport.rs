@@ -119,7 +119,8 @@ async fn send_typed(
     options: &SendOptions,
 ) -> Result<Option<DirectoryReply>, AttemptError> {
     let (include_cluster, mut entries, mut total_count) = (true, Vec::new(), 0);
-    let (dry_run, allow) = (options.dry_run, options.allow.clone());
+    let dry_run = options.dry_run;
+    let allow = options.allow.clone();
     let node = |name| pb::NodeRequest { name, dry_run, include_cluster, allow: options.allow.clone() };
     let cluster = match request.clone() {
         AdminRequest::List => Some(admin.get_cluster(pb::GetClusterRequest {}).await?.into_inner()),
@@ -217,7 +218,8 @@ async fn change_keyspace(
     options: &SendOptions,
 ) -> Result<Option<pb::KeyspaceResponse>, Status> {
     let include_cluster = true;
-    let (dry_run, allow) = (options.dry_run, options.allow.clone());
+    let dry_run = options.dry_run;
+    let allow = options.allow.clone();
     let response = match change {
         KeyspaceChange::Create => admin.create_keyspace(pb::CreateKeyspaceRequest { name, dry_run, include_cluster }).await,
         KeyspaceChange::AddRoute(route) => {

@@ -12,7 +12,7 @@ use tonic::{Code, Status};
 /// The metadata key of a location's history. Its value is a number, or `provisional`.
 const HISTORY_METADATA_KEY: &str = "concur-history";
 
-/// How the namespace that has the name is related to the one that a client knows.
+/// How the current namespace of a name is related to the namespace that a client knows by that name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Succession {
     /// It continues the known one.

@@ -38,7 +38,7 @@ use tonic::{Request, Response, Status};
 
 /// The header of a status response with the bounds of the [cluster's time](concur_peers::ClusterTime), by which backups check their dates.
 const TIME_HEADER: &str = "concur-time-ms";
-/// No longer than a status waits for a silent peer anyway.
+/// How long a status waits for the peers' clocks. It waits at least as long for a silent peer anyway.
 const CLOCKS_TIMEOUT: Duration = Duration::from_secs(3);
 
 type CallResult<T> = Result<Response<T>, Status>;

@@ -108,7 +108,7 @@ fn move_risk(owner: &str, (old_model, old): (&Model, &NamespaceView), (new_model
     decline_risk(owner, &tolerances)
 }
 
-/// The tolerance of a namespace now, and after each change that it will make by itself. One that it would refuse ends the list.
+/// The tolerance of a namespace now, and after each change that it will make by itself. The list ends at a refused change.
 fn rehearse(model: &Model, namespace: &NamespaceView) -> Vec<Tolerance> {
     let id = namespace.id;
     let mut model = model.isolate(id);

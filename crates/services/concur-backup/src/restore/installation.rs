@@ -284,7 +284,7 @@ fn revision_clock_ms(config: &NodeConfig) -> Option<u64> {
 /// How a store's revisions rise.
 #[derive(Clone, Copy)]
 enum Revisions {
-    /// By a fixed gap, and by the one that the operator has asked for.
+    /// Revisions rise by a fixed gap, plus the operator's `extra_gap`.
     Offline { extra_gap: u64 },
     /// As in an online restore at this time, in milliseconds.
     FromClock(u64),
