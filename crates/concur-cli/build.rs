@@ -10,8 +10,8 @@ const WORKSPACE_ROOT: &str = "../..";
 fn main() {
     println!("cargo::rerun-if-env-changed=CONCUR_BUILD_COMMIT");
     let commit = std::env::var("CONCUR_BUILD_COMMIT").ok().filter(|commit| !commit.is_empty()).or_else(describe_checkout);
-    println!("cargo::rustc-env=CONCUR_COMMIT={}", commit.as_deref().unwrap_or("unknown"));
-    println!("cargo::rustc-env=CONCUR_OPT_LEVEL={}", std::env::var("OPT_LEVEL").unwrap_or_default());
+    println!("cargo::rustc-env=BUILD_COMMIT={}", commit.as_deref().unwrap_or("unknown"));
+    println!("cargo::rustc-env=BUILD_OPT_LEVEL={}", std::env::var("OPT_LEVEL").unwrap_or_default());
 }
 
 /// Returns the abbreviated hash of the last commit that changed the program's sources, followed by `.modified` if they differ from it.

@@ -55,7 +55,7 @@ fn lab_output_is_valid_and_deterministic() {
     let (code, text) = code_and_output(&concur(&dir, &["lab", "shop.toml", "--seeds", "1"]));
     assert_eq!(code, Some(0), "{text}");
     assert!(text.starts_with("NAMESPACE") && text.contains("a month.") && text.contains("concur serve --config lab/system.toml"), "{text}");
-    assert_eq!(text.matches("cargo run --release").count(), usize::from(env!("CONCUR_OPT_LEVEL") == "0"), "{text}");
+    assert_eq!(text.matches("cargo run --release").count(), usize::from(env!("BUILD_OPT_LEVEL") == "0"), "{text}");
     assert!(text.contains("Deploy it: concur init lab/cluster.toml --out prod --hosts virginia=HOST1,"), "{text}");
     for file in ["lab/system.toml", "lab/cluster.toml"] {
         let (code, text) = code_and_output(&concur(&dir, &["validate", file]));
