@@ -6,6 +6,9 @@ use std::time::{Duration, Instant};
 
 /// The end of a failed job's log that is repeated before the table.
 const FAILURE_LINES: usize = 60;
+/// The part of a failed test's output that is repeated, and the number of such tests.
+const TEST_OUTPUT_LINES: usize = 12;
+const FAILED_TESTS_MAX: usize = 10;
 
 /// The error of a check that found no fault but could not check everything, on this machine or within the budget.
 #[derive(Debug)]
@@ -82,10 +85,8 @@ impl Summary {
             Outcome::Incomplete(_) => self.incomplete_names.push(name),
             Outcome::Passed => drop(print_log()),
             Outcome::Failed(_) => {
-                let log = print_log();
-                let lines: Vec<&str> = log.lines().collect();
-                let last_lines = lines[lines.len().saturating_sub(FAILURE_LINES)..].join("\n");
-                self.failure_logs += &format!("\n== the end of {}\n{last_lines}\n", worker::log_path(job.check).display());
+                let excerpt = failure_excerpt(&print_log());
+                self.failure_logs += &format!("\n== from {}\n{excerpt}\n", worker::log_path(job.check).display());
                 self.rerun_commands.push(job.command());
             }
         }
@@ -96,5 +97,36 @@ impl Summary {
         ensure!(self.rerun_commands.is_empty(), "to rerun the failed checks:\n  {}", self.rerun_commands.join("\n  "));
         ensure!(self.incomplete_names.is_empty(), IncompleteError(self.incomplete_names.join(", ")));
         Ok(())
+    }
+}
+
+/// The panics of a log's failed tests, or else its end. Other test programs may run after the one that has failed.
+fn failure_excerpt(log: &str) -> String {
+    let lines: Vec<&str> = log.lines().collect();
+    let is_test_output = |line: &&str| line.starts_with("---- ") && line.ends_with(" stdout ----");
+    let test_outputs = lines.split(is_test_output).skip(1).zip(lines.iter().copied().filter(is_test_output));
+
+    let mut excerpt = Vec::new();
+    for (output, heading) in test_outputs.take(FAILED_TESTS_MAX) {
+        let start = output.iter().position(|line| line.contains(" panicked at ")).unwrap_or(0);
+        excerpt.push(heading);
+        excerpt.extend(output[start..].iter().take(TEST_OUTPUT_LINES));
+    }
+    if excerpt.is_empty() {
+        excerpt.extend(&lines[lines.len().saturating_sub(FAILURE_LINES)..]);
+    }
+    excerpt.join("\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn excerpt_names_a_failed_test_that_others_follow() {
+        let later_tests = "test other ... ok\n".repeat(FAILURE_LINES);
+        let log = format!("---- adds stdout ----\nnoise\nthread 'adds' panicked at sum.rs:1:\n1 is not 2\n{later_tests}");
+        assert!(failure_excerpt(&log).starts_with("---- adds stdout ----\nthread 'adds' panicked at sum.rs:1:\n1 is not 2\n"));
+        assert_eq!(failure_excerpt("a step has failed"), "a step has failed");
     }
 }
