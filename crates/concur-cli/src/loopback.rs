@@ -3,13 +3,13 @@
 //! A [`Site`]'s static files are public. Every other path needs the token, which the page reads from the fragment of the printed URL.
 
 use crate::terminal::exit::{CliResult, ExitStatus, Failure};
+use aws_lc_rs::rand::{SecureRandom, SystemRandom};
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, HOST, HeaderValue, ORIGIN};
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::Full;
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use ring::rand::{SecureRandom, SystemRandom};
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::net::SocketAddr;

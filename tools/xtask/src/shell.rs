@@ -54,8 +54,8 @@ pub(crate) fn path_with(program: &Path) -> Result<OsString> {
 /// A command that runs in the repository's root.
 pub(crate) fn command(program: impl AsRef<OsStr>) -> Command {
     let mut command = Command::new(program);
-    // Cargo describes xtask's own package in these variables. The build script of `ring` watches them, so passing them on would
-    // rebuild everything that uses TLS.
+    // Cargo describes xtask's own package in these variables. If a dependency's build script watches them, passing them on
+    // would rebuild everything that uses it.
     for (name, _) in std::env::vars_os() {
         if ["CARGO_PKG_", "CARGO_MANIFEST_"].iter().any(|prefix| name.to_string_lossy().starts_with(prefix)) {
             command.env_remove(name);

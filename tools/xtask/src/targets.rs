@@ -20,18 +20,20 @@ fn check_target(triple: &str) -> Result<()> {
     let mut check = command_line(&format!("rustup run {RUST_VERSION} cargo check --locked -q --workspace --all-targets --keep-going"));
     check.args(["--target", triple]);
     // Overriding a `links` key skips its build script. Nothing is linked, so no C cross-compiler is needed.
-    for library in ["mimalloc".to_owned(), ring_library()?] {
-        check.args(["--config", &format!("target.{triple}.{library}.rustc-link-lib=[]")]);
-    }
+    check.args(["--config", &format!("target.{triple}.mimalloc.rustc-link-lib=[]")]);
+    // The skipped script would select the bindings, and name a directory of headers, which aws-lc-rs requires but does not read.
+    let aws_lc = aws_lc_library()?;
+    check.args(["--config", &format!("target.{triple}.{aws_lc}.rustc-cfg=['universal']")]);
+    check.args(["--config", &format!("target.{triple}.{aws_lc}.include='unused'")]);
     check.env("CARGO_TARGET_DIR", target_path("targets")).env("RUSTFLAGS", "-D warnings").run()?;
     println!("checked {triple}");
     Ok(())
 }
 
-/// The `links` key of `ring`, which contains its version.
-fn ring_library() -> Result<String> {
+/// The `links` key of `aws-lc-sys`, which contains its version.
+fn aws_lc_library() -> Result<String> {
     let lock: toml::Table = read_file(&repository_root().join("Cargo.lock"))?.parse()?;
-    let ring = lock["package"].as_array().into_iter().flatten().find(|package| package["name"].as_str() == Some("ring"));
-    let version = ring.and_then(|ring| ring["version"].as_str()).context("ring is not in Cargo.lock")?;
-    Ok(format!("ring_core_{}_", version.replace('.', "_")))
+    let package = lock["package"].as_array().into_iter().flatten().find(|package| package["name"].as_str() == Some("aws-lc-sys"));
+    let version = package.and_then(|package| package["version"].as_str()).context("aws-lc-sys is not in Cargo.lock")?;
+    Ok(format!("aws_lc_{}", version.replace('.', "_")))
 }

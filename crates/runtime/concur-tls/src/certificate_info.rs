@@ -21,7 +21,7 @@ const WEAK_SIGNATURE_ALGORITHMS: [(ObjectIdentifier, &str); 3] = [
 /// The maximum length of a common name.
 const NAME_BYTES_MAX: usize = 256;
 
-/// The smallest RSA key whose signatures *ring* verifies.
+/// The smallest RSA key whose signatures rustls verifies.
 const RSA_BITS_MIN: usize = 2048;
 
 fn parse(certificate: &CertificateDer<'_>) -> Option<Certificate> {

@@ -166,15 +166,15 @@ struct DialerSettings {
 
 impl DialerSettings {
     fn new(options: TlsOptions, policy: TlsPolicy, skip_verification: bool) -> Result<Self, TlsError> {
-        let builder = ClientConfig::builder_with_provider(policy.provider()).with_protocol_versions(&policy.versions());
+        let builder = ClientConfig::builder_with_provider(policy.provider().into()).with_protocol_versions(&policy.versions());
         let builder = builder.map_err(|error| TlsError::Unknown { what: error.to_string(), known: "TLS1.2 and TLS1.3".into() })?;
         let allowed_names = AllowedNames::new(&options);
         let should_skip_verification = skip_verification || (options.auto && options.trusted_ca_file.as_os_str().is_empty());
         let trust_store = (!should_skip_verification).then(|| TrustStore::reloadable(options.trusted_ca_file)).transpose()?;
         let key_pairs = [[options.client_cert_file, options.client_key_file], [options.cert_file, options.key_file]];
         let key_pair = key_pairs.into_iter().find(|key_pair| key_pair.iter().any(|socket_name| !socket_name.as_os_str().is_empty()));
-        let certificate = key_pair
-            .map(|key_pair| Reloadable::new(key_pair.to_vec(), move || listener::load_key_pair(&key_pair[0], &key_pair[1], &policy)));
+        let certificate =
+            key_pair.map(|key_pair| Reloadable::new(key_pair.to_vec(), move || listener::load_key_pair(&key_pair[0], &key_pair[1])));
         Ok(Self { builder, trust_store, allowed_names, certificate: certificate.transpose()? })
     }
 

@@ -94,8 +94,7 @@ pub fn verify_node_certificate(
     hosts: &[String],
     now: SystemTime,
 ) -> Result<CertificateSummary, String> {
-    let provider = crypto::provider();
-    let signing_key = provider.key_provider.load_private_key(key).map_err(describe_error)?;
+    let signing_key = crypto::load_private_key(key).map_err(describe_error)?;
     let public_key = signing_key.public_key().ok_or("the key has no public half")?;
     let matches_key = |der: &CertificateDer<'_>| pem::public_key_of(der).is_some_and(|candidate| *candidate == *public_key);
 
@@ -110,7 +109,9 @@ pub fn verify_node_certificate(
     let trust_store = TrustStore::from_certificates(trusted).map_err(describe_error)?;
     let now = UnixTime::since_unix_epoch(now.duration_since(UNIX_EPOCH).unwrap_or_default());
     for usage in [KeyUsage::server_auth(), KeyUsage::client_auth()] {
-        trust_store.verify(&leaf, &intermediates, now, usage, provider.signature_verification_algorithms).map_err(describe_error)?;
+        trust_store
+            .verify(&leaf, &intermediates, now, usage, crypto::crypto_provider().signature_verification_algorithms)
+            .map_err(describe_error)?;
     }
 
     for host in hosts {

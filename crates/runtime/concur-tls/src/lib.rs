@@ -12,8 +12,8 @@
 //! name ([`ClientName`]) if client certificate authentication is enabled. A dialer verifies the host name that it dialled. [`self_signed`]
 //! generates a certificate that encrypts but does not authenticate.
 //!
-//! The crate supports TLS 1.2 and 1.3 through rustls and *ring*, plus P-521 keys. Handshakes have a timeout. Rejected connections are
-//! logged with their address, at most a few per second.
+//! The crate supports TLS 1.2 and 1.3 through rustls and aws-lc-rs ([`crypto_provider`]). Handshakes have a timeout. Rejected connections
+//! are logged with their address, at most a few per second.
 //!
 //! Addresses determine whether TLS is used. HTTP and authorisation are implemented elsewhere.
 
@@ -78,6 +78,8 @@ pub use aliases::*;
 pub use concur_core::internal::address::{HTTPS, address, host_port, is_tls, unix_path, url};
 #[cfg(feature = "connections")]
 pub use connect_failure::{ConnectCause, ConnectFailure};
+#[cfg(feature = "connections")]
+pub use crypto::{crypto_provider, generate_key};
 #[cfg(feature = "connections")]
 pub use diagnosis::{diagnose, speaks_tls};
 #[cfg(feature = "connections")]

@@ -5,10 +5,11 @@ use crate::files::{self, Reloadable};
 use crate::revocation::RevokedSerials;
 use crate::trust::TrustStore;
 use crate::verifiers::{AllowedNames, ClientVerifier};
-use crate::{ClientName, LoadedCertificates, Stream, TlsError, TlsOptions, TlsPolicy, certificate_info, pem};
-use rustls::server::{NoServerSessionStorage, ServerSessionMemoryCache};
+use crate::{ClientName, LoadedCertificates, Stream, TlsError, TlsOptions, TlsPolicy, certificate_info, crypto, pem};
+use rustls::crypto::CryptoProvider;
+use rustls::server::{Acceptor, NoServerSessionStorage, ServerSessionMemoryCache};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{CertificateError, ConfigBuilder, InconsistentKeys, OtherError, ServerConfig, WantsVerifier};
+use rustls::{CertificateError, ConfigBuilder, InconsistentKeys, NamedGroup, OtherError, ServerConfig, WantsVerifier};
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -16,7 +17,7 @@ use std::time::{Duration, Instant, SystemTime};
 use tokio::io::Interest;
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
-use tokio_rustls::TlsAcceptor;
+use tokio_rustls::LazyConfigAcceptor;
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -33,6 +34,8 @@ const REJECTION_LOG_INTERVAL: Duration = Duration::from_millis(200);
 #[derive(Debug)]
 pub struct ServerTls {
     builder: ConfigBuilder<ServerConfig, WantsVerifier>,
+    /// Like `builder`, with P-384 among the key exchange groups. See [`crypto::prefers_p384`].
+    p384_builder: ConfigBuilder<ServerConfig, WantsVerifier>,
     identity: Reloadable<Identity>,
     verification: Option<ClientVerification>,
     /// Whether clients are authenticated by the common name of their certificate.
@@ -66,8 +69,16 @@ impl ServerTls {
     pub fn new(options: TlsOptions, policy: TlsPolicy) -> Result<Self, TlsError> {
         policy.check()?;
         policy.warn_about_unsupported_suites();
-        let builder = ServerConfig::builder_with_provider(policy.provider()).with_protocol_versions(&policy.versions());
-        let builder = builder.map_err(|error| TlsError::Unknown { what: error.to_string(), known: "TLS1.2 and TLS1.3".into() })?;
+
+        let new_builder = |provider: CryptoProvider| {
+            let builder = ServerConfig::builder_with_provider(provider.into()).with_protocol_versions(&policy.versions());
+            builder.map_err(|error| TlsError::Unknown { what: error.to_string(), known: "TLS1.2 and TLS1.3".into() })
+        };
+        let mut provider = policy.provider();
+        let p384_builder = new_builder(provider.clone())?;
+        provider.kx_groups.retain(|group| group.name() != NamedGroup::secp384r1);
+        let builder = new_builder(provider)?;
+
         let authenticates_clients = options.client_cert_auth;
         let verification = if authenticates_clients || !options.trusted_ca_file.as_os_str().is_empty() {
             let allowed_names = AllowedNames::new(&options);
@@ -78,11 +89,12 @@ impl ServerTls {
             None
         };
         let identity = Reloadable::new(vec![options.cert_file.clone(), options.key_file.clone()], move || {
-            let certificate = Arc::new(load_key_pair(&options.cert_file, &options.key_file, &policy)?);
+            let certificate = Arc::new(load_key_pair(&options.cert_file, &options.key_file)?);
             Ok(Identity { certificate, sessions: ServerSessionMemoryCache::new(SESSIONS_MAX) })
         })?;
         Ok(Self {
             builder,
+            p384_builder,
             identity,
             verification,
             authenticates_clients,
@@ -135,10 +147,12 @@ impl ServerTls {
         if stream.ready(Interest::READABLE).await.map_err(|error| error.to_string())?.is_read_closed() {
             return Err("the client closed the connection before the handshake".into());
         }
+        let start = LazyConfigAcceptor::new(Acceptor::default(), stream).await.map_err(|error| describe_handshake_error(&error))?;
+        let client_groups = start.client_hello().named_groups().unwrap_or_default().to_vec();
         let acceptor = self.clone();
-        let join_result = tokio::task::spawn_blocking(move || Arc::new(acceptor.configuration())).await;
+        let join_result = tokio::task::spawn_blocking(move || Arc::new(acceptor.configuration(&client_groups))).await;
         let configuration = join_result.map_err(|_| "the node is stopping".to_owned())?;
-        let result = TlsAcceptor::from(configuration).accept(stream).await;
+        let result = start.into_stream(configuration).await;
         let stream = result.map_err(|error| {
             let reason = describe_handshake_error(&error);
             if self.authenticates_clients { without_subjects(&reason) } else { reason }
@@ -150,18 +164,19 @@ impl ServerTls {
         Ok((Stream::Tls(Box::new(stream.into())), name))
     }
 
-    /// Builds the configuration for one handshake from the current files. May block on file I/O.
-    pub(crate) fn configuration(&self) -> ServerConfig {
+    /// Builds the configuration for one handshake from the current files and the client's key exchange groups. May block on file I/O.
+    pub(crate) fn configuration(&self, client_groups: &[NamedGroup]) -> ServerConfig {
+        let builder = if crypto::prefers_p384(client_groups) { &self.p384_builder } else { &self.builder };
         let builder = match &self.verification {
             Some(ClientVerification { trust_store, revoked_serials, allowed_names }) => {
-                self.builder.clone().with_client_cert_verifier(Arc::new(ClientVerifier {
+                builder.clone().with_client_cert_verifier(Arc::new(ClientVerifier {
                     trust_store: trust_store.get(),
                     revoked_serials: revoked_serials.get(),
                     allowed_names: allowed_names.clone(),
-                    algorithms: self.builder.crypto_provider().signature_verification_algorithms,
+                    algorithms: builder.crypto_provider().signature_verification_algorithms,
                 }))
             }
-            None => self.builder.clone().with_no_client_auth(),
+            None => builder.clone().with_no_client_auth(),
         };
         let identity = self.identity.get();
         let mut configuration = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(identity.certificate.clone())));
@@ -213,12 +228,13 @@ fn describe_handshake_error(error: &std::io::Error) -> String {
         Some(rustls::Error::InvalidCertificate(CertificateError::Other(OtherError(reason)))) => {
             format!("invalid client certificate: {reason}")
         }
+        None if error.kind() == std::io::ErrorKind::UnexpectedEof => "the client closed the connection during the handshake".into(),
         _ => error.to_string(),
     }
 }
 
 /// Loads a certificate chain and its private key.
-pub(crate) fn load_key_pair(certificate_file: &Path, key_file: &Path, policy: &TlsPolicy) -> Result<CertifiedKey, TlsError> {
+pub(crate) fn load_key_pair(certificate_file: &Path, key_file: &Path) -> Result<CertifiedKey, TlsError> {
     let configured_file = match (certificate_file.as_os_str().is_empty(), key_file.as_os_str().is_empty()) {
         (true, false) => Some(key_file),
         (false, true) => Some(certificate_file),
@@ -228,8 +244,7 @@ pub(crate) fn load_key_pair(certificate_file: &Path, key_file: &Path, policy: &T
         return Err(TlsError::HalfAPair { present: configured_file.display().to_string() });
     }
     let (mut chain, private_key) = (files::read_certificates("certificate", certificate_file)?, files::read_key(key_file)?);
-    let signing_key =
-        policy.provider().key_provider.load_private_key(private_key).map_err(|error| key_mismatch(certificate_file, key_file, &error))?;
+    let signing_key = crypto::load_private_key(private_key).map_err(|error| key_mismatch(certificate_file, key_file, &error))?;
     // The certificate that matches the key must be presented first, wherever it is in the file.
     let public_key = signing_key.public_key();
     let leaf_index = chain.iter().position(|candidate| public_key.is_none() || pem::public_key_of(candidate) == public_key);

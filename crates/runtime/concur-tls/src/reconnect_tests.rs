@@ -27,8 +27,8 @@ fn listener_rejects_reconnect_after_any_certificate_expires() {
     for (version, expiring_name) in VERSIONS.into_iter().flat_map(|version| CHAIN.map(|name| (version, name))) {
         let fixture = Fixture::new("listener", version, expiring_name);
         let client = fixture.resuming_client();
-        assert_eq!(handshake(client.clone(), fixture.listener.configuration(), EXPIRY_S), Ok(HandshakeKind::Full));
-        let error = handshake(client, fixture.listener.configuration(), EXPIRY_S + 1).unwrap_err();
+        assert_eq!(handshake(client.clone(), fixture.listener.configuration(&[]), EXPIRY_S), Ok(HandshakeKind::Full));
+        let error = handshake(client, fixture.listener.configuration(&[]), EXPIRY_S + 1).unwrap_err();
         assert!(error.to_string().contains("expired"), "{version:?} {expiring_name}: {error}");
     }
 }
@@ -38,8 +38,8 @@ fn dialer_rejects_reconnect_after_any_certificate_expires() {
     for (version, expiring_name) in VERSIONS.into_iter().flat_map(|version| CHAIN.map(|name| (version, name))) {
         let fixture = Fixture::new("dialer", version, expiring_name);
         let (client, server) = (fixture.dialer.configuration().unwrap(), fixture.listener_without_client_auth());
-        assert_eq!(handshake(client.clone(), server.configuration(), EXPIRY_S), Ok(HandshakeKind::Full));
-        let error = handshake(client, server.configuration(), EXPIRY_S + 1).unwrap_err();
+        assert_eq!(handshake(client.clone(), server.configuration(&[]), EXPIRY_S), Ok(HandshakeKind::Full));
+        let error = handshake(client, server.configuration(&[]), EXPIRY_S + 1).unwrap_err();
         assert!(error.to_string().contains("expired"), "{version:?} {expiring_name}: {error}");
     }
 }
@@ -52,8 +52,8 @@ fn only_a_listener_without_client_certificates_resumes() {
             [(&fixture.listener_without_client_auth(), HandshakeKind::Resumed), (&fixture.listener, HandshakeKind::Full)]
         {
             let client = fixture.resuming_client();
-            assert_eq!(handshake(client.clone(), server.configuration(), EXPIRY_S), Ok(HandshakeKind::Full));
-            assert_eq!(handshake(client, server.configuration(), EXPIRY_S), Ok(second_handshake), "{version:?}");
+            assert_eq!(handshake(client.clone(), server.configuration(&[]), EXPIRY_S), Ok(HandshakeKind::Full));
+            assert_eq!(handshake(client, server.configuration(&[]), EXPIRY_S), Ok(second_handshake), "{version:?}");
         }
     }
 }
@@ -63,11 +63,11 @@ fn a_revocation_applies_while_other_files_are_broken() {
     for (version, serial) in VERSIONS.into_iter().flat_map(|version| [(version, 2), (version, 3)]) {
         let fixture = Fixture::new("revocation", version, "leaf");
         let client = fixture.resuming_client();
-        handshake(client.clone(), fixture.listener.configuration(), EXPIRY_S).unwrap();
+        handshake(client.clone(), fixture.listener.configuration(&[]), EXPIRY_S).unwrap();
         fixture.write("key", "broken");
         fixture.write("root", "broken");
         fixture.write("crl", &crl_pem(&[serial]));
-        let result = handshake(client, fixture.listener.configuration(), EXPIRY_S);
+        let result = handshake(client, fixture.listener.configuration(&[]), EXPIRY_S);
         assert_eq!(result, Err(rustls::CertificateError::Revoked.into()), "{version:?} {serial}");
     }
 }
@@ -79,8 +79,8 @@ fn a_removed_ca_is_distrusted_while_the_key_pair_is_broken() {
         let (client, server) = (fixture.resuming_client(), fixture.listener_without_client_auth());
         let connect = || {
             [
-                handshake(client.clone(), fixture.listener.configuration(), EXPIRY_S),
-                handshake(fixture.dialer.configuration().unwrap(), server.configuration(), EXPIRY_S),
+                handshake(client.clone(), fixture.listener.configuration(&[]), EXPIRY_S),
+                handshake(fixture.dialer.configuration().unwrap(), server.configuration(&[]), EXPIRY_S),
             ]
         };
         assert!(connect().iter().all(Result::is_ok), "{version:?}");

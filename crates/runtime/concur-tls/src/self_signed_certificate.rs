@@ -1,7 +1,7 @@
 //! Self-signed certificates, which encrypt but do not authenticate.
 
-use crate::{TlsError, certificate_info, files};
-use rcgen::{CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, KeyPair};
+use crate::{TlsError, certificate_info, files, generate_key};
+use rcgen::{CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose};
 use std::io::Write;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
@@ -21,7 +21,7 @@ pub fn self_signed(directory: &Path, hosts: &[String], years: u32) -> Result<(Pa
         return Ok((certificate, key));
     }
     let generation_error = |error: rcgen::Error| TlsError::Making(error.to_string());
-    let key_pair = KeyPair::generate().map_err(generation_error)?;
+    let key_pair = generate_key().map_err(generation_error)?;
     let mut parameters = CertificateParams::new(hosts.to_vec()).map_err(generation_error)?;
     let mut name = DistinguishedName::new();
     name.push(DnType::OrganizationName, "concur");

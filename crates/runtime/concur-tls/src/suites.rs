@@ -1,9 +1,9 @@
 //! Selects the cipher suites that a policy allows.
 
 use crate::{TlsError, TlsPolicy, Version, crypto};
-use rustls::crypto::{CryptoProvider, ring};
+use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::{ProtocolVersion, SupportedCipherSuite, SupportedProtocolVersion};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Mutex, PoisonError};
 
 /// The suites that Go's `crypto/tls` has and rustls lacks. Lists written for etcd often name them, so they are ignored rather than
 /// rejected.
@@ -44,7 +44,7 @@ fn is_tls13(suite: &SupportedCipherSuite) -> bool {
 impl TlsPolicy {
     /// Checks that every listed suite is known to Go, and that a supported suite remains for an allowed version.
     pub(crate) fn check_suites(&self) -> Result<(), TlsError> {
-        let supported_suites = ring::ALL_CIPHER_SUITES;
+        let supported_suites = aws_lc_rs::ALL_CIPHER_SUITES;
         let error = |what: String, filter: fn(&SupportedCipherSuite) -> bool| {
             let known = supported_suites.iter().filter(|suite| filter(suite)).map(iana_name).collect::<Vec<_>>().join(", ");
             Err(TlsError::Unknown { what, known })
@@ -89,7 +89,7 @@ impl TlsPolicy {
 
     /// Whether any TLS 1.3 suite is listed.
     fn restricts_tls13(&self) -> bool {
-        let tls13_suites = ring::ALL_CIPHER_SUITES.iter().filter(|suite| is_tls13(suite));
+        let tls13_suites = aws_lc_rs::ALL_CIPHER_SUITES.iter().filter(|suite| is_tls13(suite));
         tls13_suites.into_iter().any(|suite| self.cipher_suites.iter().any(|text| has_name(suite, text)))
     }
 
@@ -98,11 +98,11 @@ impl TlsPolicy {
         let restricts_tls13 = self.restricts_tls13();
         let is_enabled =
             move |suite: &&SupportedCipherSuite| self.cipher_suites.is_empty() || is_listed(suite) || (is_tls13(suite) && !restricts_tls13);
-        ring::ALL_CIPHER_SUITES.iter().filter(is_enabled).copied()
+        aws_lc_rs::ALL_CIPHER_SUITES.iter().filter(is_enabled).copied()
     }
 
-    pub(crate) fn provider(&self) -> Arc<CryptoProvider> {
-        Arc::new(CryptoProvider { cipher_suites: self.suites().collect(), ..crypto::provider() })
+    pub(crate) fn provider(&self) -> CryptoProvider {
+        CryptoProvider { cipher_suites: self.suites().collect(), ..crypto::crypto_provider() }
     }
 
     pub(crate) fn versions(&self) -> Vec<&'static SupportedProtocolVersion> {
@@ -149,7 +149,7 @@ mod tests {
 
     #[test]
     fn only_listed_suites_are_enabled() {
-        assert_eq!(TlsPolicy::default().suites().count(), ring::ALL_CIPHER_SUITES.len());
+        assert_eq!(TlsPolicy::default().suites().count(), aws_lc_rs::ALL_CIPHER_SUITES.len());
         let single_suite_policy = policy_with_suites(&["TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"]);
         assert!(single_suite_policy.check().is_ok());
         assert_eq!(single_suite_policy.suites().filter(|suite| !is_tls13(suite)).count(), 1);

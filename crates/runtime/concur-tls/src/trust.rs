@@ -257,7 +257,7 @@ mod tests {
         let leaf = parameters.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap();
         let mut trust_store = TrustStore { anchors: RootCertStore::empty(), certificates: Vec::new(), subjects: Vec::new() };
         trust_store.add(leaf.der().clone()).unwrap();
-        let algorithms = crate::crypto::provider().signature_verification_algorithms;
+        let algorithms = crate::crypto_provider().signature_verification_algorithms;
         let error = trust_store.verify(leaf.der(), &[], UnixTime::now(), KeyUsage::client_auth(), algorithms).unwrap_err();
         assert!(error.to_string().contains("CriticalExtension"), "{error}");
     }
@@ -266,7 +266,7 @@ mod tests {
     fn weak_keys_and_hashes_are_rejected_with_a_reason() {
         let file = |name: &str| Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/certificates").join(name);
         let trust_store = TrustStore::read(&file("authority.pem")).expect("the CA file is valid");
-        let algorithms = crate::crypto::provider().signature_verification_algorithms;
+        let algorithms = crate::crypto_provider().signature_verification_algorithms;
         for (name, expected_fragments) in
             [("short-key.crt", ["CN=short-key", "1024 bits", "2048"]), ("old-hash.crt", ["CN=old-hash", "SHA-1", "SHA-256"])]
         {

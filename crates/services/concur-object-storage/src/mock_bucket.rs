@@ -67,8 +67,7 @@ impl MockBucket {
         let certificate = CertificateDer::from_pem_file(format!("{CERTIFICATES}/{certificate_name}.crt")).unwrap();
         let key = PrivateKeyDer::from_pem_file(format!("{CERTIFICATES}/{certificate_name}.key")).unwrap();
 
-        #[expect(deprecated, reason = "Concur uses ring for all TLS")]
-        let builder = ServerConfig::builder_with_provider(rustls::crypto::ring::default_provider().into());
+        let builder = ServerConfig::builder_with_provider(concur_tls::crypto_provider().into());
         let config = builder.with_safe_default_protocol_versions().unwrap().with_no_client_auth().with_single_cert(vec![certificate], key);
         Self::listen(Some(config.unwrap().into()), respond)
     }

@@ -54,8 +54,7 @@ pub(crate) fn open_with(
     };
 
     // This fails only if the program has already chosen a provider.
-    #[expect(deprecated, reason = "Concur uses ring for all TLS")]
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    let _ = concur_tls::crypto_provider().install_default();
     // `Retrier` limits and repeats the requests.
     let retry = RetryConfig { max_retries: 0, ..RetryConfig::default() };
     let client = ClientOptions::new().with_timeout_disabled();

@@ -262,7 +262,7 @@ fn read_entries(bytes: &[u8]) -> std::io::Result<BTreeMap<String, String>> {
 fn checksums(entries: &BTreeMap<String, String>) -> String {
     let mut lines = String::new();
     for (name, text) in entries {
-        let digest = ring::digest::digest(&ring::digest::SHA256, text.as_bytes());
+        let digest = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, text.as_bytes());
         lines += &format!("{}  {name}\n", to_hex(digest.as_ref()));
     }
     lines

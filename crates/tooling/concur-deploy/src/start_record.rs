@@ -120,7 +120,7 @@ impl NodeProcess {
 fn hash_settings(environment: &str) -> String {
     let lines = environment.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
     let settings = Vec::from_iter(lines).join("\n");
-    to_hex(ring::digest::digest(&ring::digest::SHA256, settings.as_bytes()).as_ref())
+    to_hex(aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, settings.as_bytes()).as_ref())
 }
 
 fn is_locked(path: &Path) -> bool {

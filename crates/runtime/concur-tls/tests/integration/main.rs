@@ -1,5 +1,6 @@
 //! Integration tests of TLS listeners and clients.
 
+mod algorithms;
 mod chains;
 mod common;
 mod etcd_compatibility;

@@ -4,7 +4,7 @@
 //! A restore takes the auth revision back, so `concur_history` ends a token at the next restore or recovery.
 //!
 //! Externally signed tokens are validated as in etcd's library: `nbf` and `exp` are checked if present, in whole seconds, and nothing else,
-//! not even `aud`. Keys may be in any format that etcd's library reads (`ring_provider`).
+//! not even `aud`. Keys may be in any format that etcd's library reads (`jwt_keys`).
 //!
 //! A node with only a public key verifies externally signed tokens and cannot authenticate by password. Signing runs on a blocking thread.
 //!
@@ -17,13 +17,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::error::AuthError;
+use super::jwt_keys::{parse_private_key, parse_public_key};
 use super::{TokenScope, token_digest};
 use concur_core::GroupId;
 use concur_kv::{Account, AuthRevision};
 use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, EncodingKey, Header, Validation};
 use serde::{Deserialize, Serialize};
-
-use super::ring_provider;
 
 /// The number of cached tokens, and the size of the text claims of each. A full cache takes 3 to 7 MB.
 const CACHED_TOKENS_MAX: usize = 16 << 10;
@@ -96,11 +95,11 @@ impl Jwt {
         private_pem: Option<Vec<u8>>,
         ttl: Duration,
     ) -> Result<Self, String> {
-        ring_provider::install();
-        let signing_key = private_pem.as_deref().map(|pem| parse_signing_key(algorithm, pem)).transpose()?;
-        let derived_key = signing_key.as_ref().map(|key| ring_provider::derive_verifying_key(algorithm, key)).transpose()?;
+        // `jsonwebtoken` panics if an embedding program enables a second provider and none is installed. An installed one stays.
+        let _ = jsonwebtoken::crypto::aws_lc::DEFAULT_PROVIDER.install_default();
+        let (signing_key, derived_key) = private_pem.as_deref().map(|pem| parse_private_key(algorithm, pem)).transpose()?.unzip();
         let configured_key = public_pem.as_deref().filter(|_| algorithm.family() != AlgorithmFamily::Hmac);
-        let configured_key = configured_key.map(|pem| parse_verifying_key(algorithm, pem)).transpose()?;
+        let configured_key = configured_key.map(|pem| parse_public_key(algorithm, pem)).transpose()?;
         let public_key = match (derived_key, configured_key) {
             (None, None) => return Err("no priv-key or pub-key is configured".into()),
             (None, Some(configured_key)) => configured_key,
@@ -181,29 +180,6 @@ impl Jwt {
         let is_verified = self.verify(&token, scope).is_some();
         if is_verified { Ok(()) } else { Err("a token signed with the private key fails verification".into()) }
     }
-}
-
-fn parse_signing_key(algorithm: Algorithm, pem: &[u8]) -> Result<EncodingKey, String> {
-    if algorithm.family() == AlgorithmFamily::Hmac {
-        return EncodingKey::from_secret(pem).map_err(|_| "the secret is empty".into());
-    }
-    let key = concur_tls::private_key(pem).map_err(|reason| format!("the private key cannot be read: {reason}"))?;
-    let der = key.secret_der();
-    Ok(match algorithm.family() {
-        AlgorithmFamily::Rsa => EncodingKey::from_rsa_der(der),
-        AlgorithmFamily::Ed => EncodingKey::from_ed_der(der),
-        _ => EncodingKey::from_ec_der(der),
-    })
-}
-
-fn parse_verifying_key(algorithm: Algorithm, pem: &[u8]) -> Result<DecodingKey, String> {
-    let Some(key) = concur_tls::public_key(pem) else {
-        // PKCS#1 holds the bare key.
-        let is_pkcs1 = algorithm.family() == AlgorithmFamily::Rsa && String::from_utf8_lossy(pem).contains("BEGIN RSA PUBLIC KEY");
-        let key = is_pkcs1.then(|| DecodingKey::from_rsa_pem(pem).ok()).flatten();
-        return key.ok_or_else(|| "the public key cannot be read: the file has neither a key for the sign-method nor a certificate".into());
-    };
-    ring_provider::parse_public_key(algorithm, &key).ok_or_else(|| "the public key does not match the sign-method".into())
 }
 
 fn now_s() -> u64 {
@@ -300,6 +276,7 @@ mod tests {
             (Algorithm::PS256, key!("rsa.crt"), key!("rsa.pem")),
             (Algorithm::ES256, key!("ec.crt"), key!("ec.sec1.pem")),
             (Algorithm::ES384, None, key!("ec384.sec1.pem")),
+            (Algorithm::ES256, None, key!("ec.no-public.pem")),
         ] {
             let jwt = Jwt::new(algorithm, public_pem.clone(), private_pem, hour).unwrap_or_else(|error| panic!("{algorithm:?}: {error}"));
             let token = jwt.sign("alice", AuthRevision(7), PRIMARY).await.expect("a private key can sign");
@@ -327,8 +304,8 @@ mod tests {
             (Algorithm::RS256, key!("rsa.pem"), None, "public key cannot be read"),
             (Algorithm::RS256, None, key!("ec.pem"), "does not match the sign-method"),
             (Algorithm::RS256, None, key!("rsa.pub.pem"), "private key cannot be read: it holds a public key"),
-            (Algorithm::ES256, None, key!("ec.no-public.pem"), "lacks its public key"),
-            (Algorithm::ES256, None, key!("ec384.pem"), "does not match the sign-method"),
+            (Algorithm::ES256, None, key!("ec384.pem"), "which needs an ECDSA key on P-256"),
+            (Algorithm::ES256, None, key!("ec384.sec1.pem"), "which needs an ECDSA key on P-256"),
             (Algorithm::EdDSA, None, key!("rsa.pem"), "does not match the sign-method"),
             (Algorithm::ES256, key!("ec.pub.pem"), key!("ec.other.pem"), "does not match the private key"),
             (Algorithm::HS256, None, Some(Vec::new()), "secret is empty"),

@@ -20,9 +20,9 @@
 mod credential;
 mod error;
 mod jwt;
+mod jwt_keys;
 mod options;
 mod passwords;
-mod ring_provider;
 mod signed_tokens;
 
 pub use credential::new_credential;
@@ -33,7 +33,7 @@ use std::time::Instant;
 
 use concur_kv::{Account, AuthRevision};
 
-use ring::rand::{SecureRandom, SystemRandom};
+use aws_lc_rs::rand::{SecureRandom, SystemRandom};
 
 use concur_tls::ClientName;
 
@@ -194,7 +194,7 @@ async fn resolve_unknown_token(store: &StoreHandle, token: &str, deadline: Insta
 
 /// The SHA-256 of a token, which nodes store instead of the token itself.
 fn token_digest(token: &str) -> [u8; 32] {
-    let digest = ring::digest::digest(&ring::digest::SHA256, token.as_bytes());
+    let digest = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, token.as_bytes());
     let mut bytes = [0; 32];
     bytes.copy_from_slice(digest.as_ref());
     bytes

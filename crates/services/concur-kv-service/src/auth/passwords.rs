@@ -9,8 +9,8 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
+use aws_lc_rs::digest::{Digest, SHA256, digest};
 use bytes::Bytes;
-use ring::digest::{Digest, SHA256, digest};
 use tokio::sync::Semaphore;
 
 use super::error::AuthError;

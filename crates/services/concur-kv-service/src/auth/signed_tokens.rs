@@ -4,12 +4,12 @@
 //! because some of etcd's clients never log in again.
 
 use super::error::AuthError;
+use aws_lc_rs::hmac::{self, HMAC_SHA256, Key};
+use aws_lc_rs::rand::{SecureRandom, SystemRandom};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use concur_core::{GroupId, Wire, wire_struct};
-use ring::hmac::{self, HMAC_SHA256, Key};
-use ring::rand::{SecureRandom, SystemRandom};
 use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, SystemTime};

@@ -1,13 +1,13 @@
-//! `Authority` is a generated CA, which issues either the nodes' or the clients' certificates. All keys are ECDSA P-256.
+//! `Authority` is a generated CA, which issues either the nodes' or the clients' certificates.
 
 use super::credentials::{NodeCredentials, NodeIdentity};
 use super::trusted_cas::TrustedCas;
 use crate::Error;
+use aws_lc_rs::digest::{SHA256, digest};
 use concur_tls::CertificateSummary;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
 };
-use ring::digest::{SHA256, digest};
 use std::time::SystemTime;
 use time::{Duration, OffsetDateTime};
 
@@ -39,7 +39,7 @@ pub(super) struct GeneratedCa {
 
 pub(super) fn generate_ca(purpose: Purpose, now: SystemTime) -> Result<GeneratedCa, Error> {
     let now = OffsetDateTime::from(now);
-    let key = KeyPair::generate().map_err(generation_error)?;
+    let key = concur_tls::generate_key().map_err(generation_error)?;
     let mut parameters = ca_parameters(purpose, &key);
     parameters.not_before = now - CLOCK_SKEW_MAX;
     parameters.not_after = now + CA_LIFETIME;
@@ -117,7 +117,7 @@ impl Authority {
         // Strict verifiers, such as Python's, require this extension.
         parameters.use_authority_key_identifier_extension = true;
 
-        let key = KeyPair::generate().map_err(generation_error)?;
+        let key = concur_tls::generate_key().map_err(generation_error)?;
         let issuer = Issuer::new(ca_parameters(self.purpose, &self.key), &self.key);
         let certificate = parameters.signed_by(&key, &issuer).map_err(generation_error)?;
         Ok(NodeCredentials { certificate_pem: certificate.pem(), key_pem: key.serialize_pem() })

@@ -28,6 +28,19 @@ fn issued_certificate_is_stored_privately_and_tolerates_clock_skew() {
 }
 
 #[test]
+fn ca_and_issued_certificate_have_p256_keys() {
+    let directory = tempdir().unwrap();
+    let store = CertificateStore::create(directory.path()).unwrap();
+    let credentials = store.credentials(&node("db1")).unwrap();
+    // This checks that the certificate holds the key, and that the CA has signed it.
+    verify(&node("db1"), &credentials, &store.trusted_pem().unwrap()).unwrap();
+
+    for key_pem in [read(directory.path(), "secrets/ca.key"), credentials.key_pem] {
+        assert_eq!(KeyPair::from_pem(&key_pem).unwrap().algorithm(), &rcgen::PKCS_ECDSA_P256_SHA256);
+    }
+}
+
+#[test]
 fn second_creation_keeps_the_ca() {
     let directory = tempdir().unwrap();
     CertificateStore::create(directory.path()).unwrap();
