@@ -132,7 +132,7 @@ def claim_ids():
 
 def check_wrong_image():
     """Corrects a first installation, which runs under an assigned user id."""
-    claims = install_wrongly("db", f"image={kubelet.MISSING_IMAGE},tls.mode=none,assignedUser=true")
+    claims = install_wrongly("db", f"image={kubelet.MISSING_IMAGE},tls.mode=none,allowOpenCluster=true,assignedUser=true")
     correction = UPGRADE + 'image="$IMAGE"'
     expect_refusal(correction, "kubectl delete statefulset db ")
     manual("delete statefulset", correction)
@@ -227,12 +227,14 @@ def check_reinstallation(workload):
     # This looks like a failed first installation, but the claims have data.
     expect_refusal(UPGRADE + "image=x", "Pods are ready")
     expect_refusal(UPGRADE + "image=x,size=1", "have not retired")
-    run("helm upgrade db packaging/helm/concur --reuse-values --set image=x,force=true")
+    [force] = re.findall(r"force=\d+", attempt(UPGRADE + "image=x").stderr)
+    run(f"helm upgrade db packaging/helm/concur --reuse-values --set image=x,{force}")
     run("kubectl wait statefulset/db --for jsonpath={.status.updatedReplicas}=1 --timeout 3m")
 
     # The controller awaits db-2, which needs a quorum. Without a partition, db-0 would return with the wrong image.
     run("kubectl delete pod db-0; kubectl wait statefulset/db --for jsonpath={.status.readyReplicas}=3 --timeout 3m")
-    run(UPGRADE + "force=false")
+    expect_refusal(UPGRADE + "size=1", "force covers one upgrade")
+    run(UPGRADE + "image=x")
     workload.verify("reinstallation", 3)
 
 
@@ -285,7 +287,9 @@ def main():
     workload.verify("upgrade", 3)
     for check in (check_disruptions, check_scaling, check_apply, check_reinstallation, check_backup, check_wrong_restore_path):
         check(workload)
-    run("helm install trial packaging/helm/concur --wait --set image=x,tls.mode=none,size=1,regionLabel=,spread.machines=false,spread.zones=false")
+    trial = "helm install trial packaging/helm/concur --wait --set image=x,tls.mode=none,size=1,regionLabel=,spread.machines=false,spread.zones=false"
+    expect_refusal(trial, "needs rootPasswordSecret")
+    run(trial + ",allowOpenCluster=true")
     run(in_pod("trial-0", "concur put hello world"))
     assert not unused_commands, unused_commands
     assert not kubelet.restarts, kubelet.restarts

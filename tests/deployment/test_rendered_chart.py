@@ -1,6 +1,7 @@
 """Tests the chart without Kubernetes, and runs its Pods' commands on the loopback interface. `cargo xtask ci chart` sets the variables."""
 
 import contextlib
+import hashlib
 import http.client
 import http.server
 import itertools
@@ -26,21 +27,24 @@ from testkit import free_port, isolate_network, wait_for
 
 CHART, CERTIFICATES, CONCUR = "packaging/helm/concur", REPOSITORY / "tests/system/certificates", os.environ["CONCUR_BINARY"]
 RELEASED_TREE = Path(os.environ["RELEASED_TREE"])
+FAR_FUTURE = "2999-01-01T00:00:00Z"
+APPLIED_CHECKSUM = hashlib.sha256(b"system.node_list = true").hexdigest()
 # Together, these change every value.
 VARIANTS = {
-    "plain": "tls.mode=none,backup.claim=backups",
+    "plain": "tls.mode=none,allowOpenCluster=true,backup.claim=backups",
     "protected": """tls.mode=secrets,tls.peerSecret=peer,tls.serverSecret=server,tls.clientCertAuth=true,rootPasswordSecret=root,strictAccess=5m,
         backup.claim=backups,backup.userSecret=root,backup.certificateSecret=client,region=dublin,backup.region=dublin,
         monitoring.serviceMonitor=true,monitoring.prometheusRule=true,monitoring.labels.team=a,extraPorts.kafka=2181,
         size=5,retiring=1,bootstrap=false,restore.claim=backups,restore.path=old,restore.allowMixedCuts=true,serviceAccount.name=own,assignedUser=true""",
-    "tuned": """tls.mode=certManager,tls.issuerRef.name=own,tls.dnsNames={db.test},fullnameOverride=store,regionLabel=rack,
-        compactionRetention=2h,config=timeouts.election = "2 s",extraArgs={--log-format=json},storage.size=1Gi,storage.className=fast,
+    "tuned": f"""allowOpenCluster=true,bootstrap={FAR_FUTURE},
+        tls.mode=certManager,tls.issuerRef.name=own,tls.dnsNames={{db.test}},fullnameOverride=store,regionLabel=rack,
+        compactionRetention=2h,config=timeouts.election = "2 s",extraArgs={{--log-format=json}},storage.size=1Gi,storage.className=fast,
         resources.limits.memory=1Gi,spread.machines=false,spread.zones=false,networkPolicy=false,nodeSelector.disk=ssd,
         tolerations[0].key=db,priorityClassName=high,podAnnotations.team=a,podSecurityContext.runAsUser=1,imagePullSecrets[0].name=pull,
         podLabels.team=a,extraEnv[0].name=TMPDIR,extraEnv[0].value=/scratch,extraVolumes[0].name=scratch,extraVolumes[0].emptyDir.medium=Memory,
         extraVolumeMounts[0].name=scratch,extraVolumeMounts[0].mountPath=/scratch,serviceAccount.create=true,serviceAccount.annotations.role=db,
         affinity.podAntiAffinity.requiredDuringSchedulingIgnoredDuringExecution[0].topologyKey=rack,clusterDomain=corp.test,
-        service.type=LoadBalancer,service.annotations.internal=yes,service.loadBalancerSourceRanges={10.0.0.0/8},
+        service.type=LoadBalancer,service.annotations.internal=yes,service.loadBalancerSourceRanges={{10.0.0.0/8}},
         backup.claim=backups,backup.schedule=@daily,backup.keep=2,backup.maxAge=30d,backup.deadlineSeconds=60,backup.resources.limits.memory=1Gi""",
     "bucket": """tls.mode=none,backup.url=s3://b,backup.recipients={age1a},backup.credentialsSecret=bucket,
         restore.url=s3://b/old,restore.credentialsSecret=bucket,restore.identitySecret=identity,backup.nodeSelector.area=eu""",
@@ -52,12 +56,12 @@ VARIANTS = {
         backup.destinations[0].name=eu,backup.destinations[0].url=s3://eu,backup.destinations[0].region=a,backup.destinations[0].nodeSelector.area=eu,
         backup.destinations[1].name=us,backup.destinations[1].url=s3://us,backup.destinations[1].region=b,backup.destinations[1].nodeSelector.area=us,
         backup.cutsUrl=s3://cuts,backup.cutTtl=1h,restore.sources[0].url=s3://eu/old,restore.sources[0].credentialsSecret=bucket""",
-    "applied": """tls.mode=certManager,tls.clientCertAuth=true,rootPasswordSecret=root,config=system.node_list = true,podLabels.team=a,
-        apply.enabled=true,apply.allow={tolerance:orders},apply.waitTime=1min,apply.deadlineSeconds=60,apply.userSecret=root,
+    "applied": f"""tls.mode=certManager,tls.clientCertAuth=true,rootPasswordSecret=root,config=system.node_list = true,podLabels.team=a,
+        apply.enabled=true,apply.allow={{tolerance:orders}},apply.allowFor={APPLIED_CHECKSUM},
+        apply.waitTime=1min,apply.deadlineSeconds=60,apply.userSecret=root,
         apply.certificateSecret=client,apply.podAnnotations.mesh=off,apply.resources.limits.memory=1Gi""",
 }
-VARIANTS = {name: ["image=x", "enabled=true", "global.team=a", "force=true", *re.split(r",\s*", text)] for name, text in VARIANTS.items()}
-FAR_FUTURE = "2999-01-01T00:00:00Z"
+VARIANTS = {name: ["image=x", "enabled=true", "global.team=a", "force=1", *re.split(r",\s*", text)] for name, text in VARIANTS.items()}
 APPLY = ["apply.enabled=true", "config=system.node_list = true"]
 
 
@@ -120,7 +124,8 @@ def test_lint_passes(variant):
         ("backup.extraVolumes[0].name=tmp", "its own volume"),
         ("extraEnv[0].name=POD_NAME", "identifies the node"),
         ("serviceAccount.annotations.role=db", "serviceAccount.create"),
-        ("strictAccess=5m", "rootPasswordSecret"),
+        (f"strictAccess=5m,bootstrap={FAR_FUTURE}", "strictAccess needs rootPasswordSecret"),
+        (f"allowOpenCluster=false,bootstrap={FAR_FUTURE}", "a new cluster needs rootPasswordSecret"),
         ("backup.url=s3://b", "only one of"),
         ("backup.claim=,backup.url=s3://b", "either recipients or"),
         ("backup.recipients={AGE-SECRET-KEY-1}", "private key"),
@@ -397,6 +402,33 @@ def test_only_the_creation_of_the_stateful_set_asks_for_a_new_cluster(tmp_path: 
     assert time_left(render(VARIANTS["plain"])["StatefulSet"]) < timedelta(0)
 
 
+def test_only_a_new_empty_cluster_needs_a_choice_of_authentication(tmp_path: Path) -> None:
+    def is_refused(stateful_sets: list[dict[str, Any]], *settings: str) -> bool:
+        with mock_kubernetes(stateful_sets, tmp_path) as flags:
+            result = helm("template db", ["image=x", "tls.mode=none", "force=1", *settings], *flags)
+        assert result.returncode == 0 or "allowOpenCluster=true" in result.stderr, result.stderr
+        return result.returncode != 0
+
+    assert is_refused([])
+    for choice in ["rootPasswordSecret=root", "allowOpenCluster=true", "restore.claim=backups,restore.path=old", "bootstrap=false"]:
+        assert not is_refused([], choice), choice
+    assert not is_refused(render(VARIANTS["plain"])["StatefulSet"]), "an existing release keeps its values"
+
+
+def test_force_covers_only_its_own_revision(tmp_path: Path) -> None:
+    """Helm renders a template as revision 1."""
+    [nodes] = render(VARIANTS["plain"])["StatefulSet"]
+    nodes["status"] = {"readyReplicas": 2, "updatedReplicas": 3}
+    with mock_kubernetes([nodes], tmp_path) as flags:
+        for force in ["--set=force=false", "--set=force=true", "--set=force=2"]:
+            assert "force=1" in helm("template db", ["image=x", "tls.mode=none"], force, *flags).stderr, force
+        render(["image=x", "tls.mode=none"], "--set-json=force=1", *flags)
+
+    nodes["status"]["readyReplicas"] = 3
+    with mock_kubernetes([nodes], tmp_path) as flags:
+        render(["image=x", "tls.mode=none", "force=true"], *flags)
+
+
 class Release:
     """A release of one node. Directories stand in for its volumes, and free loopback ports for its addresses."""
 
@@ -556,10 +588,13 @@ def test_apply_job_fails_only_while_a_step_remains(tmp_path):
         assert installed.returncode == 0, installed.stdout
         assert "orders" in release.run(release.pod, "namespace", "list", *login)
 
-        refused = run_job(weaker_reads)
+        # The consent is left over from another file.
+        edit = f'{weaker_reads}[timeouts]\nelection = "2 s"'
+        refused = run_job(edit, "apply.allow={clients:orders}")
         assert refused.returncode == 1 and "clients:orders" in refused.stdout, refused.stdout
 
-        rolling = run_job(f'{weaker_reads}[timeouts]\nelection = "2 s"', "apply.allow={clients:orders}", "apply.userSecret=root")
+        [consent] = re.findall(r"apply\.allowFor=\w+", refused.stdout)
+        rolling = run_job(edit, "apply.allow={clients:orders}", consent, "apply.userSecret=root")
         assert rolling.returncode == 0 and "timeouts.election" in rolling.stdout, rolling.stdout
         assert "eventual" in release.run(release.pod, "namespace", "describe", "orders", *login)
 
@@ -585,7 +620,7 @@ def test_pods_return_from_encrypted_backups(layout, storage, tmp_path):
 
     def install(name, values):
         (tmp_path / "values.yaml").write_text(re.sub(r"(EU|US)_\w+", lambda match: placeholders[match[0]], values))
-        return Release(["image=x,tls.mode=none,region=frankfurt"], tmp_path / name, f"--values={tmp_path}/values.yaml", secrets=secrets)
+        return Release(["image=x,tls.mode=none,allowOpenCluster=true,region=frankfurt"], tmp_path / name, f"--values={tmp_path}/values.yaml", secrets=secrets)
 
     # With two buckets, each supplies one shard, so the restore fails unless they have one cut.
     first, rule = install("first", backup_values), "--jurisdiction eu" if layout == "buckets" else ""

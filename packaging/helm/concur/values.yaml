@@ -15,7 +15,7 @@ retiring: 0
 # Whether nodes may form a new cluster if all their volumes are empty. With true, they may for one hour after Helm creates the StatefulSet.
 # `helm template` and Argo CD cannot tell when that is, so give them a deadline instead, such as "2027-01-31T12:00:00Z".
 bootstrap: true
-# Skips the checks that refuse an upgrade which could cost the quorum.
+# The revision of one upgrade that skips the checks for the quorum's safety. A refusal names the number.
 force: false
 
 tls:
@@ -31,9 +31,11 @@ tls:
   # Requires each client to present a certificate from the CA of the client ports.
   clientCertAuth: false
 
-# A Secret whose key `password` becomes root's password in a new cluster. Without it, authentication is off.
+# A Secret whose key `password` becomes root's password in a new cluster. Required, unless the cluster is restored or open.
 rootPasswordSecret: ""
-# Founds the cluster with strict access (docs/operate/users.md), and this grace period, such as 24h.
+# Lets a new cluster start without authentication. Every client can then read, write and administer.
+allowOpenCluster: false
+# How long the nodes of a new, protected cluster serve without a quorum of the directory (docs/operate/users.md). Default: 24h.
 strictAccess: ""
 
 # A node's region is `region` if that is set, and otherwise this label of its Pod.
@@ -56,8 +58,10 @@ extraVolumeMounts: []
 # A Job that runs `concur apply` with `config` after each installation, upgrade and rollback. `config` needs `node_list = true`.
 apply:
   enabled: false
-  # Consents to risky steps, such as tolerance:orders. `--reuse-values` keeps them, so remove them afterwards.
+  # Consents to risky steps, such as tolerance:orders.
   allow: []
+  # The SHA-256 of the `config` that these consents are for. The Job gives none to another one, and its log then has the checksum.
+  allowFor: ""
   # How long each of the five attempts waits for the changes. For a longer time, also raise Helm's --timeout.
   waitTime: 4min
   deadlineSeconds: 3600

@@ -2,6 +2,7 @@
 {{- $apply := .Values.apply | default dict }}
 {{- $hasTls := ne .Values.tls.mode "none" }}
 {{- $rootSecret := and (not $apply.userSecret) .Values.rootPasswordSecret }}
+{{- $checksum := sha256sum .Values.config }}
 {{- if $apply.enabled -}}
 apiVersion: batch/v1
 kind: Job
@@ -25,7 +26,7 @@ spec:
         app.kubernetes.io/component: apply
         {{- with .Values.podLabels }}{{ toYaml . | nindent 8 }}{{ end }}
       {{- /* A tool that ignores hooks then fails on the finished Job, instead of leaving an edit unapplied. */}}
-      annotations: {{ merge (dict "concur/config-checksum" (sha256sum .Values.config)) ($apply.podAnnotations | default dict) | toJson }}
+      annotations: {{ merge (dict "concur/config-checksum" $checksum) ($apply.podAnnotations | default dict) | toJson }}
     spec:
       {{- include "concur.podSettings" (list . dict) | nindent 6 }}
       restartPolicy: Never
@@ -45,15 +46,20 @@ spec:
               fi
               concur "$@"
               status=$?
-              [ "$status" -eq 6 ] || exit "$status"
+              case "$status" in 0 | 6) exit 0 ;; esac
+              echo "If a step needs your consent, name it in apply.allow, and set apply.allowFor={{ $checksum }}" >&2
+              exit "$status"
             - sh
           args:
             - apply
             - /etc/concur/config/concur.toml
             - --yes
             - {{ $apply.waitTime | default "4min" | print "--wait-time=" | quote }}
+            {{- /* `--reuse-values` keeps the consents, which must not cover a later edit. */}}
+            {{- if eq ($apply.allowFor | default "") $checksum }}
             {{- range $apply.allow }}
             - {{ print "--allow=" . | quote }}
+            {{- end }}
             {{- end }}
             - --endpoints={{ include "concur.endpoints" . }}
             {{- if $hasTls }}

@@ -71,8 +71,14 @@
 {{- fail (printf "caSecret applies only to s3:// URLs; remove it for %s" .url) }}
 {{- end }}
 {{- end }}
-{{- if and .Values.strictAccess .Values.bootstrap (not (or .Values.rootPasswordSecret $restoreForms)) }}
+{{- /* Only values with which empty nodes could form a cluster count as an installation, so an existing release keeps its values. */}}
+{{- $newClusterUntil := include "concur.newClusterUntil" . | mustToDate "2006-01-02T15:04:05Z07:00" }}
+{{- if and ($newClusterUntil.After now) (not (or .Values.rootPasswordSecret $restoreForms)) }}
+{{- if .Values.strictAccess }}
 {{- fail "strictAccess needs rootPasswordSecret, or the restore of a protected cluster" }}
+{{- else if not .Values.allowOpenCluster }}
+{{- fail "a new cluster needs rootPasswordSecret, or allowOpenCluster=true if every client may read, write and administer. If the volumes already have a cluster, set bootstrap=false" }}
+{{- end }}
 {{- end }}
 {{- if ne (empty .Values.restore.claim) (empty .Values.restore.path) }}
 {{- fail "set both restore.claim and restore.path" }}
@@ -121,7 +127,9 @@
 {{- fail "serviceAccount.annotations needs serviceAccount.create" }}
 {{- end }}
 
-{{- with and (not .Values.force) (lookup "apps/v1" "StatefulSet" .Release.Namespace $name) }}
+{{- /* `--reuse-values` keeps `force`, so it names the one revision that it is for. */}}
+{{- $force := printf "force=%d" .Release.Revision }}
+{{- with and (ne (print "force=" .Values.force) $force) (lookup "apps/v1" "StatefulSet" .Release.Namespace $name) }}
 {{- $oldSize := int (get .metadata.annotations "concur/size") }}
 {{- $oldPods := int .spec.replicas }}
 {{- $ready := int .status.readyReplicas }}
@@ -137,9 +145,13 @@
 {{- else if ne (get .metadata.annotations "concur/scheme") (include "concur.scheme" $) }}
 {{- $refusal = "tls.mode cannot change from or to none; restore a backup into a new release" }}
 {{- else if lt $ready $oldPods }}
-{{- $refusal = printf "only %d of %d Pods are ready, and an upgrade could stop another; wait, or set force=true if this upgrade is the repair" $ready $oldPods }}
+{{- $refusal = printf "only %d of %d Pods are ready, and an upgrade could stop another; wait, or set %s if this upgrade is the repair" $ready $oldPods $force }}
 {{- else if or (lt (int .status.updatedReplicas) $oldPods) (lt (int .status.observedGeneration) (int .metadata.generation)) }}
-{{- $refusal = "the previous upgrade is still rolling out; wait, or set force=true" }}
+{{- $refusal = printf "the previous upgrade is still rolling out; wait, or set %s" $force }}
+{{- end }}
+
+{{- if and $refusal $.Values.force }}
+{{- $refusal = printf "%s (force covers one upgrade, and this one needs %s)" $refusal $force }}
 {{- end }}
 
 {{- /* Only the operator can tell a failed installation from an outage. The controller repairs neither, since it awaits one Pod at a time. */}}
