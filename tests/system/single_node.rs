@@ -86,6 +86,14 @@ fn insecure_or_invalid_serve_flags_are_rejected() {
     assert_fails_with(&command.output().unwrap(), 3, &["C060", "--insecure"]);
     let missing_certificate_output = concur().args(["serve", "--listen-client-urls", "https://127.0.0.1:1"]).output().unwrap();
     assert_fails_with(&missing_certificate_output, 3, &["C064", "--cert-file"]);
+    let serve = |flags: &[&str]| {
+        let mut command = concur();
+        command.arg("serve").arg("--data-dir").arg(dir.join("data")).args(flags);
+        command.args(["--listen-client-urls", "127.0.0.1:1", "--listen-peer-urls", "127.0.0.1:2"]);
+        command
+    };
+    serve(&["--client-cert-auth"]).assert_fails_with(3, &["C072", "https://"]);
+    serve(&[]).env("CONCUR_ROOT_PASSWORD", "secret").assert_fails_with(3, &["C072", "--root-password-file"]);
     let unknown_strategy_output = concur().args(["serve", "--strategy", "rafft"]).output().unwrap();
     assert_fails_with(&unknown_strategy_output, 3, &["C005", "rafft"]);
 }

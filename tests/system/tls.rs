@@ -82,7 +82,7 @@ fn tls_and_plaintext_listeners_coexist() {
     let mut cluster = cluster("tls", 3).with_tls().with_args(&CLIENT_CERT_AUTH).with_args(&peer_args);
     let plaintext_addresses = [(); 3].map(|()| free_address());
     for (i, address) in plaintext_addresses.iter().enumerate() {
-        cluster.start_with(i, &["--listen-client-urls", &format!("{},http://{address}", cluster.client_url(i))]);
+        cluster.start_with(i, &["--insecure", "--listen-client-urls", &format!("{},http://{address}", cluster.client_url(i))]);
     }
     cluster.wait_until_ready(0..3);
 

@@ -14,6 +14,8 @@ pub(crate) mod node_options;
 pub(crate) mod referral_policy;
 pub(crate) mod run_error;
 #[cfg(feature = "serve")]
+mod security_check;
+#[cfg(feature = "serve")]
 pub(crate) mod serve_options;
 pub(crate) mod server_plan;
 #[cfg(feature = "serve")]

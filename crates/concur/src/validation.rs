@@ -309,7 +309,10 @@ fn check_security(system: &System, findings: &mut Vec<Finding>) {
                 findings.push(Finding::warning("C064", format!("members[{i}].{name}"), what, why, fix));
             } else if !address.is_empty() {
                 let kind = if name == "peer" { ListenerKind::Peer } else { ListenerKind::Client };
-                findings.extend(system.security.listener_warning(kind, address, &format!("members[{i}].{name}")));
+                // It is no error here, because flags can change the listeners, and a running node's file must stay valid.
+                if let Some(flaw) = system.listener_flaw(kind, address, concur_tls::is_tls(address)) {
+                    findings.push(Finding::warning("C072", format!("members[{i}].{name}"), flaw.what, flaw.why, flaw.fix));
+                }
             }
         }
     }

@@ -410,12 +410,51 @@ fn no_client_or_node_gets_in_without_credentials() {
 }
 
 #[test]
-fn root_password_after_the_bootstrap_causes_a_warning() {
+fn root_password_in_an_open_cluster_is_refused_or_reported() {
     let mut cluster = node_list("list-late-password", 1);
     start_until_ready(&mut cluster, 0..1);
+    let password_file = cluster.dir().file("late-password");
+    fs::write(&password_file, ROOT_PASSWORD).unwrap();
+    let with_password = ["--root-password-file", &password_file];
+
+    cluster.set_initial_members(0..2);
+    cluster.start_with(1, &with_password);
+    cluster.wait_for_probe(1, "the cluster is open to all clients");
+    cluster.kill(1);
+    cluster.set_initial_members(0..1);
+    assert!(!cluster.cli_at(&[0]).run("node list").contains("n1"));
+
+    // A refused start does not count as the last one.
+    cluster.kill(0);
+    for _ in 0..2 {
+        cluster.command_with(0, &with_password).assert_fails_with(3, &["C072", "the cluster is open to all clients"]);
+    }
+
+    start_until_ready(&mut cluster, 0..1);
+    for line in [&format!("user add root:{ROOT_PASSWORD}"), "user grant-role root root", "auth enable"] {
+        cluster.cli_at(&[0]).run(line);
+    }
     let mut cluster = cluster.with_root_password();
     start_until_ready(&mut cluster, 0..1);
-    cluster.process(0).wait_for_log("the cluster is open to all clients");
+    cluster.cli_at(&[0]).retry("status");
+
+    cluster.cli_at(&[0]).run("auth disable");
+    start_until_ready(&mut cluster, 0..1);
+    let status = cluster.cli_at(&[0]).anonymous().command("status -o json").output().unwrap();
+    assert!(!status.status.success() && text(&status.stdout).contains("setting_ineffective"), "{status:?}");
+}
+
+#[test]
+fn protected_cluster_without_peer_certificates_admits_only_a_listed_name() {
+    let mut cluster = node_list("list-uninvited", 1).with_root_password();
+    start_until_ready(&mut cluster, 0..1);
+    cluster.set_initial_members(0..2);
+    cluster.start(1);
+    cluster.wait_for_probe(1, "Restart a member with n1 in its --nodes");
+    assert!(!cluster.cli_at(&[0]).run("node list").contains("n1"));
+
+    start_until_ready(&mut cluster, 0..1);
+    wait_until_ready(&cluster, 1..2);
 }
 
 #[test]

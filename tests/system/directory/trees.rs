@@ -154,7 +154,8 @@ async fn client_certificate_is_an_x509_identity() {
     let (plain, secure, file) = (free_address(), format!("https://{}", free_address()), |name: &str| format!("{CERTIFICATES}/{name}"));
     let (certificate, key, listen) = (file("tls.crt"), file("tls.key"), format!("app={plain},app={secure}"));
     let flags = ["--cert-file", &certificate, "--key-file", &key, "--trusted-ca-file", &certificate, "--listen-zookeeper", &listen];
-    let _cluster = cluster("tree-tls", 1).with_config(TREE).with_args(&SHORT_TIMEOUTS).with_args(&flags).start_all();
+    let _cluster =
+        cluster("tree-tls", 1).with_config(TREE).with_args(&SHORT_TIMEOUTS).with_args(&flags).with_args(&["--insecure"]).start_all();
     let (cert_file, key_file) = (certificate.clone().into(), key.into());
     let options = TlsOptions { cert_file, key_file, trusted_ca_file: certificate.into(), ..TlsOptions::default() };
     let mut client = Client::connect_with(&Dialer::new(options, TlsPolicy::default(), false).unwrap(), &secure, None).await;

@@ -162,6 +162,9 @@ impl ServeArgs {
         let _running_node = bundle.as_ref().and_then(bundle::record_start);
         let (system, name, options) = self.resolve()?;
         let Some(name) = name else {
+            if let Some(variable) = options.unused_password_variables.first() {
+                return Err(Failure::new(ExitStatus::InvalidInput, format!("error[C072]: {variable} is set, but a node does not read it")));
+            }
             if system.node_list {
                 self.watch_config_file();
             }
@@ -253,6 +256,7 @@ impl ServeArgs {
             group_threads: Some(self.group_threads.into()),
             distances: self.distance.iter().cloned().collect(),
             overridden_settings: self.overridden_settings(),
+            unused_password_variables: unused_password_variables(),
             ..ServeOptions::default()
         };
         self.frontend.apply(&mut options);
@@ -301,6 +305,8 @@ impl ServeArgs {
             || url_lists.iter().any(|urls| !urls.is_empty())
             || self.founding.forbids_new_cluster()
             || !self.distance.is_empty()
+            || self.auth_token != "simple"
+            || self.auth_token_ttl != AuthOptions::default().token_ttl.as_secs()
             || self.frontend.threads > 1
             || self.frontend.private_metrics
             || self.group_threads > 1
@@ -360,6 +366,12 @@ impl ServeArgs {
     fn retention(&self) -> CliResult<Retention> {
         parse_retention(self.auto_compaction_mode == CompactionMode::Revision, &self.auto_compaction_retention)
     }
+}
+
+/// The variables that give other commands a password for `root`, and that are set.
+fn unused_password_variables() -> Vec<String> {
+    let is_set = |name: &&str| std::env::var_os(name).is_some_and(|value| !value.is_empty());
+    ["CONCUR_ROOT_PASSWORD", "CONCUR_ROOT_PASSWORD_STDIN"].into_iter().filter(is_set).map(String::from).collect()
 }
 
 /// Everything needed to start a node.

@@ -50,7 +50,7 @@ async fn start_protected_nodes(directory: &TempDir) -> [RunningMember<Kv>; 3] {
     let system = System {
         node_list: true,
         members: [("n1", "paris"), ("n2", "paris"), ("n3", "ohio")].map(member).into(),
-        security: Security { client: tls.clone(), peer: tls, ..Security::default() },
+        security: Security { client: tls.clone(), peer: TlsOptions { allowed_names: vec!["server".into()], ..tls }, ..Security::default() },
         data_dir: directory.to_path_buf(),
         ..System::default()
     };

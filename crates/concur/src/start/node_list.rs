@@ -4,8 +4,9 @@ mod initial_backup;
 mod listed_node;
 mod own_node;
 
+use crate::start::standalone::listen_addresses;
 use crate::{Member, PeerManagement, Quorums, ServeOptions, System};
-use concur_node::start::EnrolmentRecord;
+use concur_node::start::{EnrolmentRecord, EnrolmentSecurity};
 use concur_node::{NodeConfig, NodeError, io};
 use concur_server::EnrolmentPlan;
 use initial_backup::InitialBackup;
@@ -22,7 +23,7 @@ pub struct NodeList {
     pub nodes: BTreeMap<String, String>,
     /// A new cluster starts with authentication on, and with this file's first line as the password of `root`. Read only at a bootstrap.
     pub root_password_file: Option<PathBuf>,
-    /// A new cluster starts with strict access, and this grace period. It needs a password or a protected backup. Read only at a bootstrap.
+    /// How long the nodes of a new, protected cluster serve without a quorum of the directory; 24 hours if `None`. Read only at a bootstrap.
     pub strict_access: Option<Duration>,
     /// The backups from which a new cluster starts. Read only at a bootstrap.
     pub backups: Vec<PathBuf>,
@@ -71,8 +72,7 @@ impl NodeList {
                 || !namespace.jurisdiction.is_empty()
                 || namespace.quorums.is_some_and(|it| it != Quorums::Majority)
         };
-        let verifies_peers = !system.security.peer.trusted_ca_file.as_os_str().is_empty();
-        let is_open = |address: &&String| !(concur_tls::is_loopback(address) || (concur_tls::is_tls(address) && verifies_peers));
+        let is_open = |address: &&String| !(concur_tls::is_loopback(address) || verifies_peers(system, address));
         let mut peer_addresses = self.nodes.values().chain(system.members.iter().map(|member| &member.peer)).chain(&options.listen_peer);
         let regions = system.members.iter().map(|member| &member.region).chain(&options.region).filter(|region| !region.is_empty());
         let names = self.nodes.keys().map(|name| ("node", name)).chain(regions.map(|region| ("region", region)));
@@ -107,12 +107,18 @@ impl NodeList {
     }
 
     /// The inputs of this node's search for its cluster.
-    pub(crate) fn enrolment_plan<'a>(&'a self, system: &'a System) -> EnrolmentPlan<InitialBackup<'a>> {
+    pub(crate) fn enrolment_plan<'a>(
+        &'a self,
+        system: &'a System,
+        config: &NodeConfig,
+        options: &ServeOptions,
+    ) -> EnrolmentPlan<InitialBackup<'a>> {
+        let peer_listeners = listen_addresses(&config.members[usize::from(config.me.0)], options).peers;
+        let trusts_peers = system.insecure || peer_listeners.iter().all(|address| verifies_peers(system, address));
         EnrolmentPlan {
             nodes: BTreeMap::from_iter(self.nodes.iter().map(|(name, address)| (name.clone(), concur_tls::address(address)))),
             initial_data: InitialBackup::new(self, system),
-            has_root_password: self.root_password_file.is_some(),
-            has_strict_access: self.strict_access.is_some(),
+            security: EnrolmentSecurity { has_root_password: self.root_password_file.is_some(), trusts_peers },
         }
     }
 }
@@ -121,6 +127,11 @@ impl NodeList {
 pub(crate) fn known_jurisdictions(system: &System, config: &NodeConfig) -> BTreeMap<String, BTreeSet<String>> {
     let members = config.members.iter().map(|member| Member { region: member.region.clone(), ..Member::new(&member.name, "", "") });
     System { members: members.collect(), ..system.clone() }.jurisdictions_by_region()
+}
+
+/// Whether a peer listener on `address` requires a certificate from the peers' CA.
+fn verifies_peers(system: &System, address: &str) -> bool {
+    concur_tls::is_tls(address) && !system.security.peer.trusted_ca_file.as_os_str().is_empty()
 }
 
 fn refusal(what: &str, reason: String) -> NodeError {

@@ -172,6 +172,7 @@ impl NodeOptions {
             listing: None,
             declared_cluster: None,
             reported_settings: Default::default(),
+            ineffective_settings: Vec::new(),
             slow_request_duration: None,
             initial_cluster_only_at_bootstrap: self.described_once,
             dynamic_membership: self.dynamic,

@@ -43,6 +43,12 @@ pub struct ServeOptions {
     /// Whether the system's members and token apply only to the first start, like etcd's `--initial-cluster`. If the data directory
     /// disagrees, it takes precedence and the mismatch is logged.
     pub described_once: bool,
+    /// Whether a listener that is more open than its security settings causes only a warning in the log, as in etcd and ZooKeeper.
+    #[doc(hidden)]
+    pub accepts_ineffective_settings: bool,
+    /// The environment variables that have a password for `root`, and that the program does not read.
+    #[doc(hidden)]
+    pub unused_password_variables: Vec<String>,
     /// Which revisions automatic compaction keeps.
     pub retention: Retention,
     /// The authentication options: tokens and password hashing.

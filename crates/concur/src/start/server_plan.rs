@@ -6,6 +6,8 @@
 use crate::ServeOptions;
 #[cfg(feature = "serve")]
 use crate::start::node_list::known_jurisdictions;
+#[cfg(feature = "serve")]
+use crate::start::standalone::listen_addresses;
 use crate::system::group_spec::GroupSpec;
 use crate::{Execution, Finding, Member, PeerManagement, Registry, RunError, System, ValidationError};
 use concur_core::{GroupId, ReplicaId};
@@ -95,7 +97,14 @@ impl System {
 
         #[cfg(feature = "serve")]
         {
-            self.server_plan(config, &ServeOptions { registry, ..ServeOptions::default() }, listeners)
+            let options = ServeOptions { registry, ..ServeOptions::default() };
+            let mut addresses = listen_addresses(&config.members[usize::from(config.me.0)], &options);
+            if self.network == crate::Network::InProcess {
+                addresses.peers.clear();
+            }
+            let checked = self.check_security_settings(&addresses, &options, &config.data_dir);
+            let ineffective_settings = checked.map_err(|error| RunError::Node { name: name.into(), error })?;
+            self.server_plan(NodeConfig { ineffective_settings, ..config }, &options, listeners)
         }
         #[cfg(not(feature = "serve"))]
         {
@@ -144,6 +153,7 @@ impl System {
             listing: None,
             declared_cluster: None,
             reported_settings: BTreeMap::new(),
+            ineffective_settings: Vec::new(),
             initial_cluster_only_at_bootstrap: false,
             dynamic_membership: is_dynamic,
             find_strategy: crate::find,

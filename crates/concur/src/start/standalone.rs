@@ -3,14 +3,12 @@
 use crate::cluster::RunningMember;
 use crate::system::node_address::is_loopback_host;
 use crate::system::node_settings::{MEMBERS_KEY, OVERRIDES_KEY, format_node_list, format_overrides};
-use crate::{Finding, Member, Network, NodeList, Registry, RunError, Security, ServeOptions, System, Transport};
+use crate::{Member, Network, NodeList, Registry, RunError, Security, ServeOptions, System, Transport};
 use concur_core::StateMachine;
 use concur_kv::Kv;
 use concur_node::start::StopSignal;
 use concur_node::{InProcessTransport, Kinds, NodeConfig, NodeMember, StreamProtocol};
-use concur_server::{
-    ListenAddresses, ListenerKind, ListenerSecurity, LocalTransport, NodeListeners, Owner, ServerError, ServerPlan, StartPolicy,
-};
+use concur_server::{ListenAddresses, ListenerSecurity, LocalTransport, NodeListeners, Owner, ServerError, ServerPlan, StartPolicy};
 use std::cell::Cell;
 use std::path::PathBuf;
 use std::rc::Rc;
@@ -88,7 +86,7 @@ impl System {
             plan.node.declared_cluster.clone_from(&declared_cluster);
 
             let policy = match &serve_options.node_list {
-                Some(list) => StartPolicy::Enrol(list.enrolment_plan(self)),
+                Some(list) => StartPolicy::Enrol(list.enrolment_plan(self, &plan.node, serve_options)),
                 None => StartPolicy::CheckMembers,
             };
             Ok::<_, RunError>((plan, policy))
@@ -133,7 +131,7 @@ impl System {
             self.validate()?;
             self.node_config(name)?
         };
-        let config = NodeConfig { data_dir: self.member_data_dir(name, options), may_found: self.may_found(options), ..config };
+        let mut config = NodeConfig { data_dir: self.member_data_dir(name, options), may_found: self.may_found(options), ..config };
         let founds_cluster = options.new_cluster && !options.joins && !config.data_dir.join("identity").exists();
         if founds_cluster && options.node_list.is_none() {
             self.refuse_guessed_jurisdictions()?;
@@ -143,8 +141,9 @@ impl System {
         if addresses.peers.is_empty() && config.members.len() > 1 {
             return Err(RunError::NoAddress { name: name.into() });
         }
-        let bind = |security: ListenerSecurity<'_>| concur_server::bind_member(security, &config, &addresses, self.stream_protocol());
-        let listeners = self.security.with_warnings(bind).map_err(node_error)?;
+        config.ineffective_settings = self.check_security_settings(&addresses, options, &config.data_dir).map_err(node_error)?;
+        let listeners = concur_server::bind_member(self.security.for_listeners(), &config, &addresses, self.stream_protocol());
+        let listeners = listeners.map_err(node_error)?;
 
         // A node that cannot bind its addresses keeps its members.
         if options.force_new_cluster {
@@ -258,8 +257,7 @@ impl System {
 
         // Self-signed certificates belong with the data.
         let directory = if self.data_dir.as_os_str().is_empty() { self.data_dir_of(&members[index].name) } else { self.data_dir.clone() };
-        let bind = |security: ListenerSecurity<'_>| concur_server::bind_local_member(security, &directory, &mut members, index, transport);
-        let result = self.security.with_warnings(bind);
+        let result = concur_server::bind_local_member(self.security.for_listeners(), &directory, &mut members, index, transport);
 
         let NodeMember { name, peer, client, .. } = members.swap_remove(index);
         self.members[index].peer = peer;
@@ -269,25 +267,13 @@ impl System {
 }
 
 impl Security {
-    /// Calls `bind` with these settings, and logs a warning for each of its listeners that ignores them.
-    fn with_warnings<T>(&self, bind: impl FnOnce(ListenerSecurity<'_>) -> T) -> T {
-        let warn_if_open = |kind: ListenerKind, address: &str| {
-            if let Some(Finding { code, what, why, fix, .. }) = self.listener_warning(kind, address, "") {
-                tracing::warn!("warning[{code}]: {what}: {why}; {fix}");
-            }
-        };
-        bind(ListenerSecurity {
-            client: &self.client,
-            peer: &self.peer,
-            rules: &self.rules,
-            self_signed_years: self.self_signed_years,
-            warn_if_open: &warn_if_open,
-        })
+    fn for_listeners(&self) -> ListenerSecurity<'_> {
+        ListenerSecurity { client: &self.client, peer: &self.peer, rules: &self.rules, self_signed_years: self.self_signed_years }
     }
 }
 
 /// The addresses in the options, or else the member's own.
-fn listen_addresses(member: &NodeMember, options: &ServeOptions) -> ListenAddresses {
+pub(super) fn listen_addresses(member: &NodeMember, options: &ServeOptions) -> ListenAddresses {
     let requested_or = |requested: &[String], own: &str| {
         if requested.is_empty() && !own.is_empty() { vec![own.to_owned()] } else { requested.to_vec() }
     };

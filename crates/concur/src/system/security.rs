@@ -3,7 +3,8 @@
 //! Addresses that start with `https://` are served and dialled over TLS; other addresses use plaintext, and the two can be mixed. Clients
 //! and peers have separate files, so that a certificate from the client CA cannot be used to vote.
 
-use crate::Finding;
+use crate::System;
+use crate::system::node_address::is_loopback_host;
 use concur_server::ListenerKind;
 use concur_tls::{TlsOptions, TlsPolicy};
 
@@ -35,47 +36,74 @@ impl Default for Security {
     }
 }
 
-impl Security {
-    /// Returns a warning if the listener on `address` admits more callers than these settings suggest. Such a node starts, as etcd does.
-    pub(crate) fn listener_warning(&self, kind: ListenerKind, address: &str, field: &str) -> Option<Finding> {
+/// A way in which a listener admits more callers than its settings suggest.
+pub(crate) struct ListenerFlaw {
+    /// Names the kind of listener and the cause. Data directories store it.
+    #[cfg_attr(not(feature = "serve"), expect(dead_code, reason = "only a node with listeners stores it"))]
+    pub(crate) id: String,
+    pub(crate) what: String,
+    pub(crate) why: &'static str,
+    pub(crate) fix: String,
+}
+
+impl System {
+    /// Compares the listener on `address` with its settings. `has_tls_listener` says whether any listener uses those settings.
+    pub(crate) fn listener_flaw(&self, kind: ListenerKind, address: &str, has_tls_listener: bool) -> Option<ListenerFlaw> {
+        let security = &self.security;
         let (name, options, flag_prefix) = match kind {
-            ListenerKind::Client => ("client", &self.client, "--"),
-            ListenerKind::Peer => ("peer", &self.peer, "--peer-"),
-            ListenerKind::Metrics => ("metrics", &self.client, "--"),
-            ListenerKind::ZooKeeper => ("ZooKeeper", &self.client, "--"),
+            ListenerKind::Client => ("client", &security.client, "--"),
+            ListenerKind::Peer => ("peer", &security.peer, "--peer-"),
+            ListenerKind::Metrics => ("metrics", &security.client, "--"),
+            ListenerKind::ZooKeeper => ("ZooKeeper", &security.client, "--"),
         };
         let has_ca = !options.trusted_ca_file.as_os_str().is_empty();
         let has_filter = !options.crl_file.as_os_str().is_empty() || !options.allowed_names.is_empty() || !options.allowed_hosts.is_empty();
         let expects_certificates = has_ca || options.client_cert_auth || has_filter;
-        let expects_encryption = kind != ListenerKind::Metrics && (options.has_certificate() || options.auto);
+        let expects_encryption = options.has_certificate() || options.auto;
+        let is_meant_to_be_open = kind == ListenerKind::Metrics || (has_tls_listener && self.insecure);
+        let is_on_trusted_network = self.insecure || is_loopback_host(address);
 
-        let use_tls = || "begin the address with `https://`, unless it is meant to be open".to_owned();
+        let use_tls = || "begin the address with `https://`".to_owned();
         let set_ca = || format!("set `trusted_ca_file` ({flag_prefix}trusted-ca-file) to your own CA");
-        let (problem, why, fix) = match concur_tls::is_tls(address) {
+        let (cause, accepted, why, fix) = match concur_tls::is_tls(address) {
+            false if is_meant_to_be_open => return None,
             false if expects_certificates => {
-                ("accepts plaintext connections without a client certificate", "the certificate checks apply only to `https://`", use_tls())
+                let consent = if has_tls_listener { ", or pass --insecure if it is meant to be open" } else { "" };
+                let why = "the certificate checks apply only to `https://`";
+                ("unchecked", "plaintext connections without a client certificate", why, use_tls() + consent)
             }
-            false if expects_encryption => ("accepts plaintext connections", "the certificate is used only for `https://`", use_tls()),
+            false if expects_encryption && !has_tls_listener => {
+                ("plaintext", "plaintext connections", "the certificate is used only for `https://`", use_tls())
+            }
             false => return None,
-            true if has_ca && kind == ListenerKind::Peer && self.peers_accept_clients() => {
+            true if has_ca && kind == ListenerKind::Peer && security.peers_accept_clients() => {
                 let fix = "give the peers their own CA, or set `allowed_names` (--peer-cert-allowed-cn)".to_owned();
-                ("accepts every client's certificate", "both trust the same CA, and a peer can read all data, and vote", fix)
+                ("shared CA", "every client's certificate", "both trust the same CA, and a peer can read all data, and vote", fix)
             }
             true if has_ca => return None,
             true if options.client_cert_auth => {
-                ("accepts a certificate from any CA that the operating system trusts", "no CA file is set", set_ca())
+                ("public CAs", "a certificate from any CA that the operating system trusts", "no CA file is set", set_ca())
             }
             true if has_filter => {
-                ("accepts connections without a client certificate", "allowed names and revocation lists apply only with a CA", set_ca())
+                let why = "allowed names and revocation lists apply only with a CA";
+                ("unfiltered", "connections without a client certificate", why, set_ca())
             }
-            true if kind == ListenerKind::Peer => {
-                ("accepts connections without a client certificate", "anyone who can connect to it can read all data, and vote", set_ca())
+            true if kind == ListenerKind::Peer && !is_on_trusted_network => {
+                let why = "anyone who can connect to it can read all data, and vote";
+                ("unverified", "connections without a client certificate", why, set_ca() + ", or pass --insecure if the network is trusted")
             }
             true => return None,
         };
-        Some(Finding::warning("C072", field, format!("the {name} listener on {address} {problem}"), why, fix))
+        Some(ListenerFlaw {
+            id: format!("{name}: {cause}"),
+            what: format!("the {name} listener on {address} accepts {accepted}"),
+            why,
+            fix,
+        })
     }
+}
 
+impl Security {
     fn peers_accept_clients(&self) -> bool {
         self.peer.trusted_ca_file == self.client.trusted_ca_file && self.peer.allowed_names.is_empty() && self.peer.allowed_hosts.is_empty()
     }
@@ -109,7 +137,7 @@ client = \"https://10.0.0.1:2379\"
 ";
 
     #[test]
-    fn listener_that_ignores_its_settings_gets_a_warning() {
+    fn listener_that_ignores_its_settings_has_a_flaw() {
         use ListenerKind::{Client, Metrics, Peer, ZooKeeper};
         const ANONYMOUS: &str = "plaintext connections without a client certificate";
         const UNVERIFIED: &str = "connections without a client certificate";
@@ -121,8 +149,9 @@ client = \"https://10.0.0.1:2379\"
         let only_flag = TlsOptions { client_cert_auth: true, ..TlsOptions::default() };
         for (options, scheme, kinds, accepted) in [
             (&TlsOptions::default(), "", &[Client, Peer, Metrics, ZooKeeper][..], None),
-            (&only_flag, "", &[Client, Peer, Metrics, ZooKeeper], Some(ANONYMOUS)),
-            (&with_ca, "http://", &[Client, Peer, Metrics, ZooKeeper], Some(ANONYMOUS)),
+            (&only_flag, "", &[Client, Peer, ZooKeeper], Some(ANONYMOUS)),
+            (&with_ca, "http://", &[Client, Peer, ZooKeeper], Some(ANONYMOUS)),
+            (&with_ca, "http://", &[Metrics], None),
             (&certificate, "", &[Client, Peer, ZooKeeper], Some("plaintext connections")),
             (&certificate, "", &[Metrics], None),
             (&with_ca, "https://", &[Client, Peer, Metrics, ZooKeeper], None),
@@ -135,21 +164,33 @@ client = \"https://10.0.0.1:2379\"
             for &kind in kinds {
                 let mut security = Security::default();
                 *(if kind == Peer { &mut security.peer } else { &mut security.client }) = options.clone();
-                let warning = security.listener_warning(kind, &format!("{scheme}127.0.0.1:1"), "").map(|finding| finding.what);
-                let found = warning.as_ref().and_then(|what| what.split_once(" accepts ")).map(|(_, accepted)| accepted);
+                let system = System { security, ..System::default() };
+                let flaw = system.listener_flaw(kind, &format!("{scheme}10.0.0.1:1"), scheme == "https://");
+                let found = flaw.as_ref().and_then(|flaw| flaw.what.split_once(" accepts ")).map(|(_, accepted)| accepted);
                 assert_eq!(found, accepted, "{kind:?} on {scheme:?} with {options:?}");
             }
         }
     }
 
     #[test]
-    fn peers_that_trust_the_ca_of_clients_cause_a_warning() {
+    fn peers_that_trust_the_ca_of_clients_need_allowed_names() {
         let options = TlsOptions { trusted_ca_file: "ca.pem".into(), ..TlsOptions::default() };
-        let mut security = Security { client: options.clone(), peer: options, ..Security::default() };
-        let warns = |security: &Security| security.listener_warning(ListenerKind::Peer, "https://10.0.0.1:2380", "peer").is_some();
-        assert!(warns(&security));
-        security.peer.allowed_names = vec!["node".into()];
-        assert!(!warns(&security));
+        let mut system =
+            System { security: Security { client: options.clone(), peer: options, ..Security::default() }, ..System::default() };
+        let has_flaw = |system: &System| system.listener_flaw(ListenerKind::Peer, "https://10.0.0.1:2380", true).is_some();
+        assert!(has_flaw(&system));
+        system.security.peer.allowed_names = vec!["node".into()];
+        assert!(!has_flaw(&system));
+    }
+
+    #[test]
+    fn unverified_peers_need_loopback_or_a_trusted_network() {
+        let mut system = System::default();
+        system.security.peer.auto = true;
+        assert!(system.listener_flaw(ListenerKind::Peer, "https://127.0.0.1:2380", true).is_none());
+        assert!(system.listener_flaw(ListenerKind::Peer, "https://10.0.0.1:2380", true).is_some());
+        system.insecure = true;
+        assert!(system.listener_flaw(ListenerKind::Peer, "https://10.0.0.1:2380", true).is_none());
     }
 
     #[test]
@@ -168,6 +209,6 @@ client = \"https://10.0.0.1:2379\"
         assert!(codes(&SYSTEM_TOML.replace("https://10.0.0.1:2379", "10.0.0.1:2379")).contains(&"C060"), "plaintext listener");
         let document = Document::read(&SYSTEM_TOML.replace("https://10.0.0.1:2379", "127.0.0.1:2379"));
         assert!(document.findings().iter().any(|finding| (finding.code, &*finding.field) == ("C072", "members[0].client")));
-        assert!(!document.is_invalid(), "a listener without a scheme still starts");
+        assert!(!document.is_invalid(), "the file of a running node stays valid");
     }
 }

@@ -364,12 +364,12 @@ const EXPLANATIONS: &[Explanation] = &[
     ),
     entry(
         "C072",
-        "listener is more open than its security settings",
-        "Only the address decides whether a listener uses TLS. With `http://` or without a scheme, it accepts plaintext from anyone, even \
-         with `--client-cert-auth`. An `https://` listener should also have a CA file (`--trusted-ca-file`, `--peer-trusted-ca-file`). \
-         Without one, it asks for no certificate and ignores allowed names and revocation lists, or, with `--client-cert-auth`, trusts \
-         every CA of the operating system. Peers that trust the CA of clients need allowed names, or any client can join. The node starts \
-         anyway, as etcd does.",
+        "security setting is ineffective",
+        "Only the address decides whether a listener uses TLS, so certificates need `https://`. A plaintext listener beside one that \
+         checks certificates needs `--insecure`. Allowed names, revocation lists and `--client-cert-auth` need a CA file, and so do peers \
+         on an untrusted network. Peers that trust the CA of clients need allowed names, or any client can join. `--root-password-file` \
+         protects only a new cluster, and a node does not read `CONCUR_ROOT_PASSWORD`. A node refuses such a setting, unless its last \
+         start had it too: `concur status` then reports an error.",
     ),
     entry(
         "C080",

@@ -49,7 +49,6 @@ pub fn bind_member(
     let peers = PeerTransport::Streams(tls.bind_peers(&addresses.peers)?, protocol);
     let clients = tls.bind_clients(&addresses.clients)?;
     let metrics = tls.bind(ListenerKind::Metrics, &addresses.metrics)?;
-    tls.warn_about_open_listeners(ListenerKind::ZooKeeper, &addresses.trees);
     Ok(NodeListeners { peers, clients, metrics, tree_tls: tls.client, dialer: tls.dialer })
 }
 

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 /// The TLS settings of a node's listeners and dialer.
-#[derive(Clone, Copy)]
+#[derive(Debug, Clone, Copy)]
 pub struct ListenerSecurity<'a> {
     /// The settings for client connections.
     pub client: &'a TlsOptions,
@@ -18,19 +18,16 @@ pub struct ListenerSecurity<'a> {
     pub rules: &'a TlsPolicy,
     /// The validity period of self-signed certificates, in years.
     pub self_signed_years: u32,
-    /// Called with each listen address, to warn if it admits more callers than the settings suggest.
-    pub warn_if_open: &'a dyn Fn(ListenerKind, &str),
 }
 
 /// The TLS state of a node's listeners and outgoing connections.
-pub(crate) struct NodeTls<'a> {
+pub(crate) struct NodeTls {
     pub(crate) client: Option<Arc<ServerTls>>,
     peer: Option<Arc<ServerTls>>,
     pub(crate) dialer: Dialer,
-    security: ListenerSecurity<'a>,
 }
 
-impl<'a> ListenerSecurity<'a> {
+impl ListenerSecurity<'_> {
     /// Loads the certificate files, and generates any self-signed certificates in `directory`. No file is needed if no address uses TLS.
     pub(crate) fn load_tls(
         &self,
@@ -38,7 +35,7 @@ impl<'a> ListenerSecurity<'a> {
         client_addresses: &[String],
         peer_addresses: &[String],
         member_addresses: &[String],
-    ) -> Result<NodeTls<'a>, TlsError> {
+    ) -> Result<NodeTls, TlsError> {
         let mut peer_options = self.peer.clone();
         let peer_addresses = self.listener_tls(&mut peer_options, "peers", "peer-", peer_addresses, directory)?;
         let mut client_options = self.client.clone();
@@ -53,7 +50,7 @@ impl<'a> ListenerSecurity<'a> {
             }
             dialer => dialer?.unwrap_or_default(),
         };
-        Ok(NodeTls { client: client_addresses, peer: peer_addresses, dialer, security: *self })
+        Ok(NodeTls { client: client_addresses, peer: peer_addresses, dialer })
     }
 
     fn listener_tls(
@@ -77,7 +74,7 @@ impl<'a> ListenerSecurity<'a> {
     }
 }
 
-impl NodeTls<'_> {
+impl NodeTls {
     pub(crate) fn bind_clients(&self, addresses: &[String]) -> Result<Listeners, NodeError> {
         self.bind(ListenerKind::Client, addresses)
     }
@@ -87,15 +84,8 @@ impl NodeTls<'_> {
     }
 
     pub(crate) fn bind(&self, kind: ListenerKind, addresses: &[String]) -> Result<Listeners, NodeError> {
-        self.warn_about_open_listeners(kind, addresses);
         let tls = if kind == ListenerKind::Peer { &self.peer } else { &self.client };
         Ok(Listeners::bind(addresses.iter().map(String::as_str), tls.as_ref())?)
-    }
-
-    pub(crate) fn warn_about_open_listeners(&self, kind: ListenerKind, addresses: &[String]) {
-        for address in addresses {
-            (self.security.warn_if_open)(kind, address);
-        }
     }
 }
 

@@ -4,7 +4,7 @@
 
 use crate::assembly::NodeParts;
 use concur_http::Listeners;
-use concur_node::start::{Clearance, Enrolment, InitialData, StartCheck, StopSignal, WaitingRoom};
+use concur_node::start::{Clearance, Enrolment, EnrolmentSecurity, InitialData, StartCheck, StopSignal, WaitingRoom};
 use concur_node::{NodeConfig, NodeError, PeerTransport};
 use std::collections::BTreeMap;
 
@@ -24,10 +24,8 @@ pub struct EnrolmentPlan<D> {
     pub nodes: BTreeMap<String, String>,
     /// The first contents of a new cluster.
     pub initial_data: D,
-    /// Whether the node was given a password for `root`.
-    pub has_root_password: bool,
-    /// Whether the node was asked for strict access.
-    pub has_strict_access: bool,
+    /// The node's security settings.
+    pub security: EnrolmentSecurity,
 }
 
 /// Why [`run`](crate::run) failed.
@@ -73,15 +71,10 @@ impl<D: InitialData> EnrolmentPlan<D> {
         // A node that has just met its cluster must not found another.
         config.join_existing |= concur_node::set_aside::finish(&config.data_dir)?;
 
-        let enrolment = Enrolment::open(config, self.nodes)?;
+        let enrolment = Enrolment::open(config, self.nodes, self.security)?;
         let room = WaitingRoom::open(peers, probes, None)?;
         let Some(result) = stop.block_on(enrolment.run(&room, &mut self.initial_data))? else { return Ok(Clearance::Denied) };
         result.map_err(|error| ServerError::Caller(E::from(error)))?;
-
-        if let Some(listing) = &mut config.listing {
-            listing.has_root_password = self.has_root_password;
-            listing.has_strict_access = self.has_strict_access;
-        }
         Ok(Clearance::Granted(Some(room)))
     }
 }

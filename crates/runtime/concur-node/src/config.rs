@@ -87,8 +87,10 @@ pub struct NodeListing {
     pub incarnation: u64,
     /// Whether it was given a password for `root`.
     pub has_root_password: bool,
-    /// Whether it was told to bootstrap with strict access.
-    pub has_strict_access: bool,
+    /// Whether it admits a node that neither its list nor the directory has, even if the cluster is protected.
+    pub trusts_peers: bool,
+    /// Whether its disk had no data before this start.
+    pub(crate) was_empty: bool,
     /// The record of its cluster, if the disk is a founder.
     pub(crate) bootstrap: Option<BootstrapRecord>,
     /// The members' reply, if the node joins at this start.
@@ -114,6 +116,8 @@ pub struct NodeConfig {
     pub declared_cluster: Option<DeclaredCluster>,
     /// The settings that only a restart changes, as the node's status reports them.
     pub reported_settings: BTreeMap<String, String>,
+    /// The security settings that the node's status reports as errors.
+    pub ineffective_settings: Vec<crate::IneffectiveSetting>,
     /// Whether the members and the token apply only to the first start, as etcd's flags do. Later starts use the stored data.
     pub initial_cluster_only_at_bootstrap: bool,
     /// Whether members and strategy may change while the cluster runs.

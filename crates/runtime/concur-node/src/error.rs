@@ -70,6 +70,12 @@ pub enum NodeError {
     #[cfg(feature = "serve")]
     #[error("error[C070]: {0}")]
     Auth(#[from] AuthSetupError),
+    /// A security setting would not have its apparent effect.
+    #[error("error[C072]: {why}")]
+    IneffectiveSetting {
+        /// The setting, and how to correct it.
+        why: String,
+    },
     /// The cluster rejected this node's request to join.
     #[error("error[C063]: this node cannot join: {why}")]
     Join {

@@ -25,6 +25,7 @@ mod frontend;
 mod groups;
 pub mod handle;
 pub mod ids;
+mod ineffective_settings;
 pub mod join;
 mod kind;
 #[cfg(feature = "serve")]
@@ -75,6 +76,7 @@ pub use groups::group_table::{GroupCallHandler, GroupEntry, Groups};
 pub use groups::group_view::GroupView;
 pub use groups::machine_service::{JsonCall, JsonCodec, JsonReply, MachineService};
 pub use ids::{Identity, group_id, is_directory_id};
+pub use ineffective_settings::IneffectiveSetting;
 pub use kind::{Attachment, EntryScan, EntryVisitor, GroupContext, Kind, Kinds, ReplayedState, replay_state};
 #[cfg(feature = "serve")]
 pub use metrics::recorders::{RequestRecorder, measurement_time};

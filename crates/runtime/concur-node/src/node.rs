@@ -40,7 +40,7 @@ use startup::{OpenedStorage, open_storage};
 use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::Arc;
-use tokio::sync::{Notify, mpsc, watch};
+use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 
 /// A write or sync of the log that takes this long, and at least an election timeout, is a stall.
@@ -297,6 +297,17 @@ impl Node {
             })?;
         }
 
+        // A refused setting stops the node in good order, and then becomes its error.
+        let (refusal_sender, mut refusal) = oneshot::channel();
+        let settings_check = crate::ineffective_settings::record_start(self.directory.clone());
+        let shutdown_signal = async move {
+            tokio::select! {
+                biased;
+                Err(error) = settings_check => drop(refusal_sender.send(error)),
+                _ = stop.wait_for(|stop| *stop) => {}
+            }
+        };
+
         // Dropping the set stops the agent.
         let (group_changes, mut agent_task) = (Arc::new(Notify::new()), JoinSet::new());
         #[cfg(feature = "serve")]
@@ -314,8 +325,6 @@ impl Node {
         agent_task.spawn(surveyor.sample_threads());
         #[cfg(feature = "serve")]
         agent_task.spawn(crate::start::track_retirement(self.directory.clone()));
-        #[cfg(feature = "serve")]
-        agent_task.spawn(crate::start::check_root_password(self.directory.clone()));
         #[cfg(feature = "serve")]
         agent_task.spawn(crate::start::commit_own_address(self.directory.clone()));
         agent_task.spawn(self.data_dir_watch.clone().run());
@@ -351,7 +360,7 @@ impl Node {
             reserve_bytes: config.reserve_bytes,
             shutdown_timeout: config.shutdown_timeout,
             ready_sender: self.ready_sender,
-            shutdown_signal: Box::pin(async move { drop(stop.wait_for(|stop| *stop).await) }),
+            shutdown_signal: Box::pin(shutdown_signal),
             client_close_sender,
             client_tasks,
             drain_listeners: Box::pin(async move {
@@ -360,6 +369,7 @@ impl Node {
             }),
         };
         let host = HostLink::Direct(Box::new(Host::start(resources, registrations, self.stopped_groups)));
-        Driver::new(groups, self.write_behind, host, clock).run().await
+        Driver::new(groups, self.write_behind, host, clock).run().await?;
+        refusal.try_recv().map_or(Ok(()), Err)
     }
 }

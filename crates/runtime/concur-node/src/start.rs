@@ -14,8 +14,8 @@ mod waiting_room;
 
 pub use crate::data_dir::enrolment_record::{EnrolmentRecord, EnrolmentStage};
 pub(crate) use address_change::commit_own_address;
-pub use enrolment::{Enrolment, InitialData};
-pub(crate) use enrolment::{check_root_password, track_retirement};
+pub(crate) use enrolment::track_retirement;
+pub use enrolment::{Enrolment, EnrolmentSecurity, InitialData};
 pub use ensemble::EnsembleTasks;
 pub use member_check::{Clearance, StartCheck};
 pub use stop_signal::StopSignal;

@@ -117,7 +117,7 @@ def test_writes_back_off_at_the_connection_limit(connect):
 def test_both_certificates_are_verified(connect):
     with Cluster(BINARY, 1, has_tls=True) as servers:
         ca, [address] = servers.directory / "ca.pem", servers.endpoints
-        servers.flags += [f"--trusted-ca-file={ca}", "--client-cert-auth"]
+        servers.flags += [f"--trusted-ca-file={ca}", "--client-cert-auth", "--peer-cert-allowed-cn=node"]
         servers.start()
         store = connect(address, tls=servers.tls).namespace()
         events = store.watch("k")

@@ -65,6 +65,7 @@ pub(super) fn node_spec(settings: &Settings) -> Result<NodeSpec, String> {
         joins,
         new_cluster: !joins,
         described_once: true,
+        accepts_ineffective_settings: true,
         retention,
         auth: AuthOptions {
             auth_token: settings.text("auth-token").into(),

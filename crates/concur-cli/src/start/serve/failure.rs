@@ -7,7 +7,13 @@ pub(crate) fn run_failure(error: RunError) -> Failure {
     let exit_status = match &error {
         RunError::Invalid(_) | RunError::NoSuchMember { .. } | RunError::NoAddress { .. } => ExitStatus::InvalidInput,
         RunError::Node {
-            error: NodeError::OtherSystem { .. } | NodeError::NoData { .. } | NodeError::Tls(_) | NodeError::Auth(_), ..
+            error:
+                NodeError::OtherSystem { .. }
+                | NodeError::NoData { .. }
+                | NodeError::IneffectiveSetting { .. }
+                | NodeError::Tls(_)
+                | NodeError::Auth(_),
+            ..
         } => ExitStatus::InvalidInput,
         RunError::Node { error, .. } if error.is_etcd_directory() => ExitStatus::InvalidInput,
         RunError::Node { .. } | RunError::Offline(_) | RunError::Io { .. } => ExitStatus::Failure,

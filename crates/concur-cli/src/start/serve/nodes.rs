@@ -14,7 +14,7 @@ pub(super) struct NodeListArgs {
     /// If the nodes bootstrap a cluster, enable authentication first, with this file's first line as the password of root
     #[arg(long, env = "CONCUR_ROOT_PASSWORD_FILE", value_name = "FILE")]
     root_password_file: Option<PathBuf>,
-    /// If the nodes bootstrap a cluster, start it as after `concur auth strict on`, with this grace period, such as 5min
+    /// If the nodes bootstrap a protected cluster, how long a node serves without a quorum of the directory, such as 5min [default: 24h]
     #[arg(long, env = "CONCUR_STRICT_ACCESS", value_parser = crate::access::auth::parse_grace, value_name = "DURATION")]
     strict_access: Option<std::time::Duration>,
     /// If no listed node has data, create the cluster from these backups

@@ -89,6 +89,7 @@ impl ServerSpec {
             joins: ensemble.servers.get(&id).is_some_and(|server| server.is_observer),
             new_cluster: true,
             described_once: true,
+            accepts_ineffective_settings: true,
             admits_listed_members: true,
             ..ServeOptions::default()
         };

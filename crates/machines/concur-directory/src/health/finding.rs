@@ -103,6 +103,7 @@ causes! {
     OutsideRule = "outside_rule", Error;
     ShardsUnrouted = "shards_unrouted", Error;
     MachineFailing = "machine_failing", Error;
+    SettingIneffective = "setting_ineffective", Error;
     OtherError = "other_error", Error;
 
     CertificateExpiring = "certificate_expiring", Warning;

@@ -14,7 +14,8 @@ use std::time::SystemTime;
 
 /// The other files with fixed names in a data directory.
 const NODE_FILES: &str = "alive backups gaps groups hosted identity initial-namespaces joined lineage lock members namespaces operators peers \
-                          placements recovering reserve reserve.startup runs skips state.new state.redb state.unverified system";
+                          placements recovering reserve reserve.startup runs security-settings skips state.new state.redb \
+                          state.unverified system";
 
 impl EnrolmentRecord {
     /// Reads the file, if it exists.

@@ -2,8 +2,8 @@
 
 use super::DirectoryHandle;
 use crate::ids::member_id;
-use crate::queries::enrolment::{AnnounceQuery, ConnectionQuery, MoveQuery, NodeStateQuery, query_presence};
-use concur_directory::{DirectoryError, Lineage, NodeState, Presence};
+use crate::queries::enrolment::{AnnounceQuery, AuthenticationQuery, ConnectionQuery, MoveQuery, NodeStateQuery, query_presence};
+use concur_directory::{Directory, DirectoryError, Lineage, NodeState, Presence};
 
 impl DirectoryHandle {
     pub(crate) fn presence(&self) -> Presence {
@@ -19,8 +19,15 @@ impl DirectoryHandle {
         self.has_connection_to(&query.name).await
     }
 
+    pub(crate) async fn handle_authentication_query(self, _: AuthenticationQuery) -> Result<bool, String> {
+        let (directory, _) = self.read_with_members().await?;
+        self.has_authentication(&directory).await
+    }
+
     pub(crate) async fn handle_announce_query(self, AnnounceQuery { applicant }: AnnounceQuery) -> Result<u64, String> {
         let (directory, members) = self.read_with_members().await?;
+        self.check_invitation(&directory, &applicant.node.name).await?;
+
         let snapshot = self.0.control.snapshot().await.map_err(|error| error.to_string())?;
         let environment = self.environment(&directory, &snapshot, Vec::new());
         let admission = directory.prepare_admission(&applicant.node, &members, &environment).map_err(|error| error.to_string())?;
@@ -50,6 +57,25 @@ impl DirectoryHandle {
             tracing::info!(name, address, "moved a node");
         }
         Ok(true)
+    }
+
+    /// Every user of a machine reaches its loopback ports, so a protected cluster does not take an unverified caller's word for its name.
+    async fn check_invitation(&self, directory: &Directory, name: &str) -> Result<(), String> {
+        let Some(listing) = &self.0.node.config.listing else { return Err("it has no list of nodes".into()) };
+        let is_known = listing.nodes.keys().chain(directory.nodes.keys()).any(|known| known.eq_ignore_ascii_case(name));
+        if is_known || listing.trusts_peers || !self.has_authentication(directory).await? {
+            return Ok(());
+        }
+        Err(format!(
+            "the cluster is protected, and has no peer certificates. Restart a member with {name} in its --nodes, or run `concur node add`"
+        ))
+    }
+
+    /// The directory's copy of the primary namespace's state can lag, and so can this node's replica. Either one is enough.
+    async fn has_authentication(&self, directory: &Directory) -> Result<bool, String> {
+        let primary = self.primary_entry().ok_or("it does not run the primary namespace yet")?;
+        let status = primary.any_handle().status().await.map_err(|error| error.to_string())?;
+        Ok(status.is_auth_enabled || directory.operators.primary.is_enabled)
     }
 
     /// Checks that the caller answers at the address that it claims.

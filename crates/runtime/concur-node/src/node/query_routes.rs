@@ -26,6 +26,7 @@ pub(super) fn build_router(directory: &DirectoryHandle, surveyor: &Surveyor) -> 
         .route(directory, DirectoryHandle::handle_clock_query)
         .route_presence(directory, DirectoryHandle::presence)
         .route_enrolment(directory, DirectoryHandle::handle_announce_query)
+        .route_enrolment(directory, DirectoryHandle::handle_authentication_query)
         .route_enrolment(directory, DirectoryHandle::handle_node_state_query)
         .route_enrolment(directory, DirectoryHandle::handle_connection_query)
         .route_enrolment(directory, DirectoryHandle::handle_move_query)

@@ -2,8 +2,8 @@
 //!
 //! Each is a POST to the peer listener, with a body in Concur's binary encoding. The reply is an optional value and the reason for its absence.
 //!
-//! Only nodes with a list accept announcements. Such a node starts only if its peer listener verifies certificates, or its network is
-//! declared trusted.
+//! Only nodes with a list accept announcements. Such a node starts only if its peer listener verifies certificates or is on loopback, or if
+//! its network is declared trusted.
 
 use crate::config::NodeConfig;
 use crate::peers::GrpcChannel;
@@ -46,6 +46,15 @@ impl EnrolmentQuery for AnnounceQuery {
     type Reply = u64;
 }
 
+/// Asks a member whether its cluster has authentication.
+pub(crate) struct AuthenticationQuery {}
+
+impl EnrolmentQuery for AuthenticationQuery {
+    const PATH: &'static str = "/concur.peer.v1.Authentication";
+    const TIMEOUT: Duration = QUERY_TIMEOUT;
+    type Reply = bool;
+}
+
 /// Asks a member for a node's current state in the directory, and for its own lineage.
 pub(crate) struct NodeStateQuery {
     pub(crate) name: String,
@@ -83,6 +92,7 @@ impl EnrolmentQuery for MoveQuery {
 }
 
 wire_struct!(AnnounceQuery { applicant });
+wire_struct!(AuthenticationQuery {});
 wire_struct!(NodeStateQuery { name });
 wire_struct!(ConnectionQuery { name });
 wire_struct!(MoveQuery { name, address, boot });

@@ -1,7 +1,9 @@
 //! Pins what earlier releases see of the queries: their paths, headers, statuses and limits, and the checks of the caller.
 
 use super::catalog::*;
-use super::enrolment::{AnnounceQuery, ConnectionQuery, EnrolmentGuard, EnrolmentQuery, MoveQuery, NodeStateQuery, PRESENCE_PATH};
+use super::enrolment::{
+    AnnounceQuery, AuthenticationQuery, ConnectionQuery, EnrolmentGuard, EnrolmentQuery, MoveQuery, NodeStateQuery, PRESENCE_PATH,
+};
 use super::peer_query::{PeerQuery, QueryReply, path_prefix};
 use super::{PeerClient, QueryRouter};
 use crate::data_dir::lineage::LineageStore;
@@ -50,6 +52,7 @@ fn queries_keep_their_paths_and_reply_limits() {
 fn enrolment_queries_keep_their_paths_and_bodies() {
     assert_eq!(PRESENCE_PATH, "/concur.peer.v1.Presence");
     assert_eq!(AnnounceQuery::PATH, "/concur.peer.v1.Announce");
+    assert_eq!(AuthenticationQuery::PATH, "/concur.peer.v1.Authentication");
     assert_eq!(NodeStateQuery::PATH, "/concur.peer.v1.NodeState");
     assert_eq!(ConnectionQuery::PATH, "/concur.peer.v1.Connection");
     assert_eq!(MoveQuery::PATH, "/concur.peer.v1.Move");

@@ -8,7 +8,7 @@ use super::record_file::{Durability, Ignore, RecordFile, Stop, UnknownFormat, Wa
 use concur_core::GroupId;
 use concur_directory::{Credential, HostingState, OperatorRole, RestoreGap};
 use concur_replica::MeasuredSkip;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The name of the enrolment record, which a build without listeners must also recognise.
 pub(crate) const ENROLMENT_FILE: &str = "enrolment";
@@ -149,6 +149,15 @@ pub(crate) const SAVED_IDS: RecordFile<BTreeMap<GroupId, GroupId>, Warn> = Recor
     durability: Durability::Synced,
     unknown_format: UnknownFormat::Missing,
     on_damage: Warn { consequence: None },
+};
+
+/// The ids of the security settings that were ineffective at the node's last start, or that may become so while it runs.
+pub(crate) const SECURITY_SETTINGS: RecordFile<BTreeSet<String>, Ignore> = RecordFile {
+    name: "security-settings",
+    codec: Codec::VERSION_1,
+    durability: Durability::Synced,
+    unknown_format: UnknownFormat::Damage,
+    on_damage: Ignore { reason: "the node then refuses no setting, and its status still reports each" },
 };
 
 /// The time that each group has measured since its last tick. Sparse ticks exist to save syncs, so this file has none.

@@ -3,7 +3,7 @@
 //! Every release reads the files of all earlier ones, so the table's bytes never change. A new record adds a sample and a section.
 
 use super::contents::FirstStart;
-use super::files::{GAPS, GROUPS, INITIAL_NAMESPACES, OPERATORS, PLACEMENTS, SKIPS};
+use super::files::{GAPS, GROUPS, INITIAL_NAMESPACES, OPERATORS, PLACEMENTS, SECURITY_SETTINGS, SKIPS};
 use crate::data_dir::enrolment_record::{EnrolmentRecord, EnrolmentStage};
 use crate::data_dir::lineage::LineageRecord;
 use crate::data_dir::skip_file::SkipFile;
@@ -162,6 +162,11 @@ const SAMPLES: &[Sample] = &[
         read: |dir| Ok(DiskHistory::read(dir.root()).get(PEER).durable_log_end == 4096),
     },
     Sample { file_name: "saved-ids", write: |dir| Ok(saved_ids().write(dir)?), read: |dir| Ok(SavedIds::load(dir.root()) == saved_ids()) },
+    Sample {
+        file_name: "security-settings",
+        write: |dir| Ok(SECURITY_SETTINGS.write(dir, &BTreeSet::from(["root password".to_owned()]))?),
+        read: |dir| Ok(SECURITY_SETTINGS.read(dir.root()).is_some_and(|ids| ids.contains("root password"))),
+    },
     Sample {
         file_name: "skips",
         write: |dir| Ok(SKIPS.try_write(dir, &skips())?),

@@ -14,8 +14,9 @@ use crate::data_dir::lineage::LineageRecord;
 use crate::data_dir::metadata_files::{founding_groups, invalid_data_error};
 use crate::directory::DirectoryHandle;
 use crate::error::NodeError;
+use crate::ineffective_settings::IneffectiveSetting;
 use crate::join::{JoinRecord, MembershipQuery};
-use crate::queries::enrolment::{AnnounceQuery, NodeStateQuery, query_member};
+use crate::queries::enrolment::{AnnounceQuery, AuthenticationQuery, NodeStateQuery, query_member};
 use concur_core::internal::fnv1a;
 use concur_core::{ReplicaId, ReplicaSet, Wire};
 use concur_directory::{
@@ -57,6 +58,16 @@ pub struct Enrolment<'a> {
     record: EnrolmentRecord,
     /// The node's peer address at its last start with a list; `None` if this start adopts its data.
     last_address: Option<String>,
+    security: EnrolmentSecurity,
+}
+
+/// The security settings of a node with a list.
+#[derive(Debug, Clone, Copy)]
+pub struct EnrolmentSecurity {
+    /// Whether the node was given a password for `root`. It then joins no open cluster.
+    pub has_root_password: bool,
+    /// Whether its peer listeners verify certificates, or its network is declared trusted.
+    pub trusts_peers: bool,
 }
 
 impl<'a> Enrolment<'a> {
@@ -65,7 +76,7 @@ impl<'a> Enrolment<'a> {
     /// # Errors
     ///
     /// Fails if the directory belongs to another node or is damaged, or if an empty node is missing from `list`.
-    pub fn open(config: &'a mut NodeConfig, mut list: BTreeMap<String, String>) -> Result<Self, NodeError> {
+    pub fn open(config: &'a mut NodeConfig, mut list: BTreeMap<String, String>, security: EnrolmentSecurity) -> Result<Self, NodeError> {
         let NodeMember { name, region, peer, client } = config.members[usize::from(config.me.0)].clone();
         let node = Newcomer { name, peer, client, region };
         let mut record = EnrolmentRecord::open(&config.data_dir, node.clone())?;
@@ -79,7 +90,7 @@ impl<'a> Enrolment<'a> {
         let last_start = std::mem::replace(&mut record.applicant.node, Newcomer { name, ..node });
 
         let last_address = Some(last_start.peer).filter(|address| !address.is_empty());
-        let enrolment = Self { config, list, record, last_address };
+        let enrolment = Self { config, list, record, last_address, security };
         if enrolment.record.stage == EnrolmentStage::Empty && !enrolment.is_listed() {
             return Err(NodeError::Join { why: "it has no data, and is not in its list of nodes".into() });
         }
@@ -247,6 +258,11 @@ impl<'a> Enrolment<'a> {
         let members = Vec::from_iter(self.list.iter().filter(|(name, _)| is_member(name)));
         let mut admission = Err(String::new());
         for (name, address) in &members {
+            // A member of an earlier release gives no answer. This node's status then reports an open cluster.
+            if self.security.has_root_password && query_member(self.config, address, cluster, AuthenticationQuery {}).await == Ok(false) {
+                return Err(IneffectiveSetting::root_password().refusal().to_string());
+            }
+
             let announcement = AnnounceQuery { applicant: self.record.applicant.clone() };
             let reply = query_member(self.config, address, cluster, announcement).await;
             admission = reply.map_err(|reason| format!("{name} has not admitted this node: {reason}"));
@@ -334,8 +350,9 @@ impl<'a> Enrolment<'a> {
             nodes: self.list.clone(),
             may_found,
             incarnation: applicant.incarnation,
-            has_root_password: false,
-            has_strict_access: false,
+            has_root_password: self.security.has_root_password,
+            trusts_peers: self.security.trusts_peers,
+            was_empty: self.record.stage == EnrolmentStage::Empty,
             bootstrap: promise,
             joined,
         });
@@ -360,33 +377,6 @@ fn hash_settings(config: &NodeConfig) -> u64 {
         (group.id, group.kind.clone(), format!("{} {:?}", group.strategy.traits.name, group.order)).put(&mut bytes);
     }
     fnv1a(bytes)
-}
-
-/// Warns if this node was given a password for `root`, or strict access, but its cluster lacks that protection.
-pub(crate) async fn check_root_password(handle: DirectoryHandle) {
-    let Some(listing) = handle.0.node.config.listing.as_ref().filter(|it| it.has_root_password || it.has_strict_access) else { return };
-    let status = loop {
-        if let Some(primary) = handle.primary_entry()
-            && primary.any_handle().probe_quorum(POLL_INTERVAL_MAX).await.is_ok()
-            && let Ok(status) = primary.any_handle().status().await
-        {
-            break status;
-        }
-        sleep(POLL_INTERVAL_MAX).await;
-    };
-    if listing.has_root_password && !status.is_auth_enabled {
-        tracing::warn!(
-            "the cluster is open to all clients: --root-password-file takes effect only at a bootstrap. Add the user root with the \
-             role root, and run `concur auth enable`"
-        );
-    }
-
-    let _ = handle.subscribe().wait_for(Option::is_some).await;
-    handle.catch_up().await;
-    let listed_grace_s = handle.local_copy().and_then(|copy| copy.strict_access_grace_s);
-    if listing.has_strict_access && listed_grace_s.unwrap_or(handle.strict_access_grace_s()) == 0 {
-        tracing::warn!("strict access is off: --strict-access takes effect only at a bootstrap. Run `concur auth strict on`");
-    }
 }
 
 /// Records in the data directory whether this node has completed its retirement. A listed node returns once it has withdrawn that.

@@ -203,6 +203,8 @@ fn describe_system() -> System {
     let members = NODES.map(|name| Member::new(name, free_address(), free_address())).into();
     let mut system = System { members, namespaces, quorum_size: NODES.len(), ..System::default() };
     system.security.client = TlsOptions { client_cert_auth: true, ..tls_options("server") };
+    // Each node also has a plaintext port, for the callers without a certificate.
+    system.insecure = true;
     system.timeouts.heartbeat = Duration::from_millis(50);
     system.timeouts.election = Duration::from_millis(500);
     system.timeouts.request = Duration::from_secs(1);
