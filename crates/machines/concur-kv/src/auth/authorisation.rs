@@ -20,18 +20,12 @@
 //!
 //! Every `match` here is exhaustive, so a new variant forces a decision.
 
+use super::grants::{KeyAccess, permits_each_key, permits_range};
 use super::{Account, Auth, AuthCommand, AuthRevision, ROOT, User};
 use crate::command::{Command, DeleteRange, Op, Put, Query, Txn};
 use crate::cost::PROCESSED_KEY_NS;
 use crate::{Kv, KvError, LeaseId};
 use std::collections::BTreeSet;
-
-/// The access to keys that a request needs.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum KeyAccess {
-    Read,
-    Write,
-}
 
 impl Auth {
     /// Checks that the account is an existing user or a node.
@@ -94,10 +88,7 @@ impl Auth {
     }
 
     fn lacks_access(&self, name: &str, access: KeyAccess) -> bool {
-        let has_grant = |user| match access {
-            KeyAccess::Read => self.grants_of(user).can_read_any(),
-            KeyAccess::Write => self.grants_of(user).can_write_any(),
-        };
+        let has_grant = |user| self.roles_of(user).any(|role| role.permits_any_key(access));
         self.is_enabled && !name.is_empty() && !self.users.get(name).is_some_and(|user| user.roles.contains(ROOT) || has_grant(user))
     }
 
@@ -110,11 +101,7 @@ impl Auth {
             return Ok(());
         }
         let Some(user) = self.resolve_user(account)? else { return Ok(()) };
-        let is_allowed = user.roles.contains(ROOT)
-            || match access {
-                KeyAccess::Read => self.grants_of(user).can_read(key, range_end),
-                KeyAccess::Write => self.grants_of(user).can_write(key, range_end),
-            };
+        let is_allowed = user.roles.contains(ROOT) || permits_range(self.roles_of(user), access, key, range_end);
         if is_allowed { Ok(()) } else { Err(KvError::PermissionDenied) }
     }
 
@@ -149,11 +136,11 @@ impl Kv {
             Command::LeaseGrant { .. } => auth.check_user(account),
             Command::LeaseRevoke { id } => {
                 auth.check_user(account)?;
-                self.authorise_lease(account, *id, KeyAccess::Write)
+                self.authorise_leases(account, [*id], KeyAccess::Write)
             }
             Command::LeaseRenew { ids } => {
                 auth.check_user(account)?;
-                BTreeSet::from_iter(ids).into_iter().try_for_each(|id| self.authorise_lease(account, *id, KeyAccess::Write))
+                self.authorise_leases(account, BTreeSet::from_iter(ids.iter().copied()), KeyAccess::Write)
             }
             Command::LeaseExpire { .. } | Command::LeaseGrace { .. } => auth.check_node(account),
             Command::Auth(AuthCommand::Authenticate { .. }) => auth.check_node(account),
@@ -178,11 +165,11 @@ impl Kv {
             Query::Txn(txn) => self.authorise_txn(account, txn, &mut BTreeSet::new()),
             Query::LeaseTimeToLive { id, keys, .. } => {
                 auth.check_user(account)?;
-                if *keys { self.authorise_lease(account, *id, KeyAccess::Read) } else { Ok(()) }
+                if *keys { self.authorise_leases(account, [*id], KeyAccess::Read) } else { Ok(()) }
             }
             Query::Leases => {
                 auth.check_user(account)?;
-                self.lease_ids().into_iter().try_for_each(|id| self.authorise_lease(account, id, KeyAccess::Read))
+                self.authorise_leases(account, self.lease_ids(), KeyAccess::Read)
             }
             // etcd's clients list alarms during health checks, even with certificates that name no user.
             Query::Alarms if matches!(account, Account::User { .. }) => Ok(()),
@@ -207,7 +194,7 @@ impl Kv {
         // A user who may not revoke a lease may not attach a key to it either: other users could keep the key alive, or delete it with the
         // lease.
         if put.lease != LeaseId::NONE && checked_leases.insert(put.lease) {
-            self.authorise_lease(account, put.lease, KeyAccess::Write)?;
+            self.authorise_leases(account, [put.lease], KeyAccess::Write)?;
         }
         if put.prev_kv { self.auth.check_read(account, &put.key, &[]) } else { Ok(()) }
     }
@@ -228,13 +215,20 @@ impl Kv {
         })
     }
 
-    /// Checks every key of a lease, unless the account has the `root` role. A missing lease has no keys.
-    fn authorise_lease(&self, account: &Account, id: LeaseId, access: KeyAccess) -> Result<(), KvError> {
-        let Some(lease) = self.leases.by_id.get(&id) else { return Ok(()) };
+    /// Checks every key of the leases, unless the account has the `root` role. A missing lease has no keys.
+    fn authorise_leases(&self, account: &Account, ids: impl IntoIterator<Item = LeaseId>, access: KeyAccess) -> Result<(), KvError> {
         if self.auth.check_root(account).is_ok() {
             return Ok(());
         }
-        self.record_work(self.leases.key_count(id) as u64 * PROCESSED_KEY_NS);
-        lease.keys().try_for_each(|key| self.auth.check_keys(account, key, &[], access))
+        let leases = ids.into_iter().filter_map(|id| Some((id, self.leases.by_id.get(&id)?)));
+        let leases = leases.inspect(|(id, _)| self.record_work(self.leases.key_count(*id) as u64 * PROCESSED_KEY_NS));
+        let mut keys = leases.flat_map(|(_, lease)| lease.keys()).peekable();
+        // Without keys, even an outdated account passes.
+        if keys.peek().is_none() {
+            return Ok(());
+        }
+
+        let Some(user) = self.auth.resolve_user(account)? else { return Ok(()) };
+        if permits_each_key(self.auth.roles_of(user), access, keys) { Ok(()) } else { Err(KvError::PermissionDenied) }
     }
 }

@@ -10,8 +10,8 @@
 //! served. A request without an account is accepted only while auth is disabled; a node marks its own proposals.
 //!
 //! **What is stored.** Users, roles, the enabled flag and the auth revision are part of the stored state (`stored_state.rs`) and of the
-//! digest. Every change except enabling increments the auth revision. Each user's permissions are also cached as merged intervals
-//! (`grants.rs`), so a check is one binary search.
+//! digest. Every change except enabling increments the auth revision. Each role's permissions are also cached as merged intervals
+//! (`grants.rs`), which all its users share. Checking a key takes one binary search for each of the user's roles.
 //!
 //! **Tokens** are not part of the state, because they expire by wall clock. Authentication is still a command, so that every node learns of
 //! the token ([`Auth::assigned`]). [`Auth::is_token_valid`] checks that no change of user or password has invalidated a token. The store
@@ -33,7 +33,7 @@ pub use command::{Access, Account, AuthCommand, AuthRevision, Permission};
 use crate::KvError;
 use bytes::Bytes;
 use concur_core::wire_struct;
-use grants::{Grants, GrantsCache};
+use grants::IndexedRole;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::OnceLock;
 pub(crate) use stored_state::AUTH_PREFIX;
@@ -46,8 +46,6 @@ pub const ROOT: &str = "root";
 const ASSIGNED_TOKENS_MAX: usize = 4096;
 /// The limit on the user names in those tokens.
 const ASSIGNED_NAME_BYTES_MAX: usize = 16 << 20;
-/// The size of all users' merged permissions above which a login clears them.
-const CACHED_GRANTS_BYTES_MAX: usize = 64 << 20;
 /// The size that a user, a role or a user's role counts besides its name.
 const ENTRY_OVERHEAD_BYTES: usize = 256;
 
@@ -59,7 +57,7 @@ pub struct Auth {
     /// The revision at which auth was last disabled. Tokens assigned before it are invalid.
     disabled_at_revision: AuthRevision,
     users: BTreeMap<String, User>,
-    roles: BTreeMap<String, Role>,
+    roles: BTreeMap<String, IndexedRole>,
     /// The entries whose changes are not yet in the stored state.
     dirty_entries: BTreeSet<stored_state::EntryId>,
     /// Recently assigned tokens, oldest first, and how many older ones were evicted. Not part of the stored state.
@@ -82,8 +80,6 @@ pub struct User {
     pub roles: BTreeSet<String>,
     /// The revision at which the user was added or the password last changed. Tokens assigned before it are invalid.
     tokens_valid_from: AuthRevision,
-    /// The merged permissions of all the roles.
-    grants: GrantsCache,
 }
 
 /// A role.
@@ -153,7 +149,7 @@ impl Auth {
 
     /// All roles, sorted by name.
     pub fn roles(&self) -> impl Iterator<Item = (&str, &Role)> {
-        self.roles.iter().map(|(name, role)| (name.as_str(), role))
+        self.roles.iter().map(|(name, role)| (name.as_str(), role.role()))
     }
 
     /// Looks up a user by name.
@@ -167,9 +163,9 @@ impl Auth {
     ///
     /// [`KvError::RoleNotFound`] if there is no such role.
     pub fn permissions_of(&self, role: &str) -> Result<Vec<Permission>, KvError> {
-        let permissions = &self.roles.get(role).ok_or(KvError::RoleNotFound)?.permissions;
+        let permissions = self.roles.get(role).ok_or(KvError::RoleNotFound)?.permissions();
         let full_access = || Permission { access: Access::ReadWrite, key: Bytes::new(), range_end: Bytes::from_static(&[0]) };
-        Ok(if role == ROOT { vec![full_access()] } else { permissions.clone() })
+        Ok(if role == ROOT { vec![full_access()] } else { permissions.to_vec() })
     }
 
     /// The user's password hash, and the current auth revision.
@@ -213,14 +209,13 @@ impl Auth {
         *self.size_bytes.get_or_init(|| {
             let names = self.users.keys().chain(self.roles.keys()).chain(self.users.values().flat_map(|user| &user.roles));
             let passwords = self.users.values().map(|user| user.password.len());
-            let permissions = self.roles.values().flat_map(|role| &role.permissions).map(Permission::size_bytes);
+            let permissions = self.roles.values().flat_map(IndexedRole::permissions).map(Permission::size_bytes);
             names.map(|name| ENTRY_OVERHEAD_BYTES + name.len()).chain(passwords).chain(permissions).sum()
         })
     }
 
-    fn grants_of<'a>(&self, user: &'a User) -> &'a Grants {
-        let roles = user.roles.iter().filter_map(|role| self.roles.get(role));
-        user.grants.0.get_or_init(|| Grants::from_permissions(roles.flat_map(|role| &role.permissions)))
+    fn roles_of<'a>(&'a self, user: &'a User) -> impl Iterator<Item = &'a IndexedRole> + Clone {
+        user.roles.iter().filter_map(|role| self.roles.get(role))
     }
 
     /// Continues the process-local counters of the state that this one replaces.

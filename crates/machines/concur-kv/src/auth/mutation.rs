@@ -2,12 +2,9 @@
 //!
 //! Stored bytes are copied, because a slice of a command would keep its whole batch alive.
 
-use super::grants::is_valid_range;
+use super::grants::{IndexedRole, is_valid_range};
 use super::stored_state::EntryId;
-use super::{
-    ASSIGNED_NAME_BYTES_MAX, ASSIGNED_TOKENS_MAX, AssignedToken, Auth, AuthCommand, AuthRevision, CACHED_GRANTS_BYTES_MAX, Permission,
-    ROOT, Role, User,
-};
+use super::{ASSIGNED_NAME_BYTES_MAX, ASSIGNED_TOKENS_MAX, AssignedToken, Auth, AuthCommand, AuthRevision, Permission, ROOT, User};
 use crate::KvError;
 use bytes::Bytes;
 
@@ -58,10 +55,6 @@ impl Auth {
         self.password_of(user)?;
         if revision != self.revision {
             return Err(KvError::AuthOldRevision);
-        }
-        let cached_bytes: usize = self.users.values().filter_map(|user| user.grants.0.get()).map(|grants| grants.size_bytes).sum();
-        if cached_bytes > CACHED_GRANTS_BYTES_MAX {
-            self.users.values_mut().for_each(|user| drop(user.grants.0.take()));
         }
         let mut name_bytes: usize = self.assigned.iter().map(|token| token.user.len()).sum();
         while self.assigned.len() == ASSIGNED_TOKENS_MAX || name_bytes > ASSIGNED_NAME_BYTES_MAX {
@@ -114,7 +107,7 @@ impl Auth {
         }
         if user.roles.insert(role.to_owned()) {
             self.bump_revision();
-            self.handle_roles_changed(name);
+            self.mark_dirty(EntryId::User(name.to_owned()));
         }
         Ok(())
     }
@@ -128,7 +121,7 @@ impl Auth {
             return Err(KvError::RoleNotGranted);
         }
         self.bump_revision();
-        self.handle_roles_changed(name);
+        self.mark_dirty(EntryId::User(name.to_owned()));
         Ok(())
     }
 
@@ -140,7 +133,7 @@ impl Auth {
             return Err(KvError::RoleExists);
         }
         self.bump_revision();
-        self.roles.insert(name.to_owned(), Role::default());
+        self.roles.insert(name.to_owned(), IndexedRole::default());
         self.mark_dirty(EntryId::Role(name.to_owned()));
         Ok(())
     }
@@ -154,7 +147,7 @@ impl Auth {
         self.mark_dirty(EntryId::Role(name.to_owned()));
         for user in self.users_with_role(name) {
             self.users.get_mut(&user).expect("the user was just listed").roles.remove(name);
-            self.handle_roles_changed(&user);
+            self.mark_dirty(EntryId::User(user));
         }
         Ok(())
     }
@@ -164,14 +157,14 @@ impl Auth {
         if !is_valid_range(&permission.key, &permission.range_end) {
             return Err(KvError::InvalidAuthManagement);
         }
-        let role = self.roles.get_mut(name).ok_or(KvError::RoleNotFound)?;
+        let permissions = self.roles.get_mut(name).ok_or(KvError::RoleNotFound)?.permissions_mut();
         let has_same_range = |existing: &&mut Permission| existing.key == permission.key && existing.range_end == permission.range_end;
-        match role.permissions.iter_mut().find(has_same_range) {
+        match permissions.iter_mut().find(has_same_range) {
             Some(existing) => existing.access = permission.access,
             None => {
-                let index = role.permissions.partition_point(|existing| existing.key <= permission.key);
+                let index = permissions.partition_point(|existing| existing.key <= permission.key);
                 let (key, range_end) = (Bytes::copy_from_slice(&permission.key), Bytes::copy_from_slice(&permission.range_end));
-                role.permissions.insert(index, Permission { access: permission.access, key, range_end });
+                permissions.insert(index, Permission { access: permission.access, key, range_end });
             }
         }
         self.handle_permissions_changed(name);
@@ -179,10 +172,10 @@ impl Auth {
     }
 
     fn revoke_permission(&mut self, name: &str, key: &Bytes, range_end: &Bytes) -> Result<(), KvError> {
-        let role = self.roles.get_mut(name).ok_or(KvError::RoleNotFound)?;
-        let count_before = role.permissions.len();
-        role.permissions.retain(|existing| existing.key != key || existing.range_end != range_end);
-        if role.permissions.len() == count_before {
+        let permissions = self.roles.get_mut(name).ok_or(KvError::RoleNotFound)?.permissions_mut();
+        let count_before = permissions.len();
+        permissions.retain(|existing| existing.key != key || existing.range_end != range_end);
+        if permissions.len() == count_before {
             return Err(KvError::PermissionNotGranted);
         }
         self.handle_permissions_changed(name);
@@ -192,16 +185,6 @@ impl Auth {
     fn handle_permissions_changed(&mut self, role: &str) {
         self.bump_revision();
         self.mark_dirty(EntryId::Role(role.to_owned()));
-        for user in self.users.values_mut().filter(|user| user.roles.contains(role)) {
-            user.grants.0.take();
-        }
-    }
-
-    fn handle_roles_changed(&mut self, user: &str) {
-        if let Some(user) = self.users.get_mut(user) {
-            user.grants.0.take();
-        }
-        self.mark_dirty(EntryId::User(user.to_owned()));
     }
 
     fn users_with_role(&self, role: &str) -> Vec<String> {

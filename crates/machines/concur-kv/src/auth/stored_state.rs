@@ -8,6 +8,7 @@
 //!
 //! A store that never had a user or role has none of these entries.
 
+use super::grants::IndexedRole;
 use super::{Auth, AuthRevision, Role, User};
 use crate::record::COUNTER_MAX;
 use bytes::Bytes;
@@ -145,8 +146,8 @@ impl Auth {
         dirty_entries.into_iter().map(|entry| Change { key: entry.key(), value: self.encode_entry(&entry) })
     }
 
-    /// All auth entries, in key order.
-    pub(crate) fn state_entries(&self) -> impl Iterator<Item = (Bytes, Bytes)> + '_ {
+    /// All auth entries of the stored state, in key order.
+    pub fn state_entries(&self) -> impl Iterator<Item = (Bytes, Bytes)> + '_ {
         let summary = (self.revision > AuthRevision::FIRST).then_some(EntryId::Summary);
         let roles = self.roles.keys().map(|name| EntryId::Role(name.clone()));
         let users = self.users.keys().map(|name| EntryId::User(name.clone()));
@@ -161,12 +162,12 @@ impl Auth {
                 (self.is_enabled, self.revision, self.disabled_at_revision) = (summary.enabled, summary.revision, summary.disabled_at);
             }
             [AUTH_PREFIX, ROLE_TAG, name_bytes @ ..] => {
-                self.roles.insert(decode_name(name_bytes)?, Role::from_bytes(value)?);
+                self.roles.insert(decode_name(name_bytes)?, IndexedRole::new(Role::from_bytes(value)?));
             }
             [AUTH_PREFIX, USER_TAG, name_bytes @ ..] => {
                 let StoredUser { password, no_password, roles, tokens_valid_from } = StoredUser::from_bytes(value)?;
                 let name = decode_name(name_bytes)?;
-                self.users.insert(name, User { password, no_password, roles, tokens_valid_from, ..User::default() });
+                self.users.insert(name, User { password, no_password, roles, tokens_valid_from });
             }
             _ => return Err(Corrupt::new("stored state: unknown key prefix")),
         }
@@ -179,9 +180,9 @@ impl Auth {
                 let (enabled, revision, disabled_at) = (self.is_enabled, self.revision, self.disabled_at_revision);
                 Some(Summary { format: FORMAT, enabled, revision, disabled_at }.to_bytes())
             }
-            EntryId::Role(name) => self.roles.get(name).map(Wire::to_bytes),
+            EntryId::Role(name) => self.roles.get(name).map(|role| role.role().to_bytes()),
             EntryId::User(name) => self.users.get(name).map(|user| {
-                let User { password, no_password, roles, tokens_valid_from, .. } = user.clone();
+                let User { password, no_password, roles, tokens_valid_from } = user.clone();
                 StoredUser { password, no_password, roles, tokens_valid_from }.to_bytes()
             }),
         }
