@@ -12,7 +12,7 @@ use crate::connection::{ConnectArgs, block_on, parse_timeout};
 use crate::terminal::exit::{CliResult, Failure, MessageKind, print_message};
 use crate::terminal::output::OutputArgs;
 use clap::{ArgGroup, Args};
-use concur::shard_names::{fold_shard_messages, join_namespaces};
+use concur::shard_names::fold_shard_messages;
 use concur_backup::BackupLocation;
 use concur_client::admin::{PlannedRestore, RestoreOptions, RestoreReport, SavedBackup};
 use concur_client::directory::DirectoryRequest;
@@ -64,6 +64,9 @@ pub(crate) struct RestoreArgs {
     /// Let these namespaces or keyspaces get keys back that were erased after the backup
     #[arg(long, value_delimiter = ',', value_name = "NAME,…")]
     revive_erased: Vec<String>,
+    /// Bring back the saved users, roles and passwords too, instead of keeping the present ones
+    #[arg(long, conflicts_with = "accept_gaps")]
+    revive_users: bool,
     /// Another cluster's audit log, in which to look for erasures that the restore undoes
     #[arg(long, env = "CONCUR_AUDIT_LOG", value_name = "FILE")]
     audit_log: Option<PathBuf>,
@@ -123,6 +126,7 @@ impl RestoreArgs {
             renamed_regions: self.rename_region.into_iter().collect(),
             lifted_namespaces: self.lift_residency_rule.into_iter().collect(),
             revive_erased: self.revive_erased.into_iter().collect(),
+            revive_users: self.revive_users,
             audit_log: self.audit_log,
             wait_time: Some(self.wait_time),
         };
@@ -148,7 +152,7 @@ fn report_json(report: &RestoreReport, is_preview: bool) -> Value {
     let errors = report.failed.iter().map(|(name, error)| (name.clone(), error.to_string()));
     let mut value = json!({
         "restored": Value::from_iter(restored), "failed": Value::from_iter(errors), "operators": report.operators,
-        "regions": report.regions, "warnings": report.warnings, "dry_run": is_preview,
+        "regions": report.regions, "warnings": report.warnings, "dry_run": is_preview, "revived_users": report.revived_users,
         "undone_erasures": crate::audit::evidence::undone_erasures_json(&report.undone_erasures),
     });
     if is_preview {
@@ -166,6 +170,7 @@ fn report_json(report: &RestoreReport, is_preview: bool) -> Value {
 fn restored_text(report: &RestoreReport, options: &RestoreOptions) -> String {
     let lines = report.restored.iter().map(|namespace| format!("restored {} on {}\n", namespace.name, namespace.voters.join(", ")));
     let mut text: String = lines.chain(report.operators.iter().map(|name| format!("restored the operator {name}\n"))).collect();
+    text += &revived_users_text(report, "returned");
 
     // No application has opened a new copy under another name.
     let is_new_copy = options.new_name.is_some() && !options.replace;
@@ -186,10 +191,7 @@ fn preview_text(report: &RestoreReport, options: &RestoreOptions) -> String {
             false => format!("would create {name}, on nodes such as {voters}\n"),
         };
     }
-    let stores = join_namespaces(report.planned.iter().filter(|it| it.replaces_users).map(|it| it.name.as_str()));
-    if !stores.is_empty() {
-        text += &format!("would return the users, roles and passwords of {stores} to the saved ones; operators keep their passwords\n");
-    }
+    text += &revived_users_text(report, "would return");
     text.extend(report.operators.iter().map(|name| format!("would restore the operator {name}\n")));
 
     if !options.replace && report.planned.iter().any(|namespace| namespace.replaces) {
@@ -199,6 +201,15 @@ fn preview_text(report: &RestoreReport, options: &RestoreOptions) -> String {
         text += &format!("the restore needs --revive-erased {}\n", Vec::from_iter(revival.names.iter().cloned()).join(","));
     }
     text
+}
+
+/// A line for each store that gets the saved users in place of its present ones.
+fn revived_users_text(report: &RestoreReport, verb: &str) -> String {
+    let lines = report.revived_users.iter().map(|(store, users)| {
+        let names = if users.is_empty() { "none".into() } else { users.join(", ").replace(char::is_control, " ") };
+        (store.as_str(), format!("{verb} the users, roles and passwords of {store} to the saved ones: {names}"))
+    });
+    fold_shard_messages(lines).into_iter().map(|line| line + "\n").collect()
 }
 
 /// A namespace's name, with the time and the revision of its snapshot as far as the backup has them.

@@ -8631,7 +8631,10 @@ type RestoreTarget struct {
 	// The size of the snapshot.
 	SizeBytes uint64 `protobuf:"varint,3,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
 	// Whether a new store without auth stays open in a protected cluster.
-	KeepOpen      bool `protobuf:"varint,4,opt,name=keep_open,json=keepOpen,proto3" json:"keep_open,omitempty"`
+	KeepOpen bool `protobuf:"varint,4,opt,name=keep_open,json=keepOpen,proto3" json:"keep_open,omitempty"`
+	// Whether a replaced store keeps its present users, roles and auth switch, instead of getting the saved ones. If it is absent, the store
+	// keeps them if a copy of it is reachable, and the snapshot was saved from it while a present node was a member.
+	KeepUsers     *bool `protobuf:"varint,5,opt,name=keep_users,json=keepUsers,proto3,oneof" json:"keep_users,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -8694,13 +8697,23 @@ func (x *RestoreTarget) GetKeepOpen() bool {
 	return false
 }
 
+func (x *RestoreTarget) GetKeepUsers() bool {
+	if x != nil && x.KeepUsers != nil {
+		return *x.KeepUsers
+	}
+	return false
+}
+
 type PlanRestoreResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The id that the namespace will have.
 	Id    uint64   `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
 	Nodes []string `protobuf:"bytes,2,rep,name=nodes,proto3" json:"nodes,omitempty"`
-	// Whether the responding node is one of them.
-	IsReceiver    bool `protobuf:"varint,3,opt,name=is_receiver,json=isReceiver,proto3" json:"is_receiver,omitempty"`
+	// Whether the responding node is one of them. Unless `keep_users` is false, it must also have a copy of the replaced namespace, if any
+	// of them has one.
+	IsReceiver bool `protobuf:"varint,3,opt,name=is_receiver,json=isReceiver,proto3" json:"is_receiver,omitempty"`
+	// Whether a reachable node has a copy of the replaced namespace, which `keep_users` needs. A node that ignores `keep_users` omits it.
+	CanKeepUsers  *bool `protobuf:"varint,4,opt,name=can_keep_users,json=canKeepUsers,proto3,oneof" json:"can_keep_users,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -8752,6 +8765,13 @@ func (x *PlanRestoreResponse) GetNodes() []string {
 func (x *PlanRestoreResponse) GetIsReceiver() bool {
 	if x != nil {
 		return x.IsReceiver
+	}
+	return false
+}
+
+func (x *PlanRestoreResponse) GetCanKeepUsers() bool {
+	if x != nil && x.CanKeepUsers != nil {
+		return *x.CanKeepUsers
 	}
 	return false
 }
@@ -12368,19 +12388,24 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\vunreachable\x18\x05 \x03(\tR\vunreachable\x12\x1b\n" +
 	"\tis_paused\x18\x06 \x01(\bR\bisPaused\"\x18\n" +
 	"\x16ResumeDirectoryRequest\"\x19\n" +
-	"\x17ResumeDirectoryResponse\"\xbe\x01\n" +
+	"\x17ResumeDirectoryResponse\"\xf1\x01\n" +
 	"\rRestoreTarget\x12C\n" +
 	"\bcreation\x18\x01 \x01(\v2'.concur.admin.v1.CreateNamespaceRequestR\bcreation\x12\x1f\n" +
 	"\breplaces\x18\x02 \x01(\x04H\x00R\breplaces\x88\x01\x01\x12\x1d\n" +
 	"\n" +
 	"size_bytes\x18\x03 \x01(\x04R\tsizeBytes\x12\x1b\n" +
-	"\tkeep_open\x18\x04 \x01(\bR\bkeepOpenB\v\n" +
-	"\t_replaces\"\\\n" +
+	"\tkeep_open\x18\x04 \x01(\bR\bkeepOpen\x12\"\n" +
+	"\n" +
+	"keep_users\x18\x05 \x01(\bH\x01R\tkeepUsers\x88\x01\x01B\v\n" +
+	"\t_replacesB\r\n" +
+	"\v_keep_users\"\x9a\x01\n" +
 	"\x13PlanRestoreResponse\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x14\n" +
 	"\x05nodes\x18\x02 \x03(\tR\x05nodes\x12\x1f\n" +
 	"\vis_receiver\x18\x03 \x01(\bR\n" +
-	"isReceiver\"g\n" +
+	"isReceiver\x12)\n" +
+	"\x0ecan_keep_users\x18\x04 \x01(\bH\x00R\fcanKeepUsers\x88\x01\x01B\x11\n" +
+	"\x0f_can_keep_users\"g\n" +
 	"\x17RestoreNamespaceRequest\x126\n" +
 	"\x06target\x18\x01 \x01(\v2\x1e.concur.admin.v1.RestoreTargetR\x06target\x12\x14\n" +
 	"\x05chunk\x18\x02 \x01(\fR\x05chunk\"#\n" +
@@ -13143,6 +13168,7 @@ func file_concur_admin_proto_init() {
 	file_concur_admin_proto_msgTypes[79].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[81].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[90].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[91].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[105].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[120].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[123].OneofWrappers = []any{}

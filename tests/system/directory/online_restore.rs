@@ -4,6 +4,7 @@ use super::backup_residency::{MARK, has_mark};
 use super::protection::{ROOT, enable_auth};
 use super::{Fleet, names};
 use concur_proto::concur::admin::v1::{self as pb, admin_client::AdminClient};
+use concur_proto::etcdserverpb::{self as etcd, auth_client::AuthClient};
 use concur_testkit::{CommandExt, grpc};
 use std::process::Stdio;
 
@@ -48,7 +49,7 @@ async fn namespace_returns_whole_confirmed_and_inside_its_rule() {
     let preview = fleet.run(&format!("{restore} --dry-run"));
     assert!(preview.contains("would replace orders (saved 20"), "{preview}");
     assert!(preview.contains(", revision 2) on n1, n2, and lose every later write\n"), "{preview}");
-    assert!(preview.contains("the users, roles and passwords of orders") && preview.ends_with("the restore needs --yes\n"), "{preview}");
+    assert!(!preview.contains("the users, roles and passwords") && preview.ends_with("the restore needs --yes\n"), "{preview}");
     assert!(fleet.run(&format!("{restore} --as copy --dry-run")).ends_with("revision 2), on nodes such as n1, n2\n"));
     assert!(!fleet.run(&format!("restore --all --from {backup} --yes --dry-run")).contains("--yes"));
     assert_eq!(fleet.json("audit list"), entries);
@@ -59,7 +60,7 @@ async fn namespace_returns_whole_confirmed_and_inside_its_rule() {
         let mut admin = AdminClient::new(grpc::channel(fleet.cluster.client_address(i)));
         let replaces = Some(admin.locate(pb::LocateRequest { namespace: "orders".into() }).await.unwrap().into_inner().namespace_id);
         let creation = Some(pb::CreateNamespaceRequest { name: "orders".into(), ..Default::default() });
-        let mut target = pb::RestoreTarget { creation, replaces, size_bytes: snapshot.len() as u64, keep_open: false };
+        let mut target = pb::RestoreTarget { creation, replaces, size_bytes: snapshot.len() as u64, ..Default::default() };
         target.creation.as_mut().unwrap().id = admin.plan_restore(target.clone()).await.unwrap().into_inner().id;
         let message =
             pb::RestoreNamespaceRequest { target: Some(target), chunk: snapshot[..snapshot.len() - missing_bytes].to_vec().into() };
@@ -117,11 +118,105 @@ async fn matrix_restore_undoes_no_later_rule_revocation_or_quota_and_drops_no_me
 
     fleet.cluster.kill(1);
     fleet.cluster.wait_for("the loss", || fleet.retry(&format!("node list {ROOT}")).contains("unreachable").then_some(()));
-    fleet.run(&format!("namespace restore default --from {backup} --yes {ROOT}"));
+    fleet.run(&format!("namespace restore default --from {backup} --yes --revive-users {ROOT}"));
     fleet.command("get key --user app:secret").assert_fails_with(1, &["permission denied"]);
     fleet.cluster.start(1);
     let voters = || names(&fleet.json(&format!("namespace describe default {ROOT}"))["voters"]);
     fleet.cluster.wait_for("its vote", || (voters().len() == 3).then_some(()));
+}
+
+/// Saves a backup in which `eve` may log in. Then removes her, changes the password of `bob`, and adds `carol`, in each of the `targets`.
+fn change_users_after_backup(fleet: &Fleet, targets: &[&str]) -> String {
+    let backup = fleet.cluster.dir().file("backup");
+    let run_everywhere = |line: &str| targets.iter().for_each(|target| drop(fleet.retry(&format!("{line} {target} {ROOT}"))));
+    for line in ["user add eve:old", "user add bob:old"] {
+        run_everywhere(line);
+    }
+    fleet.run(&format!("backup save {backup} {ROOT}"));
+    for line in ["user remove eve", "user passwd bob:new", "user add carol:new"] {
+        run_everywhere(line);
+    }
+    backup
+}
+
+/// The logins of [`change_users_after_backup`] that a store accepts. None of them may read a key.
+fn valid_logins(fleet: &Fleet, target: &str) -> Vec<&'static str> {
+    let is_valid = |login: &&str| {
+        fleet.cluster.wait_for("a verdict on the login", || {
+            let error = concur_testkit::text(&fleet.command(&format!("get key {target} --user {login}")).output().unwrap().stderr);
+            let is_valid = error.contains("permission denied");
+            (is_valid || error.contains("authentication failed")).then_some(is_valid)
+        })
+    };
+    ["eve:old", "bob:old", "bob:new", "carol:new"].into_iter().filter(is_valid).collect()
+}
+
+const SAVED_LOGINS: [&str; 2] = ["eve:old", "bob:old"];
+const PRESENT_LOGINS: [&str; 2] = ["bob:new", "carol:new"];
+
+#[tokio::test]
+async fn store_keeps_its_present_users_unless_the_saved_ones_are_requested() {
+    let fleet = start(&["paris"]);
+    enable_auth(&fleet).await;
+    fleet.retry(&format!("namespace create orders --replicas 1 --strategy epaxos --order per-key {ROOT}"));
+    fleet.retry(&format!("keyspace create players {ROOT}"));
+    fleet.retry(&format!("keyspace add-route players k --shards 2 --replicas 1 {ROOT}"));
+    let targets = ["-n default", "-n orders", "--keyspace players"];
+    let backup = change_users_after_backup(&fleet, &targets);
+
+    // An upload that does not say which users it wants.
+    let mut admin = AdminClient::new(grpc::channel(fleet.cluster.client_address(0)));
+    let login = etcd::AuthenticateRequest { name: "root".into(), password: "secret".into() };
+    let token = AuthClient::new(grpc::channel(fleet.cluster.client_address(0))).authenticate(login).await.unwrap().into_inner().token;
+    let snapshot = std::fs::read(format!("{backup}/0000-default.snapshot")).unwrap();
+    let creation = Some(pb::CreateNamespaceRequest { name: "default".into(), ..Default::default() });
+    let mut target = pb::RestoreTarget { creation, replaces: Some(0), size_bytes: snapshot.len() as u64, ..Default::default() };
+    fleet.run(&format!("put key later {ROOT}"));
+    target.creation.as_mut().unwrap().id = admin.plan_restore(with_token(&token, target.clone())).await.unwrap().into_inner().id;
+    let message = pb::RestoreNamespaceRequest { target: Some(target), chunk: snapshot.into() };
+    admin.restore_namespace(with_token(&token, tokio_stream::once(message))).await.unwrap();
+    fleet.cluster.wait_for("the saved value", || (value(&fleet, &format!("key {ROOT}")) == "initial").then_some(()));
+    assert_eq!(valid_logins(&fleet, "-n default"), PRESENT_LOGINS);
+
+    let restore = format!("restore --all --from {backup} --yes {ROOT}");
+    assert_eq!(fleet.json(&restore)["revived_users"], serde_json::json!({}));
+    for target in targets {
+        assert_eq!(valid_logins(&fleet, target), PRESENT_LOGINS, "{target}");
+    }
+
+    let listing = "the users, roles and passwords of orders to the saved ones: bob, eve, root\n";
+    assert!(fleet.run(&format!("{restore} --revive-users --dry-run")).contains(&format!("would return {listing}")));
+    assert!(fleet.run(&format!("{restore} --revive-users")).contains(&format!("returned {listing}")));
+    for target in targets {
+        assert_eq!(valid_logins(&fleet, target), SAVED_LOGINS, "{target}");
+    }
+}
+
+fn with_token<T>(token: &str, message: T) -> tonic::Request<T> {
+    let mut request = tonic::Request::new(message);
+    request.metadata_mut().insert("token", token.parse().unwrap());
+    request
+}
+
+#[tokio::test]
+#[ignore = "part of `cargo xtask full matrix`"]
+async fn matrix_store_without_a_quorum_keeps_its_users_while_a_copy_survives() {
+    let mut fleet = Fleet::start("restore-users", 3, [0, 1, 2]);
+    enable_auth(&fleet).await;
+    fleet.retry(&format!("namespace create damaged --members n1,n2 {ROOT}"));
+    fleet.retry(&format!("namespace create lost --members n2 {ROOT}"));
+    let backup = change_users_after_backup(&fleet, &["-n damaged", "-n lost"]);
+    fleet.run(&format!("put key later -n damaged {ROOT} --endpoints {}", fleet.cluster.client_address(1)));
+
+    fleet.cluster.kill(2);
+    fleet.cluster.wait_for("the loss", || fleet.retry(&format!("node list {ROOT}")).contains("unreachable").then_some(()));
+    let report = fleet.json(&format!("restore damaged --from {backup} --yes {ROOT}"));
+    assert_eq!(report["revived_users"], serde_json::json!({}));
+    assert_eq!(valid_logins(&fleet, "-n damaged"), PRESENT_LOGINS);
+
+    let report = fleet.json(&format!("restore lost --from {backup} --yes {ROOT}"));
+    assert_eq!(report["revived_users"], serde_json::json!({"lost": ["bob", "eve", "root"]}));
+    assert_eq!(valid_logins(&fleet, "-n lost"), SAVED_LOGINS);
 }
 
 #[test]
@@ -189,7 +284,7 @@ async fn protected_cluster_returns_with_every_kind_and_its_operators() {
     let preview = format!("{restore} --dry-run --user root:present");
     assert_eq!(new.json(&preview)["operators"], serde_json::json!(["nightly"]));
     assert!(!new.run("operator list --user root:present").contains("nightly"));
-    new.run(&format!("{restore} --user root:present"));
+    assert_eq!(new.json(&format!("{restore} --user root:present"))["revived_users"], serde_json::json!({"default": ["app", "root"]}));
     assert!(!new.retry(&preview).contains("the operator"));
     for read in ["get key --user root:present", "get key -n sessions --user root:tenant", "tree get /key -n forest"] {
         assert!(new.retry(read).contains("kept"), "{read}");

@@ -20,7 +20,7 @@ use super::keyspace::shard_messages::{fold_shard_messages, join_namespaces};
 use crate::connection::scope::Scope;
 use crate::directory::{AuditEvent, ClusterView, DirectoryRequest, History, NamespaceSettings, NamespaceUpdate, NamespaceView, RegionRule};
 use concur_backup::{Backup, MergedBackup, SavedBackup, UnconfirmedRevival};
-use concur_directory::{PlacementGap, RestoreGap, RestoreGapKind, STORE_KIND, keyspace_of_shard, parse_backup_id};
+use concur_directory::{PlacementGap, RestoreGap, RestoreGapKind, keyspace_of_shard, parse_backup_id};
 use concur_proto::concur::admin::v1::{OperatorRole, RestoreTarget, SavedOperator, SavedOperators};
 use copies::CopyChecker;
 use plan::{RestorePlan, latest_rule};
@@ -36,6 +36,9 @@ enum Mode {
 impl Admin {
     /// Restores namespaces into the running cluster, each from its newest snapshot in the backups. Each has its old data or the new at every
     /// moment. One that fails does not stop the others, so check [`RestoreReport::failed`]. Reading the files blocks the calling thread.
+    ///
+    /// A store that returns to its own backup keeps its present users, unless no copy of it is reachable, or
+    /// [`RestoreOptions::revive_users`] is set.
     ///
     /// # Errors
     ///
@@ -115,6 +118,7 @@ impl Admin {
                 rule,
                 replaced,
                 is_rollback,
+                keeps_users: is_rollback && !options.revive_users,
                 copied_from,
                 has_unknown_source,
                 is_backup_listed,
@@ -235,7 +239,7 @@ impl Admin {
         if options.skip_existing && !existing_names.is_empty() {
             self.connector.note(&format!("these namespaces exist, and are skipped: {existing_names}"));
         } else if !options.replace && !existing_names.is_empty() {
-            let consequence = format!("the restore replaces the data and the users of {existing_names}, and loses every later write");
+            let consequence = format!("the restore replaces the data of {existing_names}, and loses every later write");
             return Err(Error::new(ErrorKind::MissingInput, format!("nothing was changed, because --yes is missing: {consequence}")));
         }
         match revival {
@@ -289,10 +293,14 @@ impl Admin {
         let mut copy_checker = CopyChecker::new(self, plans, options.allow_mixed_cuts);
         for plan in plans {
             let (name, replaces) = (plan.name.to_owned(), plan.replaced.is_some());
-            let replaces_users = replaces && plan.saved_namespace().kind == STORE_KIND;
             let (saved_ms, revision) = (plan.saved_ms, plan.entry.revision);
             match self.check_and_place(plan, &mut copy_checker, report).await {
-                Ok((_, voters)) => report.planned.push(PlannedRestore { name, voters, replaces, replaces_users, saved_ms, revision }),
+                Ok((target, voters)) => {
+                    let revived_users = plan.revived_users(&target);
+                    let replaces_users = revived_users.is_some();
+                    report.revived_users.extend(revived_users.map(|users| (name.clone(), users)));
+                    report.planned.push(PlannedRestore { name, voters, replaces, replaces_users, saved_ms, revision });
+                }
                 Err(error) => drop(report.failed.insert(name, error)),
             }
         }
@@ -311,9 +319,15 @@ impl Admin {
 
         let mut planner = plan.placement_planner();
         let (target, receivers) = loop {
-            let target = plan.target(planner.propose(plan.saved_namespace()), size_bytes)?;
+            let mut target = plan.target(planner.propose(plan.saved_namespace()), size_bytes)?;
             let error = match self.find_receivers(&target).await {
-                Ok(receivers) => break (target, receivers),
+                Ok(response) => {
+                    // The present users are lost with the last copy.
+                    if response.can_keep_users == Some(false) {
+                        target.keep_users = Some(false);
+                    }
+                    break (target, response.nodes);
+                }
                 Err(error) => error,
             };
             // A namespace that is replaced keeps its own placement.
@@ -342,7 +356,9 @@ impl Admin {
         let (name, (_, summary)) = (plan.name, plan.verify_file()?);
 
         Box::pin(self.record_undone_erasures(plan, report)).await;
+        let revived_users = plan.revived_users(&target);
         let id = self.upload(plan, target, &receivers).await?;
+        report.revived_users.extend(revived_users.map(|users| (name.to_owned(), users)));
         let namespace = self.await_restore(plan, id, options.wait_time).await?;
         Box::pin(self.record_copy(plan, namespace.id, report)).await;
         // A member's probe returns once it serves. The restore has succeeded even if this client reaches none.

@@ -159,6 +159,7 @@ const FLAGS: &[(&str, &str)] = &[
     ("--restore", "`NodeList::backups`"),
     ("--root-password", "`root_password` in `RecoveryOptions` or `RuleOverrides`"),
     ("--revive-erased", "`revive_erased` in `RestoreOptions`, `RuleOverrides` or `NodeList`"),
+    ("--revive-users", "`RestoreOptions::revive_users`"),
     ("--root-password-file", "`NodeList::root_password_file`"),
     ("--strict-access", "`NodeList::strict_access`"),
     ("--survive", "`Placement::Planned`"),

@@ -2419,6 +2419,10 @@ pub struct RestoreTarget {
     /// Whether a new store without auth stays open in a protected cluster.
     #[prost(bool, tag = "4")]
     pub keep_open: bool,
+    /// Whether a replaced store keeps its present users, roles and auth switch, instead of getting the saved ones. If it is absent, the store
+    /// keeps them if a copy of it is reachable, and the snapshot was saved from it while a present node was a member.
+    #[prost(bool, optional, tag = "5")]
+    pub keep_users: ::core::option::Option<bool>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PlanRestoreResponse {
@@ -2427,9 +2431,13 @@ pub struct PlanRestoreResponse {
     pub id: u64,
     #[prost(string, repeated, tag = "2")]
     pub nodes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Whether the responding node is one of them.
+    /// Whether the responding node is one of them. Unless `keep_users` is false, it must also have a copy of the replaced namespace, if any
+    /// of them has one.
     #[prost(bool, tag = "3")]
     pub is_receiver: bool,
+    /// Whether a reachable node has a copy of the replaced namespace, which `keep_users` needs. A node that ignores `keep_users` omits it.
+    #[prost(bool, optional, tag = "4")]
+    pub can_keep_users: ::core::option::Option<bool>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RestoreNamespaceRequest {

@@ -32,7 +32,7 @@ pub use auth_cache::{AuthCache, TOKEN_TTL};
 pub use handle::{StoreHandle, StoreRequestError, WatchRequests, full_read_footprint};
 pub use kind::{StoreOptions, store_kinds};
 pub use restored_users::{
-    NewClusterUsers, RestoredUsersError, RootState, RunningClusterUsers, USERS_END_KEY, UserPolicy, replace_root_reference,
+    NewClusterUsers, PresentUsers, RestoredUsersError, RootState, RunningClusterUsers, USERS_END_KEY, UserPolicy, replace_root_reference,
 };
 pub use root_inheritance::{PASSWORD_HASH_BYTES, ROOT, ROOT_REFERENCE, reference_commands, root_hash};
 pub use serving_state::ServingState;

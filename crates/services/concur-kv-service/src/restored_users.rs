@@ -1,5 +1,7 @@
 //! [`UserPolicy`] adapts a saved store's users to the cluster into which it is restored.
 //!
+//! A store that returns to its own backup keeps its [`PresentUsers`], so that no removed user and no old password comes back.
+//!
 //! A restore never opens a protected namespace, and never brings back a revoked operator, or an operator's old password. A `root` that
 //! refers to the operator's password may get one of its own, for a cluster that lacks that operator.
 //!
@@ -51,6 +53,17 @@ pub struct RunningClusterUsers {
     pub is_cluster_protected: bool,
     /// Whether a new namespace may be open in a protected cluster.
     pub keeps_open: bool,
+    /// The users that the store keeps in place of the saved ones.
+    pub present: Option<PresentUsers>,
+}
+
+/// The users, roles and auth switch of a store that is being replaced.
+#[derive(Clone)]
+pub struct PresentUsers {
+    /// Their stored entries.
+    pub entries: BTreeMap<Bytes, Bytes>,
+    /// Whether a quorum has confirmed them. Otherwise they come from a copy that may lag.
+    pub is_confirmed: bool,
 }
 
 /// Why a store's users cannot be restored.
@@ -65,6 +78,9 @@ pub enum RestoredUsersError {
     /// The cluster has only just been protected.
     #[error("the directory does not list the operator `root` yet; retry")]
     NoOperator,
+    /// The store has no quorum, and the copy of its users lags even behind the snapshot.
+    #[error("the namespace has no quorum, and this member's users are older than the saved ones; restore those with --revive-users")]
+    OutdatedUsers,
     /// An entry is malformed.
     #[error(transparent)]
     Corrupt(#[from] Corrupt),
@@ -114,6 +130,18 @@ impl NewClusterUsers {
 
 impl RunningClusterUsers {
     fn adapt(&self, users: &mut BTreeMap<Bytes, Bytes>) -> Result<(), RestoredUsersError> {
+        // A store without any auth entry has started empty, as after the loss of all its copies, so it has no users to keep.
+        if let Some(present) = self.present.as_ref().filter(|present| !present.entries.is_empty()) {
+            if !present.is_confirmed && SavedAuth::read(&present.entries)?.revision < SavedAuth::read(users)?.revision {
+                return Err(RestoredUsersError::OutdatedUsers);
+            }
+            users.clone_from(&present.entries);
+            // A copy that lags may lack `auth enable` or a change of an operator, so it is adapted like a snapshot.
+            if present.is_confirmed {
+                return Ok(());
+            }
+        }
+
         let saved = SavedAuth::read(users)?;
         if !self.is_cluster_protected {
             return match (saved.is_enabled, self.is_replaced_protected) {
@@ -290,11 +318,53 @@ mod tests {
             (true, Some(true), false, own, Ok(own)),
         ] {
             let (replaces, is_replaced_protected) = (replaced_protection.map(|_| GroupId(1)), replaced_protection == Some(true));
-            let cluster =
-                RunningClusterUsers { directory: Arc::default(), replaces, is_replaced_protected, is_cluster_protected, keeps_open };
+            let cluster = RunningClusterUsers {
+                directory: Arc::default(),
+                replaces,
+                is_replaced_protected,
+                is_cluster_protected,
+                keeps_open,
+                present: None,
+            };
             let mut entries = users(saved);
             let result = UserPolicy::RunningCluster(cluster).apply(&mut entries);
             assert_eq!(result.map(|()| entries).map_err(drop), expected.map(users), "{row:?}");
+        }
+    }
+
+    #[test]
+    fn present_users_stay_unless_their_copy_is_empty_or_outdated() {
+        let at_revision = |revision, hash: &'static [u8]| {
+            let mut entries = BTreeMap::new();
+            protect(&mut entries, AuthRevision(revision), hash.into()).unwrap();
+            entries
+        };
+        let saved = at_revision(5, b"saved");
+        let newer = at_revision(6, b"newer");
+        let older = at_revision(4, b"older");
+        let open =
+            BTreeMap::from([PortableEntry::Auth(PortableAuth::Summary { enabled: false, revision: AuthRevision(9) }).to_entry().unwrap()]);
+
+        for (case, entries, is_confirmed, expected) in [
+            ("confirmed", newer.clone(), true, Some(newer.clone())),
+            ("confirmed, and revived from an earlier backup", older.clone(), true, Some(older.clone())),
+            ("confirmed as open", open.clone(), true, Some(open.clone())),
+            ("without a quorum", newer.clone(), false, Some(newer)),
+            ("behind the snapshot", older, false, None),
+            ("behind `auth enable`", open, false, Some(at_revision(9, ROOT_REFERENCE))),
+            ("started empty", BTreeMap::new(), true, Some(saved.clone())),
+        ] {
+            let cluster = RunningClusterUsers {
+                directory: Arc::default(),
+                replaces: Some(GroupId(1)),
+                is_replaced_protected: true,
+                is_cluster_protected: true,
+                keeps_open: true,
+                present: Some(PresentUsers { entries, is_confirmed }),
+            };
+            let mut restored = saved.clone();
+            let result = UserPolicy::RunningCluster(cluster).apply(&mut restored);
+            assert_eq!(result.ok().map(|()| restored), expected, "{case}");
         }
     }
 

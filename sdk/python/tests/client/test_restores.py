@@ -27,9 +27,9 @@ class Backup:
     def save(self):
         self.servers.retry(f"{'backup' if self.is_online else 'snapshot'} save {self._file}")
 
-    def restore(self):
+    def restore(self, flags=""):
         if self.is_online:
-            self.servers.run(f"namespace restore {self.name} --from {self._file} --yes")
+            self.servers.run(f"namespace restore {self.name} --from {self._file} --yes {flags}")
         else:
             self.servers.restore_offline(f"snapshot restore {self._file}")
 
@@ -408,7 +408,7 @@ def test_jobs_wait_for_a_user_that_the_backup_lacks(connect):
 
         result = in_background(lead, store, "election", "", work)
         wait_for("the first term", lambda: locks)
-        backup.restore()
+        backup.restore("--revive-users")
         wait_for("the denials", lambda: all(isinstance(job.last_error, concurdb.Unauthenticated) for job in (cache, registration)))
         assert cache.get("config/a") == b"lost"
 

@@ -26,6 +26,9 @@ pub struct RestoreOptions {
     pub lifted_namespaces: BTreeSet<String>,
     /// The namespaces and keyspaces that may get keys back which were erased after the backup, by the names under which they return.
     pub revive_erased: BTreeSet<String>,
+    /// Whether a store that returns to its own backup gets the saved users, roles and passwords back, instead of keeping the present ones.
+    /// Every other restore brings the saved ones.
+    pub revive_users: bool,
     /// An exported audit log in which to look for later erasures, beside the cluster's and the backups'.
     pub audit_log: Option<PathBuf>,
     /// How long to wait for each namespace after its upload; `None` for no limit.

@@ -24,6 +24,8 @@ pub(super) struct RestorePlan<'a> {
     pub(super) replaced: Option<&'a NamespaceView>,
     /// Whether it replaces the namespace that it was saved from, whose present rule supersedes the saved one.
     pub(super) is_rollback: bool,
+    /// Whether it should keep the present users of the store that it replaces.
+    pub(super) keeps_users: bool,
     /// The namespace of this cluster from whose backup it comes, unless it is a rollback.
     pub(super) copied_from: Option<GroupId>,
     /// Whether it may be a copy of one of this cluster's namespaces, although the backup does not show that.
@@ -162,7 +164,20 @@ impl RestorePlan<'_> {
     pub(super) fn target(&self, namespace: NewNamespace, size_bytes: u64) -> Result<RestoreTarget> {
         let creation = creation_to_proto(&DirectoryRequest::create_namespace(namespace).into_parts(0).0);
         let creation = Some(creation.ok_or_else(|| Error::invalid("its entry in the manifest is invalid"))?);
-        Ok(RestoreTarget { creation, replaces: self.replaced.map(|namespace| namespace.id.0), size_bytes, keep_open: self.keeps_open })
+        Ok(RestoreTarget {
+            creation,
+            replaces: self.replaced.map(|namespace| namespace.id.0),
+            size_bytes,
+            keep_open: self.keeps_open,
+            keep_users: Some(self.keeps_users),
+        })
+    }
+
+    /// The saved users, if the target gives them to a store in place of its present ones.
+    pub(super) fn revived_users(&self, target: &RestoreTarget) -> Option<Vec<String>> {
+        let replaces_users = self.replaced.is_some() && self.saved_namespace().kind == concur_directory::STORE_KIND && !target.keep_users();
+        let (_, summary) = self.verify_file().ok()?;
+        replaces_users.then(|| summary.users().to_vec())
     }
 
     fn allowed_nodes(&self) -> impl Iterator<Item = &NodeView> {

@@ -21,6 +21,8 @@ pub struct RestoreReport {
     pub regions: Vec<String>,
     /// The operators that were added.
     pub operators: Vec<String>,
+    /// The saved users that replace a store's present ones, by the name of the store.
+    pub revived_users: BTreeMap<String, Vec<String>>,
     /// The warnings that the listener has received, such as those about later erasures.
     pub warnings: Vec<String>,
     /// The erasures that each namespace may lack afterwards, by the name under which it returns.

@@ -9,7 +9,7 @@ use crate::admin::handle::Admin;
 use crate::directory::{DirectoryRequest, NamespaceView, NodeState};
 use concur_directory::keyspace_of_shard;
 use concur_proto::concur::admin::v1::admin_client::AdminClient;
-use concur_proto::concur::admin::v1::{GetRestoreRequest, RestoreNamespaceRequest, RestoreTarget};
+use concur_proto::concur::admin::v1::{GetRestoreRequest, PlanRestoreResponse, RestoreNamespaceRequest, RestoreTarget};
 use std::fs::File;
 use std::io::Read;
 use std::ops::ControlFlow;
@@ -29,8 +29,8 @@ const REFUSAL_TIMEOUT: Duration = Duration::from_secs(30);
 const AWAITED_VOTERS_MAX: usize = 3;
 
 impl Admin {
-    pub(super) async fn find_receivers(&self, target: &RestoreTarget) -> Result<Vec<String>> {
-        Ok(self.call(false, target.clone(), |mut admin, target| async move { admin.plan_restore(target).await }).await?.nodes)
+    pub(super) async fn find_receivers(&self, target: &RestoreTarget) -> Result<PlanRestoreResponse> {
+        self.call(false, target.clone(), |mut admin, target| async move { admin.plan_restore(target).await }).await
     }
 
     /// Returns the namespace's new id. An address does not identify a node, so each confirms over its connection that it is a receiver.
@@ -38,8 +38,14 @@ impl Admin {
         let nodes = receivers.iter().filter_map(|name| plan.cluster.node(name)).filter(|node| node.is_reachable);
         let connector = self.connector.preferring(nodes.map(|node| concur_tls::address(&node.client)));
         let (mut search, mut first_failure) = (connector.search(), None);
+        let (_, summary) = plan.verify_file()?;
+        let must_keep_users = target.keep_users() && !summary.users().is_empty();
         while let Ok(connection) = connector.connect_to_next(&mut search).await {
             match connection.call(RequestKind::Read, client!(AdminClient, connection).plan_restore(target.clone())).await {
+                Ok(response) if response.is_receiver && must_keep_users && response.can_keep_users.is_none() => {
+                    let cause = format!("{} runs a release that cannot keep the present users", connection.endpoint);
+                    first_failure = Some(Error::failed(format!("{cause}; upgrade it, or bring back the saved users with --revive-users")));
+                }
                 Ok(response) if response.is_receiver => {
                     target.creation.get_or_insert_default().id = response.id;
                     self.connector.note(&format!("{}: sending {} bytes to {}", plan.name, target.size_bytes, connection.endpoint));

@@ -1,5 +1,7 @@
 //! The calls that restore a namespace from an uploaded snapshot. Nothing changes until this node has stored and loaded all of it.
 
+mod present_users;
+
 use super::{CallResult, Reason, pb};
 use crate::NativeFrontend;
 use crate::access::credentials_of;
@@ -7,17 +9,18 @@ use crate::directory::split_rejection;
 use bytes::{Buf, Bytes};
 use concur_access::{AdminScope, Caller};
 use concur_core::{GroupId, Wire};
-use concur_directory::{AdminRequest, RestoreRequest};
+use concur_directory::{AdminRequest, Directory, RestoreRequest};
 use concur_kv::cross_txn::SHARD_STATE_KEY;
 use concur_kv::keyspace::ShardAssignment;
 use concur_kv_grpc::{denial_status, directory_error_status, rejection};
-use concur_kv_service::{RunningClusterUsers, USERS_END_KEY, UserPolicy};
+use concur_kv_service::{RunningClusterUsers, StoreHandle, USERS_END_KEY, UserPolicy};
 use concur_node::handle::Level;
 use concur_node::random::random_id;
 use concur_node::{AdminError, Upload};
 use concur_peers::Configuration;
 use concur_replica::{configuration_of, machine_key, stored_key};
 use concur_store::snapshot::SnapshotReader;
+use present_users::UserSource;
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::io::{self, Read};
@@ -36,8 +39,16 @@ impl NativeFrontend {
         let mut restore = self.restore_request(request.get_ref())?;
         restore.id = restore.replaces.map_or(GroupId(random_id()), |replaced| replaced.successor(random_id()));
         let nodes = to_status(self.shared.directory.restore_nodes(&restore).await)?;
-        let is_receiver = nodes.contains(&self.shared.name);
-        Ok(Response::new(pb::PlanRestoreResponse { id: restore.id.0, nodes: nodes.into_iter().collect(), is_receiver }))
+
+        // The receiver takes the present users from its own copy.
+        let nodes_with_copy = self.shared.directory.nodes_with_replaced_copy(&restore).await;
+        let needs_copy = request.get_ref().keep_users != Some(false) && !nodes.is_disjoint(&nodes_with_copy);
+        Ok(Response::new(pb::PlanRestoreResponse {
+            id: restore.id.0,
+            is_receiver: nodes.contains(&self.shared.name) && (!needs_copy || nodes_with_copy.contains(&self.shared.name)),
+            nodes: nodes.into_iter().collect(),
+            can_keep_users: Some(!nodes_with_copy.is_empty()),
+        }))
     }
 
     pub(super) async fn handle_restore_namespace(
@@ -51,6 +62,9 @@ impl NativeFrontend {
         let caller = self.authorize_directory(&credentials, self.restore_scope(&target)).await?;
         if target.creation.as_ref().is_some_and(|creation| creation.dry_run) {
             return Err(rejection(Reason::Invalid, "an upload cannot have `dry_run`; PlanRestore previews a restore"));
+        }
+        if target.keep_users == Some(true) && target.replaces.is_none() {
+            return Err(rejection(Reason::Invalid, "`keep_users` needs `replaces`, because a new namespace has no users to keep"));
         }
         let restore = self.restore_request(&target)?;
         let mut upload = to_status(directory.begin_upload(restore.clone(), target.size_bytes).await)?;
@@ -68,11 +82,19 @@ impl NativeFrontend {
             replaces: restore.replaces,
             is_cluster_protected: caller != Caller::Anonymous,
             keeps_open: target.keep_open,
+            present: None,
         };
+        let is_lost = directory.nodes_with_replaced_copy(&restore).await.is_empty();
+        let keeps_users = target.keep_users.or(is_lost.then_some(false));
+        let replaced = self.shared.access.namespaces.groups.get(&restore.name).filter(|group| Some(group.id) == restore.replaces);
+        let user_source = UserSource(replaced.and_then(|group| group.service::<StoreHandle>().cloned()));
+
         let mut received_bytes = chunk.len();
         let (sender, chunks) = mpsc::channel(BUFFERED_CHUNKS_MAX);
         let stream = ChunkReader { chunk, chunks }.take(target.size_bytes);
-        let writer = tokio::task::spawn_blocking(move || store_snapshot(&mut upload, stream, &restore.name, cluster).map(|()| upload));
+        let writer = tokio::task::spawn_blocking(move || {
+            store_snapshot(&mut upload, stream, &restore.name, cluster, keeps_users, &user_source).map(|()| upload)
+        });
         while let Some(pb::RestoreNamespaceRequest { target: later_target, chunk }) =
             revocation.unless_revoked(next_message(&mut messages)).await.map_err(denial_status)??
         {
@@ -118,7 +140,7 @@ impl NativeFrontend {
     }
 
     fn restore_request(&self, target: &pb::RestoreTarget) -> Result<RestoreRequest, Status> {
-        let pb::RestoreTarget { creation, replaces, size_bytes: _, keep_open: _ } = target;
+        let pb::RestoreTarget { creation, replaces, size_bytes: _, keep_open: _, keep_users: _ } = target;
         if creation.as_ref().is_some_and(|creation| creation.include_cluster) {
             return Err(rejection(Reason::Invalid, "a restore cannot have `include_cluster`; call GetCluster"));
         }
@@ -145,19 +167,31 @@ impl NativeFrontend {
     }
 }
 
-/// A snapshot begins with the replica's entries and a store's users. Only those are held in memory.
+/// A snapshot begins with the replica's entries and a store's users. Only those are held in memory. If `keeps_users` is
+/// `None`, the snapshot's origin decides it.
 fn store_snapshot(
     upload: &mut Upload,
     stream: impl Read,
     name: &str,
-    cluster: RunningClusterUsers,
+    mut cluster: RunningClusterUsers,
+    keeps_users: Option<bool>,
+    user_source: &UserSource,
 ) -> Result<(), Box<dyn Error + Send + Sync>> {
-    let (mut entries, is_store) = (SnapshotReader::new(stream)?.peekable(), upload.kind() == "store");
+    let reader = SnapshotReader::new(stream)?;
+    let saved_id = reader.header().group;
+    let mut entries = reader.peekable();
+    let is_store = upload.kind() == "store";
     let is_store_shard = cluster.directory.route_of(name).is_some_and(|(route, _)| route.has_stores);
     let end_key = if is_store { stored_key(USERS_END_KEY) } else { stored_key(&[]) };
     let head = std::iter::from_fn(|| entries.next_if(|entry| !entry.as_ref().is_ok_and(|(key, _)| *key >= end_key)));
     let head = head.collect::<Result<Vec<_>, _>>()?;
     let configuration = configuration_of(&head)?.ok_or("the snapshot has no membership")?;
+
+    // Every cluster's `default` has the same id, so a disk must show that the cluster is the same too.
+    let is_own_snapshot = cluster.replaces.is_some_and(|id| id.is_related_to(saved_id)) && shares_disk(&configuration, &cluster.directory);
+    let present = if is_store && keeps_users.unwrap_or(is_own_snapshot) { Some(user_source.read()?) } else { None };
+    cluster.present.clone_from(&present);
+
     let mut head = BTreeMap::from_iter(head);
     if is_store {
         let mut users = head.iter().filter_map(|(key, value)| Some((machine_key(key)?, value.clone()))).collect();
@@ -177,7 +211,16 @@ fn store_snapshot(
     if !is_same_shard && is_store_shard {
         return Err(format!("`{name}` is a shard, and another namespace's snapshot would give it foreign keys").into());
     }
+    if let Some(present) = &present {
+        user_source.check_unchanged(present)?;
+    }
     Ok(())
+}
+
+/// Whether a saved member's disk belongs to one of the cluster's nodes.
+fn shares_disk(saved: &Configuration, directory: &Directory) -> bool {
+    let mut disks = saved.members.iter().map(|member| member.incarnation).filter(|disk| *disk != 0);
+    disks.any(|disk| directory.nodes.values().any(|node| node.incarnation == disk))
 }
 
 async fn next_message(messages: &mut Streaming<pb::RestoreNamespaceRequest>) -> Result<Option<pb::RestoreNamespaceRequest>, Status> {

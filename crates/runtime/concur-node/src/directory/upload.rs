@@ -9,6 +9,7 @@ use concur_directory::{AdminRequest, Lifecycle, RestoreRequest};
 use concur_peers::Configuration;
 use concur_replica::machine_key;
 use concur_store::snapshot::{SnapshotError, SnapshotHeader, SnapshotWriter};
+use std::collections::BTreeSet;
 use std::error::Error;
 use std::fs::{self, File};
 use std::io::BufWriter;
@@ -55,6 +56,16 @@ impl DirectoryHandle {
             .into());
         }
         Ok(Upload { directory: self.clone(), request, is_proposed: false, _lock: lock })
+    }
+
+    /// The reachable nodes that may have a copy of the namespace that a restore replaces.
+    pub async fn nodes_with_replaced_copy(&self, request: &RestoreRequest) -> BTreeSet<String> {
+        let Some(id) = request.replaces else { return BTreeSet::new() };
+        match self.newest_copy().await {
+            Some(directory) => directory.nodes_with_copy(id, &self.0.availability.borrow()),
+            // Only a preview precedes the directory, and this node then knows only its own groups.
+            None => self.0.groups.all().iter().filter(|group| group.id == id).map(|_| self.node_name().to_owned()).collect(),
+        }
     }
 
     /// What a restore waits for; `None` once its namespace serves.

@@ -6,7 +6,8 @@ use bytes::Bytes;
 use concur_core::internal::{FNV_OFFSET_BASIS, hash_field};
 use concur_core::{Corrupt, Epoch, GroupId, Wire};
 use concur_kv::cross_txn::{FENCE_STATE_KEY, Fence, FenceState};
-use concur_kv_service::RootState;
+use concur_kv::{PortableAuth, PortableEntry};
+use concur_kv_service::{RootState, USERS_END_KEY};
 use concur_node::group_id;
 use concur_peers::Configuration;
 use concur_replica::{configuration_of, is_replica_key, logged_ms_of, machine_key};
@@ -51,6 +52,7 @@ pub struct Summary {
     namespace: Option<String>,
     is_custom: bool,
     fence: Box<Fence>,
+    users: Vec<String>,
 }
 
 impl Summary {
@@ -72,6 +74,11 @@ impl Summary {
     /// Whether it holds a store with auth enabled.
     pub fn is_protected(&self) -> bool {
         self.root.is_some_and(|root| root.is_auth_enabled)
+    }
+
+    /// The names of a store's users, sorted.
+    pub fn users(&self) -> &[String] {
+        &self.users
     }
 
     /// The store's part in a copy of its keyspace.
@@ -216,6 +223,7 @@ fn summarise(stream: impl Read) -> Result<Summary, SnapshotError> {
     let mut summaries = ["store", concur_tree::KIND].map(|kind| (kind, Ok(None)));
     let mut root = RootState::default();
     let mut fence = Fence::default();
+    let mut users = Vec::new();
     for entry in reader.by_ref() {
         let (key, value) = entry?;
         entry_count += 1;
@@ -223,6 +231,11 @@ fn summarise(stream: impl Read) -> Result<Summary, SnapshotError> {
         hash = hash_field(hash_field(hash, &key), &value);
         if let Some(key) = machine_key(&key) {
             root.observe(&key, &value);
+            if key < USERS_END_KEY
+                && let Ok(PortableEntry::Auth(PortableAuth::User { name, .. })) = PortableEntry::read(&key, &value)
+            {
+                users.push(name);
+            }
             if key == FENCE_STATE_KEY {
                 fence = Fence::from_bytes(&value).unwrap_or_default();
             }
@@ -269,6 +282,7 @@ fn summarise(stream: impl Read) -> Result<Summary, SnapshotError> {
         namespace: concur_node::snapshot_namespace(&header),
         is_custom,
         fence: Box::new(fence),
+        users,
     })
 }
 
@@ -307,6 +321,7 @@ impl NamespaceBackup {
                     namespace: None,
                     is_custom,
                     fence: Box::default(),
+                    users: Vec::new(),
                 };
                 let reason = format!(
                     "the file is missing, but this member will hold {}, and all its members need the same snapshot",

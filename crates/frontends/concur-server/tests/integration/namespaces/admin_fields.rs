@@ -33,7 +33,7 @@ async fn restore_replaces_data_only_if_it_honours_the_whole_upload() {
         creation: Some(admin::CreateNamespaceRequest { name: "shop".into(), id, dry_run, include_cluster, ..Default::default() }),
         replaces: Some(1),
         size_bytes: snapshot.len() as u64,
-        keep_open: false,
+        ..Default::default()
     };
     let id = AdminClient::new(cluster.channel(0)).plan_restore(target(0, true, false)).await.unwrap().into_inner().id;
     let upload = async |first, second, excess: &'static str| {
@@ -45,6 +45,8 @@ async fn restore_replaces_data_only_if_it_honours_the_whole_upload() {
     assert_refused(upload(target(id, true, false), None, "").await, "`dry_run`");
     assert_refused(upload(target(id, false, true), None, "").await, "`include_cluster`");
     assert_refused(upload(target(id, false, false), Some(target(id, true, false)), "").await, "only the first message");
+    let new_name = admin::RestoreTarget { replaces: None, keep_users: Some(true), ..target(id, false, false) };
+    assert_refused(upload(new_name, None, "").await, "`keep_users`");
     assert_refused(upload(target(id, false, false), None, "excess").await, "`size_bytes`");
     assert_eq!(cluster.call(0, "cluster", json!({})).await["successions"], json!([]));
     assert_eq!(cluster.get(0, anonymous("shop"), "k").await.unwrap().unwrap(), "new");

@@ -29,6 +29,12 @@ impl Directory {
         Some(nodes).filter(|nodes| !nodes.is_empty()).ok_or_else(error)
     }
 
+    /// The reachable nodes that may have a copy of a namespace. A namespace that has not started has none.
+    pub fn nodes_with_copy(&self, id: GroupId, availability: &Availability) -> BTreeSet<String> {
+        let started = self.namespaces.get(&id).filter(|namespace| matches!(namespace.lifecycle, Lifecycle::Ready));
+        started.into_iter().flat_map(|namespace| self.survivors(namespace, availability)).cloned().collect()
+    }
+
     /// Whether a request recovers or restores the primary namespace, or withdraws that.
     pub fn replaces_primary(&self, request: &AdminRequest) -> bool {
         let name = match request {
