@@ -84,6 +84,10 @@ fn administration_needs_the_super_user() {
     let cluster = start_standalone(ensemble(1, ""));
     let cli = cluster.cli_at(&[0]);
     cli.run("tree create /private x --acl auth::cdrwa --digest ann:pw");
+    cli.run("tree create /private/a/b x --parents --digest ann:pw");
+    for path in ["/private/a", "/private/a/b"] {
+        cli.command(&format!("tree get {path}")).assert_fails_with(1, &["ACL does not permit"]);
+    }
     cli.command("tree get /private --digest ann:wrong").assert_fails_with(1, &["ACL does not permit"]);
     assert_eq!(cli.run(&format!("tree get /private --digest {SUPER}")), "x");
     cli.run("user add root:pw");

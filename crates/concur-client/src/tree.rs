@@ -4,10 +4,10 @@
 //! address, its certificate, and the credential of a [`digest_token`] in [`Options::token`].
 
 use crate::retry::attempt::QueryCost;
-use crate::{Client, ClientError, Options, ReadOptions, Stamped, Watcher};
+use crate::{Client, ClientError, Level, Options, ReadOptions, Stamped, Watcher};
 use bytes::Bytes;
 use concur_core::{Freshness, Wire};
-use concur_tree::native::{CREATED_EVENT, encode_request};
+use concur_tree::native::{CREATED_EVENT, encode_request, inherit_acls};
 use concur_tree::{Operation, Reply};
 
 pub use concur_tree::native::{CreatedNode, ListOptions, NewNode, NodeData, Page, Rejection, digest_token};
@@ -116,7 +116,7 @@ impl Tree {
     ///
     /// As for [`write`](Self::write). [`Rejection::MultiFailed`] names the write that failed.
     pub async fn multi(&self, writes: Vec<Write>) -> Result<Stamped<Vec<Outcome>>, Error> {
-        convert(self.execute(&Operation::Multi(writes)).await?, Outcome::into_multi)
+        convert(self.execute(Operation::Multi(writes)).await?, Outcome::into_multi)
     }
 
     /// Applies any one write.
@@ -125,7 +125,7 @@ impl Tree {
     ///
     /// [`Error::Rejected`] if the tree rejects it, and otherwise as for [`Client::execute`].
     pub async fn write(&self, write: Write) -> Result<Stamped<Outcome>, Error> {
-        self.execute(&Operation::Write(write)).await
+        self.execute(Operation::Write(write)).await
     }
 
     /// Reads a node's data and metadata.
@@ -187,8 +187,9 @@ impl Tree {
         Ok(TreeWatcher(Watcher::open_subtree(self.client.clone(), path).await?))
     }
 
-    async fn execute(&self, operation: &Operation) -> Result<Stamped<Outcome>, Error> {
-        convert(decode(self.client.execute(encode_request(operation)).await?)?, Some)
+    async fn execute(&self, mut operation: Operation) -> Result<Stamped<Outcome>, Error> {
+        inherit_acls(&mut operation, |read| async { self.read(read, Level::Strong).await.map(|outcome| outcome.value) }).await?;
+        convert(decode(self.client.execute(encode_request(&operation)).await?)?, Some)
     }
 
     async fn query(&self, read: Read, options: ReadOptions) -> Result<(Stamped<Outcome>, Freshness), ClientError> {

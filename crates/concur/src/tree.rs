@@ -179,7 +179,8 @@ impl Tree {
         self.send(TokenRequest::Read { level: level.into(), body }).await
     }
 
-    async fn execute(&self, operation: Operation) -> Result<Outcome, Error> {
+    async fn execute(&self, mut operation: Operation) -> Result<Outcome, Error> {
+        concur_tree::native::inherit_acls(&mut operation, |read| self.read(read, crate::Level::Strong)).await?;
         let body = Command::Native { identities: self.identities.clone(), operation }.to_bytes();
         self.send(TokenRequest::Write { session: None, body }).await
     }

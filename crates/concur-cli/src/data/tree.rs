@@ -95,8 +95,8 @@ pub(crate) struct CreateArgs {
     /// Create missing ancestors, with the same ACL
     #[arg(long, short, env = "CONCUR_PARENTS")]
     parents: bool,
-    /// Access control list; the permissions are letters of `cdrwa`
-    #[arg(long, env = "CONCUR_ACL", hide_env_values = true, value_parser = parse_acl, default_value = "world:anyone:cdrwa", value_name = "SCHEME:ID:PERMISSIONS")]
+    /// Access control list; the permissions are letters of `cdrwa` [default: the parent's]
+    #[arg(long, env = "CONCUR_ACL", hide_env_values = true, value_parser = parse_acl, value_name = "SCHEME:ID:PERMISSIONS")]
     acl: Vec<Acl>,
     #[command(flatten)]
     tree_args: TreeArgs,
@@ -191,6 +191,10 @@ impl CreateArgs {
         let created = match client.tree.create(node).await {
             Err(error) if self.ttl.is_some() && error.tree_error() == Some(TreeError::Unimplemented) => {
                 return Err(Failure::new(ExitStatus::Failure, "the tree does not allow TTL nodes; set extendedTypesEnabled=true"));
+            }
+            Err(error) if self.acl.is_empty() && error.tree_error() == Some(TreeError::NoAuth) => {
+                let remedy = "pass --digest USER, or --acl if you may create the node but not read its parent's whole ACL";
+                return Err(Failure::new(ExitStatus::Failure, format!("{}: {error}; {remedy}", self.path)));
             }
             result => client.check(&self.path, result).await?,
         };
@@ -370,7 +374,7 @@ impl TreeClient {
         };
         let (status, hint) = match error.tree_error() {
             Some(TreeError::BadArguments | TreeError::InvalidAcl) => (ExitStatus::InvalidInput, ""),
-            Some(TreeError::NoAuth) => (ExitStatus::Failure, "; pass --digest USER:PASSWORD"),
+            Some(TreeError::NoAuth) => (ExitStatus::Failure, "; pass --digest USER"),
             Some(TreeError::QuotaExceeded) => (ExitStatus::Failure, "; delete nodes, or raise the quota of the namespace or the subtree"),
             _ => (ExitStatus::Failure, ""),
         };

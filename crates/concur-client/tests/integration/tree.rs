@@ -108,6 +108,44 @@ async fn watch_of_the_wrong_kind_is_refused() {
 }
 
 #[tokio::test]
+async fn new_node_inherits_the_acl_of_its_parent() {
+    let cluster = start_cluster(1).await;
+    let anonymous = open_tree(&cluster, "");
+    let ann = open_tree(&cluster, &digest_token("ann:pw"));
+    let embedded = cluster.members()[0].tree("t").unwrap();
+    let node = |path: &str| NewNode::new(path, "");
+
+    ann.create(node("/ann").acl(only("auth", ""))).await.unwrap();
+    ann.create(node("/ann/single")).await.unwrap();
+    embedded.create(node("/ann/embedded")).await.unwrap();
+    ann.create(node("/ann/public").acl(Acl::open())).await.unwrap();
+    ann.create(node("/closed")).await.unwrap();
+    let close = Write::SetAcl { path: "/closed".into(), acl: only("auth", ""), version: -1 };
+    let new_parent = node("/new").acl(only("auth", "")).into();
+    let children = ["/ann/a", "/ann/a/b", "/new/child", "/closed/child"];
+    ann.multi([close, new_parent].into_iter().chain(children.map(|path| node(path).into())).collect()).await.unwrap();
+    for path in children.into_iter().chain(["/ann/single", "/ann/embedded"]) {
+        assert!(ann.get(path, Level::Strong).await.is_ok(), "{path}");
+        assert_eq!(anonymous.get(path, Level::Strong).await.unwrap_err().tree_error(), Some(TreeError::NoAuth), "{path}");
+    }
+    assert!(anonymous.get("/ann/public", Level::Strong).await.is_ok());
+
+    let error = ann.multi(vec![node("/first").into(), node("/missing/child").into()]).await.unwrap_err();
+    assert_eq!(error, Error::Rejected(Rejection::MultiFailed { index: 1, error: TreeError::NoNode }));
+
+    // Anybody may create children here, but sees either none of the ACL or no password hash.
+    let create_and_read = Permissions(Permissions::CREATE.0 | Permissions::READ.0);
+    for (parent, permissions) in [("/unreadable", Permissions::CREATE), ("/masked", create_and_read)] {
+        let acl = [only("auth", ""), vec![Acl { permissions, identity: Identity::anyone() }]].concat();
+        ann.create(node(parent).acl(acl)).await.unwrap();
+        let child = node(&format!("{parent}/child"));
+        assert_eq!(anonymous.create(child.clone()).await.unwrap_err().tree_error(), Some(TreeError::NoAuth), "{parent}");
+        anonymous.create(child.acl(Acl::open())).await.unwrap();
+    }
+    cluster.stop().await.unwrap();
+}
+
+#[tokio::test]
 async fn only_verified_identities_reach_the_tree() {
     let cluster = start_cluster(1).await;
     let (anonymous, ann) = (open_tree(&cluster, ""), open_tree(&cluster, &digest_token("ann:pw")));

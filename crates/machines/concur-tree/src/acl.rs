@@ -198,6 +198,11 @@ pub(crate) fn mask_digests(acl: &[Acl]) -> Vec<Acl> {
     acl.iter().map(mask).collect()
 }
 
+/// Whether [`mask_digests`] has removed a hash from the ACL.
+pub(crate) fn has_masked_digest(acl: &[Acl]) -> bool {
+    acl.iter().any(|entry| entry.identity.scheme == "digest" && entry.identity.id.ends_with(":x"))
+}
+
 /// An IP address with a prefix length.
 struct Network {
     address: u128,

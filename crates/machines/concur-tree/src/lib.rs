@@ -7,6 +7,7 @@
 //! The checks, their order and the metadata follow ZooKeeper 3.9. Connections, watches and authentication belong to the frontend.
 
 mod acl;
+mod acl_inheritance;
 mod acl_table;
 mod admission;
 mod arena;

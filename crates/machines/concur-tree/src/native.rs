@@ -9,6 +9,8 @@ use bytes::Bytes;
 use concur_core::Wire;
 use std::time::Duration;
 
+pub use crate::acl_inheritance::inherit_acls;
+
 const REQUEST_PREFIX: &[u8] = b"\xff\xfftree";
 const DIGEST_TOKEN_PREFIX: &str = "digest:";
 
@@ -44,7 +46,10 @@ pub fn parse_digest_token(token: &str) -> Option<String> {
     String::from_utf8(token.strip_prefix(DIGEST_TOKEN_PREFIX)?.as_bytes().chunks(2).map(to_byte).collect::<Option<_>>()?).ok()
 }
 
-/// A node to create. It is persistent, visible and open to all clients unless a method says otherwise.
+/// A node to create. It is persistent and visible, and inherits its parent's ACL, unless a method says otherwise.
+///
+/// To inherit an ACL, the client first reads it. That needs the permission to read or administer the parent, and to administer it if the
+/// ACL has a `digest` entry. The create fails with [`TreeError::NoAuth`] otherwise.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[must_use]
 pub struct NewNode {
@@ -59,7 +64,7 @@ pub struct NewNode {
 impl NewNode {
     /// A node with this absolute path and data. Its parent must exist.
     pub fn new(path: impl Into<String>, data: impl Into<Bytes>) -> Self {
-        Self { path: path.into(), data: data.into(), acl: Acl::open(), kind: NodeKind::Persistent, is_sequential: false, is_hidden: false }
+        Self { path: path.into(), data: data.into(), acl: Vec::new(), kind: NodeKind::Persistent, is_sequential: false, is_hidden: false }
     }
 
     /// Appends the parent's counter to the name, in ten digits.
@@ -82,7 +87,7 @@ impl NewNode {
         Self { kind: NodeKind::Ttl { ttl_ms: u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX) }, ..self }
     }
 
-    /// Replaces the open ACL.
+    /// Gives the node this ACL instead of its parent's, which also saves a read.
     pub fn acl(self, acl: Vec<Acl>) -> Self {
         Self { acl, ..self }
     }

@@ -165,7 +165,7 @@ impl<'c> Walk<'c> {
     /// Fails if some descendants could not be listed.
     pub(super) fn finish(self) -> CliResult {
         if self.has_skipped_nodes {
-            Err(Failure::new(ExitStatus::Failure, "some nodes cannot be listed; pass --digest USER:PASSWORD"))
+            Err(Failure::new(ExitStatus::Failure, "some nodes cannot be listed; pass --digest USER"))
         } else {
             Ok(())
         }

@@ -14,8 +14,8 @@ use std::time::Duration;
 /// Apply several writes, or none if one fails
 ///
 /// The input is a JSON array such as [{"op": "check", "path": "/a", "version": 3}, {"op": "create", "path": "/a/b-", "data": "x",
-/// "sequential": true}, {"op": "set", "path": "/a", "data": "y"}, {"op": "rm", "path": "/c"}]. `create` also takes "hidden", "container" and
-/// "ttl_ms"; `set` and `rm` take "version".
+/// "sequential": true}, {"op": "set", "path": "/a", "data": "y"}, {"op": "rm", "path": "/c"}]. `create` also takes "hidden", "container",
+/// "ttl_ms" and a list "acl"; `set` and `rm` take "version".
 #[derive(Debug, Args)]
 pub(crate) struct MultiArgs {
     /// File with the writes; `-` is standard input
@@ -39,6 +39,8 @@ enum WriteSpec {
         #[serde(default)]
         container: bool,
         ttl_ms: Option<u64>,
+        #[serde(default)]
+        acl: Vec<String>,
     },
     Set {
         path: String,
@@ -86,8 +88,9 @@ impl WriteSpec {
     fn to_write(&self) -> Result<Write, String> {
         Ok(match self {
             Self::Create { container: true, ttl_ms: Some(_), .. } => return Err("a container cannot have `ttl_ms`".into()),
-            Self::Create { path, data, sequential, hidden, container, ttl_ms } => {
-                let mut node = NewNode::new(parse_path_prefix(path)?, data.clone());
+            Self::Create { path, data, sequential, hidden, container, ttl_ms, acl } => {
+                let acl = acl.iter().map(|entry| super::parse_acl(entry)).collect::<Result<_, _>>()?;
+                let mut node = NewNode::new(parse_path_prefix(path)?, data.clone()).acl(acl);
                 node = if *sequential { node.sequential() } else { node };
                 node = if *hidden { node.hidden() } else { node };
                 node = if *container { node.container() } else { node };
