@@ -34,7 +34,7 @@ VARIANTS = {
     "plain": "tls.mode=none,allowOpenCluster=true,backup.claim=backups",
     "protected": """tls.mode=secrets,tls.peerSecret=peer,tls.serverSecret=server,tls.clientCertAuth=true,rootPasswordSecret=root,strictAccess=5m,
         backup.claim=backups,backup.userSecret=root,backup.certificateSecret=client,region=dublin,backup.region=dublin,
-        monitoring.serviceMonitor=true,monitoring.prometheusRule=true,monitoring.labels.team=a,extraPorts.kafka=2181,
+        monitoring.serviceMonitor=true,monitoring.prometheusRule=true,monitoring.labels.team=a,monitoring.basicAuthSecret=viewer,extraPorts.kafka=2181,
         size=5,retiring=1,bootstrap=false,restore.claim=backups,restore.path=old,restore.allowMixedCuts=true,serviceAccount.name=own,assignedUser=true""",
     "tuned": f"""allowOpenCluster=true,bootstrap={FAR_FUTURE},
         tls.mode=certManager,tls.issuerRef.name=own,tls.dnsNames={{db.test}},fullnameOverride=store,regionLabel=rack,
@@ -211,6 +211,11 @@ def test_released_and_current_values_are_accepted_and_read():
             if others != settings and helm("template db", others).stdout != manifest:
                 unread.remove(path)
     assert not unread, "these values have no effect, or VARIANTS does not set them"
+
+
+def test_monitor_logs_in_with_its_secret() -> None:
+    [monitor] = render(VARIANTS["protected"])["ServiceMonitor"]
+    assert monitor["spec"]["endpoints"][0]["basicAuth"] == {key: {"name": "viewer", "key": key} for key in ("username", "password")}
 
 
 def test_objects_refer_to_each_other():

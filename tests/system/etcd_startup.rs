@@ -57,6 +57,8 @@ fn templated_config_file_overrides_flags_and_systemd_is_notified() {
     let members = http::post(&client, "/v3/cluster/member/list", "{}");
     assert!(members.contains("\"name\":\"y1\""), "{members}");
     assert!(http::get(&client, "/metrics").contains("etcd_server_quota_backend_bytes 4294967296"));
+    let for_any_page = http::post_with_headers(&client, "/v3/kv/range", "Origin: http://page.test\r\n", r#"{"key":"a2V5"}"#);
+    assert!(for_any_page.contains(" 200 ") && for_any_page.contains("access-control-allow-origin: *"), "{for_any_page}");
 }
 
 #[test]

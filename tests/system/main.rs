@@ -80,6 +80,7 @@ mod volume;
 #[cfg(target_os = "linux")]
 mod wall_clock;
 mod watches;
+mod web_pages;
 mod zoo_cfg;
 mod zookeeper_client;
 mod zookeeper_import;

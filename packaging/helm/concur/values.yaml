@@ -194,5 +194,7 @@ restore:
 monitoring:
   serviceMonitor: false
   prometheusRule: false
+  # A Secret with the `username` and `password` of a viewer. Without it, a protected cluster shows namespaces under their ids.
+  basicAuthSecret: ""
   # The labels by which your Prometheus selects them.
   labels: {}

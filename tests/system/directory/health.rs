@@ -14,16 +14,17 @@ const BASIC_ROOT: &str = "Authorization: Basic cm9vdDpzZWNyZXQ=\r\n";
 #[tokio::test]
 async fn tenant_problems_are_reported_and_leave_the_node_ready() {
     let cluster = Fleet::in_regions("health", &["virginia", "frankfurt", "paris"], "").cluster;
-    let mut fleet = Fleet::of(cluster.with_args(&["--bcrypt-cost", "4", "--private-metrics"]).start_all());
+    let mut fleet = Fleet::of(cluster.with_args(&["--bcrypt-cost", "4"]).start_all());
     fleet.run("namespace set default --members n0 --allow tolerance:default");
     for namespace in ["greedy --members n1 --quota 256KiB", "split --members n0,n1 --strategy epaxos", "forest --members n0 --kind tree"] {
         fleet.run(&format!("namespace create {namespace}"));
     }
     let put = format!("put key {} -n greedy", "v".repeat(100_000));
     wait_until!(fleet.cluster, text(&fleet.command(&put).output().unwrap().stderr).contains("space exceeded"));
+    let address = fleet.cluster.client_address(1).to_owned();
+    assert!(http::get(&address, "/metrics").contains("namespace=\"greedy\""), "an open cluster hides nothing");
     enable_auth(&fleet).await;
 
-    let address = fleet.cluster.client_address(1).to_owned();
     let passes = |path: &str| http::get(&address, path).contains(" 200 OK");
     let full_metrics = || http::get_with_headers(&address, "/metrics", BASIC_ROOT);
     wait_until!(fleet.cluster, full_metrics().contains("concur_keys{namespace=\"greedy\""));
@@ -55,6 +56,25 @@ async fn tenant_problems_are_reported_and_leave_the_node_ready() {
     // Without the directory's quorum, n1 may itself be cut off.
     fleet.cluster.kill(2);
     wait_until!(fleet.cluster, !passes("/readyz") && passes("/livez"));
+}
+
+#[tokio::test]
+async fn metrics_port_of_a_protected_cluster_shows_tenants_only_to_operators() {
+    let address = concur_testkit::free_address();
+    let url = format!("http://{address}");
+    let cluster = crate::cluster("metrics-port", 1).with_args(&["--bcrypt-cost", "4", "--listen-metrics-urls", &url]).start_all();
+    let cli = cluster.cli();
+    for line in ["user add root:secret", "user grant-role root root", "auth enable"] {
+        cli.retry(line);
+    }
+    let with_foreign_token = || http::get_with_headers(&address, "/metrics", "Authorization: Bearer foreign\r\n");
+    assert!(with_foreign_token().contains(" 200 OK"), "without tenants, the credentials make no difference");
+
+    cli.retry(&format!("namespace create orders --replicas 1 {ROOT}"));
+    wait_until!(cluster, http::get_with_headers(&address, "/metrics", BASIC_ROOT).contains("concur_keys{namespace=\"orders\""));
+    let page = http::get(&address, "/metrics");
+    assert!(page.contains("concur_has_leader{namespace=\"id:") && !page.contains("orders"), "{page}");
+    assert!(with_foreign_token().contains(" 401 "));
 }
 
 #[test]

@@ -59,7 +59,7 @@ pub struct ServeOptions {
     pub log_dsync: bool,
     /// The addresses that serve only metrics and health checks.
     pub listen_metrics: Vec<String>,
-    /// Whether metrics and health checks on the client addresses show the tenants' names, counts and sizes only to operators.
+    /// Whether metrics and health checks on the client addresses hide the tenants' names, counts and sizes even in an open cluster.
     pub private_metrics: bool,
     /// The maximum number of operations in each list of a transaction, up to 4096; if `None`, 128.
     pub txn_ops_max: Option<usize>,

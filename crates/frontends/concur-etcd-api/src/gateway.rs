@@ -77,10 +77,11 @@ pub(crate) fn is_relayed(headers: &HeaderMap) -> bool {
 /// Serves a plain HTTP request if the rules allow it, and adds the CORS headers.
 pub(crate) fn with_rules(rules: &HttpRules, request: Request<Body>, serve: impl FnOnce(Request<Body>) -> ResponseFuture) -> ResponseFuture {
     let is_disabled = !rules.gateway && is_gateway_path(request.uri().path());
-    if let Some(response) = rules.early_response(&request).or_else(|| is_disabled.then(concur_http::probe::not_found)) {
+    let early_response = refuse_unlisted_page(rules, &request).or_else(|| rules.early_response(&request));
+    if let Some(response) = early_response.or_else(|| is_disabled.then(concur_http::probe::not_found)) {
         return Box::pin(std::future::ready(Ok(response)));
     }
-    // A browser sends a page's POST without asking first, also to a port that only its own machine can reach.
+    // `*` is etcd's default, so it opens only etcd's routes.
     let is_machine_call = is_machine_path(request.uri().path());
     if let Some(origin) = request.headers().get(ORIGIN).filter(|_| is_machine_call || is_admin_api_path(request.uri().path()))
         && rules.cors.iter().all(|allowed| origin != allowed)
@@ -93,6 +94,12 @@ pub(crate) fn with_rules(rules: &HttpRules, request: Request<Body>, serve: impl 
         (None, response) => response,
         (Some(origin), response) => Box::pin(async move { response.await.map(|response| HttpRules::add_cors_headers(response, origin)) }),
     }
+}
+
+/// Refuses a request that may come from a web page which the rules do not list.
+pub(crate) fn refuse_unlisted_page<B>(rules: &HttpRules, request: &Request<B>) -> Option<Response<Body>> {
+    let reason = rules.web_page_refusal(request)?;
+    Some(admin_error_response(&not_applied(Status::permission_denied(reason))))
 }
 
 /// Handles a request under `/v3/`. `call` serves its gRPC form.

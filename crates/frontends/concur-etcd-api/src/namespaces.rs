@@ -128,8 +128,12 @@ impl EtcdNamespaces {
         }
     }
 
-    /// Handles a request to a listener that serves only the admin endpoints. It is never redacted.
+    /// Handles a request to a listener that serves only the admin endpoints. In an open cluster, it is never redacted.
     pub fn handle_admin_request<B>(&self, request: Request<B>) -> ResponseFuture {
+        if let Some(refusal) = gateway::refuse_unlisted_page(&self.rules, &request) {
+            return respond(refusal);
+        }
+
         let monitor = self.monitor.with_redaction(false);
         match self.select(request.headers()) {
             Ok(frontend) => admin_http::handle_request(Etcd { monitor, ..frontend.etcd().clone() }, request),
@@ -254,10 +258,9 @@ impl PortFrontend {
 
         let namespace = &self.0.etcd().namespace;
         requested_namespaces(request.headers()).find(|name| name.as_bytes() != namespace.as_bytes())?;
-        let namespace = self.0.etcd().monitor.label(self.0.etcd().token_scope().group, namespace);
-        let status = not_applied(Status::invalid_argument(format!(
-            "concur: this port serves only the namespace `{namespace}`; omit {NAMESPACE_HEADER}"
-        )));
+        // The sender has not logged in, so it does not learn the name.
+        let status =
+            not_applied(Status::invalid_argument(format!("concur: this port serves only another namespace; omit {NAMESPACE_HEADER}")));
         Some(respond(if is_grpc(request) { status.into_http() } else { gateway::error_response(&status) }))
     }
 }

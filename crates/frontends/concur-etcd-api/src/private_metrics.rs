@@ -1,4 +1,4 @@
-//! With `--private-metrics`, client listeners have a redacted monitor. This module lifts the redaction for operators.
+//! Metrics and health checks show tenants only to operators, if the cluster is protected or the node has `--private-metrics`.
 
 use crate::gateway::is_relayed;
 use base64::Engine;
@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tonic::metadata::MetadataMap;
 
-/// After this time a probe gets the redacted response. Checking its credentials may need a quorum, and probes often time out after 1 s.
+/// After this time a probe gets the redacted response. The check may need other nodes, and probes often time out after 1 s.
 const PROBE_CHECK_TIME_MAX: Duration = Duration::from_millis(500);
 
 /// Calls `respond` with the monitor that the request's sender may see.
@@ -26,21 +26,27 @@ pub(crate) fn with_caller_monitor<B>(
     respond: impl FnOnce(Monitor, Request<()>) -> ResponseFuture + Send + 'static,
 ) -> ResponseFuture {
     let request = request.map(drop);
-    let Some(access) = access.filter(|_| monitor.is_redacted()) else { return respond(monitor, request) };
+    let Some(access) = access else { return respond(monitor, request) };
     let mut credentials = credentials_from(&MetadataMap::from_headers(request.headers().clone()), request.extensions());
     credentials.common_name.take_if(|_| is_relayed(request.headers()));
     Box::pin(async move {
         let has_secret = credentials.token.is_some();
         let is_probe = ["/health", "/livez", "/readyz"].iter().any(|endpoint| request.uri().path().starts_with(endpoint));
-        let check = is_operator(&access, credentials);
-        let is_operator = if is_probe { tokio::time::timeout(PROBE_CHECK_TIME_MAX, check).await.unwrap_or(false) } else { check.await };
-        // A scraper's labels must not change silently. A probe must never fail because of its credentials.
-        if has_secret && !is_operator && request.uri().path() == "/metrics" {
+        let check = async {
+            let is_public = !monitor.is_redacted() && !access.may_be_protected().await;
+            is_public || is_operator(&access, credentials).await
+        };
+        let sees_tenants = if is_probe { tokio::time::timeout(PROBE_CHECK_TIME_MAX, check).await.unwrap_or(false) } else { check.await };
+        let monitor = monitor.with_redaction(!sees_tenants);
+
+        // A scraper's labels must not change silently. Otherwise credentials are ignored, as in etcd, and never fail a probe.
+        let hides_tenant = monitor.groups().all().iter().any(|group| monitor.redacts(group.id));
+        if has_secret && hides_tenant && request.uri().path() == "/metrics" {
             let mut response = text_response(StatusCode::UNAUTHORIZED, PLAIN_TEXT, "the credentials are not those of an operator\n");
             response.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Basic realm=\"concur\""));
             return Ok(response);
         }
-        respond(monitor.with_redaction(!is_operator), request).await
+        respond(monitor, request).await
     })
 }
 

@@ -37,7 +37,7 @@ pub struct ClientFrontend {
     pub client_listeners: Listeners,
     /// The listeners that serve only metrics and health.
     pub admin_listeners: Listeners,
-    /// Whether the client listeners show the tenants' names, counts and sizes only to operators.
+    /// Whether the client listeners show the tenants' names, counts and sizes only to operators, even in an open cluster.
     pub private_metrics: bool,
     /// The default level of native reads, by namespace. Unlisted namespaces use `strong`.
     pub default_read_levels: BTreeMap<String, Freshness>,

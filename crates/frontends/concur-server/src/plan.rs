@@ -71,7 +71,7 @@ pub struct FrontendOptions {
     pub limits: ServeLimits,
     /// The maximum number of operations in each list of a transaction.
     pub txn_ops_max: usize,
-    /// Whether the client listeners show the tenants' names, counts and sizes only to operators.
+    /// Whether the client listeners show the tenants' names, counts and sizes only to operators, even in an open cluster.
     pub private_metrics: bool,
     /// The default level of native reads, by namespace. Unlisted namespaces use `strong`.
     pub default_read_levels: BTreeMap<String, Freshness>,

@@ -50,7 +50,7 @@ pub use interceptor::ConnectionInterceptor;
 pub use limits::ServeLimits;
 pub use listener::{Listener, SocketFile};
 pub use listeners::{ListenError, ListenHosts, Listeners, client_limits};
-pub use message::{Encrypted, ResponseFuture, copy_metadata, is_grpc, text_response};
+pub use message::{Encrypted, ResponseFuture, copy_metadata, is_grpc, refuse_web_page, text_response};
 pub use metered_stream::TrafficCounters;
 pub use request_budget::{BudgetedBody, RequestMemoryBudget};
 pub use response_budget::{ResponseBudget, ResponseCharge};

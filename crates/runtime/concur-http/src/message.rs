@@ -1,7 +1,7 @@
 //! Helpers for requests and responses, shared by the listeners and their services.
 
 use concur_tls::ClientName;
-use http::header::CONTENT_TYPE;
+use http::header::{CONTENT_TYPE, ORIGIN};
 use http::{HeaderValue, Request, Response, StatusCode};
 use http_body_util::Full;
 use std::convert::Infallible;
@@ -22,6 +22,13 @@ pub fn text_response(status: StatusCode, content_type: &'static str, body: impl 
     *response.status_mut() = status;
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
     response
+}
+
+/// Refuses a web page's request to a service that no option opens to web pages.
+pub fn refuse_web_page<B>(request: &Request<B>) -> Option<ResponseFuture> {
+    request.headers().get(ORIGIN)?;
+    let response = text_response(StatusCode::FORBIDDEN, "text/plain; charset=utf-8", "a web page may use only the JSON API\n");
+    Some(Box::pin(std::future::ready(Ok(response))))
 }
 
 /// The client's TLS status and certificate name.

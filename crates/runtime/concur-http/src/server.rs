@@ -29,7 +29,7 @@ use crate::http2::Http2Service;
 use crate::interceptor::ConnectionInterceptor;
 use crate::limits::ServeLimits;
 use crate::listener::Listener;
-use crate::message::{ClientInfo, ConnectionResult, ResponseFuture, copy_metadata, is_grpc, text_response};
+use crate::message::{ClientInfo, ConnectionResult, ResponseFuture, copy_metadata, is_grpc, refuse_web_page, text_response};
 use crate::metered_stream::TrafficCounters;
 use crate::overload::{OverloadCause, overload_status};
 use std::convert::Infallible;
@@ -380,7 +380,9 @@ impl Connection {
                 let limit_body = if request.version() < Version::HTTP_2 { BudgetedBody::wrap } else { std::convert::identity };
                 let drain = service_drain.clone();
                 let is_reusable = drain.record_request(&request);
-                let response = service.clone().call(request);
+                // After DNS rebinding, a page can send gRPC's content type without a preflight.
+                let refusal = if is_grpc(&request) { refuse_web_page(&request) } else { None };
+                let response = refusal.unwrap_or_else(|| service.clone().call(request));
                 async move {
                     let mut response = response.await?.map(limit_body);
                     drain.record_response(&mut response, is_reusable);

@@ -140,6 +140,14 @@ impl AccessControl {
         self.namespaces.listed_primary()?.service().cloned()
     }
 
+    /// Whether the cluster is protected, or this node cannot tell. It needs no quorum, so that metrics keep their labels in an outage.
+    pub async fn may_be_protected(&self) -> bool {
+        if self.namespaces.listed_primary().is_some() || self.namespaces.directory.local_copy().is_some() {
+            return self.is_protected_here();
+        }
+        !self.namespaces.is_remote_primary_open().await
+    }
+
     /// Whether auth is enabled in the newest state of the primary namespace that this node knows.
     fn is_protected_here(&self) -> bool {
         let applied = self.primary_store().map(|store| applied_version(&store)).unwrap_or_default();

@@ -13,6 +13,11 @@ spec:
     - port: metrics
       # Keeps Concur's label `namespace`.
       honorLabels: true
+      {{- with .Values.monitoring.basicAuthSecret }}
+      basicAuth:
+        username: {name: {{ quote . }}, key: username}
+        password: {name: {{ quote . }}, key: password}
+      {{- end }}
       relabelings:
         - {targetLabel: job, replacement: {{ quote $job }}}
         - {targetLabel: instance, sourceLabels: [__meta_kubernetes_pod_name]}

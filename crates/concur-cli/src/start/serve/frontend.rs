@@ -11,14 +11,14 @@ pub(crate) struct FrontendArgs {
     /// URLs that serve only metrics and health checks
     #[arg(long, env = "CONCUR_LISTEN_METRICS_URLS", value_name = "URL,…", value_delimiter = ',')]
     pub(super) listen_metrics_urls: Vec<String>,
-    /// Show tenants' names, counts and sizes in metrics and health checks only to operators and on --listen-metrics-urls
+    /// Hide tenants in the client port's metrics and health checks even without authentication
     #[arg(long, env = "CONCUR_PRIVATE_METRICS")]
     pub(super) private_metrics: bool,
-    /// Allowed CORS origins; `*` allows all
-    #[arg(long, env = "CONCUR_CORS", value_name = "ORIGIN,…", value_delimiter = ',', default_value = "*")]
+    /// Origins whose web pages may send requests; `*` allows all [default: none]
+    #[arg(long, env = "CONCUR_CORS", value_name = "ORIGIN,…", value_delimiter = ',')]
     cors: Vec<String>,
-    /// Allowed Host headers for plain HTTP requests; `*` allows all
-    #[arg(long, env = "CONCUR_HOST_WHITELIST", value_name = "HOST,…", value_delimiter = ',', default_value = "*")]
+    /// Allowed Host headers for plain HTTP requests; `*` allows all [default: all, but for a browser only IP addresses and localhost]
+    #[arg(long, env = "CONCUR_HOST_WHITELIST", value_name = "HOST,…", value_delimiter = ',')]
     host_whitelist: Vec<String>,
     /// Serve the etcd API as JSON under /v3/
     #[arg(long, env = "CONCUR_ENABLE_GRPC_GATEWAY", value_name = "BOOL", default_value_t = true, action = clap::ArgAction::Set)]

@@ -148,10 +148,10 @@ async fn stream_is_counted_as_handled_when_it_ends() {
 }
 
 #[tokio::test]
-async fn cors_headers_name_the_allowed_origins() {
+async fn web_page_is_refused_by_default() {
     let node = TestNode::start().await;
-    let (status, head, _) = http_request(&node, "OPTIONS", "/v3/kv/put", "Origin: http://page\r\n", "").await;
-    assert!(status == 200 && head.contains("access-control-allow-origin: *"), "{head}");
-    let (_, head, _) = http_request(&node, "POST", "/v3/kv/range", "Origin: http://page\r\n", "{\"key\":\"Zm9v\"}").await;
-    assert!(head.contains("access-control-allow-headers: accept, content-type, authorization"), "{head}");
+    for (method, headers) in [("OPTIONS", ""), ("POST", ""), ("GET", "Upgrade: websocket\r\n")] {
+        let (status, head, body) = http_request(&node, method, "/v3/watch", &format!("Origin: http://page\r\n{headers}"), "").await;
+        assert!(status == 403 && body.contains("--cors") && !head.contains("access-control-allow"), "{method}: {head}");
+    }
 }

@@ -122,6 +122,9 @@ where
     }
 
     fn call(&mut self, request: Request<Incoming>) -> ResponseFuture {
+        if let Some(refusal) = concur_http::refuse_web_page(&request) {
+            return refusal;
+        }
         if let Some(route) = self.router.enrolment_routes.get(request.uri().path()) {
             return route(Body::new(request.into_body()));
         }

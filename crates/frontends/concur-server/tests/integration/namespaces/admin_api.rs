@@ -91,7 +91,7 @@ async fn check_node_without_namespaces(cluster: &TestCluster) {
     assert!(cluster.put(0, anonymous(""), "", "").await.unwrap_err().metadata().contains_key(NOT_APPLIED));
     for i in [0, 2] {
         let response = cluster.post(i, "/v3/kv/put", "", json!({})).await;
-        assert!(response.contains("grpc-metadata-concur-not-applied: true") && response.contains("allow-origin: *"), "{response}");
+        assert!(response.contains("grpc-metadata-concur-not-applied: true"), "{response}");
     }
     let message_request = Some(reflection::server_reflection_request::MessageRequest::ListServices(String::new()));
     let requests = tokio_stream::once(reflection::ServerReflectionRequest { message_request, host: String::new() });

@@ -28,7 +28,7 @@ async fn metadata_and_port_follow_a_namespace_that_moves() {
     let read_at_port = async |i, caller: Caller<'_>| KvClient::new(grpc::channel(&port_address(i))).range(caller.request(range("k"))).await;
     assert_eq!(retry(async || read_at_port(0, anonymous("")).await).await.into_inner().kvs[0].value, "orders");
     assert!(!warnings().await.contains("etcd port"));
-    assert_refused(read_at_port(0, anonymous("default")).await, "this port serves only the namespace `orders`");
+    assert_refused(read_at_port(0, anonymous("default")).await, "this port serves only another namespace");
     assert!(TcpStream::connect(port_address(1)).is_err());
     let response = tokio::task::spawn_blocking({
         let address = port_address(0);
