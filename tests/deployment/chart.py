@@ -32,7 +32,9 @@ def manual(*substrings):
     for substring in substrings:
         [command] = (command for command in COMMANDS if substring in command)
         unused_commands.discard(command)
-        run(in_pod(*match.groups()) if (match := re.fullmatch(r"kubectl exec (\S+) -- (.*)", command)) else command)
+        # The manual's reader types these passwords at the terminal.
+        command = command.replace("--user root", "--user root:$PASSWORD").replace("operator add backup", "operator add backup:$BACKUP_PASSWORD")
+        run(in_pod(*match.groups()) if (match := re.fullmatch(r"kubectl exec (?:-it )?(\S+) -- (.*)", command)) else command)
 
 
 def in_pod(name, command):

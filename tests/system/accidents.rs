@@ -1,7 +1,7 @@
 //! The ways back from a deletion and from a lost root password.
 
 use crate::{SHORT_TIMEOUTS, binary, cluster};
-use concur_testkit::{Cluster, CommandExt, clean_command, run_at_terminal};
+use concur_testkit::{Cluster, CommandExt, clean_command, run_at_terminal, type_at_terminal};
 use std::process::Command;
 
 /// A line of Bash, in which `concur` is the program under test.
@@ -78,14 +78,38 @@ fn destructive_commands_ask_at_a_terminal_and_need_yes_in_a_script() {
     for line in ["erase key -n eu", "erase key -n eu --within 1h", "namespace remove eu"] {
         cli.command(line).assert_fails_with(64, &["nothing was changed", "pass --yes"]);
     }
-    for (line, question) in
-        [("concur namespace remove eu", "This erases"), ("concur where -n typo --user root:secret", "no namespace `typo`")]
-    {
-        // With job control, the shell starts the command as if it were typed. The answer is the end of the input.
-        let (code, screen) = type_line(&cluster, &format!("set -m; {line}; exit $?"));
-        assert!(code == Some(64) && screen.contains(question) && screen.contains("Continue?"), "{line}: {screen}");
-    }
+    // With job control, the shell starts the command as if it were typed. The answer is the end of the input.
+    let (code, screen) = type_line(&cluster, "set -m; concur namespace remove eu; exit $?");
+    assert!(code == Some(64) && screen.contains("This erases") && screen.contains("Continue?"), "{screen}");
     assert_eq!(cli.run("get key --value-only -n eu"), "value");
+}
+
+#[test]
+fn missing_password_is_asked_for_at_a_terminal_and_never_reaches_a_job() {
+    let cluster = cluster("passwords", 1).with_args(&["--bcrypt-cost", "4"]).start_all();
+    let cli = cluster.cli();
+    cli.retry("put key value");
+    let answer = |line: &str, input: &str| {
+        let mut command = bash(line);
+        command.env("CONCUR_ENDPOINTS", cluster.client_address(0));
+        type_at_terminal(command, input.as_bytes())
+    };
+
+    let (status, screen) = answer("concur user add root", "first\nsecond\n");
+    assert!(!status.success() && screen.contains("the passwords differ"), "{screen}");
+    let (status, screen) = answer("concur user add root", "sesame\nsesame\n");
+    assert!(status.success(), "{screen}");
+    cli.run("user grant-role root root");
+    cli.run("auth enable");
+
+    let (status, screen) = answer("echo piped | concur put key --user root", "sesame\n");
+    assert!(status.success() && screen.matches("Password of root").count() == 1, "{screen}");
+    cli.command("get key --user root").assert_fails_with(3, &["the password is missing", "CONCUR_USER", "password_file"]);
+    cli.command("tree get / --digest ann").assert_fails_with(3, &["the password is missing", "CONCUR_DIGEST"]);
+
+    let logins = [("CONCUR_USER", "root:sesame"), ("CONCUR_DIGEST", "ann:sesame")];
+    let environment = cli.command("lock job -- env").envs(logins).assert_success();
+    assert!(environment.lines().any(|line| line == "CONCUR_USER=root") && !environment.contains("sesame"), "{environment}");
 }
 
 #[test]

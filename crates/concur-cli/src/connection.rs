@@ -1,9 +1,9 @@
 //! The flags that reach a cluster: endpoints, timeouts, credentials and TLS.
 
+mod credential;
 mod profile;
 
-use crate::terminal::confirmation::{confirm_at_terminal, is_interactive};
-use crate::terminal::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message, print_notice};
+use crate::terminal::exit::{CliResult, ExitStatus, Failure, print_notice};
 use crate::terminal::flag_sources::FlagSources;
 use clap::{Args, ValueHint};
 use concur::{TlsOptions, TlsPolicy};
@@ -11,10 +11,13 @@ use concur_client::admin::etcd::{Connection, Target};
 use concur_client::admin::{Admin, ErrorKind};
 use concur_client::{Login, Options, Profile};
 use concur_tls::Dialer;
+use credential::Credential;
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::sync::OnceLock;
 use std::time::Duration;
+
+pub(crate) use credential::login_variables_without_passwords;
 
 pub(crate) const DEFAULT_ENDPOINT: &str = "127.0.0.1:2379";
 /// The maximum size of a response.
@@ -37,12 +40,12 @@ pub(crate) struct ConnectArgs {
     /// Request timeout, in seconds or with a unit (5, 500ms, 2min) [default: 5s, and up to 40s for a distant cluster]
     #[arg(long, env = "CONCUR_TIMEOUT", value_parser = parse_timeout, value_name = "DURATION", hide_short_help = true)]
     timeout: Option<Duration>,
-    /// User name and password for authentication
-    #[arg(long, env = "CONCUR_USER", hide_env_values = true, value_name = "NAME:PASSWORD", hide_short_help = true)]
-    user: Option<String>,
+    /// User for authentication; a missing password is asked for
+    #[arg(long, env = "CONCUR_USER", hide_env_values = true, value_name = "NAME[:PASSWORD]", hide_short_help = true)]
+    user: Option<Credential>,
     /// Digest or SASL credential for a tree's ACLs, or of its super user
-    #[arg(long, env = "CONCUR_DIGEST", hide_env_values = true, value_name = "USER:PASSWORD", hide_short_help = true)]
-    digest: Option<String>,
+    #[arg(long, env = "CONCUR_DIGEST", hide_env_values = true, value_name = "USER[:PASSWORD]", hide_short_help = true)]
+    digest: Option<Credential>,
     /// This client's region, under which `concur advise` counts its requests [default: its member's]
     #[arg(long, env = "CONCUR_CLIENT_REGION", value_parser = concur_bench::parse_region, value_name = "REGION", hide_short_help = true)]
     client_region: Option<String>,
@@ -56,6 +59,22 @@ pub(crate) struct OnlyNamespaceArgs {
     /// Show only this namespace, and ask only its members; --user may be its `root`
     #[arg(long, short = 'n', env = "CONCUR_ONLY_NAMESPACE", value_name = "NAME")]
     pub(crate) namespace: Option<String>,
+}
+
+/// The flag with which an operator asks about a namespace that has no member to ask.
+#[derive(Debug, Args)]
+pub(crate) struct AnyNodeArgs {
+    /// Send an operator's login to any node, to see a namespace that has been removed or is down
+    #[arg(long)]
+    any_node: bool,
+}
+
+impl AnyNodeArgs {
+    /// Like [`ConnectArgs::admin_for`], unless the flag is set.
+    pub(crate) async fn admin_for(&self, connect_args: &ConnectArgs, namespace: Option<&str>) -> CliResult<Admin> {
+        let remedy = "An operator can see a namespace that has been removed or is down with --any-node";
+        connect_args.admin_at_members(namespace.filter(|_| !self.any_node), remedy).await
+    }
 }
 
 /// Client TLS; setting any of these flags also enables TLS for endpoints without a scheme
@@ -80,11 +99,11 @@ impl ConnectArgs {
     pub(crate) fn admin(&self) -> CliResult<Admin> {
         let connection = match self.profile()? {
             Some(profile) => self.without_overridden_variables().options_with(profile)?,
-            None => Options { dialer: self.tls.dialer()?, login: self.login(), ..Options::new(self.endpoints()) },
+            None => Options { dialer: self.tls.dialer()?, login: self.login()?, ..Options::new(self.endpoints()) },
         };
         let options = Options {
             region: self.client_region.clone().unwrap_or_default(),
-            token: self.digest.as_deref().map(concur_client::tree::digest_token).unwrap_or_default(),
+            token: self.digest_token()?,
             timeout: self.timeout.unwrap_or(Options::default().timeout),
             stretch_timeouts: self.timeout.is_none(),
             answer_bytes_max: RESPONSE_BYTES_MAX,
@@ -93,10 +112,10 @@ impl ConnectArgs {
         Ok(Admin::open(options)?.with_listener(print_notice))
     }
 
-    /// The same connection with another `NAME:PASSWORD`, which overrides a profile's login like `--user`.
+    /// The same connection with another `NAME[:PASSWORD]`, which overrides a profile's login like `--user`.
     pub(crate) fn with_user(&self, user: &str) -> Self {
         let mut args = self.clone();
-        args.user = Some(user.to_owned());
+        args.user = Some(user.into());
         args.sources.remove("user");
         args
     }
@@ -106,49 +125,34 @@ impl ConnectArgs {
         self.without_overridden_variables().user.is_some()
     }
 
-    fn has_login(&self) -> CliResult<bool> {
-        Ok(self.user.is_some() || self.profile()?.is_some_and(|profile| profile.user.is_some()))
+    fn login(&self) -> CliResult<Option<Login>> {
+        let Some(user) = &self.user else { return Ok(None) };
+        let password = user.password("set CONCUR_USER=NAME:PASSWORD, or name a `password_file` in a --client-profile")?;
+        Ok(Some(Login::new(&user.name, password)))
     }
 
-    fn login(&self) -> Option<Login> {
-        let user = self.user.as_deref()?;
-        let (name, password) = user.split_once(':').unwrap_or((user, ""));
-        Some(Login::new(name, password))
+    fn digest_token(&self) -> CliResult<String> {
+        let Some(user) = &self.digest else { return Ok(String::new()) };
+        let password = user.password("set CONCUR_DIGEST=USER:PASSWORD")?;
+        Ok(concur_client::tree::digest_token(&format!("{}:{password}", user.name)))
     }
 
-    /// A client for listings. If they are limited to a namespace, the user may be its `root`.
+    /// A client for listings. If they are limited to a namespace, the user may be its `root`, so only its members get the password.
     pub(crate) async fn admin_for(&self, namespace: Option<&str>) -> CliResult<Admin> {
-        let Some(name) = namespace else { return self.admin() };
-        let admin = self.admin()?;
-        self.confirm_unknown_namespace(&admin, name).await?;
-        Ok(admin.for_namespace(name).await?)
+        self.admin_at_members(namespace, "Without --namespace, any node can answer an operator").await
     }
 
-    /// An operator may ask about a removed namespace, but a tenant has made a typo.
-    async fn confirm_unknown_namespace(&self, admin: &Admin, name: &str) -> CliResult {
-        if self.has_login()? && admin.lacks_namespace(name).await {
-            confirm_login_anywhere(&format!("There is no namespace `{}`, so the password goes to any endpoint", name.escape_debug()))?;
-        }
-        Ok(())
-    }
-
-    /// Like [`admin_for`](Self::admin_for), for a command with which operators inspect a namespace whose members are down.
-    pub(crate) async fn admin_preferring(&self, namespace: Option<&str>) -> CliResult<Admin> {
+    /// `remedy` tells an operator how to ask about a namespace that has been removed or is down.
+    async fn admin_at_members(&self, namespace: Option<&str>, remedy: &str) -> CliResult<Admin> {
         let admin = self.admin()?;
         let Some(name) = namespace else { return Ok(admin) };
-        self.confirm_unknown_namespace(&admin, name).await?;
-        match admin.for_namespace(name).await {
-            Err(error) if error.kind() == ErrorKind::Unreachable => {
-                if self.has_login()? {
-                    confirm_login_anywhere(&format!(
-                        "No member of `{}` responds, so the password goes to any endpoint",
-                        name.escape_debug()
-                    ))?;
-                }
-                Ok(admin)
+        admin.for_namespace(name).await.map_err(|error| {
+            if !error.is_not_found() && error.kind() != ErrorKind::Unreachable {
+                return error.into();
             }
-            result => Ok(result?),
-        }
+            let message = format!("{error}. {remedy}");
+            Failure::from(error).with_message(message)
+        })
     }
 
     /// Connects to the etcd API of a namespace, or else of the endpoints.
@@ -207,15 +211,6 @@ impl ClientTlsArgs {
         let dialer = Dialer::new(options, TlsPolicy::default(), self.insecure_skip_tls_verify);
         dialer.map_err(|error| Failure::new(ExitStatus::InvalidInput, error.to_string()))
     }
-}
-
-/// Asks a person, who may have mistyped a name. An operator's monitoring must still see a namespace that is down, so a script continues.
-fn confirm_login_anywhere(warning: &str) -> CliResult {
-    if is_interactive() {
-        return confirm_at_terminal(warning).map_err(|failure| failure.with_message("the password was not sent".into()));
-    }
-    print_message(MessageKind::Warning, warning);
-    Ok(())
 }
 
 /// Parses an endpoint into `host:port`, or `https://host:port` for TLS.

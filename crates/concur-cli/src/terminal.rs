@@ -8,6 +8,7 @@ pub(crate) mod former_variables;
 pub(crate) mod help;
 pub(crate) mod local_paths;
 pub(crate) mod output;
+pub(crate) mod password_prompt;
 pub(crate) mod process_group;
 pub(crate) mod shell;
 pub(crate) mod syntax;

@@ -101,7 +101,12 @@ async fn credentials_of_a_tenant_reach_only_its_members() {
     fleet.run(&format!("get customer {TENANT} --endpoints {inside}"));
     assert!(has_received(&inside_tap, TENANT_PASSWORD.as_bytes()) && has_received(&inside_tap, TOKEN_HEADER));
 
-    await_message(&fleet, "where -n acne", "the password goes to any endpoint");
+    for command in views.into_iter().chain(["audit receipt 1", "get key", "user list", "members", "usage", "erase key --yes", &save]) {
+        let output = fleet.command(&as_tenant(command).replace("-n acme", "-n acne")).output().unwrap();
+        assert!(!output.status.success() && text(&output.stderr).contains("acne"), "{command}: {output:?}");
+    }
+    await_message(&fleet, "where -n acne", "with --any-node");
+    await_message(&fleet, "where -n acne --any-node", "audit log");
 
     fleet.cluster.kill(2);
     for command in [as_tenant("get customer"), as_tenant("user list"), format!("get customer -n acme {ROOT}"), "ls / -n app".into()] {
@@ -114,10 +119,11 @@ async fn credentials_of_a_tenant_reach_only_its_members() {
         .for_each(|command| await_outage(&fleet, &as_tenant(command), 2));
     views.iter().for_each(|view| await_outage(&fleet, &as_tenant(view), 2));
     assert!(fleet.retry(&format!("where {ROOT}")).contains("acme"));
-    await_message(&fleet, "namespace describe acme", "the password goes to any endpoint");
+    await_message(&fleet, "namespace describe acme", "with --any-node");
+    await_outage(&fleet, &format!("namespace describe acme --user root:{TENANT_PASSWORD} --endpoints {outside}"), 2);
     // Without the directory's quorum, no node can confirm that the name is a typo.
     await_message(&fleet, "where -n acne", "cannot tell whether the namespace `acne` exists");
-    fleet.retry(&format!("namespace describe acme {ROOT}"));
+    fleet.retry(&format!("namespace describe acme --any-node {ROOT}"));
     for token in ["", "token.1"] {
         let options = Options { token: token.into(), timeout: Duration::from_millis(200), ..options(&outside, "root", TENANT_PASSWORD) };
         assert!(Store::open(options).unwrap().get("customer", Level::Strong).await.unwrap_err().is_transient());
@@ -188,7 +194,7 @@ fn check_released_exit_codes(fleet: &Fleet) {
         ("backup save FILE.d --region absent", &[1, 3, 3, 1]),
         ("where", &[1, 0, 3, 1]),
         ("where -n acme", &[1, 0, 3]),
-        ("where -n absent", &[1, 3, 3, 1]),
+        ("where -n absent --any-node", &[1, 3, 3, 1]),
     ] {
         for (user, code) in users.iter().zip(codes) {
             let output = fleet.command(&(command.replace("FILE", &fleet.cluster.dir().file("codes")) + user)).output().unwrap();

@@ -32,7 +32,7 @@ pub use process::Process;
 pub use rustix::process::Signal;
 pub use tap::{Tap, TappedConnection};
 pub use temp_dir::TempDir;
-pub use terminal::run_at_terminal;
+pub use terminal::{run_at_terminal, type_at_terminal};
 pub use wait::{CALL_TIMEOUT, POLL_INTERVAL, TIMEOUT, wait_for};
 
 /// Reads a count or a seed from the environment, or returns `default`.

@@ -12,7 +12,12 @@ use std::process::{Command, ExitStatus};
 const END_OF_INPUT: &[u8] = b"\x04";
 
 /// Runs the command with a new controlling terminal, at which nothing is typed. Returns its status and everything that the screen showed.
-pub fn run_at_terminal(mut command: Command) -> (ExitStatus, String) {
+pub fn run_at_terminal(command: Command) -> (ExitStatus, String) {
+    type_at_terminal(command, END_OF_INPUT)
+}
+
+/// Like [`run_at_terminal`], with `input` typed in advance. The screen therefore shows it, even if it is a password.
+pub fn type_at_terminal(mut command: Command, input: &[u8]) -> (ExitStatus, String) {
     let (mut controller, device) = open_terminal();
     command.stdin(device.try_clone().unwrap());
     command.stdout(device.try_clone().unwrap());
@@ -23,7 +28,7 @@ pub fn run_at_terminal(mut command: Command) -> (ExitStatus, String) {
         command.pre_exec(take_control_of_terminal);
     }
 
-    controller.write_all(END_OF_INPUT).unwrap();
+    controller.write_all(input).unwrap();
     let mut child = command.spawn().unwrap();
     // The screen ends only once every descriptor of the device is closed.
     drop(command);

@@ -1,6 +1,7 @@
 //! The flags that take a new password, and the hint about the profiles that still have the old one.
 
 use crate::terminal::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
+use crate::terminal::password_prompt::ask_password;
 use crate::terminal::text_file;
 use clap::Args;
 use std::io::BufRead;
@@ -12,7 +13,7 @@ const PASSWORD_BYTES_MAX: usize = 72;
 /// The name and the password of a user or an operator.
 #[derive(Debug, Args)]
 pub(crate) struct NewLoginArgs {
-    /// Name and password
+    /// Name and password; a missing password is asked for
     #[arg(value_name = "NAME[:PASSWORD]")]
     login: String,
     /// Read the password from the first line of standard input
@@ -40,9 +41,15 @@ impl NewLoginArgs {
         if !password.is_empty() && (self.password_stdin || !needs_password) {
             return Err(invalid_input("with --password-stdin or --no-password, give only the name"));
         }
-        let password = if self.password_stdin { read_line(std::io::stdin().lock())? } else { password.to_owned() };
+        let password = if self.password_stdin {
+            read_line(std::io::stdin().lock())?
+        } else if needs_password && !self.login.contains(':') {
+            ask_new_password(name)?
+        } else {
+            password.to_owned()
+        };
         if needs_password && password.is_empty() {
-            return Err(invalid_input("the password is missing: write NAME:PASSWORD, or pass --password-stdin"));
+            return Err(invalid_input("the password is empty"));
         }
         Ok((name.to_owned(), check_length(password)?))
     }
@@ -78,6 +85,15 @@ pub(crate) fn warn_of_outdated_profile(user: &str, password_file: Option<&Path>)
         }
         None => {}
     }
+}
+
+fn ask_new_password(name: &str) -> CliResult<String> {
+    let alternative = "pass --password-stdin";
+    let password = ask_password(&format!("New password of {}", name.escape_debug()), alternative)?;
+    if password != ask_password("Repeat it", alternative)? {
+        return Err(invalid_input("the passwords differ, so nothing was changed"));
+    }
+    Ok(password)
 }
 
 fn read_line(input: impl BufRead) -> CliResult<String> {

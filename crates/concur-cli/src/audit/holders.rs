@@ -1,7 +1,7 @@
 //! `concur where`: the present and former holders of each namespace.
 
 use super::evidence::{backup_state, backups_by_region, findings, namespace_json, sorted_namespaces, timestamp};
-use crate::connection::block_on;
+use crate::connection::{AnyNodeArgs, block_on};
 use crate::terminal::directory_args::ListArgs;
 use crate::terminal::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::terminal::output::{Table, escape_bytes, or_dash};
@@ -20,13 +20,16 @@ pub(crate) struct WhereArgs {
     #[arg(long, env = "CONCUR_KEYSPACE", conflicts_with = "namespace", value_name = "NAME")]
     keyspace: Option<String>,
     #[command(flatten)]
+    any_node: AnyNodeArgs,
+    #[command(flatten)]
     list: ListArgs,
 }
 
 impl WhereArgs {
     pub(crate) fn run(self) -> CliResult {
         block_on(async {
-            let (entries, view) = self.list.connect_args.admin_for(self.namespace.as_deref()).await?.audit_entries().await?;
+            let admin = self.any_node.admin_for(&self.list.connect_args, self.namespace.as_deref()).await?;
+            let (entries, view) = admin.audit_entries().await?;
             if !view.has_directory {
                 print_message(
                     MessageKind::Warning,

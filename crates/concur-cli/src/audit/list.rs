@@ -1,6 +1,7 @@
 //! `concur audit list`, `backup list` and `snapshot list`: the entries of the audit log.
 
 use super::evidence::timestamp;
+use crate::connection::AnyNodeArgs;
 use crate::terminal::directory_args::ListArgs;
 use crate::terminal::exit::{CliResult, MessageKind, print_message};
 use crate::terminal::output::{cell_text, records_table};
@@ -17,6 +18,8 @@ pub(crate) struct AuditListArgs {
     /// Show only this many of the latest entries [default: all]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..), value_name = "COUNT")]
     pub(crate) limit: Option<u32>,
+    #[command(flatten)]
+    any_node: AnyNodeArgs,
     #[command(flatten)]
     pub(crate) list: ListArgs,
 }
@@ -59,7 +62,8 @@ impl AuditListArgs {
 
     /// It is empty if the cluster has no directory.
     async fn read_log(&self) -> CliResult<Vec<AuditEntry>> {
-        let (entries, view) = self.list.connect_args.admin_for(self.namespace.as_deref()).await?.audit_entries().await?;
+        let admin = self.any_node.admin_for(&self.list.connect_args, self.namespace.as_deref()).await?;
+        let (entries, view) = admin.audit_entries().await?;
         if !view.has_directory {
             print_message(MessageKind::Warning, super::NO_AUDIT_LOG);
             return Ok(Vec::new());

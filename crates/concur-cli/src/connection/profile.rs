@@ -78,7 +78,7 @@ impl ConnectArgs {
         };
         let dialer = if self.tls.is_set() { tls.dialer()? } else { profile.dialer().map_err(invalid_input)? };
 
-        let mut login = self.login();
+        let mut login = self.login()?;
         if login.is_none() && profile.user.is_some() {
             self.check_verification(profile)?;
             login = profile.login().map_err(invalid_input)?;

@@ -31,8 +31,9 @@ const NOT_FOUND_CODE: i32 = 127;
 /// How long an interrupted waiter gives its lease's revocation, which runs in the background.
 const WITHDRAWAL_TIME: Duration = Duration::from_millis(500);
 
-const COMMAND_HELP: &str = "The command gets CONCUR_LOCK_TOKEN and CONCUR_LOCK_SEQUENCER. Its process group gets SIGTERM when --ttl passes \
-    without a renewal, and SIGKILL before --lock-delay has passed too, or at once if the lease is revoked or a key is deleted.\n\
+const COMMAND_HELP: &str = "The command gets CONCUR_LOCK_TOKEN and CONCUR_LOCK_SEQUENCER, but no password. Its process group gets \
+    SIGTERM when --ttl passes without a renewal, and \
+    SIGKILL before --lock-delay has passed too, or at once if the lease is revoked or a key is deleted.\n\
     The exit code is the command's, or 75 if --wait-time passed, or 76 if the lock may have been lost.";
 
 /// Run a command while holding a lock, or list holders and waiters

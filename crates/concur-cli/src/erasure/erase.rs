@@ -44,7 +44,7 @@ pub(crate) struct EraseArgs {
     #[command(flatten)]
     repetition: RepetitionArgs,
     /// Operator who orders the scrubs, if the cluster does not accept --user for that [default: --user]
-    #[arg(long, env = "CONCUR_CLUSTER_USER", hide_env_values = true, value_name = "NAME:PASSWORD")]
+    #[arg(long, env = "CONCUR_CLUSTER_USER", hide_env_values = true, value_name = "NAME[:PASSWORD]")]
     cluster_user: Option<String>,
     /// Do not ask for confirmation; needed without a terminal
     #[arg(long)]

@@ -3,7 +3,7 @@
 use super::region::suggest_jurisdiction;
 use crate::access::password::RootPasswordArgs;
 use crate::audit::evidence::{findings, join};
-use crate::connection::{OnlyNamespaceArgs, block_on, parse_seconds};
+use crate::connection::{AnyNodeArgs, OnlyNamespaceArgs, block_on, parse_seconds};
 use crate::data::store::LevelParser;
 use crate::keyspace::tables::{needs_attention, routes_table, shard_filter};
 use crate::recovery::namespace::{RecoverArgs, ReleaseArgs};
@@ -86,6 +86,8 @@ pub(crate) struct DescribeArgs {
     name: Option<String>,
     #[command(flatten)]
     only: OnlyNamespaceArgs,
+    #[command(flatten)]
+    any_node: AnyNodeArgs,
     #[command(flatten)]
     list: ListArgs,
 }
@@ -723,9 +725,9 @@ pub(crate) fn namespaces_table(view: &ClusterView, is_wide: bool, state_of: impl
 
 impl DescribeArgs {
     async fn run(self) -> CliResult {
-        let (args, only) = (&self.list.connect_args, self.only.namespace.as_deref());
+        let only = self.only.namespace.as_deref();
         let name = self.name.as_deref().or(only).unwrap_or_default();
-        let admin = if only.is_some() { args.admin_for(only).await? } else { args.admin_preferring(Some(name)).await? };
+        let admin = self.any_node.admin_for(&self.list.connect_args, only.or(Some(name))).await?;
         let value = namespace_json(require_namespace(&admin.list().await?, name)?);
         self.list.output.print(&value, |_| {
             let mut table = Table::default();

@@ -94,7 +94,7 @@ impl From<admin::Error> for Failure {
         let next_step = match error.error_cause() {
             // Some operations have more specific advice.
             _ if message.contains("--user") => "",
-            ErrorCause::MissingUser => "; this needs a login, so pass --user NAME:PASSWORD, or set CONCUR_USER",
+            ErrorCause::MissingUser => "; this needs a login, so pass --user NAME, or set CONCUR_USER=NAME:PASSWORD",
             ErrorCause::PermissionDenied => "; pass another --user, or ask an administrator for the permission",
             _ => "",
         };

@@ -125,7 +125,8 @@ impl Error {
         self.kind == kind
     }
 
-    pub(crate) fn is_not_found(&self) -> bool {
+    /// Whether the request names something that the cluster does not have, such as a namespace.
+    pub fn is_not_found(&self) -> bool {
         matches!(self.downcast_ref(), Some(DirectoryError::NotFound(_)))
     }
 

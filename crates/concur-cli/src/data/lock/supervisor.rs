@@ -92,7 +92,9 @@ pub(super) async fn run(command: &[OsString], lock: &Lock, lock_delay: Duration,
         return Ok(None);
     }
     let environment = [("CONCUR_LOCK_TOKEN", lock.token().to_string()), ("CONCUR_LOCK_SEQUENCER", lock.sequencer().to_string())];
-    let mut child = group.spawn(Command::new(program).args(arguments).envs(environment), reported, lock_delay)?;
+    let mut job = Command::new(program);
+    job.args(arguments).envs(environment).envs(crate::connection::login_variables_without_passwords());
+    let mut child = group.spawn(&mut job, reported, lock_delay)?;
     let command_id = Pid::from_child(&child);
     let (mut was_always_held, mut was_signalled) = (true, false);
     loop {

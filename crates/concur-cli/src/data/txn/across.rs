@@ -21,14 +21,14 @@ pub(super) struct AcrossArgs {
     #[arg(long, env = "CONCUR_TXN_HOME", value_name = "NAME")]
     pub(super) home: Option<String>,
     /// User for one namespace of such a transaction, in place of --user
-    #[arg(long, env = "CONCUR_NAMESPACE_USER", hide_env_values = true, value_name = "NAMESPACE=NAME:PASSWORD")]
+    #[arg(long, env = "CONCUR_NAMESPACE_USER", hide_env_values = true, value_name = "NAMESPACE=NAME[:PASSWORD]")]
     namespace_user: Vec<String>,
 }
 
 impl AcrossArgs {
     pub(super) async fn run(self, mut parts: BTreeMap<String, Txn>, connect_args: &ConnectArgs, output: &OutputArgs) -> CliResult {
         let users: Option<BTreeMap<_, _>> = self.namespace_user.iter().map(|user| user.split_once('=')).collect();
-        let users = users.ok_or_else(|| Failure::new(ExitStatus::UsageError, "--namespace-user expects NAMESPACE=NAME:PASSWORD"))?;
+        let users = users.ok_or_else(|| Failure::new(ExitStatus::UsageError, "--namespace-user expects NAMESPACE=NAME[:PASSWORD]"))?;
         if let Some(home) = &self.home {
             parts.entry(home.clone()).or_default();
         }

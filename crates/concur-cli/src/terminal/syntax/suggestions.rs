@@ -102,7 +102,7 @@ pub(super) fn translate_etcdctl_flag(command: &Command, error: &mut clap::Error)
         "level" => "; `--consistency s` is `--level eventual`, and `l` is `--level strong`",
         "output" => "; its formats are table, wide, json and yaml",
         "password-stdin" => "; it takes no value, and reads the password from standard input",
-        "user" => "; write `--user NAME:PASSWORD`",
+        "user" => "; write `--user NAME`, which asks for the password",
         _ => "",
     };
     let tip = format!("etcdctl's {unknown_flag} is --{long} here{place}{value}");

@@ -15,12 +15,12 @@ impl Admin {
     /// A client with which a namespace's `root` can [list](Self::list) that namespace and read its [audit entries](Self::audit_entries).
     /// An operator still sees all namespaces.
     ///
-    /// The credentials go only to the members, unless they can only be an operator's: the namespace is the primary one or does not exist, or
-    /// the directory has no operators yet.
+    /// The credentials go only to the members, unless they can only be an operator's: the namespace is the primary one, or the directory has
+    /// no operators yet. An operator's own client needs no member, and also sees namespaces that have been removed.
     ///
     /// # Errors
     ///
-    /// Fails if no member responds, or the user is neither the namespace's `root` nor an operator.
+    /// Fails if the client has credentials and the namespace does not exist or no member responds, or if the user is neither the namespace's `root` nor an operator.
     pub async fn for_namespace(&self, name: &str) -> Result<Self> {
         let (options, tenant) = (&self.connector.options, self.connector.within(Scope::of(name), Purpose::Root));
         if options.login.is_none() && options.token.is_empty() {
@@ -34,20 +34,11 @@ impl Admin {
             return Ok(self.clone());
         }
         match open_at_member(&tenant).await {
-            Err(failure) if failure.is_not_found() => Ok(self.clone()),
-            Err(failure) if failure.is(ErrorKind::Unreachable) => {
-                Err(Error::unreachable(format!("{failure}. Without --namespace, any node can answer an operator")))
-            }
+            Err(failure) if failure.is_not_found() || failure.is(ErrorKind::Unreachable) => Err(failure),
             Err(_) if is_for_primary(&tenant).await => Ok(self.clone()),
             Err(failure) if failure.is(ErrorKind::Failed) && options.login.is_some() => Err(Error::invalid(failure.to_string())),
             result => result,
         }
-    }
-
-    /// Whether a node answers that no namespace has this name. It gets no credentials.
-    pub async fn lacks_namespace(&self, name: &str) -> bool {
-        let connector = self.connector.within(Scope::of(name), Purpose::Root).anonymous();
-        connector.connect().await.is_err_and(|failure| failure.is_not_found())
     }
 
     async fn is_on_primary_members(&self, name: &str) -> bool {

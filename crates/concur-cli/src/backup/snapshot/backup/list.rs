@@ -37,7 +37,7 @@ impl BackupListArgs {
             );
         }
 
-        let AuditListArgs { namespace, limit, list } = self.selection;
+        let AuditListArgs { namespace, limit, list, .. } = self.selection;
         let mut rows = Vec::new();
         for (backup, cluster) in listing.backups.iter().zip(listing.cluster_numbers()) {
             let summary = backup.summary();
