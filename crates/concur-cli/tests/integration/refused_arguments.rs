@@ -11,6 +11,16 @@ fn command(dir: &TempDir, line: &str) -> Command {
 }
 
 #[test]
+fn snapshot_does_not_replace_another_kind_of_file() {
+    let dir = TempDir::new("snapshot-overwrite");
+    let contents = "[regions.paris]\n";
+    std::fs::write(dir.join("system.toml"), contents).unwrap();
+
+    command(&dir, "snapshot save system.toml").assert_fails_with(64, &["system.toml exists, and is not a snapshot"]);
+    assert_eq!(std::fs::read_to_string(dir.join("system.toml")).unwrap(), contents);
+}
+
+#[test]
 fn remote_location_is_not_taken_for_a_local_path() {
     let dir = TempDir::new("remote-paths");
     for line in [

@@ -29,7 +29,7 @@ pub use backup::{Backup, NamespaceBackup, SnapshotOutline};
 pub use concur_directory::SavedPlacement;
 pub use concur_node::etcd_guard::{EtcdDirectory, reject_etcd_directory};
 pub use concur_node::group_id;
-pub use inspection::{SnapshotInfo, Summary, inspect_file, inspect_snapshot};
+pub use inspection::{SnapshotInfo, Summary, inspect_file, inspect_snapshot, is_snapshot_file};
 pub use installation::RestoredNamespace;
 pub use machine_state::check_machine_state;
 pub use planning::{RestoredBackup, restore_backup, restore_snapshots};

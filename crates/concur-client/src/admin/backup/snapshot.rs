@@ -53,11 +53,12 @@ impl Admin {
     /// # Errors
     ///
     /// Fails if no member has a quorum, the user is neither its `root` nor an operator who may back up, the residency rule forbids it, or the file cannot be written.
-    /// A disputed state is an error too, but its file stays.
+    /// An existing file is replaced only if it is empty or a snapshot. A disputed state is an error too, but its file stays.
     pub async fn save_snapshot(&self, file: impl AsRef<Path>, options: &SnapshotOptions) -> Result<SavedSnapshot> {
         let SnapshotOptions { namespace, format, region, allow_stale, root_password } = options;
         let (file, root_password) = (file.as_ref(), root_password.as_deref());
         files::check_local_path(file)?;
+        files::check_replaceable(file)?;
         let destination = region.as_deref().map_or(Destination::Undeclared, Destination::Region);
         let transfer = Transfer {
             connector: &self.connector,

@@ -203,6 +203,16 @@ pub fn inspect_file(path: &Path, options: FileOptions) -> Result<SnapshotInfo, O
     Ok(SnapshotInfo::Concur(summary))
 }
 
+/// Whether a file begins like a snapshot in either format. The rest of it is not verified.
+///
+/// # Errors
+///
+/// Fails if the file cannot be read.
+pub fn is_snapshot_file(path: &Path) -> std::io::Result<bool> {
+    let mut file = File::open(path)?;
+    Ok(etcd::is_etcd_snapshot(&mut file)? || matches!(SnapshotReader::new(file), Ok(_) | Err(SnapshotError::NewerFormat { .. })))
+}
+
 /// Reads an entire Concur snapshot, and summarises it.
 ///
 /// # Errors
