@@ -30,8 +30,9 @@ pub fn generate_key() -> Result<KeyPair, rcgen::Error> {
 
 /// Whether a client lists P-384 before the other groups that are not post-quantum. A listener enables P-384 only for such a client.
 ///
-/// A rustls server chooses the hybrid if it can, and otherwise ranks P-384 first, whatever the order of either side. Most clients list
-/// P-384 but send a key share only for X25519, so they would pay for a second round trip and for the slower curve.
+/// A rustls server chooses the hybrid if it can, and otherwise ranks P-384 first, whatever the order of either side. A client sends
+/// key shares for the groups that it lists first. Java lists P-384 later, so it would need a second round trip if P-384 were always
+/// enabled. OpenSSL may be configured to list it first, and would need one if P-384 were never enabled.
 pub(crate) fn prefers_p384(client_groups: &[NamedGroup]) -> bool {
     let is_supported = |name: NamedGroup| KEY_EXCHANGE_GROUPS.iter().any(|group| group.name() == name);
     let first_classical_group = client_groups.iter().find(|name| is_supported(**name) && !name.post_quantum_secure());

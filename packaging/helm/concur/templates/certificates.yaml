@@ -19,7 +19,7 @@ spec:
   secretName: {{ $ca }}
   duration: 87600h
   # With the same key, certificates from before and after a renewal verify each other.
-  privateKey: {algorithm: ECDSA, rotationPolicy: Never}
+  privateKey: {algorithm: ECDSA, size: 256, rotationPolicy: Never}
   issuerRef: {name: {{ $name }}-self-signed}
 ---
 apiVersion: cert-manager.io/v1
@@ -35,7 +35,7 @@ kind: Certificate
 spec:
   secretName: {{ include "concur.tlsSecret" (list $ $port) }}
   issuerRef: {{ $issuer | default (dict "name" $ca) | toJson }}
-  privateKey: {algorithm: ECDSA}
+  privateKey: {algorithm: ECDSA, size: 256}
   usages: [digital signature, server auth{{ if eq $port "peer" }}, client auth{{ end }}]
   dnsNames:
     - "*.{{ include "concur.domain" $ }}"

@@ -28,14 +28,16 @@ async fn listener_takes_the_group_that_the_client_prefers_without_a_retry() {
     roots.add(ca.issuer.der().clone()).unwrap();
 
     for (version, client_groups, expected_group) in [
-        // Go, and OpenSSL from 3.5.
+        // Go 1.27.
+        (&TLS13, vec![X25519MLKEM768, SECP384R1, X25519, SECP256R1], X25519MLKEM768),
+        // Concur.
         (&TLS13, vec![X25519MLKEM768, X25519, SECP256R1, SECP384R1], X25519MLKEM768),
         (&TLS12, vec![X25519MLKEM768, X25519, SECP256R1, SECP384R1], X25519),
-        // Java 25, and OpenSSL 3.0.
+        // Java 25, and OpenSSL 3.0 without a configuration.
         (&TLS13, vec![X25519, SECP256R1, SECP384R1], X25519),
-        // Clients that are restricted to NIST's curves.
+        // Clients that are configured to prefer NIST's curves.
         (&TLS13, vec![SECP256R1, SECP384R1], SECP256R1),
-        (&TLS13, vec![SECP384R1, SECP256R1], SECP384R1),
+        (&TLS13, vec![SECP384R1, SECP256R1, X25519], SECP384R1),
         (&TLS13, vec![SECP384R1], SECP384R1),
         (&TLS12, vec![X25519MLKEM768, SECP384R1], SECP384R1),
     ] {
