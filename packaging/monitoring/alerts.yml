@@ -72,7 +72,7 @@ groups:
         expr: |
           concur_finding{job="concur",
             cause!~"no_quorum|voters_disconnected|node_unreachable|corrupt|diverged|inconsistent|quota_.*|disk_.*|certificate_expired",
-            cause!~"overloaded|slow_member|open|cluster_open|shard_read_only",
+            cause!~"overloaded|slow_member|open|cluster_open|users_refused|shard_read_only",
             cause!~"tie_break_unready|tolerance_unmet|lead_unmet|survives_zone_only"}
         for: 3m
         labels:

@@ -49,7 +49,7 @@ pub(crate) struct ApplyArgs {
     /// Print the plan, check its consents, and change nothing
     #[arg(long = "dry-run")]
     is_preview: bool,
-    /// Consent to a risk that the plan names: residency:NAME=REGION, tolerance:NAME or clients:NAME. It may be repeated
+    /// Consent to a risk that the plan names: residency:NAME=REGION, tolerance:NAME, clients:NAME or open:NAME. It may be repeated
     #[arg(long, value_name = "CONSENT")]
     allow: Vec<Consent>,
     /// Maximum time for the whole command, in seconds or with a unit [default: 1min for the cluster to start, and 10min for the steps]

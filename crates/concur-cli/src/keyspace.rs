@@ -245,7 +245,7 @@ impl SetArgs {
 
 /// Fails if the command line asks for one change and a variable adds another.
 fn reject_inherited_changes(sources: &FlagSources) -> CliResult {
-    let fields = ["replicas", "survive", "regions", "jurisdiction", "lead", "quota", "share", "reads", "move_interval"];
+    let fields = ["replicas", "survive", "regions", "jurisdiction", "lead", "quota", "share", "reads", "move_interval", "open"];
     match fields.iter().find(|field| sources.is_from_environment(field)) {
         Some(field) if fields.iter().any(|field| sources.is_from_command_line(field)) => Err(Failure::new(
             ExitStatus::UsageError,

@@ -296,6 +296,9 @@ pub struct Namespace {
     /// The lease with which every member serves `strong` reads from its own copy, up to 500 ms. Each write waits 1.25 times as long, so it
     /// suits data that is written about once a second or less. The reads rely on clocks that run within 10% of real time.
     pub local_reads: Option<Duration>,
+    /// Whether it needs no login although the cluster is protected; its own users and ACLs still apply. If `None`, it needs one unless it
+    /// was open before an upgrade from release 0.1.2.
+    pub open: Option<bool>,
 }
 
 /// The timeouts of a system.
@@ -451,6 +454,7 @@ impl Namespace {
             txn_scope: String::new(),
             move_interval: None,
             local_reads: None,
+            open: None,
         }
     }
 

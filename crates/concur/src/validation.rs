@@ -593,6 +593,11 @@ fn check_namespace_settings(system: &System, i: usize, findings: &mut Vec<Findin
         let (what, fix) = ("the quota is 0".to_owned(), "set a size, or remove the key to use `limits.quota_bytes`");
         findings.push(Finding::error("C054", format!("namespace[{i}].quota_bytes"), what, "the namespace would reject every write", fix));
     }
+    if namespace.open == Some(true) && namespace.name == system.primary_name() {
+        let what = format!("the primary namespace `{}` cannot be open", namespace.name);
+        let why = "its authentication decides whether the cluster is protected";
+        findings.push(Finding::error("C054", format!("namespace[{i}].open"), what, why, "remove the key"));
+    }
     check_machine(system, i, findings);
     let ports =
         [("etcd_port", namespace.etcd_port, NamespaceKind::Store), ("zookeeper_port", namespace.zookeeper_port, NamespaceKind::Tree)];

@@ -1176,7 +1176,7 @@ func (x RequestRecord_Outcome) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use RequestRecord_Outcome.Descriptor instead.
 func (RequestRecord_Outcome) EnumDescriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{132, 0}
+	return file_concur_admin_proto_rawDescGZIP(), []int{133, 0}
 }
 
 type Rejection struct {
@@ -1444,7 +1444,7 @@ type StatusResponse struct {
 	Namespaces []*NamespaceStatus `protobuf:"bytes,2,rep,name=namespaces,proto3" json:"namespaces,omitempty"`
 	// Everything that needs attention, the most severe first.
 	Findings []*Finding `protobuf:"bytes,3,rep,name=findings,proto3" json:"findings,omitempty"`
-	// Whether strict access is on. Absent if the cluster is open, or the node runs an earlier release.
+	// Whether every namespace that is not open needs a login. It is false only during an upgrade. Absent if the cluster is open, or the node runs an earlier release.
 	StrictAccess  *bool `protobuf:"varint,4,opt,name=strict_access,json=strictAccess,proto3,oneof" json:"strict_access,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4546,7 +4546,9 @@ type Settings struct {
 	// The pause between two changes of the members.
 	MoveIntervalMs *uint64 `protobuf:"varint,7,opt,name=move_interval_ms,json=moveIntervalMs,proto3,oneof" json:"move_interval_ms,omitempty"`
 	// The lease with which every member serves strong reads from its own copy, up to 500; 0 for none. Each write waits 1.25 times as long.
-	LocalReadsMs  *uint64 `protobuf:"varint,8,opt,name=local_reads_ms,json=localReadsMs,proto3,oneof" json:"local_reads_ms,omitempty"`
+	LocalReadsMs *uint64 `protobuf:"varint,8,opt,name=local_reads_ms,json=localReadsMs,proto3,oneof" json:"local_reads_ms,omitempty"`
+	// Whether it needs no login although the cluster is protected. Its own users and ACLs still apply. `true` needs the consent `open:NAME`.
+	Open          *bool `protobuf:"varint,9,opt,name=open,proto3,oneof" json:"open,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4635,6 +4637,13 @@ func (x *Settings) GetLocalReadsMs() uint64 {
 		return *x.LocalReadsMs
 	}
 	return 0
+}
+
+func (x *Settings) GetOpen() bool {
+	if x != nil && x.Open != nil {
+		return *x.Open
+	}
+	return false
 }
 
 // Why a namespace cannot serve clients.
@@ -9076,10 +9085,12 @@ type ListOperatorsResponse struct {
 	Protected bool `protobuf:"varint,2,opt,name=protected,proto3" json:"protected,omitempty"`
 	// The auth revision of the primary namespace up to which its users are mirrored; 0 if they are not yet.
 	PrimaryAuthRevision uint64 `protobuf:"varint,3,opt,name=primary_auth_revision,json=primaryAuthRevision,proto3" json:"primary_auth_revision,omitempty"`
-	// The grace period of strict access; 0 if that is off.
+	// The grace period; 0 if the cluster is open, or has no directory.
 	StrictAccessGraceSeconds uint32 `protobuf:"varint,4,opt,name=strict_access_grace_seconds,json=strictAccessGraceSeconds,proto3" json:"strict_access_grace_seconds,omitempty"`
-	unknownFields            protoimpl.UnknownFields
-	sizeCache                protoimpl.SizeCache
+	// Absent if the cluster is open, or follows the rules of release 0.1.2.
+	Exemptions    *AccessExemptions `protobuf:"bytes,5,opt,name=exemptions,proto3" json:"exemptions,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ListOperatorsResponse) Reset() {
@@ -9140,6 +9151,68 @@ func (x *ListOperatorsResponse) GetStrictAccessGraceSeconds() uint32 {
 	return 0
 }
 
+func (x *ListOperatorsResponse) GetExemptions() *AccessExemptions {
+	if x != nil {
+		return x.Exemptions
+	}
+	return nil
+}
+
+// What a protected cluster still allows, because it did before its upgrade from release 0.1.2.
+type AccessExemptions struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The namespaces that are open while they have no `Settings.open`.
+	OpenNamespaces []string `protobuf:"bytes,1,rep,name=open_namespaces,json=openNamespaces,proto3" json:"open_namespaces,omitempty"`
+	// The namespaces and keyspaces in which a certificate counts although its name does not end in theirs.
+	CertificateTenants []string `protobuf:"bytes,2,rep,name=certificate_tenants,json=certificateTenants,proto3" json:"certificate_tenants,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
+}
+
+func (x *AccessExemptions) Reset() {
+	*x = AccessExemptions{}
+	mi := &file_concur_admin_proto_msgTypes[99]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AccessExemptions) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AccessExemptions) ProtoMessage() {}
+
+func (x *AccessExemptions) ProtoReflect() protoreflect.Message {
+	mi := &file_concur_admin_proto_msgTypes[99]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AccessExemptions.ProtoReflect.Descriptor instead.
+func (*AccessExemptions) Descriptor() ([]byte, []int) {
+	return file_concur_admin_proto_rawDescGZIP(), []int{99}
+}
+
+func (x *AccessExemptions) GetOpenNamespaces() []string {
+	if x != nil {
+		return x.OpenNamespaces
+	}
+	return nil
+}
+
+func (x *AccessExemptions) GetCertificateTenants() []string {
+	if x != nil {
+		return x.CertificateTenants
+	}
+	return nil
+}
+
 type AddOperatorRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -9153,7 +9226,7 @@ type AddOperatorRequest struct {
 
 func (x *AddOperatorRequest) Reset() {
 	*x = AddOperatorRequest{}
-	mi := &file_concur_admin_proto_msgTypes[99]
+	mi := &file_concur_admin_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9165,7 +9238,7 @@ func (x *AddOperatorRequest) String() string {
 func (*AddOperatorRequest) ProtoMessage() {}
 
 func (x *AddOperatorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[99]
+	mi := &file_concur_admin_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9178,7 +9251,7 @@ func (x *AddOperatorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddOperatorRequest.ProtoReflect.Descriptor instead.
 func (*AddOperatorRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{99}
+	return file_concur_admin_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *AddOperatorRequest) GetName() string {
@@ -9217,7 +9290,7 @@ type AddOperatorResponse struct {
 
 func (x *AddOperatorResponse) Reset() {
 	*x = AddOperatorResponse{}
-	mi := &file_concur_admin_proto_msgTypes[100]
+	mi := &file_concur_admin_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9229,7 +9302,7 @@ func (x *AddOperatorResponse) String() string {
 func (*AddOperatorResponse) ProtoMessage() {}
 
 func (x *AddOperatorResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[100]
+	mi := &file_concur_admin_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9242,7 +9315,7 @@ func (x *AddOperatorResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddOperatorResponse.ProtoReflect.Descriptor instead.
 func (*AddOperatorResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{100}
+	return file_concur_admin_proto_rawDescGZIP(), []int{101}
 }
 
 // A field that is not set keeps its value.
@@ -9258,7 +9331,7 @@ type UpdateOperatorRequest struct {
 
 func (x *UpdateOperatorRequest) Reset() {
 	*x = UpdateOperatorRequest{}
-	mi := &file_concur_admin_proto_msgTypes[101]
+	mi := &file_concur_admin_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9270,7 +9343,7 @@ func (x *UpdateOperatorRequest) String() string {
 func (*UpdateOperatorRequest) ProtoMessage() {}
 
 func (x *UpdateOperatorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[101]
+	mi := &file_concur_admin_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9283,7 +9356,7 @@ func (x *UpdateOperatorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateOperatorRequest.ProtoReflect.Descriptor instead.
 func (*UpdateOperatorRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{101}
+	return file_concur_admin_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *UpdateOperatorRequest) GetName() string {
@@ -9322,7 +9395,7 @@ type UpdateOperatorResponse struct {
 
 func (x *UpdateOperatorResponse) Reset() {
 	*x = UpdateOperatorResponse{}
-	mi := &file_concur_admin_proto_msgTypes[102]
+	mi := &file_concur_admin_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9334,7 +9407,7 @@ func (x *UpdateOperatorResponse) String() string {
 func (*UpdateOperatorResponse) ProtoMessage() {}
 
 func (x *UpdateOperatorResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[102]
+	mi := &file_concur_admin_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9347,7 +9420,7 @@ func (x *UpdateOperatorResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateOperatorResponse.ProtoReflect.Descriptor instead.
 func (*UpdateOperatorResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{102}
+	return file_concur_admin_proto_rawDescGZIP(), []int{103}
 }
 
 type RemoveOperatorRequest struct {
@@ -9359,7 +9432,7 @@ type RemoveOperatorRequest struct {
 
 func (x *RemoveOperatorRequest) Reset() {
 	*x = RemoveOperatorRequest{}
-	mi := &file_concur_admin_proto_msgTypes[103]
+	mi := &file_concur_admin_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9371,7 +9444,7 @@ func (x *RemoveOperatorRequest) String() string {
 func (*RemoveOperatorRequest) ProtoMessage() {}
 
 func (x *RemoveOperatorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[103]
+	mi := &file_concur_admin_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9384,7 +9457,7 @@ func (x *RemoveOperatorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveOperatorRequest.ProtoReflect.Descriptor instead.
 func (*RemoveOperatorRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{103}
+	return file_concur_admin_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *RemoveOperatorRequest) GetName() string {
@@ -9402,7 +9475,7 @@ type RemoveOperatorResponse struct {
 
 func (x *RemoveOperatorResponse) Reset() {
 	*x = RemoveOperatorResponse{}
-	mi := &file_concur_admin_proto_msgTypes[104]
+	mi := &file_concur_admin_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9414,7 +9487,7 @@ func (x *RemoveOperatorResponse) String() string {
 func (*RemoveOperatorResponse) ProtoMessage() {}
 
 func (x *RemoveOperatorResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[104]
+	mi := &file_concur_admin_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9427,12 +9500,12 @@ func (x *RemoveOperatorResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveOperatorResponse.ProtoReflect.Descriptor instead.
 func (*RemoveOperatorResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{104}
+	return file_concur_admin_proto_rawDescGZIP(), []int{105}
 }
 
 type SetStrictAccessRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Required. How long a node serves data without reaching the directory's quorum. 0 turns strict access off.
+	// Required. How long a node serves data without reaching the directory's quorum, from 5 to 86400.
 	GraceSeconds  *uint32 `protobuf:"varint,1,opt,name=grace_seconds,json=graceSeconds,proto3,oneof" json:"grace_seconds,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -9440,7 +9513,7 @@ type SetStrictAccessRequest struct {
 
 func (x *SetStrictAccessRequest) Reset() {
 	*x = SetStrictAccessRequest{}
-	mi := &file_concur_admin_proto_msgTypes[105]
+	mi := &file_concur_admin_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9452,7 +9525,7 @@ func (x *SetStrictAccessRequest) String() string {
 func (*SetStrictAccessRequest) ProtoMessage() {}
 
 func (x *SetStrictAccessRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[105]
+	mi := &file_concur_admin_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9465,7 +9538,7 @@ func (x *SetStrictAccessRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetStrictAccessRequest.ProtoReflect.Descriptor instead.
 func (*SetStrictAccessRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{105}
+	return file_concur_admin_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *SetStrictAccessRequest) GetGraceSeconds() uint32 {
@@ -9483,7 +9556,7 @@ type SetStrictAccessResponse struct {
 
 func (x *SetStrictAccessResponse) Reset() {
 	*x = SetStrictAccessResponse{}
-	mi := &file_concur_admin_proto_msgTypes[106]
+	mi := &file_concur_admin_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9495,7 +9568,7 @@ func (x *SetStrictAccessResponse) String() string {
 func (*SetStrictAccessResponse) ProtoMessage() {}
 
 func (x *SetStrictAccessResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[106]
+	mi := &file_concur_admin_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9508,7 +9581,7 @@ func (x *SetStrictAccessResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetStrictAccessResponse.ProtoReflect.Descriptor instead.
 func (*SetStrictAccessResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{106}
+	return file_concur_admin_proto_rawDescGZIP(), []int{107}
 }
 
 type ExportUsersRequest struct {
@@ -9520,7 +9593,7 @@ type ExportUsersRequest struct {
 
 func (x *ExportUsersRequest) Reset() {
 	*x = ExportUsersRequest{}
-	mi := &file_concur_admin_proto_msgTypes[107]
+	mi := &file_concur_admin_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9532,7 +9605,7 @@ func (x *ExportUsersRequest) String() string {
 func (*ExportUsersRequest) ProtoMessage() {}
 
 func (x *ExportUsersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[107]
+	mi := &file_concur_admin_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9545,7 +9618,7 @@ func (x *ExportUsersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportUsersRequest.ProtoReflect.Descriptor instead.
 func (*ExportUsersRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{107}
+	return file_concur_admin_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *ExportUsersRequest) GetNamespace() string {
@@ -9566,7 +9639,7 @@ type ExportUsersResponse struct {
 
 func (x *ExportUsersResponse) Reset() {
 	*x = ExportUsersResponse{}
-	mi := &file_concur_admin_proto_msgTypes[108]
+	mi := &file_concur_admin_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9578,7 +9651,7 @@ func (x *ExportUsersResponse) String() string {
 func (*ExportUsersResponse) ProtoMessage() {}
 
 func (x *ExportUsersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[108]
+	mi := &file_concur_admin_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9591,7 +9664,7 @@ func (x *ExportUsersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportUsersResponse.ProtoReflect.Descriptor instead.
 func (*ExportUsersResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{108}
+	return file_concur_admin_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *ExportUsersResponse) GetAuthEnabled() bool {
@@ -9627,7 +9700,7 @@ type StoreUser struct {
 
 func (x *StoreUser) Reset() {
 	*x = StoreUser{}
-	mi := &file_concur_admin_proto_msgTypes[109]
+	mi := &file_concur_admin_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9639,7 +9712,7 @@ func (x *StoreUser) String() string {
 func (*StoreUser) ProtoMessage() {}
 
 func (x *StoreUser) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[109]
+	mi := &file_concur_admin_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9652,7 +9725,7 @@ func (x *StoreUser) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreUser.ProtoReflect.Descriptor instead.
 func (*StoreUser) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{109}
+	return file_concur_admin_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *StoreUser) GetName() string {
@@ -9693,7 +9766,7 @@ type StoreRole struct {
 
 func (x *StoreRole) Reset() {
 	*x = StoreRole{}
-	mi := &file_concur_admin_proto_msgTypes[110]
+	mi := &file_concur_admin_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9705,7 +9778,7 @@ func (x *StoreRole) String() string {
 func (*StoreRole) ProtoMessage() {}
 
 func (x *StoreRole) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[110]
+	mi := &file_concur_admin_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9718,7 +9791,7 @@ func (x *StoreRole) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreRole.ProtoReflect.Descriptor instead.
 func (*StoreRole) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{110}
+	return file_concur_admin_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *StoreRole) GetName() string {
@@ -9747,7 +9820,7 @@ type KeyPermission struct {
 
 func (x *KeyPermission) Reset() {
 	*x = KeyPermission{}
-	mi := &file_concur_admin_proto_msgTypes[111]
+	mi := &file_concur_admin_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9759,7 +9832,7 @@ func (x *KeyPermission) String() string {
 func (*KeyPermission) ProtoMessage() {}
 
 func (x *KeyPermission) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[111]
+	mi := &file_concur_admin_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9772,7 +9845,7 @@ func (x *KeyPermission) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyPermission.ProtoReflect.Descriptor instead.
 func (*KeyPermission) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{111}
+	return file_concur_admin_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *KeyPermission) GetKey() []byte {
@@ -9813,7 +9886,7 @@ type HashPasswordRequest struct {
 
 func (x *HashPasswordRequest) Reset() {
 	*x = HashPasswordRequest{}
-	mi := &file_concur_admin_proto_msgTypes[112]
+	mi := &file_concur_admin_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9825,7 +9898,7 @@ func (x *HashPasswordRequest) String() string {
 func (*HashPasswordRequest) ProtoMessage() {}
 
 func (x *HashPasswordRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[112]
+	mi := &file_concur_admin_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9838,7 +9911,7 @@ func (x *HashPasswordRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HashPasswordRequest.ProtoReflect.Descriptor instead.
 func (*HashPasswordRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{112}
+	return file_concur_admin_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *HashPasswordRequest) GetNamespace() string {
@@ -9864,7 +9937,7 @@ type HashPasswordResponse struct {
 
 func (x *HashPasswordResponse) Reset() {
 	*x = HashPasswordResponse{}
-	mi := &file_concur_admin_proto_msgTypes[113]
+	mi := &file_concur_admin_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9876,7 +9949,7 @@ func (x *HashPasswordResponse) String() string {
 func (*HashPasswordResponse) ProtoMessage() {}
 
 func (x *HashPasswordResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[113]
+	mi := &file_concur_admin_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9889,7 +9962,7 @@ func (x *HashPasswordResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HashPasswordResponse.ProtoReflect.Descriptor instead.
 func (*HashPasswordResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{113}
+	return file_concur_admin_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *HashPasswordResponse) GetPasswordHash() []byte {
@@ -9908,7 +9981,7 @@ type ConvertRootPasswordRequest struct {
 
 func (x *ConvertRootPasswordRequest) Reset() {
 	*x = ConvertRootPasswordRequest{}
-	mi := &file_concur_admin_proto_msgTypes[114]
+	mi := &file_concur_admin_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9920,7 +9993,7 @@ func (x *ConvertRootPasswordRequest) String() string {
 func (*ConvertRootPasswordRequest) ProtoMessage() {}
 
 func (x *ConvertRootPasswordRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[114]
+	mi := &file_concur_admin_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9933,7 +10006,7 @@ func (x *ConvertRootPasswordRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConvertRootPasswordRequest.ProtoReflect.Descriptor instead.
 func (*ConvertRootPasswordRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{114}
+	return file_concur_admin_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *ConvertRootPasswordRequest) GetNamespace() string {
@@ -9953,7 +10026,7 @@ type ConvertRootPasswordResponse struct {
 
 func (x *ConvertRootPasswordResponse) Reset() {
 	*x = ConvertRootPasswordResponse{}
-	mi := &file_concur_admin_proto_msgTypes[115]
+	mi := &file_concur_admin_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9965,7 +10038,7 @@ func (x *ConvertRootPasswordResponse) String() string {
 func (*ConvertRootPasswordResponse) ProtoMessage() {}
 
 func (x *ConvertRootPasswordResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[115]
+	mi := &file_concur_admin_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9978,7 +10051,7 @@ func (x *ConvertRootPasswordResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConvertRootPasswordResponse.ProtoReflect.Descriptor instead.
 func (*ConvertRootPasswordResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{115}
+	return file_concur_admin_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *ConvertRootPasswordResponse) GetConverted() bool {
@@ -9997,7 +10070,7 @@ type LocateKeyspaceRequest struct {
 
 func (x *LocateKeyspaceRequest) Reset() {
 	*x = LocateKeyspaceRequest{}
-	mi := &file_concur_admin_proto_msgTypes[116]
+	mi := &file_concur_admin_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10009,7 +10082,7 @@ func (x *LocateKeyspaceRequest) String() string {
 func (*LocateKeyspaceRequest) ProtoMessage() {}
 
 func (x *LocateKeyspaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[116]
+	mi := &file_concur_admin_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10022,7 +10095,7 @@ func (x *LocateKeyspaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LocateKeyspaceRequest.ProtoReflect.Descriptor instead.
 func (*LocateKeyspaceRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{116}
+	return file_concur_admin_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *LocateKeyspaceRequest) GetKeyspace() string {
@@ -10048,7 +10121,7 @@ type LocateKeyspaceResponse struct {
 
 func (x *LocateKeyspaceResponse) Reset() {
 	*x = LocateKeyspaceResponse{}
-	mi := &file_concur_admin_proto_msgTypes[117]
+	mi := &file_concur_admin_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10060,7 +10133,7 @@ func (x *LocateKeyspaceResponse) String() string {
 func (*LocateKeyspaceResponse) ProtoMessage() {}
 
 func (x *LocateKeyspaceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[117]
+	mi := &file_concur_admin_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10073,7 +10146,7 @@ func (x *LocateKeyspaceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LocateKeyspaceResponse.ProtoReflect.Descriptor instead.
 func (*LocateKeyspaceResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{117}
+	return file_concur_admin_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *LocateKeyspaceResponse) GetKeyspace() string {
@@ -10124,7 +10197,7 @@ type RouteLocation struct {
 
 func (x *RouteLocation) Reset() {
 	*x = RouteLocation{}
-	mi := &file_concur_admin_proto_msgTypes[118]
+	mi := &file_concur_admin_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10136,7 +10209,7 @@ func (x *RouteLocation) String() string {
 func (*RouteLocation) ProtoMessage() {}
 
 func (x *RouteLocation) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[118]
+	mi := &file_concur_admin_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10149,7 +10222,7 @@ func (x *RouteLocation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteLocation.ProtoReflect.Descriptor instead.
 func (*RouteLocation) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{118}
+	return file_concur_admin_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *RouteLocation) GetPrefix() []byte {
@@ -10176,7 +10249,7 @@ type Keyspace struct {
 
 func (x *Keyspace) Reset() {
 	*x = Keyspace{}
-	mi := &file_concur_admin_proto_msgTypes[119]
+	mi := &file_concur_admin_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10188,7 +10261,7 @@ func (x *Keyspace) String() string {
 func (*Keyspace) ProtoMessage() {}
 
 func (x *Keyspace) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[119]
+	mi := &file_concur_admin_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10201,7 +10274,7 @@ func (x *Keyspace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Keyspace.ProtoReflect.Descriptor instead.
 func (*Keyspace) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{119}
+	return file_concur_admin_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *Keyspace) GetName() string {
@@ -10234,7 +10307,7 @@ type Route struct {
 
 func (x *Route) Reset() {
 	*x = Route{}
-	mi := &file_concur_admin_proto_msgTypes[120]
+	mi := &file_concur_admin_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10246,7 +10319,7 @@ func (x *Route) String() string {
 func (*Route) ProtoMessage() {}
 
 func (x *Route) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[120]
+	mi := &file_concur_admin_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10259,7 +10332,7 @@ func (x *Route) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Route.ProtoReflect.Descriptor instead.
 func (*Route) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{120}
+	return file_concur_admin_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *Route) GetPrefix() []byte {
@@ -10317,7 +10390,7 @@ type KeyspaceResponse struct {
 
 func (x *KeyspaceResponse) Reset() {
 	*x = KeyspaceResponse{}
-	mi := &file_concur_admin_proto_msgTypes[121]
+	mi := &file_concur_admin_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10329,7 +10402,7 @@ func (x *KeyspaceResponse) String() string {
 func (*KeyspaceResponse) ProtoMessage() {}
 
 func (x *KeyspaceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[121]
+	mi := &file_concur_admin_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10342,7 +10415,7 @@ func (x *KeyspaceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyspaceResponse.ProtoReflect.Descriptor instead.
 func (*KeyspaceResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{121}
+	return file_concur_admin_proto_rawDescGZIP(), []int{122}
 }
 
 func (x *KeyspaceResponse) GetKeyspace() *Keyspace {
@@ -10378,7 +10451,7 @@ type CreateKeyspaceRequest struct {
 
 func (x *CreateKeyspaceRequest) Reset() {
 	*x = CreateKeyspaceRequest{}
-	mi := &file_concur_admin_proto_msgTypes[122]
+	mi := &file_concur_admin_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10390,7 +10463,7 @@ func (x *CreateKeyspaceRequest) String() string {
 func (*CreateKeyspaceRequest) ProtoMessage() {}
 
 func (x *CreateKeyspaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[122]
+	mi := &file_concur_admin_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10403,7 +10476,7 @@ func (x *CreateKeyspaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateKeyspaceRequest.ProtoReflect.Descriptor instead.
 func (*CreateKeyspaceRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{122}
+	return file_concur_admin_proto_rawDescGZIP(), []int{123}
 }
 
 func (x *CreateKeyspaceRequest) GetName() string {
@@ -10451,7 +10524,7 @@ type AddRouteRequest struct {
 
 func (x *AddRouteRequest) Reset() {
 	*x = AddRouteRequest{}
-	mi := &file_concur_admin_proto_msgTypes[123]
+	mi := &file_concur_admin_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10463,7 +10536,7 @@ func (x *AddRouteRequest) String() string {
 func (*AddRouteRequest) ProtoMessage() {}
 
 func (x *AddRouteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[123]
+	mi := &file_concur_admin_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10476,7 +10549,7 @@ func (x *AddRouteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddRouteRequest.ProtoReflect.Descriptor instead.
 func (*AddRouteRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{123}
+	return file_concur_admin_proto_rawDescGZIP(), []int{124}
 }
 
 func (x *AddRouteRequest) GetName() string {
@@ -10588,7 +10661,7 @@ type UpdateKeyspaceRequest struct {
 
 func (x *UpdateKeyspaceRequest) Reset() {
 	*x = UpdateKeyspaceRequest{}
-	mi := &file_concur_admin_proto_msgTypes[124]
+	mi := &file_concur_admin_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10600,7 +10673,7 @@ func (x *UpdateKeyspaceRequest) String() string {
 func (*UpdateKeyspaceRequest) ProtoMessage() {}
 
 func (x *UpdateKeyspaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[124]
+	mi := &file_concur_admin_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10613,7 +10686,7 @@ func (x *UpdateKeyspaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateKeyspaceRequest.ProtoReflect.Descriptor instead.
 func (*UpdateKeyspaceRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{124}
+	return file_concur_admin_proto_rawDescGZIP(), []int{125}
 }
 
 func (x *UpdateKeyspaceRequest) GetName() string {
@@ -10680,7 +10753,7 @@ type RemoveRouteRequest struct {
 
 func (x *RemoveRouteRequest) Reset() {
 	*x = RemoveRouteRequest{}
-	mi := &file_concur_admin_proto_msgTypes[125]
+	mi := &file_concur_admin_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10692,7 +10765,7 @@ func (x *RemoveRouteRequest) String() string {
 func (*RemoveRouteRequest) ProtoMessage() {}
 
 func (x *RemoveRouteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[125]
+	mi := &file_concur_admin_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10705,7 +10778,7 @@ func (x *RemoveRouteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveRouteRequest.ProtoReflect.Descriptor instead.
 func (*RemoveRouteRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{125}
+	return file_concur_admin_proto_rawDescGZIP(), []int{126}
 }
 
 func (x *RemoveRouteRequest) GetName() string {
@@ -10756,7 +10829,7 @@ type RemoveKeyspaceRequest struct {
 
 func (x *RemoveKeyspaceRequest) Reset() {
 	*x = RemoveKeyspaceRequest{}
-	mi := &file_concur_admin_proto_msgTypes[126]
+	mi := &file_concur_admin_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10768,7 +10841,7 @@ func (x *RemoveKeyspaceRequest) String() string {
 func (*RemoveKeyspaceRequest) ProtoMessage() {}
 
 func (x *RemoveKeyspaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[126]
+	mi := &file_concur_admin_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10781,7 +10854,7 @@ func (x *RemoveKeyspaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveKeyspaceRequest.ProtoReflect.Descriptor instead.
 func (*RemoveKeyspaceRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{126}
+	return file_concur_admin_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *RemoveKeyspaceRequest) GetName() string {
@@ -10829,7 +10902,7 @@ type UsageRequest struct {
 
 func (x *UsageRequest) Reset() {
 	*x = UsageRequest{}
-	mi := &file_concur_admin_proto_msgTypes[127]
+	mi := &file_concur_admin_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10841,7 +10914,7 @@ func (x *UsageRequest) String() string {
 func (*UsageRequest) ProtoMessage() {}
 
 func (x *UsageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[127]
+	mi := &file_concur_admin_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10854,7 +10927,7 @@ func (x *UsageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageRequest.ProtoReflect.Descriptor instead.
 func (*UsageRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{127}
+	return file_concur_admin_proto_rawDescGZIP(), []int{128}
 }
 
 func (x *UsageRequest) GetNamespace() string {
@@ -10908,7 +10981,7 @@ type UsageResponse struct {
 
 func (x *UsageResponse) Reset() {
 	*x = UsageResponse{}
-	mi := &file_concur_admin_proto_msgTypes[128]
+	mi := &file_concur_admin_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10920,7 +10993,7 @@ func (x *UsageResponse) String() string {
 func (*UsageResponse) ProtoMessage() {}
 
 func (x *UsageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[128]
+	mi := &file_concur_admin_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10933,7 +11006,7 @@ func (x *UsageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageResponse.ProtoReflect.Descriptor instead.
 func (*UsageResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{128}
+	return file_concur_admin_proto_rawDescGZIP(), []int{129}
 }
 
 func (x *UsageResponse) GetGroups() []*UsageGroup {
@@ -10979,7 +11052,7 @@ type UsageGroup struct {
 
 func (x *UsageGroup) Reset() {
 	*x = UsageGroup{}
-	mi := &file_concur_admin_proto_msgTypes[129]
+	mi := &file_concur_admin_proto_msgTypes[130]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10991,7 +11064,7 @@ func (x *UsageGroup) String() string {
 func (*UsageGroup) ProtoMessage() {}
 
 func (x *UsageGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[129]
+	mi := &file_concur_admin_proto_msgTypes[130]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11004,7 +11077,7 @@ func (x *UsageGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageGroup.ProtoReflect.Descriptor instead.
 func (*UsageGroup) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{129}
+	return file_concur_admin_proto_rawDescGZIP(), []int{130}
 }
 
 func (x *UsageGroup) GetPrefix() []byte {
@@ -11052,7 +11125,7 @@ type RequestsRequest struct {
 
 func (x *RequestsRequest) Reset() {
 	*x = RequestsRequest{}
-	mi := &file_concur_admin_proto_msgTypes[130]
+	mi := &file_concur_admin_proto_msgTypes[131]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11064,7 +11137,7 @@ func (x *RequestsRequest) String() string {
 func (*RequestsRequest) ProtoMessage() {}
 
 func (x *RequestsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[130]
+	mi := &file_concur_admin_proto_msgTypes[131]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11077,7 +11150,7 @@ func (x *RequestsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RequestsRequest.ProtoReflect.Descriptor instead.
 func (*RequestsRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{130}
+	return file_concur_admin_proto_rawDescGZIP(), []int{131}
 }
 
 func (x *RequestsRequest) GetNamespace() string {
@@ -11137,7 +11210,7 @@ type RequestsResponse struct {
 
 func (x *RequestsResponse) Reset() {
 	*x = RequestsResponse{}
-	mi := &file_concur_admin_proto_msgTypes[131]
+	mi := &file_concur_admin_proto_msgTypes[132]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11149,7 +11222,7 @@ func (x *RequestsResponse) String() string {
 func (*RequestsResponse) ProtoMessage() {}
 
 func (x *RequestsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[131]
+	mi := &file_concur_admin_proto_msgTypes[132]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11162,7 +11235,7 @@ func (x *RequestsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RequestsResponse.ProtoReflect.Descriptor instead.
 func (*RequestsResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{131}
+	return file_concur_admin_proto_rawDescGZIP(), []int{132}
 }
 
 func (x *RequestsResponse) GetRecords() []*RequestRecord {
@@ -11240,7 +11313,7 @@ type RequestRecord struct {
 
 func (x *RequestRecord) Reset() {
 	*x = RequestRecord{}
-	mi := &file_concur_admin_proto_msgTypes[132]
+	mi := &file_concur_admin_proto_msgTypes[133]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11252,7 +11325,7 @@ func (x *RequestRecord) String() string {
 func (*RequestRecord) ProtoMessage() {}
 
 func (x *RequestRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[132]
+	mi := &file_concur_admin_proto_msgTypes[133]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11265,7 +11338,7 @@ func (x *RequestRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RequestRecord.ProtoReflect.Descriptor instead.
 func (*RequestRecord) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{132}
+	return file_concur_admin_proto_rawDescGZIP(), []int{133}
 }
 
 func (x *RequestRecord) GetNumber() uint64 {
@@ -11436,7 +11509,7 @@ type KeyOperation struct {
 
 func (x *KeyOperation) Reset() {
 	*x = KeyOperation{}
-	mi := &file_concur_admin_proto_msgTypes[133]
+	mi := &file_concur_admin_proto_msgTypes[134]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11448,7 +11521,7 @@ func (x *KeyOperation) String() string {
 func (*KeyOperation) ProtoMessage() {}
 
 func (x *KeyOperation) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[133]
+	mi := &file_concur_admin_proto_msgTypes[134]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11461,7 +11534,7 @@ func (x *KeyOperation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyOperation.ProtoReflect.Descriptor instead.
 func (*KeyOperation) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{133}
+	return file_concur_admin_proto_rawDescGZIP(), []int{134}
 }
 
 func (x *KeyOperation) GetAction() string {
@@ -11889,7 +11962,7 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06weight\x18\x02 \x01(\x04R\x06weight\" \n" +
 	"\bNameList\x12\x14\n" +
-	"\x05names\x18\x01 \x03(\tR\x05names\"\xaa\x03\n" +
+	"\x05names\x18\x01 \x03(\tR\x05names\"\xcc\x03\n" +
 	"\bSettings\x12$\n" +
 	"\vquota_bytes\x18\x01 \x01(\x04H\x00R\n" +
 	"quotaBytes\x88\x01\x01\x12\x19\n" +
@@ -11899,7 +11972,8 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\tetcd_port\x18\x05 \x01(\rH\x03R\betcdPort\x88\x01\x01\x12*\n" +
 	"\x0ezookeeper_port\x18\x06 \x01(\rH\x04R\rzookeeperPort\x88\x01\x01\x12-\n" +
 	"\x10move_interval_ms\x18\a \x01(\x04H\x05R\x0emoveIntervalMs\x88\x01\x01\x12)\n" +
-	"\x0elocal_reads_ms\x18\b \x01(\x04H\x06R\flocalReadsMs\x88\x01\x01B\x0e\n" +
+	"\x0elocal_reads_ms\x18\b \x01(\x04H\x06R\flocalReadsMs\x88\x01\x01\x12\x17\n" +
+	"\x04open\x18\t \x01(\bH\aR\x04open\x88\x01\x01B\x0e\n" +
 	"\f_quota_bytesB\b\n" +
 	"\x06_shareB\b\n" +
 	"\x06_readsB\f\n" +
@@ -11907,7 +11981,8 @@ const file_concur_admin_proto_rawDesc = "" +
 	"_etcd_portB\x11\n" +
 	"\x0f_zookeeper_portB\x13\n" +
 	"\x11_move_interval_msB\x11\n" +
-	"\x0f_local_reads_ms\"D\n" +
+	"\x0f_local_reads_msB\a\n" +
+	"\x05_open\"D\n" +
 	"\x06Outage\x12 \n" +
 	"\fis_data_lost\x18\x01 \x01(\bR\n" +
 	"isDataLost\x12\x18\n" +
@@ -12420,12 +12495,18 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\rpassword_hash\x18\x03 \x01(\tR\fpasswordHash\"N\n" +
 	"\x0eSavedOperators\x12<\n" +
 	"\toperators\x18\x01 \x03(\v2\x1e.concur.admin.v1.SavedOperatorR\toperators\"\x16\n" +
-	"\x14ListOperatorsRequest\"\xe1\x01\n" +
+	"\x14ListOperatorsRequest\"\xa4\x02\n" +
 	"\x15ListOperatorsResponse\x127\n" +
 	"\toperators\x18\x01 \x03(\v2\x19.concur.admin.v1.OperatorR\toperators\x12\x1c\n" +
 	"\tprotected\x18\x02 \x01(\bR\tprotected\x122\n" +
 	"\x15primary_auth_revision\x18\x03 \x01(\x04R\x13primaryAuthRevision\x12=\n" +
-	"\x1bstrict_access_grace_seconds\x18\x04 \x01(\rR\x18strictAccessGraceSeconds\"\xa2\x01\n" +
+	"\x1bstrict_access_grace_seconds\x18\x04 \x01(\rR\x18strictAccessGraceSeconds\x12A\n" +
+	"\n" +
+	"exemptions\x18\x05 \x01(\v2!.concur.admin.v1.AccessExemptionsR\n" +
+	"exemptions\"l\n" +
+	"\x10AccessExemptions\x12'\n" +
+	"\x0fopen_namespaces\x18\x01 \x03(\tR\x0eopenNamespaces\x12/\n" +
+	"\x13certificate_tenants\x18\x02 \x03(\tR\x12certificateTenants\"\xa2\x01\n" +
 	"\x12AddOperatorRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x121\n" +
 	"\x04role\x18\x02 \x01(\x0e2\x1d.concur.admin.v1.OperatorRoleR\x04role\x12\x1a\n" +
@@ -12729,7 +12810,7 @@ func file_concur_admin_proto_rawDescGZIP() []byte {
 }
 
 var file_concur_admin_proto_enumTypes = make([]protoimpl.EnumInfo, 18)
-var file_concur_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 135)
+var file_concur_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 136)
 var file_concur_admin_proto_goTypes = []any{
 	(Severity)(0),                        // 0: concur.admin.v1.Severity
 	(NodeHealth)(0),                      // 1: concur.admin.v1.NodeHealth
@@ -12848,42 +12929,43 @@ var file_concur_admin_proto_goTypes = []any{
 	(*SavedOperators)(nil),               // 114: concur.admin.v1.SavedOperators
 	(*ListOperatorsRequest)(nil),         // 115: concur.admin.v1.ListOperatorsRequest
 	(*ListOperatorsResponse)(nil),        // 116: concur.admin.v1.ListOperatorsResponse
-	(*AddOperatorRequest)(nil),           // 117: concur.admin.v1.AddOperatorRequest
-	(*AddOperatorResponse)(nil),          // 118: concur.admin.v1.AddOperatorResponse
-	(*UpdateOperatorRequest)(nil),        // 119: concur.admin.v1.UpdateOperatorRequest
-	(*UpdateOperatorResponse)(nil),       // 120: concur.admin.v1.UpdateOperatorResponse
-	(*RemoveOperatorRequest)(nil),        // 121: concur.admin.v1.RemoveOperatorRequest
-	(*RemoveOperatorResponse)(nil),       // 122: concur.admin.v1.RemoveOperatorResponse
-	(*SetStrictAccessRequest)(nil),       // 123: concur.admin.v1.SetStrictAccessRequest
-	(*SetStrictAccessResponse)(nil),      // 124: concur.admin.v1.SetStrictAccessResponse
-	(*ExportUsersRequest)(nil),           // 125: concur.admin.v1.ExportUsersRequest
-	(*ExportUsersResponse)(nil),          // 126: concur.admin.v1.ExportUsersResponse
-	(*StoreUser)(nil),                    // 127: concur.admin.v1.StoreUser
-	(*StoreRole)(nil),                    // 128: concur.admin.v1.StoreRole
-	(*KeyPermission)(nil),                // 129: concur.admin.v1.KeyPermission
-	(*HashPasswordRequest)(nil),          // 130: concur.admin.v1.HashPasswordRequest
-	(*HashPasswordResponse)(nil),         // 131: concur.admin.v1.HashPasswordResponse
-	(*ConvertRootPasswordRequest)(nil),   // 132: concur.admin.v1.ConvertRootPasswordRequest
-	(*ConvertRootPasswordResponse)(nil),  // 133: concur.admin.v1.ConvertRootPasswordResponse
-	(*LocateKeyspaceRequest)(nil),        // 134: concur.admin.v1.LocateKeyspaceRequest
-	(*LocateKeyspaceResponse)(nil),       // 135: concur.admin.v1.LocateKeyspaceResponse
-	(*RouteLocation)(nil),                // 136: concur.admin.v1.RouteLocation
-	(*Keyspace)(nil),                     // 137: concur.admin.v1.Keyspace
-	(*Route)(nil),                        // 138: concur.admin.v1.Route
-	(*KeyspaceResponse)(nil),             // 139: concur.admin.v1.KeyspaceResponse
-	(*CreateKeyspaceRequest)(nil),        // 140: concur.admin.v1.CreateKeyspaceRequest
-	(*AddRouteRequest)(nil),              // 141: concur.admin.v1.AddRouteRequest
-	(*UpdateKeyspaceRequest)(nil),        // 142: concur.admin.v1.UpdateKeyspaceRequest
-	(*RemoveRouteRequest)(nil),           // 143: concur.admin.v1.RemoveRouteRequest
-	(*RemoveKeyspaceRequest)(nil),        // 144: concur.admin.v1.RemoveKeyspaceRequest
-	(*UsageRequest)(nil),                 // 145: concur.admin.v1.UsageRequest
-	(*UsageResponse)(nil),                // 146: concur.admin.v1.UsageResponse
-	(*UsageGroup)(nil),                   // 147: concur.admin.v1.UsageGroup
-	(*RequestsRequest)(nil),              // 148: concur.admin.v1.RequestsRequest
-	(*RequestsResponse)(nil),             // 149: concur.admin.v1.RequestsResponse
-	(*RequestRecord)(nil),                // 150: concur.admin.v1.RequestRecord
-	(*KeyOperation)(nil),                 // 151: concur.admin.v1.KeyOperation
-	nil,                                  // 152: concur.admin.v1.NodeStatus.SettingsEntry
+	(*AccessExemptions)(nil),             // 117: concur.admin.v1.AccessExemptions
+	(*AddOperatorRequest)(nil),           // 118: concur.admin.v1.AddOperatorRequest
+	(*AddOperatorResponse)(nil),          // 119: concur.admin.v1.AddOperatorResponse
+	(*UpdateOperatorRequest)(nil),        // 120: concur.admin.v1.UpdateOperatorRequest
+	(*UpdateOperatorResponse)(nil),       // 121: concur.admin.v1.UpdateOperatorResponse
+	(*RemoveOperatorRequest)(nil),        // 122: concur.admin.v1.RemoveOperatorRequest
+	(*RemoveOperatorResponse)(nil),       // 123: concur.admin.v1.RemoveOperatorResponse
+	(*SetStrictAccessRequest)(nil),       // 124: concur.admin.v1.SetStrictAccessRequest
+	(*SetStrictAccessResponse)(nil),      // 125: concur.admin.v1.SetStrictAccessResponse
+	(*ExportUsersRequest)(nil),           // 126: concur.admin.v1.ExportUsersRequest
+	(*ExportUsersResponse)(nil),          // 127: concur.admin.v1.ExportUsersResponse
+	(*StoreUser)(nil),                    // 128: concur.admin.v1.StoreUser
+	(*StoreRole)(nil),                    // 129: concur.admin.v1.StoreRole
+	(*KeyPermission)(nil),                // 130: concur.admin.v1.KeyPermission
+	(*HashPasswordRequest)(nil),          // 131: concur.admin.v1.HashPasswordRequest
+	(*HashPasswordResponse)(nil),         // 132: concur.admin.v1.HashPasswordResponse
+	(*ConvertRootPasswordRequest)(nil),   // 133: concur.admin.v1.ConvertRootPasswordRequest
+	(*ConvertRootPasswordResponse)(nil),  // 134: concur.admin.v1.ConvertRootPasswordResponse
+	(*LocateKeyspaceRequest)(nil),        // 135: concur.admin.v1.LocateKeyspaceRequest
+	(*LocateKeyspaceResponse)(nil),       // 136: concur.admin.v1.LocateKeyspaceResponse
+	(*RouteLocation)(nil),                // 137: concur.admin.v1.RouteLocation
+	(*Keyspace)(nil),                     // 138: concur.admin.v1.Keyspace
+	(*Route)(nil),                        // 139: concur.admin.v1.Route
+	(*KeyspaceResponse)(nil),             // 140: concur.admin.v1.KeyspaceResponse
+	(*CreateKeyspaceRequest)(nil),        // 141: concur.admin.v1.CreateKeyspaceRequest
+	(*AddRouteRequest)(nil),              // 142: concur.admin.v1.AddRouteRequest
+	(*UpdateKeyspaceRequest)(nil),        // 143: concur.admin.v1.UpdateKeyspaceRequest
+	(*RemoveRouteRequest)(nil),           // 144: concur.admin.v1.RemoveRouteRequest
+	(*RemoveKeyspaceRequest)(nil),        // 145: concur.admin.v1.RemoveKeyspaceRequest
+	(*UsageRequest)(nil),                 // 146: concur.admin.v1.UsageRequest
+	(*UsageResponse)(nil),                // 147: concur.admin.v1.UsageResponse
+	(*UsageGroup)(nil),                   // 148: concur.admin.v1.UsageGroup
+	(*RequestsRequest)(nil),              // 149: concur.admin.v1.RequestsRequest
+	(*RequestsResponse)(nil),             // 150: concur.admin.v1.RequestsResponse
+	(*RequestRecord)(nil),                // 151: concur.admin.v1.RequestRecord
+	(*KeyOperation)(nil),                 // 152: concur.admin.v1.KeyOperation
+	nil,                                  // 153: concur.admin.v1.NodeStatus.SettingsEntry
 }
 var file_concur_admin_proto_depIdxs = []int32{
 	21,  // 0: concur.admin.v1.LocateResponse.members:type_name -> concur.admin.v1.MemberLocation
@@ -12896,7 +12978,7 @@ var file_concur_admin_proto_depIdxs = []int32{
 	29,  // 7: concur.admin.v1.NodeStatus.replicas:type_name -> concur.admin.v1.ReplicaStatus
 	24,  // 8: concur.admin.v1.NodeStatus.findings:type_name -> concur.admin.v1.Finding
 	29,  // 9: concur.admin.v1.NodeStatus.removed_replicas:type_name -> concur.admin.v1.ReplicaStatus
-	152, // 10: concur.admin.v1.NodeStatus.settings:type_name -> concur.admin.v1.NodeStatus.SettingsEntry
+	153, // 10: concur.admin.v1.NodeStatus.settings:type_name -> concur.admin.v1.NodeStatus.SettingsEntry
 	27,  // 11: concur.admin.v1.NodeStatus.certificates:type_name -> concur.admin.v1.LoadedCertificates
 	28,  // 12: concur.admin.v1.LoadedCertificates.presented:type_name -> concur.admin.v1.Certificate
 	28,  // 13: concur.admin.v1.LoadedCertificates.trusted:type_name -> concur.admin.v1.Certificate
@@ -12910,7 +12992,7 @@ var file_concur_admin_proto_depIdxs = []int32{
 	36,  // 21: concur.admin.v1.Cluster.moves:type_name -> concur.admin.v1.Move
 	37,  // 22: concur.admin.v1.Cluster.erasures:type_name -> concur.admin.v1.PendingErasure
 	35,  // 23: concur.admin.v1.Cluster.successions:type_name -> concur.admin.v1.Succession
-	137, // 24: concur.admin.v1.Cluster.keyspaces:type_name -> concur.admin.v1.Keyspace
+	138, // 24: concur.admin.v1.Cluster.keyspaces:type_name -> concur.admin.v1.Keyspace
 	57,  // 25: concur.admin.v1.Cluster.default_settings:type_name -> concur.admin.v1.Settings
 	38,  // 26: concur.admin.v1.Cluster.erasure_backlogs:type_name -> concur.admin.v1.ErasureBacklog
 	6,   // 27: concur.admin.v1.Operation.state:type_name -> concur.admin.v1.Operation.State
@@ -12979,158 +13061,159 @@ var file_concur_admin_proto_depIdxs = []int32{
 	3,   // 90: concur.admin.v1.SavedOperator.role:type_name -> concur.admin.v1.OperatorRole
 	113, // 91: concur.admin.v1.SavedOperators.operators:type_name -> concur.admin.v1.SavedOperator
 	103, // 92: concur.admin.v1.ListOperatorsResponse.operators:type_name -> concur.admin.v1.Operator
-	3,   // 93: concur.admin.v1.AddOperatorRequest.role:type_name -> concur.admin.v1.OperatorRole
-	3,   // 94: concur.admin.v1.UpdateOperatorRequest.role:type_name -> concur.admin.v1.OperatorRole
-	127, // 95: concur.admin.v1.ExportUsersResponse.users:type_name -> concur.admin.v1.StoreUser
-	128, // 96: concur.admin.v1.ExportUsersResponse.roles:type_name -> concur.admin.v1.StoreRole
-	129, // 97: concur.admin.v1.StoreRole.permissions:type_name -> concur.admin.v1.KeyPermission
-	136, // 98: concur.admin.v1.LocateKeyspaceResponse.routes:type_name -> concur.admin.v1.RouteLocation
-	20,  // 99: concur.admin.v1.RouteLocation.shards:type_name -> concur.admin.v1.LocateResponse
-	138, // 100: concur.admin.v1.Keyspace.routes:type_name -> concur.admin.v1.Route
-	137, // 101: concur.admin.v1.KeyspaceResponse.keyspace:type_name -> concur.admin.v1.Keyspace
-	40,  // 102: concur.admin.v1.KeyspaceResponse.operation:type_name -> concur.admin.v1.Operation
-	34,  // 103: concur.admin.v1.KeyspaceResponse.cluster:type_name -> concur.admin.v1.Cluster
-	9,   // 104: concur.admin.v1.AddRouteRequest.survive:type_name -> concur.admin.v1.Namespace.Survival
-	57,  // 105: concur.admin.v1.AddRouteRequest.settings:type_name -> concur.admin.v1.Settings
-	64,  // 106: concur.admin.v1.UpdateKeyspaceRequest.update:type_name -> concur.admin.v1.UpdateNamespaceRequest
-	147, // 107: concur.admin.v1.UsageResponse.groups:type_name -> concur.admin.v1.UsageGroup
-	147, // 108: concur.admin.v1.UsageResponse.remainder:type_name -> concur.admin.v1.UsageGroup
-	150, // 109: concur.admin.v1.RequestsResponse.records:type_name -> concur.admin.v1.RequestRecord
-	151, // 110: concur.admin.v1.RequestRecord.operations:type_name -> concur.admin.v1.KeyOperation
-	17,  // 111: concur.admin.v1.RequestRecord.outcome:type_name -> concur.admin.v1.RequestRecord.Outcome
-	101, // 112: concur.admin.v1.Admin.Login:input_type -> concur.admin.v1.LoginRequest
-	19,  // 113: concur.admin.v1.Admin.Locate:input_type -> concur.admin.v1.LocateRequest
-	134, // 114: concur.admin.v1.Admin.LocateKeyspace:input_type -> concur.admin.v1.LocateKeyspaceRequest
-	22,  // 115: concur.admin.v1.Admin.Status:input_type -> concur.admin.v1.StatusRequest
-	32,  // 116: concur.admin.v1.Admin.GetCluster:input_type -> concur.admin.v1.GetClusterRequest
-	33,  // 117: concur.admin.v1.Admin.Bootstrap:input_type -> concur.admin.v1.BootstrapRequest
-	39,  // 118: concur.admin.v1.Admin.GetOperation:input_type -> concur.admin.v1.GetOperationRequest
-	42,  // 119: concur.admin.v1.Admin.ListRegions:input_type -> concur.admin.v1.ListRegionsRequest
-	44,  // 120: concur.admin.v1.Admin.AddRegion:input_type -> concur.admin.v1.AddRegionRequest
-	47,  // 121: concur.admin.v1.Admin.ListNodes:input_type -> concur.admin.v1.ListNodesRequest
-	49,  // 122: concur.admin.v1.Admin.AddNode:input_type -> concur.admin.v1.AddNodeRequest
-	50,  // 123: concur.admin.v1.Admin.DrainNode:input_type -> concur.admin.v1.NodeRequest
-	50,  // 124: concur.admin.v1.Admin.RebuildNode:input_type -> concur.admin.v1.NodeRequest
-	51,  // 125: concur.admin.v1.Admin.RemoveNode:input_type -> concur.admin.v1.RemoveNodeRequest
-	50,  // 126: concur.admin.v1.Admin.CancelNodeChange:input_type -> concur.admin.v1.NodeRequest
-	59,  // 127: concur.admin.v1.Admin.ListNamespaces:input_type -> concur.admin.v1.ListNamespacesRequest
-	61,  // 128: concur.admin.v1.Admin.GetNamespace:input_type -> concur.admin.v1.GetNamespaceRequest
-	63,  // 129: concur.admin.v1.Admin.CreateNamespace:input_type -> concur.admin.v1.CreateNamespaceRequest
-	64,  // 130: concur.admin.v1.Admin.UpdateNamespace:input_type -> concur.admin.v1.UpdateNamespaceRequest
-	66,  // 131: concur.admin.v1.Admin.RemoveNamespace:input_type -> concur.admin.v1.RemoveNamespaceRequest
-	67,  // 132: concur.admin.v1.Admin.CancelNamespaceChange:input_type -> concur.admin.v1.CancelNamespaceChangeRequest
-	68,  // 133: concur.admin.v1.Admin.RecoverNamespace:input_type -> concur.admin.v1.RecoverNamespaceRequest
-	70,  // 134: concur.admin.v1.Admin.ReleaseFormerCopies:input_type -> concur.admin.v1.ReleaseFormerCopiesRequest
-	71,  // 135: concur.admin.v1.Admin.SetTransactionScope:input_type -> concur.admin.v1.SetTransactionScopeRequest
-	140, // 136: concur.admin.v1.Admin.CreateKeyspace:input_type -> concur.admin.v1.CreateKeyspaceRequest
-	141, // 137: concur.admin.v1.Admin.AddRoute:input_type -> concur.admin.v1.AddRouteRequest
-	142, // 138: concur.admin.v1.Admin.UpdateKeyspace:input_type -> concur.admin.v1.UpdateKeyspaceRequest
-	143, // 139: concur.admin.v1.Admin.RemoveRoute:input_type -> concur.admin.v1.RemoveRouteRequest
-	144, // 140: concur.admin.v1.Admin.RemoveKeyspace:input_type -> concur.admin.v1.RemoveKeyspaceRequest
-	76,  // 141: concur.admin.v1.Admin.ListMembers:input_type -> concur.admin.v1.ListMembersRequest
-	78,  // 142: concur.admin.v1.Admin.AddMember:input_type -> concur.admin.v1.AddMemberRequest
-	77,  // 143: concur.admin.v1.Admin.RemoveMember:input_type -> concur.admin.v1.MemberRequest
-	77,  // 144: concur.admin.v1.Admin.PromoteMember:input_type -> concur.admin.v1.MemberRequest
-	77,  // 145: concur.admin.v1.Admin.RebuildMember:input_type -> concur.admin.v1.MemberRequest
-	79,  // 146: concur.admin.v1.Admin.SetMemberAddresses:input_type -> concur.admin.v1.SetMemberAddressesRequest
-	80,  // 147: concur.admin.v1.Admin.SetMemberWeight:input_type -> concur.admin.v1.SetMemberWeightRequest
-	77,  // 148: concur.admin.v1.Admin.TransferLeadership:input_type -> concur.admin.v1.MemberRequest
-	81,  // 149: concur.admin.v1.Admin.SwitchStrategy:input_type -> concur.admin.v1.SwitchStrategyRequest
-	82,  // 150: concur.admin.v1.Admin.SetQuorums:input_type -> concur.admin.v1.SetQuorumsRequest
-	84,  // 151: concur.admin.v1.Admin.Erase:input_type -> concur.admin.v1.EraseRequest
-	87,  // 152: concur.admin.v1.Admin.EraseWithin:input_type -> concur.admin.v1.EraseWithinRequest
-	85,  // 153: concur.admin.v1.Admin.Scrub:input_type -> concur.admin.v1.ScrubRequest
-	94,  // 154: concur.admin.v1.Admin.ListAuditEntries:input_type -> concur.admin.v1.ListAuditEntriesRequest
-	89,  // 155: concur.admin.v1.Admin.GetReceipt:input_type -> concur.admin.v1.GetReceiptRequest
-	90,  // 156: concur.admin.v1.Admin.ListOpenReceipts:input_type -> concur.admin.v1.ListOpenReceiptsRequest
-	99,  // 157: concur.admin.v1.Admin.ConfirmBackup:input_type -> concur.admin.v1.ConfirmBackupRequest
-	97,  // 158: concur.admin.v1.Admin.CutBackup:input_type -> concur.admin.v1.CutBackupRequest
-	108, // 159: concur.admin.v1.Admin.PlanRestore:input_type -> concur.admin.v1.RestoreTarget
-	110, // 160: concur.admin.v1.Admin.RestoreNamespace:input_type -> concur.admin.v1.RestoreNamespaceRequest
-	111, // 161: concur.admin.v1.Admin.GetRestore:input_type -> concur.admin.v1.GetRestoreRequest
-	115, // 162: concur.admin.v1.Admin.ExportOperators:input_type -> concur.admin.v1.ListOperatorsRequest
-	114, // 163: concur.admin.v1.Admin.ImportOperators:input_type -> concur.admin.v1.SavedOperators
-	104, // 164: concur.admin.v1.Admin.RecoverDirectory:input_type -> concur.admin.v1.RecoverDirectoryRequest
-	106, // 165: concur.admin.v1.Admin.ResumeDirectory:input_type -> concur.admin.v1.ResumeDirectoryRequest
-	115, // 166: concur.admin.v1.Admin.ListOperators:input_type -> concur.admin.v1.ListOperatorsRequest
-	117, // 167: concur.admin.v1.Admin.AddOperator:input_type -> concur.admin.v1.AddOperatorRequest
-	119, // 168: concur.admin.v1.Admin.UpdateOperator:input_type -> concur.admin.v1.UpdateOperatorRequest
-	121, // 169: concur.admin.v1.Admin.RemoveOperator:input_type -> concur.admin.v1.RemoveOperatorRequest
-	123, // 170: concur.admin.v1.Admin.SetStrictAccess:input_type -> concur.admin.v1.SetStrictAccessRequest
-	132, // 171: concur.admin.v1.Admin.ConvertRootPassword:input_type -> concur.admin.v1.ConvertRootPasswordRequest
-	125, // 172: concur.admin.v1.Admin.ExportUsers:input_type -> concur.admin.v1.ExportUsersRequest
-	130, // 173: concur.admin.v1.Admin.HashPassword:input_type -> concur.admin.v1.HashPasswordRequest
-	145, // 174: concur.admin.v1.Admin.Usage:input_type -> concur.admin.v1.UsageRequest
-	148, // 175: concur.admin.v1.Admin.Requests:input_type -> concur.admin.v1.RequestsRequest
-	102, // 176: concur.admin.v1.Admin.Login:output_type -> concur.admin.v1.LoginResponse
-	20,  // 177: concur.admin.v1.Admin.Locate:output_type -> concur.admin.v1.LocateResponse
-	135, // 178: concur.admin.v1.Admin.LocateKeyspace:output_type -> concur.admin.v1.LocateKeyspaceResponse
-	23,  // 179: concur.admin.v1.Admin.Status:output_type -> concur.admin.v1.StatusResponse
-	34,  // 180: concur.admin.v1.Admin.GetCluster:output_type -> concur.admin.v1.Cluster
-	34,  // 181: concur.admin.v1.Admin.Bootstrap:output_type -> concur.admin.v1.Cluster
-	40,  // 182: concur.admin.v1.Admin.GetOperation:output_type -> concur.admin.v1.Operation
-	43,  // 183: concur.admin.v1.Admin.ListRegions:output_type -> concur.admin.v1.ListRegionsResponse
-	45,  // 184: concur.admin.v1.Admin.AddRegion:output_type -> concur.admin.v1.RegionResponse
-	48,  // 185: concur.admin.v1.Admin.ListNodes:output_type -> concur.admin.v1.ListNodesResponse
-	52,  // 186: concur.admin.v1.Admin.AddNode:output_type -> concur.admin.v1.NodeResponse
-	52,  // 187: concur.admin.v1.Admin.DrainNode:output_type -> concur.admin.v1.NodeResponse
-	52,  // 188: concur.admin.v1.Admin.RebuildNode:output_type -> concur.admin.v1.NodeResponse
-	52,  // 189: concur.admin.v1.Admin.RemoveNode:output_type -> concur.admin.v1.NodeResponse
-	52,  // 190: concur.admin.v1.Admin.CancelNodeChange:output_type -> concur.admin.v1.NodeResponse
-	60,  // 191: concur.admin.v1.Admin.ListNamespaces:output_type -> concur.admin.v1.ListNamespacesResponse
-	62,  // 192: concur.admin.v1.Admin.GetNamespace:output_type -> concur.admin.v1.GetNamespaceResponse
-	72,  // 193: concur.admin.v1.Admin.CreateNamespace:output_type -> concur.admin.v1.NamespaceResponse
-	72,  // 194: concur.admin.v1.Admin.UpdateNamespace:output_type -> concur.admin.v1.NamespaceResponse
-	72,  // 195: concur.admin.v1.Admin.RemoveNamespace:output_type -> concur.admin.v1.NamespaceResponse
-	72,  // 196: concur.admin.v1.Admin.CancelNamespaceChange:output_type -> concur.admin.v1.NamespaceResponse
-	69,  // 197: concur.admin.v1.Admin.RecoverNamespace:output_type -> concur.admin.v1.RecoverNamespaceResponse
-	72,  // 198: concur.admin.v1.Admin.ReleaseFormerCopies:output_type -> concur.admin.v1.NamespaceResponse
-	72,  // 199: concur.admin.v1.Admin.SetTransactionScope:output_type -> concur.admin.v1.NamespaceResponse
-	139, // 200: concur.admin.v1.Admin.CreateKeyspace:output_type -> concur.admin.v1.KeyspaceResponse
-	139, // 201: concur.admin.v1.Admin.AddRoute:output_type -> concur.admin.v1.KeyspaceResponse
-	139, // 202: concur.admin.v1.Admin.UpdateKeyspace:output_type -> concur.admin.v1.KeyspaceResponse
-	139, // 203: concur.admin.v1.Admin.RemoveRoute:output_type -> concur.admin.v1.KeyspaceResponse
-	139, // 204: concur.admin.v1.Admin.RemoveKeyspace:output_type -> concur.admin.v1.KeyspaceResponse
-	73,  // 205: concur.admin.v1.Admin.ListMembers:output_type -> concur.admin.v1.Configuration
-	83,  // 206: concur.admin.v1.Admin.AddMember:output_type -> concur.admin.v1.ConfigurationResponse
-	83,  // 207: concur.admin.v1.Admin.RemoveMember:output_type -> concur.admin.v1.ConfigurationResponse
-	83,  // 208: concur.admin.v1.Admin.PromoteMember:output_type -> concur.admin.v1.ConfigurationResponse
-	83,  // 209: concur.admin.v1.Admin.RebuildMember:output_type -> concur.admin.v1.ConfigurationResponse
-	83,  // 210: concur.admin.v1.Admin.SetMemberAddresses:output_type -> concur.admin.v1.ConfigurationResponse
-	83,  // 211: concur.admin.v1.Admin.SetMemberWeight:output_type -> concur.admin.v1.ConfigurationResponse
-	83,  // 212: concur.admin.v1.Admin.TransferLeadership:output_type -> concur.admin.v1.ConfigurationResponse
-	83,  // 213: concur.admin.v1.Admin.SwitchStrategy:output_type -> concur.admin.v1.ConfigurationResponse
-	83,  // 214: concur.admin.v1.Admin.SetQuorums:output_type -> concur.admin.v1.ConfigurationResponse
-	86,  // 215: concur.admin.v1.Admin.Erase:output_type -> concur.admin.v1.EraseResponse
-	88,  // 216: concur.admin.v1.Admin.EraseWithin:output_type -> concur.admin.v1.EraseWithinResponse
-	86,  // 217: concur.admin.v1.Admin.Scrub:output_type -> concur.admin.v1.EraseResponse
-	95,  // 218: concur.admin.v1.Admin.ListAuditEntries:output_type -> concur.admin.v1.ListAuditEntriesResponse
-	92,  // 219: concur.admin.v1.Admin.GetReceipt:output_type -> concur.admin.v1.ReceiptStatus
-	91,  // 220: concur.admin.v1.Admin.ListOpenReceipts:output_type -> concur.admin.v1.ListOpenReceiptsResponse
-	100, // 221: concur.admin.v1.Admin.ConfirmBackup:output_type -> concur.admin.v1.ConfirmBackupResponse
-	98,  // 222: concur.admin.v1.Admin.CutBackup:output_type -> concur.admin.v1.CutBackupResponse
-	109, // 223: concur.admin.v1.Admin.PlanRestore:output_type -> concur.admin.v1.PlanRestoreResponse
-	112, // 224: concur.admin.v1.Admin.RestoreNamespace:output_type -> concur.admin.v1.RestoreProgress
-	112, // 225: concur.admin.v1.Admin.GetRestore:output_type -> concur.admin.v1.RestoreProgress
-	114, // 226: concur.admin.v1.Admin.ExportOperators:output_type -> concur.admin.v1.SavedOperators
-	114, // 227: concur.admin.v1.Admin.ImportOperators:output_type -> concur.admin.v1.SavedOperators
-	105, // 228: concur.admin.v1.Admin.RecoverDirectory:output_type -> concur.admin.v1.RecoverDirectoryResponse
-	107, // 229: concur.admin.v1.Admin.ResumeDirectory:output_type -> concur.admin.v1.ResumeDirectoryResponse
-	116, // 230: concur.admin.v1.Admin.ListOperators:output_type -> concur.admin.v1.ListOperatorsResponse
-	118, // 231: concur.admin.v1.Admin.AddOperator:output_type -> concur.admin.v1.AddOperatorResponse
-	120, // 232: concur.admin.v1.Admin.UpdateOperator:output_type -> concur.admin.v1.UpdateOperatorResponse
-	122, // 233: concur.admin.v1.Admin.RemoveOperator:output_type -> concur.admin.v1.RemoveOperatorResponse
-	124, // 234: concur.admin.v1.Admin.SetStrictAccess:output_type -> concur.admin.v1.SetStrictAccessResponse
-	133, // 235: concur.admin.v1.Admin.ConvertRootPassword:output_type -> concur.admin.v1.ConvertRootPasswordResponse
-	126, // 236: concur.admin.v1.Admin.ExportUsers:output_type -> concur.admin.v1.ExportUsersResponse
-	131, // 237: concur.admin.v1.Admin.HashPassword:output_type -> concur.admin.v1.HashPasswordResponse
-	146, // 238: concur.admin.v1.Admin.Usage:output_type -> concur.admin.v1.UsageResponse
-	149, // 239: concur.admin.v1.Admin.Requests:output_type -> concur.admin.v1.RequestsResponse
-	176, // [176:240] is the sub-list for method output_type
-	112, // [112:176] is the sub-list for method input_type
-	112, // [112:112] is the sub-list for extension type_name
-	112, // [112:112] is the sub-list for extension extendee
-	0,   // [0:112] is the sub-list for field type_name
+	117, // 93: concur.admin.v1.ListOperatorsResponse.exemptions:type_name -> concur.admin.v1.AccessExemptions
+	3,   // 94: concur.admin.v1.AddOperatorRequest.role:type_name -> concur.admin.v1.OperatorRole
+	3,   // 95: concur.admin.v1.UpdateOperatorRequest.role:type_name -> concur.admin.v1.OperatorRole
+	128, // 96: concur.admin.v1.ExportUsersResponse.users:type_name -> concur.admin.v1.StoreUser
+	129, // 97: concur.admin.v1.ExportUsersResponse.roles:type_name -> concur.admin.v1.StoreRole
+	130, // 98: concur.admin.v1.StoreRole.permissions:type_name -> concur.admin.v1.KeyPermission
+	137, // 99: concur.admin.v1.LocateKeyspaceResponse.routes:type_name -> concur.admin.v1.RouteLocation
+	20,  // 100: concur.admin.v1.RouteLocation.shards:type_name -> concur.admin.v1.LocateResponse
+	139, // 101: concur.admin.v1.Keyspace.routes:type_name -> concur.admin.v1.Route
+	138, // 102: concur.admin.v1.KeyspaceResponse.keyspace:type_name -> concur.admin.v1.Keyspace
+	40,  // 103: concur.admin.v1.KeyspaceResponse.operation:type_name -> concur.admin.v1.Operation
+	34,  // 104: concur.admin.v1.KeyspaceResponse.cluster:type_name -> concur.admin.v1.Cluster
+	9,   // 105: concur.admin.v1.AddRouteRequest.survive:type_name -> concur.admin.v1.Namespace.Survival
+	57,  // 106: concur.admin.v1.AddRouteRequest.settings:type_name -> concur.admin.v1.Settings
+	64,  // 107: concur.admin.v1.UpdateKeyspaceRequest.update:type_name -> concur.admin.v1.UpdateNamespaceRequest
+	148, // 108: concur.admin.v1.UsageResponse.groups:type_name -> concur.admin.v1.UsageGroup
+	148, // 109: concur.admin.v1.UsageResponse.remainder:type_name -> concur.admin.v1.UsageGroup
+	151, // 110: concur.admin.v1.RequestsResponse.records:type_name -> concur.admin.v1.RequestRecord
+	152, // 111: concur.admin.v1.RequestRecord.operations:type_name -> concur.admin.v1.KeyOperation
+	17,  // 112: concur.admin.v1.RequestRecord.outcome:type_name -> concur.admin.v1.RequestRecord.Outcome
+	101, // 113: concur.admin.v1.Admin.Login:input_type -> concur.admin.v1.LoginRequest
+	19,  // 114: concur.admin.v1.Admin.Locate:input_type -> concur.admin.v1.LocateRequest
+	135, // 115: concur.admin.v1.Admin.LocateKeyspace:input_type -> concur.admin.v1.LocateKeyspaceRequest
+	22,  // 116: concur.admin.v1.Admin.Status:input_type -> concur.admin.v1.StatusRequest
+	32,  // 117: concur.admin.v1.Admin.GetCluster:input_type -> concur.admin.v1.GetClusterRequest
+	33,  // 118: concur.admin.v1.Admin.Bootstrap:input_type -> concur.admin.v1.BootstrapRequest
+	39,  // 119: concur.admin.v1.Admin.GetOperation:input_type -> concur.admin.v1.GetOperationRequest
+	42,  // 120: concur.admin.v1.Admin.ListRegions:input_type -> concur.admin.v1.ListRegionsRequest
+	44,  // 121: concur.admin.v1.Admin.AddRegion:input_type -> concur.admin.v1.AddRegionRequest
+	47,  // 122: concur.admin.v1.Admin.ListNodes:input_type -> concur.admin.v1.ListNodesRequest
+	49,  // 123: concur.admin.v1.Admin.AddNode:input_type -> concur.admin.v1.AddNodeRequest
+	50,  // 124: concur.admin.v1.Admin.DrainNode:input_type -> concur.admin.v1.NodeRequest
+	50,  // 125: concur.admin.v1.Admin.RebuildNode:input_type -> concur.admin.v1.NodeRequest
+	51,  // 126: concur.admin.v1.Admin.RemoveNode:input_type -> concur.admin.v1.RemoveNodeRequest
+	50,  // 127: concur.admin.v1.Admin.CancelNodeChange:input_type -> concur.admin.v1.NodeRequest
+	59,  // 128: concur.admin.v1.Admin.ListNamespaces:input_type -> concur.admin.v1.ListNamespacesRequest
+	61,  // 129: concur.admin.v1.Admin.GetNamespace:input_type -> concur.admin.v1.GetNamespaceRequest
+	63,  // 130: concur.admin.v1.Admin.CreateNamespace:input_type -> concur.admin.v1.CreateNamespaceRequest
+	64,  // 131: concur.admin.v1.Admin.UpdateNamespace:input_type -> concur.admin.v1.UpdateNamespaceRequest
+	66,  // 132: concur.admin.v1.Admin.RemoveNamespace:input_type -> concur.admin.v1.RemoveNamespaceRequest
+	67,  // 133: concur.admin.v1.Admin.CancelNamespaceChange:input_type -> concur.admin.v1.CancelNamespaceChangeRequest
+	68,  // 134: concur.admin.v1.Admin.RecoverNamespace:input_type -> concur.admin.v1.RecoverNamespaceRequest
+	70,  // 135: concur.admin.v1.Admin.ReleaseFormerCopies:input_type -> concur.admin.v1.ReleaseFormerCopiesRequest
+	71,  // 136: concur.admin.v1.Admin.SetTransactionScope:input_type -> concur.admin.v1.SetTransactionScopeRequest
+	141, // 137: concur.admin.v1.Admin.CreateKeyspace:input_type -> concur.admin.v1.CreateKeyspaceRequest
+	142, // 138: concur.admin.v1.Admin.AddRoute:input_type -> concur.admin.v1.AddRouteRequest
+	143, // 139: concur.admin.v1.Admin.UpdateKeyspace:input_type -> concur.admin.v1.UpdateKeyspaceRequest
+	144, // 140: concur.admin.v1.Admin.RemoveRoute:input_type -> concur.admin.v1.RemoveRouteRequest
+	145, // 141: concur.admin.v1.Admin.RemoveKeyspace:input_type -> concur.admin.v1.RemoveKeyspaceRequest
+	76,  // 142: concur.admin.v1.Admin.ListMembers:input_type -> concur.admin.v1.ListMembersRequest
+	78,  // 143: concur.admin.v1.Admin.AddMember:input_type -> concur.admin.v1.AddMemberRequest
+	77,  // 144: concur.admin.v1.Admin.RemoveMember:input_type -> concur.admin.v1.MemberRequest
+	77,  // 145: concur.admin.v1.Admin.PromoteMember:input_type -> concur.admin.v1.MemberRequest
+	77,  // 146: concur.admin.v1.Admin.RebuildMember:input_type -> concur.admin.v1.MemberRequest
+	79,  // 147: concur.admin.v1.Admin.SetMemberAddresses:input_type -> concur.admin.v1.SetMemberAddressesRequest
+	80,  // 148: concur.admin.v1.Admin.SetMemberWeight:input_type -> concur.admin.v1.SetMemberWeightRequest
+	77,  // 149: concur.admin.v1.Admin.TransferLeadership:input_type -> concur.admin.v1.MemberRequest
+	81,  // 150: concur.admin.v1.Admin.SwitchStrategy:input_type -> concur.admin.v1.SwitchStrategyRequest
+	82,  // 151: concur.admin.v1.Admin.SetQuorums:input_type -> concur.admin.v1.SetQuorumsRequest
+	84,  // 152: concur.admin.v1.Admin.Erase:input_type -> concur.admin.v1.EraseRequest
+	87,  // 153: concur.admin.v1.Admin.EraseWithin:input_type -> concur.admin.v1.EraseWithinRequest
+	85,  // 154: concur.admin.v1.Admin.Scrub:input_type -> concur.admin.v1.ScrubRequest
+	94,  // 155: concur.admin.v1.Admin.ListAuditEntries:input_type -> concur.admin.v1.ListAuditEntriesRequest
+	89,  // 156: concur.admin.v1.Admin.GetReceipt:input_type -> concur.admin.v1.GetReceiptRequest
+	90,  // 157: concur.admin.v1.Admin.ListOpenReceipts:input_type -> concur.admin.v1.ListOpenReceiptsRequest
+	99,  // 158: concur.admin.v1.Admin.ConfirmBackup:input_type -> concur.admin.v1.ConfirmBackupRequest
+	97,  // 159: concur.admin.v1.Admin.CutBackup:input_type -> concur.admin.v1.CutBackupRequest
+	108, // 160: concur.admin.v1.Admin.PlanRestore:input_type -> concur.admin.v1.RestoreTarget
+	110, // 161: concur.admin.v1.Admin.RestoreNamespace:input_type -> concur.admin.v1.RestoreNamespaceRequest
+	111, // 162: concur.admin.v1.Admin.GetRestore:input_type -> concur.admin.v1.GetRestoreRequest
+	115, // 163: concur.admin.v1.Admin.ExportOperators:input_type -> concur.admin.v1.ListOperatorsRequest
+	114, // 164: concur.admin.v1.Admin.ImportOperators:input_type -> concur.admin.v1.SavedOperators
+	104, // 165: concur.admin.v1.Admin.RecoverDirectory:input_type -> concur.admin.v1.RecoverDirectoryRequest
+	106, // 166: concur.admin.v1.Admin.ResumeDirectory:input_type -> concur.admin.v1.ResumeDirectoryRequest
+	115, // 167: concur.admin.v1.Admin.ListOperators:input_type -> concur.admin.v1.ListOperatorsRequest
+	118, // 168: concur.admin.v1.Admin.AddOperator:input_type -> concur.admin.v1.AddOperatorRequest
+	120, // 169: concur.admin.v1.Admin.UpdateOperator:input_type -> concur.admin.v1.UpdateOperatorRequest
+	122, // 170: concur.admin.v1.Admin.RemoveOperator:input_type -> concur.admin.v1.RemoveOperatorRequest
+	124, // 171: concur.admin.v1.Admin.SetStrictAccess:input_type -> concur.admin.v1.SetStrictAccessRequest
+	133, // 172: concur.admin.v1.Admin.ConvertRootPassword:input_type -> concur.admin.v1.ConvertRootPasswordRequest
+	126, // 173: concur.admin.v1.Admin.ExportUsers:input_type -> concur.admin.v1.ExportUsersRequest
+	131, // 174: concur.admin.v1.Admin.HashPassword:input_type -> concur.admin.v1.HashPasswordRequest
+	146, // 175: concur.admin.v1.Admin.Usage:input_type -> concur.admin.v1.UsageRequest
+	149, // 176: concur.admin.v1.Admin.Requests:input_type -> concur.admin.v1.RequestsRequest
+	102, // 177: concur.admin.v1.Admin.Login:output_type -> concur.admin.v1.LoginResponse
+	20,  // 178: concur.admin.v1.Admin.Locate:output_type -> concur.admin.v1.LocateResponse
+	136, // 179: concur.admin.v1.Admin.LocateKeyspace:output_type -> concur.admin.v1.LocateKeyspaceResponse
+	23,  // 180: concur.admin.v1.Admin.Status:output_type -> concur.admin.v1.StatusResponse
+	34,  // 181: concur.admin.v1.Admin.GetCluster:output_type -> concur.admin.v1.Cluster
+	34,  // 182: concur.admin.v1.Admin.Bootstrap:output_type -> concur.admin.v1.Cluster
+	40,  // 183: concur.admin.v1.Admin.GetOperation:output_type -> concur.admin.v1.Operation
+	43,  // 184: concur.admin.v1.Admin.ListRegions:output_type -> concur.admin.v1.ListRegionsResponse
+	45,  // 185: concur.admin.v1.Admin.AddRegion:output_type -> concur.admin.v1.RegionResponse
+	48,  // 186: concur.admin.v1.Admin.ListNodes:output_type -> concur.admin.v1.ListNodesResponse
+	52,  // 187: concur.admin.v1.Admin.AddNode:output_type -> concur.admin.v1.NodeResponse
+	52,  // 188: concur.admin.v1.Admin.DrainNode:output_type -> concur.admin.v1.NodeResponse
+	52,  // 189: concur.admin.v1.Admin.RebuildNode:output_type -> concur.admin.v1.NodeResponse
+	52,  // 190: concur.admin.v1.Admin.RemoveNode:output_type -> concur.admin.v1.NodeResponse
+	52,  // 191: concur.admin.v1.Admin.CancelNodeChange:output_type -> concur.admin.v1.NodeResponse
+	60,  // 192: concur.admin.v1.Admin.ListNamespaces:output_type -> concur.admin.v1.ListNamespacesResponse
+	62,  // 193: concur.admin.v1.Admin.GetNamespace:output_type -> concur.admin.v1.GetNamespaceResponse
+	72,  // 194: concur.admin.v1.Admin.CreateNamespace:output_type -> concur.admin.v1.NamespaceResponse
+	72,  // 195: concur.admin.v1.Admin.UpdateNamespace:output_type -> concur.admin.v1.NamespaceResponse
+	72,  // 196: concur.admin.v1.Admin.RemoveNamespace:output_type -> concur.admin.v1.NamespaceResponse
+	72,  // 197: concur.admin.v1.Admin.CancelNamespaceChange:output_type -> concur.admin.v1.NamespaceResponse
+	69,  // 198: concur.admin.v1.Admin.RecoverNamespace:output_type -> concur.admin.v1.RecoverNamespaceResponse
+	72,  // 199: concur.admin.v1.Admin.ReleaseFormerCopies:output_type -> concur.admin.v1.NamespaceResponse
+	72,  // 200: concur.admin.v1.Admin.SetTransactionScope:output_type -> concur.admin.v1.NamespaceResponse
+	140, // 201: concur.admin.v1.Admin.CreateKeyspace:output_type -> concur.admin.v1.KeyspaceResponse
+	140, // 202: concur.admin.v1.Admin.AddRoute:output_type -> concur.admin.v1.KeyspaceResponse
+	140, // 203: concur.admin.v1.Admin.UpdateKeyspace:output_type -> concur.admin.v1.KeyspaceResponse
+	140, // 204: concur.admin.v1.Admin.RemoveRoute:output_type -> concur.admin.v1.KeyspaceResponse
+	140, // 205: concur.admin.v1.Admin.RemoveKeyspace:output_type -> concur.admin.v1.KeyspaceResponse
+	73,  // 206: concur.admin.v1.Admin.ListMembers:output_type -> concur.admin.v1.Configuration
+	83,  // 207: concur.admin.v1.Admin.AddMember:output_type -> concur.admin.v1.ConfigurationResponse
+	83,  // 208: concur.admin.v1.Admin.RemoveMember:output_type -> concur.admin.v1.ConfigurationResponse
+	83,  // 209: concur.admin.v1.Admin.PromoteMember:output_type -> concur.admin.v1.ConfigurationResponse
+	83,  // 210: concur.admin.v1.Admin.RebuildMember:output_type -> concur.admin.v1.ConfigurationResponse
+	83,  // 211: concur.admin.v1.Admin.SetMemberAddresses:output_type -> concur.admin.v1.ConfigurationResponse
+	83,  // 212: concur.admin.v1.Admin.SetMemberWeight:output_type -> concur.admin.v1.ConfigurationResponse
+	83,  // 213: concur.admin.v1.Admin.TransferLeadership:output_type -> concur.admin.v1.ConfigurationResponse
+	83,  // 214: concur.admin.v1.Admin.SwitchStrategy:output_type -> concur.admin.v1.ConfigurationResponse
+	83,  // 215: concur.admin.v1.Admin.SetQuorums:output_type -> concur.admin.v1.ConfigurationResponse
+	86,  // 216: concur.admin.v1.Admin.Erase:output_type -> concur.admin.v1.EraseResponse
+	88,  // 217: concur.admin.v1.Admin.EraseWithin:output_type -> concur.admin.v1.EraseWithinResponse
+	86,  // 218: concur.admin.v1.Admin.Scrub:output_type -> concur.admin.v1.EraseResponse
+	95,  // 219: concur.admin.v1.Admin.ListAuditEntries:output_type -> concur.admin.v1.ListAuditEntriesResponse
+	92,  // 220: concur.admin.v1.Admin.GetReceipt:output_type -> concur.admin.v1.ReceiptStatus
+	91,  // 221: concur.admin.v1.Admin.ListOpenReceipts:output_type -> concur.admin.v1.ListOpenReceiptsResponse
+	100, // 222: concur.admin.v1.Admin.ConfirmBackup:output_type -> concur.admin.v1.ConfirmBackupResponse
+	98,  // 223: concur.admin.v1.Admin.CutBackup:output_type -> concur.admin.v1.CutBackupResponse
+	109, // 224: concur.admin.v1.Admin.PlanRestore:output_type -> concur.admin.v1.PlanRestoreResponse
+	112, // 225: concur.admin.v1.Admin.RestoreNamespace:output_type -> concur.admin.v1.RestoreProgress
+	112, // 226: concur.admin.v1.Admin.GetRestore:output_type -> concur.admin.v1.RestoreProgress
+	114, // 227: concur.admin.v1.Admin.ExportOperators:output_type -> concur.admin.v1.SavedOperators
+	114, // 228: concur.admin.v1.Admin.ImportOperators:output_type -> concur.admin.v1.SavedOperators
+	105, // 229: concur.admin.v1.Admin.RecoverDirectory:output_type -> concur.admin.v1.RecoverDirectoryResponse
+	107, // 230: concur.admin.v1.Admin.ResumeDirectory:output_type -> concur.admin.v1.ResumeDirectoryResponse
+	116, // 231: concur.admin.v1.Admin.ListOperators:output_type -> concur.admin.v1.ListOperatorsResponse
+	119, // 232: concur.admin.v1.Admin.AddOperator:output_type -> concur.admin.v1.AddOperatorResponse
+	121, // 233: concur.admin.v1.Admin.UpdateOperator:output_type -> concur.admin.v1.UpdateOperatorResponse
+	123, // 234: concur.admin.v1.Admin.RemoveOperator:output_type -> concur.admin.v1.RemoveOperatorResponse
+	125, // 235: concur.admin.v1.Admin.SetStrictAccess:output_type -> concur.admin.v1.SetStrictAccessResponse
+	134, // 236: concur.admin.v1.Admin.ConvertRootPassword:output_type -> concur.admin.v1.ConvertRootPasswordResponse
+	127, // 237: concur.admin.v1.Admin.ExportUsers:output_type -> concur.admin.v1.ExportUsersResponse
+	132, // 238: concur.admin.v1.Admin.HashPassword:output_type -> concur.admin.v1.HashPasswordResponse
+	147, // 239: concur.admin.v1.Admin.Usage:output_type -> concur.admin.v1.UsageResponse
+	150, // 240: concur.admin.v1.Admin.Requests:output_type -> concur.admin.v1.RequestsResponse
+	177, // [177:241] is the sub-list for method output_type
+	113, // [113:177] is the sub-list for method input_type
+	113, // [113:113] is the sub-list for extension type_name
+	113, // [113:113] is the sub-list for extension extendee
+	0,   // [0:113] is the sub-list for field type_name
 }
 
 func init() { file_concur_admin_proto_init() }
@@ -13169,18 +13252,18 @@ func file_concur_admin_proto_init() {
 	file_concur_admin_proto_msgTypes[81].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[90].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[91].OneofWrappers = []any{}
-	file_concur_admin_proto_msgTypes[105].OneofWrappers = []any{}
-	file_concur_admin_proto_msgTypes[120].OneofWrappers = []any{}
-	file_concur_admin_proto_msgTypes[123].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[106].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[121].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[124].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[125].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[126].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_concur_admin_proto_rawDesc), len(file_concur_admin_proto_rawDesc)),
 			NumEnums:      18,
-			NumMessages:   135,
+			NumMessages:   136,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

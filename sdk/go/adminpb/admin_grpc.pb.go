@@ -96,8 +96,8 @@ const (
 // make it fail in any other namespace or epoch. An empty `namespace` means `default`.
 //
 // From feature level 9, a change that widens residency, lowers fault tolerance or affects clients fails with MISSING_CONSENT, also as a
-// dry run, unless its `allow` has the consents that the error names: `residency:NAME=REGION`, `tolerance:NAME` or `clients:NAME`. The
-// steps of `concur apply`, of a recovery and of a restore are checked as a whole, and have the single entry `reviewed` instead.
+// dry run, unless its `allow` has the consents that the error names: `residency:NAME=REGION`, `tolerance:NAME`, `clients:NAME` or
+// `open:NAME`. The steps of `concur apply`, of a recovery and of a restore are checked as a whole, and have the single entry `reviewed` instead.
 //
 // An error may have this metadata:
 // - `concur-not-applied`: the request certainly had no effect.
@@ -211,7 +211,7 @@ type AdminClient interface {
 	// Changes an operator's role or credentials, which ends its tokens.
 	UpdateOperator(ctx context.Context, in *UpdateOperatorRequest, opts ...grpc.CallOption) (*UpdateOperatorResponse, error)
 	RemoveOperator(ctx context.Context, in *RemoveOperatorRequest, opts ...grpc.CallOption) (*RemoveOperatorResponse, error)
-	// Turns strict access on or off in a protected cluster. Repeating the call is harmless.
+	// Sets the grace period of a protected cluster, and ends the exemptions of its upgrade. Repeating the call is harmless.
 	SetStrictAccess(ctx context.Context, in *SetStrictAccessRequest, opts ...grpc.CallOption) (*SetStrictAccessResponse, error)
 	// Replaces a store's copy of an operator's password hash with a reference. Only the store's members serve it.
 	ConvertRootPassword(ctx context.Context, in *ConvertRootPasswordRequest, opts ...grpc.CallOption) (*ConvertRootPasswordResponse, error)
@@ -899,8 +899,8 @@ type Admin_RequestsClient = grpc.ServerStreamingClient[RequestsResponse]
 // make it fail in any other namespace or epoch. An empty `namespace` means `default`.
 //
 // From feature level 9, a change that widens residency, lowers fault tolerance or affects clients fails with MISSING_CONSENT, also as a
-// dry run, unless its `allow` has the consents that the error names: `residency:NAME=REGION`, `tolerance:NAME` or `clients:NAME`. The
-// steps of `concur apply`, of a recovery and of a restore are checked as a whole, and have the single entry `reviewed` instead.
+// dry run, unless its `allow` has the consents that the error names: `residency:NAME=REGION`, `tolerance:NAME`, `clients:NAME` or
+// `open:NAME`. The steps of `concur apply`, of a recovery and of a restore are checked as a whole, and have the single entry `reviewed` instead.
 //
 // An error may have this metadata:
 // - `concur-not-applied`: the request certainly had no effect.
@@ -1014,7 +1014,7 @@ type AdminServer interface {
 	// Changes an operator's role or credentials, which ends its tokens.
 	UpdateOperator(context.Context, *UpdateOperatorRequest) (*UpdateOperatorResponse, error)
 	RemoveOperator(context.Context, *RemoveOperatorRequest) (*RemoveOperatorResponse, error)
-	// Turns strict access on or off in a protected cluster. Repeating the call is harmless.
+	// Sets the grace period of a protected cluster, and ends the exemptions of its upgrade. Repeating the call is harmless.
 	SetStrictAccess(context.Context, *SetStrictAccessRequest) (*SetStrictAccessResponse, error)
 	// Replaces a store's copy of an operator's password hash with a reference. Only the store's members serve it.
 	ConvertRootPassword(context.Context, *ConvertRootPasswordRequest) (*ConvertRootPasswordResponse, error)

@@ -2,7 +2,7 @@
 
 use crate::zookeeper_client::{Client, four_letter_word};
 use crate::{SHORT_TIMEOUTS, cluster, repository_path};
-use concur_testkit::{Cluster, CommandExt, StartMode, free_address, http, text};
+use concur_testkit::{Cluster, CommandExt, Process, StartMode, free_address, http, text};
 use concur_zookeeper::codec::{Request, code, create_mode};
 
 const CUT_OFF: &str = "serves no data";
@@ -61,14 +61,10 @@ fn certificates_grant_the_rights_in_the_manual() {
     for (name, namespace) in [("ann", "default"), ("ann", "orders"), ("bob@orders", "orders")] {
         add_user(&cluster, name, &format!("-n {namespace} {root}"));
     }
-    for state in ["off", "on"] {
-        cluster.cli().run(&format!("auth strict {state} --yes {root}"));
-        for row in &rows {
-            for (line, cell) in ["put tree/k v", "put tree/k v -n orders", "tree ls / -n tree", "operator list"].iter().zip(&row[2..]) {
-                let output = cluster.cli().anonymous().command(line).args(["--cert", row[0], "--key", row[0]]).output().unwrap();
-                let has_right = *cell == "yes" || (*cell, state) == ("unless strict", "off");
-                assert_eq!(output.status.success(), has_right, "{row:?}, strict {state}: {line}: {}", text(&output.stderr));
-            }
+    for row in &rows {
+        for (line, cell) in ["put tree/k v", "put tree/k v -n orders", "tree ls / -n tree", "operator list"].iter().zip(&row[2..]) {
+            let output = cluster.cli().anonymous().command(line).args(["--cert", row[0], "--key", row[0]]).output().unwrap();
+            assert_eq!(output.status.success(), *cell == "yes", "{row:?}: {line}: {}", text(&output.stderr));
         }
     }
     let put_as = |name: &str, flags: &str| cluster.cli().anonymous().command(&format!("put tree/k v {flags} --cert {name} --key {name}"));
@@ -88,18 +84,25 @@ async fn tree_admits_users_while_they_may_connect() {
     let address = free_address();
     let cluster = protected("strict-tree", 1).with_env("CONCUR_LISTEN_ZOOKEEPER", &format!("tree={address}")).start_all();
     let (root, anonymous) = (cluster.cli(), cluster.cli().anonymous());
-    root.retry("namespace create tree --kind tree --replicas 1");
     add_user(&cluster, "ann", "");
-    let (earlier, _) = log_in(&address, &[]).await;
-    assert!(root.retry("status").contains("note: strict access is off"));
+    root.retry_until("namespace create tree --kind tree --replicas 1 --open true", |output| {
+        assert!(!output.status.success());
+        text(&output.stderr).contains("--allow open:tree")
+    });
+    root.retry("namespace create tree --kind tree --replicas 1 --open true --allow open:tree");
+    let (earlier, error) = log_in(&address, &[]).await;
+    assert_eq!(error, code::OK);
 
-    root.command("auth strict on --grace 1h").assert_fails_with(64, &["clients of tree", "--yes"]);
-    root.run("auth strict on --grace 1h --yes");
+    assert_eq!(root.json("auth strict")["grace_seconds"], 24 * 3600);
+    root.run("auth strict on --grace 1h");
     assert_eq!(root.json("auth strict on")["grace_seconds"], 3600);
-    earlier.assert_closed().await;
-    assert!(!root.retry("status").contains("strict") && root.run("audit list").contains("(strict access)"));
+    assert!(root.run("audit list").contains("(strict access)"));
     root.command("auth strict off").env("CONCUR_DRY_RUN", "true").assert_fails_with(64, &["no dry run"]);
-    root.command("auth disable").assert_fails_with(1, &["auth strict off"]);
+    root.command("auth strict off").assert_fails_with(3, &["always closed", "--open true"]);
+    anonymous.run("tree ls / -n tree");
+
+    root.run("namespace set tree --open false --allow clients:tree");
+    earlier.assert_closed().await;
     for logins in [&[][..], &["ann:wrong"], &["invented:pw"]] {
         assert_eq!(log_in(&address, logins).await.1, code::AUTHENTICATION_REQUIRED);
     }
@@ -117,6 +120,34 @@ async fn tree_admits_users_while_they_may_connect() {
     assert_eq!(header.error, code::AUTHENTICATION_REQUIRED);
     root.retry_until("tree ls / -n tree", |output| output.status.success() && !text(&output.stdout).contains("node"));
     assert_eq!(log_in(&address, &["ann:pw"]).await.1, code::AUTHENTICATION_REQUIRED);
+}
+
+#[test]
+fn store_is_open_only_by_its_own_setting() {
+    let cluster = protected("strict-store", 1).start_all();
+    let (root, anonymous) = (cluster.cli(), cluster.cli().anonymous());
+    root.retry("namespace create orders --replicas 1");
+    root.command("auth disable -n orders").assert_fails_with(1, &["namespace set orders --open true"]);
+    root.command("namespace set default --open true --allow open:default").assert_fails_with(3, &["primary namespace"]);
+
+    root.run("namespace set orders --open true --allow open:orders");
+    anonymous.command("put key 1 -n orders").assert_fails_with(3, &["user name is empty"]);
+    root.run("auth disable -n orders");
+    anonymous.run("put key 1 -n orders");
+
+    // A watch without a login ends when the store gets users again.
+    let mut watch = Process::start_with_output(&mut anonymous.command("watch key --rev 1 -n orders"), &cluster.dir().join("watch.log"));
+    watch.wait_for_log("key");
+    root.run("auth enable -n orders");
+    assert!(!watch.wait_for_exit().success());
+
+    root.run("auth disable -n orders");
+    root.run("namespace set orders --open false --allow clients:orders");
+    anonymous.command("get key -n orders").assert_fails_with(3, &["the cluster is protected"]);
+    assert!(text(&root.command("status").output().unwrap().stdout).contains("admits only an `admin`"));
+
+    root.run("auth disable");
+    anonymous.run("get key -n orders");
 }
 
 #[tokio::test]
@@ -208,5 +239,5 @@ async fn tree_needs_a_quorum_of_its_users_and_denies_nobody_without_it() {
 
     (0..3).for_each(|i| cluster.kill(i));
     let recovery = cluster.assert_success(&mut cluster.cli().command("recover --force-new-cluster --data-dir n2 --yes"));
-    assert!(text(&recovery.stderr).contains("strict access is now off"), "{}", text(&recovery.stderr));
+    assert!(text(&recovery.stderr).contains("the cluster is now open"), "{}", text(&recovery.stderr));
 }

@@ -1,6 +1,6 @@
 //! A program with its own protocol and machine. The kinds matrix also runs that protocol through every command.
 
-mod tally;
+pub(crate) mod tally;
 
 use crate::cluster;
 use concur::{Registry, Workload};

@@ -435,6 +435,7 @@ fn run_upgrade_tests(options: &Options) -> Result<()> {
     run_parallel(2, upgrades)?;
     let last_binary = released::build_binary(LAST_RELEASE_COMMIT)?;
     let last_sources = released::checkout(LAST_RELEASE_COMMIT)?;
+    script("tests/released/access.py").arg(&last_binary).arg(&current_binary).run()?;
     script("tests/released/backup_timer.py").arg(last_binary).arg(&current_binary).arg(last_sources).run()?;
     // Release 0458f46 adds members outside a namespace's jurisdiction.
     script("tests/released/jurisdiction.py").arg(released::build_binary("0458f46")?).arg(&current_binary).run()?;

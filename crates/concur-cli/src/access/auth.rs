@@ -24,10 +24,10 @@ use serde_json::{Value, json};
 pub(crate) enum AuthCommand {
     #[command(flatten)]
     Switch(Box<SwitchCommand>),
-    /// Require a login in every namespace, end revoked users' watches, and stop cut-off nodes
+    /// Show or set how long a cut-off node of a protected cluster serves data
     ///
-    /// A tree's clients must then be users of the primary namespace that may write the key TREE/connect, and a certificate counts in a
-    /// tenant's store only if its name is USER@NAMESPACE. Without a quorum of the directory, all namespaces stop after the grace period.
+    /// Without a quorum of the directory, all namespaces stop after the grace period. `on` also ends the exemptions of an upgrade: every
+    /// namespace that is not set to be open then needs a login, and a tenant's certificate needs the name USER@NAMESPACE.
     Strict(Box<strict::StrictArgs>),
     /// Replace a lost password of the cluster's `root`, on a voter's machine
     ResetRoot(reset_root::ResetRootArgs),
@@ -35,7 +35,7 @@ pub(crate) enum AuthCommand {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum SwitchCommand {
-    /// Require credentials; needs a user `root` with the role `root`
+    /// Require credentials, and in the primary namespace close all others; needs a user `root` with the role `root`
     Enable(TargetArgs),
     /// Give all clients full access
     Disable(TargetArgs),

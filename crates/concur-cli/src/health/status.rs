@@ -221,8 +221,8 @@ fn report_text(status: &ClusterStatus, is_wide: bool, is_terminal: bool) -> Stri
         ));
     }
     if shows_notes && status.health.strict_access == Some(false) {
-        let note = "note: strict access is off, so watches outlive their users' rights, cut-off nodes accept removed operators, and \
-                    namespaces without users need no login; see `concur auth strict --help`\n";
+        let note = "note: until every node is upgraded, watches outlive their users' rights, cut-off nodes accept removed operators, and \
+                    namespaces without users need no login\n";
         sections.push(note.into());
     }
     sections.join("\n")

@@ -189,6 +189,9 @@ pub(crate) struct SpecArgs {
     /// Pause between two changes of the members [default: 2min with --etcd-port, otherwise 0]
     #[arg(long, env = "CONCUR_MOVE_INTERVAL", value_parser = parse_interval_ms, value_name = "DURATION")]
     move_interval: Option<u64>,
+    /// Whether clients need no login although the cluster is protected [default: false]
+    #[arg(long, value_name = "BOOL")]
+    open: Option<bool>,
     /// Scope within which transactions may span namespaces; `none` leaves it
     #[arg(long, env = "CONCUR_TXN_SCOPE", value_name = "NAME")]
     txn_scope: Option<String>,
@@ -263,6 +266,7 @@ impl SpecArgs {
         (settings.quota_bytes, settings.share) = (self.quota, self.share);
         (settings.etcd_port, settings.move_interval_ms) = (self.etcd_port, self.move_interval);
         settings.zookeeper_port = self.zookeeper_port;
+        settings.open = self.open;
         update
     }
 }
@@ -310,12 +314,6 @@ impl CreateArgs {
             result => result?,
         };
         warn_of_primary_votes(&view, Some(&new.placement));
-        if kind == concur_tree::KIND && admin.is_protected().await.unwrap_or(false) && !matches!(admin.strict_access().await, Ok(Some(_))) {
-            print_message(
-                MessageKind::Warning,
-                "authentication does not cover a tree: it is guarded only by its ACLs, which are open by default",
-            );
-        }
         let mut started = progress.follow(&admin, view, Goal::NamespaceStarted(&name)).await;
         // It survives a region only once its members have recorded who may break a tie. A voter that is down must not stall the command.
         let survives_either_region = matches!(new.placement, Placement::Planned { survive: Survival::EitherRegion, .. });
@@ -514,6 +512,7 @@ fn reject_inherited_changes(
         ("zookeeper_port", new.zookeeper_port != old.zookeeper_port),
         ("txn_scope", scope.as_ref() != Some(&current.txn_scope)),
         ("move_interval", new.move_interval_ms != old.move_interval_ms),
+        ("open", new.open != old.open),
     ];
     match changes.iter().find(|(field, is_changed)| *is_changed && sources.is_from_environment(field)) {
         Some((field, _)) if changes.iter().any(|(field, _)| sources.is_from_command_line(field)) => {
@@ -784,7 +783,7 @@ fn namespace_json(namespace: &NamespaceView) -> Value {
         RegionRule::Jurisdiction(jurisdiction) => (None, Some(jurisdiction)),
         _ => (None, None),
     };
-    let NamespaceSettings { quota_bytes, share, lead, reads, etcd_port, zookeeper_port, move_interval_ms, .. } =
+    let NamespaceSettings { quota_bytes, share, lead, reads, etcd_port, zookeeper_port, move_interval_ms, open, .. } =
         namespace.spec.settings.or(&namespace.configured_settings);
     let default_interval_ms = u64::try_from(namespace.spec.settings.move_interval().as_millis()).ok().filter(|interval| *interval > 0);
     json!({
@@ -802,6 +801,7 @@ fn namespace_json(namespace: &NamespaceView) -> Value {
         "regions": regions,
         "jurisdiction": jurisdiction,
         "protected": namespace.is_protected,
+        "open": open,
         "epoch": namespace.epoch,
         "voters": namespace.voters,
         "preferred_voters": namespace.preferred_voters,

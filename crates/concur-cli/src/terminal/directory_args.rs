@@ -46,7 +46,7 @@ pub(crate) struct ProgressArgs {
 /// The flag of a command whose change may be risky.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct ConsentArgs {
-    /// Consent to a risk that the command names: residency:NAME=REGION, tolerance:NAME or clients:NAME. It may be repeated
+    /// Consent to a risk that the command names: residency:NAME=REGION, tolerance:NAME, clients:NAME or open:NAME. It may be repeated
     #[arg(long, value_name = "CONSENT")]
     pub(crate) allow: Vec<Consent>,
 }

@@ -632,6 +632,7 @@ impl BackupWriter<'_> {
         let Ok(Some(list)) = list else { return };
         manifest.protected = list.protected;
         manifest.strict_access_grace_s = Some(list.strict_access_grace_seconds).filter(|grace_s| *grace_s > 0);
+        manifest.access_exemptions = list.exemptions.map(Into::into);
         let added = list.operators.into_iter().filter(|operator| !operator.mirrored);
         manifest.operators = added.map(|operator| (operator.name.clone(), operator.role().as_str_name().to_lowercase())).collect_map();
         let export = session.directory.call(false, |mut admin| async move { admin.export_operators(ListOperatorsRequest {}).await }).await;

@@ -81,9 +81,6 @@ impl Admin {
                 "nothing was changed: the backup's cluster was protected, but this one is open; run `concur auth enable` first",
             ));
         }
-        if backup.strict_access_grace_s > 0 && admin.strict_access().await?.is_none() {
-            report.warn(self, "the backup's cluster had strict access, but this one does not; `concur auth strict on` turns it on");
-        }
         let mut view = admin.send(DirectoryRequest::list()).await?;
         if !view.has_directory && mode == Mode::Restore {
             view = admin.send(DirectoryRequest::bootstrap()).await?;

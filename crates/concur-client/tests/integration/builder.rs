@@ -108,7 +108,7 @@ async fn unregistered_machine_is_refused() {
 }
 
 #[tokio::test]
-async fn strict_access_admits_only_users_who_may_connect_to_a_byte_machine() {
+async fn protected_cluster_admits_only_users_who_may_connect_to_a_byte_machine() {
     let directory = concur_testkit::TempDir::new("register");
     let members = vec![Member::new("n1", free_address(), free_address())];
     let namespaces = ["value", "other"].map(|name| Namespace::machine(name, "register")).into();
@@ -122,9 +122,6 @@ async fn strict_access_admits_only_users_who_may_connect_to_a_byte_machine() {
         ..options(&cluster.members()[0], namespace)
     };
     let write = async |user, namespace| Client::open(options(user, namespace)).unwrap().execute("x".into()).await;
-    write(None, "value").await.unwrap();
-    Admin::open(options(Some("root"), "default")).unwrap().set_strict_access(Some(TIMEOUT)).await.unwrap();
-
     assert!(write(None, "value").await.unwrap_err().is_unauthenticated());
     let refusal = write(Some("alice"), "other").await.unwrap_err();
     assert!(refusal.is_permission_denied() && refusal.to_string().contains("`other/connect`"), "{refusal}");

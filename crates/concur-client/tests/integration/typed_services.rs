@@ -271,8 +271,6 @@ async fn caller_needs_each_permission_and_cannot_be_forged() {
     }
 
     let guest = open(Options { namespace: "for-open".into(), ..anonymous.clone() });
-    guest.execute(&publish).await.unwrap();
-    admin.set_strict_access(Some(TIMEOUT)).await.unwrap();
     assert!(client_error(guest.execute(&publish).await).is_permission_denied());
     for client in [alice, log_in("root", "for-open")] {
         client.execute(&publish).await.unwrap();

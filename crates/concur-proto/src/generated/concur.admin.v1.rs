@@ -123,7 +123,7 @@ pub struct StatusResponse {
     /// Everything that needs attention, the most severe first.
     #[prost(message, repeated, tag = "3")]
     pub findings: ::prost::alloc::vec::Vec<Finding>,
-    /// Whether strict access is on. Absent if the cluster is open, or the node runs an earlier release.
+    /// Whether every namespace that is not open needs a login. It is false only during an upgrade. Absent if the cluster is open, or the node runs an earlier release.
     #[prost(bool, optional, tag = "4")]
     pub strict_access: ::core::option::Option<bool>,
 }
@@ -1108,6 +1108,9 @@ pub struct Settings {
     /// The lease with which every member serves strong reads from its own copy, up to 500; 0 for none. Each write waits 1.25 times as long.
     #[prost(uint64, optional, tag = "8")]
     pub local_reads_ms: ::core::option::Option<u64>,
+    /// Whether it needs no login although the cluster is protected. Its own users and ACLs still apply. `true` needs the consent `open:NAME`.
+    #[prost(bool, optional, tag = "9")]
+    pub open: ::core::option::Option<bool>,
 }
 /// Why a namespace cannot serve clients.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2489,9 +2492,22 @@ pub struct ListOperatorsResponse {
     /// The auth revision of the primary namespace up to which its users are mirrored; 0 if they are not yet.
     #[prost(uint64, tag = "3")]
     pub primary_auth_revision: u64,
-    /// The grace period of strict access; 0 if that is off.
+    /// The grace period; 0 if the cluster is open, or has no directory.
     #[prost(uint32, tag = "4")]
     pub strict_access_grace_seconds: u32,
+    /// Absent if the cluster is open, or follows the rules of release 0.1.2.
+    #[prost(message, optional, tag = "5")]
+    pub exemptions: ::core::option::Option<AccessExemptions>,
+}
+/// What a protected cluster still allows, because it did before its upgrade from release 0.1.2.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AccessExemptions {
+    /// The namespaces that are open while they have no `Settings.open`.
+    #[prost(string, repeated, tag = "1")]
+    pub open_namespaces: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The namespaces and keyspaces in which a certificate counts although its name does not end in theirs.
+    #[prost(string, repeated, tag = "2")]
+    pub certificate_tenants: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AddOperatorRequest {
@@ -2530,7 +2546,7 @@ pub struct RemoveOperatorRequest {
 pub struct RemoveOperatorResponse {}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetStrictAccessRequest {
-    /// Required. How long a node serves data without reaching the directory's quorum. 0 turns strict access off.
+    /// Required. How long a node serves data without reaching the directory's quorum, from 5 to 86400.
     #[prost(uint32, optional, tag = "1")]
     pub grace_seconds: ::core::option::Option<u32>,
 }
@@ -3120,8 +3136,8 @@ pub mod admin_client {
     /// make it fail in any other namespace or epoch. An empty `namespace` means `default`.
     ///
     /// From feature level 9, a change that widens residency, lowers fault tolerance or affects clients fails with MISSING_CONSENT, also as a
-    /// dry run, unless its `allow` has the consents that the error names: `residency:NAME=REGION`, `tolerance:NAME` or `clients:NAME`. The
-    /// steps of `concur apply`, of a recovery and of a restore are checked as a whole, and have the single entry `reviewed` instead.
+    /// dry run, unless its `allow` has the consents that the error names: `residency:NAME=REGION`, `tolerance:NAME`, `clients:NAME` or
+    /// `open:NAME`. The steps of `concur apply`, of a recovery and of a restore are checked as a whole, and have the single entry `reviewed` instead.
     ///
     /// An error may have this metadata:
     ///
@@ -4027,7 +4043,7 @@ pub mod admin_client {
             let response = call(&mut self.inner, path, request, codec).await?;
             Ok(response.map(BoxedMessage::downcast))
         }
-        /// Turns strict access on or off in a protected cluster. Repeating the call is harmless.
+        /// Sets the grace period of a protected cluster, and ends the exemptions of its upgrade. Repeating the call is harmless.
         pub async fn set_strict_access(
             &mut self,
             request: impl tonic::IntoRequest<super::SetStrictAccessRequest>,
@@ -4659,7 +4675,7 @@ pub mod admin_server {
         > {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
-        /// Turns strict access on or off in a protected cluster. Repeating the call is harmless.
+        /// Sets the grace period of a protected cluster, and ends the exemptions of its upgrade. Repeating the call is harmless.
         async fn set_strict_access(
             &self,
             request: tonic::Request<super::SetStrictAccessRequest>,
@@ -4727,8 +4743,8 @@ pub mod admin_server {
     /// make it fail in any other namespace or epoch. An empty `namespace` means `default`.
     ///
     /// From feature level 9, a change that widens residency, lowers fault tolerance or affects clients fails with MISSING_CONSENT, also as a
-    /// dry run, unless its `allow` has the consents that the error names: `residency:NAME=REGION`, `tolerance:NAME` or `clients:NAME`. The
-    /// steps of `concur apply`, of a recovery and of a restore are checked as a whole, and have the single entry `reviewed` instead.
+    /// dry run, unless its `allow` has the consents that the error names: `residency:NAME=REGION`, `tolerance:NAME`, `clients:NAME` or
+    /// `open:NAME`. The steps of `concur apply`, of a recovery and of a restore are checked as a whole, and have the single entry `reviewed` instead.
     ///
     /// An error may have this metadata:
     ///

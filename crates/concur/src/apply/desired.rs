@@ -146,6 +146,7 @@ impl Translator<'_> {
         let move_interval = namespace.move_interval.unwrap_or(group.settings.move_interval());
         group.settings.move_interval_ms = self.system.node_list.then(|| milliseconds(move_interval));
         group.settings.local_reads_ms = Some(namespace.local_reads.map_or(0, milliseconds));
+        group.settings.open = namespace.open;
 
         if self.is_list_primary(&namespace.name) {
             group.voters = self.preferred_voters();
@@ -254,6 +255,7 @@ impl Translator<'_> {
         group.settings = settings(route.share, self.respell(&route.lead), route.reads.unwrap_or(Freshness::Strong));
         group.settings.quota_bytes = Some(route.quota_bytes.unwrap_or(self.system.limits.quota_bytes));
         group.settings.move_interval_ms = Some(milliseconds(route.move_interval.unwrap_or_default()));
+        group.settings.open = route.open;
         DesiredRoute { prefix: route.prefix.clone().into(), shard_count: route.shards, group }
     }
 

@@ -232,6 +232,7 @@ impl<'a> Exporter<'a> {
         namespace.etcd_port = settings.etcd_port();
         namespace.zookeeper_port = settings.zookeeper_port();
         namespace.local_reads = settings.local_reads();
+        namespace.open = settings.open.filter(|is_open| *is_open);
         namespace.txn_scope = self.txn_scope(desired);
 
         let move_interval = own_move_interval(settings);
@@ -334,6 +335,7 @@ impl<'a> Exporter<'a> {
         route.share = settings.share.unwrap_or(1);
         route.quota_bytes = self.own_quota(settings);
         route.move_interval = own_move_interval(settings);
+        route.open = settings.open.filter(|is_open| *is_open);
         Ok(route)
     }
 

@@ -169,6 +169,7 @@ pub(crate) const NAMESPACE: &[Key<Namespace>] = &[
     key!("quota_bytes", Size, Namespace.quota_bytes, "The maximum size of the namespace's store"),
     key!("etcd_port", Count, Namespace.etcd_port, "A port that serves only this namespace to etcd's clients"),
     key!("zookeeper_port", Count, Namespace.zookeeper_port, "A port that serves this tree to ZooKeeper's clients"),
+    key!("open", Boolean, Namespace.open, "Whether the namespace needs no login in a protected cluster"),
     key!("jurisdiction", Text, Namespace.jurisdiction, "The jurisdiction that all voters must be in"),
     key!("replicas", Count, Namespace.replicas, "The number of voters that the cluster places"),
     key!("survive", SURVIVALS, Namespace.survive, "The failure that the placed voters must survive").for_node_list(),
@@ -194,6 +195,7 @@ pub(crate) const ROUTE: &[Key<Route>] = &[
     key!("share", Count, Route.share, "Each shard's weight under overload"),
     key!("quota_bytes", Size, Route.quota_bytes, "The maximum size of each shard"),
     key!("move_interval", Duration, Route.move_interval, "The pause between two changes of a shard's members"),
+    key!("open", Boolean, Route.open, "Whether the shards need no login in a protected cluster"),
 ];
 
 const SURVIVALS: Kind = Kind::Keyword(&["node", "zone", "region", "either-region"]);

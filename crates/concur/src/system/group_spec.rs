@@ -24,6 +24,7 @@ pub(crate) struct GroupSpec {
     pub(crate) share: u32,
     reads: Freshness,
     pub(crate) local_reads: Option<Duration>,
+    open: Option<bool>,
     quota_bytes: Option<u64>,
     etcd_port: Option<u16>,
     zookeeper_port: Option<u16>,
@@ -44,6 +45,7 @@ impl GroupSpec {
         (settings.zookeeper_port, settings.lead) = (self.zookeeper_port, self.lead.clone());
         settings.reads = (self.reads != Freshness::Strong).then(|| self.reads.to_string());
         settings.local_reads_ms = self.local_reads.map(|lease| u64::try_from(lease.as_millis()).unwrap_or(u64::MAX));
+        settings.open = self.open;
         settings
     }
 
@@ -104,6 +106,7 @@ impl System {
             share: self.share,
             reads: self.reads.unwrap_or(Freshness::Strong),
             local_reads: None,
+            open: None,
             quota_bytes: None,
             etcd_port: None,
             zookeeper_port: None,
@@ -141,6 +144,7 @@ impl System {
             share: namespace.share,
             reads: namespace.read_level(),
             local_reads: namespace.local_reads,
+            open: namespace.open,
             quota_bytes: namespace.quota_bytes,
             etcd_port: namespace.etcd_port,
             zookeeper_port: namespace.zookeeper_port,

@@ -43,6 +43,8 @@ pub struct Route {
     pub quota_bytes: Option<u64>,
     /// The pause between two changes of a shard's members; if `None`, zero.
     pub move_interval: Option<Duration>,
+    /// Whether the shards are [open](crate::Namespace::open).
+    pub open: Option<bool>,
 }
 
 impl Keyspace {
@@ -68,6 +70,7 @@ impl Route {
             share: 1,
             quota_bytes: None,
             move_interval: None,
+            open: None,
         }
     }
 }

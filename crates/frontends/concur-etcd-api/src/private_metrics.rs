@@ -33,7 +33,7 @@ pub(crate) fn with_caller_monitor<B>(
         let has_secret = credentials.token.is_some();
         let is_probe = ["/health", "/livez", "/readyz"].iter().any(|endpoint| request.uri().path().starts_with(endpoint));
         let check = async {
-            let is_public = !monitor.is_redacted() && !access.may_be_protected().await;
+            let is_public = !monitor.is_redacted() && !access.may_be_protected();
             is_public || is_operator(&access, credentials).await
         };
         let sees_tenants = if is_probe { tokio::time::timeout(PROBE_CHECK_TIME_MAX, check).await.unwrap_or(false) } else { check.await };

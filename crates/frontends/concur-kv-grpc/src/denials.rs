@@ -58,14 +58,14 @@ pub fn denial_status(denial: Denial) -> Status {
             "{PRIMARY_STAYS_PROTECTED}, and no quorum has responded for {}; repair or remove those first",
             name_list(&names)
         )),
-        Denial::StrictAccessNeedsAuth => {
-            Status::permission_denied("permission denied: access is strict; run `concur auth strict off` first")
-        }
+        Denial::NotSetOpen { store } => Status::permission_denied(format!(
+            "permission denied: the cluster is protected; an `admin` must first run `concur namespace set {store} --open true`"
+        )),
         Denial::OpenStore { store } => permission_denied(format!(
-            "permission denied: access is strict, and `{store}` has authentication off; run `concur auth enable -n {store}`"
+            "permission denied: the cluster is protected, and `{store}` has authentication off; log in as an `admin`, or run `concur auth enable -n {store}`"
         )),
         Denial::UnqualifiedCertificate { user, tenant } => permission_denied(format!(
-            "permission denied: access is strict, so the user and its certificate need a name such as `{user}@{tenant}`"
+            "permission denied: in this namespace, the user and its certificate need a name such as `{user}@{tenant}`"
         )),
         Denial::MissingPermission { key, is_write, store } => {
             let access = if is_write { "write" } else { "read" };
@@ -149,7 +149,7 @@ fn revocation_status(cause: RevocationCause) -> Status {
     let message = match cause {
         RevocationCause::OperatorPassword => return Status::unavailable("concur: the operator's password has changed; log in again"),
         RevocationCause::UserRights => "concur: the user's password or permissions have changed; log in again",
-        RevocationCause::AccessMode => "concur: strict access was switched, or this node is cut off from the directory; retry",
+        RevocationCause::AccessMode => "concur: the namespace was closed or opened, or this node is cut off from the directory; retry",
         RevocationCause::UserStoreCutOff => "concur: this node is cut off from the namespace that has the users; retry",
     };
     ErrorCause::Unavailable.attach(Status::unavailable(message))

@@ -9,7 +9,7 @@ use concur_directory::{AdminRequest, Command, Credential, DirectoryError, Operat
 use concur_kv_grpc::{auth_status, denial_status, directory_error_status};
 use concur_kv_service::auth::AuthError;
 use concur_kv_service::auth::new_credential;
-use concur_node::RestoredOperators;
+use concur_node::{AccessRules, RestoredOperators};
 use concur_proto::concur::admin::v1 as pb;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -51,7 +51,17 @@ impl NativeFrontend {
         }
         let primary_auth_revision = directory.operators.primary.revision;
         let strict_access_grace_seconds = directory.strict_access_grace_s.unwrap_or(self.shared.directory.strict_access_grace_s());
-        Ok(Response::new(pb::ListOperatorsResponse { operators, protected, primary_auth_revision, strict_access_grace_seconds }))
+        let exemptions = match (directory.access_exemptions.clone(), self.shared.directory.access_rules()) {
+            (Some(exemptions), _) | (None, AccessRules::Closed(exemptions)) => Some(exemptions.into()),
+            (None, AccessRules::Open | AccessRules::EarlierRelease) => None,
+        };
+        Ok(Response::new(pb::ListOperatorsResponse {
+            operators,
+            protected,
+            primary_auth_revision,
+            strict_access_grace_seconds,
+            exemptions,
+        }))
     }
 
     pub(crate) async fn handle_set_strict_access(
@@ -60,7 +70,10 @@ impl NativeFrontend {
     ) -> Reply<pb::SetStrictAccessResponse> {
         let caller = self.authorize_directory(&credentials_of(&request), AdminScope::Cluster).await?;
         let grace_s = match request.into_inner().grace_seconds {
-            None => return Err(invalid("`grace_seconds` is required; 0 turns strict access off")),
+            None => return Err(invalid("`grace_seconds` is required")),
+            Some(0) if matches!(self.shared.directory.access_rules(), AccessRules::Closed(_)) => {
+                return Err(directory_error_status(concur_directory::always_strict()));
+            }
             Some(0) if !self.shared.access.is_strict() && !self.shared.directory.exists().await => {
                 return Ok(Response::new(Default::default()));
             }

@@ -111,6 +111,7 @@ impl Frontend for ClientFrontend {
         } = context;
         let namespaces = Namespaces::new(config, groups.clone(), directory.clone());
         let (etcd_limits, request_budget) = (self.etcd_limits(config), RequestMemoryBudget::new(&self.limits));
+        let stored_rules = directory.access_rules();
         let access = Arc::new(AccessControl::new(namespaces, self.authenticator, self.trees));
         self.tree_logins.0.get_or_init(|| access.clone());
         let cleanup = directory.clone().remove_abandoned_uploads();
@@ -122,6 +123,7 @@ impl Frontend for ClientFrontend {
             let store_duties = async { tokio::join!(maintain_transactions(&mirror_access), erasure_duties) };
             tokio::select! {
                 _ = async { tokio::join!(mirror_access.maintain_operator_mirror(), store_duties, cleanup) } => {}
+                () = namespaces.maintain_access_rules(stored_rules) => {}
                 () = serve_root_resets(data_dir, &mirror_access) => {}
                 _ = mirror_close_signal.wait_for(|is_closing| *is_closing) => {}
             }

@@ -8,10 +8,12 @@
 //! *user store* (`user_store.rs`), which holds its users' permissions. The gRPC frontends convert a denial to its released status
 //! (`denials.rs` in `concur-kv-grpc`).
 //!
-//! Under *strict access*, a node serves data only while it has a lease from the directory's quorum (`directory/access_lease.rs` in
-//! `concur-node`). It admits users only while it also has a lease from their store's quorum (`user_lease.rs` in `concur-kv-service`). No
-//! other setting makes namespaces depend on the directory.
+//! A protected cluster is closed: every namespace needs a login, unless it is open by its own setting or by an exemption from an upgrade.
+//! If it has a directory, a node serves data only while it has a lease from the directory's quorum, which lasts for the *grace period*
+//! (`directory/access_lease.rs` in `concur-node`). It admits users only while it also has a lease from their store's quorum
+//! (`user_lease.rs` in `concur-kv-service`). Nothing else makes namespaces depend on the directory.
 
+pub(crate) mod exemptions;
 pub(crate) mod operator_changes;
 pub(crate) mod operators;
 pub(crate) mod redaction;

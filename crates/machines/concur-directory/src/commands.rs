@@ -278,6 +278,7 @@ impl Directory {
             }
             Command::Place { .. } => return Err(DirectoryError::Conflict),
             Command::Remove { id, frees_name } => {
+                self.end_exemptions_of(id);
                 self.erase_other_groups(id, author);
                 self.remove(id, frees_name);
             }
@@ -292,7 +293,7 @@ impl Directory {
             Command::ReportOrphan { id, node, epoch } => self.order_orphan_erased(id, node, epoch)?,
             Command::Adopt { group, settings } => self.adopt_with_settings(group, settings),
             Command::AdoptPlacement { id, placement, rule, regions } => self.adopt_placement(id, placement, rule, regions),
-            Command::ReportProtection { id, is_protected } => self.live_namespace_mut(id)?.is_protected = is_protected,
+            Command::ReportProtection { id, is_protected } => self.record_protection(id, is_protected)?,
             Command::Erase { erasure, id, epoch, key_count, revision } => {
                 self.begin_erasure(erasure, id, epoch, AuditEvent::KeysErased { erasure, key_count, revision }, author)?
             }

@@ -60,7 +60,8 @@ mod state;
 mod tie_break;
 mod view;
 
-pub use access::operator_changes::{OperatorChange, STRICT_ACCESS_LEVEL, checked_grace_s};
+pub use access::exemptions::{AccessExemptions, tenant_name};
+pub use access::operator_changes::{CLOSURE_LEVEL, DEFAULT_GRACE, OperatorChange, STRICT_ACCESS_LEVEL, always_strict, checked_grace_s};
 pub use access::operators::{
     AuthVersion, Credential, OPERATOR_LEVEL, OPERATOR_NAME_BYTES_MAX, OPERATORS_MAX, Operator, OperatorRole, Operators, RootHash, Secret,
 };

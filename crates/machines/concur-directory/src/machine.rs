@@ -31,7 +31,9 @@ const QUORUM_ORDERS_KEY: Bytes = Bytes::from_static(b"quorum-orders/1");
 const RECOVERY_KEY: Bytes = Bytes::from_static(b"directory/recovery/1");
 /// The key of the gaps of restores. It is absent until there are any.
 const GAPS_KEY: Bytes = Bytes::from_static(b"restore-gaps/1");
-/// The key of the grace period of strict access. It is absent until that is set.
+/// The key of the exemptions. It exists only while the cluster is closed.
+const EXEMPTIONS_KEY: Bytes = Bytes::from_static(b"operators/exemptions/1");
+/// The key of the grace period. It is absent until that is set.
 const STRICT_ACCESS_KEY: Bytes = Bytes::from_static(b"operators/strict/1");
 /// The key of the successions. It exists only while there are any.
 const SUCCESSIONS_KEY: Bytes = Bytes::from_static(b"successions/1");
@@ -99,6 +101,7 @@ impl StateMachine for Directory {
             (self.version > 0 && self.dropped_voters.is_empty()).then_some(Change { key: DROPPED_VOTERS_KEY, value: None });
         let geography = (self.version > 0 && self.geographic_ids.is_empty()).then_some(Change { key: GEOGRAPHY_KEY, value: None });
         let keyspaces = (self.version > 0 && self.keyspaces.is_empty()).then_some(Change { key: KEYSPACES_KEY, value: None });
+        let exemptions = (self.version > 0 && self.access_exemptions.is_none()).then_some(Change { key: EXEMPTIONS_KEY, value: None });
         let fences = (self.version > 0 && self.node_fences.is_empty()).then_some(Change { key: FENCES_KEY, value: None });
         let listings = (self.version > 0 && self.listings.is_empty()).then_some(Change { key: LISTINGS_KEY, value: None });
         let placements = (self.version > 0).then(|| Change { key: PLACEMENTS_KEY, value: self.placements_entry().map(|(_, value)| value) });
@@ -117,6 +120,7 @@ impl StateMachine for Directory {
             .chain(dropped_voters)
             .chain(geography)
             .chain(keyspaces)
+            .chain(exemptions)
             .chain(fences)
             .chain(listings)
             .chain(placements)
@@ -172,6 +176,8 @@ impl StateMachine for Directory {
                 operators = Operators::from_bytes(&value)?;
             } else if key == STRICT_ACCESS_KEY {
                 directory.strict_access_grace_s = Some(Wire::from_bytes(&value)?);
+            } else if key == EXEMPTIONS_KEY {
+                directory.access_exemptions = Some(Wire::from_bytes(&value)?);
             } else if key == PLACEMENTS_KEY {
                 directory.previous_placements = Wire::from_bytes(&value)?;
             } else if key == PREFERRED_VOTERS_KEY {
@@ -249,6 +255,7 @@ impl Directory {
             .chain((!self.node_fences.is_empty()).then(|| (FENCES_KEY, self.node_fences.to_bytes())))
             .chain(listings)
             .chain((self.operators.change_count > 0).then(|| (OPERATORS_KEY, self.operators.to_bytes())))
+            .chain(self.access_exemptions.as_ref().map(|exemptions| (EXEMPTIONS_KEY, exemptions.to_bytes())))
             .chain(self.strict_access_grace_s.map(|grace_s| (STRICT_ACCESS_KEY, grace_s.to_bytes())))
     }
 }

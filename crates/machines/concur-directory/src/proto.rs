@@ -97,13 +97,23 @@ fn survival_from_proto(survival: i32) -> Result<Survival, DirectoryError> {
 }
 
 fn settings_to_proto(settings: NamespaceSettings) -> Option<pb::Settings> {
-    let NamespaceSettings { quota_bytes, share, lead, reads, etcd_port, zookeeper_port, move_interval_ms, local_reads_ms } = settings;
+    let NamespaceSettings { quota_bytes, share, lead, reads, etcd_port, zookeeper_port, move_interval_ms, local_reads_ms, open } = settings;
     let (etcd_port, zookeeper_port) = (etcd_port.map(u32::from), zookeeper_port.map(u32::from));
-    Some(pb::Settings { quota_bytes, share, lead: lead.map(name_list), reads, etcd_port, zookeeper_port, move_interval_ms, local_reads_ms })
+    Some(pb::Settings {
+        quota_bytes,
+        share,
+        lead: lead.map(name_list),
+        reads,
+        etcd_port,
+        zookeeper_port,
+        move_interval_ms,
+        local_reads_ms,
+        open,
+    })
 }
 
 fn settings_from_proto(settings: Option<pb::Settings>) -> Result<NamespaceSettings, DirectoryError> {
-    let pb::Settings { quota_bytes, share, lead, reads, etcd_port, zookeeper_port, move_interval_ms, local_reads_ms } =
+    let pb::Settings { quota_bytes, share, lead, reads, etcd_port, zookeeper_port, move_interval_ms, local_reads_ms, open } =
         settings.unwrap_or_default();
     let port = |port: u32| u16::try_from(port).map_err(|_| DirectoryError::Invalid(format!("the port {port} is above {}", u16::MAX)));
     let (etcd_port, zookeeper_port) = (etcd_port.map(port).transpose()?, zookeeper_port.map(port).transpose()?);
@@ -116,6 +126,7 @@ fn settings_from_proto(settings: Option<pb::Settings>) -> Result<NamespaceSettin
         zookeeper_port,
         move_interval_ms,
         local_reads_ms,
+        open,
     })
 }
 

@@ -8,6 +8,8 @@ use std::time::Duration;
 
 /// Begins the encoding of settings that have `local_reads_ms`. All others begin with the tag of an `Option`, which is 0 or 1.
 const LOCAL_READS_TAG: u8 = 2;
+/// Precedes the setting `open`, which precedes all others.
+const OPEN_TAG: u8 = 3;
 
 /// The specification of a namespace.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -119,6 +121,9 @@ pub struct NamespaceSettings {
     /// feature level 8.
     #[cfg_attr(feature = "audit-file", serde(default, skip_serializing_if = "Option::is_none"))]
     pub local_reads_ms: Option<u64>,
+    /// Whether it needs no login although the cluster is protected. Its own users and ACLs still apply. It needs feature level 9.
+    #[cfg_attr(feature = "audit-file", serde(default, skip_serializing_if = "Option::is_none"))]
+    pub open: Option<bool>,
 }
 
 impl Survival {
@@ -182,6 +187,7 @@ impl NamespaceSettings {
             zookeeper_port: self.zookeeper_port.or(defaults.zookeeper_port),
             move_interval_ms: self.move_interval_ms.or(defaults.move_interval_ms),
             local_reads_ms: self.local_reads_ms.or(defaults.local_reads_ms),
+            open: self.open.or(defaults.open),
         }
     }
 
@@ -252,7 +258,11 @@ wire_enum!(QuorumChoice { 0 => Majority, 1 => Sizes { prepare, accept, fast }, 2
 
 impl Wire for NamespaceSettings {
     fn put(&self, out: &mut Vec<u8>) {
-        let Self { quota_bytes, share, lead, reads, etcd_port, zookeeper_port, move_interval_ms, local_reads_ms } = self;
+        let Self { quota_bytes, share, lead, reads, etcd_port, zookeeper_port, move_interval_ms, local_reads_ms, open } = self;
+        if let Some(is_open) = open {
+            out.push(OPEN_TAG);
+            is_open.put(out);
+        }
         if let Some(lease_ms) = local_reads_ms {
             out.push(LOCAL_READS_TAG);
             lease_ms.put(out);
@@ -267,13 +277,18 @@ impl Wire for NamespaceSettings {
     }
 
     fn get(r: &mut Reader) -> Result<Self, Malformed> {
-        let (local_reads_ms, quota_bytes) = match r.byte()? {
+        let (open, tag) = match r.byte()? {
+            OPEN_TAG => (Some(Wire::get(r)?), r.byte()?),
+            tag => (None, tag),
+        };
+        let (local_reads_ms, quota_bytes) = match tag {
             0 => (None, None),
             1 => (None, Some(Wire::get(r)?)),
             LOCAL_READS_TAG => (Some(Wire::get(r)?), Wire::get(r)?),
             _ => return Err(Malformed { what: "NamespaceSettings" }),
         };
         Ok(Self {
+            open,
             local_reads_ms,
             quota_bytes,
             share: Wire::get(r)?,

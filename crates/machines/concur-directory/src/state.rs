@@ -58,8 +58,10 @@ pub struct Directory {
     pub(crate) keyspaces: BTreeMap<String, Vec<Route>>,
     /// The operators. The directory's encoding omits them, because clients receive it.
     pub operators: Operators,
-    /// The grace period of strict access: 0 if that is off, and `None` if it was never set. The directory's encoding omits it.
+    /// The grace period: 0 if the cluster has none, and `None` if it was never set. The directory's encoding omits it.
     pub strict_access_grace_s: Option<u32>,
+    /// What a closed cluster still allows; `None` unless it is protected, from feature level 9. The directory's encoding omits it.
+    pub access_exemptions: Option<crate::AccessExemptions>,
     /// The audit log. The directory's encoding omits it, because it is stored in blocks and read in pages.
     pub audit: AuditLog,
 }
@@ -430,6 +432,7 @@ impl Wire for Directory {
             erasures,
             operators: _,
             strict_access_grace_s: _,
+            access_exemptions: _,
             audit: _,
             successions: _,
             dropped_voters: _,

@@ -103,9 +103,9 @@ pub enum CloseReason {
     Overloaded,
     #[error("a command was not committed in time; this member may be cut off from the quorum")]
     CommitTimeout,
-    #[error("strict access was switched, the user's rights have changed, or this node cannot verify users; see `concur status`")]
+    #[error("the tree was closed or opened, the user's rights have changed, or this node cannot verify users; see `concur status`")]
     AccessEnded,
-    #[error("the client keeps resuming its session without logging in, which strict access requires")]
+    #[error("the client keeps resuming its session without logging in, which a protected cluster requires")]
     LoginOverdue,
     #[error("access is strict, and the client has no valid login of a user who may write the key NAMESPACE/connect")]
     LoginDenied,

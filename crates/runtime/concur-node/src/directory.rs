@@ -9,6 +9,7 @@
 
 mod access_lease;
 mod access_renewal;
+mod access_rules;
 mod admin;
 mod adoption;
 mod agent;
@@ -47,6 +48,7 @@ pub use crate::ids::directory_id;
 pub(crate) use crate::ids::{DIRECTORY_KIND, is_created_by_directory};
 pub(crate) use access_lease::AccessLease;
 pub use access_lease::{AccessMode, LeaseStart, load_strict_access, store_strict_access};
+pub use access_rules::{AccessRules, NamespaceAccess, store_access_rules};
 pub use admin::DirectoryHandle;
 pub use adoption::PendingPlacements;
 pub(crate) use agent::Agent;
@@ -113,6 +115,8 @@ pub(crate) struct DirectoryContext {
     /// The wall-clock time until which this node keeps a backup's cut.
     pub(crate) cut_until_ms: std::sync::atomic::AtomicU64,
     pub(crate) access_lease: watch::Sender<AccessLease>,
+    /// The certificates that have used each namespace's exemption since the node started.
+    pub(crate) exempt_certificates: std::sync::Mutex<std::collections::BTreeMap<GroupId, std::collections::BTreeSet<String>>>,
     /// Held while the node receives a snapshot for a restore.
     pub(crate) upload_lock: Arc<tokio::sync::Mutex<()>>,
     /// The successor to which the agent must switch, and whether this node joins it.

@@ -61,8 +61,9 @@ pub use data_dir::stored_addresses::read_stored_addresses;
 pub use data_dir::{etcd_guard, metadata_files};
 pub use declared_cluster::{DeclaredCluster, DeclaredNamespace};
 pub use directory::{
-    AccessMode, AdminError, CheckedCopy, ConsentCheck, DirectoryHandle, HostedGroups, HostedRecord, LeaseStart, PendingPlacements,
-    RestoredOperators, SavedIds, SnapshotLabel, Upload, add_pending_gaps, directory_id, load_strict_access, store_strict_access,
+    AccessMode, AccessRules, AdminError, CheckedCopy, ConsentCheck, DirectoryHandle, HostedGroups, HostedRecord, LeaseStart,
+    NamespaceAccess, PendingPlacements, RestoredOperators, SavedIds, SnapshotLabel, Upload, add_pending_gaps, directory_id,
+    load_strict_access, store_access_rules, store_strict_access,
 };
 #[cfg(feature = "serve")]
 pub use directory::{ProtectionSurvey, ReportedProtection};

@@ -2,6 +2,7 @@
 //!
 //! A *redacted* monitor shows every namespace but the primary one under its id, and without its counts and sizes.
 
+mod access_findings;
 pub(crate) mod certificate_watch;
 mod node_readiness;
 pub(crate) mod node_report;

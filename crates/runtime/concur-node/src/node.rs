@@ -127,6 +127,7 @@ impl Node {
             seeder: crate::seeding::Seeder { launcher: launcher.clone(), control: control.0.clone() },
             upload_lock: Default::default(),
             access_lease,
+            exempt_certificates: Default::default(),
             backup_times: crate::directory::BackupTimes::load(&context.config.data_dir),
             saved_ids: crate::directory::SavedIds::load(&context.config.data_dir),
             last_check: Default::default(),

@@ -104,6 +104,11 @@ impl ServerTls {
         })
     }
 
+    /// Whether clients are authenticated by the common name of their certificate.
+    pub fn authenticates_clients(&self) -> bool {
+        self.authenticates_clients
+    }
+
     /// The validity of the certificate or of its issuer, whichever ends first; `None` if nobody verifies it. May block on file I/O.
     pub fn validity(&self) -> Option<Validity> {
         let chain = &self.identity.get().certificate.cert;

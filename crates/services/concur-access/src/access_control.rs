@@ -30,13 +30,20 @@ impl AccessControl {
         configured_trees: Option<ConfiguredTrees>,
     ) -> Self {
         let timeout = namespaces.timeout;
+        // No client may precede this.
+        namespaces.update_access_rules(None);
         let namespaces = Arc::new(namespaces);
         let authenticator = Authenticator { stores: store_authenticator, namespaces: namespaces.clone(), timeout };
         Self { namespaces, authenticator, timeout, configured_trees, access_log: AccessLog::default() }
     }
 
-    /// Whether strict access is on.
+    /// Whether the rules of strict access hold, because the cluster is closed.
     pub fn is_strict(&self) -> bool {
         self.namespaces.is_strict()
+    }
+
+    /// Whether the cluster is protected, or this node cannot tell. It needs no quorum, so that metrics keep their labels in an outage.
+    pub fn may_be_protected(&self) -> bool {
+        self.namespaces.is_protected_here() || self.namespaces.directory.access_rules() != concur_node::AccessRules::Open
     }
 }

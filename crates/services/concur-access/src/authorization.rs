@@ -8,6 +8,7 @@ use crate::identification::VerifiedOperator;
 use crate::inquiry::{Call, Inquiry};
 use crate::machine_access::MachineRequest;
 use crate::store_auth::user_name;
+use crate::user_store::UserStore;
 use bytes::Bytes;
 use concur_kv::{Account, KvError};
 use concur_kv_service::auth::Credentials;
@@ -107,6 +108,9 @@ impl AccessControl {
 
         let scope = self.authenticator.token_scope(group);
         let own_credentials = self.authenticator.credentials_in(group, credentials);
+        if own_credentials.common_name.is_some() {
+            Box::pin(self.authenticator.note_exempt_certificate(UserStore { group, store }, own_credentials)).await;
+        }
         let account = self.authenticator.stores.identify(store, scope, own_credentials, deadline).await?;
         annotate(|record| record.set_user(user_name(&account)));
 

@@ -56,9 +56,9 @@ pub(crate) enum Cause {
     OpennessUnconfirmed,
     NoQuorumForRecovery,
     SuperuserRequired,
-    StrictAccessNeedsAuth,
+    NotSetOpen,
     PrimaryIsOpen,
-    /// Access is strict, and the user store has auth off.
+    /// The namespace is closed, and its user store has auth off.
     OpenStore,
     UserStoreNotServed {
         has_replica: bool,
@@ -252,13 +252,16 @@ fn enable_auth(evidence: &Evidence) -> Result<Capacity, Stop> {
     administer(Target::Namespace, AdminScope::Data, evidence)
 }
 
-/// The primary namespace is the last to be opened.
+/// The primary namespace is the last to be opened. Until then, a tenant's `root` needs an operator's consent.
 fn disable_auth(evidence: &Evidence) -> Result<Capacity, Stop> {
-    if evidence.fact(Fact::IsStrict)? && evidence.fact(Fact::AuthEnabled)? {
-        return Err(Stop::Deny(Cause::StrictAccessNeedsAuth));
+    if !evidence.fact(Fact::IsPrimary)? {
+        let needs_consent = evidence.fact(Fact::IsStrict)? && evidence.fact(Fact::AuthEnabled)?;
+        if needs_consent && !evidence.fact(Fact::IsSetOpen)? {
+            return Err(Stop::Deny(Cause::NotSetOpen));
+        }
+        return Ok(Capacity::Anonymous);
     }
-    let opens_cluster = evidence.fact(Fact::IsPrimary)? && evidence.lookup(Lookup::AuthEnabledAfterProbe)?;
-    if !opens_cluster {
+    if !evidence.lookup(Lookup::AuthEnabledAfterProbe)? {
         return Ok(Capacity::Anonymous);
     }
 
@@ -285,7 +288,7 @@ fn use_store(access: StoreAccess, evidence: &Evidence) -> Result<Capacity, Stop>
         require_lease(evidence)?;
     }
     if !evidence.fact(Fact::AuthEnabled)? {
-        if !is_strict {
+        if !is_strict || !is_closed(evidence)? {
             return Ok(Capacity::Anonymous);
         }
         admit_to_open_store(evidence)?;
@@ -316,7 +319,7 @@ fn use_store(access: StoreAccess, evidence: &Evidence) -> Result<Capacity, Stop>
     Ok(Capacity::Delegated)
 }
 
-/// Under strict access, a store with auth off admits only an `admin`, and its `root`, which can enable auth. This also succeeds if auth
+/// A closed store with auth off admits only an `admin`, and its `root`, which can enable auth. This also succeeds if auth
 /// turns out to be enabled.
 fn admit_to_open_store(evidence: &Evidence) -> Result<(), Stop> {
     if evidence.lookup(Lookup::IsNamespaceRoot)? || (evidence.lookup(Lookup::IsOperator)? && admit_admin(evidence)?) {
@@ -344,7 +347,7 @@ fn use_machine(evidence: &Evidence) -> Result<Capacity, Stop> {
         return use_machine_without_users(evidence);
     }
     if !evidence.fact(Fact::UserStoreHasAuth)? {
-        if !evidence.fact(Fact::IsStrict)? {
+        if !is_closed(evidence)? {
             return Ok(Capacity::Anonymous);
         }
         return if admit_admin(evidence)? { Ok(ADMIN) } else { Err(Stop::Deny(Cause::OpenStore)) };
@@ -371,10 +374,10 @@ fn use_machine_without_users(evidence: &Evidence) -> Result<Capacity, Stop> {
     if admit_admin(evidence)? { Ok(ADMIN) } else { Err(Stop::Deny(Cause::UserStoreNotServed { has_replica })) }
 }
 
-/// A machine that names no permissions is open, unless access is strict.
+/// A machine that names no permissions admits all clients, unless it is closed.
 fn use_untyped_machine(evidence: &Evidence) -> Result<Capacity, Stop> {
     require_lease(evidence)?;
-    if !evidence.fact(Fact::IsStrict)? {
+    if !is_closed(evidence)? {
         return Ok(Capacity::Anonymous);
     }
     if admit_admin(evidence)? { Ok(ADMIN) } else { connect(evidence) }
@@ -387,14 +390,15 @@ fn bypass_acls(evidence: &Evidence) -> Result<Capacity, Stop> {
 }
 
 fn use_tree(evidence: &Evidence) -> Result<Capacity, Stop> {
-    let capacity = if evidence.fact(Fact::IsStrict)? { connect_to_tree(evidence)? } else { Capacity::Delegated };
+    require_lease(evidence)?;
+    let capacity = if is_closed(evidence)? { connect_to_tree(evidence)? } else { Capacity::Delegated };
     if !evidence.fact(Fact::HasRequiredScheme)? {
         return Err(Stop::Deny(Cause::TreeNeedsLogin));
     }
     Ok(capacity)
 }
 
-/// Under strict access, a tree admits the users in the node's options, and those of the primary namespace. Anybody can invent a digest.
+/// A closed tree admits the users in the node's options, and those of the primary namespace. Anybody can invent a digest.
 fn connect_to_tree(evidence: &Evidence) -> Result<Capacity, Stop> {
     require_lease(evidence)?;
     if evidence.fact(Fact::IsConfiguredTreeUser)? { Ok(Capacity::Delegated) } else { connect(evidence) }
@@ -441,6 +445,11 @@ fn admit_admin(evidence: &Evidence) -> Result<bool, Stop> {
         require(Check::AuditEntry, evidence)?;
     }
     Ok(is_admin)
+}
+
+/// Whether the namespace needs a login, whatever its own authentication says.
+fn is_closed(evidence: &Evidence) -> Result<bool, Stop> {
+    Ok(evidence.fact(Fact::IsStrict)? && !evidence.fact(Fact::IsOpen)?)
 }
 
 fn require_lease(evidence: &Evidence) -> Result<(), Stop> {

@@ -66,8 +66,11 @@ pub enum Denial {
     ProtectedNamespaces(Vec<String>),
     /// The primary namespace cannot be opened, because no quorum has responded for these namespaces.
     UnverifiedNamespaces(Vec<String>),
-    /// Auth cannot be disabled under strict access.
-    StrictAccessNeedsAuth,
+    /// In a closed cluster, a tenant's auth can be disabled only if its setting `open` allows that.
+    NotSetOpen {
+        /// The store.
+        store: String,
+    },
     /// Under strict access, a store with auth off has no users to admit.
     OpenStore {
         /// The store.
@@ -184,7 +187,7 @@ pub enum RevocationCause {
     OperatorPassword,
     /// The user has a new password or other permissions.
     UserRights,
-    /// Strict access was switched, or this node has lost its lease from the directory.
+    /// The namespace was closed or opened, or this node has lost its lease from the directory.
     AccessMode,
     /// This node can no longer confirm the users of the user store.
     UserStoreCutOff,
@@ -232,7 +235,7 @@ impl Denial {
             | Self::PrimaryIsOpen { .. }
             | Self::ProtectedNamespaces(_)
             | Self::UnverifiedNamespaces(_)
-            | Self::StrictAccessNeedsAuth
+            | Self::NotSetOpen { .. }
             | Self::OpenStore { .. }
             | Self::UnqualifiedCertificate { .. }
             | Self::MissingPermission { .. }

@@ -52,8 +52,12 @@ pub(crate) enum Fact {
     IsUser,
     /// The last check has failed because the store has no such user.
     FailedForUnknownUser,
-    /// Access is strict.
+    /// The cluster is closed, so the rules of strict access hold.
     IsStrict,
+    /// The namespace needs no login, by its own setting or by an exemption.
+    IsOpen,
+    /// The namespace is open by its own setting.
+    IsSetOpen,
     /// Access is strict, and this node's lease from the directory has expired.
     IsCutOff,
     /// The namespace is the primary one.

@@ -8,8 +8,9 @@ use crate::store_auth::{applied_version, is_auth_enabled, read_auth, user_name};
 use crate::tree_identities::is_tree_superuser;
 use crate::user_store::UserStore;
 use bytes::Bytes;
-use concur_directory::{Credential, OPERATOR_NAME_BYTES_MAX, Operator, OperatorRole, keyspace_of_shard};
+use concur_directory::{Credential, OPERATOR_NAME_BYTES_MAX, Operator, OperatorRole, tenant_name};
 use concur_kv::{Account, Auth, KvError};
+use concur_kv_service::StoreRequestError;
 use concur_kv_service::auth::{AuthError, Credentials, SignedToken};
 use concur_kv_service::{ROOT, StoreHandle};
 use concur_node::GroupEntry;
@@ -238,23 +239,42 @@ impl Authenticator {
         }
     }
 
-    /// Under strict access, a certificate counts in a tenant's store only if its name ends in `@NAMESPACE` or `@KEYSPACE`.
+    /// Under strict access, a certificate counts in a tenant's store only if its name ends in `@NAMESPACE` or `@KEYSPACE`, or if the
+    /// tenant is exempt.
     pub(crate) fn credentials_in<'c>(&self, group: &GroupEntry, credentials: &'c Credentials) -> &'c Credentials {
         static ANONYMOUS: Credentials = Credentials { token: None, common_name: None };
-        let Credentials { token: None, common_name: Some(name) } = credentials else { return credentials };
+        let is_exempt = || self.namespaces.directory.namespace_access(group).admits_any_certificate;
+        if self.unqualified_certificate(group, credentials).is_none() || is_exempt() { credentials } else { &ANONYMOUS }
+    }
 
-        let tenant = keyspace_of_shard(&group.name).unwrap_or(&group.name);
-        let names_tenant = name.0.rsplit_once('@').is_some_and(|(_, suffix)| suffix == tenant);
-        if names_tenant || !self.namespaces.is_strict() || self.namespaces.is_primary(group.id) { credentials } else { &ANONYMOUS }
+    /// Remembers a certificate that identifies one of a store's users only by an exemption, so that the status can name it.
+    pub(crate) async fn note_exempt_certificate(&self, users: UserStore<'_>, credentials: &Credentials) {
+        let directory = &self.namespaces.directory;
+        let Some(name) = self.unqualified_certificate(users.group, credentials) else { return };
+        if directory.would_note_certificate(users.group.id, name) && matches!(Box::pin(self.has_user(users.store, name)).await, Ok(true)) {
+            directory.note_exempt_certificate(users.group.id, name);
+        }
+    }
+
+    /// The name of the caller's certificate, if strict access requires it to end in the tenant's, and it does not.
+    fn unqualified_certificate<'c>(&self, group: &GroupEntry, credentials: &'c Credentials) -> Option<&'c str> {
+        let Credentials { token: None, common_name: Some(name) } = credentials else { return None };
+        let names_tenant = name.0.rsplit_once('@').is_some_and(|(_, suffix)| suffix == tenant_name(&group.name));
+        let is_unqualified = !names_tenant && self.namespaces.is_strict() && !self.namespaces.is_primary(group.id);
+        is_unqualified.then_some(&*name.0)
+    }
+
+    async fn has_user(&self, store: &StoreHandle, name: &str) -> Result<bool, StoreRequestError> {
+        let name = name.to_owned();
+        read_auth(store, Level::Eventual, self.timeout, move |auth| auth.user(&name).is_some()).await
     }
 
     /// Fails if a certificate that does not count in a store names one of its users. The store would report only a missing user.
     pub(crate) async fn refuse_unqualified_user(&self, users: UserStore<'_>, credentials: &Credentials) -> Result<(), Denial> {
-        let Some(name) = credentials.common_name.as_ref().map(|name| name.0.to_string()) else { return Ok(()) };
-        let find_user = move |auth: &Auth| auth.user(&name).is_some().then_some(name);
-        let Some(user) = read_auth(users.store, Level::Eventual, self.timeout, find_user).await? else { return Ok(()) };
-
-        let tenant = keyspace_of_shard(&users.group.name).unwrap_or(&users.group.name);
-        Err(Denial::UnqualifiedCertificate { user, tenant: tenant.into() })
+        let Some(name) = &credentials.common_name else { return Ok(()) };
+        if !self.has_user(users.store, &name.0).await? {
+            return Ok(());
+        }
+        Err(Denial::UnqualifiedCertificate { user: name.0.to_string(), tenant: tenant_name(&users.group.name).into() })
     }
 }

@@ -138,6 +138,8 @@ impl<'a> Inquiry<'a> {
             Fact::IsUser => matches!(self.account, Account::User { .. }),
             Fact::FailedForUnknownUser => matches!(self.failure, Some(Denial::Store(KvError::UserNotFound))),
             Fact::IsStrict => namespaces.is_strict(),
+            Fact::IsOpen => namespaces.is_open(self.group()),
+            Fact::IsSetOpen => namespaces.directory.namespace_access(self.group()).setting == Some(true),
             Fact::IsCutOff => namespaces.is_cut_off(),
             Fact::IsPrimary => namespaces.is_primary(self.group().id),
             Fact::AuthEnabled | Fact::AuthEnabledAfterAdmission => self.is_auth_enabled(),
@@ -255,7 +257,7 @@ impl<'a> Inquiry<'a> {
             Cause::OpennessUnconfirmed => Denial::OpennessUnconfirmed,
             Cause::NoQuorumForRecovery => Denial::NoQuorumForRecovery,
             Cause::SuperuserRequired => Denial::SuperuserRequired { namespace: self.group().name.clone() },
-            Cause::StrictAccessNeedsAuth => Denial::StrictAccessNeedsAuth,
+            Cause::NotSetOpen => Denial::NotSetOpen { store: self.group().name.clone() },
             Cause::PrimaryIsOpen => Denial::PrimaryIsOpen { namespace: self.group().name.clone() },
             Cause::OpenStore => Denial::OpenStore { store: self.users().group.name.clone() },
             Cause::UserStoreNotServed { has_replica } => {

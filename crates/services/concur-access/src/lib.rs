@@ -8,7 +8,7 @@
 //! A refusal is a [`Denial`], which each frontend converts to its own error. Permissions on keys and ACLs are left to the state machines.
 //!
 //! Each namespace has its own users. A cluster is *protected* while auth is enabled in its primary namespace, and its *operators* then
-//! administer it.
+//! administer it. It is then also *closed*: the rules of strict access hold, and only an *open* namespace needs no login.
 //!
 //! | module | question |
 //! | --- | --- |
@@ -18,6 +18,7 @@
 //! | `decision`, `evidence` | may this caller make this call? |
 //! | `inquiry` | where does each piece of evidence come from? |
 //! | `namespaces`, `protection` | where is a namespace, and is the cluster protected? |
+//! | `closure` | is this node closed, because the cluster is protected? |
 //! | `user_store`, `machine_access` | whose users may use a namespace, with which permissions? |
 //! | `auth_order` | what guards a protected namespace in an open cluster? |
 //! | `visibility` | which namespaces does a status show? |
@@ -34,6 +35,7 @@ mod auth_order;
 mod authenticator;
 mod authorization;
 mod backups;
+mod closure;
 mod decision;
 mod denial;
 mod evidence;

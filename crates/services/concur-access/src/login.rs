@@ -153,7 +153,7 @@ impl Authenticator {
 
     async fn log_in_user(&self, group: &GroupEntry, store: &StoreHandle, login: Login<'_>) -> Result<Grant, Denial> {
         if !self.namespaces.is_primary(group.id) && self.is_restored_admin(login).await? {
-            if self.namespaces.is_strict() {
+            if self.namespaces.has_grace_period() {
                 return Err(Denial::UnresolvedRootReference);
             }
             tracing::warn!(name: ACCESS_RECORD, namespace = group.name, operator = login.name, "an operator logs in as `root` before the audit log exists");
@@ -203,7 +203,7 @@ impl Authenticator {
         let primary = self.namespaces.primary_ahead_of(self.namespaces.mirrored_version());
         match primary.filter(|primary| primary.serving_state().auth().is_enabled()) {
             // The token would outlive a change of the operator's password.
-            _ if self.namespaces.is_strict() => Ok(None),
+            _ if self.namespaces.has_grace_period() => Ok(None),
             Some(primary) => self.administrator_hash(&primary, ROOT).await,
             // Anybody can change the users of an open cluster, so the last password of the protected one counts.
             None => {

@@ -2,9 +2,9 @@
 
 use crate::denial::{Denial, MemberLocation, Referral};
 use concur_core::GroupId;
-use concur_directory::{Directory, Holder, Lifecycle, Namespace, PRIMARY_ALIAS, RegionRule};
+use concur_directory::{AuthVersion, Directory, Holder, Lifecycle, Namespace, PRIMARY_ALIAS, RegionRule};
 use concur_kv_service::StoreHandle;
-use concur_node::{AccessMode, CheckedCopy, DirectoryHandle, GroupEntry, Groups, NodeConfig};
+use concur_node::{AccessMode, AccessRules, CheckedCopy, DirectoryHandle, GroupEntry, Groups, NodeConfig};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::{Duration, Instant};
@@ -29,6 +29,8 @@ pub struct Namespaces {
     configured_regions: BTreeMap<GroupId, Vec<String>>,
     /// Whether the primary namespace was open when this node last asked its members, and when that was.
     pub(crate) last_openness: Mutex<Option<(bool, Instant)>>,
+    /// The latest version of the primary namespace's users at which this process has seen auth enabled.
+    pub(crate) last_protected: Mutex<Option<AuthVersion>>,
 }
 
 impl Namespaces {
@@ -53,11 +55,31 @@ impl Namespaces {
             configured_primary,
             configured_regions,
             last_openness: Mutex::default(),
+            last_protected: Mutex::default(),
         }
     }
 
     pub(crate) fn is_strict(&self) -> bool {
+        self.directory.access_mode() != AccessMode::Compatible
+    }
+
+    /// Whether this node depends on leases. A cluster without a directory has none.
+    pub(crate) fn has_grace_period(&self) -> bool {
         self.directory.strict_access_grace_s() > 0
+    }
+
+    /// Whether a namespace needs no login although this node is closed.
+    pub(crate) fn is_open(&self, group: &GroupEntry) -> bool {
+        if self.is_primary(group.id) {
+            // Its auth may have been disabled a moment ago.
+            return self.update_access_rules(None) == AccessRules::Open;
+        }
+        self.directory.namespace_access(group).is_open
+    }
+
+    /// The namespaces in the node's configuration.
+    pub(crate) fn configured_names(&self) -> impl Iterator<Item = String> {
+        self.configured_locations.iter().map(|location| location.namespace.clone())
     }
 
     /// Whether access is strict, and this node's lease from the directory has expired.

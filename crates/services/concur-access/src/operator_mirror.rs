@@ -9,10 +9,13 @@ use crate::denial::Denial;
 use crate::login::execute_as_node;
 use crate::store_auth::{applied_version, read_auth};
 use bytes::Bytes;
-use concur_directory::{AuthVersion, DirectoryError, OPERATOR_NAME_BYTES_MAX, OPERATORS_MAX, OperatorChange};
+use concur_directory::{
+    AccessExemptions, AuthVersion, CLOSURE_LEVEL, DirectoryError, OPERATOR_LEVEL, OPERATOR_NAME_BYTES_MAX, OPERATORS_MAX, OperatorChange,
+};
 use concur_kv::{Auth, AuthCommand};
 use concur_kv_service::auth::{AuthError, new_credential};
 use concur_kv_service::{PASSWORD_HASH_BYTES, ROOT, ROOT_REFERENCE, StoreHandle, root_hash};
+use concur_node::AccessRules;
 use concur_node::handle::Level;
 use concur_node::{AdminError, GroupEntry};
 use std::collections::BTreeMap;
@@ -37,7 +40,7 @@ impl AccessControl {
                 is_leader.then_some((applied_version(store), self.namespaces.directory.local_copy()?.version))
             });
             if inputs.is_some()
-                && inputs != checked_inputs
+                && (inputs != checked_inputs || self.can_close_cluster().await)
                 && self.namespaces.directory.supports_operators().await
                 && self.mirror_operators().await
             {
@@ -51,15 +54,17 @@ impl AccessControl {
     /// Mirrors this member's state of the primary namespace. Returns `false` if the directory still lacks a change.
     pub async fn mirror_operators(&self) -> bool {
         let directory = &self.namespaces.directory;
+        self.namespaces.update_access_rules(None);
+        let level = directory.directory_level().await;
         let mirror = async {
-            let Some(change) = self.pending_mirror().await? else { return Ok(true) };
+            let Some(change) = self.pending_mirror(level).await? else { return Ok(true) };
             // A conflict means that another member has mirrored a later version.
             Ok::<_, Denial>(matches!(
                 directory.change_operators(change, "").await,
                 Ok(()) | Err(AdminError::Rejected(DirectoryError::Conflict))
             ))
         };
-        !directory.supports_operators().await || matches!(tokio::time::timeout(MIRROR_TIMEOUT, mirror).await, Ok(Ok(true)))
+        level < OPERATOR_LEVEL || matches!(tokio::time::timeout(MIRROR_TIMEOUT, mirror).await, Ok(Ok(true)))
     }
 
     /// The users with the `root` role in this node's replica of the primary namespace, and whether each lacks a password. The directory may
@@ -89,7 +94,14 @@ impl AccessControl {
         Ok(is_copy)
     }
 
-    async fn pending_mirror(&self) -> Result<Option<OperatorChange>, Denial> {
+    /// Whether an earlier release has protected the cluster, and every node has been upgraded since.
+    async fn can_close_cluster(&self) -> bool {
+        let directory = &self.namespaces.directory;
+        directory.local_copy().is_some_and(|copy| copy.operators.primary.is_enabled && copy.access_exemptions.is_none())
+            && directory.directory_level().await >= CLOSURE_LEVEL
+    }
+
+    async fn pending_mirror(&self, level: u32) -> Result<Option<OperatorChange>, Denial> {
         let (primary, directory) = (self.namespaces.listed_primary(), self.namespaces.directory.local_copy());
         let Some((primary, directory)) = primary.zip(directory) else {
             return Err(self.namespaces.referral());
@@ -101,12 +113,22 @@ impl AccessControl {
         hashes.retain(|name, _| operators.by_name.get(name).is_none_or(|operator| operator.is_mirrored));
         // At one version the users still differ if the primary namespace's rule has changed, or an added operator has freed a name.
         let mirrored_names = operators.by_name.iter().filter(|(_, operator)| operator.is_mirrored).map(|(name, _)| name);
-        let is_current = version < operators.primary || (version == operators.primary && mirrored_names.eq(hashes.keys()));
+        let closes_cluster = version.is_enabled && directory.access_exemptions.is_none() && level >= CLOSURE_LEVEL;
+        let is_current =
+            version < operators.primary || (version == operators.primary && mirrored_names.eq(hashes.keys()) && !closes_cluster);
         if is_current || !(version.is_enabled || operators.primary.is_enabled) {
             return Ok(None);
         }
         let users = hashes.into_iter().map(|(name, hash)| Ok((name, new_credential(hash)?))).collect::<Result<_, AuthError>>()?;
-        Ok(Some(OperatorChange::Mirror { version, users }))
+        if !version.is_enabled || level < CLOSURE_LEVEL {
+            return Ok(Some(OperatorChange::Mirror { version, users }));
+        }
+
+        let exemptions = match self.namespaces.update_access_rules(None) {
+            AccessRules::Closed(exemptions) => exemptions,
+            AccessRules::EarlierRelease | AccessRules::Open => AccessExemptions::default(),
+        };
+        Ok(Some(OperatorChange::MirrorAndClose { version, users, grace_s: self.namespaces.directory.strict_access_grace_s(), exemptions }))
     }
 }
 

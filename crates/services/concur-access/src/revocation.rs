@@ -10,7 +10,6 @@ use crate::strict_access::Interruption;
 use bytes::Bytes;
 use concur_directory::OperatorRole;
 use concur_kv::Account;
-use concur_kv_service::StoreHandle;
 use concur_kv_service::auth::{AuthError, Credentials, SignedToken};
 use concur_node::GroupEntry;
 use futures_util::future::{BoxFuture, FutureExt};
@@ -98,7 +97,7 @@ impl std::fmt::Debug for Revocation {
 /// Returns a future that completes at the revocation, if the credentials could name an operator.
 fn revocation_signal(access: &Arc<AccessControl>, credentials: &Credentials) -> Option<BoxFuture<'static, Denial>> {
     let mut directory_changes = access.namespaces.directory.subscribe();
-    let mut primary_changes = access.primary_store().map(|store| store.serving_state().auth().subscribe_to_administrators());
+    let mut primary_changes = access.namespaces.primary_store().map(|store| store.serving_state().auth().subscribe_to_administrators());
     let (name, proof) = access.named_operator(credentials)?;
     // A caller without rights may gain them later, and use them on the same stream.
     let mut rights = access.rights_of(&name, proof);
@@ -113,7 +112,7 @@ fn revocation_signal(access: &Arc<AccessControl>, credentials: &Credentials) -> 
                 else => std::future::pending().await,
             }
             // An open cluster has no operators, and needs none.
-            if !access.is_protected_here() {
+            if !access.namespaces.is_protected_here() {
                 continue;
             }
             let current_rights = access.rights_of(&name, proof);
@@ -136,24 +135,6 @@ impl Rights {
 }
 
 impl AccessControl {
-    fn primary_store(&self) -> Option<StoreHandle> {
-        self.namespaces.listed_primary()?.service().cloned()
-    }
-
-    /// Whether the cluster is protected, or this node cannot tell. It needs no quorum, so that metrics keep their labels in an outage.
-    pub async fn may_be_protected(&self) -> bool {
-        if self.namespaces.listed_primary().is_some() || self.namespaces.directory.local_copy().is_some() {
-            return self.is_protected_here();
-        }
-        !self.namespaces.is_remote_primary_open().await
-    }
-
-    /// Whether auth is enabled in the newest state of the primary namespace that this node knows.
-    fn is_protected_here(&self) -> bool {
-        let applied = self.primary_store().map(|store| applied_version(&store)).unwrap_or_default();
-        applied.max(self.namespaces.mirrored_version()).is_enabled
-    }
-
     /// The name under which the credentials could be an operator's. A signed token is not verified.
     fn named_operator(&self, credentials: &Credentials) -> Option<(String, Proof)> {
         let Some(token) = &credentials.token else { return Some((credentials.common_name.as_ref()?.0.to_string(), Proof::Certificate)) };
@@ -175,7 +156,7 @@ impl AccessControl {
             Proof::UserToken => operator.is_mirrored,
             Proof::Certificate => operator.is_mirrored || operator.is_certificate_only(),
         });
-        let primary = self.primary_store().filter(|store| match listed {
+        let primary = self.namespaces.primary_store().filter(|store| match listed {
             Some(operator) => operator.is_mirrored && applied_version(store) > directory.operators.primary,
             None => proof == Proof::UserToken || applied_version(store) >= directory.operators.primary,
         });

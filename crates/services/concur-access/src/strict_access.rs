@@ -1,4 +1,4 @@
-//! Under *strict access*, data is served only to a verified caller, while it has its rights, by a node that knows the operators.
+//! A closed cluster has the rules of *strict access*: data is served only to a verified caller, while it has its rights, by a node that knows the operators.
 //!
 //! The `decision` module says who those callers are. This module ends their streams and waiting calls when that changes.
 
@@ -23,17 +23,23 @@ impl AccessControl {
         read_auth(primary.service()?, level, self.timeout, |auth| auth.revision().0).await.ok()
     }
 
-    /// Follows the node's mode, and under strict access the caller's rights. Call it before the call is authorised, so that no change is
+    /// Follows the namespace's access, and under strict access the caller's rights. Call it before the call is authorised, so that no change is
     /// missed. [`Revocation`](crate::Revocation) follows the operators.
     pub async fn follow_access(&self, group: &GroupEntry, credentials: &Credentials, login: Option<&str>) -> Result<Interruption, Denial> {
         self.namespaces.check_access_lease().await?;
-        let mode = if self.is_strict() { AccessMode::Strict } else { AccessMode::Compatible };
-        let mode_change = self.namespaces.directory.clone().wait_for_other_mode(mode);
+        let (access, access_change) = self.namespaces.directory.follow_namespace_access(group);
+        // The lease has expired since that check.
+        if let Some(reason) = access.mode.refusal() {
+            return Err(Denial::CutOff(reason));
+        }
 
         let other_store = self.namespaces.user_store_of(group);
         let user_store = [group].into_iter().chain(other_store.as_deref()).find_map(|users| Some((users, users.service::<StoreHandle>()?)));
+        let user_store = user_store.filter(|_| access.mode == AccessMode::Strict);
+        // An open store admits the caller only until it has users. A tree does not depend on that.
+        let auth_enabling = user_store.filter(|_| access.is_open).and_then(|(_, store)| wait_for_auth(store));
         let (mut rights, mut outdated_users) = (None, None);
-        if let Some((users, store)) = user_store.filter(|_| mode == AccessMode::Strict)
+        if let Some((users, store)) = user_store
             && let Some(name) = self.claimed_user(users, store, credentials, login).await?
         {
             let state = store.serving_state().clone();
@@ -46,7 +52,8 @@ impl AccessControl {
 
         Ok(Box::pin(async move {
             let cause = tokio::select! {
-                () = mode_change => RevocationCause::AccessMode,
+                () = access_change => RevocationCause::AccessMode,
+                Some(()) = OptionFuture::from(auth_enabling) => RevocationCause::AccessMode,
                 Some(_) = OptionFuture::from(rights.as_mut().map(|rights| rights.changed())) => RevocationCause::UserRights,
                 Some(()) = OptionFuture::from(outdated_users) => RevocationCause::UserStoreCutOff,
             };
@@ -59,6 +66,7 @@ impl AccessControl {
     fn wait_for_outdated_users(&self, store: StoreHandle) -> impl Future<Output = ()> + use<> {
         let (directory, timeout) = (self.namespaces.directory.clone(), self.timeout);
         async move {
+            directory.clone().wait_for_grace_period().await;
             if store.confirm_users(directory.strict_access_grace(), Instant::now() + timeout).await.is_ok() {
                 store.keep_users_confirmed(|| directory.strict_access_grace()).await;
             }
@@ -86,4 +94,11 @@ impl AccessControl {
             Err(error) => Err(error.into()),
         }
     }
+}
+
+/// Returns a future that completes when a store's auth is enabled; `None` if it is already.
+fn wait_for_auth(store: &StoreHandle) -> Option<impl Future<Output = ()> + use<>> {
+    let state = store.serving_state().clone();
+    let mut changes = state.auth().subscribe_to_administrators();
+    (!state.auth().is_enabled()).then_some(async move { while changes.changed().await.is_ok() && !state.auth().is_enabled() {} })
 }

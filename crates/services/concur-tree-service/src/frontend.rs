@@ -250,21 +250,20 @@ impl ZooKeeperFrontend {
         let certificate_identities = certificate_identities(&stream.peer_subject_names(), tree.feature_level(), &tree.options().server);
 
         let Some(hosting) = tree.port_state().hosting.upgrade() else { return };
-        let mode = hosting.directory.access_mode();
+        let (access, access_change) = hosting.directory.follow_namespace_access(&hosting.group);
         // The server itself verifies these clients.
         let is_verified =
             tree.options().server.required_auth_schemes == ["sasl"] || certificate_identities.contains(&Identity::superuser());
-        let admission = match mode {
+        let admission = match access.mode {
             AccessMode::CutOff => Admission::WordsOnly,
-            AccessMode::Strict if !is_verified => {
+            AccessMode::Strict if !is_verified && !access.is_open => {
                 Admission::Gated(LoginGate::new(self.verifier.clone(), hosting.group.clone(), common_name))
             }
             _ => Admission::Granted,
         };
-        let mode_change = Box::pin(hosting.directory.clone().wait_for_other_mode(mode));
 
         let peer = Peer { address, certificate_identities, random, awaits_login: matches!(admission, Admission::Gated(_)) };
-        Socket::open(&tree, stream, peer, slot, self.large_frame_memory.clone(), admission).run(mode_change).await;
+        Socket::open(&tree, stream, peer, slot, self.large_frame_memory.clone(), admission).run(Box::pin(access_change)).await;
     }
 }
 

@@ -11,11 +11,6 @@ use concur::{NodeList, ServeOptions, System};
 use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
-
-/// The grace period of a new cluster's strict access. With a shorter one, a lost quorum of the directory would soon stop healthy
-/// namespaces too, and the only quick remedy for that is a recovery that may lose writes.
-const STRICT_ACCESS_GRACE: Duration = Duration::from_secs(24 * 3600);
 
 /// The parent of the node's data directory, or a link to it.
 pub(crate) const DATA_ENTRY: &str = "data";
@@ -146,11 +141,6 @@ impl InstalledBundle {
         list.root_password_file = Some(self.data.password_file.clone());
         if list.backups.is_empty() {
             list.backups = self.manifest.kind.backups().to_vec();
-        }
-
-        // A backup brings its own setting.
-        if list.backups.is_empty() {
-            list.strict_access.get_or_insert(STRICT_ACCESS_GRACE);
         }
     }
 

@@ -6,6 +6,7 @@
 //! that `requests.txt` names. Any other result, such as a timeout, proves neither, so the call is repeated.
 
 mod catalog;
+mod outsiders;
 mod request_records;
 mod table;
 mod transport;
@@ -54,7 +55,7 @@ async fn every_route_grants_the_rights_in_the_manual() {
     fixture.check_members().await;
     fixture.check_outsiders().await;
     fixture.check_other_ports().await;
-    fixture.check_strict_access().await;
+    fixture.check_closed_namespaces().await;
     fixture.stop_directory();
     fixture.check_members().await;
 }
@@ -124,21 +125,27 @@ impl Fixture {
         }
     }
 
-    /// Under strict access, a store whose authentication is off shows its data to no outsider.
-    async fn check_strict_access(&mut self) {
+    /// A closed store whose authentication is off shows its data to no outsider.
+    async fn check_closed_namespaces(&mut self) {
         self.administer("Auth.AuthDisable", STORE, json!({})).await;
-        self.administer("Admin.SetStrictAccess", "", json!({"grace_seconds": 3600})).await;
+        self.set_open(false);
         let is_outsider = |case: &Case, caller| {
             matches!(caller, Caller::Nobody | Caller::OtherTenant | Caller::Viewer) && lacks_right(case, Caller::Viewer)
         };
         self.check_all(&self.cases(STORE), &[0], is_outsider).await;
-        assert!(self.send(0, "Admin.Status", "", json!({})).await.contains("refuses its users at n1"));
+        assert!(self.send(0, "Admin.Status", "", json!({})).await.contains("users are refused at n1"));
 
         self.administer("Auth.AuthEnable", STORE, json!({})).await;
-        for node in 0..2 {
-            self.send(node, "Admin.SetStrictAccess", "", json!({"grace_seconds": 0})).await;
-        }
+        self.set_open(true);
         self.log_in_to_store().await;
+    }
+
+    /// The store's `root` may disable its authentication only while it is open, and n1 cannot verify the users of a closed tree.
+    fn set_open(&self, is_open: bool) {
+        for name in [STORE, TREE] {
+            self.fleet
+                .retry(&format!("namespace set {name} --open {is_open} --allow open:{name} --allow clients:{name} --user admin:operator"));
+        }
     }
 
     async fn check_all(&self, cases: &[Case], nodes: &[usize], is_selected: impl Fn(&Case, Caller) -> bool) {
@@ -257,6 +264,7 @@ impl Fixture {
         for (name, kind) in [(STORE, ""), (OTHER_TENANT, ""), (TREE, concur_tree::KIND)] {
             self.administer("Admin.CreateNamespace", "", json!({"name": name, "kind": kind, "members": ["n0", "n1"]})).await;
         }
+        self.set_open(true);
         for store in [STORE, OTHER_TENANT] {
             self.administer("Auth.UserChangePassword", store, json!({"name": "root", "password": "tenant"})).await;
         }

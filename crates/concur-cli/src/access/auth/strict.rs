@@ -8,18 +8,18 @@ use crate::terminal::output::OutputArgs;
 use clap::{Args, ValueEnum};
 use concur::shard_names::join_namespaces;
 use concur_client::admin::{Admin, Cause};
+use concur_client::directory::DEFAULT_GRACE;
 use serde_json::json;
+use std::collections::BTreeSet;
 use std::time::Duration;
-
-const DEFAULT_GRACE: Duration = Duration::from_secs(300);
 
 #[derive(Debug, Args)]
 pub(crate) struct StrictArgs {
     #[command(flatten)]
     sources: FlagSources,
-    /// New state; omit it to show the current one
+    /// `on` sets the grace period; omit it to show the current one
     state: Option<State>,
-    /// How long a node serves data without a quorum of the directory [default: as before, or 5min]
+    /// How long a node serves data without a quorum of the directory [default: as before, or 24h]
     #[arg(long, env = "CONCUR_STRICT_GRACE", value_parser = parse_grace, value_name = "DURATION")]
     grace: Option<Duration>,
     /// Do not ask before open namespaces begin to need a login; needed without a terminal
@@ -34,6 +34,8 @@ pub(crate) struct StrictArgs {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum State {
     On,
+    /// Only the nodes of release 0.1.2 accept it.
+    #[value(hide = true)]
     Off,
 }
 
@@ -46,7 +48,7 @@ impl StrictArgs {
             let admin = self.connect_args.admin()?;
             let mut grace = admin.strict_access().await?;
             if let Some(state) = self.state {
-                if state == State::On && grace.is_none() && !self.yes {
+                if state == State::On && !self.yes {
                     confirm_lockouts(&admin).await?;
                 }
                 grace = (state == State::On).then_some(self.grace.or(grace).unwrap_or(DEFAULT_GRACE));
@@ -55,20 +57,23 @@ impl StrictArgs {
 
             let grace_s = grace.map(|grace| grace.as_secs());
             self.output.print(&json!({ "strict": grace.is_some(), "grace_seconds": grace_s }), |_| match grace_s {
-                Some(grace_s) => format!("strict access is on, with a grace period of {grace_s} s\n"),
-                None => "strict access is off\n".into(),
+                Some(grace_s) => format!("the grace period is {grace_s} s\n"),
+                None => "the cluster has no grace period\n".into(),
             })
         })
     }
 }
 
-/// Names the namespaces whose clients have needed no login so far.
+/// Names the namespaces whose clients have needed no login so far, or no certificate for that namespace.
 async fn confirm_lockouts(admin: &Admin) -> CliResult {
     let findings = admin.health().await?.findings;
     let open = findings.iter().filter(|finding| finding.cause == Cause::Open.as_str());
-    match join_namespaces(open.map(|finding| finding.namespace.as_str())).as_str() {
+    let names: BTreeSet<&str> = open.map(|finding| finding.namespace.as_str()).collect();
+    match join_namespaces(names).as_str() {
         "" => Ok(()),
-        names => confirm_at_terminal(&format!("The clients of {names} are refused from now on, unless they log in")),
+        names => {
+            confirm_at_terminal(&format!("The clients of {names} are refused from now on, unless they log in as `concur status` describes"))
+        }
     }
 }
 

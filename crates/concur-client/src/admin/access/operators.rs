@@ -153,7 +153,7 @@ impl Admin {
         Ok(connection.call(RequestKind::Read, client!(AuthClient, connection).auth_status(AuthStatusRequest {})).await?.enabled)
     }
 
-    /// The grace period of strict access; `None` if that is off. It needs no quorum.
+    /// The grace period; `None` if the cluster is open, or has no directory. It needs no quorum.
     ///
     /// # Errors
     ///
@@ -163,13 +163,13 @@ impl Admin {
         Ok((grace_s > 0).then(|| Duration::from_secs(grace_s.into())))
     }
 
-    /// Turns strict access on, or with `None` off. Every namespace then needs a login, watches end with their users' rights, and a node
-    /// serves data only for `grace` after it has last reached a quorum of the directory.
+    /// Sets the grace period: a node serves data only for `grace` after it has last reached a quorum of the directory. It also ends the
+    /// exemptions of an upgrade, so every namespace that is not set to be open then needs a login.
     ///
     /// # Errors
     ///
-    /// Fails if `grace` is not from 5 seconds to 24 hours, the cluster is open or not upgraded, the user is not an `admin`, or the directory
-    /// has no quorum.
+    /// Fails if `grace` is not from 5 seconds to 24 hours, the cluster is open, the user is not an `admin`, or the directory has no quorum.
+    /// `None` is refused once every node of a protected cluster runs this release.
     pub async fn set_strict_access(&self, grace: Option<Duration>) -> Result {
         let grace_s = grace.map_or(Ok(0), concur_directory::checked_grace_s).map_err(|error| Error::invalid(error.to_string()))?;
         let request = pb::SetStrictAccessRequest { grace_seconds: Some(grace_s) };

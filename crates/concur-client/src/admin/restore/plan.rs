@@ -151,9 +151,10 @@ impl RestorePlan<'_> {
         namespace
     }
 
-    /// The saved settings, without unknown leaders. A copy leaves the ports to the original.
+    /// The saved settings, without unknown leaders. A copy leaves the ports to the original, and only a consent opens a namespace.
     pub(super) fn settings(&self) -> NamespaceSettings {
         let mut settings = self.saved.settings.clone();
+        settings.open = None;
         drop_unknown_leaders(&mut settings, |leader| self.cluster.node(leader).is_some() || self.allows(&self.rule, leader));
         if self.name != self.entry.name {
             (settings.etcd_port, settings.zookeeper_port) = (None, None);

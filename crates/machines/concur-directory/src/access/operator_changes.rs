@@ -2,8 +2,8 @@
 
 use crate::access::operators::ROOT;
 use crate::{
-    AuditEvent, AuthVersion, Author, Credential, Directory, DirectoryError, OPERATOR_NAME_BYTES_MAX, OPERATORS_MAX, Operator, OperatorRole,
-    Origin, RootHash,
+    AccessExemptions, AuditEvent, AuthVersion, Author, Credential, Directory, DirectoryError, OPERATOR_NAME_BYTES_MAX, OPERATORS_MAX,
+    Operator, OperatorRole, Origin, RootHash,
 };
 use DirectoryError::{AlreadyExists, Conflict, Impossible, Invalid, NotFound, NotReady};
 use concur_core::{GroupId, wire_enum};
@@ -12,7 +12,12 @@ use std::time::Duration;
 
 /// The first feature level with strict access.
 pub const STRICT_ACCESS_LEVEL: u32 = 6;
-/// The audit log records strict access as an operator of this name, because earlier releases cannot read a log with a new kind of event.
+/// The first feature level at which a protected cluster is always closed.
+pub const CLOSURE_LEVEL: u32 = concur_peers::SAFE_DEFAULTS_LEVEL;
+/// The default grace period, which is also the longest. With a shorter one, a lost quorum of the directory would soon stop healthy
+/// namespaces.
+pub const DEFAULT_GRACE: Duration = Duration::from_secs(24 * 3600);
+/// The audit log records the grace period as an operator of this name, because earlier releases cannot read a log with a new kind of event.
 const STRICT_ACCESS_NAME: &str = "(strict access)";
 /// The number of `root`'s hashes whose copies are recognised. Only the earliest can have any, because new namespaces get a reference.
 const ROOT_DIGESTS_MAX: usize = 16;
@@ -31,11 +36,15 @@ pub enum OperatorChange {
     Remove { name: String },
     /// The primary namespace had these users with the `root` role at this version.
     Mirror { version: AuthVersion, users: BTreeMap<String, Credential> },
-    /// Sets the grace period of strict access; 0 turns it off. An adoption never replaces a setting. It needs [`STRICT_ACCESS_LEVEL`].
+    /// Sets the grace period, and ends the exemptions. Until the cluster is closed, 0 turns strict access off. An adoption never replaces a
+    /// setting. It needs [`STRICT_ACCESS_LEVEL`].
     SetStrictAccess { grace_s: u32, is_adoption: bool },
+    /// Like `Mirror`, for a version with auth enabled, and closes the cluster. The grace period and the exemptions are the proposer's; they
+    /// count only if the directory knows no better. It needs [`CLOSURE_LEVEL`].
+    MirrorAndClose { version: AuthVersion, users: BTreeMap<String, Credential>, grace_s: u32, exemptions: AccessExemptions },
 }
 
-/// A grace period of strict access in seconds.
+/// A grace period in seconds.
 ///
 /// # Errors
 ///
@@ -43,8 +52,13 @@ pub enum OperatorChange {
 pub fn checked_grace_s(grace: Duration) -> Result<u32, DirectoryError> {
     match grace.as_secs() {
         grace_s @ 5..=86_400 => Ok(grace_s as u32),
-        _ => Err(Invalid(format!("the grace period of strict access is {grace:?}, and must be from 5 seconds to 24 hours"))),
+        _ => Err(Invalid(format!("the grace period is {grace:?}, and must be from 5 seconds to 24 hours"))),
     }
+}
+
+/// The refusal to turn strict access off in a closed cluster.
+pub fn always_strict() -> DirectoryError {
+    Invalid("a protected cluster is always closed; to open one namespace, run `concur namespace set NAME --open true`".into())
 }
 
 impl Directory {
@@ -83,18 +97,36 @@ impl Directory {
                 self.remove_operator(name, author);
             }
             // A member that lags must not bring an old password back.
-            OperatorChange::Mirror { version, .. } if version < self.operators.primary => return Err(Conflict),
+            OperatorChange::Mirror { version, .. } | OperatorChange::MirrorAndClose { version, .. } if version < self.operators.primary => {
+                return Err(Conflict);
+            }
             // The operators stay, because a namespace's `root` may still refer to the last password.
             OperatorChange::Mirror { version, .. } if !version.is_enabled => {
                 self.operators.primary = version;
                 // An open cluster has nobody whom strict access could admit.
+                self.access_exemptions = None;
                 if self.strict_access_grace_s.is_some() {
                     self.set_strict_access(0, author)?;
                 }
             }
             OperatorChange::Mirror { version, users } => self.mirror_users(version, users, author),
+            OperatorChange::MirrorAndClose { version, .. } if !version.is_enabled => return Err(Conflict),
+            OperatorChange::MirrorAndClose { version, users, grace_s, exemptions } => {
+                // This must see whether the directory has listed the cluster as protected before.
+                self.access_exemptions = self.access_exemptions.take().or_else(|| Some(self.first_exemptions(exemptions)));
+                self.mirror_users(version, users, author);
+                if self.strict_access_grace_s.unwrap_or(0) == 0 {
+                    self.set_strict_access(if grace_s > 0 { grace_s } else { DEFAULT_GRACE.as_secs() as u32 }, author)?;
+                }
+            }
             OperatorChange::SetStrictAccess { is_adoption: true, .. } if self.strict_access_grace_s.is_some() => return Err(Conflict),
-            OperatorChange::SetStrictAccess { grace_s, .. } => self.set_strict_access(grace_s, author)?,
+            OperatorChange::SetStrictAccess { grace_s: 0, .. } if self.access_exemptions.is_some() => return Err(always_strict()),
+            OperatorChange::SetStrictAccess { grace_s, .. } => {
+                self.set_strict_access(grace_s, author)?;
+                if let Some(exemptions) = &mut self.access_exemptions {
+                    *exemptions = AccessExemptions::default();
+                }
+            }
         }
         self.operators.change_count += 1;
         Ok(())
@@ -186,4 +218,5 @@ wire_enum!(OperatorChange {
     2 => Remove { name },
     3 => Mirror { version, users },
     4 => SetStrictAccess { grace_s, is_adoption },
+    5 => MirrorAndClose { version, users, grace_s, exemptions },
 });

@@ -27,8 +27,11 @@ pub enum Consent {
     },
     /// `tolerance:NAME`: a step may lower the number of node, zone or region failures that it survives.
     Tolerance(String),
-    /// `clients:NAME`: its clients may lose a port or a transaction scope, get weaker reads or slower writes, or be refused writes by a quota.
+    /// `clients:NAME`: its clients may lose a port or a transaction scope, get weaker reads or slower writes, need a login, or be refused
+    /// writes by a quota.
     Clients(String),
+    /// `open:NAME`: it may admit clients without a login, although the cluster is protected.
+    Open(String),
 }
 
 /// A reason why a change needs consent.
@@ -52,7 +55,7 @@ pub enum Approval {
 
 /// A text that is not a [`Consent`].
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is not a consent; expected residency:NAME=REGION, tolerance:NAME or clients:NAME")]
+#[error("{0:?} is not a consent; expected residency:NAME=REGION, tolerance:NAME, clients:NAME or open:NAME")]
 pub struct InvalidConsent(String);
 
 concur_core::debug_as_display!(InvalidConsent);
@@ -63,6 +66,7 @@ impl fmt::Display for Consent {
             Self::Residency { name, region } => write!(f, "residency:{name}={region}"),
             Self::Tolerance(name) => write!(f, "tolerance:{name}"),
             Self::Clients(name) => write!(f, "clients:{name}"),
+            Self::Open(name) => write!(f, "open:{name}"),
         }
     }
 }
@@ -79,6 +83,7 @@ impl FromStr for Consent {
             }
             ("tolerance", None) if !subject.is_empty() => Ok(Self::Tolerance(subject.into())),
             ("clients", None) if !subject.is_empty() => Ok(Self::Clients(subject.into())),
+            ("open", None) if !subject.is_empty() => Ok(Self::Open(subject.into())),
             _ => Err(invalid()),
         }
     }
@@ -153,7 +158,13 @@ pub(super) fn residency_risks(name: &str, before: Option<&BTreeSet<String>>, aft
     }
 }
 
-/// The risks for clients if the `present` settings get the `changed` values.
+/// The risk of giving a namespace these settings, if they open it.
+pub(super) fn opening_risk(name: &str, changed: &NamespaceSettings) -> Option<Risk> {
+    let reason = format!("{name} admits clients without a login, even while the cluster is protected");
+    (changed.open == Some(true)).then(|| Risk { consent: Consent::Open(name.into()), reason })
+}
+
+/// The risks if the `present` settings get the `changed` values.
 pub(super) fn setting_risks(name: &str, present: &NamespaceSettings, changed: &NamespaceSettings, used_bytes: Option<u64>) -> Vec<Risk> {
     let mut reasons = Vec::new();
     for (port, new_port) in [(present.etcd_port(), changed.etcd_port), (present.zookeeper_port(), changed.zookeeper_port)] {
@@ -178,7 +189,12 @@ pub(super) fn setting_risks(name: &str, present: &NamespaceSettings, changed: &N
             added.as_millis()
         ));
     }
-    reasons.into_iter().map(|reason| Risk { consent: Consent::Clients(name.into()), reason }).collect()
+    if present.open == Some(true) && changed.open == Some(false) {
+        reasons.push(format!("the clients of {name} need a login while the cluster is protected"));
+    }
+
+    let client_risks = reasons.into_iter().map(|reason| Risk { consent: Consent::Clients(name.into()), reason });
+    client_risks.chain(opening_risk(name, changed)).collect()
 }
 
 /// Whether a read level gives every guarantee of another.

@@ -98,6 +98,7 @@ impl DesiredGroup {
             zookeeper_port: Some(0),
             move_interval_ms: Some(interval_of_port.as_millis() as u64),
             local_reads_ms: Some(0),
+            open: None,
         };
         changed_settings(&node_defaults.or(&built_in_defaults), &self.settings)
     }

@@ -65,6 +65,7 @@ pub(super) fn changed_settings(present: &NamespaceSettings, desired: &NamespaceS
         zookeeper_port: changed(&present.zookeeper_port, &desired.zookeeper_port),
         move_interval_ms: changed(&present.move_interval_ms, &desired.move_interval_ms),
         local_reads_ms: changed(&present.local_reads_ms, &desired.local_reads_ms),
+        open: changed(&present.open, &desired.open),
     }
 }
 
@@ -81,6 +82,7 @@ pub(super) fn setting_values(settings: &NamespaceSettings) -> Values {
         ("zookeeper_port", settings.zookeeper_port.map(describe_port)),
         ("move_interval", settings.move_interval_ms.map(describe_interval)),
         ("local_reads", settings.local_reads_ms.map(describe_lease)),
+        ("open", settings.open.map(|is_open| is_open.to_string())),
     ];
     values.into_iter().filter_map(|(key, value)| Some((key, value?))).collect()
 }

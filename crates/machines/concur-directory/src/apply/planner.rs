@@ -1,6 +1,6 @@
 //! [`plan_changes`] compares each region, namespace and route, and rehearses its change.
 
-use super::consent::{residency_risks, scope_risk, setting_risks};
+use super::consent::{opening_risk, residency_risks, scope_risk, setting_risks};
 use super::decline::Decline;
 use super::differences::{UNSET, changed_settings, describe_names, group_differences, immutable_values, new_values, setting_values};
 use super::geography::{
@@ -290,6 +290,7 @@ impl Planner<'_> {
     /// Plans a new namespace or route. It begins with majority quorums, so custom ones are a change like any other.
     fn plan_creation(&mut self, change: &mut PlannedChange, action: Action, goal: &DesiredGroup) -> Result<(), PlanError> {
         change.differences.extend(new_values(goal));
+        change.add_risks(Vec::from_iter(opening_risk(change.subject.name(), &goal.settings)));
         change.obstacle = self.describe_unknown_leader(&goal.settings);
         let step = change.subject.step(action);
         let known_ids: BTreeSet<GroupId> = self.model.directory.namespaces.keys().copied().collect();
@@ -316,6 +317,13 @@ impl Planner<'_> {
     fn plan_groups(&mut self, change: &mut PlannedChange, namespaces: &[&NamespaceView], goal: &DesiredGroup) -> Result<(), PlanError> {
         let view = &self.observation.view;
         let subject = change.subject.clone();
+        // A file that omits `open` closes what an earlier one has opened, and leaves an upgrade's exemption to the operator.
+        let mut goal = goal.clone();
+        if namespaces.iter().any(|namespace| namespace.spec.settings.or(&namespace.configured_settings).open == Some(true)) {
+            goal.settings.open.get_or_insert(false);
+        }
+        let goal = &goal;
+
         let mut needs_placement = false;
         let mut settings = NamespaceSettings::default();
         for namespace in namespaces {

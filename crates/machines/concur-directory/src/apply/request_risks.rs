@@ -3,7 +3,7 @@
 //! A request to the directory is judged by its result: the listings before and after it are compared, and the moves that it starts are
 //! rehearsed. The moves that were under way already are no risk of the request, so repeating one needs no consent.
 
-use super::consent::{residency_risks, scope_risk, setting_risks};
+use super::consent::{opening_risk, residency_risks, scope_risk, setting_risks};
 use super::decline::{decline_risk, first_decline};
 use super::differences::changed_settings;
 use super::model::{INCARNATION, Model};
@@ -47,6 +47,12 @@ pub fn request_risks(before: &Observation, after: &ClusterView, find_strategy: F
         // The shards of a keyspace share their risks.
         found.retain(|risk| !risks.contains(risk));
         risks.append(&mut found);
+    }
+
+    let is_new = |namespace: &&NamespaceView| before.view.namespace(&namespace.name).is_none_or(|old| old.id != namespace.id);
+    for new in after.namespaces.iter().filter(|namespace| is_live(namespace)).filter(is_new) {
+        let risk = opening_risk(new.keyspace.as_ref().unwrap_or(&new.name), &new.spec.settings).filter(|risk| !risks.contains(risk));
+        risks.extend(risk);
     }
     risks
 }

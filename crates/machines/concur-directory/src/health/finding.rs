@@ -129,6 +129,7 @@ causes! {
     DataSetAside = "data_set_aside", Warning;
     AccessRecordLost = "access_record_lost", Warning;
     Open = "open", Warning;
+    UsersRefused = "users_refused", Warning;
     ClusterOpen = "cluster_open", Warning;
     CopiedRootHash = "copied_root_hash", Warning;
     RegionLost = "region_lost", Warning;

@@ -20,6 +20,7 @@ fn settings(share: u32) -> NamespaceSettings {
         zookeeper_port: Some(3),
         move_interval_ms: Some(4),
         local_reads_ms: Some(5),
+        open: Some(true),
     }
 }
 

@@ -287,10 +287,11 @@ pub struct AdminReply {
 }
 
 impl AdminReply {
-    /// Removes the values of feature level 8 from the encoded part, which the clients of earlier releases could otherwise not decode.
+    /// Removes the values of feature level 8 and later from the encoded part, which the clients of earlier releases could otherwise not decode.
     pub fn remove_level_8_values(&mut self) {
         for namespace in self.directory.namespaces.values_mut() {
             namespace.spec.settings.local_reads_ms = None;
+            namespace.spec.settings.open = None;
             if let Placement::Planned { survive: survive @ (Survival::Zone | Survival::EitherRegion), .. } = &mut namespace.spec.placement {
                 *survive = Survival::Node;
             }
@@ -301,6 +302,7 @@ impl AdminReply {
         }
         for settings in self.configured_settings.values_mut() {
             settings.local_reads_ms = None;
+            settings.open = None;
         }
     }
 }

@@ -9,8 +9,10 @@ impl AdminRequest {
         let spans_regions =
             |placement: &Placement| matches!(placement, Placement::Planned { survive: Survival::Region | Survival::EitherRegion, .. });
         match self.without_condition() {
-            Self::CreateNamespace { spec, .. } => spans_regions(&spec.placement),
-            Self::ChangeKeyspace { change: KeyspaceChange::AddRoute(route), .. } => spans_regions(&route.placement),
+            Self::CreateNamespace { spec, .. } => spans_regions(&spec.placement) || spec.settings.open == Some(true),
+            Self::ChangeKeyspace { change: KeyspaceChange::AddRoute(route), .. } => {
+                spans_regions(&route.placement) || route.settings.open == Some(true)
+            }
             Self::AddRegion { .. }
             | Self::SetZone { .. }
             | Self::DrainNode(_)

@@ -1,10 +1,10 @@
 //! Operators: the mirror, their storage, and what replies and audit logs show of them.
 
 use crate::model::Model;
-use concur_core::{StateMachine, Wire};
+use concur_core::{GroupId, StateMachine, Wire};
 use concur_directory::{
-    AdminReply, AuditChain, AuthVersion, Command, Credential, Directory, DirectoryError, History, OperatorChange, OperatorRole, RootHash,
-    Secret, VerifiedLog,
+    AccessExemptions, AdminReply, AuditChain, AuthVersion, Command, Credential, Directory, DirectoryError, GroupReport, History,
+    OperatorChange, OperatorRole, RootHash, Secret, VerifiedLog,
 };
 
 fn credential(hash: &str) -> Credential {
@@ -94,4 +94,81 @@ fn strict_access_needs_protection_and_is_adopted_only_once() {
 
     mirror(&mut directory, 6, &[]).unwrap();
     assert_eq!((directory.execute(set(true)), directory.strict_access_grace_s), (Err(DirectoryError::Conflict), Some(0)));
+}
+
+fn close(directory: &mut Directory, revision: u64, grace_s: u32, exempt: &[&str]) {
+    let version = AuthVersion { revision, is_enabled: true };
+    let users = [("root".into(), credential("hash"))].into();
+    let exemptions = AccessExemptions::for_namespaces(exempt.iter().map(|name| name.to_string()));
+    directory.execute(Command::ChangeOperators(OperatorChange::MirrorAndClose { version, users, grace_s, exemptions })).unwrap();
+}
+
+fn set_grace(directory: &mut Directory, grace_s: u32) -> Result<(), DirectoryError> {
+    directory.execute(Command::ChangeOperators(OperatorChange::SetStrictAccess { grace_s, is_adoption: false }))
+}
+
+fn open_namespaces(directory: &Directory) -> Vec<&str> {
+    directory.access_exemptions.as_ref().unwrap().open_namespaces.iter().map(String::as_str).collect()
+}
+
+/// A directory with namespaces of these names, none of which has auth enabled.
+fn directory_with(names: &[&str]) -> Directory {
+    let mut directory = Directory::default();
+    for (id, name) in (1..).map(GroupId).zip(names) {
+        let group = GroupReport { id, name: name.to_string(), is_per_key: false, configuration: Default::default() };
+        directory.execute(Command::Create { group, spec: Default::default(), initial_commands: Vec::new() }).unwrap();
+    }
+    directory
+}
+
+#[test]
+fn newly_protected_cluster_is_closed_with_a_day_of_grace() {
+    let mut directory = directory_with(&["orders"]);
+    close(&mut directory, 5, 0, &[]);
+    assert_eq!(directory.access_exemptions, Some(AccessExemptions::default()));
+    assert_eq!(directory.strict_access_grace_s, Some(86_400));
+    assert!(set_grace(&mut directory, 0).is_err());
+
+    mirror(&mut directory, 6, &[]).unwrap();
+    assert_eq!(directory.access_exemptions, None);
+    close(&mut directory, 6, 300, &[]);
+    assert_eq!(directory.access_exemptions, Some(AccessExemptions::default()), "the cluster was open in between");
+    assert_eq!(directory.strict_access_grace_s, Some(300));
+}
+
+#[test]
+fn upgrade_exempts_the_open_namespaces_until_each_is_protected_or_removed() {
+    let mut directory = directory_with(&["billing", "kafka", "orders", "sessions"]);
+    directory.execute(Command::ReportProtection { id: GroupId(1), is_protected: true }).unwrap();
+    mirror(&mut directory, 5, &[("root", "hash")]).unwrap();
+    close(&mut directory, 5, 0, &[]);
+    assert_eq!(open_namespaces(&directory), ["kafka", "orders", "sessions"]);
+    assert!(directory.access_exemptions.as_ref().unwrap().certificate_tenants.contains("billing"));
+
+    directory.execute(Command::ReportProtection { id: GroupId(3), is_protected: true }).unwrap();
+    directory.execute(Command::Remove { id: GroupId(4), frees_name: true }).unwrap();
+    close(&mut directory, 6, 0, &["orders"]);
+    let mut loaded = Directory::default();
+    loaded.load(&mut directory.image()).unwrap();
+    assert_eq!(open_namespaces(&loaded), ["kafka"]);
+
+    set_grace(&mut directory, 300).unwrap();
+    assert_eq!(directory.access_exemptions, Some(AccessExemptions::default()));
+}
+
+#[test]
+fn upgrade_of_a_strict_cluster_exempts_nothing() {
+    let mut directory = directory_with(&["kafka"]);
+    mirror(&mut directory, 5, &[("root", "hash")]).unwrap();
+    set_grace(&mut directory, 300).unwrap();
+    close(&mut directory, 5, 0, &["kafka"]);
+    assert_eq!(directory.access_exemptions, Some(AccessExemptions::default()));
+    assert_eq!(directory.strict_access_grace_s, Some(300));
+}
+
+#[test]
+fn new_directory_takes_over_the_exemptions_of_its_nodes() {
+    let mut directory = directory_with(&["kafka", "orders"]);
+    close(&mut directory, 5, 0, &["kafka"]);
+    assert_eq!(open_namespaces(&directory), ["kafka"]);
 }

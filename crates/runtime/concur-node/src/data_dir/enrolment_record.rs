@@ -13,9 +13,9 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 /// The other files with fixed names in a data directory.
-const NODE_FILES: &str = "alive backups gaps groups hosted identity initial-namespaces joined lineage lock members namespaces operators peers \
-                          placements recovering reserve reserve.startup runs security-settings skips state.new state.redb \
-                          state.unverified system";
+const NODE_FILES: &str = "access-rules alive backups gaps groups hosted identity initial-namespaces joined lineage lock members namespaces \
+                          operators peers placements recovering reserve reserve.startup runs saved-ids security-settings skips state.new \
+                          state.redb state.unverified strict-access system";
 
 impl EnrolmentRecord {
     /// Reads the file, if it exists.

@@ -1,11 +1,14 @@
-//! `AccessLease` tells frontends whether access is strict, and whether this node's knowledge of the operators is recent enough for that.
+//! `AccessLease` tells frontends whether the cluster is closed, and whether this node's knowledge of the operators is recent enough.
 //!
 //! Each linearizable read of the directory renews the lease for the grace period, counted from the start of the read. A restart ends it.
-//! The file `strict-access` repeats the setting, so a node is strict before it has a directory: at a bootstrap, and after a restore or a
-//! recovery. A directory that has never had the setting adopts it from there.
+//! The file `strict-access` repeats the period, so a node has it before it has a directory: at a bootstrap, and after a restore or a
+//! recovery. A directory that has never had one adopts it from there. A cluster without a directory needs no lease.
 
+use super::access_rules::{AccessRules, load_access_rules};
 use crate::error::NodeError;
 use crate::records::files::STRICT_ACCESS;
+use concur_core::GroupId;
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::{Duration, Instant, SystemTime};
 use tokio::sync::watch;
@@ -13,11 +16,11 @@ use tokio::sync::watch;
 /// How a node admits clients to data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AccessMode {
-    /// Each namespace follows etcd's or ZooKeeper's rules.
+    /// The cluster is not closed, so each namespace follows etcd's or ZooKeeper's rules.
     Compatible,
-    /// Every caller must be verified.
+    /// The cluster is closed, so every caller must be verified unless its namespace is open.
     Strict,
-    /// Access is strict, and the lease has expired.
+    /// The cluster is closed, and the lease has expired.
     CutOff,
 }
 
@@ -46,13 +49,16 @@ impl LeaseStart {
 
 #[derive(Debug)]
 pub(crate) struct AccessLease {
-    /// 0 while strict access is off.
+    pub(super) rules: AccessRules,
+    /// The settings `open` in the node's copy of the directory.
+    pub(super) open_settings: BTreeMap<GroupId, bool>,
+    /// 0 if the node needs no lease.
     pub(super) grace_s: u32,
     pub(super) renewed_at: Option<LeaseStart>,
     pub(super) started_at: Instant,
 }
 
-/// Stores the grace period of strict access in a data directory; 0 turns it off.
+/// Stores the grace period in a data directory, or with 0 that the cluster has none.
 ///
 /// # Errors
 ///
@@ -75,7 +81,13 @@ pub fn load_strict_access(data_dir: &Path) -> Result<u32, NodeError> {
 
 impl AccessLease {
     pub(crate) fn load(data_dir: &Path) -> Result<watch::Sender<Self>, NodeError> {
-        Ok(watch::Sender::new(Self { grace_s: load_strict_access(data_dir)?, renewed_at: None, started_at: Instant::now() }))
+        Ok(watch::Sender::new(Self {
+            rules: load_access_rules(data_dir)?,
+            open_settings: BTreeMap::new(),
+            grace_s: load_strict_access(data_dir)?,
+            renewed_at: None,
+            started_at: Instant::now(),
+        }))
     }
 
     pub(super) fn time_left(&self) -> Duration {
@@ -83,8 +95,9 @@ impl AccessLease {
     }
 
     pub(super) fn mode(&self) -> AccessMode {
-        match self.grace_s {
-            0 => AccessMode::Compatible,
+        match (&self.rules, self.grace_s) {
+            (AccessRules::Open, _) | (AccessRules::EarlierRelease, 0) => AccessMode::Compatible,
+            (AccessRules::Closed(_), 0) => AccessMode::Strict,
             _ if self.time_left().is_zero() => AccessMode::CutOff,
             _ => AccessMode::Strict,
         }

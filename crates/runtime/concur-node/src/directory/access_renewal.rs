@@ -28,7 +28,7 @@ impl DirectoryHandle {
         Some(Finding::new(Cause::AccessExpiring, message).with_advice(advice))
     }
 
-    /// The grace period of strict access at this node; 0 if that is off.
+    /// The grace period at this node; 0 if the cluster has none.
     pub fn strict_access_grace_s(&self) -> u32 {
         self.0.access_lease.borrow().grace_s
     }
@@ -46,18 +46,27 @@ impl DirectoryHandle {
     /// Like [`access_mode`](Self::access_mode), but a node that has just started, or become strict, waits for its first lease.
     pub async fn settled_access_mode(&self) -> AccessMode {
         let deadline = self.0.access_lease.borrow().started_at + self.0.timeout();
-        let _ = timeout_at(deadline.into(), self.clone().wait_for_other_mode(AccessMode::CutOff)).await;
+        let _ = timeout_at(deadline.into(), self.clone().wait_for_lease(|lease| lease.mode() != AccessMode::CutOff)).await;
         self.access_mode()
     }
 
-    /// Returns once the node is not in this mode.
-    pub async fn wait_for_other_mode(self, mode: AccessMode) {
+    /// Returns once the node has a grace period.
+    pub async fn wait_for_grace_period(self) {
+        self.wait_for_lease(|lease| lease.grace_s > 0).await;
+    }
+
+    /// Returns once the lease meets a condition, which its expiry may bring about.
+    pub(super) async fn wait_for_lease(self, is_met: impl Fn(&AccessLease) -> bool) {
         let mut lease = self.0.access_lease.subscribe();
-        while self.access_mode() == mode {
-            let time_left = lease.borrow().time_left();
+        loop {
+            // This precedes the condition, so that an expiry between the two is not missed.
+            let time_left = lease.borrow_and_update().time_left();
+            if is_met(&lease.borrow()) {
+                return;
+            }
             tokio::select! {
                 _ = lease.changed() => {}
-                () = sleep(time_left), if mode == AccessMode::Strict => {}
+                () = sleep(time_left), if !time_left.is_zero() => {}
             }
         }
     }
@@ -68,18 +77,23 @@ impl DirectoryHandle {
         self.settled_access_mode().await;
     }
 
-    /// Follows the setting and renews the lease. It is idle while strict access is off.
+    /// Follows the setting and renews the lease. It is idle while the cluster has no grace period.
     pub(crate) async fn maintain_access_lease(self) {
         let (mut copies, mut stored_grace_s) = (self.subscribe(), self.strict_access_grace_s());
         let mut logged_refusal = None;
         loop {
             let listed_grace_s = copies.borrow_and_update().as_ref().and_then(|copy| copy.strict_access_grace_s).unwrap_or(0);
-            if listed_grace_s > 0 && self.strict_access_grace_s() == 0 {
-                // A copy may be old, so it can only turn the setting on.
-                self.0.access_lease.send_replace(AccessLease { grace_s: listed_grace_s, renewed_at: None, started_at: Instant::now() });
-            }
-            let is_strict = self.strict_access_grace_s() > 0;
+            // The first lease comes before its requirement, so that a node with a quorum interrupts no client.
+            let is_strict = listed_grace_s > 0 || self.strict_access_grace_s() > 0;
             let has_failed = is_strict && self.renew_access_lease().await.is_none();
+            if has_failed && self.strict_access_grace_s() == 0 {
+                // A copy may be old, so it can only begin a grace period, and never end one.
+                self.0.access_lease.send_modify(|lease| {
+                    lease.grace_s = listed_grace_s;
+                    lease.renewed_at = None;
+                    lease.started_at = Instant::now();
+                });
+            }
             let refusal = self.access_mode().refusal().filter(|_| self.0.access_lease.borrow().started_at.elapsed() > self.0.timeout());
             match (std::mem::replace(&mut logged_refusal, refusal), refusal) {
                 (None, Some(reason)) => tracing::warn!("{reason}"),

@@ -79,8 +79,12 @@ impl GroupTasks<Directory> for CopyPublisher {
     }
 
     fn has_access_changed(&mut self, directory: &Directory) -> bool {
-        let differs =
-            |copy: &Arc<Directory>| copy.operators != directory.operators || copy.strict_access_grace_s != directory.strict_access_grace_s;
+        let differs = |copy: &Arc<Directory>| {
+            copy.operators != directory.operators
+                || copy.strict_access_grace_s != directory.strict_access_grace_s
+                || copy.access_exemptions != directory.access_exemptions
+                || !copy.open_settings().eq(directory.open_settings())
+        };
         self.copies.borrow().as_ref().is_some_and(differs)
     }
 

@@ -24,7 +24,12 @@ impl DirectoryHandle {
 
     /// Whether the directory has the feature level for operators, so that every node can verify them.
     pub async fn supports_operators(&self) -> bool {
-        self.replica_status().await.is_some_and(|status| status.configuration.level >= OPERATOR_LEVEL)
+        self.directory_level().await >= OPERATOR_LEVEL
+    }
+
+    /// The directory's feature level at this node; 0 without a replica.
+    pub async fn directory_level(&self) -> u32 {
+        self.replica_status().await.map_or(0, |status| status.configuration.level)
     }
 
     /// Like [`supports_operators`](Self::supports_operators).
@@ -105,7 +110,7 @@ impl DirectoryHandle {
         if matches!(change, OperatorChange::SetStrictAccess { .. }) {
             // A proposal without a quorum would take effect long after its command has failed.
             self.0.read().await?;
-            if self.replica_status().await.is_none_or(|status| status.configuration.level < STRICT_ACCESS_LEVEL) {
+            if self.directory_level().await < STRICT_ACCESS_LEVEL {
                 let reason = format!("strict access needs feature level {STRICT_ACCESS_LEVEL}; upgrade and start every node first");
                 return Err(DirectoryError::NotReady(reason).into());
             }

@@ -161,6 +161,10 @@ impl GroupEntry {
         self.settings.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
+    pub(crate) fn open_setting(&self) -> Option<bool> {
+        self.settings.read().unwrap_or_else(PoisonError::into_inner).open
+    }
+
     /// The ports from the settings that a frontend serves, each with the result of binding it.
     pub fn ports(&self) -> BTreeMap<u16, Result<(), String>> {
         self.ports.read().unwrap_or_else(PoisonError::into_inner).clone()

@@ -20,6 +20,8 @@ pub(crate) type Validities = BTreeMap<&'static str, Validity>;
 pub(crate) struct CertificateReport {
     pub(crate) validities: Validities,
     pub(crate) loaded: Vec<pb::LoadedCertificates>,
+    /// Whether a client's certificate can log in at this node.
+    pub(crate) identifies_clients: bool,
     reload_errors: Vec<String>,
 }
 
@@ -60,7 +62,8 @@ impl CertificateWatch {
                 let validities = listeners.iter().filter_map(|(&usage, tls)| Some((usage, shortest_validity(usage, tls, &dialer)?)));
                 let reload_errors = listeners.values().filter_map(|tls| tls.reload_error());
                 let loaded = loaded_certificates(&listeners, &dialer);
-                CertificateReport { validities: validities.collect(), loaded, reload_errors: reload_errors.collect() }
+                let identifies_clients = listeners.get("client").is_some_and(|tls| tls.authenticates_clients());
+                CertificateReport { validities: validities.collect(), loaded, identifies_clients, reload_errors: reload_errors.collect() }
             });
             task.await.unwrap_or_default()
         };

@@ -4,6 +4,7 @@ use crate::directory::DirectoryHandle;
 use crate::groups::control::NodeSnapshot;
 use crate::handle::{GroupStatus, MemberState, MemberStatus};
 use crate::metrics::recorders::measurement_time;
+use crate::monitor::access_findings::access_findings;
 use crate::monitor::certificate_watch::CertificateReport;
 use concur_directory::finding::{Cause, Finding, Remedy, Severity};
 use concur_directory::health::{PlacementSurvey, assess_health};
@@ -65,7 +66,7 @@ impl NodeReport<'_> {
         let primary = primary.map(|entry| NamespaceStatus { name: entry.name.clone(), is_primary: true, ..Default::default() });
         let nodes = peers.chain([self.to_status()]).collect();
         let mut status = StatusResponse { nodes, namespaces: Vec::from_iter(primary), ..Default::default() };
-        status.strict_access = Some(self.directory.strict_access_grace_s() > 0);
+        status.strict_access = Some(self.directory.access_mode() != crate::AccessMode::Compatible);
         status.findings = self.unmet_needs(&status.nodes).into_iter().map(Into::into).collect();
         assess_health(&mut status, None);
         status.findings.retain(|finding| finding.cause != Cause::ReportMissing.as_str());
@@ -173,6 +174,11 @@ impl NodeReport<'_> {
         let findings = status.findings.iter().filter(|finding| !finding.namespace.is_empty()).cloned();
         // A joining member has not loaded the users yet.
         let has_users = status.can_have_users && status.state != MemberState::Joining;
+        let auth_enabled = has_users.then_some(status.is_auth_enabled);
+        let access_findings = match status.state {
+            MemberState::Joining | MemberState::Removed => Vec::new(),
+            _ => access_findings(self.directory, &status.namespace, auth_enabled, self.certificates.identifies_clients),
+        };
         let directory = self.directory.local_copy();
 
         ReplicaStatus {
@@ -197,10 +203,10 @@ impl NodeReport<'_> {
             used_bytes: status.storage_used_bytes,
             quota_bytes: status.quota_bytes,
             alarms: status.alarms.iter().map(|&alarm| alarm.into()).collect(),
-            auth_enabled: has_users.then_some(status.is_auth_enabled),
+            auth_enabled,
             has_copied_root_hash: directory.is_some_and(|directory| directory.has_copied_root_hash(status.group, status.root_hash)),
             warnings: status.warnings.clone(),
-            findings: findings.chain(self.overload_finding(status)).map(Into::into).collect(),
+            findings: findings.chain(self.overload_finding(status)).chain(access_findings).map(Into::into).collect(),
         }
     }
 }

@@ -50,6 +50,9 @@ pub(crate) fn open_storage(mut config: NodeConfig, kinds: Kinds, transport: &Pee
     let is_restart = DataDir::peek_identity(&config.data_dir)?.is_some();
     let cluster_identity = config.resolve_identity()?;
     let mut data_dir = open_data_dir(&config, &cluster_identity, clock)?;
+    if !is_restart {
+        crate::directory::store_access_rules(data_dir.root(), &crate::directory::AccessRules::Open)?;
+    }
     // Record this first: opening the log modifies it, and leases must count from the earlier time.
     metadata_files::record_last_alive(&data_dir, last_alive_ms)?;
     // The lock is held, so these files belong to machines of an earlier run. They are never read again.

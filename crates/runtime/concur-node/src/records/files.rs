@@ -13,6 +13,15 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The name of the enrolment record, which a build without listeners must also recognise.
 pub(crate) const ENROLMENT_FILE: &str = "enrolment";
 
+/// Whether the cluster is closed, and its exemptions. A data directory without the file is from an earlier release.
+pub(crate) const ACCESS_RULES: RecordFile<crate::AccessRules, Stop> = RecordFile {
+    name: "access-rules",
+    codec: Codec::VERSION_1,
+    durability: Durability::Synced,
+    unknown_format: UnknownFormat::Damage,
+    on_damage: Stop::WithAdvice("which is the same on every node; copy it from another"),
+};
+
 /// When each group's last current snapshot from this node was saved, in seconds since 1970.
 pub(crate) const BACKUPS: RecordFile<BTreeMap<GroupId, u64>, Ignore> = RecordFile {
     name: "backups",
@@ -169,7 +178,7 @@ pub(crate) const SKIPS: RecordFile<Vec<(GroupId, MeasuredSkip)>, Ignore> = Recor
     on_damage: Ignore { reason: "the times are lower bounds, so their loss can only delay an expiry" },
 };
 
-/// The grace period of strict access in seconds; 0 if that is off.
+/// The grace period in seconds; 0 if the cluster has none.
 pub(crate) const STRICT_ACCESS: RecordFile<u32, Stop> = RecordFile {
     name: "strict-access",
     codec: Codec::VERSION_1,

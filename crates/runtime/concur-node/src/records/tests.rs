@@ -78,6 +78,11 @@ fn only_records_access_checksummed_files() {
 
 const SAMPLES: &[Sample] = &[
     Sample {
+        file_name: "access-rules",
+        write: |dir| Ok(crate::store_access_rules(dir, &access_rules())?),
+        read: |dir| Ok(crate::records::files::ACCESS_RULES.read(dir.root())? == Some(access_rules())),
+    },
+    Sample {
         file_name: "backups",
         write: |dir| {
             // A recorded time comes from the clock, so the node rewrites a fixed one. The file may be deliberately unwritable.
@@ -178,6 +183,10 @@ const SAMPLES: &[Sample] = &[
         read: |dir| Ok(crate::load_strict_access(dir.root())? == 300),
     },
 ];
+
+fn access_rules() -> crate::AccessRules {
+    crate::AccessRules::Closed(concur_directory::AccessExemptions::for_namespaces(["orders".into()]))
+}
 
 /// One section of the table. It leaves the data directory as it was.
 fn describe_record(sample: &Sample, data_dir: &DataDir) -> String {

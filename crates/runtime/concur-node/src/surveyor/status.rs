@@ -40,7 +40,7 @@ impl Surveyor {
         let findings = directory.iter().flat_map(restore_findings).chain(unmet_needs).map(Into::into).collect();
         let directory = directory.map(AdminReply::into_view).filter(|view| view.has_directory);
         let mut status = StatusResponse { nodes, namespaces: self.configured_namespaces(), findings, strict_access: None };
-        status.strict_access = Some(self.directory.strict_access_grace_s() > 0);
+        status.strict_access = Some(self.directory.access_mode() != crate::AccessMode::Compatible);
         assess_health(&mut status, directory.as_ref());
         self.add_unreported_namespaces(&mut status.namespaces);
         Some(status)

@@ -4,8 +4,8 @@ use crate::restore::{Backup, NamespaceBackup, SavedPlacement, SnapshotOutline, S
 use concur_core::GroupId;
 use concur_core::internal::CollectMap;
 use concur_directory::{
-    ClusterIdentity, ClusterView, NamespaceSettings, NamespaceView, OperatorRole, Placement, RegionRule, RouteOrigin, Survival,
-    keyspace_of_shard,
+    AccessExemptions, ClusterIdentity, ClusterView, NamespaceSettings, NamespaceView, OperatorRole, Placement, RegionRule, RouteOrigin,
+    Survival, keyspace_of_shard,
 };
 use concur_kv::cross_txn::FenceState;
 use serde::{Deserialize, Serialize};
@@ -53,9 +53,12 @@ pub struct Manifest {
     /// Whether the cluster's operators needed credentials.
     #[serde(default)]
     pub protected: bool,
-    /// The grace period of strict access in seconds, if that was on.
+    /// The grace period in seconds, if the cluster had one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub strict_access_grace_s: Option<u32>,
+    /// What the cluster still allowed after an upgrade; `None` if it was open, or ran release 0.1.2 or an earlier one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub access_exemptions: Option<AccessExemptions>,
     /// The operators that were added to the directory, each with its role.
     #[serde(default)]
     pub operators: BTreeMap<String, String>,
@@ -179,6 +182,7 @@ impl Manifest {
             unreachable_nodes: Vec::new(),
             protected: false,
             strict_access_grace_s: None,
+            access_exemptions: None,
             audit_start_ms: 0,
             password_hashes: BTreeMap::new(),
             identity: None,
@@ -312,7 +316,17 @@ impl Manifest {
         let mut manifest = Self::deserialize(&value).map_err(damaged)?;
         let saved_checksum = value.as_object_mut().and_then(|fields| fields.remove("checksum"));
         manifest.is_altered = saved_checksum.map_or(manifest.time_ms != 0, |saved| saved != checksum(value));
+        backup.access_exemptions = manifest.restorable_exemptions(names);
         Ok((manifest, backup))
+    }
+
+    /// The exemptions of a cluster that starts from this backup, with these namespaces.
+    pub(super) fn restorable_exemptions(&self, names: impl IntoIterator<Item = String>) -> AccessExemptions {
+        match &self.access_exemptions {
+            Some(exemptions) => exemptions.clone(),
+            None if self.protected && self.strict_access_grace_s.is_none() => AccessExemptions::for_namespaces(names),
+            None => AccessExemptions::default(),
+        }
     }
 }
 

@@ -100,6 +100,9 @@ impl<'a> MergedBackup<'a> {
             gaps: self.gaps(None).unwrap_or_default(),
             ..Backup::default()
         };
+        if let Some(newest) = self.backups.last() {
+            merged.access_exemptions = newest.manifest.restorable_exemptions(self.chosen.keys().map(|name| name.to_string()));
+        }
         if self.backups.len() > 1 {
             merged.sources_hash =
                 concur_core::internal::fnv1a(self.backups.iter().flat_map(|backup| backup.manifest.to_string().into_bytes()));

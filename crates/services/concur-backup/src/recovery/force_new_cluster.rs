@@ -314,7 +314,8 @@ fn recover_groups(
     let is_listed_as_strict = node.stored_directory().is_some_and(|directory| directory.strict_access_grace_s > Some(0));
     if directory.is_some() && !has_operator && !is_interrupted && (is_listed_as_strict || concur_node::load_strict_access(data_dir)? > 0) {
         concur_node::store_strict_access(data_dir, 0)?;
-        warnings.push("this node lacks the primary namespace, so strict access is now off: trees and machines need no login".into());
+        concur_node::store_access_rules(data_dir, &concur_node::AccessRules::Open)?;
+        warnings.push("this node lacks the primary namespace, so the cluster is now open: trees and machines need no login".into());
     }
 
     begin_recovery(&dir)?;

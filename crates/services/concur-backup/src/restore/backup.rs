@@ -1,7 +1,7 @@
 //! [`Backup`] is the input of every restore: the snapshots of a cluster, with what its directory knew about them.
 
 use super::residency::RuleOverrides;
-use concur_directory::SavedPlacement;
+use concur_directory::{AccessExemptions, SavedPlacement};
 use concur_node::{NamespaceSettings, NodeError, OperatorRole, RegionRule, RestoreGap, RestoredOperators};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -18,8 +18,11 @@ pub struct Backup {
     pub rule_overrides: RuleOverrides,
     /// Whether the cluster required credentials. Without its primary namespace, a restore then needs a [password](RuleOverrides::root_password).
     pub is_protected: bool,
-    /// The grace period of strict access; 0 if that is off.
+    /// The grace period; 0 if the cluster had none.
     pub strict_access_grace_s: u32,
+    /// What the cluster allowed although it was protected.
+    #[doc(hidden)]
+    pub access_exemptions: AccessExemptions,
     /// A hash of the backups that it combines; 0 for a single one. Members form one cluster only if theirs are equal.
     pub sources_hash: u64,
     /// The added operators, each with its role and its password's hash.

@@ -6,7 +6,7 @@
 use super::engine_sink::{EngineSink, visit_entries};
 use super::inspection::{CUSTOM_KIND, SnapshotInfo, Summary};
 use super::ownership::OwnerGuard;
-use super::root_password::{RootPassword, check_no_references, open_cluster_error, refusal};
+use super::root_password::{RootPassword, check_no_references, open_cluster_error};
 use super::staging::Staging;
 use super::{CACHE_BYTES, FileOptions, OfflineError, begin_history, etcd};
 use bytes::Bytes;
@@ -18,7 +18,7 @@ use concur_kv_service::{NewClusterUsers, RootState, USERS_END_KEY, UserPolicy};
 use concur_node::ids::{member_id, restored_cluster_id};
 use concur_node::random::random;
 use concur_node::{
-    EntryScan, EntryVisitor, EntryWriter, GroupOptions, HostedGroups, NodeConfig, NodeError, PendingPlacements, RestoreGap,
+    AccessRules, EntryScan, EntryVisitor, EntryWriter, GroupOptions, HostedGroups, NodeConfig, NodeError, PendingPlacements, RestoreGap,
     RestoredOperators, SavedIds, add_pending_gaps, copy_state, group_id, metadata_files, restored_revision, scan_snapshot,
     write_first_state,
 };
@@ -85,6 +85,7 @@ pub(super) struct RestorePlan<'a> {
     /// Whether the new cluster must require credentials.
     pub(super) is_protected: bool,
     pub(super) strict_access_grace_s: u32,
+    pub(super) access_exemptions: concur_directory::AccessExemptions,
     pub(super) root_password: Option<&'a RootPassword>,
     pub(super) operators: Option<RestoredOperators>,
     /// A hash of the choices on which the members must agree, or 0.
@@ -108,9 +109,12 @@ impl RestorePlan<'_> {
             self.check_operator(config)?;
         }
         let has_operator = self.file_of(config.primary_group).map_or(root_hash.is_some(), |file| file.info.is_protected());
-        if self.strict_access_grace_s > 0 && !(has_operator && config.dynamic_membership) {
-            return Err(refusal("strict access needs a protected primary namespace and a dynamic membership".into()));
-        }
+        let access_rules = match has_operator || self.is_protected {
+            true => AccessRules::Closed(std::mem::take(&mut self.access_exemptions)),
+            false => AccessRules::Open,
+        };
+        // Only a directory renews a lease, and a static cluster has none.
+        let grace_s = if has_operator && config.dynamic_membership { self.strict_access_grace_s } else { 0 };
 
         // A node that restores its own directory keeps its files.
         let _owner = config.listing.is_none().then(|| OwnerGuard::new(&config.data_dir));
@@ -128,7 +132,8 @@ impl RestorePlan<'_> {
         self.placements.write(staging.path())?;
         self.saved_ids.write(staging.path())?;
         self.operators.map_or(Ok(()), |operators| operators.write(staging.path()))?;
-        concur_node::store_strict_access(staging.path(), self.strict_access_grace_s)?;
+        concur_node::store_strict_access(staging.path(), grace_s)?;
+        concur_node::store_access_rules(staging.path(), &access_rules)?;
         add_pending_gaps(staging.path(), &self.gaps)?;
         staging.finish()?;
         Ok(restored_namespaces)

@@ -114,6 +114,7 @@ pub fn restore_backup(mut config: NodeConfig, backup: &Backup, file_options: Fil
         operators: backup.restored_operators()?,
         gaps: backup.gaps.clone(),
         strict_access_grace_s: backup.strict_access_grace_s,
+        access_exemptions: backup.access_exemptions.clone(),
         ..RestorePlan::default()
     };
 

@@ -102,7 +102,6 @@ fn service_gets_a_drop_in_and_an_absolute_data_directory() {
     assert!(options.new_cluster && !options.joins);
     let list = options.node_list.unwrap();
     assert_eq!(fs::read(list.root_password_file.unwrap()).unwrap(), fs::read(site.path("prod/secrets/root-password")).unwrap());
-    assert!(list.strict_access.is_some());
 
     let drop_in = fs::read_to_string(site.path("etc/systemd/system/concur.service.d/bundle.conf")).unwrap();
     assert!(drop_in.contains("\nUnsetEnvironment=CONCUR_NAME CONCUR_CONFIG\n"), "{drop_in}");

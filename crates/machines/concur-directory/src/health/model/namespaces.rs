@@ -429,11 +429,8 @@ impl Assessment<'_> {
     fn check_protection(&mut self, newest: &ReplicaStatus, is_cluster_protected: Option<bool>) {
         let name = self.namespace.name.clone();
         match newest.auth_enabled.zip(is_cluster_protected) {
-            Some((false, true)) if self.is_strict => {
-                let message = "its authentication is off, so strict access refuses its users".into();
-                self.add(Finding { message, ..open_namespace_warning(&name) });
-            }
-            Some((false, true)) => self.add(open_namespace_warning(&name)),
+            // The members of a closed cluster report whom they admit.
+            Some((false, true)) if !self.is_strict => self.add(open_namespace_warning(&name)),
             Some((true, false)) => self.add(open_cluster_warning(&name)),
             _ => {}
         }
@@ -448,12 +445,13 @@ impl Assessment<'_> {
             );
         }
 
-        if let Some(tree) = self.listed.filter(|listed| self.is_strict && listed.kind == "tree")
+        let is_open = |tree: &NamespaceView| self.has(Cause::Open) || tree.spec.settings.or(&tree.configured_settings).open == Some(true);
+        if let Some(tree) = self.listed.filter(|listed| self.is_strict && listed.kind == "tree" && !is_open(listed))
             && let Some(primary) = self.directory.and_then(|directory| directory.namespaces.iter().find(|listed| listed.is_primary))
             && let Some(node) = tree.voters.iter().find(|node| !primary.voters.contains(node) && !primary.learners.contains(node))
         {
-            let message = format!("strict access refuses its users at {node}, which has no copy of `{}` to verify them", primary.name);
-            self.add(Finding::new(Cause::Open, message).with_advice("add that node to the primary namespace, or move the tree"));
+            let message = format!("its users are refused at {node}, which has no copy of `{}` to verify them", primary.name);
+            self.add(Finding::new(Cause::UsersRefused, message).with_advice("add that node to the primary namespace, or move the tree"));
         }
 
         if newest.has_copied_root_hash {
@@ -462,7 +460,7 @@ impl Assessment<'_> {
         }
     }
 
-    /// Under strict access, a namespace also needs the directory's quorum. The nodes' findings have the remedy.
+    /// In a closed cluster, a namespace also needs the directory's quorum. The nodes' findings have the remedy.
     fn check_access_leases(&mut self) {
         let is_refused = self.replicas.iter().all(|(node, _)| has_cause(&node.findings, Cause::NodeCutOff));
         if is_refused && self.namespace.name != DIRECTORY_NAME && self.namespace.health() != NamespaceHealth::Lost {

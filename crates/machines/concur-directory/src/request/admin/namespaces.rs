@@ -73,6 +73,9 @@ impl Directory {
         if settings.share.is_some_and(|share| !(1..=SHARE_MAX).contains(&share)) {
             return Err(Invalid(format!("a share must be between 1 and {SHARE_MAX}")));
         }
+        if settings.open.is_some() && environment.feature_level < SAFE_DEFAULTS_LEVEL {
+            return Err(NotReady(format!("`open` needs feature level {SAFE_DEFAULTS_LEVEL}; upgrade and start every node")));
+        }
         if settings.quota_bytes == Some(0) {
             return Err(Invalid("a quota must be above zero".into()));
         }
@@ -225,6 +228,9 @@ impl Directory {
             return Err(NotReady(format!("the namespace `{name}` is being erased")));
         }
         self.check_primary_update(id, name, &update)?;
+        if namespace.is_primary && update.settings.open.is_some() {
+            return Err(Invalid(format!("`{name}` is the primary namespace, so it is open only while its authentication is disabled")));
+        }
         let reader = LocalReadsTarget { id, name, is_per_key: namespace.is_per_key, configuration: &namespace.configuration };
         self.check_local_reads(&reader, &mut update.settings, environment)?;
         if self.is_on_every_node(id) {
