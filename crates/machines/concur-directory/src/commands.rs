@@ -358,7 +358,7 @@ impl Directory {
         !self.is_id_used(group.id) && (self.namespace(&group.name).is_none() || self.rival_of(group).is_some())
     }
 
-    fn live_namespace_mut(&mut self, id: GroupId) -> Result<&mut Namespace, DirectoryError> {
+    pub(crate) fn live_namespace_mut(&mut self, id: GroupId) -> Result<&mut Namespace, DirectoryError> {
         self.namespaces.get_mut(&id).filter(|namespace| namespace.is_live()).ok_or(DirectoryError::Conflict)
     }
 

@@ -228,7 +228,8 @@ impl Directory {
             return Err(NotReady(format!("the namespace `{name}` is being erased")));
         }
         self.check_primary_update(id, name, &update)?;
-        if namespace.is_primary && update.settings.open.is_some() {
+        let is_primary = id == self.primary_namespace().map_or(environment.primary_group, |(id, _)| id);
+        if is_primary && update.settings.open.is_some() {
             return Err(Invalid(format!("`{name}` is the primary namespace, so it is open only while its authentication is disabled")));
         }
         let reader = LocalReadsTarget { id, name, is_per_key: namespace.is_per_key, configuration: &namespace.configuration };
