@@ -12,7 +12,9 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
 
 	"concur"
 	"concur/adminpb"
@@ -56,5 +58,27 @@ func TestPasswordOutranksCertificateOnceAuthIsEnabled(t *testing.T) {
 	}
 	if writer, administrator := <-users, <-users; writer != "ada" || administrator != "ada" {
 		t.Fatalf("the put was made as %s, and the listing as %s", writer, administrator)
+	}
+}
+
+func TestMistypedNamespaceGetsNoLogin(t *testing.T) {
+	refuseNamespace := func(_ any, stream grpc.ServerStream, info *grpc.StreamServerInfo, handle grpc.StreamHandler) error {
+		if path.Base(info.FullMethod) == "Locate" {
+			return reject(stream, status.Error(codes.NotFound, "there is no namespace `ordres`"), "concur-cause", "unknown_namespace")
+		}
+		return handle(nil, stream)
+	}
+	seed := startNode(t, succeed, grpc.StreamInterceptor(refuseNamespace))
+	config := clientv3.Config{Endpoints: []string{seed.url}, Username: "ada", Password: "secret", Logger: zap.NewNop()}
+	cluster, err := concur.ConnectLazy(config)
+	check(t, err)
+	defer cluster.Close()
+
+	client, err := cluster.Namespace(t.Context(), "ordres")
+	check(t, err)
+	_, putError := client.Put(t.Context(), "k", "v")
+	_, receiptError := cluster.Admin.GetReceipt(t.Context(), &adminpb.GetReceiptRequest{Namespace: "ordres"})
+	if putError == nil || receiptError == nil || seed.calls.Load() != 0 {
+		t.Fatal(putError, receiptError, seed.calls.Load())
 	}
 }

@@ -43,6 +43,10 @@ def test_tenant_reaches_only_members_through_its_lifecycle(connect):
 
         store = connect(outsider.address, user="alice", password="alice-password").namespace("orders")
         assert admin.admin("login", namespace="orders", name="alice", password="alice-password")["token"]
+        tenant = connect(outsider.address, user="alice", password="alice-password")
+        for mistyped in (lambda: tenant.namespace("ordres"), lambda: tenant.open_receipts(namespace="ordres")):
+            with pytest.raises(concurdb.NotFound):
+                mistyped()
         events = store.watch("secret")
         orders.put("secret", "1")
         store.merge_token(orders.read_token())
