@@ -16,7 +16,7 @@ fn snapshot_does_not_replace_another_kind_of_file() {
     let contents = "[regions.paris]\n";
     std::fs::write(dir.join("system.toml"), contents).unwrap();
 
-    command(&dir, "snapshot save system.toml").assert_fails_with(64, &["system.toml exists, and is not a snapshot"]);
+    command(&dir, "snapshot save system.toml").assert_fails_with(3, &["system.toml exists, and is not a snapshot"]);
     assert_eq!(std::fs::read_to_string(dir.join("system.toml")).unwrap(), contents);
 }
 
