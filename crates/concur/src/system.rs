@@ -3,6 +3,7 @@
 pub(crate) mod group_spec;
 pub(crate) mod keyspace;
 pub(crate) mod known_strategies;
+mod listener_flaw;
 pub(crate) mod need;
 pub(crate) mod node_address;
 pub(crate) mod node_settings;

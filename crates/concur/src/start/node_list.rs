@@ -4,7 +4,6 @@ mod initial_backup;
 mod listed_node;
 mod own_node;
 
-use crate::start::standalone::listen_addresses;
 use crate::{Member, PeerManagement, Quorums, ServeOptions, System};
 use concur_node::start::{EnrolmentRecord, EnrolmentSecurity};
 use concur_node::{NodeConfig, NodeError, io};
@@ -107,13 +106,7 @@ impl NodeList {
     }
 
     /// The inputs of this node's search for its cluster.
-    pub(crate) fn enrolment_plan<'a>(
-        &'a self,
-        system: &'a System,
-        config: &NodeConfig,
-        options: &ServeOptions,
-    ) -> EnrolmentPlan<InitialBackup<'a>> {
-        let peer_listeners = listen_addresses(&config.members[usize::from(config.me.0)], options).peers;
+    pub(crate) fn enrolment_plan<'a>(&'a self, system: &'a System, peer_listeners: &[String]) -> EnrolmentPlan<InitialBackup<'a>> {
         let trusts_peers = system.insecure || peer_listeners.iter().all(|address| verifies_peers(system, address));
         EnrolmentPlan {
             nodes: BTreeMap::from_iter(self.nodes.iter().map(|(name, address)| (name.clone(), concur_tls::address(address)))),

@@ -85,8 +85,9 @@ impl System {
             plan.node.reported_settings.clone_from(&reported_settings);
             plan.node.declared_cluster.clone_from(&declared_cluster);
 
+            let addresses = listen_addresses(&plan.node.members[usize::from(plan.node.me.0)], serve_options);
             let policy = match &serve_options.node_list {
-                Some(list) => StartPolicy::Enrol(list.enrolment_plan(self, &plan.node, serve_options)),
+                Some(list) => StartPolicy::Enrol(list.enrolment_plan(self, &addresses.peers)),
                 None => StartPolicy::CheckMembers,
             };
             Ok::<_, RunError>((plan, policy))

@@ -37,7 +37,7 @@ pub fn denial_status(denial: Denial) -> Status {
             "cannot verify the caller: neither the primary namespace nor the directory has a quorum; recover the directory first",
         ),
         Denial::SuperuserRequired { namespace } => {
-            permission_denied(format!("this call needs the super user of the namespace `{namespace}`; pass --digest USER:PASSWORD"))
+            permission_denied(format!("this call needs the super user of the namespace `{namespace}`; pass --digest USER"))
         }
         Denial::StandInElsewhere { namespace, members } => {
             let rule = stand_in_rule(&namespace);

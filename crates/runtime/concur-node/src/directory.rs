@@ -46,9 +46,10 @@ mod zones;
 
 pub use crate::ids::directory_id;
 pub(crate) use crate::ids::{DIRECTORY_KIND, is_created_by_directory};
+pub use crate::records::contents::AccessRules;
 pub(crate) use access_lease::AccessLease;
 pub use access_lease::{AccessMode, LeaseStart, load_strict_access, store_strict_access};
-pub use access_rules::{AccessRules, NamespaceAccess, store_access_rules};
+pub use access_rules::{NamespaceAccess, store_access_rules};
 pub use admin::DirectoryHandle;
 pub use adoption::PendingPlacements;
 pub(crate) use agent::Agent;

@@ -4,9 +4,9 @@
 //! The file `strict-access` repeats the period, so a node has it before it has a directory: at a bootstrap, and after a restore or a
 //! recovery. A directory that has never had one adopts it from there. A cluster without a directory needs no lease.
 
-use super::access_rules::{AccessRules, load_access_rules};
 use crate::error::NodeError;
-use crate::records::files::STRICT_ACCESS;
+use crate::records::contents::AccessRules;
+use crate::records::files::{ACCESS_RULES, STRICT_ACCESS};
 use concur_core::GroupId;
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -82,7 +82,8 @@ pub fn load_strict_access(data_dir: &Path) -> Result<u32, NodeError> {
 impl AccessLease {
     pub(crate) fn load(data_dir: &Path) -> Result<watch::Sender<Self>, NodeError> {
         Ok(watch::Sender::new(Self {
-            rules: load_access_rules(data_dir)?,
+            // Only the data directory of an earlier release lacks the file.
+            rules: ACCESS_RULES.read(data_dir)?.unwrap_or(AccessRules::EarlierRelease),
             open_settings: BTreeMap::new(),
             grace_s: load_strict_access(data_dir)?,
             renewed_at: None,

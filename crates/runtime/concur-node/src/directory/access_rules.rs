@@ -7,27 +7,16 @@ use super::DirectoryHandle;
 use super::access_lease::{AccessLease, AccessMode};
 use crate::error::NodeError;
 use crate::groups::group_table::GroupEntry;
+use crate::records::contents::AccessRules;
 use crate::records::files::ACCESS_RULES;
-use concur_core::{GroupId, wire_enum};
-use concur_directory::{AccessExemptions, tenant_name};
+use concur_core::GroupId;
+use concur_directory::tenant_name;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::PoisonError;
 
 /// How many of a namespace's exempt certificates a node remembers for its status.
 const NOTED_CERTIFICATES_MAX: usize = 16;
-
-/// The rules by which a node admits clients.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum AccessRules {
-    /// The rules of release 0.1.2, under which only a grace period closes the cluster. They hold until the directory has feature level 9,
-    /// and while the node does not know whether an earlier release had protected its cluster.
-    EarlierRelease,
-    /// The primary namespace has auth off.
-    Open,
-    /// The cluster is protected, so every namespace needs a login unless it is open.
-    Closed(AccessExemptions),
-}
 
 /// How a node admits clients to one namespace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -49,11 +38,6 @@ pub struct NamespaceAccess {
 /// Fails if the disk cannot be written.
 pub fn store_access_rules(data_dir: &Path, rules: &AccessRules) -> Result<(), NodeError> {
     ACCESS_RULES.write(data_dir, rules)
-}
-
-/// Reads what [`store_access_rules`] has stored. Only the data directory of an earlier release lacks the file.
-pub(crate) fn load_access_rules(data_dir: &Path) -> Result<AccessRules, NodeError> {
-    Ok(ACCESS_RULES.read(data_dir)?.unwrap_or(AccessRules::EarlierRelease))
 }
 
 impl DirectoryHandle {
@@ -134,5 +118,3 @@ impl AccessLease {
         }
     }
 }
-
-wire_enum!(AccessRules { 0 => EarlierRelease, 1 => Open, 2 => Closed(exemptions) });

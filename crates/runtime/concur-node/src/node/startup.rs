@@ -16,6 +16,8 @@ use crate::ids::{Identity, member_id, public_cluster_id, public_member_id};
 use crate::kind::{GroupContext, Kinds};
 use crate::peers::{LocalIdentity, PeerTransport};
 use crate::random::{random, random_id};
+use crate::records::contents::AccessRules;
+use crate::records::files::ACCESS_RULES;
 use crate::round_trips::RoundTrips;
 use bytes::Bytes;
 use concur_core::{BootCount, GroupId};
@@ -51,7 +53,7 @@ pub(crate) fn open_storage(mut config: NodeConfig, kinds: Kinds, transport: &Pee
     let cluster_identity = config.resolve_identity()?;
     let mut data_dir = open_data_dir(&config, &cluster_identity, clock)?;
     if !is_restart {
-        crate::directory::store_access_rules(data_dir.root(), &crate::directory::AccessRules::Open)?;
+        ACCESS_RULES.write(data_dir.root(), &AccessRules::Open)?;
     }
     // Record this first: opening the log modifies it, and leases must count from the earlier time.
     metadata_files::record_last_alive(&data_dir, last_alive_ms)?;

@@ -1,11 +1,25 @@
 //! The types that this crate defines for the contents of records, with their encodings. The modules that use them have their methods.
 
-use concur_core::{GroupId, wire_struct};
+use concur_core::{GroupId, wire_enum, wire_struct};
+use concur_directory::{AccessExemptions, Lineage, Placement, RegionRule};
 #[cfg(feature = "serve")]
 use concur_directory::{Applicant, BootstrapRecord};
-use concur_directory::{Lineage, Placement, RegionRule};
 use concur_peers::Configuration;
 use std::collections::{BTreeMap, BTreeSet};
+
+/// The rules by which a node admits clients.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum AccessRules {
+    /// The rules of release 0.1.2, under which only a grace period closes the cluster. They hold until the directory has feature level 9,
+    /// and while the node does not know whether an earlier release had protected its cluster.
+    EarlierRelease,
+    /// The primary namespace has auth off.
+    Open,
+    /// The cluster is protected, so every namespace needs a login unless it is open.
+    Closed(AccessExemptions),
+}
+
+wire_enum!(AccessRules { 0 => EarlierRelease, 1 => Open, 2 => Closed(exemptions) });
 
 /// The disk of a node that is started with a list.
 #[cfg(feature = "serve")]

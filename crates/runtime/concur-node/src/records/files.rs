@@ -3,7 +3,7 @@
 use super::codec::Codec;
 #[cfg(feature = "serve")]
 use super::contents::EnrolmentRecord;
-use super::contents::{Attributes, FirstStart, JoinRecord, JoinedGroup, LineageRecord, PendingPlacements};
+use super::contents::{AccessRules, Attributes, FirstStart, JoinRecord, JoinedGroup, LineageRecord, PendingPlacements};
 use super::record_file::{Durability, Ignore, RecordFile, Stop, UnknownFormat, Warn};
 use concur_core::GroupId;
 use concur_directory::{Credential, HostingState, OperatorRole, RestoreGap};
@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(crate) const ENROLMENT_FILE: &str = "enrolment";
 
 /// Whether the cluster is closed, and its exemptions. A data directory without the file is from an earlier release.
-pub(crate) const ACCESS_RULES: RecordFile<crate::AccessRules, Stop> = RecordFile {
+pub(crate) const ACCESS_RULES: RecordFile<AccessRules, Stop> = RecordFile {
     name: "access-rules",
     codec: Codec::VERSION_1,
     durability: Durability::Synced,
