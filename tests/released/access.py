@@ -109,9 +109,19 @@ def check_cluster_without_directory(old: str, new: str) -> None:
         assert_open(cluster, {"orders"})
 
 
+def check_old_backup_job(old: str, new: str) -> None:
+    """The old program's manifest cannot say that the cluster was closed."""
+    with Cluster(new, 1, StartMode.FILE, flags=FLAGS, config=NAMESPACES) as cluster:
+        cluster.start()
+        protect(cluster, new)
+        cluster.retry("backup save by-old-job", program=old)
+        cluster.restore_offline("backup restore by-old-job")
+        assert_open(cluster, set())
+
+
 if __name__ == "__main__":
     if len(sys.argv) != 3:
         sys.exit(__doc__)
-    for check in (check_cluster_with_directory, check_cluster_without_directory):
+    for check in (check_cluster_with_directory, check_cluster_without_directory, check_old_backup_job):
         check(os.path.realpath(sys.argv[1]), os.path.realpath(sys.argv[2]))
         print(f"{check.__name__}: ok", flush=True)

@@ -57,6 +57,9 @@ async fn administering_an_open_namespace_requires_root_of_the_protected_one() {
     ];
     assert!(rejections.iter().all(|status| status.message().contains("user name is empty")), "{rejections:?}");
     let put = concur_client::kv::Command::Put(concur_client::kv::Put { key: "a".into(), ..Default::default() });
+    let refusal = native_client.execute(execute(put.clone())).await.unwrap_err();
+    assert!(refusal.message().contains("the cluster is protected"), "{refusal}");
+    cluster.cli().retry("namespace set default --open true --allow open:default");
     cluster.retry(async || native_client.execute(execute(put.clone())).await).await;
     cluster.cli().run("snapshot save saved --namespace default");
 }

@@ -13,10 +13,11 @@ async fn users_and_roles_are_managed_per_namespace() {
     let assert_refused = |line: &str, code, message: &str| assert_fails_with(&cli.command(line).output().unwrap(), code, &[message]);
 
     assert_refused("user add root", 3, "the password is missing");
-    for line in ["user add root:operator", "user grant-role root root", "auth enable", "put k open -n orders"] {
+    for line in ["user add root:operator", "user grant-role root root", "put k open -n orders", "auth enable"] {
         cli.run(line);
     }
     assert_eq!(cli.run("auth status -n orders"), "authentication is disabled\n");
+    assert_refused("get k -n orders", 3, "the cluster is protected");
     assert_refused("user add root:intruder -n orders", 3, "user name is empty");
     for line in ["user add root:tenant", "user grant-role root root", "auth enable"] {
         cli.run(&format!("{line} -n orders --user root:operator"));

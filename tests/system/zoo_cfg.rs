@@ -107,7 +107,7 @@ fn administration_needs_the_super_user() {
     }
     cli.run(&format!("backup save b --digest {SUPER}"));
     cli.run(&format!("auth enable --digest {SUPER}"));
-    cli.command("tree get /private").assert_fails_with(1, &["ACL does not permit"]);
+    cli.command("tree get /private").assert_fails_with(3, &["user name is empty"]);
     assert_eq!(cli.run("tree get /private --user root:pw"), "x");
     cli.run("backup save as-root --user root:pw");
     cli.run(&format!("backup save as-both --user root:pw --digest {SUPER}"));

@@ -28,9 +28,9 @@ pub use concur_directory::{
     format_backup_id, format_utc, parse_backup_id,
 };
 
-#[doc(hidden)]
-pub use concur_directory::DEFAULT_GRACE;
 pub use concur_directory::apply::Consent;
+#[doc(hidden)]
+pub use concur_directory::{DEFAULT_GRACE, tenant_name};
 
 #[doc(hidden)]
 pub type Stay = HoldingPeriod;

@@ -65,7 +65,9 @@ async fn later_route_gets_the_users_on_which_all_shards_agree() {
     as_tenant("user list").assert_fails_with(5, &["bob is missing from"]);
 
     // An interrupted copy leaves some of the users, and no authentication.
+    fleet.run(&format!("namespace set {} --open true --allow open:k {ROOT}", us[0]));
     fleet.run(&format!("auth disable -n {} {ROOT}", us[0]));
+    fleet.run(&format!("namespace set {} --open false --allow clients:k {ROOT}", us[0]));
     fleet.run(&format!("keyspace add-route k us/ --shards 1 --replicas 1 {ROOT}"));
     fleet.command(&format!("get {}", in_shard(&us, "us/a"))).assert_fails_with(3, &["user name is empty"]);
     as_tenant("user list").assert_success();

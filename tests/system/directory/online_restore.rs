@@ -270,6 +270,7 @@ async fn protected_cluster_returns_with_every_kind_and_its_operators() {
         "put key kept",
         "put key kept -n sessions",
         "tree create /key kept -n forest",
+        "namespace set forest --open true --allow open:forest",
     ] {
         old.run(&format!("{line} {ROOT}"));
     }
@@ -286,9 +287,10 @@ async fn protected_cluster_returns_with_every_kind_and_its_operators() {
     assert!(!new.run("operator list --user root:present").contains("nightly"));
     assert_eq!(new.json(&format!("{restore} --user root:present"))["revived_users"], serde_json::json!({"default": ["app", "root"]}));
     assert!(!new.retry(&preview).contains("the operator"));
-    for read in ["get key --user root:present", "get key -n sessions --user root:tenant", "tree get /key -n forest"] {
+    for read in ["get key --user root:present", "get key -n sessions --user root:tenant", "tree get /key -n forest --user root:present"] {
         assert!(new.retry(read).contains("kept"), "{read}");
     }
+    new.command("tree get /key -n forest").assert_fails_with(3, &["user name is empty"]);
     assert!(!new.command(&format!("get key {ROOT}")).output().unwrap().status.success());
     new.run("operator list --user nightly:pw");
     new.run("namespace create fresh --replicas 1 --user root:present");

@@ -136,7 +136,8 @@ fn store_is_open_only_by_its_own_setting() {
     anonymous.run("put key 1 -n orders");
 
     // A watch without a login ends when the store gets users again.
-    let mut watch = Process::start_with_output(&mut anonymous.command("watch key --rev 1 -n orders"), &cluster.dir().join("watch.log"));
+    let mut watch =
+        Process::start_with_output(&mut anonymous.command("watch key --revision 1 -n orders"), &cluster.dir().join("watch.log"));
     watch.wait_for_log("key");
     root.run("auth enable -n orders");
     assert!(!watch.wait_for_exit().success());
@@ -146,8 +147,26 @@ fn store_is_open_only_by_its_own_setting() {
     anonymous.command("get key -n orders").assert_fails_with(3, &["the cluster is protected"]);
     assert!(text(&root.command("status").output().unwrap().stdout).contains("admits only an `admin`"));
 
+    root.run("namespace create public --replicas 1 --open true --allow open:public");
+    anonymous.run("put key 1 -n public");
+    root.retry_until("status", |output| text(&output.stdout).contains("`public` is open to clients without a login"));
+
     root.run("auth disable");
     anonymous.run("get key -n orders");
+}
+
+#[test]
+fn node_that_has_missed_the_protection_starts_with_its_flags() {
+    let mut cluster = cluster("strict-late", 3).with_start_mode(StartMode::NodeList).with_args(&SHORT_TIMEOUTS).start_all();
+    cluster.kill(2);
+    for line in ["user add root:secret", "user grant-role root root", "auth enable"] {
+        cluster.cli_at(&[0, 1]).retry(line);
+    }
+
+    let mut cluster = cluster.with_root_password();
+    cluster.start_with(2, &["--strict-access", "5min"]);
+    cluster.cli_at(&[2]).retry("put key value");
+    cluster.cli_at(&[2]).retry_until("status", |output| text(&output.stdout).contains("`concur auth strict on --grace 300s`"));
 }
 
 #[tokio::test]

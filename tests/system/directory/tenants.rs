@@ -28,7 +28,7 @@ async fn start_fleet(label: &str) -> Fleet {
     enable_auth(&fleet).await;
     (0..2).for_each(|_| drop(fleet.run(&create)));
     fleet.run(&format!("put customer Ada {TENANT}"));
-    assert!(warnings_of(&fleet, &format!("namespace create app --kind tree --members n1,n2 {ROOT}")).contains("only by its ACLs"));
+    fleet.run(&format!("namespace create app --kind tree --members n1,n2 --open true --allow open:app {ROOT}"));
     fleet.run(&format!("operator add nightly:secret --role backup {ROOT}"));
     fleet
 }
@@ -82,7 +82,7 @@ async fn credentials_of_a_tenant_reach_only_its_members() {
     }
     fleet.run(&format!("namespace describe acme --user root:{TENANT_PASSWORD} --endpoints {outside}"));
     for status in ["status", "status -n app"] {
-        assert!(fleet.retry(&format!("{status} {ROOT}")).contains("`app`: a tree is guarded only by its ACLs"));
+        assert!(fleet.retry(&format!("{status} {ROOT}")).contains("`app` is open to clients without a login"));
     }
     fleet.retry(&as_tenant("strategy switch zab"));
     fleet.run(&(as_tenant("lock name") + " -- true"));

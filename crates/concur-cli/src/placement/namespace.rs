@@ -189,7 +189,7 @@ pub(crate) struct SpecArgs {
     /// Pause between two changes of the members [default: 2min with --etcd-port, otherwise 0]
     #[arg(long, env = "CONCUR_MOVE_INTERVAL", value_parser = parse_interval_ms, value_name = "DURATION")]
     move_interval: Option<u64>,
-    /// Whether clients need no login although the cluster is protected [default: false]
+    /// Whether it may do without logins in a protected cluster; a store that has users also needs `auth disable` [default: false]
     #[arg(long, value_name = "BOOL")]
     open: Option<bool>,
     /// Scope within which transactions may span namespaces; `none` leaves it
@@ -298,6 +298,9 @@ impl CreateArgs {
         let admin = progress.request.admin()?;
         suggest_jurisdiction(&admin, Some(&new.regions)).await;
         let (root_password, mut is_new) = (password_args.read()?, true);
+        if root_password.is_some() && new.settings.open == Some(true) {
+            return Err(Failure::new(ExitStatus::UsageError, "an open store begins without users; omit --open or the `root` password"));
+        }
         if root_password.is_some() {
             check_root_password_applies(&progress, &admin, &kind).await?;
         }

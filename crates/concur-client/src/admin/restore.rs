@@ -294,7 +294,7 @@ impl Admin {
             match self.check_and_place(plan, &mut copy_checker, report).await {
                 Ok((target, voters)) => {
                     let revived_users = plan.revived_users(&target);
-                    let replaces_users = revived_users.is_some();
+                    let replaces_users = replaces && revived_users.is_some();
                     report.revived_users.extend(revived_users.map(|users| (name.clone(), users)));
                     report.planned.push(PlannedRestore { name, voters, replaces, replaces_users, saved_ms, revision });
                 }

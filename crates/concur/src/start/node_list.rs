@@ -111,7 +111,7 @@ impl NodeList {
         EnrolmentPlan {
             nodes: BTreeMap::from_iter(self.nodes.iter().map(|(name, address)| (name.clone(), concur_tls::address(address)))),
             initial_data: InitialBackup::new(self, system),
-            security: EnrolmentSecurity { has_root_password: self.root_password_file.is_some(), trusts_peers },
+            security: EnrolmentSecurity { has_root_password: self.root_password_file.is_some(), trusts_peers, grace: self.strict_access },
         }
     }
 }

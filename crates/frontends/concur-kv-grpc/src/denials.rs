@@ -59,10 +59,10 @@ pub fn denial_status(denial: Denial) -> Status {
             name_list(&names)
         )),
         Denial::NotSetOpen { store } => Status::permission_denied(format!(
-            "permission denied: the cluster is protected; an `admin` must first run `concur namespace set {store} --open true`"
+            "permission denied: the cluster is protected; an `admin` must first run `concur namespace set {store} --open true --allow open:{store}`"
         )),
         Denial::OpenStore { store } => permission_denied(format!(
-            "permission denied: the cluster is protected, and `{store}` has authentication off; log in as an `admin`, or run `concur auth enable -n {store}`"
+            "permission denied: the cluster is protected, and `{store}` has authentication off; an `admin` can use it, and `concur status` shows how to give it users"
         )),
         Denial::UnqualifiedCertificate { user, tenant } => permission_denied(format!(
             "permission denied: in this namespace, the user and its certificate need a name such as `{user}@{tenant}`"

@@ -48,6 +48,7 @@ impl NativeFrontend {
                 access.authorize_machine(group, credentials, MachineRequest::OpenSession).await.map(drop).map_err(denial_status)
             }
             _ if !access.is_strict() => Ok(()),
+            (_, Some(_)) if access.namespaces.directory.namespace_access(group).is_open => Ok(()),
             (_, Some(tree)) => self.identify_in_tree(group, tree, credentials).await.map(drop),
             _ => access.identify(group, credentials).await.map(drop).map_err(denial_status),
         }

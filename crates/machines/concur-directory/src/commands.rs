@@ -233,6 +233,7 @@ impl Directory {
         self.drop_removed_tie_breaks();
         self.prune_dropped_voters();
         self.prune_geographic_ids();
+        self.prune_exemptions();
         self.close_repaired_gaps();
         self.record_ordered_rules();
         self.version += 1;
@@ -278,7 +279,6 @@ impl Directory {
             }
             Command::Place { .. } => return Err(DirectoryError::Conflict),
             Command::Remove { id, frees_name } => {
-                self.end_exemptions_of(id);
                 self.erase_other_groups(id, author);
                 self.remove(id, frees_name);
             }
@@ -293,7 +293,7 @@ impl Directory {
             Command::ReportOrphan { id, node, epoch } => self.order_orphan_erased(id, node, epoch)?,
             Command::Adopt { group, settings } => self.adopt_with_settings(group, settings),
             Command::AdoptPlacement { id, placement, rule, regions } => self.adopt_placement(id, placement, rule, regions),
-            Command::ReportProtection { id, is_protected } => self.record_protection(id, is_protected)?,
+            Command::ReportProtection { id, is_protected } => self.live_namespace_mut(id)?.is_protected = is_protected,
             Command::Erase { erasure, id, epoch, key_count, revision } => {
                 self.begin_erasure(erasure, id, epoch, AuditEvent::KeysErased { erasure, key_count, revision }, author)?
             }
@@ -358,7 +358,7 @@ impl Directory {
         !self.is_id_used(group.id) && (self.namespace(&group.name).is_none() || self.rival_of(group).is_some())
     }
 
-    pub(crate) fn live_namespace_mut(&mut self, id: GroupId) -> Result<&mut Namespace, DirectoryError> {
+    fn live_namespace_mut(&mut self, id: GroupId) -> Result<&mut Namespace, DirectoryError> {
         self.namespaces.get_mut(&id).filter(|namespace| namespace.is_live()).ok_or(DirectoryError::Conflict)
     }
 
@@ -495,6 +495,7 @@ impl Directory {
         if self.namespace(&group.name).is_some() {
             return Err(DirectoryError::Conflict);
         }
+        self.end_exemptions_of(&group.name);
         let (lifecycle, first_configuration) = (Lifecycle::Creating(initial_commands), Some(group.configuration.clone()));
         self.namespaces
             .entry(id)

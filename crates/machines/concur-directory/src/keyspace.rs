@@ -105,7 +105,11 @@ impl Directory {
     /// Applies a step wholly, or not at all.
     pub(crate) fn change_keyspace(&mut self, name: &str, step: KeyspaceStep, author: &Author) -> Result<(), DirectoryError> {
         match step {
-            KeyspaceStep::Create => _ = self.keyspaces.entry(name.into()).or_default(),
+            KeyspaceStep::Create if self.keyspaces.contains_key(name) => {}
+            KeyspaceStep::Create => {
+                self.keyspaces.insert(name.into(), Vec::new());
+                self.end_exemptions_of(name);
+            }
             KeyspaceStep::AddRoute { route, shards, spec, initial_commands } => {
                 if self.routes(name)?.iter().any(|other| other.id == route.id || other.overlaps(&route.prefix))
                     || shards.iter().any(|shard| self.is_id_used(shard.id) || self.namespace(&shard.name).is_some())

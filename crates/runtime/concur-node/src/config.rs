@@ -89,6 +89,8 @@ pub struct NodeListing {
     pub has_root_password: bool,
     /// Whether it admits a node that neither its list nor the directory has, even if the cluster is protected.
     pub trusts_peers: bool,
+    /// The grace period with which it would bootstrap.
+    pub grace: Option<Duration>,
     /// Whether its disk had no data before this start.
     pub(crate) was_empty: bool,
     /// The record of its cluster, if the disk is a founder.

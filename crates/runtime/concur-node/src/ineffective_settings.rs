@@ -5,8 +5,6 @@
 //!
 //! Whether a password for `root` has an effect depends on the cluster, so it is checked once the node has loaded its state.
 
-#[cfg(feature = "serve")]
-use crate::config::NodeConfig;
 use crate::directory::DirectoryHandle;
 use crate::error::NodeError;
 use crate::handle::{GroupStatus, MemberState};
@@ -20,6 +18,7 @@ use std::path::Path;
 use std::time::Duration;
 
 const ROOT_PASSWORD_ID: &str = "root password";
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A security setting that does not have its apparent effect.
@@ -73,7 +72,7 @@ pub(crate) async fn record_start(handle: DirectoryHandle) -> Result<(), NodeErro
     if let Some(listing) = config.listing.as_ref().filter(|listing| listing.has_root_password) {
         // An empty node has founded its cluster with the password, or has asked a member before it joined.
         let password = IneffectiveSetting::root_password();
-        if !listing.was_empty && password.is_new(&config.data_dir) && !wait_for_users(&handle).await.is_auth_enabled {
+        if !listing.was_empty && password.is_new(&config.data_dir) && !is_protected(&handle).await {
             return Err(password.refusal());
         }
         // It is recorded even in a protected cluster, so that the node restarts after `auth disable`.
@@ -91,13 +90,28 @@ pub(crate) async fn record_start(handle: DirectoryHandle) -> Result<(), NodeErro
 
 /// The errors of a running node. `primary` is its replica of the primary namespace.
 #[cfg(feature = "serve")]
-pub(crate) fn findings(config: &NodeConfig, primary: Option<&GroupStatus>) -> Vec<Finding> {
+pub(crate) fn findings(handle: &DirectoryHandle, primary: Option<&GroupStatus>) -> Vec<Finding> {
+    let config = &handle.0.node.config;
     let has_root_password = config.listing.as_ref().is_some_and(|listing| listing.has_root_password);
     let is_open = primary.is_some_and(|primary| has_loaded_users(primary) && !primary.is_auth_enabled);
     let password = (has_root_password && is_open).then(IneffectiveSetting::root_password);
 
     let settings = config.ineffective_settings.iter().cloned().chain(password);
-    settings.map(|setting| Finding::new(Cause::SettingIneffective, setting.message).with_advice(setting.advice)).collect()
+    let findings = settings.map(|setting| Finding::new(Cause::SettingIneffective, setting.message).with_advice(setting.advice));
+    findings.chain(grace_period_finding(handle)).collect()
+}
+
+/// The error of a node whose flag suggests a shorter grace period than the cluster has.
+#[cfg(feature = "serve")]
+fn grace_period_finding(handle: &DirectoryHandle) -> Option<Finding> {
+    let requested_s = handle.0.node.config.listing.as_ref()?.grace?.as_secs();
+    let actual_s = handle.strict_access_grace().as_secs();
+    if requested_s >= actual_s {
+        return None;
+    }
+    let message = format!("the grace period is {actual_s} s, because --strict-access takes effect only at a bootstrap");
+    let advice = format!("run `concur auth strict on --grace {requested_s}s`, or start without that flag");
+    Some(Finding::new(Cause::SettingIneffective, message).with_advice(advice))
 }
 
 /// `None` if they are unknown: the record is damaged, or a release that kept none has created the directory.
@@ -111,14 +125,16 @@ fn ids_of_last_start(data_dir: &Path) -> Option<BTreeSet<String>> {
     }
 }
 
-/// The status of the primary namespace. It needs no quorum, so that a refusal precedes the node's readiness.
-async fn wait_for_users(handle: &DirectoryHandle) -> GroupStatus {
+/// Whether the primary namespace has auth enabled. This node may have missed that, so only a quorum can say that it has not.
+async fn is_protected(handle: &DirectoryHandle) -> bool {
     loop {
-        if let Some(primary) = handle.primary_entry()
-            && let Ok(status) = primary.any_handle().status().await
-            && has_loaded_users(&status)
-        {
-            return status;
+        if let Some(primary) = handle.primary_entry() {
+            let has_caught_up = primary.any_handle().probe_quorum(QUORUM_TIMEOUT).await.is_ok();
+            if let Ok(status) = primary.any_handle().status().await
+                && (status.is_auth_enabled || (has_caught_up && has_loaded_users(&status)))
+            {
+                return status.is_auth_enabled;
+            }
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }

@@ -6,7 +6,7 @@
 use crate::action::QuorumCheck;
 use crate::namespaces::Namespaces;
 use crate::protection::Protection;
-use crate::store_auth::applied_version;
+use crate::store_auth::{applied_version, is_auth_enabled};
 use concur_directory::{AccessExemptions, AuthVersion, STORE_KIND};
 use concur_kv_service::StoreHandle;
 use concur_node::AccessRules;
@@ -81,7 +81,14 @@ impl Namespaces {
             *last_protected = Some(signs.newest());
         }
 
-        let rules = signs.next_rules(self.directory.access_rules(), || self.inherited_exemptions());
+        let mut rules = signs.next_rules(self.directory.access_rules(), || self.inherited_exemptions());
+        if let AccessRules::Closed(exemptions) = &mut rules
+            && signs.listed_exemptions.is_none()
+        {
+            for group in self.groups.all() {
+                exemptions.prune(&group.name, group.settings().open, is_auth_enabled(&group));
+            }
+        }
         self.directory.set_access_rules(rules.clone());
         rules
     }

@@ -19,7 +19,7 @@ impl AccessControl {
         Ok((self.groups_visible_to_user(&protection, credentials).await?, protection))
     }
 
-    /// The users of a protected primary namespace see all. Other clients see the protected
+    /// The `root` users of a protected primary namespace see all. Other clients see the protected
     /// namespaces of which they are users, and the open ones unless the cluster is known to be protected.
     async fn groups_visible_to_user(&self, protection: &Protection, credentials: &Credentials) -> Result<Vec<Arc<GroupEntry>>, Denial> {
         let entries = self.namespaces.groups.all();
@@ -32,7 +32,8 @@ impl AccessControl {
             && may_be_user(primary)
         {
             match is_user(primary).await {
-                Ok(()) => return Ok(entries),
+                Ok(()) if self.authenticator.identify_primary_root(primary, credentials).await.is_ok() => return Ok(entries),
+                Ok(()) => {}
                 Err(denial) => first_error = Some(denial),
             }
         }

@@ -112,11 +112,14 @@ impl Node {
     }
 
     async fn add_and_remove_user(&mut self) {
-        for line in ["role add app", "role grant-permission app readwrite '' --prefix", "user add eve:pw", "user grant-role eve app"] {
+        for line in ["role add app", "role grant-permission app readwrite --all-keys", "user add eve:pw", "user grant-role eve app"] {
             self.cluster.cli().retry(line);
         }
         let login = http::post(self.cluster.client_address(0), "/v3/auth/authenticate", r#"{"name":"eve","password":"pw"}"#);
         self.removed_token = login.split(r#""token":""#).nth(1).and_then(|rest| rest.split('"').next()).expect(&login).into();
+
+        let status = self.cluster.cli().anonymous().retry("status -o json --user eve:pw");
+        assert!([STORE, TREE, MACHINE].iter().all(|tenant| !status.contains(tenant)), "a user of `default` sees a tenant: {status}");
 
         // The refusals below are therefore due to the removal.
         let machine = self.machine(Options { login: Some(Login::new("eve", "pw")), ..self.options() });

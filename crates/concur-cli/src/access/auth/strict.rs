@@ -8,7 +8,7 @@ use crate::terminal::output::OutputArgs;
 use clap::{Args, ValueEnum};
 use concur::shard_names::join_namespaces;
 use concur_client::admin::{Admin, Cause};
-use concur_client::directory::DEFAULT_GRACE;
+use concur_client::directory::{DEFAULT_GRACE, tenant_name};
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -66,8 +66,19 @@ impl StrictArgs {
 
 /// Names the namespaces whose clients have needed no login so far, or no certificate for that namespace.
 async fn confirm_lockouts(admin: &Admin) -> CliResult {
+    let exemptions = admin.operators().await?.exemptions;
+    // Until every node is upgraded, all namespaces are exempt.
+    let is_exempt = |name: &String| {
+        exemptions.as_ref().is_none_or(|exempt| {
+            exempt.open_namespaces.contains(name) || exempt.certificate_tenants.iter().any(|tenant| tenant == tenant_name(name))
+        })
+    };
+    if exemptions.as_ref().is_some_and(|exempt| *exempt == Default::default()) {
+        return Ok(());
+    }
+
     let findings = admin.health().await?.findings;
-    let open = findings.iter().filter(|finding| finding.cause == Cause::Open.as_str());
+    let open = findings.iter().filter(|finding| finding.cause == Cause::Open.as_str() && is_exempt(&finding.namespace));
     let names: BTreeSet<&str> = open.map(|finding| finding.namespace.as_str()).collect();
     match join_namespaces(names).as_str() {
         "" => Ok(()),

@@ -12,9 +12,9 @@ use std::collections::BTreeSet;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[cfg_attr(feature = "audit-file", derive(serde::Serialize, serde::Deserialize))]
 pub struct AccessExemptions {
-    /// The namespaces that count as [open](crate::NamespaceSettings::open) while they have no such setting.
+    /// The namespaces that count as [open](crate::NamespaceSettings::open) until they get that setting.
     pub open_namespaces: BTreeSet<String>,
-    /// The namespaces and keyspaces in which a certificate counts although its name lacks theirs.
+    /// The namespaces and keyspaces in which a certificate counts although its name lacks theirs, until they get that setting.
     pub certificate_tenants: BTreeSet<String>,
 }
 
@@ -24,6 +24,16 @@ impl AccessExemptions {
         let open_namespaces = BTreeSet::from_iter(names);
         let certificate_tenants = open_namespaces.iter().map(|name| tenant_name(name).to_owned()).collect();
         Self { open_namespaces, certificate_tenants }
+    }
+
+    /// Drops what a namespace does not use: both exemptions once it has the setting `open`, and the first once it has auth enabled.
+    pub fn prune(&mut self, namespace: &str, open_setting: Option<bool>, has_auth: bool) {
+        if open_setting.is_some() || has_auth {
+            self.open_namespaces.remove(namespace);
+        }
+        if open_setting.is_some() {
+            self.certificate_tenants.remove(tenant_name(namespace));
+        }
     }
 }
 
@@ -40,33 +50,29 @@ impl Directory {
 
     /// The exemptions with which the rules begin. `proposed` are those of a node that had them before the cluster had this directory.
     pub(super) fn first_exemptions(&self, proposed: AccessExemptions) -> AccessExemptions {
-        let mut exemptions = if self.strict_access_grace_s > Some(0) {
+        if self.strict_access_grace_s > Some(0) {
             AccessExemptions::default()
         } else if self.operators.primary.is_enabled {
             AccessExemptions::for_namespaces(self.live_namespaces().map(|(_, namespace)| namespace.name.clone()))
         } else {
             proposed
-        };
-        for (_, namespace) in self.live_namespaces().filter(|(_, namespace)| namespace.is_protected) {
-            exemptions.open_namespaces.remove(&namespace.name);
         }
-        exemptions
     }
 
-    /// Records whether a store has auth enabled. One that has is not open again if it is restored from a backup without.
-    pub(crate) fn record_protection(&mut self, id: GroupId, is_protected: bool) -> Result<(), crate::DirectoryError> {
-        self.live_namespace_mut(id)?.is_protected = is_protected;
-        if let Some(exemptions) = self.access_exemptions.as_mut().filter(|_| is_protected) {
-            exemptions.open_namespaces.remove(&self.namespaces[&id].name);
+    /// Drops the exemptions that the namespaces no longer use, so that no later restore brings them back into effect.
+    pub(crate) fn prune_exemptions(&mut self) {
+        let Some(mut exemptions) = self.access_exemptions.take() else { return };
+        for (_, namespace) in self.live_namespaces() {
+            exemptions.prune(&namespace.name, namespace.spec.settings.open, namespace.is_protected);
         }
-        Ok(())
+        self.access_exemptions = Some(exemptions);
     }
 
-    /// Keeps a later namespace of the same name from inheriting the exemptions.
-    pub(crate) fn end_exemptions_of(&mut self, id: GroupId) {
-        if let Some((exemptions, namespace)) = self.access_exemptions.as_mut().zip(self.namespaces.get(&id)) {
-            exemptions.open_namespaces.remove(&namespace.name);
-            exemptions.certificate_tenants.remove(&namespace.name);
+    /// Keeps a new namespace or keyspace from inheriting the exemptions of an earlier one with this name.
+    pub(crate) fn end_exemptions_of(&mut self, name: &str) {
+        if let Some(exemptions) = &mut self.access_exemptions {
+            exemptions.open_namespaces.remove(name);
+            exemptions.certificate_tenants.remove(name);
         }
     }
 }

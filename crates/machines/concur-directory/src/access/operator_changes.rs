@@ -58,7 +58,9 @@ pub fn checked_grace_s(grace: Duration) -> Result<u32, DirectoryError> {
 
 /// The refusal to turn strict access off in a closed cluster.
 pub fn always_strict() -> DirectoryError {
-    Invalid("a protected cluster is always closed; to open one namespace, run `concur namespace set NAME --open true`".into())
+    Invalid(
+        "a protected cluster is always closed; to open one namespace, run `concur namespace set NAME --open true --allow open:NAME`".into(),
+    )
 }
 
 impl Directory {

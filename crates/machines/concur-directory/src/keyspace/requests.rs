@@ -153,7 +153,8 @@ impl Directory {
             configuration.is_provisional = is_provisional;
             shards.push(GroupReport { id, name, is_per_key: false, configuration });
         }
-        Ok(Some(KeyspaceStep::AddRoute { route, shards, spec, initial_commands: environment.initial_commands.clone() }))
+        let initial_commands = environment.initial_commands_for(&spec);
+        Ok(Some(KeyspaceStep::AddRoute { route, shards, spec, initial_commands }))
     }
 
     fn prepare_restored_route(&self, name: &str, shard: &str, prefix: Bytes, shard_count: u32) -> Prepared {

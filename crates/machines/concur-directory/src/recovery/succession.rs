@@ -230,6 +230,9 @@ impl Directory {
         successor.add_holders();
         self.successions.pending.remove(&id);
         self.namespaces.insert(id, successor);
+        if predecessor.is_none() {
+            self.end_exemptions_of(&name);
+        }
         predecessor.into_iter().for_each(|predecessor| self.retire(predecessor, copied_epoch));
         self.record_changes(before, author);
         if let Some(GroupId(predecessor)) = predecessor {

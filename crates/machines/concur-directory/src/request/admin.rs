@@ -369,7 +369,7 @@ impl Directory {
                 self.check_new_namespace(id, &name)?;
                 check_kind(&kind, is_per_key, &spec.settings)?;
                 // The initial commands are a store's.
-                let initial_commands = if kind.is_empty() { environment.initial_commands.clone() } else { Vec::new() };
+                let initial_commands = if kind.is_empty() { environment.initial_commands_for(&spec) } else { Vec::new() };
                 let mut configuration = self.first_configuration(&kind, &strategy, is_per_key, &spec, &members, environment)?;
                 configuration.is_provisional = self.needs_provisional_epoch(&name, environment);
                 let target = LocalReadsTarget { id, name: &name, is_per_key, configuration: &configuration };

@@ -22,3 +22,10 @@ pub struct Environment {
     /// Whether namespaces of the default kind are stores, and not a custom state machine.
     pub has_stores: bool,
 }
+
+impl Environment {
+    /// The initial commands of a new store. They enable its authentication, so an open store has none.
+    pub(crate) fn initial_commands_for(&self, spec: &crate::NamespaceSpec) -> Vec<Bytes> {
+        if spec.settings.open == Some(true) { Vec::new() } else { self.initial_commands.clone() }
+    }
+}

@@ -4,7 +4,7 @@ use crate::model::Model;
 use concur_core::{GroupId, StateMachine, Wire};
 use concur_directory::{
     AccessExemptions, AdminReply, AuditChain, AuthVersion, Command, Credential, Directory, DirectoryError, GroupReport, History,
-    OperatorChange, OperatorRole, RootHash, Secret, VerifiedLog,
+    NamespaceSpec, OperatorChange, OperatorRole, RootHash, Secret, VerifiedLog,
 };
 
 fn credential(hash: &str) -> Credential {
@@ -137,7 +137,7 @@ fn newly_protected_cluster_is_closed_with_a_day_of_grace() {
 }
 
 #[test]
-fn upgrade_exempts_the_open_namespaces_until_each_is_protected_or_removed() {
+fn upgrade_exempts_the_open_namespaces_until_each_is_protected_or_set() {
     let mut directory = directory_with(&["billing", "kafka", "orders", "sessions"]);
     directory.execute(Command::ReportProtection { id: GroupId(1), is_protected: true }).unwrap();
     mirror(&mut directory, 5, &[("root", "hash")]).unwrap();
@@ -146,7 +146,10 @@ fn upgrade_exempts_the_open_namespaces_until_each_is_protected_or_removed() {
     assert!(directory.access_exemptions.as_ref().unwrap().certificate_tenants.contains("billing"));
 
     directory.execute(Command::ReportProtection { id: GroupId(3), is_protected: true }).unwrap();
-    directory.execute(Command::Remove { id: GroupId(4), frees_name: true }).unwrap();
+    let mut spec = NamespaceSpec::default();
+    spec.settings.open = Some(false);
+    directory.execute(Command::Update { id: GroupId(4), spec, target: None }).unwrap();
+    assert!(!directory.access_exemptions.as_ref().unwrap().certificate_tenants.contains("sessions"));
     close(&mut directory, 6, 0, &["orders"]);
     let mut loaded = Directory::default();
     loaded.load(&mut directory.image()).unwrap();
@@ -169,6 +172,12 @@ fn upgrade_of_a_strict_cluster_exempts_nothing() {
 #[test]
 fn new_directory_takes_over_the_exemptions_of_its_nodes() {
     let mut directory = directory_with(&["kafka", "orders"]);
-    close(&mut directory, 5, 0, &["kafka"]);
-    assert_eq!(open_namespaces(&directory), ["kafka"]);
+    close(&mut directory, 5, 0, &["kafka", "lost", "players"]);
+    assert_eq!(open_namespaces(&directory), ["kafka", "lost", "players"]);
+
+    // A new namespace or keyspace inherits nothing from its name.
+    let group = GroupReport { id: GroupId(9), name: "lost".into(), is_per_key: false, configuration: Default::default() };
+    directory.execute(Command::Create { group, spec: Default::default(), initial_commands: Vec::new() }).unwrap();
+    directory.execute(Command::Keyspace("players".into(), concur_directory::KeyspaceStep::Create)).unwrap();
+    assert_eq!(directory.access_exemptions, Some(AccessExemptions::for_namespaces(["kafka".into()])));
 }

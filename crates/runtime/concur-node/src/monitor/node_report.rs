@@ -99,7 +99,7 @@ impl NodeReport<'_> {
         findings.extend(crate::monitor::restart_risk::finding());
         let primary = self.directory.primary_entry();
         let primary = primary.and_then(|entry| self.groups.iter().copied().find(|group| group.group == entry.id));
-        findings.extend(crate::ineffective_settings::findings(&self.directory.0.node.config, primary));
+        findings.extend(crate::ineffective_settings::findings(self.directory, primary));
         findings.extend(self.outdated_list_finding());
         findings.extend(self.refused_retirement_finding());
 

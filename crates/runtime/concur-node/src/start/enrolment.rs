@@ -68,6 +68,8 @@ pub struct EnrolmentSecurity {
     pub has_root_password: bool,
     /// Whether its peer listeners verify certificates, or its network is declared trusted.
     pub trusts_peers: bool,
+    /// The grace period with which it would bootstrap.
+    pub grace: Option<std::time::Duration>,
 }
 
 impl<'a> Enrolment<'a> {
@@ -352,6 +354,7 @@ impl<'a> Enrolment<'a> {
             incarnation: applicant.incarnation,
             has_root_password: self.security.has_root_password,
             trusts_peers: self.security.trusts_peers,
+            grace: self.security.grace,
             was_empty: self.record.stage == EnrolmentStage::Empty,
             bootstrap: promise,
             joined,

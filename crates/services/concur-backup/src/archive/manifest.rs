@@ -316,17 +316,8 @@ impl Manifest {
         let mut manifest = Self::deserialize(&value).map_err(damaged)?;
         let saved_checksum = value.as_object_mut().and_then(|fields| fields.remove("checksum"));
         manifest.is_altered = saved_checksum.map_or(manifest.time_ms != 0, |saved| saved != checksum(value));
-        backup.access_exemptions = manifest.restorable_exemptions(names);
+        backup.access_exemptions.clone_from(&manifest.access_exemptions);
         Ok((manifest, backup))
-    }
-
-    /// The exemptions of a cluster that starts from this backup, with these namespaces.
-    pub(super) fn restorable_exemptions(&self, names: impl IntoIterator<Item = String>) -> AccessExemptions {
-        match &self.access_exemptions {
-            Some(exemptions) => exemptions.clone(),
-            None if self.protected && self.strict_access_grace_s.is_none() => AccessExemptions::for_namespaces(names),
-            None => AccessExemptions::default(),
-        }
     }
 }
 

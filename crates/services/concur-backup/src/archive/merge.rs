@@ -95,14 +95,12 @@ impl<'a> MergedBackup<'a> {
         let mut merged = Backup {
             is_protected: self.backups.iter().any(|backup| backup.manifest.protected),
             strict_access_grace_s: self.backups.last().and_then(|newest| newest.manifest.strict_access_grace_s).unwrap_or(0),
+            access_exemptions: self.backups.last().and_then(|newest| newest.manifest.access_exemptions.clone()),
             operators: self.backups.last().map(|newest| newest.manifest.restorable_operators()).unwrap_or_default(),
             // Only an exported audit log can cause an error.
             gaps: self.gaps(None).unwrap_or_default(),
             ..Backup::default()
         };
-        if let Some(newest) = self.backups.last() {
-            merged.access_exemptions = newest.manifest.restorable_exemptions(self.chosen.keys().map(|name| name.to_string()));
-        }
         if self.backups.len() > 1 {
             merged.sources_hash =
                 concur_core::internal::fnv1a(self.backups.iter().flat_map(|backup| backup.manifest.to_string().into_bytes()));

@@ -20,9 +20,9 @@ pub struct Backup {
     pub is_protected: bool,
     /// The grace period; 0 if the cluster had none.
     pub strict_access_grace_s: u32,
-    /// What the cluster allowed although it was protected.
+    /// What the cluster allowed although it was protected; `None` if the client that saved it could not tell.
     #[doc(hidden)]
-    pub access_exemptions: AccessExemptions,
+    pub access_exemptions: Option<AccessExemptions>,
     /// A hash of the backups that it combines; 0 for a single one. Members form one cluster only if theirs are equal.
     pub sources_hash: u64,
     /// The added operators, each with its role and its password's hash.

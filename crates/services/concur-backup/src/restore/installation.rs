@@ -12,6 +12,7 @@ use super::{CACHE_BYTES, FileOptions, OfflineError, begin_history, etcd};
 use bytes::Bytes;
 use concur_core::internal::hash_field;
 use concur_core::{Corrupt, Epoch, GroupId, Ordering};
+use concur_directory::{AccessExemptions, CLOSURE_LEVEL};
 use concur_directory::{RestorePolicy, RevisionPolicy, RootPasswordScope};
 use concur_kv::{Kv, OFFLINE_REVISION_GAP, write_offline_successor_state, write_successor_state};
 use concur_kv_service::{NewClusterUsers, RootState, USERS_END_KEY, UserPolicy};
@@ -85,7 +86,9 @@ pub(super) struct RestorePlan<'a> {
     /// Whether the new cluster must require credentials.
     pub(super) is_protected: bool,
     pub(super) strict_access_grace_s: u32,
-    pub(super) access_exemptions: concur_directory::AccessExemptions,
+    pub(super) access_exemptions: Option<AccessExemptions>,
+    /// The namespaces of a backup, including those that this member does not hold.
+    pub(super) saved_names: Vec<String>,
     pub(super) root_password: Option<&'a RootPassword>,
     pub(super) operators: Option<RestoredOperators>,
     /// A hash of the choices on which the members must agree, or 0.
@@ -109,8 +112,8 @@ impl RestorePlan<'_> {
             self.check_operator(config)?;
         }
         let has_operator = self.file_of(config.primary_group).map_or(root_hash.is_some(), |file| file.info.is_protected());
-        let access_rules = match has_operator || self.is_protected {
-            true => AccessRules::Closed(std::mem::take(&mut self.access_exemptions)),
+        let access_rules = match has_operator || (self.is_protected && self.file_of(config.primary_group).is_none()) {
+            true => AccessRules::Closed(self.exemptions(config)),
             false => AccessRules::Open,
         };
         // Only a directory renews a lease, and a static cluster has none.
@@ -137,6 +140,20 @@ impl RestorePlan<'_> {
         add_pending_gaps(staging.path(), &self.gaps)?;
         staging.finish()?;
         Ok(restored_namespaces)
+    }
+
+    /// The saved exemptions. If the backup has none, the primary namespace's level says whether an earlier release left the others open.
+    fn exemptions(&self, config: &NodeConfig) -> AccessExemptions {
+        let primary = self.file_of(config.primary_group).map(|file| &file.info);
+        let is_from_earlier_release =
+            matches!(primary, Some(SnapshotInfo::Concur(saved)) if saved.root.is_some() && saved.configuration.level < CLOSURE_LEVEL);
+        match &self.access_exemptions {
+            Some(exemptions) => exemptions.clone(),
+            None if self.is_protected && self.strict_access_grace_s == 0 && is_from_earlier_release => {
+                AccessExemptions::for_namespaces(self.saved_names.iter().cloned())
+            }
+            None => AccessExemptions::default(),
+        }
     }
 
     /// The cluster's id, and the hash of the new password. Members with other files, minimum epochs or passwords reject each other.

@@ -115,6 +115,7 @@ pub fn restore_backup(mut config: NodeConfig, backup: &Backup, file_options: Fil
         gaps: backup.gaps.clone(),
         strict_access_grace_s: backup.strict_access_grace_s,
         access_exemptions: backup.access_exemptions.clone(),
+        saved_names: backup.namespaces.iter().map(|saved| saved.namespace.clone()).collect(),
         ..RestorePlan::default()
     };
 
