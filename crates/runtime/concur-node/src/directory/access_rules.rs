@@ -73,7 +73,8 @@ impl DirectoryHandle {
         self.0.access_lease.borrow().namespace_access(group.id, &group.name, group.open_setting())
     }
 
-    /// Returns the present [access](Self::namespace_access) to a namespace, and a future that completes when that changes.
+    /// Returns the present [access](Self::namespace_access) to a namespace, and a future that completes when that changes. The opening of
+    /// the cluster takes no right away, so it is no such change.
     pub fn follow_namespace_access(&self, group: &GroupEntry) -> (NamespaceAccess, impl Future<Output = ()> + use<>) {
         let id = group.id;
         let name = group.name.clone();
@@ -81,7 +82,8 @@ impl DirectoryHandle {
         let access_under = move |lease: &AccessLease| lease.namespace_access(id, &name, own_setting);
 
         let access = access_under(&self.0.access_lease.borrow());
-        (access, self.clone().wait_for_lease(move |lease| access_under(lease) != access))
+        let has_changed = move |lease: &AccessLease| lease.mode() != AccessMode::Compatible && access_under(lease) != access;
+        (access, self.clone().wait_for_lease(has_changed))
     }
 
     /// Whether this node has yet to [note](Self::note_exempt_certificate) a certificate, and has room for it.

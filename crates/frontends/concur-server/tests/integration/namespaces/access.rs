@@ -50,14 +50,10 @@ async fn node_outside_the_primary_namespace_administers_only_an_open_cluster() {
     assert_refused(auth.role_add(open.request(role("after"))).await, refusal);
     assert_refused(cluster.status(1, open).await, refusal);
     assert_refused(change(&cluster, 0, open, relocation()).await, "user name is empty");
-    cluster.put(1, open, "k", "still open").await.unwrap();
+    await_error("the cluster is protected", async || cluster.put(1, open, "k", "closed").await).await;
 
     let operator = Caller { token: &token, ..open };
-    let warnings =
-        async || cluster.status(0, operator).await.unwrap().groups.into_iter().flat_map(|group| group.warnings).collect::<String>();
-    assert!(warnings().await.contains("the namespace `default` is open to all clients"));
     cluster.protect(0, operator).await;
-    assert!(!warnings().await.contains("is open"));
     assert_refused(cluster.put(1, open, "k", "protected").await, "user name is empty");
     cluster.cluster.stop().await.unwrap();
 }
@@ -84,7 +80,10 @@ async fn primary_namespace_is_protected_first_and_opened_last() {
     }
 
     let tenant_token = cluster.login(1, "tenant").await;
-    cluster.switch_auth(1, Caller { namespace: "tenant", token: &tenant_token }, false).await.unwrap();
+    let tenant_root = Caller { namespace: "tenant", token: &tenant_token };
+    assert_refused(cluster.switch_auth(1, tenant_root, false).await, "--open true");
+    cluster.set_open("tenant", &token).await;
+    retry(async || cluster.switch_auth(1, tenant_root, false).await).await;
     cluster.switch_auth(0, operator, false).await.unwrap();
     cluster.put(0, anonymous(""), "k", "open").await.unwrap();
     cluster.cluster.stop().await.unwrap();

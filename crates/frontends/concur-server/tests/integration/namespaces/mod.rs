@@ -91,6 +91,17 @@ impl TestCluster {
         }
     }
 
+    /// Lets a tenant do without logins.
+    async fn set_open(&self, name: &str, operator_token: &str) {
+        let mut update = concur_client::directory::NamespaceUpdate::default();
+        update.settings.open = Some(true);
+        let request = DirectoryRequest::update_namespace(name, update).reviewed();
+        let options =
+            concur_client::Options { token: operator_token.into(), timeout: TIMEOUT, ..concur_client::Options::new([self.address(0)]) };
+        let directory = concur_client::directory::Directory::open(options).unwrap();
+        retry(async || directory.send(request.clone()).await).await;
+    }
+
     async fn move_to(&self, name: &str, members: &[&str]) {
         let mut update = NamespaceUpdate::default();
         (update.members, update.settings.move_interval_ms) = (Some(members.iter().map(|name| name.to_string()).collect()), Some(0));

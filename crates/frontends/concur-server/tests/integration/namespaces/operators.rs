@@ -165,7 +165,8 @@ async fn root_of_a_tenant_rules_only_its_namespace() {
     assert_refused(erase("default").await, "permission denied");
     erase("tenant").await.unwrap();
 
-    cluster.switch_auth(1, tenant(&own), false).await.unwrap();
+    cluster.set_open("tenant", &operator).await;
+    retry(async || cluster.switch_auth(1, tenant(&own), false).await).await;
     assert_eq!(cluster.log_in(1, "tenant", "root:wrong").await.unwrap(), "");
     assert_refused(cluster.switch_auth(1, anonymous("tenant"), true).await, "user name is empty");
     let own = cluster.log_in(1, "tenant", "root:own").await.unwrap();

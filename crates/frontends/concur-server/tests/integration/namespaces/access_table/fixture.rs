@@ -24,7 +24,7 @@ use tonic::transport::{Channel, Endpoint};
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
 const BCRYPT_COST: u32 = 4;
 const SUPERUSER_LOGIN: &str = "super:secret";
-/// The shortest grace period of strict access.
+/// The shortest grace period.
 const GRACE_S: u32 = 5;
 
 pub(super) struct Fixture {
@@ -134,7 +134,7 @@ impl Fixture {
         self.log_in_user("store-user", "app", "store").await;
     }
 
-    pub(super) async fn make_strict(&self) {
+    pub(super) async fn shorten_grace_period(&self) {
         let request = admin::SetStrictAccessRequest { grace_seconds: Some(GRACE_S) };
         retry(async || self.admin().set_strict_access(self.as_admin().request(request)).await).await;
     }

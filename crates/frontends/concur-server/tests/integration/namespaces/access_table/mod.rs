@@ -19,7 +19,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 #[tokio::test]
 async fn every_caller_gets_the_recorded_outcome() {
     // The clusters spend most of their time waiting for quorums, so they run together.
-    tokio::join!(check_open_cluster(), check_protected_cluster(), check_strict_cluster());
+    tokio::join!(check_open_cluster(), check_protected_cluster(), check_cut_off_node());
 }
 
 async fn check_open_cluster() {
@@ -51,14 +51,13 @@ async fn check_protected_cluster() {
     fixture.stop("n1").await;
 }
 
-async fn check_strict_cluster() {
+async fn check_cut_off_node() {
     let mut fixture = Fixture::start_protected().await;
-    fixture.make_strict().await;
-    check_section(&fixture, "strict").await;
+    fixture.shorten_grace_period().await;
 
     fixture.stop("n3").await;
     fixture.stop("n2").await;
-    check_section(&fixture, "strict, only n1 runs").await;
+    check_section(&fixture, "protected, only n1 runs, and its grace period has ended").await;
     fixture.stop("n1").await;
 }
 
@@ -75,17 +74,21 @@ struct Cell {
 
 async fn check_section(fixture: &Fixture, title: &str) {
     let deadline = Instant::now() + TIMEOUT;
-    stream::iter(parse_section(title)).for_each_concurrent(CONCURRENT_CALLS, |cell| check_cell(fixture, title, cell, deadline)).await;
+    let results = stream::iter(parse_section(title)).map(|cell| check_cell(fixture, cell, deadline)).buffer_unordered(CONCURRENT_CALLS);
+    let failures: Vec<String> = results.filter_map(async |result| result.err()).collect().await;
+    assert!(failures.is_empty(), "in the section `{title}`:\n{}", failures.join("\n"));
 }
 
 /// Repeats a call until it has the expected outcome, because a node notices a new user or a lost quorum only after a while.
-async fn check_cell(fixture: &Fixture, title: &str, cell: Cell, deadline: Instant) {
+async fn check_cell(fixture: &Fixture, cell: Cell, deadline: Instant) -> Result<(), String> {
     loop {
         let description = fixture.call(cell).await;
         if outcome_name(&description) == Some(cell.outcome) {
-            return;
+            return Ok(());
         }
-        assert!(Instant::now() < deadline, "in the section `{title}`, {cell:?} got: {description}");
+        if Instant::now() >= deadline {
+            return Err(format!("{cell:?} got {:?}: {description}", outcome_name(&description)));
+        }
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }
