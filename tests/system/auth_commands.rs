@@ -40,6 +40,7 @@ async fn users_and_roles_are_managed_per_namespace() {
         cli.command(&format!("snapshot save --format {format} --namespace orders --user root:tenant")).arg(file).assert_success();
     }
 
+    cli.retry("namespace set orders --open true --allow open:orders --user root:operator");
     for line in
         ["role revoke-permission app /app/ --prefix", "user revoke-role alice app", "role remove app", "user remove alice", "auth disable"]
     {

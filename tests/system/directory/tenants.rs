@@ -68,6 +68,7 @@ async fn credentials_of_a_tenant_reach_only_its_members() {
     let lease = fleet.json(&as_tenant("lease grant 600"))["id"].as_str().unwrap().to_owned();
     let (renew, save) =
         (format!("lease keep-alive {lease} --once"), format!("snapshot save {} --region paris", fleet.cluster.dir().file("acme")));
+    fleet.run(&format!("namespace set acme --open true --allow open:acme {ROOT}"));
     let data_commands = ["put key value", "get key", "watch key --revision 1 --count 1", &renew, &save, "erase key --yes"];
     for command in data_commands.into_iter().chain(["user list", "role list", "members", "auth disable", "auth enable"]) {
         fleet.run(&as_tenant(command));

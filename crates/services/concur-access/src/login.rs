@@ -190,6 +190,13 @@ impl Authenticator {
                 let claims = Claims { name: login.name.into(), group: Some(group.id), version: 0 };
                 Ok(Grant { token: self.stores.token_signer().sign(claims, &key), ..Grant::default() })
             }
+            _ if self.namespaces.is_strict() && !self.namespaces.mirrored_version().is_enabled && !self.namespaces.is_open(group) => {
+                // No directory lists the operators, so an `admin` needs a token of the primary namespace.
+                match Box::pin(self.log_in_to_primary(login)).await {
+                    Err(denial) if !denial.is_transient() => Ok(Grant::default()),
+                    result => result,
+                }
+            }
             _ => Ok(Grant::default()),
         }
     }

@@ -102,7 +102,8 @@ impl Fixture {
     async fn check_outsiders(&self) {
         let is_outsider = |case: &Case, caller| matches!(caller, Caller::Nobody | Caller::OtherTenant) && lacks_right(case, caller);
         self.check_all(&self.cases("default"), &[0], is_outsider).await;
-        self.check_all(&self.cases(STORE), &[2], lacks_right).await;
+        // Its metrics have no tenant to hide, so it ignores a scraper's credentials.
+        self.check_all(&self.cases(STORE), &[2], |case, caller| lacks_right(case, caller) && case.call != "GET./metrics").await;
     }
 
     /// The ports for peers and for metrics serve no call, and a namespace's own port grants no further right.

@@ -12,7 +12,7 @@ use super::{CACHE_BYTES, FileOptions, OfflineError, begin_history, etcd};
 use bytes::Bytes;
 use concur_core::internal::hash_field;
 use concur_core::{Corrupt, Epoch, GroupId, Ordering};
-use concur_directory::{AccessExemptions, CLOSURE_LEVEL};
+use concur_directory::{AccessExemptions, CLOSURE_LEVEL, DEFAULT_GRACE};
 use concur_directory::{RestorePolicy, RevisionPolicy, RootPasswordScope};
 use concur_kv::{Kv, OFFLINE_REVISION_GAP, write_offline_successor_state, write_successor_state};
 use concur_kv_service::{NewClusterUsers, RootState, USERS_END_KEY, UserPolicy};
@@ -116,8 +116,10 @@ impl RestorePlan<'_> {
             true => AccessRules::Closed(self.exemptions(config)),
             false => AccessRules::Open,
         };
-        // Only a directory renews a lease, and a static cluster has none.
-        let grace_s = if has_operator && config.dynamic_membership { self.strict_access_grace_s } else { 0 };
+        // A node that stores a grace period serves nothing until the directory exists, which needs every member. The directory has the
+        // default period anyway, and a static cluster never gets a directory.
+        let has_own_grace = u64::from(self.strict_access_grace_s) != DEFAULT_GRACE.as_secs();
+        let grace_s = if has_own_grace && has_operator && config.dynamic_membership { self.strict_access_grace_s } else { 0 };
 
         // A node that restores its own directory keeps its files.
         let _owner = config.listing.is_none().then(|| OwnerGuard::new(&config.data_dir));
