@@ -65,6 +65,7 @@ async fn later_route_gets_the_users_on_which_all_shards_agree() {
     as_tenant("user list").assert_fails_with(5, &["bob is missing from"]);
 
     // An interrupted copy leaves some of the users, and no authentication.
+    fleet.command(&format!("auth disable -n {} {ROOT}", us[0])).assert_fails_with(1, &["--allow open:k`"]);
     fleet.run(&format!("namespace set {} --open true --allow open:k {ROOT}", us[0]));
     fleet.run(&format!("auth disable -n {} {ROOT}", us[0]));
     fleet.run(&format!("namespace set {} --open false --allow clients:k {ROOT}", us[0]));

@@ -156,6 +156,19 @@ fn store_is_open_only_by_its_own_setting() {
 }
 
 #[test]
+fn restored_cluster_adds_the_stores_of_its_file_open_or_closed() {
+    let saved = protected("strict-saved", 1).start_all();
+    saved.cli().retry("backup save monday");
+
+    let config = "[[namespace]]\nname = 'public'\nopen = true\n[[namespace]]\nname = 'private'\n";
+    let mut restored = cluster("strict-restored", 1).with_config(config);
+    restored.restore(0, &format!("backup restore {}", saved.dir().file("monday")));
+    restored.start_and_wait([0]);
+    restored.cli().retry("put key value -n public");
+    restored.cli().command("put key value -n private").assert_fails_with(3, &["user name is empty"]);
+}
+
+#[test]
 fn node_that_has_missed_the_protection_starts_with_its_flags() {
     let mut cluster = cluster("strict-late", 3).with_start_mode(StartMode::NodeList).with_args(&SHORT_TIMEOUTS).start_all();
     cluster.kill(2);

@@ -59,7 +59,8 @@ pub fn denial_status(denial: Denial) -> Status {
             name_list(&names)
         )),
         Denial::NotSetOpen { store } => Status::permission_denied(format!(
-            "permission denied: the cluster is protected; an `admin` must first run `concur namespace set {store} --open true --allow open:{store}`"
+            "permission denied: the cluster is protected; an `admin` must first run `concur namespace set {store} --open true --allow open:{}`",
+            concur_directory::tenant_name(&store)
         )),
         Denial::OpenStore { store } => permission_denied(format!(
             "permission denied: the cluster is protected, and `{store}` has authentication off; an `admin` can use it, and `concur status` shows how to give it users"

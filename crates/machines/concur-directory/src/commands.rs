@@ -279,6 +279,9 @@ impl Directory {
             }
             Command::Place { .. } => return Err(DirectoryError::Conflict),
             Command::Remove { id, frees_name } => {
+                if let Ok(name) = self.live_namespace_mut(id).map(|namespace| namespace.name.clone()) {
+                    self.end_exemptions_of(&name);
+                }
                 self.erase_other_groups(id, author);
                 self.remove(id, frees_name);
             }

@@ -167,7 +167,10 @@ impl Directory {
         ids.into_iter().try_for_each(|id| self.change(Command::Remove { id, frees_name }, author))?;
         match route_id.zip(self.keyspaces.get_mut(name)) {
             Some((id, routes)) => routes.retain(|route| route.id != id),
-            None => _ = self.keyspaces.remove(name),
+            None => {
+                self.keyspaces.remove(name);
+                self.end_exemptions_of(name);
+            }
         }
         Ok(())
     }

@@ -68,7 +68,7 @@ impl Directory {
         self.access_exemptions = Some(exemptions);
     }
 
-    /// Keeps a new namespace or keyspace from inheriting the exemptions of an earlier one with this name.
+    /// Ends the exemptions of a name that is removed or newly used. An offline recovery drops namespaces without removing them.
     pub(crate) fn end_exemptions_of(&mut self, name: &str) {
         if let Some(exemptions) = &mut self.access_exemptions {
             exemptions.open_namespaces.remove(name);

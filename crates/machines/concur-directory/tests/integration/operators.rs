@@ -4,7 +4,7 @@ use crate::model::Model;
 use concur_core::{GroupId, StateMachine, Wire};
 use concur_directory::{
     AccessExemptions, AdminReply, AuditChain, AuthVersion, Command, Credential, Directory, DirectoryError, GroupReport, History,
-    NamespaceSpec, OperatorChange, OperatorRole, RootHash, Secret, VerifiedLog,
+    KeyspaceStep, NamespaceSpec, OperatorChange, OperatorRole, RootHash, Secret, VerifiedLog,
 };
 
 fn credential(hash: &str) -> Credential {
@@ -178,6 +178,18 @@ fn new_directory_takes_over_the_exemptions_of_its_nodes() {
     // A new namespace or keyspace inherits nothing from its name.
     let group = GroupReport { id: GroupId(9), name: "lost".into(), is_per_key: false, configuration: Default::default() };
     directory.execute(Command::Create { group, spec: Default::default(), initial_commands: Vec::new() }).unwrap();
-    directory.execute(Command::Keyspace("players".into(), concur_directory::KeyspaceStep::Create)).unwrap();
+    directory.execute(Command::Keyspace("players".into(), KeyspaceStep::Create)).unwrap();
     assert_eq!(directory.access_exemptions, Some(AccessExemptions::for_namespaces(["kafka".into()])));
+}
+
+#[test]
+fn removed_namespace_or_keyspace_loses_its_exemptions() {
+    let mut directory = directory_with(&["kafka"]);
+    let change_keyspace = |step| Command::Keyspace("players".into(), step);
+    directory.execute(change_keyspace(KeyspaceStep::Create)).unwrap();
+    close(&mut directory, 5, 0, &["kafka", "players"]);
+
+    directory.execute(Command::Remove { id: GroupId(1), frees_name: true }).unwrap();
+    directory.execute(change_keyspace(KeyspaceStep::Remove { route_id: None, frees_names: true })).unwrap();
+    assert_eq!(directory.access_exemptions, Some(AccessExemptions::default()));
 }

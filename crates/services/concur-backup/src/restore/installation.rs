@@ -232,7 +232,7 @@ impl RestorePlan<'_> {
                 };
                 write_first_state(source, &after, sink)?;
             } else if self.is_store(group) {
-                let users = users.of_empty_store().map_err(corruption_error)?;
+                let users = users.of_empty_store().map_err(corruption_error)?.filter(|_| group.settings.open != Some(true));
                 has_new_root = users.is_some();
                 // The lost cluster may have had this store, so its fencing tokens and revisions must not start again.
                 let is_successor = self.has_native_store();
