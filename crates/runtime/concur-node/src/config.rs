@@ -21,6 +21,17 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// A security setting that does not have its apparent effect.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct IneffectiveSetting {
+    /// Identifies it from one start to the next. It is stored, and has no address, because that may change at each start.
+    pub id: String,
+    /// What is wrong.
+    pub message: String,
+    /// How to correct it.
+    pub advice: String,
+}
+
 /// A member of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeMember {
@@ -119,7 +130,7 @@ pub struct NodeConfig {
     /// The settings that only a restart changes, as the node's status reports them.
     pub reported_settings: BTreeMap<String, String>,
     /// The security settings that the node's status reports as errors.
-    pub ineffective_settings: Vec<crate::IneffectiveSetting>,
+    pub ineffective_settings: Vec<IneffectiveSetting>,
     /// Whether the members and the token apply only to the first start, as etcd's flags do. Later starts use the stored data.
     pub initial_cluster_only_at_bootstrap: bool,
     /// Whether members and strategy may change while the cluster runs.

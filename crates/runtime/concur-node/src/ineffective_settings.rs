@@ -5,6 +5,7 @@
 //!
 //! Whether a password for `root` has an effect depends on the cluster, so it is checked once the node has loaded its state.
 
+use crate::config::IneffectiveSetting;
 use crate::directory::DirectoryHandle;
 use crate::error::NodeError;
 use crate::handle::{GroupStatus, MemberState};
@@ -20,17 +21,6 @@ use std::time::Duration;
 const ROOT_PASSWORD_ID: &str = "root password";
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-
-/// A security setting that does not have its apparent effect.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct IneffectiveSetting {
-    /// Identifies it from one start to the next. It is stored, and has no address, because that may change at each start.
-    pub id: String,
-    /// What is wrong.
-    pub message: String,
-    /// How to correct it.
-    pub advice: String,
-}
 
 impl IneffectiveSetting {
     /// Checks that the node in `data_dir` may start with this setting.

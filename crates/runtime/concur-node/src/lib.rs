@@ -52,7 +52,7 @@ pub use concur_directory::finding;
 pub use concur_directory::{
     Directory, OperatorRole, Placement, RegionRule, RestoreGap, RestoreGapKind, RootHash, Seed, Survival, restored_revision,
 };
-pub use config::{GroupOptions, NodeConfig, NodeListing, NodeMember};
+pub use config::{GroupOptions, IneffectiveSetting, NodeConfig, NodeListing, NodeMember};
 pub use data_dir::lineage::record_forced_recovery;
 #[cfg(feature = "serve")]
 pub use data_dir::set_aside;
@@ -77,7 +77,6 @@ pub use groups::group_table::{GroupCallHandler, GroupEntry, Groups};
 pub use groups::group_view::GroupView;
 pub use groups::machine_service::{JsonCall, JsonCodec, JsonReply, MachineService};
 pub use ids::{Identity, group_id, is_directory_id};
-pub use ineffective_settings::IneffectiveSetting;
 pub use kind::{Attachment, EntryScan, EntryVisitor, GroupContext, Kind, Kinds, ReplayedState, replay_state};
 #[cfg(feature = "serve")]
 pub use metrics::recorders::{RequestRecorder, measurement_time};
