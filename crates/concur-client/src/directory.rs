@@ -32,9 +32,6 @@ pub use concur_directory::apply::Consent;
 #[doc(hidden)]
 pub use concur_directory::{DEFAULT_GRACE, tenant_name};
 
-#[doc(hidden)]
-pub type Stay = HoldingPeriod;
-
 /// How long the other nodes may take to contradict a node that reaches no quorum.
 const QUORUM_SEARCH_TIME_MAX: Duration = Duration::from_secs(2);
 

@@ -44,7 +44,6 @@
 mod access;
 #[cfg(feature = "admin")]
 pub mod admin;
-mod aliases;
 mod client;
 mod connection;
 pub mod directory;
@@ -68,7 +67,6 @@ pub mod tree;
 pub mod typed;
 mod watch;
 
-pub use aliases::*;
 pub use client::{Client, ReadOptions, Stamp, Stamped};
 pub use concur_core::{Confirmation, Freshness, HistoryMismatch, Level, ReadToken};
 pub use concur_kv::cross_txn::{PartResult, TxnId};

@@ -10,7 +10,6 @@
 //! The crate contains no protocol, performs no I/O and reads no clock: time and randomness are arguments ([`Time`], [`Rng`]). Transport,
 //! log truncation and membership belong to other crates.
 
-mod aliases;
 mod commit_path;
 mod confirmation;
 mod detailed_inspection;
@@ -42,7 +41,6 @@ mod units;
 mod value;
 pub mod wire;
 
-pub use aliases::*;
 pub use commit_path::*;
 pub use confirmation::Confirmation;
 pub use detailed_inspection::{DetailedInspection, UncommittedEntry};

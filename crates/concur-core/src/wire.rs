@@ -15,9 +15,6 @@ use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-#[doc(hidden)]
-pub use self::{common_prefix_len as shared_bytes, encode_to_bytes as encoded, encode_with_capacity as encoded_within};
-
 /// The bytes are not an encoding of the requested type.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Malformed {

@@ -32,7 +32,6 @@
 //! Out of scope: rendering ([`concur_viz`]), the catalog of regions and running the chosen system ([`concur`]).
 
 pub mod advice;
-mod aliases;
 mod areas;
 mod baseline;
 mod candidate;
@@ -87,7 +86,6 @@ mod volume_choice;
 mod warnings;
 mod zones;
 
-pub use aliases::*;
 pub use areas::area_finding;
 pub use candidate::Candidate;
 pub use candidate_result::CandidateResult;
@@ -108,7 +106,7 @@ pub use parallel::Progress;
 pub use picks::{Pick, PickLabel};
 pub use placements::{RankedCandidate, rank_candidates};
 pub use region_table::{REGIONS_MAX, RegionTable, add_topology, normalize_site_name};
-pub use report::{FIGURES, PICTURES, needs_figure};
+pub use report::{FIGURES, needs_figure};
 pub use requirements::Requirements;
 pub use result::{Answer, BaselineGain, LatencySummary, Recommendation, RecommendedTimeouts, RegionLatency, ResultRow};
 pub use search::Search;

@@ -26,39 +26,16 @@ use concur_viz::{Annotated, Inputs, Listing, Page, Picture, Section, TextTable};
 type FigureBuilder = fn(&Comparison<'_>) -> Result<Box<dyn Picture>, SearchError>;
 
 /// The figures by their names.
-pub const FIGURES: &[(&str, FigureBuilder)] = &{
-    let [pareto_front, crossovers, region_latencies, tail_latency, fault, load_curve, sequence_diagram, replicas, losses, levels] =
-        PICTURES;
-    let map: (&str, FigureBuilder) = ("map", |comparison| Ok(Box::new(comparison.map_figure())));
-    let scenario: (&str, FigureBuilder) = ("scenario", |comparison| Ok(Box::new(comparison.inputs())));
-    let round_trips: (&str, FigureBuilder) = ("round-trips", |comparison| Ok(Box::new(comparison.round_trips())));
-    [
-        map,
-        scenario,
-        round_trips,
-        pareto_front,
-        crossovers,
-        region_latencies,
-        tail_latency,
-        fault,
-        losses,
-        load_curve,
-        sequence_diagram,
-        replicas,
-        levels,
-        ("needs", |comparison| Ok(needs_figure(comparison.space.scenario))),
-        ("why", |comparison| Ok(Box::new(comparison.gains_figure()))),
-    ]
-};
-
-/// Ten of the [`FIGURES`], for programs that rely on the length of this array.
-#[doc(hidden)]
-pub const PICTURES: [(&str, FigureBuilder); 10] = [
+pub const FIGURES: &[(&str, FigureBuilder)] = &[
+    ("map", |comparison| Ok(Box::new(comparison.map_figure()))),
+    ("scenario", |comparison| Ok(Box::new(comparison.inputs()))),
+    ("round-trips", |comparison| Ok(Box::new(comparison.round_trips()))),
     ("front", |comparison| Ok(Box::new(comparison.with_colours(comparison.pareto_front())))),
     ("flip", |comparison| Ok(Box::new(comparison.crossover_figure()))),
     ("who-pays", |comparison| Ok(Box::new(comparison.with_placements(comparison.region_latencies(), "")))),
     ("tail", |comparison| Ok(Box::new(comparison.tail_figure()))),
     ("fault", |comparison| Ok(Box::new(comparison.with_placements(comparison.fault_timeline()?, comparison.timeline_note())))),
+    ("losses", |comparison| Ok(Box::new(comparison.with_placements(comparison.loss_matrix(), comparison.losses_note())))),
     ("knee", |comparison| Ok(Box::new(comparison.load_figure()?))),
     ("lanes", |comparison| {
         Ok(Box::new(Annotated { picture: comparison.sequence_diagram()?, note: "This is only the delay between replicas.".into() }))
@@ -66,10 +43,11 @@ pub const PICTURES: [(&str, FigureBuilder); 10] = [
     ("replicas", |comparison| {
         Ok(Box::new(comparison.with_colours(Annotated { picture: comparison.replica_count_curve(), note: comparison.replicas_note() })))
     }),
-    ("losses", |comparison| Ok(Box::new(comparison.with_placements(comparison.loss_matrix(), comparison.losses_note())))),
     ("levels", |comparison| {
         Ok(Box::new(Annotated { picture: comparison.read_levels()?, note: comparison.observers_note().unwrap_or_default() }))
     }),
+    ("needs", |comparison| Ok(needs_figure(comparison.space.scenario))),
+    ("why", |comparison| Ok(Box::new(comparison.gains_figure()))),
 ];
 
 /// The chapters of the report. Each has the names of its figures, and of those that the reader expands on demand.

@@ -24,11 +24,6 @@ use crate::world::client::Client;
 use concur_core::{BatchId, CommitPath, IdleWrite, Phase, QuorumSystem, ReplicaId, ReplicaSet, Strategy, Time, TraceEventKind};
 use std::time::Duration;
 
-#[doc(hidden)]
-pub use self::{
-    LatencyMeasurement as Measured, PUBLISHED_TOPOLOGIES as PUBLISHED, WriteLatencies as Waited, catch_violation as attempt,
-    measure_contended as contend, measure_sequential as measure_in_turn, measure_simultaneous as measure, measure_uncontended as alone,
-};
 
 /// Sites, and the round trips between them.
 #[derive(Debug, Clone, PartialEq, Eq)]

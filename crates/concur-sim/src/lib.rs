@@ -44,7 +44,6 @@
 //! messages cannot be read in either direction. Except in [`namespaces`], groups exist for the whole run.
 
 mod adversary;
-mod aliases;
 mod check;
 mod checkers;
 mod clients;
@@ -88,7 +87,6 @@ mod sweep;
 pub mod tree;
 mod world;
 
-pub use aliases::*;
 pub use check::{CheckMode, check};
 pub use checkers::ledger::Violation;
 pub use cluster::trace::Trace;

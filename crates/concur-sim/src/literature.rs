@@ -9,11 +9,6 @@ use crate::latency::{Topology, WriteLatencies, measure_contended, measure_simult
 use concur_core::Strategy;
 use std::time::Duration;
 
-#[doc(hidden)]
-pub use self::{
-    PUBLISHED_RESULTS as PRINTED, PublishedLatency as Printed, SiteLatencies as Line, compare_latencies as compare,
-    published_results as printed, tolerance_percent as tolerance,
-};
 
 /// The papers' results for each published table of round trips, by the table's name.
 pub const PUBLISHED_RESULTS: &[(&str, &str)] = &[

@@ -45,7 +45,6 @@
 //!
 //! Simulation, measurement, ranking, file input and animation are out of scope.
 
-mod aliases;
 mod annotated;
 mod canvas;
 mod chart;
@@ -84,7 +83,6 @@ mod validation_curve;
 #[cfg(test)]
 mod tests;
 
-pub use aliases::*;
 pub use annotated::Annotated;
 pub use crossovers::{ConfirmedCrossovers, Crossing, Crossovers};
 pub use fault_timeline::{FaultTimeline, Span};

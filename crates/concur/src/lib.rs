@@ -44,7 +44,6 @@
 //! An application that runs all members over `Network::InProcess` does not need the `serve` feature. `default-features = false` omits HTTP,
 //! TLS and gRPC, which account for most of the build.
 
-mod aliases;
 pub mod apply;
 mod cluster;
 pub mod directory;
@@ -69,7 +68,6 @@ pub mod tree;
 pub mod typed;
 mod validation;
 
-pub use aliases::*;
 pub use apply::{Observed, Plan, plan};
 pub use cluster::error::ClusterError;
 pub use cluster::{Cluster, RunningMember, StopReason};
@@ -152,8 +150,6 @@ pub mod zookeeper {
 
 /// Watches on a store; see [`Store::watch`].
 pub mod watch {
-    #[doc(hidden)]
-    pub use crate::cluster::store::WatchStream as Watching;
     pub use crate::cluster::store::{Watch, WatchError, WatchStream};
     pub use concur_kv_service::watch::KeyChange;
 }

@@ -13,6 +13,8 @@ pub use restore::{restore, restore_backup, restore_with_overrides};
 pub use series::SharedCuts;
 pub use series::{BackupSeries, BackupUpload, DownloadOptions, SeriesListing, StoredBackup};
 
+#[doc(hidden)]
+pub use concur_backup::prune_backups_sparing;
 pub use concur_backup::{
     Backup, BackupLocation, BackupStorage, EtcdChoice, EtcdDirectory, EtcdDirectoryError, EtcdImportError, EtcdLogError, EtcdMember,
     EtcdSummary, FileError, FileOptions, LocalStorage, Manifest, ManifestEntry, MergedBackup, NamespaceBackup, OfflineError, PrunedBackups,
@@ -21,10 +23,4 @@ pub use concur_backup::{
     force_new_cluster, force_new_cluster_with_kinds, group_id, inspect_file, inspect_snapshot, member_name, namespace_name, prune_backups,
     read_password_line, read_tree_snapshot, recover, recover_and_report, recover_as_sole_member, recover_with, recover_with_kinds,
     reject_etcd_directory, write_tree_snapshot,
-};
-#[doc(hidden)]
-pub use concur_backup::{
-    RecoveredGroup as Forced, RestoredNamespace as Restored, SnapshotInfo as Held, inspect_file as look, inspect_snapshot as examine,
-    prune_backups_sparing, recover_as_sole_member as go_on_alone, reject_etcd_directory as refuse_etcd,
-    restore_backup as restore_backup_as,
 };

@@ -1,6 +1,6 @@
 //! Predicts a system's fault tolerance and, where round trips are known, its write latencies.
 //!
-//! Latencies come from the *closed form* of the strategy's [`Delay`](concur_core::Delay), or from its own formula, over round-trip times and
+//! Latencies come from the *closed form* of the strategy's [`CommitPath`](concur_core::CommitPath), or from its own formula, over round-trip times and
 //! without simulation. It assumes an idle system: no queueing, disk or CPU time, a stable leader, and no conflicts unless stated. Behaviour under
 //! load is not predicted.
 

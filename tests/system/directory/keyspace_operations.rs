@@ -4,7 +4,7 @@ use super::protection::{ROOT, enable_auth};
 use super::{Fleet, names};
 use crate::concur;
 use crate::console::Console;
-use concur_client::kv::keyspace::shard_index;
+use concur_kv::keyspace::shard_index;
 use concur_testkit::{CommandExt, text};
 use serde_json::json;
 

@@ -3,13 +3,13 @@
 //! The backup comes from a protected cluster of three nodes. Its namespace `eu` has three replicas, one key, and a `root` by reference.
 
 use bytes::Bytes;
-use concur::kv::{Kv, PortableEntry};
 use concur::offline::{Backup, FileOptions, MergedBackup, RootPassword, RuleOverrides, SavedBackup, SnapshotInfo};
 use concur::{Member, NodeList, RunningMember, ServeOptions, System};
 use concur_client::admin::{Admin, RestoreOptions, SnapshotOptions};
 use concur_client::directory::{DirectoryRequest, Placement, Survival};
 use concur_client::{Login, Options};
 use concur_core::internal::{FNV_OFFSET_BASIS, hash_field};
+use concur_kv::{Kv, PortableEntry};
 use concur_replica::{configuration_of, epoch_start_entries, machine_key};
 use concur_store::dir::DataDir;
 use concur_store::engine::{Engine, RedbEngine};

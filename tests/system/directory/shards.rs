@@ -1,7 +1,7 @@
 //! The shards of a keyspace, as clients without routing see them.
 
 use super::{Fleet, names};
-use concur_client::kv::keyspace::{KeyspaceMap, Route, ShardRange};
+use concur_kv::keyspace::{KeyspaceMap, Route, ShardRange};
 use concur_testkit::{CommandExt, http};
 use serde_json::{Value, json};
 

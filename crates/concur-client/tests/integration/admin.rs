@@ -1,11 +1,11 @@
 //! The parts of the operator's client that the tests of the command line cannot see.
 
 use crate::started::wait_until_started;
+use concur::Kv;
 use concur::{Cluster, PeerManagement, System};
 use concur_client::Options;
 use concur_client::admin::{Admin, ChangeError, ErrorKind, Goal, Manifest, Newcomer, Reconfiguration, Result};
 use concur_client::directory::{DirectoryRequest, KeyspaceChange, NewNode, NewRoute, Placement, Survival};
-use concur_client::kv::Kv;
 use concur_testkit::TIMEOUT;
 use std::time::Duration;
 

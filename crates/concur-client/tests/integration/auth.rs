@@ -1,8 +1,9 @@
 //! Authentication in an in-process cluster: users and tokens are valid on every member under any strategy, and every frontend checks them.
 
 use crate::started::wait_until_started;
+use concur::Kv;
 use concur::{Cluster, Leadership, Optimistic, System, Timeouts};
-use concur_client::kv::{Account, Command, Kv, KvError, Put, Query};
+use concur_client::kv::{Account, Command, KvError, Put, Query};
 use concur_client::{ClientError, ErrorCause, Level, Login, Options, Store, Watch};
 use concur_core::Wire;
 use concur_proto::concur::v1 as native;

@@ -1,10 +1,10 @@
 //! A bad first endpoint only delays a client that also has a good one.
 
 use crate::started::wait_until_started;
+use concur::Kv;
 use concur::{Cluster, Namespace, System, Timeouts};
 use concur_client::admin::etcd::{Connection, RequestKind, Target};
 use concur_client::admin::{self, Admin, ErrorKind, Notice};
-use concur_client::kv::Kv;
 use concur_client::{Level, Options, Store};
 use concur_proto::concur::v1::concur_client::ConcurClient;
 use concur_proto::concur::v1::{SnapshotPart, SnapshotRequest};

@@ -1,8 +1,9 @@
 //! The client against an in-process cluster, over real sockets.
 
 use crate::started::wait_until_started;
+use concur::Kv;
 use concur::{Cluster, Leadership, Namespace, Optimistic, Order, System, Timeouts};
-use concur_client::kv::{Command, Compare, DeleteRange, Kv, KvError, LeaseId, Op, Put, RangeQuery, Relation, Reply, Revision, Target, Txn};
+use concur_client::kv::{Command, Compare, DeleteRange, KvError, LeaseId, Op, Put, RangeQuery, Relation, Reply, Revision, Target, Txn};
 use concur_client::{ClientError, Level, Options, Store, Watch};
 use concur_core::Wire;
 use concur_proto::concur::v1::concur_client::ConcurClient;

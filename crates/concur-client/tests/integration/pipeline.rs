@@ -3,9 +3,10 @@
 use crate::auth::{authenticate, enable_auth, start_cluster, with_token};
 use crate::started::wait_until_started;
 use bytes::Bytes;
+use concur::Kv;
 use concur::{Cluster, Namespace, System, Timeouts};
 use concur_client::admin::Admin;
-use concur_client::kv::{Kv, Put, Query, RangeQuery};
+use concur_client::kv::{Put, Query, RangeQuery};
 use concur_client::{ClientError, Freshness, Level, Login, Options, ReadOptions, Store, Watch};
 use concur_core::{Frontier, GroupId, Position, ReadToken, Wire};
 use concur_proto::concur::v1 as pb;

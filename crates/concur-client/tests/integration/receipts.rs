@@ -3,6 +3,7 @@
 use crate::admin::{create_keyspace, start_sole_member};
 use crate::member_clients::wait_until;
 use crate::started::wait_for_member;
+use concur::Kv;
 use concur::offline::{BackupSeries, BackupUpload, DownloadOptions, LocalStorage, RecoveryOptions, RecoveryReport};
 use concur::{Builder, Footprint, Member, NodeList, OneMember, PeerManagement, RunningMember, ServeOptions, System};
 use concur_client::admin::{
@@ -12,9 +13,9 @@ use concur_client::admin::{
 use concur_client::directory::{
     CopyKind, DirectoryRequest, History, KeyspaceChange, NewRoute, Placement, Survival, UNLISTED_BACKUPS_ID, parse_backup_id,
 };
-use concur_client::kv::cross_txn::{CrossCommand, FenceState, StoreId};
-use concur_client::kv::{Account, DeleteRange, Kv, Revision};
+use concur_client::kv::{Account, DeleteRange, Revision};
 use concur_client::{Keyspace, Level, Options, Store};
+use concur_kv::cross_txn::{CrossCommand, FenceState, StoreId};
 use concur_testkit::{TIMEOUT, TempDir, free_address};
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -93,7 +94,7 @@ fn empty_receipt(error: &concur_client::admin::Error) -> u64 {
 }
 
 /// Starts a cluster with a directory and these keys, and also returns its endpoint.
-async fn start_with_keys(keys: &[&'static str]) -> (concur::Cluster<concur_client::kv::Kv>, Admin, String) {
+async fn start_with_keys(keys: &[&'static str]) -> (concur::Cluster<Kv>, Admin, String) {
     let (cluster, admin) = start_sole_member().await;
     let endpoint = cluster.members()[0].client_addresses()[0].to_string();
     found_directory(&admin).await;

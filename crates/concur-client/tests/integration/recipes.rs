@@ -1,9 +1,10 @@
 //! The rules of each recipe, and its cancellation at each await. `cargo xtask full recipes` adds faults, on real processes.
 
 use crate::started::wait_until_started;
+use concur::Kv;
 use concur::membership::Change;
 use concur::{Cluster, Namespace, Optimistic, Order, System};
-use concur_client::kv::{Command, Kv, LeaseId, RangeQuery};
+use concur_client::kv::{Command, LeaseId, RangeQuery};
 use concur_client::recipes::{BarrierError, DocumentVersion, View};
 use concur_client::{ClientError, Level, LockMode, LockOptions, Options, Store};
 use concur_testkit::{POLL_INTERVAL, TIMEOUT};

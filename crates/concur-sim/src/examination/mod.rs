@@ -35,8 +35,6 @@ use concur_core::{Protocol, QuorumSystem};
 use std::marker::PhantomData;
 use std::time::Duration;
 
-#[doc(hidden)]
-pub use self::{ConformanceSuite as Examination, LoneWrite as Lone};
 
 /// Generates the conformance tests for a protocol. Put `check_strategy!(MyProtocol)` in its own file under `tests/`, or in its own module.
 ///

@@ -41,8 +41,6 @@ mod player;
 
 pub use parser::Step;
 
-#[doc(hidden)]
-pub use self::ScenarioError as Fails;
 
 /// The reason why a scenario failed.
 #[derive(Debug, Clone, PartialEq, Eq)]

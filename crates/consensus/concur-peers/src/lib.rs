@@ -21,7 +21,6 @@
 //! `concur-replica` commits the reconfiguration entry, moves a replica to the next epoch and sends snapshots to new members. This crate
 //! stores the members' addresses but never uses them.
 
-mod aliases;
 mod change;
 mod cluster_time;
 mod configuration;

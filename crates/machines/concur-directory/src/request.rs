@@ -244,11 +244,6 @@ impl DirectoryRequest {
         Self::new(AdminRequest::Bootstrap)
     }
 
-    #[doc(hidden)]
-    pub fn found() -> Self {
-        Self::bootstrap()
-    }
-
     /// Orders every node that may have a namespace's erased keys to scrub its files. `id` is random, and names the erasure in
     /// [`ClusterView::erasures`](crate::ClusterView::erasures) and in the audit log. The other arguments are the result of the store's `erase`.
     pub fn scrub_erased_keys(id: u64, namespace: impl Into<String>, epoch: u64, key_count: u64, revision: u64) -> Self {

@@ -32,7 +32,6 @@
 //! its status codes.
 
 mod admission;
-mod aliases;
 mod auth;
 mod budget;
 mod command;
@@ -81,7 +80,6 @@ pub mod usage;
 mod validation;
 mod values;
 
-pub use aliases::*;
 pub use auth::*;
 pub use budget::{Oversized, RESPONSE_BYTES_MAX};
 pub use command::*;

@@ -3,7 +3,6 @@
 //! Requests reach the node's thread through one bounded queue, and each response returns on a one-shot channel, so a request spawns no task
 //! and takes no lock. When the queue or the [`InFlightBudget`] is full, a request is rejected immediately. Every request receives exactly one response.
 
-mod aliases;
 mod any;
 mod budget;
 mod reply_budget;

@@ -17,7 +17,6 @@
 //!
 //! Addresses determine whether TLS is used. HTTP and authorisation are implemented elsewhere.
 
-mod aliases;
 #[cfg(feature = "connections")]
 mod certificate_info;
 #[cfg(feature = "connections")]
@@ -74,7 +73,6 @@ mod x509;
 
 use std::path::PathBuf;
 
-pub use aliases::*;
 pub use concur_core::internal::address::{HTTPS, address, host_port, is_tls, unix_path, url};
 #[cfg(feature = "connections")]
 pub use connect_failure::{ConnectCause, ConnectFailure};

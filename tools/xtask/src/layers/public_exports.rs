@@ -59,7 +59,7 @@ fn named_items_private_imports_and_other_crates_are_accepted() {
         "use concur_kv::*;",
         "pub(crate) use concur_kv as kv;",
         "pub use concur_core as core;",
-        "pub use aliases::*;",
+        "pub use own_module::*;",
     ];
     for code in cases {
         assert!(unlisted_in(code).is_empty(), "{code}");

@@ -2,9 +2,9 @@
 
 use super::*;
 use concur::Order;
-use concur_client::kv::{AuthCommand, Command, Oversized, Put};
 use concur_client::{ClientError, Watch};
 use concur_core::Wire;
+use concur_kv::{AuthCommand, Command, Oversized, Put};
 use concur_peers::Change;
 use concur_proto::concur::v1::{ExecuteRequest, OpenSessionRequest, concur_client::ConcurClient};
 use std::path::Path;
@@ -69,7 +69,7 @@ impl TestCluster {
 async fn erased_keys_are_in_no_file_after_a_scrub_with_any_strategy() {
     let mut cluster = TestCluster::start(3, 2);
     let mut groups: Vec<_> =
-        concur::registry().iter().map(|strategy| cluster.group_options(strategy.traits.name, "store", strategy.traits.name)).collect();
+        concur::strategies().iter().map(|strategy| cluster.group_options(strategy.traits.name, "store", strategy.traits.name)).collect();
     let per_key_system =
         System { order: Order::PerKey, decision_making: DecisionMaking(concur::find("epaxos").unwrap()), ..cluster.system.clone() };
     let template = per_key_system.node_options("n1").unwrap().groups.remove(0);
