@@ -33,7 +33,7 @@ pub struct Hello {
     /// The end position of the sender's log when it was opened. Absent if the sender does not report it.
     #[prost(uint64, optional, tag = "11")]
     pub log_end: ::core::option::Option<u64>,
-    /// The highest feature level that the sender supports.
+    /// The highest feature level that the sender supports. A sender below level 8 is rejected.
     #[prost(uint32, tag = "12")]
     pub level: u32,
     /// The name that the sender was started with, if the member list has only its address.
@@ -51,13 +51,13 @@ pub struct Hello {
     /// The attributes of the other members, as the sender knows them.
     #[prost(message, repeated, tag = "17")]
     pub members: ::prost::alloc::vec::Vec<MemberAttributes>,
-    /// 1 if the sender sends and returns pings on gRPC streams, and accepts reverse gRPC streams.
+    /// Always 1. Release 0.1.2 otherwise sends no pings on gRPC streams, and opens no reverse ones.
     #[prost(uint32, tag = "18")]
     pub grpc_version: u32,
     /// The rules by which each of the sender's groups decides. Members that disagree on them must not vote together.
     #[prost(message, repeated, tag = "19")]
     pub rules: ::prost::alloc::vec::Vec<DecisionRules>,
-    /// Whether the sender reassembles envelopes from fragments.
+    /// Always true. Release 0.1.2 otherwise sends no fragments.
     #[prost(bool, tag = "20")]
     pub accepts_fragments: bool,
     /// The region in the sender's identity file, or empty. Absent if its release does not report it.
@@ -174,10 +174,6 @@ pub struct Group {
     #[prost(bytes = "bytes", tag = "4")]
     pub configuration: ::prost::bytes::Bytes,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct PingRequest {}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct PingReply {}
 /// Generated client implementations.
 pub mod peer_client {
     #![allow(
@@ -308,18 +304,6 @@ pub mod peer_client {
             let response = call(&mut self.inner, path, request, codec).await?;
             Ok(response.map(BoxedMessage::downcast))
         }
-        /// Measures the round-trip time. Older releases reject the call, which takes equally long.
-        pub async fn ping(
-            &mut self,
-            request: impl tonic::IntoRequest<super::PingRequest>,
-        ) -> std::result::Result<tonic::Response<super::PingReply>, tonic::Status> {
-            use crate::cold_method::{BoxedCodec, BoxedMessage, call};
-            let path = "/concur.peer.v1.Peer/Ping";
-            let request = request.into_request().map(BoxedMessage::new);
-            let codec = BoxedCodec::decoding::<super::PingReply>();
-            let response = call(&mut self.inner, path, request, codec).await?;
-            Ok(response.map(BoxedMessage::downcast))
-        }
     }
 }
 /// Generated server implementations.
@@ -352,11 +336,6 @@ pub mod peer_server {
             &self,
             request: tonic::Request<super::ClusterRequest>,
         ) -> std::result::Result<tonic::Response<super::ClusterReply>, tonic::Status>;
-        /// Measures the round-trip time. Older releases reject the call, which takes equally long.
-        async fn ping(
-            &self,
-            request: tonic::Request<super::PingRequest>,
-        ) -> std::result::Result<tonic::Response<super::PingReply>, tonic::Status>;
     }
     /// The protocol between the nodes of a cluster.
     #[derive(Debug)]
@@ -489,20 +468,6 @@ pub mod peer_server {
                     crate::cold_method::serve(
                         self.inner.clone(),
                         |inner, request| <T as Peer>::cluster(inner, request),
-                        settings,
-                        req,
-                    )
-                }
-                "/concur.peer.v1.Peer/Ping" => {
-                    let settings = crate::cold_method::ServerSettings {
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
-                        max_decoding_message_size: self.max_decoding_message_size,
-                        max_encoding_message_size: self.max_encoding_message_size,
-                    };
-                    crate::cold_method::serve(
-                        self.inner.clone(),
-                        |inner, request| <T as Peer>::ping(inner, request),
                         settings,
                         req,
                     )

@@ -262,9 +262,7 @@ impl Host {
     /// Sends this node's pulse if one of its groups can sleep, and reports a change of the responsive nodes.
     fn exchange_pulses(&mut self) {
         if self.pulses.tick() && self.groups.keys().any(|&id| may_sleep(id, self.resources.primary_group)) {
-            let supports_sleep =
-                |node: &u64| self.peer_info.get(node).is_some_and(|peer| peer.feature_level >= concur_replica::SLEEP_LEVEL);
-            for to in Vec::from_iter(self.connected_nodes.iter().copied().filter(supports_sleep)) {
+            for to in self.connected_nodes.clone() {
                 self.handle_report(Report::Send { to, is_urgent: true, bytes: Bytes::from_static(PULSE).into() });
             }
             self.flush_links();

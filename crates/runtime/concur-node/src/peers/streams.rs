@@ -2,16 +2,17 @@
 //!
 //! Each node dials every other node and sends on the stream that it dialled; it receives on the streams that the others dialled. A stream
 //! starts with a hello from each side, which identifies the cluster, the node, its disk and its run (one lifetime of its process). A node
-//! rejects another cluster, a hello addressed to another node, and a voter whose disk was replaced and has therefore lost its promises. A
-//! learner may use any disk. A stale copy of a disk is always rejected: [`DiskRecord`](concur_peers::DiskRecord) detects it from the node's
-//! record of each peer (`disk_history`), and both sides of a stream check.
+//! rejects a release older than 0.1.2, another cluster, a hello addressed to another node, and a voter whose disk was replaced and has
+//! therefore lost its promises. A learner may use any disk. A stale copy of a disk is always rejected:
+//! [`DiskRecord`](concur_peers::DiskRecord) detects it from the node's record of each peer (`disk_history`), and both sides of a stream
+//! check.
 //!
 //! Clusters with the same names have the same link ids, so a peer must also have this node's history, and prove that it is the listed member
 //! (`handshake`). A node that cannot be dialled opens the stream for the other direction as well (`reverse_connections`).
 //!
 //! The dialling node chooses the [`StreamProtocol`], and a listener accepts both. A TCP stream consists of frames on the raw connection
 //! (`framing`), which the driver writes directly. A gRPC stream is one bidirectional call on its own HTTP/2 connection (`grpc_channel`). If
-//! the other side rejects the frames' preface, as a release without framing or an HTTP proxy does, the node warns and falls back to gRPC.
+//! the other side rejects the frames' preface, as an HTTP proxy does, the node warns and falls back to gRPC.
 //! Both protocols detect failures in the same way (`liveness`).
 //!
 //! Links may lose messages. Streams drop messages to an unreachable peer, and drop the oldest message when a queue is full. Urgent

@@ -3,15 +3,15 @@
 use super::emulated_latency::DeliveryPath;
 use super::fragments::{MESSAGE_BYTES_MAX, Reassembler};
 use super::framing::{self, Reader, Tag, Writer};
-use super::handshake::{GRPC_VERSION, HelloRejection, REJECTION_METADATA_KEY, RejectionKind, SharedPeerState, Side};
+use super::handshake::{HelloRejection, REJECTION_METADATA_KEY, RejectionKind, SharedPeerState, Side};
 use super::liveness::{IdleMonitor, ReadProgress};
-use super::reverse_connections::{IncomingGuard, ReverseStream};
+use super::reverse_connections::{IncomingGuard, ReverseConnection};
 use crate::peers::peer_info::{GroupListing, PeerEvent, PeerInfo, lock};
 use bytes::{Buf, Bytes};
 use concur_core::Wire;
 use concur_http::{ConnectionInterceptor, ResponseFuture};
 use concur_proto::concur::peer::v1::peer_server::{Peer as PeerService, PeerServer};
-use concur_proto::concur::peer::v1::{ClusterReply, ClusterRequest, Fragment, Frames, Group, Hello, PingReply, PingRequest};
+use concur_proto::concur::peer::v1::{ClusterReply, ClusterRequest, Fragment, Frames, Group, Hello};
 use concur_tls::Stream;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use http::Request;
@@ -123,14 +123,14 @@ impl InboundHandler {
         };
         let hello = Hello::decode(body)?;
         if let Err(HelloRejection { kind, reason }) = self.handle_hello(&hello).await {
-            return send_frame(&mut writer, Tag::REJECTION, format!("{}\n{reason}", kind.code_for(&hello)).into()).await;
+            return send_frame(&mut writer, Tag::REJECTION, format!("{}\n{reason}", kind.checked_code()).into()).await;
         }
         let inbound_stream = (!hello.reverse).then(|| self.register_stream(hello.node));
         send_frame(&mut writer, Tag::HELLO, self.shared.build_hello(hello.node).encode_to_vec().into()).await?;
         match inbound_stream {
             Some(inbound_stream) => self.read_framed(&inbound_stream, reader, writer).await,
             None => {
-                self.shared.reverse_connections.offer(&hello, ReverseStream::Framed(reader, writer));
+                self.shared.reverse_connections.offer(hello.node, ReverseConnection::Framed(reader, writer));
                 Ok(())
             }
         }
@@ -144,7 +144,7 @@ impl InboundHandler {
         progress: ReadProgress,
         replies: mpsc::Sender<Frames>,
     ) -> io::Result<()> {
-        self.read_grpc(&self.register_stream(node), messages, Some(progress), replies).await
+        self.read_grpc(&self.register_stream(node), messages, progress, replies).await
     }
 
     /// Receives on a framed reverse connection that this node has dialled.
@@ -276,21 +276,19 @@ impl InboundHandler {
         }
     }
 
-    /// Passes the envelopes of each message to the driver, and responds to pings. `progress` is `None` if the peer does not ping, in which
-    /// case the stream may be idle indefinitely.
+    /// Passes the envelopes of each message to the driver, and responds to pings.
     async fn read_grpc(
         &self,
         inbound_stream: &InboundStream,
         mut messages: Streaming<Frames>,
-        progress: Option<ReadProgress>,
+        progress: ReadProgress,
         replies: mpsc::Sender<Frames>,
     ) -> io::Result<()> {
-        let expects_pings = progress.is_some();
-        let (mut idle_monitor, mut reassembler) = (IdleMonitor::new(progress.unwrap_or_default()), Reassembler::default());
+        let (mut idle_monitor, mut reassembler) = (IdleMonitor::new(progress), Reassembler::default());
         loop {
             let message = tokio::select! {
                 biased;
-                result = idle_monitor.wait_for_keepalive(), if expects_pings => {
+                result = idle_monitor.wait_for_keepalive() => {
                     result?;
                     let _ = replies.try_send(Frames::default());
                     continue;
@@ -338,10 +336,10 @@ async fn send_frame(writer: &mut Writer, tag: Tag, body: Bytes) -> io::Result<()
     timeout(HELLO_TIMEOUT, writer.send(tag, body)).await?
 }
 
-fn rejection_status(HelloRejection { kind, reason }: HelloRejection, hello: &Hello) -> Status {
+fn rejection_status(HelloRejection { kind, reason }: HelloRejection) -> Status {
     let mut metadata = MetadataMap::new();
     if kind != RejectionKind::Other
-        && let Ok(code) = kind.code_for(hello).parse()
+        && let Ok(code) = kind.checked_code().parse()
     {
         metadata.insert(REJECTION_METADATA_KEY, code);
     }
@@ -353,35 +351,30 @@ impl PeerService for InboundHandler {
     type StreamStream = BoxStream<'static, Result<Frames, Status>>;
 
     async fn stream(&self, request: tonic::Request<Streaming<Frames>>) -> Result<Response<Self::StreamStream>, Status> {
-        let progress = request.extensions().get::<ReadProgress>().cloned();
+        let progress = request.extensions().get::<ReadProgress>().cloned().expect("the acceptor tracks every request");
         let mut messages = request.into_inner();
         let first_message = timeout(HELLO_TIMEOUT, messages.message()).await;
         let first_message = first_message.map_err(|_| Status::deadline_exceeded("timed out waiting for a hello"))??;
         let hello = first_message
             .and_then(|first_message| first_message.hello)
             .ok_or_else(|| Status::invalid_argument("a stream must start with a hello"))?;
-        self.handle_hello(&hello).await.map_err(|rejection| rejection_status(rejection, &hello))?;
+        self.handle_hello(&hello).await.map_err(rejection_status)?;
         let greeting = stream::iter([Frames { hello: Some(self.shared.build_hello(hello.node)), ..Frames::default() }]);
         if hello.reverse {
             let (response_body, outgoing_stream) = oneshot::channel();
-            self.shared.reverse_connections.offer(&hello, ReverseStream::Grpc { replies: Box::new(messages), response_body });
+            self.shared.reverse_connections.offer(hello.node, ReverseConnection::Grpc { replies: Box::new(messages), response_body });
             // The response ends after the hello if no dial task takes the connection.
             let envelopes = stream::once(outgoing_stream).flat_map(stream::iter).flatten();
             return Ok(Response::new(greeting.chain(envelopes).map(Ok).boxed()));
         }
         let (handler, inbound_stream) = (self.clone(), self.register_stream(hello.node));
         let (reply_sender, replies) = mpsc::channel(REPLIES_MAX);
-        let progress = progress.filter(|_| hello.grpc_version >= GRPC_VERSION);
         tokio::spawn(async move {
             if let Err(error) = handler.read_grpc(&inbound_stream, messages, progress, reply_sender).await {
                 tracing::debug!(%error, "a peer stream closed");
             }
         });
         Ok(Response::new(greeting.chain(ReceiverStream::new(replies)).map(Ok).boxed()))
-    }
-
-    async fn ping(&self, _: tonic::Request<PingRequest>) -> Result<Response<PingReply>, Status> {
-        Ok(Response::new(PingReply {}))
     }
 
     async fn cluster(&self, request: tonic::Request<ClusterRequest>) -> Result<Response<ClusterReply>, Status> {

@@ -4,10 +4,10 @@ use super::acceptor::{InboundHandler, REPLIES_MAX};
 use super::fragments::MESSAGE_BYTES_MAX;
 use super::framing::{self, Reader, Tag, Writer};
 use super::grpc_channel::{CONNECT_TIMEOUT, GrpcChannel, describe_status, dial_peer};
-use super::handshake::{CHECKED_PREFIX, GRPC_VERSION, REJECTION_METADATA_KEY, RejectionKind, SharedPeerState, Side};
+use super::handshake::{CHECKED_PREFIX, REJECTION_METADATA_KEY, RejectionKind, SharedPeerState, Side};
 use super::outbox::Outbox;
-use super::reverse_connections::{REVERSE_CONNECTION_FEATURE_LEVEL, ReverseConnection, ReverseStream};
-use super::sending::{drive_framed, drive_grpc, drive_legacy_grpc};
+use super::reverse_connections::ReverseConnection;
+use super::sending::{drive_framed, drive_grpc};
 use crate::metrics::{ConnectedGuard, OutboundMetrics};
 use crate::peers::StreamProtocol;
 use crate::peers::peer_info::{Peer, PeerEvent, lock};
@@ -52,7 +52,6 @@ struct RetryState {
 struct FramedConnection {
     reader: Reader,
     writer: Writer,
-    peer_hello: Hello,
 }
 
 /// A gRPC stream to an admitted peer.
@@ -60,7 +59,6 @@ struct GrpcConnection {
     /// Dropping the channel closes the stream.
     channel: GrpcChannel,
     responses: Streaming<Frames>,
-    peer_hello: Hello,
 }
 
 impl DialTask {
@@ -135,7 +133,7 @@ impl DialTask {
                     peer = peer.name,
                     address = peer.address,
                     "the peer's address rejects framed TCP, so this node falls back to gRPC: if an HTTP/2 proxy is in between, set \
-                    `network.protocol = \"grpc\"` or --peer-transport grpc; if the peer runs an older release, upgrade it"
+                    `network.protocol = \"grpc\"` or --peer-transport grpc"
                 );
             }
         }
@@ -160,7 +158,8 @@ impl DialTask {
             }
             _ => None,
         };
-        Ok(Some(FramedConnection { reader, writer, peer_hello: self.admit(peer, hello).await? }))
+        self.admit(peer, hello).await?;
+        Ok(Some(FramedConnection { reader, writer }))
     }
 
     /// Opens a gRPC stream on a new connection and exchanges hellos. `messages` follow this node's hello.
@@ -186,29 +185,26 @@ impl DialTask {
             let code = status.metadata().get(REJECTION_METADATA_KEY).and_then(|code| code.to_str().ok()).unwrap_or_default();
             self.handle_rejection(peer, code, &describe_status(&status))
         })?;
-        Ok(GrpcConnection { channel, responses, peer_hello: self.admit(peer, first_message.and_then(|frames| frames.hello)).await? })
+        self.admit(peer, first_message.and_then(|frames| frames.hello)).await?;
+        Ok(GrpcConnection { channel, responses })
     }
 
     /// Sends on a framed connection. Returns why it closed.
     async fn send_framed(&self, peer: &Peer, connection: FramedConnection, retry: &mut RetryState) -> String {
-        let FramedConnection { reader, writer, peer_hello } = connection;
-        self.outbox.connect_framed(writer, peer_hello.accepts_fragments, self.metrics.sent_bytes.clone());
+        let FramedConnection { reader, writer } = connection;
+        self.outbox.connect_framed(writer, self.metrics.sent_bytes.clone());
         let _connected = self.report_connected(peer, StreamProtocol::Tcp, false, retry).await;
-        let accepts_reverse = peer_hello.level >= REVERSE_CONNECTION_FEATURE_LEVEL;
         tokio::select! {
             reason = drive_framed(reader, &self.outbox, &self.metrics.round_trips) => reason,
-            never = self.ensure_incoming_connection(peer, StreamProtocol::Tcp), if accepts_reverse => match never {},
+            never = self.ensure_incoming_connection(peer, StreamProtocol::Tcp) => match never {},
         }
     }
 
     /// Sends on a gRPC stream. Returns why it closed.
     async fn send_grpc(&self, peer: &Peer, connection: GrpcConnection, retry: &mut RetryState) -> String {
-        let GrpcConnection { channel, responses, peer_hello } = connection;
-        self.outbox.connect_grpc(peer_hello.accepts_fragments);
+        let GrpcConnection { channel: _channel, responses } = connection;
+        self.outbox.connect_grpc();
         let _connected = self.report_connected(peer, StreamProtocol::Grpc, false, retry).await;
-        if peer_hello.grpc_version < GRPC_VERSION {
-            return drive_legacy_grpc(responses, channel, &self.metrics.round_trips).await;
-        }
         tokio::select! {
             reason = drive_grpc(responses, &self.outbox, &self.metrics.round_trips) => reason,
             never = self.ensure_incoming_connection(peer, StreamProtocol::Grpc) => match never {},
@@ -218,17 +214,17 @@ impl DialTask {
     /// Sends on a reverse connection that the peer has opened. Returns why it closed.
     async fn send_on_reverse_connection(&self, peer: &Peer, connection: ReverseConnection, retry: &mut RetryState) -> String {
         let Self { outbox, metrics, .. } = self;
-        match connection.stream {
-            ReverseStream::Framed(reader, writer) => {
-                outbox.connect_framed(writer, connection.accepts_fragments, metrics.sent_bytes.clone());
+        match connection {
+            ReverseConnection::Framed(reader, writer) => {
+                outbox.connect_framed(writer, metrics.sent_bytes.clone());
                 let _connected = self.report_connected(peer, StreamProtocol::Tcp, true, retry).await;
                 drive_framed(reader, outbox, &metrics.round_trips).await
             }
-            ReverseStream::Grpc { replies, response_body } => {
+            ReverseConnection::Grpc { replies, response_body } => {
                 if response_body.send(outbox.create_grpc_stream(metrics.sent_bytes.clone())).is_err() {
                     return "the peer closed the stream".into();
                 }
-                outbox.connect_grpc(connection.accepts_fragments);
+                outbox.connect_grpc();
                 let _connected = self.report_connected(peer, StreamProtocol::Grpc, true, retry).await;
                 drive_grpc(*replies, outbox, &metrics.round_trips).await
             }
@@ -260,13 +256,13 @@ impl DialTask {
         };
         let read_result = match protocol {
             StreamProtocol::Tcp => {
-                let FramedConnection { reader, writer, .. } = self.open_framed(peer, true).await?.ok_or("the preface was rejected")?;
+                let FramedConnection { reader, writer } = self.open_framed(peer, true).await?.ok_or("the preface was rejected")?;
                 log_warning();
                 self.inbound.read_reverse_framed(peer.node_id, reader, writer).await
             }
             StreamProtocol::Grpc => {
                 let (reply_sender, replies) = mpsc::channel(REPLIES_MAX);
-                let GrpcConnection { channel, responses, .. } = self.open_grpc(peer, true, ReceiverStream::new(replies)).await?;
+                let GrpcConnection { channel, responses } = self.open_grpc(peer, true, ReceiverStream::new(replies)).await?;
                 log_warning();
                 self.inbound.read_reverse_grpc(peer.node_id, responses, channel.progress.clone(), reply_sender).await
             }
@@ -274,8 +270,8 @@ impl DialTask {
         read_result.map_err(|error| error.to_string())
     }
 
-    /// Checks the hello in the peer's response, passes it to the driver and returns it.
-    async fn admit(&self, peer: &Peer, hello: Option<Hello>) -> Result<Hello, String> {
+    /// Checks the hello in the peer's response, and passes it to the driver.
+    async fn admit(&self, peer: &Peer, hello: Option<Hello>) -> Result<(), String> {
         let hello = hello.ok_or("the peer did not send a valid hello")?;
         if hello.node != peer.node_id {
             return Err(format!("expected {} at {}, but another node responded: correct the addresses", peer.name, peer.address));
@@ -284,7 +280,7 @@ impl DialTask {
         lock(&self.shared.peer_verdicts).record_acceptance(peer.node_id);
         self.shared.lineage.clear_refusals(&peer.address);
         let _ = self.shared.inbox.send(PeerEvent::Hello(peer.node_id, peer_info)).await;
-        Ok(hello)
+        Ok(())
     }
 
     /// Reports a new stream to the log, the driver, the metrics and the handshake. It counts until the result is dropped.
@@ -308,11 +304,10 @@ impl DialTask {
     /// Returns the reason for a rejection. If the peer rejects this node's disk, records that for the driver.
     fn handle_rejection(&self, peer: &Peer, code: &str, reason: &str) -> String {
         let reason = reason.to_owned();
-        let is_trusted = code.starts_with(CHECKED_PREFIX) || self.shared.lineage.current().trusts_legacy_peers();
         let mut peer_verdicts = lock(&self.shared.peer_verdicts);
         let previous_reason = match RejectionKind::from_code(code) {
             RejectionKind::Other => return reason,
-            RejectionKind::Removed | RejectionKind::ReplacedDisk if !is_trusted => {
+            RejectionKind::Removed | RejectionKind::ReplacedDisk if !code.starts_with(CHECKED_PREFIX) => {
                 return format!("it runs an earlier release and may belong to another history, so this node ignores its verdict: {reason}");
             }
             RejectionKind::OtherHistory => {

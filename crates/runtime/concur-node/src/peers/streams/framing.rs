@@ -1,8 +1,8 @@
 //! The framing of peer messages on a raw connection, with or without TLS.
 //!
 //! Each side sends [`PREFACE`] and then frames. A frame is a one-byte [`Tag`], the body length as a little-endian `u32`, and the body. A
-//! reader skips frames with unknown tags. No HTTP request starts with the preface's first byte, so one port can serve both protocols, and a
-//! release that supports only gRPC rejects the connection immediately.
+//! reader skips frames with unknown tags. No HTTP request starts with the preface's first byte, so one port can serve both protocols, and an
+//! HTTP proxy rejects the connection immediately.
 //!
 //! The writer passes many envelopes to the kernel in one vectored write, without copying them. The reader also reads many in one call, and
 //! gives each an allocation of exactly its size: a replica retains slices of envelopes, and a slice of a shared buffer would pin the whole

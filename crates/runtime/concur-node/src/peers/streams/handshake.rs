@@ -22,8 +22,8 @@ use tokio::sync::{mpsc, watch};
 
 /// Version of the frames' encoding.
 pub(super) const FRAMES_VERSION: u32 = 1;
-/// The `grpc_version` of a release that pings on gRPC streams and accepts reverse gRPC streams.
-pub(super) const GRPC_VERSION: u32 = 1;
+/// The feature level of release 0.1.2, the oldest that may run beside this one. Groups that come from older data may have lower levels.
+const PEER_LEVEL_MIN: u32 = 8;
 /// The gRPC metadata key that carries the code of a rejection.
 pub(super) const REJECTION_METADATA_KEY: &str = "concur-refused";
 /// Precedes the code of a rejection if the rejecting node has compared both lineages.
@@ -150,6 +150,8 @@ impl SharedPeerState {
     /// Admits a peer on an incoming or outgoing connection, or returns the rejection. Persists the identity of the peer's disk before any
     /// of its messages is processed.
     pub(super) async fn admit(&self, hello: &Hello, side: Side) -> Result<PeerInfo, HelloRejection> {
+        check_release(hello)?;
+
         let (name, new_attributes, generation) = {
             let directory = lock(&self.directory);
             let (peer, disk_record) = (directory.peers.get(&hello.node), self.disk_history.get(hello.node));
@@ -208,7 +210,7 @@ impl SharedPeerState {
         Ok(())
     }
 
-    /// Rejects a peer of another history. This check comes first, because the other rejections are orders that the peer obeys.
+    /// Rejects a peer of another history. This check precedes the rejections that are orders, which the peer obeys.
     fn check_history(
         &self,
         directory: &PeerDirectory,
@@ -221,17 +223,14 @@ impl SharedPeerState {
         if hello.cluster != identity.link_cluster_id {
             return Ok(None);
         }
-        let reported = decode_lineage(&hello.lineage).map_err(|reason| HelloRejection { kind: RejectionKind::Other, reason })?;
-        let peer = reported.clone().unwrap_or_else(|| Lineage {
-            legacy_incarnation: Some(hello.incarnation),
-            groups: hello.memberships.iter().map(|membership| GroupId(membership.group)).collect(),
-            ..Lineage::default()
-        });
+        let peer = decode_lineage(&hello.lineage)
+            .and_then(|lineage| lineage.ok_or_else(|| "the peer's hello has no lineage".into()))
+            .map_err(|reason| HelloRejection { kind: RejectionKind::Other, reason })?;
         let mut kind = RejectionKind::OtherHistory;
         match (self.lineage.current().relation_to(&peer), side) {
             // A blank node adopts a history only from a peer that has accepted it.
             (HistoryRelation::Same, _) | (HistoryRelation::BlankPeer, Side::Dialler) | (HistoryRelation::Adoptable, Side::Acceptor) => {
-                return Ok(reported);
+                return Ok(Some(peer));
             }
             (HistoryRelation::BlankPeer | HistoryRelation::Adoptable, _) => {
                 let reason = format!("{} or its peer has an empty data directory, which the cluster has not accepted yet", identity.name);
@@ -317,7 +316,7 @@ impl SharedPeerState {
             lineage: self.lineage.current().to_bytes(),
             extensions: identity.extensions.iter().cloned().collect(),
             reverse: false,
-            grpc_version: GRPC_VERSION,
+            grpc_version: 1,
             accepts_fragments: true,
             region: Some(identity.region.clone()),
             rules: directory.groups.iter().map(decision_rules::to_message).collect(),
@@ -381,9 +380,9 @@ impl RejectionKind {
         }
     }
 
-    /// The code for the sender of this hello.
-    pub(super) fn code_for(self, hello: &Hello) -> String {
-        format!("{}{}", if hello.lineage.is_empty() { "" } else { CHECKED_PREFIX }, self.code())
+    /// The code as it is sent.
+    pub(super) fn checked_code(self) -> String {
+        format!("{CHECKED_PREFIX}{}", self.code())
     }
 
     pub(crate) fn from_code(code: &str) -> Self {
@@ -395,6 +394,22 @@ impl RejectionKind {
             .or(unverified)
             .unwrap_or(Self::Other)
     }
+}
+
+/// Rejects a release that is too old to run beside this one. The rejection is no order, so the peer keeps its data and its votes.
+///
+/// Only streams are rejected. Queries still see such a node, or empty nodes could found a second cluster beside it.
+fn check_release(hello: &Hello) -> Result<(), HelloRejection> {
+    if hello.level >= PEER_LEVEL_MIN {
+        return Ok(());
+    }
+    let reason = format!(
+        "the node at {:?} runs a release older than 0.1.2 (feature level {}), which cannot run beside this cluster's newer nodes: \
+         upgrade every node to 0.1.2 first, or stop all nodes and start them with the new release",
+        stated_address(hello),
+        hello.level
+    );
+    Err(HelloRejection { kind: RejectionKind::Other, reason })
 }
 
 /// Returns the member that a hello claims to be.
@@ -467,6 +482,21 @@ fn check_disk(hello: &Hello, peer: &Peer, memberships: &[&Member], disk_record: 
 mod tests {
     use super::*;
     use concur_peers::{Configuration, FEATURE_LEVEL};
+
+    #[test]
+    fn release_older_than_0_1_2_is_rejected_with_the_remedy_and_without_an_order() {
+        let hello = |level| Hello { level, peer: "db2:2380".into(), ..Hello::default() };
+        for level in 0..=7 {
+            let HelloRejection { kind, reason } = check_release(&hello(level)).unwrap_err();
+            assert_eq!(RejectionKind::from_code(&kind.checked_code()), RejectionKind::Other);
+            for part in ["db2:2380", "upgrade every node to 0.1.2 first", "stop all nodes"] {
+                assert!(reason.contains(part), "{reason}");
+            }
+        }
+        for level in 8..=FEATURE_LEVEL + 1 {
+            assert_eq!(check_release(&hello(level)), Ok(()));
+        }
+    }
 
     #[test]
     fn lost_disk_is_judged_per_group() {

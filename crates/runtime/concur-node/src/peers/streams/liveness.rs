@@ -108,13 +108,13 @@ impl ReadProgress {
     }
 }
 
-pub(super) fn ping_timer() -> Interval {
+fn ping_timer() -> Interval {
     let mut timer = tokio::time::interval(PING_INTERVAL);
     timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
     timer
 }
 
-pub(super) fn ping_timeout_message() -> String {
+fn ping_timeout_message() -> String {
     format!("the peer did not respond to a ping within {} s", PING_TIMEOUT.as_secs())
 }
 

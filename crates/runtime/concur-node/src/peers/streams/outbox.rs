@@ -42,8 +42,6 @@ pub(super) struct Outbox {
 #[derive(Debug, Default)]
 struct Queues {
     envelopes: SendQueue,
-    /// Whether the connected peer reassembles fragments.
-    accepts_fragments: bool,
     /// The stream that drains these queues, or 0 if there is none. Older streams end.
     active_stream: u64,
     latest_stream: u64,
@@ -171,9 +169,8 @@ impl Outbox {
     }
 
     /// Sends the envelopes to a framed connection.
-    pub(super) fn connect_framed(&self, writer: Writer, accepts_fragments: bool, sent_bytes: Counter) {
+    pub(super) fn connect_framed(&self, writer: Writer, sent_bytes: Counter) {
         let mut queues = self.queues();
-        queues.accepts_fragments = accepts_fragments;
         queues.latest_stream += 1;
         queues.active_stream = queues.latest_stream;
         queues.framed_sender = Some(FramedSender {
@@ -211,9 +208,8 @@ impl Outbox {
     }
 
     /// Marks the newest stream as connected, so that it receives the envelopes.
-    pub(super) fn connect_grpc(&self, accepts_fragments: bool) {
+    pub(super) fn connect_grpc(&self) {
         let mut queues = self.queues();
-        queues.accepts_fragments = accepts_fragments;
         queues.active_stream = queues.latest_stream;
         if let Some(waker) = queues.waker.take() {
             waker.wake();
@@ -329,9 +325,10 @@ impl Queues {
 
     /// Dequeues about [`FRAGMENT_BYTES`]: whole envelopes, followed by at most one fragment. Returns their total size, and the fragment.
     fn take_message(&mut self, mut visit_envelope: impl FnMut(Pieces)) -> (usize, Option<PartialEnvelope>) {
-        let (fragment_bytes, now, mut total_bytes) = (if self.accepts_fragments { FRAGMENT_BYTES } else { usize::MAX }, now(), 0);
+        let now = now();
+        let mut total_bytes = 0;
         while total_bytes < FRAGMENT_BYTES
-            && let Some((Fragment { class, is_first, is_last, bytes }, tail)) = self.envelopes.pop_pieces(fragment_bytes, now)
+            && let Some((Fragment { class, is_first, is_last, bytes }, tail)) = self.envelopes.pop_pieces(FRAGMENT_BYTES, now)
         {
             let data = Pieces { head: bytes, tail };
             total_bytes += data.len();
@@ -368,7 +365,7 @@ mod tests {
             [dialled_stream, listener.accept().await.unwrap().0].map(|stream| open(concur_tls::Stream::Plain(stream), None));
         let ((_, writer), (reader, _)) = tokio::try_join!(dialler_side, acceptor_side).unwrap();
         let outbox = Arc::new(Outbox::default());
-        outbox.connect_framed(writer, true, Counter::default());
+        outbox.connect_framed(writer, Counter::default());
         let task_outbox = outbox.clone();
         tokio::spawn(std::future::poll_fn(move |cx| task_outbox.poll_closed(cx)));
         tokio::task::yield_now().await;
@@ -448,7 +445,7 @@ mod tests {
         let outbox = Arc::new(Outbox::default());
         let mut stream = outbox.create_grpc_stream(Counter::default());
         let mut poll = || Pin::new(&mut stream).poll_next(&mut Context::from_waker(Waker::noop()));
-        outbox.connect_grpc(true);
+        outbox.connect_grpc();
         outbox.ping(0);
         assert_eq!(poll(), Poll::Ready(Some(Frames { ping: Some(0), ..Frames::default() })));
         assert_eq!(poll(), Poll::Pending);
@@ -457,22 +454,20 @@ mod tests {
     }
 
     #[test]
-    fn urgent_envelope_overtakes_a_large_one_only_if_the_peer_accepts_fragments() {
-        for (accepts_fragments, expected_sizes) in [(true, [(2, FRAGMENT_BYTES), (9, 5)]), (false, [(2 + FRAGMENT_BYTES + 5, 0), (9, 0)])] {
-            let outbox = Arc::new(Outbox::default());
-            outbox.disconnect();
-            outbox.push(false, frame(1)); // An envelope between two attempts is dropped.
-            outbox.begin_dial();
-            outbox.push(false, frame(2));
-            outbox.push(false, frame(FRAGMENT_BYTES + 5));
-            let mut stream = outbox.create_grpc_stream(Counter::default());
-            outbox.connect_grpc(accepts_fragments);
-            let sizes = [(); 2].map(|()| {
-                let Poll::Ready(Some(message)) = Pin::new(&mut stream).poll_next(&mut Context::from_waker(Waker::noop())) else { panic!() };
-                outbox.push(true, frame(9));
-                (message.frames.iter().map(Bytes::len).sum(), message.fragment.map_or(0, |fragment| fragment.data.len()))
-            });
-            assert_eq!(sizes, expected_sizes);
-        }
+    fn urgent_envelope_overtakes_a_large_one() {
+        let outbox = Arc::new(Outbox::default());
+        outbox.disconnect();
+        outbox.push(false, frame(1)); // An envelope between two attempts is dropped.
+        outbox.begin_dial();
+        outbox.push(false, frame(2));
+        outbox.push(false, frame(FRAGMENT_BYTES + 5));
+        let mut stream = outbox.create_grpc_stream(Counter::default());
+        outbox.connect_grpc();
+        let sizes = [(); 2].map(|()| {
+            let Poll::Ready(Some(message)) = Pin::new(&mut stream).poll_next(&mut Context::from_waker(Waker::noop())) else { panic!() };
+            outbox.push(true, frame(9));
+            (message.frames.iter().map(Bytes::len).sum(), message.fragment.map_or(0, |fragment| fragment.data.len()))
+        });
+        assert_eq!(sizes, [(2, FRAGMENT_BYTES), (9, 5)]);
     }
 }

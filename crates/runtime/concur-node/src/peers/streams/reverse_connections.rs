@@ -6,24 +6,15 @@
 use super::framing::{Reader, Writer};
 use super::outbox::OutgoingStream;
 use crate::peers::peer_info::lock;
-use concur_proto::concur::peer::v1::{Frames, Hello};
+use concur_proto::concur::peer::v1::Frames;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use tokio::sync::{mpsc, oneshot};
 use tonic::Streaming;
 
-/// The lowest feature level that accepts framed reverse connections.
-pub(super) const REVERSE_CONNECTION_FEATURE_LEVEL: u32 = 4;
-
 /// An accepted connection on which this node sends.
 #[derive(Debug)]
-pub(super) struct ReverseConnection {
-    pub(super) stream: ReverseStream,
-    pub(super) accepts_fragments: bool,
-}
-
-#[derive(Debug)]
-pub(super) enum ReverseStream {
+pub(super) enum ReverseConnection {
     Framed(Reader, Writer),
     Grpc {
         /// The call's request body, which carries the peer's pongs and keepalives.
@@ -51,9 +42,9 @@ impl ReverseConnections {
     }
 
     /// Passes a connection to the peer's dial task, or closes it if that is not possible.
-    pub(super) fn offer(&self, hello: &Hello, stream: ReverseStream) {
-        if let Some(dialler) = lock(&self.dial_tasks).get(&hello.node) {
-            let _ = dialler.try_send(ReverseConnection { stream, accepts_fragments: hello.accepts_fragments });
+    pub(super) fn offer(&self, node: u64, connection: ReverseConnection) {
+        if let Some(dialler) = lock(&self.dial_tasks).get(&node) {
+            let _ = dialler.try_send(connection);
         }
     }
 
