@@ -128,7 +128,7 @@ fn faults_take_effect_only_while_active() {
         ..Load::new(strategy("raft"), equidistant(4, ms(10)))
     };
     let run_with_fault = |fault: LoadFault| {
-        let result = measure(&Load { troubles: vec![fault], ..base_load.clone() });
+        let result = measure(&Load { faults: vec![fault], ..base_load.clone() });
         let between =
             |from, until| result.answers.iter().filter(move |answer| (from..until).contains(&answer.asked)).copied().collect::<Vec<_>>();
         (between(ms(1_000), ms(3_900)), between(ms(4_000), ms(8_000)), between(ms(9_000), ms(12_000)), result.leader)

@@ -100,17 +100,17 @@ fn observer_avoids_a_distant_voter() {
 #[test]
 fn distant_observer_remembers_the_leader_and_finds_the_next() {
     let healthy = observer_load("raft", 5, |place| place == 5);
-    let troubles = vec![LoadFault::Down { replicas: vec![1], from: FAR * 10, lasts: FAR * 1_000 }];
-    for load in [Load { troubles, warm_up: FAR * 70, ..healthy.clone() }, healthy] {
+    let faults = vec![LoadFault::Down { replicas: vec![1], from: FAR * 10, lasts: FAR * 1_000 }];
+    for load in [Load { faults, warm_up: FAR * 70, ..healthy.clone() }, healthy] {
         let latency = latency_max(&load, 5);
-        assert!(latency < FAR * 11 / 10, "{:?}: {latency:?}", load.troubles);
+        assert!(latency < FAR * 11 / 10, "{:?}: {latency:?}", load.faults);
     }
 }
 
 #[test]
 fn observer_returns_to_the_near_voters_after_an_outage() {
-    let troubles = (0..5).map(|voter| LoadFault::Cut { places: (voter, 5), from: FAR, lasts: FAR * 5 }).collect();
-    let mut load = Load { troubles, warm_up: FAR * 20, ..observer_load("raft", 5, |place| place == 0) };
+    let faults = (0..5).map(|voter| LoadFault::Cut { places: (voter, 5), from: FAR, lasts: FAR * 5 }).collect();
+    let mut load = Load { faults, warm_up: FAR * 20, ..observer_load("raft", 5, |place| place == 0) };
     load.clients[0].reads = 1.0;
     let latency = latency_max(&load, 5);
     assert!(latency < FAR / 10, "{latency:?}");

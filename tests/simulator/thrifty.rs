@@ -144,7 +144,7 @@ fn failure_of_a_selected_voter_costs_at_most_three_round_trips(strategies: impl 
         for fault in &faults {
             // With these timeouts, retransmissions and delayed messages come too late to help.
             let (heartbeat, election, cost) = (ms(2000), ms(20_000), Cost { sync: 200_000, ..Cost::default() });
-            let load = Load { heartbeat, election, cost, troubles: vec![fault.clone()], ..load(strategy, &[HOME]) };
+            let load = Load { heartbeat, election, cost, faults: vec![fault.clone()], ..load(strategy, &[HOME]) };
             let results = compare(&load);
             let phase = if strategy.traits.delay == CommitPath::Fast { Phase::Fast } else { Phase::Accept };
             let round_trip = nearest_quorum_rtt(&(strategy.quorums)(ReplicaSet::first(5)), phase, &load.round_trips[HOME]);

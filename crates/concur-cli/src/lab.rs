@@ -177,9 +177,7 @@ impl LabArgs {
             let file = self.dir.join(name);
             write_report(&file, text).map_err(|error| io_failure("write", &file, &error))?;
         }
-        let mut value = json!(result);
-        // The JSON key `flips` is an alias of `crossovers`, kept for compatibility.
-        value["flips"] = json!(result.crossovers);
+        let value = json!(result);
         let apply_file_name = comparison.apply_file_name();
         self.output.print(&value, |is_wide| {
             let details = match is_wide {

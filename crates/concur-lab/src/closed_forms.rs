@@ -104,7 +104,7 @@ impl SearchSpace<'_> {
 
     /// The faults under which a candidate is simulated first: the loss after which it is slowest, and every fault other than a loss.
     pub fn faults_of(&self, candidate: &Candidate) -> Vec<Fault> {
-        self.losses_by_severity(candidate).into_iter().take(1).map(Fault::Lost).chain(self.harms.iter().cloned()).collect()
+        self.losses_by_severity(candidate).into_iter().take(1).map(Fault::Lost).chain(self.other_faults.iter().cloned()).collect()
     }
 
     /// The [scored losses](Self::scored_losses) that a candidate survives, the worst for the objective first.

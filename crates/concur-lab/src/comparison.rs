@@ -23,7 +23,7 @@ pub struct Comparison<'s> {
     /// The best candidate of each strategy as one parameter changes.
     pub curves: Vec<Curve>,
     /// The confirmed crossovers.
-    pub flips: Vec<Crossover>,
+    pub crossovers: Vec<Crossover>,
     pub(crate) space: SearchSpace<'s>,
     /// The name and the space of each of the `standings`, if they were given and not searched for.
     pub(crate) given_systems: Vec<(String, SearchSpace<'s>)>,
@@ -112,7 +112,7 @@ impl<'s> Comparison<'s> {
         for (axis, metrics) in AXES.into_iter().filter(|(axis, _)| is_wanted(axis)) {
             let curve = Curve::simulate(&self.runner, &spaces, &self.standings, contenders, axis)?;
             for &metric in metrics {
-                self.flips.extend(curve.find_crossover(&self.runner, &spaces, &self.standings, metric)?);
+                self.crossovers.extend(curve.find_crossover(&self.runner, &spaces, &self.standings, metric)?);
             }
             self.curves.push(curve);
         }

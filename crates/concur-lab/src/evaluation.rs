@@ -55,7 +55,7 @@ impl<'s> Evaluation<'s> {
         let (space, scenario) = (&self.space, self.space.scenario);
         let states_losses = space.goals.regions_lost > 0
             || scenario.candidates.survive.is_some()
-            || scenario.fears.iter().any(|it| matches!(it, FailureScenario::Lose(_)));
+            || scenario.failures.iter().any(|it| matches!(it, FailureScenario::Lose(_)));
         if !states_losses || space.survives_losses(&self.candidate.replicas, QuorumShape::of(&self.candidate)) {
             return Ok(());
         }
@@ -128,7 +128,7 @@ impl<'s> Evaluation<'s> {
             runner,
             close: false,
             curves: Vec::new(),
-            flips: Vec::new(),
+            crossovers: Vec::new(),
             baseline: None,
             assignments: Vec::new(),
             within_named_regions: None,

@@ -47,7 +47,7 @@ pub(crate) fn rename_regions(scenario: &mut Scenario, new_names: &BTreeMap<Strin
     if let Some(baseline) = &mut scenario.baseline {
         names.extend(baseline.regions.iter_mut().chain(&mut baseline.observers).chain(&mut baseline.leader));
     }
-    for failure in &mut scenario.fears {
+    for failure in &mut scenario.failures {
         match failure {
             FailureScenario::Lose(regions) => names.extend(regions),
             FailureScenario::Slow(region) | FailureScenario::SlowDisk(region) => names.push(region),

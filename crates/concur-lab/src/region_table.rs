@@ -117,7 +117,7 @@ impl RegionTable {
             let mut key: Vec<f64> = weights.iter().map(|weights| -weights[region]).collect();
             key.push(is_named(scenario.candidates.regions.iter().collect()));
             key.extend(neighbours.into_iter().flatten());
-            key.extend(scenario.fears.iter().map(|failure| is_named(failure.regions())));
+            key.extend(scenario.failures.iter().map(|failure| is_named(failure.regions())));
             key
         };
         let mut order: Vec<(Vec<f64>, usize)> = (0..self.names.len()).map(|region| (key(region), region)).collect();

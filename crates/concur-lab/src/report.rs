@@ -139,7 +139,7 @@ impl Comparison<'_> {
             "knee" => self.curves.iter().any(|curve| curve.axis == Axis::Load),
             "flip" => {
                 let has_curve = self.curves.iter().any(|curve| curve.axis == Axis::Conflicts);
-                !self.flips.is_empty() || (has_curve && self.drawn_results().len() > 1)
+                !self.crossovers.is_empty() || (has_curve && self.drawn_results().len() > 1)
             }
             "needs" => Requirements::of(self.space.scenario).iter().any(|namespace| !namespace.needs.is_empty()),
             _ => true,

@@ -194,7 +194,7 @@ impl<'s> Search<'s> {
             seen: evaluated_count,
             close: is_tie,
             curves,
-            flips: confirmed_crossovers,
+            crossovers: confirmed_crossovers,
             space,
             given_systems: Vec::new(),
             baseline,

@@ -44,7 +44,7 @@ pub struct SearchSpace<'s> {
     /// The losses to survive: regions that fail together.
     pub losses: Vec<Vec<usize>>,
     /// The faults other than losses. They change no round trip, so only the simulator shows their effect.
-    pub harms: Vec<Fault>,
+    pub other_faults: Vec<Fault>,
     pub(crate) namespace: String,
     /// The jurisdiction of all `regions`, or empty.
     pub(crate) jurisdiction: String,
@@ -130,7 +130,7 @@ impl<'s> SearchSpace<'s> {
             },
             strategies: if candidates.strategies.is_empty() { strategies } else { candidates.strategies.clone() },
             losses: Vec::new(),
-            harms: scenario.fears.iter().filter_map(fault).collect(),
+            other_faults: scenario.failures.iter().filter_map(fault).collect(),
             namespace: DEFAULT_NAMESPACE.into(),
             jurisdiction: String::new(),
             workload: scenario.workload.clone(),
@@ -350,7 +350,7 @@ fn check_limits(scenario: &Scenario) -> Result<(), ValidationError> {
     }
     let limits = [
         ("workload.keys", keys, KEYS_MAX, "shared keys", "use the limit; further keys hardly change the conflicts"),
-        ("failure", scenario.fears.len(), FAILURES_MAX, "failure scenarios", "keep the most likely ones"),
+        ("failure", scenario.failures.len(), FAILURES_MAX, "failure scenarios", "keep the most likely ones"),
         ("namespace", scenario.system.namespaces.len(), NAMESPACES_MAX, "namespaces", "keep one namespace for each kind of data"),
     ];
     match limits.into_iter().find(|(_, count, limit, ..)| count > limit) {

@@ -238,7 +238,7 @@ impl Runner<'_> {
     /// Runs the missing ones of these seeds: healthy, under the worst loss so far, and under the other faults.
     pub(crate) fn run_round(&self, space: &SearchSpace<'_>, results: &mut [CandidateResult], seeds: Range<u64>) -> Result<(), LoadError> {
         self.run_missing(space, results, seeds, |result| match result.scored_fault() {
-            Some((loss @ Fault::Lost(_), _)) => std::iter::once(loss).chain(&space.harms).cloned().collect(),
+            Some((loss @ Fault::Lost(_), _)) => std::iter::once(loss).chain(&space.other_faults).cloned().collect(),
             _ => space.faults_of(&result.ranked.candidate),
         })?;
 

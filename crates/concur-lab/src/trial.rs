@@ -24,7 +24,7 @@ pub struct Conditions {
     /// Regions that are lost from the beginning, with their clients.
     pub lost: Vec<usize>,
     /// The faults to inject during the run.
-    pub troubles: Vec<LoadFault>,
+    pub faults: Vec<LoadFault>,
     /// How long the clients run before the measurement begins.
     pub warm_up: Duration,
     /// The duration of the measurement.
@@ -44,7 +44,7 @@ impl Conditions {
             reads: workload.reads,
             load: 1.0,
             lost: Vec::new(),
-            troubles: Vec::new(),
+            faults: Vec::new(),
             warm_up: Duration::from_secs(2),
             lasts: Duration::from_secs(20),
             // Weak reads are cheap to simulate, and rare writes need samples too.
@@ -61,7 +61,7 @@ impl Conditions {
     pub fn under(&self, fault: &Fault, candidate: &Candidate) -> Self {
         match fault {
             Fault::Lost(regions) => Self { lost: regions.clone(), ..self.clone() },
-            _ => Self { troubles: fault.load_faults(&candidate.replicas, Duration::ZERO, FOREVER), ..self.clone() },
+            _ => Self { faults: fault.load_faults(&candidate.replicas, Duration::ZERO, FOREVER), ..self.clone() },
         }
     }
 }
@@ -165,7 +165,7 @@ pub fn build_load(space: &SearchSpace<'_>, candidate: &Candidate, conditions: &C
     let diameter = space.diameter(candidate);
     let members = space.member_regions(candidate);
     let lost_replicas: Vec<usize> = (0..members.len()).filter(|&member| conditions.lost.contains(&members[member])).collect();
-    let is_cut = conditions.troubles.iter().any(|fault| matches!(fault, LoadFault::Cut { from: Duration::ZERO, .. }));
+    let is_cut = conditions.faults.iter().any(|fault| matches!(fault, LoadFault::Cut { from: Duration::ZERO, .. }));
     let has_observers = members.len() > candidate.replicas.len();
     let is_healthy = lost_replicas.is_empty() && !is_cut;
     // A fault from the beginning only has to be detected, which a short timeout does with fewer events.
@@ -217,7 +217,7 @@ pub fn build_load(space: &SearchSpace<'_>, candidate: &Candidate, conditions: &C
         value_bytes: scale.value_bytes,
         cost: scale.cost(),
         bandwidths: space.bandwidth_table.iter().map(|row| row.iter().map(|bits| scale.bandwidth(*bits)).collect()).collect(),
-        troubles: conditions.troubles.iter().cloned().chain(outage).collect(),
+        faults: conditions.faults.iter().cloned().chain(outage).collect(),
         warm_up: if is_healthy { warm_up } else { warm_up + detection_time },
         lasts: conditions.lasts.max(seconds(duration_min_s)),
         answers_max: conditions.answers_max.max((4.0 * scale.slowest_s * scale.expected_rate) as usize),

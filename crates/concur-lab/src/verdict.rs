@@ -42,7 +42,7 @@ impl<'s> Comparison<'s> {
             recommendations: self.recommendations(),
             keyspaces: self.keyspaces(),
             suggestions: self.suggestions(),
-            crossovers: self.flips.clone(),
+            crossovers: self.crossovers.clone(),
             rows: self.rows(),
             candidates: self.seen,
             close: self.close,
@@ -274,7 +274,7 @@ impl<'s> Comparison<'s> {
         }
         let advantage = |crossover: &Crossover| format!("the lower {} {}", crossover.measure.name(), self.condition_phrase(crossover));
         let sentence = |&other: &usize| {
-            let advantages = join_list(self.flips.iter().filter(|crossover| crossover.place == other).map(advantage), "and");
+            let advantages = join_list(self.crossovers.iter().filter(|crossover| crossover.place == other).map(advantage), "and");
             if !advantages.is_empty() {
                 return Some(format!("{} has {advantages}.", title(other)));
             }

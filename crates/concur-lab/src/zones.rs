@@ -77,7 +77,7 @@ impl SearchSpace<'_> {
             }
             _ => None,
         };
-        let mut losses: Vec<Vec<usize>> = self.scenario.fears.iter().filter_map(lost_regions).collect();
+        let mut losses: Vec<Vec<usize>> = self.scenario.failures.iter().filter_map(lost_regions).collect();
         let whole_regions = self.region_groups.clone();
         // Fewer than three regions cannot survive the loss of each.
         let can_survive_regions = whole_regions.len() >= 3;

@@ -24,7 +24,6 @@ use crate::world::client::Client;
 use concur_core::{BatchId, CommitPath, IdleWrite, Phase, QuorumSystem, ReplicaId, ReplicaSet, Strategy, Time, TraceEventKind};
 use std::time::Duration;
 
-
 /// Sites, and the round trips between them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Topology {

@@ -9,7 +9,6 @@ use crate::latency::{Topology, WriteLatencies, measure_contended, measure_simult
 use concur_core::Strategy;
 use std::time::Duration;
 
-
 /// The papers' results for each published table of round trips, by the table's name.
 pub const PUBLISHED_RESULTS: &[(&str, &str)] = &[
     ("sosp13-3", include_str!("../topologies/sosp13-3.published.csv")),

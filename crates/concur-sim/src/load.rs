@@ -44,7 +44,6 @@ pub use fitted_cost::{Bench, FittedCost};
 pub use model::{Answer, Clients, Cost, Keys, Load, LoadError, LoadFault, LoadResult, MessageRecord, REPLICAS_MAX};
 pub(crate) use node::PendingInput;
 
-
 /// Simulates a load.
 ///
 /// # Errors

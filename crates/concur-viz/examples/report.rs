@@ -65,7 +65,7 @@ fn pareto_front() -> ParetoFront {
         cost,
     };
     ParetoFront {
-        fear: "virginia is lost".into(),
+        failure: "virginia is lost".into(),
         cost: Axis::new("replicas", Unit::Of("replicas".into())),
         candidates: vec![
             candidate("epaxos", "no leader", 104.0, 152.0, 5.0),
@@ -91,7 +91,7 @@ fn crossovers() -> Crossovers {
             line("multipaxos", |_| 230.0),
             line("mencius", |conflict_rate| 300.0 + 60.0 * conflict_rate),
         ],
-        flips: vec![Crossing { at: 0.0194, winner: "multipaxos".into() }],
+        crossings: vec![Crossing { at: 0.0194, winner: "multipaxos".into() }],
         today: Some(0.005),
     }
 }

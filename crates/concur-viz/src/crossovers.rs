@@ -17,7 +17,7 @@ pub struct Crossovers {
     /// One line per strategy.
     pub lines: Vec<Line>,
     /// The crossovers, from left to right. If empty, they are computed from the lines.
-    pub flips: Vec<Crossing>,
+    pub crossings: Vec<Crossing>,
     /// The parameter's value in the user's current workload.
     pub today: Option<f64>,
 }
@@ -31,7 +31,7 @@ pub struct Crossing {
     pub winner: String,
 }
 
-/// A [`Crossovers`] chart that reports only its explicit [`flips`](Crossovers::flips), for data in which other crossings may be noise.
+/// A [`Crossovers`] chart that reports only its explicit [`crossings`](Crossovers::crossings), for data in which others may be noise.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ConfirmedCrossovers(pub Crossovers);
 
@@ -49,7 +49,7 @@ impl Picture for ConfirmedCrossovers {
     }
 
     fn answer(&self) -> String {
-        let (Crossovers { lines, measure: metric, flips: crossovers, .. }, axis) = (&self.0, self.0.axis_name());
+        let (Crossovers { lines, measure: metric, crossings: crossovers, .. }, axis) = (&self.0, self.0.axis_name());
         let [first, _, ..] = &sorted_lines(lines)[..] else { return self.0.answer() };
         let (recommended, metric) = (inline_name(&first.name), inline_name(&metric.name));
         let crossover = |crossing: &Crossing| {
@@ -81,7 +81,7 @@ impl Picture for ConfirmedCrossovers {
     }
 
     fn draw(&self, width: u32, palette: &Palette) -> String {
-        let confirmed_crossovers: Vec<Crossing> = self.0.flips.iter().filter(|crossing| is_drawable(crossing.at)).cloned().collect();
+        let confirmed_crossovers: Vec<Crossing> = self.0.crossings.iter().filter(|crossing| is_drawable(crossing.at)).cloned().collect();
         self.0.draw_with_markers(
             &confirmed_crossovers,
             |crossing| format!("crossover at {}", self.0.axis.unit.text(crossing.at)),
@@ -209,7 +209,7 @@ impl Crossovers {
 
     /// Returns the drawable explicit crossovers or, if there are none, those computed from the lines.
     fn crossings(&self, lines: &[Line]) -> Vec<Crossing> {
-        let mut explicit_crossovers: Vec<Crossing> = self.flips.iter().filter(|crossing| is_drawable(crossing.at)).cloned().collect();
+        let mut explicit_crossovers: Vec<Crossing> = self.crossings.iter().filter(|crossing| is_drawable(crossing.at)).cloned().collect();
         explicit_crossovers.sort_by(|a, b| a.at.total_cmp(&b.at));
         if explicit_crossovers.is_empty() { envelope_crossings(lines, self.measure.unit.is_higher_better()) } else { explicit_crossovers }
     }
@@ -309,7 +309,8 @@ mod tests {
 
     #[test]
     fn explicit_crossovers_override_computed_ones() {
-        let with_explicit_crossover = Crossovers { flips: vec![Crossing { at: 0.02, winner: "multipaxos".into() }], ..sample_crossovers() };
+        let with_explicit_crossover =
+            Crossovers { crossings: vec![Crossing { at: 0.02, winner: "multipaxos".into() }], ..sample_crossovers() };
         assert!(with_explicit_crossover.answer().contains("above 2 %"), "{}", with_explicit_crossover.answer());
     }
 

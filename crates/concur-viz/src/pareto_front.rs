@@ -9,7 +9,7 @@ use crate::{Axis, Palette, Picture, Unit};
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ParetoFront {
     /// The failure, such as "virginia is lost".
-    pub fear: String,
+    pub failure: String,
     /// The cost metric, such as cross-region bytes per operation.
     pub cost: Axis,
     /// The candidates, with the recommended one first.
@@ -179,7 +179,7 @@ impl ParetoFront {
 
     /// Returns a clause such as "when virginia is lost".
     fn failure_clause(&self) -> String {
-        if self.fear.is_empty() { "after the failure".into() } else { format!("when {}", inline_name(&self.fear)) }
+        if self.failure.is_empty() { "after the failure".into() } else { format!("when {}", inline_name(&self.failure)) }
     }
 
     /// Draws the legend and returns its bottom edge.
@@ -272,7 +272,7 @@ mod tests {
         let candidate =
             |name: &str, now_ms, after_ms, cost| Candidate { name: name.into(), now_ms, after_ms, cost, ..Candidate::default() };
         let picture = ParetoFront {
-            fear: "virginia is lost".into(),
+            failure: "virginia is lost".into(),
             cost: Axis::new("replicas", Unit::Of("replicas".into())),
             candidates: vec![
                 candidate("epaxos", 104.0, 152.0, 5.0),

@@ -91,19 +91,19 @@ impl Generator {
             pause_ms: generator.number(),
         };
         vec![
-            Box::new(ParetoFront { fear: self.name(), cost: self.axis(), candidates: self.vec_of(15, candidate) }),
+            Box::new(ParetoFront { failure: self.name(), cost: self.axis(), candidates: self.vec_of(15, candidate) }),
             Box::new(Crossovers {
                 axis: self.axis(),
                 measure: self.axis(),
                 lines: self.vec_of(9, Self::line),
-                flips: self.vec_of(4, |generator| Crossing { at: generator.number(), winner: generator.name() }),
+                crossings: self.vec_of(4, |generator| Crossing { at: generator.number(), winner: generator.name() }),
                 today: self.optional_number(),
             }),
             Box::new(crate::ConfirmedCrossovers(Crossovers {
                 axis: self.axis(),
                 measure: self.axis(),
                 lines: self.vec_of(9, Self::line),
-                flips: self.vec_of(4, |generator| Crossing { at: generator.number(), winner: generator.name() }),
+                crossings: self.vec_of(4, |generator| Crossing { at: generator.number(), winner: generator.name() }),
                 today: self.optional_number(),
             })),
             Box::new(crate::Inputs { entries: self.vec_of(8, |generator| (generator.name(), generator.name())) }),

@@ -208,15 +208,14 @@ impl<'a> OutageProbe<'a> {
 
     fn load(&self, faults: Vec<LoadFault>) -> Load {
         let lasts = self.step * OUTAGE_STEPS[2];
-        let conditions =
-            Conditions { troubles: faults, warm_up: Duration::ZERO, lasts, answers_max: usize::MAX, ..Conditions::of(&self.space) };
+        let conditions = Conditions { faults, warm_up: Duration::ZERO, lasts, answers_max: usize::MAX, ..Conditions::of(&self.space) };
         let mut load = build_load(&self.space, self.candidate, &conditions, self.runner.first_seed);
         load.cycle_min = self.step / WRITES_PER_STEP;
         // A run that ends early would look like a pause. The pace bounds its events.
         load.events_max = u64::MAX;
 
         // How long a client waits for a lost node depends on its own timeouts, so no client uses one.
-        if let Some(LoadFault::Down { replicas: lost_members, .. }) = load.troubles.first() {
+        if let Some(LoadFault::Down { replicas: lost_members, .. }) = load.faults.first() {
             let members = self.space.member_regions(self.candidate);
             for clients in &mut load.clients {
                 let survivors = (0..members.len()).filter(|member| !lost_members.contains(member));

@@ -47,7 +47,7 @@ impl Comparison<'_> {
             ("Candidates".into(), format!("{strategies}; {replica_counts} replicas in {}", region_table.join_names(&space.regions, "or"))),
             (
                 "Failures".into(),
-                join_or(losses.into_iter().chain(space.harms.iter().map(|fault| fault.describe(region_table))).collect(), "none"),
+                join_or(losses.into_iter().chain(space.other_faults.iter().map(|fault| fault.describe(region_table))).collect(), "none"),
             ),
             ("Objective".into(), format!("the {}", objective_noun(space.objective()))),
             ("Goals".into(), join_or(goals.into_iter().flatten().collect(), "none")),

@@ -49,7 +49,7 @@ impl Comparison<'_> {
             None => "nothing fails".into(),
         };
         ParetoFront {
-            fear: failure_label,
+            failure: failure_label,
             cost: Label::new("bytes between regions for each operation", Unit::Bytes),
             candidates: self.standings.iter().map(candidate).collect(),
         }
@@ -62,7 +62,7 @@ impl Comparison<'_> {
 
     /// The curve on which the first confirmed crossover lies, or else the p99 latency by the conflict rate.
     pub fn first_crossover(&self) -> Crossovers {
-        self.flips.first().map_or_else(|| self.conflict_crossovers(), |first| self.crossover_chart(first.axis, first.measure))
+        self.crossovers.first().map_or_else(|| self.conflict_crossovers(), |first| self.crossover_chart(first.axis, first.measure))
     }
 
     /// That curve, with a sentence on what it shows. The verdict names the crossovers on the other curves.
@@ -81,13 +81,13 @@ impl Comparison<'_> {
         };
         let scale = if axis == Axis::Load { today } else { 1.0 };
         let position = |at: f64| if axis == Axis::Load { round_approximately(at * scale) } else { at };
-        let shown_crossovers = self.flips.iter().filter(|crossover| (crossover.axis, crossover.measure) == (axis, metric));
+        let shown_crossovers = self.crossovers.iter().filter(|crossover| (crossover.axis, crossover.measure) == (axis, metric));
         let runs = self.curve_runs(curve, shown_crossovers.clone().map(|crossover| &self.standings[crossover.place]));
         Crossovers {
             axis: label,
             measure: Label::new(format!("{} latency", metric.name()), Unit::Milliseconds),
             lines: self.curve_lines(curve, &runs, |value, trials| (value * scale, metric.of(trials))),
-            flips: shown_crossovers
+            crossings: shown_crossovers
                 .map(|crossover| Crossing { at: position(crossover.at), winner: self.label(&self.standings[crossover.place]) })
                 .collect(),
             today: Some(today),

@@ -120,5 +120,5 @@ fn are_alike(space: &SearchSpace<'_>, a: &Candidate, b: &Candidate) -> bool {
         Fault::Lost(_) => true,
     };
     let has_same_protocol = a.quorums == b.quorums && a.is_same_family(b);
-    has_same_protocol && preference(space, a) == preference(space, b) && space.harms.iter().all(is_equally_exposed)
+    has_same_protocol && preference(space, a) == preference(space, b) && space.other_faults.iter().all(is_equally_exposed)
 }

@@ -53,7 +53,7 @@ impl Comparison<'_> {
     /// The gain of giving up the survival of a region, if the scenario does not ask for it and a third of the latency is at stake.
     pub(super) fn zone_sentence(&self) -> Option<String> {
         let (space, scenario, now_ms) = (&self.space, self.space.scenario, self.best().ranked.now_ms);
-        (scenario.candidates.survive.is_none() && space.goals.regions_lost == 0 && scenario.fears.is_empty()).then_some(())?;
+        (scenario.candidates.survive.is_none() && space.goals.regions_lost == 0 && scenario.failures.is_empty()).then_some(())?;
         let gain_ms = |&region: &usize| {
             let (strategy, replicas) = (System::default().decision_making, vec![region; ZONES_PER_REGION]);
             (now_ms - space.mean_ms(&Candidate { strategy, replicas, leader: Some(0), quorums: None, order: Order::Total }, &[]), region)

@@ -35,7 +35,7 @@ fn simulate_score(space: &SearchSpace<'_>, candidate: &Candidate, bound: f64) ->
     let objective = space.scenario.candidates.objective;
     let value = |conditions: &Conditions| objective_value(objective, &[run_trial(space, candidate, conditions, 1).unwrap()]);
     let (healthy, mut worst) = (value(&Conditions::of(space)), 0.0_f64);
-    for fault in space.harms.iter().cloned().chain(space.regions.iter().map(|&region| Fault::Lost(vec![region]))) {
+    for fault in space.other_faults.iter().cloned().chain(space.regions.iter().map(|&region| Fault::Lost(vec![region]))) {
         if score(healthy, worst) <= bound {
             worst = worst.max(value(&Conditions::of(space).under(&fault, candidate)));
         }

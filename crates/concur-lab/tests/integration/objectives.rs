@@ -109,11 +109,11 @@ fn crossover_figure_names_the_crossovers_of_the_verdict() {
     let mut comparison = Search::new(&scenario).unwrap().seeds(1).crossovers(false).run().unwrap();
     let lines = comparison.standings.iter().map(|result| vec![result.now.clone(); 2]).enumerate().collect();
     comparison.curves.push(Curve { axis: Axis::Reads, values: vec![0.0, 1.0], lines });
-    comparison.flips.push(Crossover { axis: Axis::Reads, above: true, measure: Metric::Mean, at: 0.5, place: 1, winner: "raft" });
+    comparison.crossovers.push(Crossover { axis: Axis::Reads, above: true, measure: Metric::Mean, at: 0.5, place: 1, winner: "raft" });
     let answer = FIGURES.iter().find(|(name, _)| *name == "flip").unwrap().1(&comparison).unwrap().answer();
     assert!(answer.contains("share of reads above 50 %"), "{answer}");
     assert!(comparison.verdict().concat().contains("above 50 % reads"));
-    assert_eq!(comparison.first_crossover().flips.len(), 1);
+    assert_eq!(comparison.first_crossover().crossings.len(), 1);
 }
 
 #[test]

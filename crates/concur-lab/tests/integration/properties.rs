@@ -77,7 +77,7 @@ fn check_constraints(scenario: &Scenario, system: &System) {
     assert!(system.network == scenario.system.network || scenario.system.network == System::default().network);
     assert!(!scenario.workload.needs_total_order() || system.order == Order::Total);
     assert!(scenario.candidates.strategies.contains(&system.decision_making));
-    for lost_region in scenario.fears.iter().flat_map(|failure| failure.regions()) {
+    for lost_region in scenario.failures.iter().flat_map(|failure| failure.regions()) {
         assert!(!report.prediction.regions_needed.contains(lost_region));
     }
     for configured in &scenario.system.namespaces {

@@ -35,7 +35,6 @@ use concur_core::{Protocol, QuorumSystem};
 use std::marker::PhantomData;
 use std::time::Duration;
 
-
 /// Generates the conformance tests for a protocol. Put `check_strategy!(MyProtocol)` in its own file under `tests/`, or in its own module.
 ///
 /// The settings `seeds`, `schedules`, `liveness`, `latency` and `tolerates_failures` may follow in any order; they are methods of

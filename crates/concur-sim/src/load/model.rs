@@ -41,7 +41,7 @@ pub struct Load {
     /// on a laptop or a test machine. `None` gives each replica its own machine.
     pub one_machine: Option<usize>,
     /// The faults to inject.
-    pub troubles: Vec<LoadFault>,
+    pub faults: Vec<LoadFault>,
     /// How long the clients run before the measurement begins.
     pub warm_up: Duration,
     /// The duration of the measurement.
@@ -288,7 +288,7 @@ impl Load {
             value_bytes: 100,
             cost: Cost::default(),
             one_machine: None,
-            troubles: Vec::new(),
+            faults: Vec::new(),
             warm_up: Duration::from_secs(2),
             lasts: Duration::from_secs(10),
             answers_max: usize::MAX,

@@ -72,7 +72,7 @@ impl Simulation<'_> {
     }
 
     fn has_partition_fault(&self) -> bool {
-        self.load.troubles.iter().any(|fault| matches!(fault, LoadFault::Cut { .. }))
+        self.load.faults.iter().any(|fault| matches!(fault, LoadFault::Cut { .. }))
     }
 
     /// Schedules the retry of a lost request, which the client notices after an election timeout.

@@ -80,7 +80,7 @@ impl<'a> Simulation<'a> {
     pub(super) fn new(load: &'a Load) -> Result<Self, LoadError> {
         let initial_config = validate(load)?;
         let places = load.member_places();
-        let stores_state = !load.observers.is_empty() || load.troubles.iter().any(|fault| matches!(fault, LoadFault::Down { .. }));
+        let stores_state = !load.observers.is_empty() || load.faults.iter().any(|fault| matches!(fault, LoadFault::Down { .. }));
         let machine = |replica: usize| if load.one_machine.is_some() { 0 } else { replica };
         let node = |(replica, &place): (usize, &usize)| Node::new(place, machine(replica), stores_state);
         let machines = load.one_machine.map_or_else(|| places.iter().map(|_| Machine::new(1)).collect(), |cores| vec![Machine::new(cores)]);
@@ -150,7 +150,7 @@ impl<'a> Simulation<'a> {
                 self.schedule_arrival(client, self.clients_start_at);
             }
         }
-        for (fault_index, fault) in self.load.troubles.iter().enumerate() {
+        for (fault_index, fault) in self.load.faults.iter().enumerate() {
             if let LoadFault::Down { from, lasts: fault_duration, .. } = fault {
                 self.queue.push(self.clients_start_at + *from, Event::Power { fault_index, is_on: false });
                 self.queue.push(self.clients_start_at + *from + *fault_duration, Event::Power { fault_index, is_on: true });
@@ -250,7 +250,7 @@ impl<'a> Simulation<'a> {
     }
 
     pub(super) fn is_cut(&self, a: usize, b: usize) -> bool {
-        self.load.troubles.iter().any(|fault| match *fault {
+        self.load.faults.iter().any(|fault| match *fault {
             LoadFault::Cut { places: cut_places, from, lasts: fault_duration } => {
                 (cut_places == (a, b) || cut_places == (b, a)) && self.is_fault_active(from, fault_duration)
             }
@@ -261,7 +261,7 @@ impl<'a> Simulation<'a> {
     /// The slowdown factors of a replica's steps and syncs.
     pub(super) fn slowdown_factors(&self, index: usize) -> (u32, u32) {
         let mut factors = (1, 1);
-        for fault in &self.load.troubles {
+        for fault in &self.load.faults {
             match *fault {
                 LoadFault::SlowProcessor { replica, factor, from, lasts: fault_duration }
                     if replica == index && self.is_fault_active(from, fault_duration) =>

@@ -24,7 +24,7 @@ impl Simulation<'_> {
 
     /// Cuts or restores the power of a fault's replicas.
     pub(super) fn set_power(&mut self, fault_index: usize, is_on: bool) {
-        let LoadFault::Down { replicas, .. } = &self.load.troubles[fault_index] else { return };
+        let LoadFault::Down { replicas, .. } = &self.load.faults[fault_index] else { return };
         for &index in replicas {
             let node = &mut self.nodes[index];
             node.outage_count = if is_on { node.outage_count - 1 } else { node.outage_count + 1 };

@@ -59,7 +59,7 @@ pub(super) fn validate(load: &Load) -> Result<Configuration, LoadError> {
     })?;
     ensure(load.keys.skew >= 0.0 && load.keys.skew.is_finite(), || "the skew of the keys must be 0 or more".into())?;
     ensure(load.value_bytes <= 1 << 20, || format!("a value has {} bytes, and the limit is 1 MiB", load.value_bytes))?;
-    for fault in &load.troubles {
+    for fault in &load.faults {
         match fault {
             LoadFault::Down { replicas, .. } => replicas.iter().try_for_each(|&replica| check_replica(replica))?,
             LoadFault::SlowDisk { replica, .. } | LoadFault::SlowProcessor { replica, .. } => check_replica(*replica)?,

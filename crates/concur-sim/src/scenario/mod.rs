@@ -41,7 +41,6 @@ mod player;
 
 pub use parser::Step;
 
-
 /// The reason why a scenario failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ScenarioError {

@@ -187,7 +187,7 @@ fn pareto_front_compares_candidates_beyond_those_drawn() {
             cost: values[2],
         };
         let candidates = values.chunks(3).enumerate().map(candidate).collect();
-        let picture = ParetoFront { fear: String::new(), cost: Axis::new("cost", Unit::Count), candidates };
+        let picture = ParetoFront { failure: String::new(), cost: Axis::new("cost", Unit::Count), candidates };
 
         let winners = [0, 1, 2].map(|metric| smallest(values.chunks(3).map(|values| values[metric])));
         for (label, (index, value)) in ["Faster when healthy", "Faster after the failure", "Cheaper"].into_iter().zip(winners) {

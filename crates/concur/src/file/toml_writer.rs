@@ -187,7 +187,7 @@ impl Scenario {
             writer.write_entry("gigabyte", self.prices.gigabyte);
         }
         self.baseline.iter().for_each(|baseline| writer.write_baseline(baseline));
-        for failure in &self.fears {
+        for failure in &self.failures {
             writer.begin_table("[[failure]]");
             match failure {
                 FailureScenario::Lose(regions) => writer.write_entry("lose", format_list(regions)),

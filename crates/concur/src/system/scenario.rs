@@ -20,7 +20,7 @@ pub struct Scenario {
     /// The clients' workload.
     pub workload: Workload,
     /// The failures to survive. If none is a region loss, the loss of any single region is assumed.
-    pub fears: Vec<FailureScenario>,
+    pub failures: Vec<FailureScenario>,
     /// Per-namespace overrides of the clients and the workload.
     pub namespaces: Vec<NamespaceScenario>,
     /// By namespace, the regulation that the file names as its jurisdiction. The namespace has the suggested jurisdiction instead.
@@ -308,7 +308,7 @@ impl Scenario {
     pub fn region_names(&self) -> impl Iterator<Item = &String> {
         let member_regions = self.system.members.iter().map(|member| &member.region).filter(|region| !region.is_empty());
         let clients = self.clients.iter().chain(self.namespaces.iter().flat_map(|namespace| &namespace.clients)).map(|(region, _)| region);
-        let failure_regions = self.fears.iter().flat_map(FailureScenario::regions);
+        let failure_regions = self.failures.iter().flat_map(FailureScenario::regions);
         let baseline_regions = self.baseline.iter().flat_map(|baseline| baseline.regions.iter().chain(&baseline.observers));
         let names = member_regions.chain(self.system.regions.keys()).chain(clients).chain(&self.candidates.regions);
         names.chain(failure_regions).chain(baseline_regions)
@@ -404,7 +404,7 @@ cut = [\"us-east-1\", \"eu-west-1\"]
         let Workload { rate, reads, conflicts, level, clients, .. } = scenario.workload;
         assert_eq!((rate, reads, conflicts, level, clients), (Some(2_000.0), 0.125, 0.02, Level::Eventual, 20));
         assert_eq!(
-            scenario.fears,
+            scenario.failures,
             [FailureScenario::Lose(vec!["us-east-1".into()]), FailureScenario::Cut("us-east-1".into(), "eu-west-1".into())]
         );
     }

@@ -50,7 +50,7 @@ impl<'t> TomlReader<'t> {
         scenario.baseline = self.take_table(root, "baseline").map(|section| self.read_design(section));
         for key in ["failure", "fear"] {
             let sections = self.take_table_array(root, key);
-            scenario.fears.extend(sections.into_iter().filter_map(|section| self.read_failure_scenario(section)));
+            scenario.failures.extend(sections.into_iter().filter_map(|section| self.read_failure_scenario(section)));
         }
         for NamespaceTables { name, order, clients, workload } in namespaces {
             if clients.is_some() || workload.is_some() {
