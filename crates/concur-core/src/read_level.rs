@@ -1,6 +1,7 @@
 //! Read consistency levels.
 
-use crate::{Frontier, Malformed, duration_to_string, parse_duration};
+use crate::units::parse_staleness_bound;
+use crate::{Frontier, Malformed, duration_to_string};
 use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
@@ -80,7 +81,7 @@ impl fmt::Display for Freshness {
         f.write_str(self.name())?;
         let Self::Bounded(age) = self else { return Ok(()) };
         let bound_text = duration_to_string(*age).replace(' ', "");
-        if parse_duration(&bound_text) == Some(*age) { write!(f, "={bound_text}") } else { write!(f, "={}ns", age.as_nanos()) }
+        if parse_staleness_bound(&bound_text) == Some(*age) { write!(f, "={bound_text}") } else { write!(f, "={}ns", age.as_nanos()) }
     }
 }
 
@@ -92,7 +93,7 @@ impl FromStr for Freshness {
         let error = Malformed { what: "read level" };
         let text = text.trim().to_lowercase().replace('_', "-");
         if let Some((name, age)) = text.split_once(['=', ':']) {
-            let age = parse_duration(age).filter(|_| name.trim() == "bounded");
+            let age = parse_staleness_bound(age).filter(|_| name.trim() == "bounded");
             return age.map(Self::Bounded).ok_or(error);
         }
         match &text[..] {
@@ -141,6 +142,18 @@ impl From<Level> for Consistency {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// The directory validates and stores this text, so replicas of different releases would diverge if one read it differently.
+    #[test]
+    fn bounds_in_logged_commands_keep_their_meaning() {
+        for (bound, millis) in [("1,5 s", 1500), (".5s", 500), ("1M", 60_000), ("0.001h", 3600), ("2 seconds", 2000)] {
+            assert_eq!(format!("bounded={bound}").parse(), Ok(Freshness::Bounded(Duration::from_millis(millis))), "{bound}");
+        }
+        for bound in ["0", "1d", "1w", "1 hr", "5 5s", "1_000ms", "1,500 ms"] {
+            assert!(format!("bounded={bound}").parse::<Freshness>().is_err(), "{bound}");
+        }
+        assert_eq!(Freshness::Bounded(Duration::from_hours(24)).to_string(), "bounded=86400s");
+    }
 
     #[test]
     fn levels_round_trip_through_text() {

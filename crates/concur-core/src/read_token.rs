@@ -208,7 +208,7 @@ impl fmt::Display for ReadToken {
         if self.is_empty() {
             return Ok(());
         }
-        self.to_bytes().iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+        f.write_str(&base16ct::lower::encode_string(&self.to_bytes()))
     }
 }
 
@@ -232,16 +232,12 @@ impl FromStr for ReadToken {
 
 fn parse_hex(text: &str) -> Result<ReadToken, Malformed> {
     let error = Malformed { what: "token" };
-    let digits = text.trim().as_bytes();
+    let digits = text.trim();
     if digits.is_empty() {
         return Ok(ReadToken::default());
     }
-    if !digits.len().is_multiple_of(2) {
-        return Err(error);
-    }
-    let digit = |digit: u8| char::from(digit).to_digit(16).map(|digit| digit as u8);
-    let bytes: Option<Vec<u8>> = digits.as_chunks().0.iter().map(|&[high, low]| Some(digit(high)? << 4 | digit(low)?)).collect();
-    ReadToken::from_bytes(&bytes.ok_or(error)?.into())
+    let bytes = base16ct::mixed::decode_vec(digits).map_err(|_| error)?;
+    ReadToken::from_bytes(&bytes.into())
 }
 
 #[cfg(test)]

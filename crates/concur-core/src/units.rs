@@ -1,9 +1,25 @@
 //! Parsing and formatting of human-readable durations and sizes.
+//!
+//! Durations have no library. The directory validates the text of a [read level](crate::Freshness) while it applies a logged command, so
+//! every release must accept exactly the same bounds, and no library has this grammar.
 
 use std::time::Duration;
 
-/// Parses a duration such as `100 ms`, `1.5s`, `2 min` or `1h30m`. The unit is required. Returns `None` if the text is invalid.
+/// The largest size. Every smaller integer is exact in JSON and in an `f64`.
+const SIZE_MAX: u64 = 9_000_000_000_000_000;
+
+/// Parses a duration such as `100 ms`, `1.5s`, `2 min`, `1h30m` or `7d`. The unit is required. Returns `None` if the text is invalid.
 pub fn parse_duration(text: &str) -> Option<Duration> {
+    parse_terms(text, Duration::from_hours(24))
+}
+
+/// Parses the bound of a read level: a duration without the unit of days, which logged commands have always refused.
+pub(crate) fn parse_staleness_bound(text: &str) -> Option<Duration> {
+    parse_terms(text, Duration::from_hours(1))
+}
+
+/// Adds up a sequence of numbers with units.
+fn parse_terms(text: &str, unit_max: Duration) -> Option<Duration> {
     let (mut total, mut rest) = (Duration::ZERO, text.trim());
     loop {
         let (number, suffix) = split_number(rest)?;
@@ -15,8 +31,13 @@ pub fn parse_duration(text: &str) -> Option<Duration> {
             "s" | "sec" | "second" | "seconds" => 1e9,
             "m" | "min" | "minute" | "minutes" => 60e9,
             "h" | "hour" | "hours" => 3600e9,
+            "d" | "day" | "days" => 86_400e9,
             _ => return None,
         };
+        if nanos > unit_max.as_nanos() as f64 {
+            return None;
+        }
+
         total = total.checked_add(Duration::try_from_secs_f64(number * nanos / 1e9).ok()?)?;
         rest = suffix[end..].trim_start();
         if rest.is_empty() {
@@ -49,21 +70,12 @@ pub fn parse_go_duration(text: &str) -> Option<Duration> {
     (!text.is_empty()).then_some(total)
 }
 
-/// Parses a size in bytes such as `4096`, `512 KiB`, `1.5 MiB` or `2 GB`. Returns `None` if the text is invalid.
+/// Parses a size in bytes such as `4096`, `512 KiB`, `1.5 MiB` or `2 GB`, and drops any fraction of a byte.
+/// Returns `None` if the text is invalid.
 pub fn parse_size(text: &str) -> Option<u64> {
-    let (number, unit) = split_number(text)?;
-    let bytes = match unit.to_lowercase().as_str() {
-        "" | "b" => 1.0,
-        "kb" => 1e3,
-        "mb" => 1e6,
-        "gb" => 1e9,
-        "kib" => 1024.0,
-        "mib" => 1048576.0,
-        "gib" => 1073741824.0,
-        _ => return None,
-    };
-    let bytes = number * bytes;
-    (bytes.fract() == 0.0 && bytes < 9e15).then_some(bytes as u64)
+    // `8G` is refused, because programs disagree on whether it is a power of 1000 or of 1024.
+    let size = bytesize::ParseOptions::default().reject_short_units().parse(text.trim()).ok()?;
+    Some(size.as_u64()).filter(|bytes| *bytes <= SIZE_MAX)
 }
 
 fn split_number(text: &str) -> Option<(f64, &str)> {
@@ -110,6 +122,60 @@ mod tests {
     }
 
     #[test]
+    fn every_unit_of_a_duration_keeps_its_value() {
+        let units: [(&[&str], Duration); 7] = [
+            (&["ns"], Duration::from_nanos(2)),
+            (&["us", "\u{b5}s", "\u{3bc}s"], Duration::from_micros(2)),
+            (&["ms", "msec", "MS"], Duration::from_millis(2)),
+            (&["s", "sec", "second", "seconds"], Duration::from_secs(2)),
+            (&["m", "M", "min", "minute", "minutes"], Duration::from_mins(2)),
+            (&["h", "hour", "hours"], Duration::from_hours(2)),
+            (&["d", "D", "day", "days"], Duration::from_hours(48)),
+        ];
+        for (names, duration) in units {
+            for name in names {
+                assert_eq!(parse_duration(&format!("2{name}")), Some(duration), "{name}");
+                assert_eq!(parse_duration(&format!("2 {name}")), Some(duration), "{name}");
+            }
+        }
+        assert_eq!(parse_duration("1d12h"), Some(Duration::from_hours(36)));
+        assert_eq!(parse_duration("1.5d"), Some(Duration::from_hours(36)));
+    }
+
+    #[test]
+    fn durations_that_overflow_are_refused() {
+        for text in ["18446744073709551615s 1000ms", "999999999999999d", &format!("{}s", "9".repeat(400))] {
+            assert_eq!(parse_duration(text), None, "{text}");
+        }
+    }
+
+    #[test]
+    fn sizes_distinguish_powers_of_1000_and_1024() {
+        for (text, bytes) in [
+            ("0", 0),
+            ("512 B", 512),
+            ("2KB", 2_000),
+            ("2 MB", 2_000_000),
+            ("2 GB", 2_000_000_000),
+            ("512 KiB", 512 << 10),
+            ("1.5 MiB", 3 << 19),
+            ("1.5 mib", 3 << 19),
+            ("8GiB", 8 << 30),
+            ("1 TiB", 1 << 40),
+            ("0.1 KiB", 102),
+        ] {
+            assert_eq!(parse_size(text), Some(bytes), "{text}");
+        }
+    }
+
+    #[test]
+    fn ambiguous_and_excessive_sizes_are_refused() {
+        for text in ["", "MiB", "8G", "1m", "-1", "1,5 MiB", "1,500", "1.2.3 MB", "1e9", "2 東京", "99 EiB", "18446744073709551616"] {
+            assert_eq!(parse_size(text), None, "{text}");
+        }
+    }
+
+    #[test]
     fn unit_is_required_for_durations_and_optional_for_sizes() {
         for (text, ms) in [("100 ms", 100), ("1.5s", 1500), ("2 min", 120_000), ("1_000ms", 1000), ("1,5 s", 1500), ("1m 30S", 90_000)] {
             assert_eq!(parse_duration(text), Some(Duration::from_millis(ms)), "{text}");
@@ -117,10 +183,7 @@ mod tests {
         for text in ["100", "ms", "-1 s", "1 fortnight", "", "1,500 s", "1h30", "1 s,"] {
             assert_eq!(parse_duration(text), None, "{text}");
         }
-        for (text, bytes) in [("4096", 4096), ("1.5 MiB", 3 << 19), ("2 GB", 2_000_000_000), ("1,5 mib", 3 << 19)] {
-            assert_eq!(parse_size(text), Some(bytes), "{text}");
-        }
-        assert_eq!(parse_size("0.3 B"), None);
+        assert_eq!(parse_size("4096"), Some(4096));
         for (ms, text) in [(100, "100 ms"), (1500, "1500 ms"), (120_000, "120 s")] {
             assert_eq!(duration_to_string(Duration::from_millis(ms)), text);
         }

@@ -85,15 +85,7 @@ struct Arguments {
 }
 
 fn parse_duration(text: &str) -> Result<Duration, String> {
-    let (digits, unit) = text.split_at(text.len() - text.chars().next_back().map_or(0, char::len_utf8));
-    let number: u64 = digits.parse().map_err(|_| "expected a number with a unit, such as 90s, 2m or 1h".to_owned())?;
-    let seconds = match unit {
-        "s" => 1,
-        "m" => 60,
-        "h" => 3600,
-        _ => return Err("the unit must be s, m or h".into()),
-    };
-    Ok(Duration::from_secs(number.saturating_mul(seconds)))
+    concur_core::parse_duration(text).ok_or_else(|| "expected a number with a unit, such as 90s, 2m or 1h".into())
 }
 
 fn build_plan(arguments: &Arguments) -> Result<Plan, String> {

@@ -36,14 +36,13 @@ pub fn decode_request(body: &Bytes) -> Option<Operation> {
 
 /// The auth token that presents the credential `user:password` to a tree. It is not encrypted: use it only on loopback or with TLS.
 pub fn digest_token(credential: &str) -> String {
-    std::iter::once(DIGEST_TOKEN_PREFIX.to_owned()).chain(credential.bytes().map(|byte| format!("{byte:02x}"))).collect()
+    format!("{DIGEST_TOKEN_PREFIX}{}", base16ct::lower::encode_string(credential.as_bytes()))
 }
 
 /// The credential in a [`digest_token`], or `None` for any other token.
 pub fn parse_digest_token(token: &str) -> Option<String> {
-    let to_digit = |byte: &u8| char::from(*byte).to_digit(16);
-    let to_byte = |pair: &[u8]| u8::try_from(to_digit(pair.first()?)? * 16 + to_digit(pair.get(1)?)?).ok();
-    String::from_utf8(token.strip_prefix(DIGEST_TOKEN_PREFIX)?.as_bytes().chunks(2).map(to_byte).collect::<Option<_>>()?).ok()
+    let digits = token.strip_prefix(DIGEST_TOKEN_PREFIX)?;
+    String::from_utf8(base16ct::mixed::decode_vec(digits).ok()?).ok()
 }
 
 /// A node to create. It is persistent and visible, and inherits its parent's ACL, unless a method says otherwise.

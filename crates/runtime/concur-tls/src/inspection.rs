@@ -34,7 +34,7 @@ impl CertificateSummary {
         Some(Self {
             subject: certificate.subject_display_name(),
             issuer: certificate.issuer_display_name(),
-            fingerprint: Sha256::digest(der).iter().map(|byte| format!("{byte:02x}")).collect(),
+            fingerprint: base16ct::lower::encode_string(&Sha256::digest(der)),
             validity: Validity { not_before_s: certificate.not_before_s, not_after_s: certificate.not_after_s },
         })
     }

@@ -2,7 +2,6 @@
 
 use rustls::pki_types::pem::{Error, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, SubjectPublicKeyInfoDer};
-use std::borrow::Cow;
 use webpki::EndEntityCert;
 
 use crate::normalisation::NormalisedCertificate;
@@ -25,7 +24,7 @@ pub(crate) struct Pem {
 
 impl Pem {
     pub(crate) fn parse(bytes: &[u8]) -> Self {
-        let text = decode_text(bytes);
+        let (text, ..) = encoding_rs::UTF_8.decode(bytes);
         let lines = || text.split(['\n', '\r']).map(str::trim);
         let labels = lines().filter_map(|line| line.strip_prefix(BEGIN_PREFIX)?.strip_suffix("-----"));
         let labels = labels.map(|label| label.chars().take(LABEL_CHARS_MAX).collect()).collect();
@@ -69,20 +68,6 @@ fn describe_label(label: &str) -> String {
         "X509 CRL" => "a certificate revocation list".into(),
         "CERTIFICATE REQUEST" => "a certificate signing request".into(),
         other => format!("`{other}`"),
-    }
-}
-
-/// Decodes UTF-8, or UTF-16 with a byte-order mark.
-fn decode_text(bytes: &[u8]) -> Cow<'_, str> {
-    let from_utf16 = |rest: &[u8], decode_unit: fn([u8; 2]) -> u16| {
-        let units: Vec<u16> = rest.as_chunks().0.iter().copied().map(decode_unit).collect();
-        Cow::Owned(String::from_utf16_lossy(&units))
-    };
-    match bytes {
-        [0xff, 0xfe, rest @ ..] => from_utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => from_utf16(rest, u16::from_be_bytes),
-        [0xef, 0xbb, 0xbf, rest @ ..] => String::from_utf8_lossy(rest),
-        _ => String::from_utf8_lossy(bytes),
     }
 }
 

@@ -50,7 +50,7 @@ fn format_attribute(attribute: &AttributeTypeAndValue, decode: Decoder) -> Strin
     if let Some((keyword, text)) = keyword.zip(decode(&attribute.value)) {
         return format!("{keyword}={}", escape(&text));
     }
-    let digits: String = attribute.value.to_der().iter().flatten().map(|byte| format!("{byte:02x}")).collect();
+    let digits = base16ct::lower::encode_string(&attribute.value.to_der().unwrap_or_default());
     format!("{}=#{digits}", keyword.unwrap_or(&oid))
 }
 

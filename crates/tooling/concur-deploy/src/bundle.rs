@@ -263,11 +263,7 @@ fn checksums(entries: &BTreeMap<String, String>) -> String {
     let mut lines = String::new();
     for (name, text) in entries {
         let digest = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, text.as_bytes());
-        lines += &format!("{}  {name}\n", to_hex(digest.as_ref()));
+        lines += &format!("{}  {name}\n", base16ct::lower::encode_string(digest.as_ref()));
     }
     lines
-}
-
-pub(crate) fn to_hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }

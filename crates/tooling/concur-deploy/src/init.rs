@@ -5,7 +5,7 @@ mod system_file;
 #[cfg(test)]
 mod tests;
 
-use crate::bundle::{BundleKind, SYSTEM_FILE, to_hex};
+use crate::bundle::{BundleKind, SYSTEM_FILE};
 use crate::certificates::CertificateStore;
 use crate::deployment::{ID_FILE, PASSWORD_FILE, PROFILE_FILE};
 use crate::{Deployment, Error, client_profile, files, protected_system};
@@ -114,7 +114,7 @@ fn write_files(directory: &Path, system_toml: &str, system: &System, own_certifi
 fn random_line() -> std::io::Result<String> {
     let mut bytes = [0; 16];
     SystemRandom::new().fill(&mut bytes).map_err(|_| std::io::Error::other("the system provides no random numbers"))?;
-    Ok(to_hex(&bytes) + "\n")
+    Ok(base16ct::lower::encode_string(&bytes) + "\n")
 }
 
 /// Fills an existing directory, which may be a mount point or a working directory, and so must not be replaced.

@@ -2,7 +2,6 @@
 //!
 //! The record lies beside the node's data, and the node holds a lock on it. So it counts only while that process lives, however it ends.
 
-use crate::bundle::to_hex;
 use crate::deployment::read_text;
 use crate::installed::NodeData;
 use crate::{BundleKind, Error};
@@ -120,7 +119,7 @@ impl NodeProcess {
 fn hash_settings(environment: &str) -> String {
     let lines = environment.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
     let settings = Vec::from_iter(lines).join("\n");
-    to_hex(aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, settings.as_bytes()).as_ref())
+    base16ct::lower::encode_string(aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, settings.as_bytes()).as_ref())
 }
 
 fn is_locked(path: &Path) -> bool {

@@ -170,7 +170,7 @@ impl AuditChain {
 }
 
 fn sha256(text: &str) -> String {
-    Sha256::digest(text).iter().map(|byte| format!("{byte:02x}")).collect()
+    base16ct::lower::encode_string(&Sha256::digest(text))
 }
 
 /// Writes an id as a hexadecimal string, because many JSON parsers round integers of 64 bits.

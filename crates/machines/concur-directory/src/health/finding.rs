@@ -253,6 +253,6 @@ impl Remedy {
 
 /// Quotes a word unless a shell would leave it unchanged.
 pub fn quote_for_shell(word: &str) -> String {
-    let is_plain = !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric() || "-_.,:@/".contains(c));
-    if is_plain { word.into() } else { format!("'{}'", word.replace('\'', r"'\''")) }
+    let quoter = shlex::Quoter::new().allow_nul(true);
+    quoter.quote(word).expect("only a NUL can fail, and it is allowed").into_owned()
 }

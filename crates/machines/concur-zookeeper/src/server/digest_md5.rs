@@ -1,6 +1,7 @@
 //! The server's side of SASL DIGEST-MD5 (RFC 2831), for authentication only: ZooKeeper uses no integrity or privacy layer.
 
 use crate::SaslUsers;
+use base16ct::lower::encode_string as hex;
 use md5::{Digest, Md5};
 use std::collections::BTreeMap;
 use subtle::ConstantTimeEq;
@@ -89,10 +90,6 @@ fn unquote(text: &str) -> Option<(String, &str)> {
 
 fn latin1_or_utf8(text: &str) -> Vec<u8> {
     text.chars().map(u8::try_from).collect::<Result<_, _>>().unwrap_or_else(|_| text.as_bytes().to_vec())
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 #[cfg(test)]

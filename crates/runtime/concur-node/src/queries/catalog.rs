@@ -178,14 +178,13 @@ impl PeerQuery for GroupCallQuery {
     type Reply = Bytes;
 
     fn encode_arguments(&self) -> String {
-        let digits: Vec<_> = self.request.iter().map(|byte| format!("{byte:02x}")).collect();
-        format!("/{}/{}", self.id.0, digits.concat())
+        format!("/{}/{}", self.id.0, base16ct::lower::encode_string(&self.request))
     }
 
     fn decode_arguments(arguments: &str) -> Option<Self> {
         let (id, digits) = split_pair(arguments)?;
-        let bytes = (0..digits.len()).step_by(2).map(|offset| u8::from_str_radix(digits.get(offset..offset + 2)?, 16).ok());
-        Some(Self { id: GroupId(id.parse().ok()?), request: bytes.collect::<Option<Bytes>>()? })
+        let request = base16ct::mixed::decode_vec(digits).ok()?;
+        Some(Self { id: GroupId(id.parse().ok()?), request: request.into() })
     }
 }
 

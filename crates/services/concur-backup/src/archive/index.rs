@@ -77,7 +77,7 @@ impl<R> HashingReader<R> {
     }
 
     pub(super) fn finish(self, etag: Option<String>) -> IndexEntry {
-        IndexEntry { bytes: self.bytes, sha256: self.hasher.finalize().iter().map(|byte| format!("{byte:02x}")).collect(), etag }
+        IndexEntry { bytes: self.bytes, sha256: base16ct::lower::encode_string(&self.hasher.finalize()), etag }
     }
 }
 

@@ -139,7 +139,7 @@ fn ca_parameters(purpose: Purpose, key: &KeyPair) -> CertificateParams {
 
 fn ca_name(purpose: Purpose, key: &KeyPair) -> String {
     let hash = digest(&SHA256, key.public_key_raw());
-    let suffix: String = hash.as_ref().iter().take(CA_NAME_HASH_BYTES).map(|byte| format!("{byte:02x}")).collect();
+    let suffix = base16ct::lower::encode_string(&hash.as_ref()[..CA_NAME_HASH_BYTES]);
     format!("{}{suffix}", purpose.name_prefix())
 }
 

@@ -98,7 +98,7 @@ fn partitions_differ_from_lost_quorums() {
 
 #[test]
 fn remedy_quotes_its_arguments() {
-    assert_eq!(Remedy::command(&["node", "it's $(x)"]).description, r"run `concur node 'it'\''s $(x)'`");
+    assert_eq!(Remedy::command(&["node", "it's $(x)"]).description, r#"run `concur node "it's "'$(x)'`"#);
 }
 
 #[test]
