@@ -26,7 +26,7 @@ use crate::{
 use concur_core::{GroupId, wire_struct};
 use concur_peers::Role;
 use geography::{Geography, Intent};
-use node_set::{NodeSet, bit, nodes_in};
+use node_set::NodeSet;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The maximum number of namespaces that one node receives, or gives away, at a time.
@@ -113,7 +113,7 @@ pub fn plan(directory: &Directory, availability: &Availability) -> Plan {
     for group in planner.groups.iter().filter(|group| group.is_planned() || !directory.replaces_own_voters(group.id)) {
         if let Some(reason) = planner.unmet_need(group).filter(|_| plan.moves.len() < PLAN_STEPS_MAX || !group.is_planned()) {
             let remedy = match group.is_planned() {
-                true if group.unsupporting & planner.receivers() != 0 => {
+                true if group.unsupporting.intersects(planner.receivers()) => {
                     "no other node can take it: add one with its kind, its machine's version and its strategy"
                 }
                 true if group.intent.survive == Survival::EitherRegion => {
@@ -122,7 +122,7 @@ pub fn plan(directory: &Directory, availability: &Availability) -> Plan {
                 true if planner.could_drain_within_zones(group) => {
                     "no other node keeps it surviving a region: add one in an allowed region, or settle for `--survive zone`"
                 }
-                true if group.voters & planner.draining != 0 && group.intent.replicas > 1 => {
+                true if group.voters.intersects(planner.draining) && group.intent.replicas > 1 => {
                     "no other node can take it: add one in an allowed region, or lower its `replicas`"
                 }
                 true => "no other node can take it: add one in an allowed region",
@@ -198,7 +198,7 @@ impl Group<'_> {
     }
 
     fn voters_after(&self, from: Option<usize>, to: Option<usize>) -> NodeSet {
-        self.voters & !from.map_or(0, bit) | to.map_or(0, bit)
+        self.voters.minus(NodeSet::from_iter(from)).union(NodeSet::from_iter(to))
     }
 }
 
@@ -239,22 +239,26 @@ struct Planner<'a> {
 impl<'a> Planner<'a> {
     fn new(directory: &'a Directory, availability: &Availability, is_paced: bool) -> Self {
         let mut planner = Self { is_paced, ..Self::default() };
-        let nodes = || directory.nodes.iter().take(NodeSet::BITS as usize);
+        let nodes = || directory.nodes.iter().take(NodeSet::CAPACITY);
         for (index, (name, node)) in nodes().enumerate() {
-            let bit_if = |condition: bool| if condition { bit(index) } else { 0 };
             planner.names.push(name);
             planner.labels.push(&node.region);
-            planner.leaving |= bit_if(node.state == NodeState::Leaving);
-            planner.draining |= bit_if(node.state == NodeState::Draining);
-            planner.without_disk |= bit_if(!node.has_disk() || directory.awaits_node(name));
-            *planner.nodes_by_region.entry(&node.region).or_default() |= bit(index);
+            match node.state {
+                NodeState::Active => {}
+                NodeState::Draining => planner.draining.insert(index),
+                NodeState::Leaving => planner.leaving.insert(index),
+            }
+            if !node.has_disk() || directory.awaits_node(name) {
+                planner.without_disk.insert(index);
+            }
+            planner.nodes_by_region.entry(&node.region).or_default().insert(index);
             for jurisdiction in directory.regions.get(&node.region).into_iter().flat_map(|region| &region.jurisdictions) {
-                *planner.nodes_by_jurisdiction.entry(jurisdiction).or_default() |= bit(index);
+                planner.nodes_by_jurisdiction.entry(jurisdiction).or_default().insert(index);
             }
         }
         planner.geography = Geography::new(directory.failure_domains(), &planner.labels);
         (planner.unreachable, planner.absent) = (planner.set_of(&availability.unreachable), planner.set_of(&availability.absent));
-        planner.down = planner.set_of(&availability.down) & planner.unreachable;
+        planner.down = planner.set_of(&availability.down).intersection(planner.unreachable);
         planner.out_of_space = planner.set_of(&availability.out_of_space);
         planner.short_of_space = planner.set_of(&availability.short_of_space);
         planner.learners = planner.set_of(directory.learner_nodes());
@@ -270,15 +274,15 @@ impl<'a> Planner<'a> {
             };
             let current = members(|role| role != Role::Observer);
             let voters = namespace.target.as_ref().map_or(current, |target| planner.set_of(target));
-            let newcomers = if namespace.target.is_some() { voters & !members(Role::votes) } else { 0 };
+            let newcomers = if namespace.target.is_some() { voters.minus(members(Role::votes)) } else { NodeSet::EMPTY };
             let diverged =
                 planner.set_of(namespace.holders.iter().filter(|(_, holder)| **holder == Holder::Diverged).map(|(name, _)| name));
-            nodes_in(planner.set_of(transfer_nodes(directory, availability, id))).for_each(|node| transfers[node] += 1);
-            nodes_in(voters).for_each(|node| planner.loads[node] += 1);
+            planner.set_of(transfer_nodes(directory, availability, id)).iter().for_each(|node| transfers[node] += 1);
+            voters.iter().for_each(|node| planner.loads[node] += 1);
             let route = directory.route_key(&namespace.name).map(|key| *routes.entry(key).or_insert(planner.route_loads.len()));
             if let Some(route) = route {
                 planner.route_loads.resize_with(routes.len(), || vec![0; transfers.len()]);
-                nodes_in(voters).for_each(|node| planner.route_loads[route][node] += 1);
+                voters.iter().for_each(|node| planner.route_loads[route][node] += 1);
             }
             let unfit_nodes = availability.missing_extensions.unfit_nodes(&NamespaceNeeds::of(&namespace.configuration));
             planner.groups.push(Group {
@@ -293,10 +297,10 @@ impl<'a> Planner<'a> {
                 diverged,
                 unsupporting: planner.set_of(unfit_nodes.into_keys()),
                 lacks_quorum: directory.succession(&namespace.name).is_some()
-                    || current & (planner.unreachable | rebuilt) != 0 && directory.lacks_quorum(namespace, availability),
+                    || current.intersects(planner.unreachable.union(rebuilt)) && directory.lacks_quorum(namespace, availability),
             });
         }
-        planner.busy = (0..transfers.len()).filter(|&node| is_paced && transfers[node] >= TRANSFERS_PER_NODE_MAX).map(bit).sum();
+        planner.busy = (0..transfers.len()).filter(|&node| is_paced && transfers[node] >= TRANSFERS_PER_NODE_MAX).collect();
         planner.rank_nodes();
         planner
     }
@@ -315,15 +319,15 @@ impl<'a> Planner<'a> {
             return nodes;
         }
         if let Ok(node) = self.names.binary_search(&entry) {
-            return bit(node);
+            return NodeSet::one(node);
         }
         let named_labels = self.nodes_by_region.iter().filter(|(label, _)| self.geography.domains.names(entry, label));
-        named_labels.fold(0, |all, (_, nodes)| all | nodes)
+        NodeSet::union_of(named_labels.map(|(_, nodes)| *nodes))
     }
 
     fn rank_nodes(&mut self) {
-        self.full = (0..self.loads.len()).filter(|&node| self.loads[node] >= NAMESPACES_PER_NODE_MAX).map(bit).sum();
-        let mut receivers: Vec<usize> = nodes_in(self.receivers()).collect();
+        self.full = (0..self.loads.len()).filter(|&node| self.loads[node] >= NAMESPACES_PER_NODE_MAX).collect();
+        let mut receivers: Vec<usize> = self.receivers().iter().collect();
         receivers.sort_by_key(|&node| self.loads[node]);
         self.mean_load = self.loads.iter().sum::<usize>().div_ceil(receivers.len().max(1));
         self.receivers_by_load = receivers;
@@ -337,8 +341,8 @@ impl<'a> Planner<'a> {
             let Some(step) = self.step(group, phase).filter(|_| moves.len() < PLAN_STEPS_MAX) else { continue };
             moves.push(self.describe(group, &step));
             let voters = group.voters_after(step.from, step.to);
+            self.groups[index].newcomers = group.newcomers.intersection(voters);
             self.groups[index].voters = voters;
-            self.groups[index].newcomers &= voters;
             for loads in self.groups[index].route.map(|route| &mut self.route_loads[route]).into_iter().chain([&mut self.loads]) {
                 step.from.into_iter().for_each(|node| loads[node] -= 1);
                 step.to.into_iter().for_each(|node| loads[node] += 1);
@@ -363,9 +367,9 @@ impl<'a> Planner<'a> {
             Phase::BrokenRule if is_moving => self.exclude_newcomer(group),
             Phase::BrokenRule => self.repair_placement(group),
             Phase::Absence => self.replace_absent(group, replaceable),
-            Phase::Drain => self.replace_any(group, replaceable & self.draining),
+            Phase::Drain => self.replace_any(group, replaceable.intersection(self.draining)),
             // A move briefly needs every member, and neither a better place nor balance is worth the risk.
-            _ if is_moving || group.voters & self.unreachable != 0 || group.lacks_quorum => None,
+            _ if is_moving || group.voters.intersects(self.unreachable) || group.lacks_quorum => None,
             Phase::Improvement => self.improve(group),
             Phase::Route => self.balance_route(group),
             Phase::Overload => self.balance(group, self.mean_load + 1),
@@ -375,12 +379,13 @@ impl<'a> Planner<'a> {
 
     /// Why a namespace cannot stay as it is.
     fn unmet_need(&self, group: &Group<'_>) -> Option<Reason> {
-        let unfit_voter = nodes_in(group.voters & (!group.allowed | self.absent | self.leaving | self.draining)).next().map(Reason::Unfit);
+        let unfit = NodeSet::union_of([self.forbidden_nodes(group), self.absent, self.departing_nodes()]);
+        let unfit_voter = group.voters.intersection(unfit).iter().next().map(Reason::Unfit);
         unfit_voter.or(match group.namespace.spec.placement {
             Placement::Planned { survive: Survival::EitherRegion, .. } if !self.geography.is_two_and_two(group.voters) => {
                 Some(Reason::TwoPairs)
             }
-            Placement::Planned { replicas, .. } if group.voters.count_ones() != replicas => Some(Reason::ReplicaCount),
+            Placement::Planned { replicas, .. } if group.voters.len() != replicas => Some(Reason::ReplicaCount),
             Placement::Planned { survive, .. } if !self.geography.is_acceptable(survive, group.voters) => Some(Reason::Survival),
             Placement::Planned { .. } | Placement::Pinned => None,
         })
@@ -399,7 +404,7 @@ impl<'a> Planner<'a> {
     fn explain(&self, group: &Group<'_>, reason: Reason) -> String {
         match reason {
             Reason::ReplicaCount => {
-                let voters = concur_core::internal::pluralise(group.voters.count_ones() as usize, "voter");
+                let voters = concur_core::internal::pluralise(group.voters.len() as usize, "voter");
                 format!("it has {voters}, and should have {}", group.namespace.spec.placement)
             }
             Reason::Survival if group.intent.survive == Survival::Region => "it would not survive the loss of a region".into(),
@@ -410,13 +415,13 @@ impl<'a> Planner<'a> {
             Reason::Distance => "a nearer voter makes its quorum faster".into(),
             Reason::Unfit(node) => {
                 let causes = [
-                    (!group.allowed, "outside the allowed regions"),
+                    (self.forbidden_nodes(group), "outside the allowed regions"),
                     (self.absent, "absent"),
                     (self.leaving, "leaving"),
                     (self.draining, "draining"),
                     (self.out_of_space, "out of disk space"),
                 ];
-                let cause = causes.into_iter().find(|(set, _)| set & bit(node) != 0).map_or("unreachable", |(_, cause)| cause);
+                let cause = causes.into_iter().find(|(set, _)| set.contains(node)).map_or("unreachable", |(_, cause)| cause);
                 format!("{} is {cause}", self.names[node])
             }
             Reason::RouteLoad(from, to) => {
@@ -430,20 +435,31 @@ impl<'a> Planner<'a> {
     }
 
     fn all_nodes(&self) -> NodeSet {
-        NodeSet::MAX.checked_shr(NodeSet::BITS - self.names.len() as u32).unwrap_or(0)
+        NodeSet::first(self.names.len())
+    }
+
+    /// The nodes that drain or leave.
+    fn departing_nodes(&self) -> NodeSet {
+        self.leaving.union(self.draining)
+    }
+
+    /// The nodes outside a namespace's rule.
+    fn forbidden_nodes(&self, group: &Group<'_>) -> NodeSet {
+        self.all_nodes().minus(group.allowed)
     }
 
     fn receivers(&self) -> NodeSet {
-        self.all_nodes() & !(self.unreachable | self.absent | self.leaving | self.draining | self.without_disk | self.full)
+        let unfit = NodeSet::union_of([self.unreachable, self.absent, self.departing_nodes(), self.without_disk, self.full]);
+        self.all_nodes().minus(unfit)
     }
 
     fn candidates(&self, group: &Group<'_>) -> NodeSet {
-        self.receivers() & group.allowed & !group.voters & !group.diverged & !group.unsupporting
+        self.receivers().intersection(group.allowed).minus(group.voters).minus(group.diverged).minus(group.unsupporting)
     }
 
     /// The candidates for a move that is not urgent.
     fn willing_candidates(&self, group: &Group<'_>) -> NodeSet {
-        self.candidates(group) & !(self.short_of_space | self.out_of_space | self.learners)
+        self.candidates(group).minus(self.short_of_space).minus(self.out_of_space).minus(self.learners)
     }
 
     /// The nodes that may take a voter's place. Under either-region, those are in its own region.
@@ -458,22 +474,22 @@ impl<'a> Planner<'a> {
         match rule {
             RegionRule::Anywhere => self.all_nodes(),
             RegionRule::Regions(regions) => {
-                regions.iter().filter_map(|region| self.nodes_by_region.get(region.as_str())).fold(0, |all, nodes| all | nodes)
+                NodeSet::union_of(regions.iter().filter_map(|region| self.nodes_by_region.get(region.as_str()).copied()))
             }
-            RegionRule::Jurisdiction(name) => self.nodes_by_jurisdiction.get(name.to_lowercase().as_str()).copied().unwrap_or(0),
+            RegionRule::Jurisdiction(name) => self.nodes_by_jurisdiction.get(name.to_lowercase().as_str()).copied().unwrap_or_default(),
         }
     }
 
     fn set_of<'n>(&self, names: impl IntoIterator<Item = &'n String>) -> NodeSet {
-        names.into_iter().filter_map(|name| self.names.binary_search(&name.as_str()).ok()).fold(0, |set, node| set | bit(node))
+        names.into_iter().filter_map(|name| self.names.binary_search(&name.as_str()).ok()).collect()
     }
 
     fn names_of(&self, set: NodeSet) -> BTreeSet<String> {
-        nodes_in(set).map(|node| self.names[node].to_owned()).collect()
+        set.iter().map(|node| self.names[node].to_owned()).collect()
     }
 
     fn list(&self, set: NodeSet) -> String {
-        if set == 0 { "none".to_owned() } else { Vec::from_iter(self.names_of(set)).join(", ") }
+        if set.is_empty() { "none".to_owned() } else { Vec::from_iter(self.names_of(set)).join(", ") }
     }
 }
 

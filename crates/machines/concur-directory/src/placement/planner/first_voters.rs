@@ -2,7 +2,7 @@
 
 use super::Planner;
 use super::geography::Intent;
-use super::node_set::{NodeSet, bit, contains, minority_max, nodes_in};
+use super::node_set::{NodeSet, minority_max};
 use crate::{Availability, Directory, DirectoryError, NAMESPACES_PER_NODE_MAX, NamespaceSpec, Placement, Survival};
 use DirectoryError::Impossible;
 use std::cmp::Reverse;
@@ -57,8 +57,8 @@ pub(crate) fn choose_shard_voters(
     let allowed = planner.allowed_nodes(&spec.regions);
     let mut route_loads = vec![0; planner.names.len()];
     let place_shard = |_| {
-        let voters = planner.choose(&Choice { route_loads: &route_loads, ..planner.choice(&intent, allowed, 0) })?;
-        for node in nodes_in(voters) {
+        let voters = planner.choose(&Choice { route_loads: &route_loads, ..planner.choice(&intent, allowed, NodeSet::EMPTY) })?;
+        for node in voters.iter() {
             planner.loads[node] += 1;
             route_loads[node] += 1;
         }
@@ -91,7 +91,7 @@ pub(super) enum Spread {
 
 impl Planner<'_> {
     pub(super) fn choice<'c>(&self, intent: &'c Intent, allowed: NodeSet, current: NodeSet) -> Choice<'c> {
-        Choice { intent, allowed, usable: allowed & (current | self.receivers()), current, route_loads: &[] }
+        Choice { intent, allowed, usable: allowed.intersection(current.union(self.receivers())), current, route_loads: &[] }
     }
 
     pub(super) fn choose(&self, choice: &Choice<'_>) -> Result<NodeSet, DirectoryError> {
@@ -99,7 +99,7 @@ impl Planner<'_> {
         if survive == Survival::EitherRegion {
             return self.choose_two_pairs(choice);
         }
-        if choice.usable.count_ones() < replicas {
+        if choice.usable.len() < replicas {
             return Err(self.refusal(
                 choice,
                 format!(
@@ -112,7 +112,7 @@ impl Planner<'_> {
 
         let voters = self.best_voters(choice);
         let is_acceptable = match survive {
-            Survival::Zone => self.geography.domains.meets(nodes_in(voters).map(|node| self.labels[node]), survive),
+            Survival::Zone => self.geography.domains.meets(voters.iter().map(|node| self.labels[node]), survive),
             _ => self.geography.is_acceptable(survive, voters),
         };
         if !is_acceptable {
@@ -129,14 +129,14 @@ impl Planner<'_> {
     /// Takes `count` usable nodes one by one, each time the best. Distances count from `centre`.
     pub(super) fn pick(&self, choice: &Choice<'_>, count: u32, spread: Spread, centre: Option<usize>) -> NodeSet {
         let zones = &self.geography.zones;
-        let voters = self.pick_avoiding(choice, count, spread, centre, 0);
-        if voters & zones.shared == 0 {
+        let voters = self.pick_avoiding(choice, count, spread, centre, NodeSet::EMPTY);
+        if !voters.intersects(zones.shared) {
             return voters;
         }
 
         // A node whose label is a whole region counts in each of its zones, and may have left no room for the later picks.
         let zoned_voters = self.pick_avoiding(choice, count, spread, centre, zones.shared);
-        let fitting_count = |voters| zones.take_at_most(voters, minority_max(choice.intent.replicas)).count_ones();
+        let fitting_count = |voters| zones.take_at_most(voters, minority_max(choice.intent.replicas)).len();
         if fitting_count(zoned_voters) > fitting_count(voters) { zoned_voters } else { voters }
     }
 
@@ -146,7 +146,7 @@ impl Planner<'_> {
         let count_max = minority_max(intent.replicas);
         let counts_regions = intent.survive == Survival::Region;
 
-        let mut voters = 0;
+        let mut voters = NodeSet::EMPTY;
         for _ in 0..count {
             let key = |&node: &usize| {
                 let zone_count = geography.zones.count_with(node, voters);
@@ -161,15 +161,15 @@ impl Planner<'_> {
                     Spread::Sufficient => geography.regions.excess_with(node, voters, count_max),
                 });
 
-                let is_last_resort = contains(self.short_of_space | self.learners, node);
+                let is_last_resort = self.short_of_space.union(self.learners).contains(node);
                 let distance = centre.map(|centre| geography.distance(centre, node));
                 (
-                    (excess, contains(avoided, node)),
+                    (excess, avoided.contains(node)),
                     (spread == Spread::Widest).then_some(crowding),
-                    !contains(choice.current, node),
+                    !choice.current.contains(node),
                     is_last_resort,
                     unrequired_crowding,
-                    intent.lead_rank(voters | bit(node)),
+                    intent.lead_rank(voters.with(node)),
                     distance,
                     // Load must not decide the tolerance, which a plan predicts without it.
                     (crowding, geography.regions.count_with(node, voters)),
@@ -177,7 +177,9 @@ impl Planner<'_> {
                     self.loads[node],
                 )
             };
-            voters |= nodes_in(choice.usable & !voters).min_by_key(key).map_or(0, bit);
+            if let Some(best) = choice.usable.minus(voters).iter().min_by_key(key) {
+                voters.insert(best);
+            }
         }
         voters
     }
@@ -195,13 +197,13 @@ impl Planner<'_> {
         if lead_site.is_some() {
             options.push((Spread::Sufficient, lead_site));
         } else if is_zonal {
-            let centres = self.geography.regions.domains.iter().filter_map(|region| nodes_in(region & choice.usable).next());
+            let centres = self.geography.regions.domains.iter().filter_map(|region| region.intersection(choice.usable).iter().next());
             options.extend(centres.map(|centre| (Spread::Sufficient, Some(centre))));
         }
 
         let rate = |(spread, centre): (Spread, Option<usize>)| {
             let voters = self.pick(choice, intent.replicas, spread, centre);
-            let kept_count = Reverse((voters & choice.current).count_ones());
+            let kept_count = Reverse(voters.intersection(choice.current).len());
             let radius = centre.map(|centre| self.geography.radius(centre, voters, intent.near_count()));
             let tie_breakers = is_zonal.then(|| (self.geography.crowding(voters), self.total_load(choice, voters)));
             let excess = self.geography.excess(intent.survive, voters);
@@ -209,27 +211,28 @@ impl Planner<'_> {
                 .then(|| Reverse([&self.geography.regions, &self.geography.zones].map(|partition| partition.survived_losses(voters))));
             ((excess, kept_count, survived_losses, intent.lead_rank(voters), radius, tie_breakers), voters)
         };
-        options.into_iter().map(rate).min_by_key(|(rating, _)| *rating).map_or(0, |(_, voters)| voters)
+        options.into_iter().map(rate).min_by_key(|(rating, _)| *rating).map_or(NodeSet::EMPTY, |(_, voters)| voters)
     }
 
     /// The shards of the same route that these nodes have, and their namespaces.
     pub(super) fn total_load(&self, choice: &Choice<'_>, nodes: NodeSet) -> (usize, usize) {
-        let route_load = nodes_in(nodes).filter_map(|node| choice.route_loads.get(node)).sum();
-        (route_load, nodes_in(nodes).map(|node| self.loads[node]).sum())
+        let route_load = nodes.iter().filter_map(|node| choice.route_loads.get(node)).sum();
+        (route_load, nodes.iter().map(|node| self.loads[node]).sum())
     }
 
     /// The voters if one standby node may be among them. The result is the same as if that node had failed a moment after the request.
     fn choose_with_standby(&self, choice: &Choice<'_>, availability: &Availability) -> Option<NodeSet> {
-        let standby = self.set_of(&availability.standby) & choice.allowed & !(self.leaving | self.draining | self.without_disk | self.full);
+        let unfit = NodeSet::union_of([self.departing_nodes(), self.without_disk, self.full]);
+        let standby = self.set_of(&availability.standby).intersection(choice.allowed).minus(unfit);
         // A node that has just gone down is the most likely to return.
-        let mut nodes = nodes_in(standby & !self.absent).chain(nodes_in(standby & self.absent));
-        nodes.find_map(|node| self.choose(&Choice { usable: choice.usable | bit(node), ..*choice }).ok())
+        let mut nodes = standby.minus(self.absent).iter().chain(standby.intersection(self.absent).iter());
+        nodes.find_map(|node| self.choose(&Choice { usable: choice.usable.with(node), ..*choice }).ok())
     }
 
     /// Adds the way out for a namespace that should survive a region, and may use only two.
     fn refusal(&self, choice: &Choice<'_>, reason: String) -> DirectoryError {
-        let labelled = choice.allowed & !self.geography.unlabelled;
-        let region_count = self.geography.regions.domains.iter().filter(|region| **region & labelled != 0).count();
+        let labelled = choice.allowed.minus(self.geography.unlabelled);
+        let region_count = self.geography.regions.domains.iter().filter(|region| region.intersects(labelled)).count();
         if choice.intent.survive != Survival::Region || region_count != 2 {
             return Impossible(reason);
         }

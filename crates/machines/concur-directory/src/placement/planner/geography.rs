@@ -3,7 +3,7 @@
 //! A *distance* is a band of round trips, which is 5 ms or a fifth wide. Differences within a band are not noticeable. The bands are fixed,
 //! because a threshold for each move would let many small slowdowns add up.
 
-use super::node_set::{NodeSet, Partition, bit, contains, nodes_in};
+use super::node_set::{NodeSet, Partition};
 use crate::{FailureDomains, Survival};
 use std::time::Duration;
 
@@ -43,9 +43,9 @@ pub(super) struct Intent {
 impl Geography {
     /// `labels` has the label of each node.
     pub(super) fn new(domains: FailureDomains, labels: &[&str]) -> Self {
-        let nodes_where = |condition: &dyn Fn(&str) -> bool| (0..labels.len()).filter(|&node| condition(labels[node])).map(bit).sum();
+        let nodes_where = |condition: &dyn Fn(&str) -> bool| NodeSet::from_iter((0..labels.len()).filter(|&node| condition(labels[node])));
         let regions = Partition::new(labels.iter().map(|label| domains.region_of(label)));
-        let region_labels: Vec<&str> = regions.domains.iter().map(|nodes| labels[nodes.trailing_zeros() as usize]).collect();
+        let region_labels: Vec<&str> = regions.domains.iter().map(|nodes| labels[nodes.lowest()]).collect();
 
         let distance = |from: &str, to: &str| if from == to { 0 } else { domains.round_trip(from, to).map_or(UNKNOWN_DISTANCE, band_of) };
         let distances: Vec<Vec<u32>> =
@@ -71,13 +71,13 @@ impl Geography {
     /// The nodes that are no farther from `centre` than `distance_max`.
     pub(super) fn within(&self, centre: usize, distance_max: u32) -> NodeSet {
         let rings = self.surroundings[self.regions.indices[centre]].iter();
-        rings.take_while(|(distance, _)| *distance <= distance_max).last().map_or(0, |(_, nodes)| *nodes)
+        rings.take_while(|(distance, _)| *distance <= distance_max).last().map_or(NodeSet::EMPTY, |(_, nodes)| *nodes)
     }
 
     /// The distance from `centre` within which `count` of the voters are.
     pub(super) fn radius(&self, centre: usize, voters: NodeSet, count: u32) -> u32 {
         let mut rings = self.surroundings[self.regions.indices[centre]].iter();
-        rings.find(|(_, nodes)| (nodes & voters).count_ones() >= count).map_or(UNKNOWN_DISTANCE, |(distance, _)| *distance)
+        rings.find(|(_, nodes)| nodes.intersection(voters).len() >= count).map_or(UNKNOWN_DISTANCE, |(distance, _)| *distance)
     }
 
     /// The number of voters in the wrong place: by label, by zone, and by region if the namespace must survive one. Lower is better.
@@ -104,30 +104,30 @@ impl Geography {
 
     pub(super) fn is_two_and_two(&self, voters: NodeSet) -> bool {
         let has_one_neighbour = |node| self.regions.count_with(node, voters) == 2;
-        voters.count_ones() == 4 && voters & self.unlabelled == 0 && nodes_in(voters).all(has_one_neighbour)
+        voters.len() == 4 && !voters.intersects(self.unlabelled) && voters.iter().all(has_one_neighbour)
     }
 }
 
 impl Intent {
     /// The index of the first entry of `lead` that has a voter, or else the number of entries. Lower is better.
     pub(super) fn lead_rank(&self, voters: NodeSet) -> usize {
-        self.leads.iter().position(|nodes| nodes & voters != 0).unwrap_or(self.leads.len())
+        self.leads.iter().position(|nodes| nodes.intersects(voters)).unwrap_or(self.leads.len())
     }
 
     /// A node at the place from which distances count: where the leader is, or else where it is wanted.
     pub(super) fn lead_site(&self, voters: NodeSet) -> Option<usize> {
-        let nodes = self.leads.get(self.lead_rank(voters)).or_else(|| self.leads.iter().find(|nodes| **nodes != 0))?;
-        nodes_in(*nodes).next()
+        let nodes = self.leads.get(self.lead_rank(voters)).or_else(|| self.leads.iter().find(|nodes| !nodes.is_empty()))?;
+        nodes.iter().next()
     }
 
     /// Whether a voter is the only one of some entry of `lead`.
     pub(super) fn is_last_lead(&self, node: usize, voters: NodeSet) -> bool {
-        contains(voters, node) && self.leads.iter().any(|nodes| nodes & voters == bit(node))
+        voters.contains(node) && self.leads.iter().any(|nodes| nodes.intersection(voters) == NodeSet::one(node))
     }
 
     /// Whether proximity outranks a wider spread than the namespace needs.
     pub(super) fn seeks_proximity(&self) -> bool {
-        self.survive == Survival::Zone || self.leads.iter().any(|nodes| *nodes != 0)
+        self.survive == Survival::Zone || self.leads.iter().any(|nodes| !nodes.is_empty())
     }
 
     /// The number of voters that should be near: a majority, or all of a namespace that only has to survive a zone.
@@ -151,9 +151,9 @@ fn surroundings_of(distances: &[u32], regions: &Partition) -> Vec<(u32, NodeSet)
     let mut rings: Vec<(u32, NodeSet)> = distances.iter().copied().zip(regions.domains.iter().copied()).collect();
     rings.sort_unstable();
 
-    let mut enclosed = 0;
+    let mut enclosed = NodeSet::EMPTY;
     for (_, nodes) in &mut rings {
-        enclosed |= *nodes;
+        enclosed = enclosed.union(*nodes);
         *nodes = enclosed;
     }
     rings
@@ -176,8 +176,9 @@ mod tests {
             let labels: Vec<&str> = (0..7).map(|_| LABELS[rng.below(LABELS.len() as u64) as usize]).collect();
             let geography = Geography::new(domains.clone(), &labels);
 
-            for voters in 1..bit(labels.len()) {
-                let voter_labels: Vec<&str> = nodes_in(voters).map(|node| labels[node]).collect();
+            for bits in 1..1_u32 << labels.len() {
+                let voters: NodeSet = (0..labels.len()).filter(|&node| bits & (1 << node) != 0).collect();
+                let voter_labels: Vec<&str> = voters.iter().map(|node| labels[node]).collect();
                 let context = format!("seed {seed}: {voter_labels:?} of {labels:?}");
                 let tolerance = domains.tolerance_of_labels(voter_labels.iter().copied());
                 for (partition, expected) in [(&geography.zones, tolerance.zones), (&geography.regions, tolerance.regions)] {

@@ -4,7 +4,7 @@
 //! There are three aims, in this order: surviving real zones and regions, a voter where `lead` asks, and a near quorum. A move serves one
 //! aim and harms no earlier one, and balancing harms none. So the moves end.
 
-use super::node_set::{NodeSet, bit, contains, minority_max, nodes_in};
+use super::node_set::{NodeSet, minority_max};
 use super::{Group, Planner, Reason, Step};
 use crate::Survival;
 use std::cmp::Reverse;
@@ -16,13 +16,14 @@ impl Planner<'_> {
         }
         let step = self.improve_tolerance(group).or_else(|| self.approach_lead(group)).or_else(|| self.shorten_quorum(group))?;
         // A busy node is awaited, because a worse one would have to be replaced again.
-        ((step.from.map_or(0, bit) | step.to.map_or(0, bit)) & self.busy == 0).then_some(step)
+        let is_busy = step.from.into_iter().chain(step.to).any(|node| self.busy.contains(node));
+        (!is_busy).then_some(step)
     }
 
     /// Moves a voter to a more preferred entry of `lead`.
     pub(super) fn approach_lead(&self, group: &Group<'_>) -> Option<Step> {
         let better_leads = &group.intent.leads[..group.intent.lead_rank(group.voters)];
-        let newcomers = better_leads.iter().fold(0, |all, nodes| all | nodes);
+        let newcomers = NodeSet::union_of(better_leads.iter().copied());
         self.best_exchange(group, group.voters, newcomers, None, Reason::Lead)
     }
 
@@ -36,9 +37,10 @@ impl Planner<'_> {
         };
         let count_max = minority_max(group.intent.replicas);
         partitions.iter().find_map(|partition| {
-            let leavers = group.voters & partition.domains_with(group.voters, count_max + 1);
+            let leavers = group.voters.intersection(partition.domains_with(group.voters, count_max + 1));
             // A shared voter makes room in all its domains when it leaves, and otherwise the exchange may gain nothing.
-            let newcomers = !partition.domains_with(group.voters & !(leavers & partition.shared), count_max);
+            let counted_voters = group.voters.minus(leavers.intersection(partition.shared));
+            let newcomers = self.all_nodes().minus(partition.domains_with(counted_voters, count_max));
             let step = self.best_exchange(group, leavers, newcomers, group.intent.lead_site(group.voters), Reason::Survival)?;
             (partition.excess(group.voters_after(step.from, step.to)) < partition.excess(group.voters)).then_some(step)
         })
@@ -52,12 +54,12 @@ impl Planner<'_> {
         }
         let inner_circle = |centre: usize| {
             let radius = geography.radius(centre, voters, intent.near_count());
-            (radius, radius.checked_sub(1).map_or(0, |shorter| geography.within(centre, shorter)))
+            (radius, radius.checked_sub(1).map_or(NodeSet::EMPTY, |shorter| geography.within(centre, shorter)))
         };
         let most_central_voter = || {
-            nodes_in(voters).min_by_key(|&voter| {
+            voters.iter().min_by_key(|&voter| {
                 let (radius, nearer) = inner_circle(voter);
-                (radius, Reverse((nearer & voters).count_ones()))
+                (radius, Reverse(nearer.intersection(voters).len()))
             })
         };
         let centre = intent.lead_site(voters).or_else(most_central_voter)?;
@@ -65,16 +67,16 @@ impl Planner<'_> {
 
         // A domain may keep as many voters as the most crowded one has now.
         let count_max = minority_max(intent.replicas);
-        let mut room = nearer & (voters | self.willing_candidates(group));
+        let mut room = nearer.intersection(voters.union(self.willing_candidates(group)));
         room = geography.zones.take_at_most(room, count_max.max(geography.zones.crowding(voters).0));
         if intent.survive == Survival::Region {
             room = geography.regions.take_at_most(room, count_max.max(geography.regions.crowding(voters).0));
         }
-        if room.count_ones() < intent.near_count() {
+        if room.len() < intent.near_count() {
             return None;
         }
 
-        let leavers = nodes_in(voters & !nearer).filter(|&node| !intent.is_last_lead(node, voters)).map(bit).sum();
+        let leavers = voters.minus(nearer).iter().filter(|&node| !intent.is_last_lead(node, voters)).collect();
         self.best_exchange(group, leavers, nearer, Some(centre), Reason::Distance)
     }
 
@@ -89,14 +91,14 @@ impl Planner<'_> {
         reason: Reason,
     ) -> Option<Step> {
         let (geography, intent) = (&self.geography, &group.intent);
-        let newcomers = newcomers & self.willing_candidates(group);
-        let pairs = nodes_in(leavers).flat_map(|from| nodes_in(newcomers & self.successors_of(group, from)).map(move |to| (from, to)));
+        let newcomers = newcomers.intersection(self.willing_candidates(group));
+        let pairs =
+            leavers.iter().flat_map(|from| newcomers.intersection(self.successors_of(group, from)).iter().map(move |to| (from, to)));
 
         let key = |&(from, to): &(usize, usize)| {
             let after = group.voters_after(Some(from), Some(to));
-            let centres = centre.or_else(|| intent.lead_site(after)).map_or(after, bit);
-            let distance: u32 =
-                nodes_in(centres).flat_map(|centre| nodes_in(after).map(move |voter| geography.distance(centre, voter))).sum();
+            let centres = centre.or_else(|| intent.lead_site(after)).map_or(after, NodeSet::one);
+            let distance: u32 = centres.iter().flat_map(|centre| after.iter().map(move |voter| geography.distance(centre, voter))).sum();
             (
                 geography.excess(intent.survive, after),
                 intent.lead_rank(after),
@@ -104,7 +106,7 @@ impl Planner<'_> {
                 geography.crowding(after),
                 (self.route_load(group, to), self.loads[to]),
                 Reverse((self.route_load(group, from), self.loads[from])),
-                contains(self.busy, to),
+                self.busy.contains(to),
             )
         };
         let (from, to) =
@@ -131,6 +133,6 @@ impl Planner<'_> {
         if group.intent.survive != Survival::Region || regions.excess(after) >= regions.excess(group.voters) {
             return false;
         }
-        regions.take_at_most(group.voters | self.willing_candidates(group), minority_max(replicas)).count_ones() >= replicas
+        regions.take_at_most(group.voters.union(self.willing_candidates(group)), minority_max(replicas)).len() >= replicas
     }
 }

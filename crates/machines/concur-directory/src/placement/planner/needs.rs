@@ -1,6 +1,6 @@
 //! [`UnmetNeeds`] says what a namespace's voters lack by real zones and regions, and whether moves can supply it.
 
-use super::node_set::{NodeSet, nodes_in};
+use super::node_set::NodeSet;
 use super::{Group, Planner};
 use crate::{Availability, Directory, Survival};
 use concur_core::GroupId;
@@ -62,15 +62,16 @@ impl Directory {
 
     /// Judges the voters that the cluster has chosen for the namespace that is on every node.
     fn primary_spread(&self, planner: &Planner<'_>, group: &Group<'_>, known: &mut KnownAnswers) -> PrimarySpread {
-        let spans_three_regions = |nodes: NodeSet| planner.geography.regions.domains.iter().filter(|it| **it & nodes != 0).count() >= 3;
-        let eligible = planner.all_nodes() & !(planner.leaving | planner.draining | planner.without_disk | planner.learners);
+        let spans_three_regions = |nodes: NodeSet| planner.geography.regions.domains.iter().filter(|it| it.intersects(nodes)).count() >= 3;
+        let eligible = planner.all_nodes().minus(planner.departing_nodes()).minus(planner.without_disk).minus(planner.learners);
         // Quorums of fixed sizes are the operator's own choice of tolerance.
         let has_majorities = group.namespace.configuration.counts.is_none();
         if !has_majorities || !spans_three_regions(eligible) || known.meets(planner, group.voters, Survival::Region) {
             return PrimarySpread::Met;
         }
 
-        if !spans_three_regions(eligible & !planner.absent & (group.voters | !planner.unreachable)) {
+        let unreachable_candidates = planner.unreachable.minus(group.voters);
+        if !spans_three_regions(eligible.minus(planner.absent).minus(unreachable_candidates)) {
             return PrimarySpread::AwaitsNodes;
         }
         if self.spreads_primary_votes() { PrimarySpread::Met } else { PrimarySpread::AwaitsOrder }
@@ -97,13 +98,13 @@ struct KnownAnswers {
 
 impl KnownAnswers {
     fn meets(&mut self, planner: &Planner<'_>, voters: NodeSet, survive: Survival) -> bool {
-        let labels = nodes_in(voters).map(|node| planner.labels[node]);
+        let labels = voters.iter().map(|node| planner.labels[node]);
         *self.meets.entry((voters, survive.name())).or_insert_with(|| planner.geography.domains.meets(labels, survive))
     }
 
     fn can_meet(&mut self, planner: &Planner<'_>, group: &Group<'_>) -> bool {
         let mut choice = planner.choice(&group.intent, group.allowed, group.voters);
-        choice.usable &= group.voters | planner.willing_candidates(group);
+        choice.usable = choice.usable.intersection(group.voters.union(planner.willing_candidates(group)));
         let key = (choice.usable, group.intent.replicas, group.intent.survive.name());
         if let Some(&answer) = self.can_meet.get(&key) {
             return answer;

@@ -2,7 +2,7 @@
 //!
 //! They may make its quorum slower, and take the nearest node that costs no tolerance.
 
-use super::node_set::{NodeSet, bit, contains, minority_max, nodes_in};
+use super::node_set::{NodeSet, minority_max};
 use super::{Group, Planner, Reason, Step};
 use crate::Survival;
 use std::cmp::Reverse;
@@ -10,7 +10,7 @@ use std::cmp::Reverse;
 impl Planner<'_> {
     /// The next step toward the number of voters, the rule and the spread that a namespace's specification demands.
     pub(super) fn repair_placement(&self, group: &Group<'_>) -> Option<Step> {
-        let count = group.voters.count_ones();
+        let count = group.voters.len();
         if group.intent.survive == Survival::EitherRegion {
             self.move_toward_two_pairs(group)
         } else if count > group.intent.replicas {
@@ -18,26 +18,27 @@ impl Planner<'_> {
         } else if count < group.intent.replicas {
             Some(Step { from: None, to: Some(self.best_newcomer(group, None, self.all_nodes())?), reason: Reason::ReplicaCount })
         } else {
-            self.replace_any(group, group.voters & !group.allowed).or_else(|| self.spread(group))
+            self.replace_any(group, group.voters.minus(group.allowed)).or_else(|| self.spread(group))
         }
     }
 
     /// A newcomer outside the rule gets no data, so the move in progress can end only without it.
     pub(super) fn exclude_newcomer(&self, group: &Group<'_>) -> Option<Step> {
-        let outsiders = group.newcomers & !group.allowed;
+        let outsiders = group.newcomers.minus(group.allowed);
         self.replace_any(group, outsiders).or_else(|| {
-            let excluded = nodes_in(outsiders).next()?;
-            let to = if group.voters.count_ones() > 1 { None } else { Some(self.best_current_voter(group)?) };
+            let excluded = outsiders.iter().next()?;
+            let to = if group.voters.len() > 1 { None } else { Some(self.best_current_voter(group)?) };
             Some(Step { from: Some(excluded), to, reason: Reason::Unfit(excluded) })
         })
     }
 
     /// Replaces one of the `replaceable` voters whose node is gone, or a newcomer that cannot catch up.
     pub(super) fn replace_absent(&self, group: &Group<'_>, replaceable: NodeSet) -> Option<Step> {
-        let gone = self.absent | self.leaving | self.down & group.newcomers;
-        let has_space = |step: &Step| step.to.map_or(0, bit) & self.short_of_space == 0;
-        let step = self.replace_any(group, replaceable & gone);
-        let step = step.or_else(|| self.replace_any(group, replaceable & self.out_of_space & group.newcomers).filter(has_space));
+        let gone = NodeSet::union_of([self.absent, self.leaving, self.down.intersection(group.newcomers)]);
+        let has_space = |step: &Step| step.to.is_none_or(|to| !self.short_of_space.contains(to));
+        let full_newcomers = group.newcomers.intersection(self.out_of_space);
+        let step = self.replace_any(group, replaceable.intersection(gone));
+        let step = step.or_else(|| self.replace_any(group, replaceable.intersection(full_newcomers)).filter(has_space));
         match group.intent.survive {
             Survival::EitherRegion => step.or_else(|| self.drop_fifth_voter(group, gone)).or_else(|| self.leave_abandoned_home(group)),
             _ => step,
@@ -46,8 +47,8 @@ impl Planner<'_> {
 
     /// Replaces one of these voters. The most crowded label goes first, because the newcomer may crowd another.
     pub(super) fn replace_any(&self, group: &Group<'_>, leavers: NodeSet) -> Option<Step> {
-        let mut leavers: Vec<usize> = nodes_in(leavers).collect();
-        leavers.sort_by_key(|&node| (!contains(self.unreachable, node), Reverse(self.geography.labels.count_with(node, group.voters))));
+        let mut leavers: Vec<usize> = leavers.iter().collect();
+        leavers.sort_by_key(|&node| (!self.unreachable.contains(node), Reverse(self.geography.labels.count_with(node, group.voters))));
         leavers.into_iter().find_map(|leaver| self.replace(group, leaver, Reason::Unfit(leaver)))
     }
 
@@ -56,35 +57,35 @@ impl Planner<'_> {
         let (geography, intent) = (&self.geography, &group.intent);
         let staying = group.voters_after(leaver, None);
         let lead_site = intent.lead_site(group.voters);
-        let neighbours = if staying == 0 { group.voters } else { staying };
+        let neighbours = if staying.is_empty() { group.voters } else { staying };
 
         let key = |&node: &usize| {
             let distance: u32 = match lead_site {
                 Some(site) => geography.distance(site, node),
-                None => nodes_in(neighbours).map(|voter| geography.distance(voter, node)).sum(),
+                None => neighbours.iter().map(|voter| geography.distance(voter, node)).sum(),
             };
             (
-                contains(self.out_of_space, node),
+                self.out_of_space.contains(node),
                 self.cost_in_tolerance(group, leaver, node),
-                contains(self.short_of_space, node),
-                contains(self.learners, node),
-                intent.lead_rank(staying | bit(node)),
+                self.short_of_space.contains(node),
+                self.learners.contains(node),
+                intent.lead_rank(staying.with(node)),
                 distance,
                 [&geography.zones, &geography.labels, &geography.regions].map(|partition| partition.count_with(node, staying)),
                 self.route_load(group, node),
                 self.loads[node],
-                contains(self.busy, node),
+                self.busy.contains(node),
             )
         };
-        let awaited = self.busy | if self.is_paced { self.out_of_space } else { 0 };
-        nodes_in(self.candidates(group) & among).min_by_key(key).filter(|&node| !contains(awaited, node))
+        let awaited = if self.is_paced { self.busy.union(self.out_of_space) } else { self.busy };
+        self.candidates(group).intersection(among).iter().min_by_key(key).filter(|&node| !awaited.contains(node))
     }
 
     /// How much a newcomer crowds the voters, most serious first: beyond a minority of a zone and of a region, and then at all.
     fn cost_in_tolerance(&self, group: &Group<'_>, leaver: Option<usize>, newcomer: usize) -> [u32; 4] {
         let (zones, regions) = (&self.geography.zones, &self.geography.regions);
         let staying = group.voters_after(leaver, None);
-        let count_max = minority_max(staying.count_ones() + 1);
+        let count_max = minority_max(staying.len() + 1);
         let zone_excess = zones.excess_with(newcomer, staying, count_max);
         let region_excess = regions.excess_with(newcomer, staying, count_max);
 
@@ -109,7 +110,7 @@ impl Planner<'_> {
         let breaks_survival = geography.is_acceptable(survive, group.voters) && !geography.is_acceptable(survive, after);
 
         // A second zone of another voter's region is better than a lost voter, but worse than one that is only draining.
-        let is_still_useful = !contains(self.absent | self.leaving | group.newcomers | !group.allowed, leaver);
+        let is_still_useful = group.allowed.minus(self.absent).minus(self.leaving).minus(group.newcomers).contains(leaver);
         let loses_region = self.keeps_real_regions(group) && !geography.regions.survives_loss(after);
         if breaks_survival || (loses_region && is_still_useful) {
             return None;
@@ -126,9 +127,9 @@ impl Planner<'_> {
     pub(super) fn could_drain_within_zones(&self, group: &Group<'_>) -> bool {
         let has_successor = |leaver| {
             let survives_zone = |newcomer| self.geography.zones.survives_loss(group.voters_after(Some(leaver), Some(newcomer)));
-            nodes_in(self.candidates(group)).any(survives_zone)
+            self.candidates(group).iter().any(survives_zone)
         };
-        self.keeps_real_regions(group) && nodes_in(group.voters & self.draining).any(has_successor)
+        self.keeps_real_regions(group) && group.voters.intersection(self.draining).iter().any(has_successor)
     }
 
     /// Moves a voter out of the most crowded label, if the namespace would not survive the loss of that label.
@@ -139,10 +140,10 @@ impl Planner<'_> {
         let partition = if group.intent.survive == Survival::Zone { &self.geography.zones } else { &self.geography.labels };
         let key = |&node: &usize| {
             let region_count = self.geography.regions.count_with(node, group.voters);
-            let crowding = (partition.count_with(node, group.voters), contains(partition.shared, node));
+            let crowding = (partition.count_with(node, group.voters), partition.shared.contains(node));
             (crowding, !group.intent.is_last_lead(node, group.voters), region_count, self.loads[node])
         };
-        let step = self.replace(group, nodes_in(group.voters).max_by_key(key)?, Reason::Survival)?;
+        let step = self.replace(group, group.voters.iter().max_by_key(key)?, Reason::Survival)?;
         (partition.crowding(group.voters_after(step.from, step.to)) < partition.crowding(group.voters)).then_some(step)
     }
 
@@ -151,28 +152,28 @@ impl Planner<'_> {
     fn shrink(&self, group: &Group<'_>) -> Option<Step> {
         let key = |&node: &usize| self.dispensability(group, node);
         let removal = |node| Step { from: Some(node), to: None, reason: Reason::ReplicaCount };
-        let least_useful = nodes_in(group.voters).max_by_key(key)?;
-        if contains(self.unreachable, least_useful) {
+        let least_useful = group.voters.iter().max_by_key(key)?;
+        if self.unreachable.contains(least_useful) {
             return Some(removal(least_useful));
         }
 
-        let unfit = self.absent | self.leaving | self.draining;
-        let final_voters = self.choose(&self.choice(&group.intent, group.allowed, group.voters & !unfit)).unwrap_or(0);
+        let unfit = self.absent.union(self.departing_nodes());
+        let final_voters = self.choose(&self.choice(&group.intent, group.allowed, group.voters.minus(unfit))).unwrap_or_default();
         let partitions = [&self.geography.zones, &self.geography.regions];
         let floors = partitions.map(|partition| partition.survived_losses(group.voters).min(partition.survived_losses(final_voters)));
         let keeps_floors = |node: &usize| {
-            partitions.iter().zip(floors).all(|(partition, floor)| partition.survived_losses(group.voters & !bit(*node)) >= floor)
+            partitions.iter().zip(floors).all(|(partition, floor)| partition.survived_losses(group.voters.without(*node)) >= floor)
         };
-        if let Some(node) = nodes_in(group.voters).filter(keeps_floors).max_by_key(key) {
+        if let Some(node) = group.voters.iter().filter(keeps_floors).max_by_key(key) {
             return Some(removal(node));
         }
 
-        let leavers = group.voters & (!group.allowed | unfit);
+        let leavers = group.voters.intersection(self.forbidden_nodes(group).union(unfit));
         let crowding = |voters| self.geography.crowding(voters);
         match self.replace_any(group, leavers) {
             Some(step) if crowding(group.voters_after(step.from, step.to)) < crowding(group.voters) => Some(step),
             // The best newcomer may be a busy node.
-            None if leavers != 0 && self.candidates(group) & self.busy != 0 => None,
+            None if !leavers.is_empty() && self.candidates(group).intersects(self.busy) => None,
             _ => Some(removal(least_useful)),
         }
     }
@@ -188,13 +189,13 @@ impl Planner<'_> {
         };
         let distance: u32 = match intent.lead_site(voters) {
             Some(site) => geography.distance(site, node),
-            None => nodes_in(voters).map(|voter| geography.distance(voter, node)).sum(),
+            None => voters.iter().map(|voter| geography.distance(voter, node)).sum(),
         };
         (
-            contains(!group.allowed | self.absent, node),
+            self.forbidden_nodes(group).union(self.absent).contains(node),
             required_spread,
-            contains(self.unreachable, node),
-            contains(self.leaving | self.draining, node),
+            self.unreachable.contains(node),
+            self.departing_nodes().contains(node),
             zone_count,
             !intent.is_last_lead(node, voters),
             distance,
@@ -207,7 +208,7 @@ impl Planner<'_> {
     /// The voter that stays if a namespace's only newcomer is dropped.
     fn best_current_voter(&self, group: &Group<'_>) -> Option<usize> {
         let voters = group.namespace.configuration.members.iter().filter(|member| member.role.votes()).map(|member| &member.name);
-        let unfit_sets = [self.absent | self.without_disk, !group.allowed, self.unreachable, self.leaving | self.draining];
-        nodes_in(self.set_of(voters)).min_by_key(|&node| unfit_sets.map(|set| contains(set, node)))
+        let unfit_sets = [self.absent.union(self.without_disk), self.forbidden_nodes(group), self.unreachable, self.departing_nodes()];
+        self.set_of(voters).iter().min_by_key(|&node| unfit_sets.map(|set| set.contains(node)))
     }
 }
