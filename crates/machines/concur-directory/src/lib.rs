@@ -14,7 +14,7 @@
 //!                                     every node, and each group's leader
 //! ```
 //!
-//! - [`Directory`] is the state machine, and [`Command`] changes it.
+//! - [`Directory`] is the state machine, and [`Command`] changes it. [`Directory::check_invariants`] lists what every command preserves.
 //! - [`AdminRequest`] is an operator's request. [`Directory::prepare`] validates it and turns it into a command.
 //! - [`DirectoryRequest`] and [`ClusterView`] are the forms of requests and replies in the public crates.
 //! - [`Goal`] says whether a request has been carried out, or what it waits for.
@@ -46,6 +46,7 @@ mod commands;
 mod erasure;
 mod error;
 pub mod health;
+mod invariants;
 mod keyspace;
 mod machine;
 mod placement;
@@ -57,6 +58,8 @@ mod restore;
 mod spec;
 mod start;
 mod state;
+#[cfg(test)]
+mod test_directory;
 mod tie_break;
 mod view;
 

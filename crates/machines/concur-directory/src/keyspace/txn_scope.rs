@@ -135,7 +135,7 @@ impl Directory {
 }
 
 /// The bits that a group shares with its successors.
-fn order_key(id: GroupId) -> GroupId {
+pub(crate) fn order_key(id: GroupId) -> GroupId {
     id.successor(0)
 }
 

@@ -1,6 +1,6 @@
 //! The audit log, and the orders to scrub.
 
-use crate::model::{Model, names};
+use crate::model::{ExecuteChecked, Model, names};
 use concur_core::{ApplyContext, GroupId, StateMachine};
 use concur_directory::{
     AdminReply, AuditChain, AuditFileError, Author, Command, CopyState, Directory, DirectoryRequest, History, NamespaceState,
@@ -35,7 +35,7 @@ fn update(model: &mut Model, customise: impl FnOnce(&mut NamespaceUpdate)) {
 }
 
 fn confirm_scrub(model: &mut Model, node: &str, version: u64, erasures: &[u64]) {
-    model.directory.execute(Command::ConfirmScrub { node: node.into(), version, erasures: erasures.into() }).unwrap();
+    model.directory.execute_checked(Command::ConfirmScrub { node: node.into(), version, erasures: erasures.into() }).unwrap();
 }
 
 fn scrub(model: &mut Model, nodes: &[&str], erasures: &[u64]) {
@@ -102,7 +102,7 @@ fn erasure_changes_the_epoch_and_waits_for_holders_that_join_before_that() {
 #[test]
 fn receipt_names_lost_disks_and_earlier_backups() {
     let (mut model, id) = restricted_model();
-    let back_up = |model: &mut Model, region| model.directory.execute(model.directory.prepare_backup(id, region, false)?.unwrap());
+    let back_up = |model: &mut Model, region| model.directory.execute_checked(model.directory.prepare_backup(id, region, false)?.unwrap());
     assert!(back_up(&mut model, "us").is_err() && back_up(&mut model, "moon").is_err());
     back_up(&mut model, "eu").unwrap();
     model.register("n0", 2);
@@ -137,7 +137,7 @@ fn holder_gets_the_region_that_it_reports_later() {
     model.register("n0", 1);
     let id = model.create("orders", |new| new.members = names(&["n0"])).unwrap();
     let node = Newcomer { name: "n0".into(), region: "paris".into(), ..Newcomer::default() };
-    model.directory.execute(Command::Register { node, incarnation: 1, groups: Vec::new(), regions: BTreeMap::new() }).unwrap();
+    model.directory.execute_checked(Command::Register { node, incarnation: 1, groups: Vec::new(), regions: BTreeMap::new() }).unwrap();
     assert_eq!(history(&model).namespaces[&id.0].stays[0].region, "paris");
 }
 
@@ -214,7 +214,7 @@ fn text_and_hash_of_an_entry_never_change() {
     assert_eq!(chain.write(directory.audit.entries_from(0).next().unwrap()), expected);
 
     let (mut model, id) = restricted_model();
-    model.directory.execute(Command::RecordBackup { id, region: "eu".into() }).unwrap();
+    model.directory.execute_checked(Command::RecordBackup { id, region: "eu".into() }).unwrap();
     erase(&mut model, 9);
     model.reconfigure(id);
     model.register("n0", 2);

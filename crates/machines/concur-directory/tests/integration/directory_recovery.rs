@@ -1,6 +1,6 @@
 //! Recovery of the directory from a copy that may be old.
 
-use crate::model::{Model, names};
+use crate::model::{ExecuteChecked, Model, names};
 use concur_core::{Epoch, StateMachine};
 use concur_directory::{
     Author, Command, Directory, DirectoryReport, DirectoryRequest, GroupReport, Holder, RegionRule, plan_directory_recovery,
@@ -25,6 +25,7 @@ fn recover(model: &mut Model) -> Configuration {
     let (successor, configuration) = model.directory.successor(&reports[0], &reports, &Author::default()).unwrap();
     model.directory.load(&mut successor.image()).unwrap();
     assert!(model.directory == successor && successor.image().is_sorted());
+    assert_eq!(successor.check_invariants(), Ok(()));
     configuration
 }
 
@@ -47,7 +48,7 @@ fn returning_node_needs_an_order_if_its_copy_has_more() {
     let ahead = DirectoryReport { copy: Some((Epoch(0), model.directory.version + 100)), has_quorum: true, ..returning.clone() };
     let configuration = recover(&mut model);
     assert!(!returning.may_follow_unasked(&report("n0", &model.directory, &configuration)), "it is paused");
-    model.directory.execute(Command::ResumeAfterRecovery).unwrap();
+    model.directory.execute_checked(Command::ResumeAfterRecovery).unwrap();
     let source = report("n0", &model.directory, &configuration);
     assert!(returning.may_follow_unasked(&source) && !ahead.may_follow_unasked(&source));
     assert!(ahead.may_follow(&source) && !source.may_follow(&ahead));
@@ -67,7 +68,7 @@ fn successor_moves_nothing_until_it_is_resumed_and_followed() {
     model.register("n3", 1);
     assert_eq!(model.place(), None);
     model.directory = paused;
-    model.directory.execute(Command::ResumeAfterRecovery).unwrap();
+    model.directory.execute_checked(Command::ResumeAfterRecovery).unwrap();
     assert_eq!(model.place(), None, "n3 may still run the old directory");
     model.register("n3", 1);
     assert!(model.place().is_some());
@@ -84,7 +85,7 @@ fn successor_takes_a_missed_rule_from_the_namespace_but_keeps_its_own_orders() {
     let mut spec = model.namespace("app").spec.clone();
     assert_eq!(spec.regions, RegionRule::Regions(names(&["a"])));
     spec.regions = RegionRule::Anywhere;
-    model.directory.execute(Command::Update { id, spec, target: None }).unwrap();
+    model.directory.execute_checked(Command::Update { id, spec, target: None }).unwrap();
     model.report(id, restricted(6));
     assert_eq!(model.namespace("app").spec.regions, RegionRule::Anywhere);
 }
@@ -108,7 +109,7 @@ fn successor_adopts_the_latest_missed_recovery_and_keeps_the_other_copies() {
     let [earlier, later] = [0x1111_1111_1111_1111, 0x2222_2222_2222_2222].map(|random| first.successor(random));
     for (id, history) in [(later, Epoch(20)), (earlier, Epoch(10))] {
         let configuration = Configuration { epoch: history, history, ..model.namespace("app").configuration.clone() };
-        model.directory.execute(Command::Report(GroupReport { id, name: "app".into(), is_per_key: false, configuration })).unwrap();
+        model.directory.execute_checked(Command::Report(GroupReport { id, name: "app".into(), is_per_key: false, configuration })).unwrap();
         assert_eq!(model.directory.namespace("app").unwrap().0, later);
     }
     for id in [first, earlier] {
@@ -126,7 +127,7 @@ fn missed_successor_descends_from_the_listed_group_and_its_predecessors() {
     let id = first.successor(0x11_1111);
     let history = Epoch(model.namespace("app").configuration.history.0 + 10);
     let configuration = Configuration { epoch: history, history, ..model.namespace("app").configuration.clone() };
-    model.directory.execute(Command::Report(GroupReport { id, name: "app".into(), is_per_key: false, configuration })).unwrap();
+    model.directory.execute_checked(Command::Report(GroupReport { id, name: "app".into(), is_per_key: false, configuration })).unwrap();
     assert_eq!(model.directory.namespace("app").unwrap().0, id);
     assert_eq!(model.directory.predecessors(id), [second, first]);
 }

@@ -1,6 +1,6 @@
 //! Tolerance with zones and regions, and the directory's record of stated zones.
 
-use crate::model::Model;
+use crate::model::{ExecuteChecked, Model};
 use concur_core::{Phase, QuorumRule, QuorumSystem, ReplicaId, ReplicaSet, StateMachine, Wire};
 use concur_directory::{Directory, DirectoryRequest, FailureDomains, RegionRule, Survival};
 use std::collections::{BTreeMap, BTreeSet};
@@ -131,11 +131,11 @@ fn old_file_does_not_undo_a_withdrawal() {
     let mut model = Model::with_nodes(&["a"]);
     let zones = BTreeMap::from([("a".to_owned(), "dc1".to_owned())]);
     let adoption = model.directory.prepare_zone_adoption(&zones).unwrap();
-    model.directory.execute(adoption.clone()).unwrap();
+    model.directory.execute_checked(adoption.clone()).unwrap();
     assert_eq!(model.directory.stated_region("a"), Some("dc1"));
 
     model.send(DirectoryRequest::set_zone("a", None)).unwrap();
     assert_eq!(model.directory.prepare_zone_adoption(&zones), None);
-    model.directory.execute(adoption).unwrap();
+    model.directory.execute_checked(adoption).unwrap();
     assert_eq!(model.directory.stated_region("a"), None);
 }

@@ -4,7 +4,7 @@ mod either_region;
 mod primary_votes;
 mod random_clusters;
 
-use crate::model::{Model, names};
+use crate::model::{ExecuteChecked, Model, names};
 use concur_core::{GroupId, StateMachine};
 use concur_directory::{
     Command, Directory, DirectoryError, DirectoryRequest, GroupReport, KeyspaceChange, NamespaceUpdate, NewRoute, Placement, PlannedMove,
@@ -35,7 +35,7 @@ fn create_before_upgrade(model: &mut Model, name: &str, voters: &[String], survi
     let mut spec = model.namespace(name).spec.clone();
     spec.placement = Placement::Planned { replicas: voters.len() as u32, survive };
     spec.settings.lead = Some(names(lead));
-    model.directory.execute(Command::Update { id, spec, target: None }).unwrap();
+    model.directory.execute_checked(Command::Update { id, spec, target: None }).unwrap();
     model.feature_level = None;
     id
 }
@@ -323,7 +323,7 @@ fn primary_namespace_gets_a_voter_at_its_lead_only_if_it_was_founded_with_geogra
         let group = GroupReport { id: GroupId(0), name: "default".into(), is_per_key: false, configuration: configuration.clone() };
         let mut settings = concur_directory::NamespaceSettings::default();
         settings.lead = Some(names(&["paris"]));
-        model.directory.execute(Command::Adopt { group, settings }).unwrap();
+        model.directory.execute_checked(Command::Adopt { group, settings }).unwrap();
 
         let voters = voter_labels(&model, &model.settle_votes(configuration));
         assert_eq!(voters.contains(&"paris"), level == 8, "{voters:?}");

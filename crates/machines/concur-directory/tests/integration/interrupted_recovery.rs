@@ -1,6 +1,6 @@
 //! The voters that a plan gives to a pinned namespace, if an earlier plan has stopped just after recovering it.
 
-use crate::model::{Model, names};
+use crate::model::{ExecuteChecked, Model, names};
 use crate::recovery::survey;
 use crate::succession::complete;
 use concur_core::StateMachine;
@@ -158,7 +158,7 @@ fn record_ends_with_its_nodes_or_its_namespace_and_outlasts_other_orders() {
     assert_eq!(dropped_voters(&model), ["n5", "n6"]);
 
     model.send(DirectoryRequest::remove_node("n5", true)).unwrap();
-    model.directory.execute(Command::ForgetNode { name: "n5".into() }).unwrap();
+    model.directory.execute_checked(Command::ForgetNode { name: "n5".into() }).unwrap();
     assert_eq!(dropped_voters(&model), ["n6"]);
 
     model.send(DirectoryRequest::remove_namespace("app", true)).unwrap();

@@ -1,6 +1,6 @@
 //! Keyspaces: their routes' life cycle, and the placement of shards and leaders.
 
-use crate::model::Model;
+use crate::model::{ExecuteChecked, Model};
 use concur_core::{GroupId, StateMachine};
 use concur_directory::{
     Command, Directory, DirectoryError, DirectoryRequest, Goal, GroupReport, KeyspaceChange, KeyspaceStep, NamespaceUpdate, NewRoute,
@@ -24,7 +24,7 @@ fn confirm(model: &mut Model, shard: &str) {
     let id = id_of(model, shard);
     model.report(id, model.namespace(shard).configuration.clone());
     let version = model.directory.scope_order(id).unwrap().version;
-    model.directory.execute(Command::ReportTxnScope { id, version, is_applied: true }).unwrap();
+    model.directory.execute_checked(Command::ReportTxnScope { id, version, is_applied: true }).unwrap();
 }
 
 fn id_of(model: &Model, shard: &str) -> GroupId {
@@ -109,10 +109,10 @@ fn shard_changes_its_rule_and_is_removed_only_with_its_route() {
     let removal =
         Command::Keyspace("players".into(), KeyspaceStep::RemoveDrained { route_id: model.directory.route_of(shard).unwrap().0.id });
     for shard in &shards {
-        assert_eq!(model.directory.execute(removal.clone()), Err(DirectoryError::Conflict));
+        assert_eq!(model.directory.execute_checked(removal.clone()), Err(DirectoryError::Conflict));
         confirm(&mut model, shard);
     }
-    model.directory.execute(removal).unwrap();
+    model.directory.execute_checked(removal).unwrap();
     assert_eq!(model.directory.live_namespaces().count(), 0);
     assert!(add_route(&mut model, NewRoute::new("eu/", 2)).iter().all(|new| !shards.contains(new)));
 }
@@ -127,12 +127,12 @@ fn routes_survive_a_snapshot_and_return_with_their_shards() {
     for name in shards {
         assert_ne!(Goal::KeyspaceReady("players").progress(&new.view()), Progress::Done);
         let (id, configuration) = (id_of(&old, &name), old.namespace(&name).configuration.clone());
-        new.directory.execute(Command::Report(GroupReport { id, name: name.clone(), is_per_key: false, configuration })).unwrap();
+        new.directory.execute_checked(Command::Report(GroupReport { id, name: name.clone(), is_per_key: false, configuration })).unwrap();
         change(&mut new, KeyspaceChange::Create).unwrap();
         if name.ends_with(".000") {
             assert!(matches!(change(&mut new, KeyspaceChange::AddRoute(NewRoute::new("eu/", 2))), Err(DirectoryError::NotReady(_))));
         }
-        new.directory.execute(new.directory.shard_adoption(id, &"eu/".into(), 2).unwrap()).unwrap();
+        new.directory.execute_checked(new.directory.shard_adoption(id, &"eu/".into(), 2).unwrap()).unwrap();
         assert_eq!(new.directory.shard_adoption(id, &"eu/".into(), 2), None);
         confirm(&mut new, &name);
     }

@@ -1,6 +1,6 @@
 //! The commands of a namespace's life, and the hosting rules that follow from them.
 
-use crate::model::{Model, names};
+use crate::model::{ExecuteChecked, Model, names};
 use concur_core::{Epoch, GroupId, Time, Wire};
 use concur_directory::{
     Agent, Command, DIRECTORY_NAME, Directory, DirectoryError, DirectoryRequest, Holder, HostingAction, HostingState, LocalCopy, LocalNode,
@@ -21,7 +21,7 @@ fn replayed_creation_does_not_revive_a_removed_namespace() {
     let mut model = Model::with_nodes(&["a"; 3]);
     let request = DirectoryRequest::create_namespace(NewNamespace::new("orders")).into_parts(99).0;
     let create = model.prepare(request.clone()).unwrap().unwrap();
-    model.directory.execute(create.clone()).unwrap();
+    model.directory.execute_checked(create.clone()).unwrap();
     assert_eq!(model.prepare(request.clone()), Ok(None));
     let mut decoded = Directory::from_bytes(&model.directory.to_bytes()).unwrap();
     decoded.audit = model.directory.audit.clone();
@@ -29,7 +29,7 @@ fn replayed_creation_does_not_revive_a_removed_namespace() {
     model.send(DirectoryRequest::remove_namespace("orders", false)).unwrap();
     assert!(model.create("orders", |_| {}).unwrap_err().to_string().contains("still being erased"));
     model.erase_copies(GroupId(99));
-    model.directory.execute(create).unwrap();
+    model.directory.execute_checked(create).unwrap();
     assert!(model.directory.namespaces.is_empty() && model.prepare(request).is_err());
 }
 
@@ -43,7 +43,7 @@ fn voters_beside_down_nodes(size: usize, replicas: u32, down: &[&str]) -> Result
     namespace.placement = Placement::Planned { replicas, survive: Survival::Node };
     let request = DirectoryRequest::create_namespace(namespace).into_parts(99).0;
     let command = model.directory.prepare_beside_down_node(request, &model.environment())?;
-    model.directory.execute(command.unwrap()).unwrap();
+    model.directory.execute_checked(command.unwrap()).unwrap();
     Ok(Vec::from_iter(model.namespace("orders").voters()))
 }
 
@@ -142,12 +142,12 @@ fn orphan_gets_an_erase_order_only_in_the_reported_epoch() {
     assert_eq!(hosting_action(model.namespace("orders"), "n1", 1, copy), None, "a lagging member is no orphan");
     assert_eq!(hosting_action(model.namespace("orders"), "n0", 1, copy), Some(HostingAction::ReportOrphan(epoch)));
     let report = Command::ReportOrphan { id, node: "n0".into(), epoch };
-    model.directory.execute(report.clone()).unwrap();
+    model.directory.execute_checked(report.clone()).unwrap();
     assert_eq!(hosting_action(model.namespace("orders"), "n0", 1, copy), Some(HostingAction::Erase(epoch)));
 
     model.erase_copies(id);
     move_to(&mut model, id, &["n0", "n1", "n2"]);
-    assert_eq!(model.directory.execute(report), Err(DirectoryError::Conflict));
+    assert_eq!(model.directory.execute_checked(report), Err(DirectoryError::Conflict));
     let mut orders = model.namespace("orders").clone();
     assert!(matches!(hosting_action(&orders, "n0", 1, copy), Some(HostingAction::ReportOrphan(_))), "n0 is another member now");
     orders.configuration.history = orders.configuration.epoch;
@@ -188,8 +188,8 @@ fn leaving_node_is_not_forgotten_while_a_target_names_it() {
     move_to(&mut model, id, &["n1", "n2", "n3"]);
     move_to(&mut model, id, &["n0", "n1", "n2"]);
     assert!(matches!(model.namespace("orders").holders["n0"], Holder::Leaver(_)));
-    model.directory.execute(Command::SetNodeState { name: "n0".into(), state: NodeState::Leaving }).unwrap();
-    assert_eq!(model.directory.execute(Command::ForgetNode { name: "n0".into() }), Err(DirectoryError::Conflict));
+    model.directory.execute_checked(Command::SetNodeState { name: "n0".into(), state: NodeState::Leaving }).unwrap();
+    assert_eq!(model.directory.execute_checked(Command::ForgetNode { name: "n0".into() }), Err(DirectoryError::Conflict));
 }
 
 #[test]
@@ -198,10 +198,10 @@ fn only_newcomer_outside_the_rule_is_dropped_from_the_target() {
     let id = model.create("orders", |new| new.members = names(&["n0"])).unwrap();
     let mut spec = model.namespace("orders").spec.clone();
     (spec.regions, spec.placement) = (RegionRule::Jurisdiction("b".into()), Placement::Planned { replicas: 1, survive: Survival::Node });
-    model.directory.execute(Command::Update { id, spec, target: None }).unwrap();
+    model.directory.execute_checked(Command::Update { id, spec, target: None }).unwrap();
     assert_eq!(Vec::from_iter(model.place().unwrap().target), ["n1"]);
     let node = Newcomer { name: "n1".into(), region: "a".into(), ..Newcomer::default() };
-    model.directory.execute(Command::Register { node, incarnation: 1, groups: Vec::new(), regions: Default::default() }).unwrap();
+    model.directory.execute_checked(Command::Register { node, incarnation: 1, groups: Vec::new(), regions: Default::default() }).unwrap();
     assert_eq!(Vec::from_iter(model.place().unwrap().target), ["n0"]);
 }
 
@@ -213,7 +213,7 @@ fn outdated_plans_and_reports_have_no_effect() {
     move_to(&mut model, id, &["n1", "n2", "n3"]);
     let moved = model.namespace("orders").clone();
     let place = Command::Place { id, generation: first.generation, target: first.voters() };
-    assert_eq!(model.directory.execute(place), Err(DirectoryError::Conflict));
+    assert_eq!(model.directory.execute_checked(place), Err(DirectoryError::Conflict));
     model.report(id, first.configuration);
     assert_eq!(*model.namespace("orders"), moved);
 }

@@ -38,7 +38,7 @@ impl Model {
 
     pub(crate) fn register(&mut self, name: &str, incarnation: u64) {
         let node = Newcomer { name: name.into(), ..Newcomer::default() };
-        self.directory.execute(Command::Register { node, incarnation, groups: Vec::new(), regions: Default::default() }).unwrap();
+        self.directory.execute_checked(Command::Register { node, incarnation, groups: Vec::new(), regions: Default::default() }).unwrap();
     }
 
     pub(crate) fn prepare(&self, request: AdminRequest) -> Result<Option<Command>, DirectoryError> {
@@ -59,7 +59,7 @@ impl Model {
 
     pub(crate) fn send(&mut self, request: DirectoryRequest) -> Result<(), DirectoryError> {
         self.last_id += 1;
-        self.prepare(request.into_parts(self.last_id).0)?.map_or(Ok(()), |command| self.directory.execute(command))
+        self.prepare(request.into_parts(self.last_id).0)?.map_or(Ok(()), |command| self.directory.execute_checked(command))
     }
 
     /// Creates a namespace, which becomes ready.
@@ -105,7 +105,7 @@ impl Model {
     pub(crate) fn place(&mut self) -> Option<PlannedMove> {
         let planned_move = plan_step(&self.directory, &self.availability)?;
         let (id, target) = (planned_move.id, planned_move.target.clone());
-        self.directory.execute(Command::Place { id, generation: self.directory.namespaces[&id].generation, target }).unwrap();
+        self.directory.execute_checked(Command::Place { id, generation: self.directory.namespaces[&id].generation, target }).unwrap();
         Some(planned_move)
     }
 
@@ -157,14 +157,29 @@ impl Model {
     pub(crate) fn erase_copies(&mut self, id: GroupId) {
         for (node, holder) in self.directory.namespaces[&id].holders.clone() {
             if let Holder::Leaver(epoch) = holder {
-                self.directory.execute(Command::ConfirmErase { id, node, epoch }).unwrap();
+                self.directory.execute_checked(Command::ConfirmErase { id, node, epoch }).unwrap();
             }
         }
     }
 
     pub(crate) fn report(&mut self, id: GroupId, configuration: Configuration) {
         let name = self.directory.namespaces[&id].name.clone();
-        self.directory.execute(Command::Report(GroupReport { id, name, is_per_key: false, configuration })).unwrap();
+        self.directory.execute_checked(Command::Report(GroupReport { id, name, is_per_key: false, configuration })).unwrap();
+    }
+}
+
+/// The way in which tests apply a command.
+pub(crate) trait ExecuteChecked {
+    /// Applies a command, and asserts the directory's invariants, also if it is rejected.
+    fn execute_checked(&mut self, command: Command) -> Result<(), DirectoryError>;
+}
+
+impl ExecuteChecked for Directory {
+    #[track_caller]
+    fn execute_checked(&mut self, command: Command) -> Result<(), DirectoryError> {
+        let result = self.execute(command);
+        assert_eq!(self.check_invariants(), Ok(()));
+        result
     }
 }
 

@@ -1,6 +1,6 @@
 //! Admission and retirement in a cluster that was started with a list of nodes.
 
-use crate::model::Model;
+use crate::model::{ExecuteChecked, Model};
 use concur_core::StateMachine;
 use concur_directory::{
     AdminRequest, Boot, Command, Directory, DirectoryRequest, Goal, NodeState, Placement, Progress, RegionRule, Survival,
@@ -17,7 +17,7 @@ fn listed_cluster(size: usize) -> Model {
 }
 
 fn set_listed(model: &mut Model, name: &str, is_listed: bool) -> bool {
-    model.directory.execute(Command::SetListed { name: name.into(), is_listed }).is_ok()
+    model.directory.execute_checked(Command::SetListed { name: name.into(), is_listed }).is_ok()
 }
 
 #[test]
@@ -62,7 +62,7 @@ fn three_nodes_stay_and_a_relisted_node_is_not_removed() {
     loaded.load(&mut model.directory.image()).unwrap();
     assert!(loaded.is_retiring("n3") && !loaded.is_retiring("n2"));
     assert!(set_listed(&mut model, "n3", true));
-    assert!(model.directory.execute(Command::RemoveRetired { name: "n3".into() }).is_err());
+    assert!(model.directory.execute_checked(Command::RemoveRetired { name: "n3".into() }).is_err());
     assert_eq!(model.directory.nodes["n3"].state, NodeState::Active);
 }
 
@@ -104,7 +104,7 @@ fn list_never_ends_the_drain_of_an_operator() {
     for retires_first in [false, true] {
         let mut model = listed_cluster(4);
         assert!(set_listed(&mut model, "n3", !retires_first));
-        model.directory.execute(model.prepare(AdminRequest::DrainNode("n3".into())).unwrap().unwrap()).unwrap();
+        model.directory.execute_checked(model.prepare(AdminRequest::DrainNode("n3".into())).unwrap().unwrap()).unwrap();
         assert!(set_listed(&mut model, "n3", false) && set_listed(&mut model, "n3", true));
         assert_eq!(model.directory.nodes["n3"].state, NodeState::Draining);
     }
@@ -142,10 +142,10 @@ fn move_durably_fences_earlier_boots_and_needs_its_feature_level() {
         |peer, count, level| directory.prepare_move("n2", peer, boot(count), &Configuration { level, ..Configuration::default() });
     assert!(prepare("new:2380", 5, 5).is_err());
     let [delayed, current] = [("old:2380", 4), ("new:2380", 5)].map(|(peer, count)| prepare(peer, count, 6).unwrap().unwrap());
-    directory.execute(current).unwrap();
+    directory.execute_checked(current).unwrap();
 
     let mut loaded = Directory::default();
     loaded.load(&mut directory.image()).unwrap();
-    assert!(loaded.execute(delayed).is_err());
+    assert!(loaded.execute_checked(delayed).is_err());
     assert_eq!([4, 5].map(|count| loaded.is_fenced("n2", boot(count))), [true, false]);
 }

@@ -1,6 +1,6 @@
 //! Operators: the mirror, their storage, and what replies and audit logs show of them.
 
-use crate::model::Model;
+use crate::model::{ExecuteChecked, Model};
 use concur_core::{GroupId, StateMachine, Wire};
 use concur_directory::{
     AccessExemptions, AdminReply, AuditChain, AuthVersion, Command, Credential, Directory, DirectoryError, GroupReport, History,
@@ -14,12 +14,12 @@ fn credential(hash: &str) -> Credential {
 fn mirror(directory: &mut Directory, revision: u64, users: &[(&str, &str)]) -> Result<(), DirectoryError> {
     let version = AuthVersion { revision, is_enabled: !users.is_empty() };
     let users = users.iter().map(|(name, hash)| (name.to_string(), credential(hash))).collect();
-    directory.execute(Command::ChangeOperators(OperatorChange::Mirror { version, users }))
+    directory.execute_checked(Command::ChangeOperators(OperatorChange::Mirror { version, users }))
 }
 
 fn add_viewer(directory: &mut Directory, name: &str) -> Result<(), DirectoryError> {
     let change = OperatorChange::Add { name: name.into(), role: OperatorRole::Viewer, credential: credential("secret hash") };
-    directory.execute(Command::ChangeOperators(change))
+    directory.execute_checked(Command::ChangeOperators(change))
 }
 
 #[test]
@@ -86,25 +86,25 @@ fn hash_from_an_earlier_releases_export_anchors_the_complete_log() {
 fn strict_access_needs_protection_and_is_adopted_only_once() {
     let set = |is_adoption| Command::ChangeOperators(OperatorChange::SetStrictAccess { grace_s: 300, is_adoption });
     let (mut directory, mut loaded) = (Directory::default(), Directory::default());
-    assert!(directory.execute(set(false)).is_err());
+    assert!(directory.execute_checked(set(false)).is_err());
     mirror(&mut directory, 5, &[("root", "hash")]).unwrap();
-    directory.execute(set(true)).unwrap();
+    directory.execute_checked(set(true)).unwrap();
     loaded.load(&mut directory.image()).unwrap();
     assert_eq!(loaded.strict_access_grace_s, Some(300));
 
     mirror(&mut directory, 6, &[]).unwrap();
-    assert_eq!((directory.execute(set(true)), directory.strict_access_grace_s), (Err(DirectoryError::Conflict), Some(0)));
+    assert_eq!((directory.execute_checked(set(true)), directory.strict_access_grace_s), (Err(DirectoryError::Conflict), Some(0)));
 }
 
 fn close(directory: &mut Directory, revision: u64, grace_s: u32, exempt: &[&str]) {
     let version = AuthVersion { revision, is_enabled: true };
     let users = [("root".into(), credential("hash"))].into();
     let exemptions = AccessExemptions::for_namespaces(exempt.iter().map(|name| name.to_string()));
-    directory.execute(Command::ChangeOperators(OperatorChange::MirrorAndClose { version, users, grace_s, exemptions })).unwrap();
+    directory.execute_checked(Command::ChangeOperators(OperatorChange::MirrorAndClose { version, users, grace_s, exemptions })).unwrap();
 }
 
 fn set_grace(directory: &mut Directory, grace_s: u32) -> Result<(), DirectoryError> {
-    directory.execute(Command::ChangeOperators(OperatorChange::SetStrictAccess { grace_s, is_adoption: false }))
+    directory.execute_checked(Command::ChangeOperators(OperatorChange::SetStrictAccess { grace_s, is_adoption: false }))
 }
 
 fn open_namespaces(directory: &Directory) -> Vec<&str> {
@@ -116,7 +116,7 @@ fn directory_with(names: &[&str]) -> Directory {
     let mut directory = Directory::default();
     for (id, name) in (1..).map(GroupId).zip(names) {
         let group = GroupReport { id, name: name.to_string(), is_per_key: false, configuration: Default::default() };
-        directory.execute(Command::Create { group, spec: Default::default(), initial_commands: Vec::new() }).unwrap();
+        directory.execute_checked(Command::Create { group, spec: Default::default(), initial_commands: Vec::new() }).unwrap();
     }
     directory
 }
@@ -139,16 +139,16 @@ fn newly_protected_cluster_is_closed_with_a_day_of_grace() {
 #[test]
 fn upgrade_exempts_the_open_namespaces_until_each_is_protected_or_set() {
     let mut directory = directory_with(&["billing", "kafka", "orders", "sessions"]);
-    directory.execute(Command::ReportProtection { id: GroupId(1), is_protected: true }).unwrap();
+    directory.execute_checked(Command::ReportProtection { id: GroupId(1), is_protected: true }).unwrap();
     mirror(&mut directory, 5, &[("root", "hash")]).unwrap();
     close(&mut directory, 5, 0, &[]);
     assert_eq!(open_namespaces(&directory), ["kafka", "orders", "sessions"]);
     assert!(directory.access_exemptions.as_ref().unwrap().certificate_tenants.contains("billing"));
 
-    directory.execute(Command::ReportProtection { id: GroupId(3), is_protected: true }).unwrap();
+    directory.execute_checked(Command::ReportProtection { id: GroupId(3), is_protected: true }).unwrap();
     let mut spec = NamespaceSpec::default();
     spec.settings.open = Some(false);
-    directory.execute(Command::Update { id: GroupId(4), spec, target: None }).unwrap();
+    directory.execute_checked(Command::Update { id: GroupId(4), spec, target: None }).unwrap();
     assert!(!directory.access_exemptions.as_ref().unwrap().certificate_tenants.contains("sessions"));
     close(&mut directory, 6, 0, &["orders"]);
     let mut loaded = Directory::default();
@@ -177,8 +177,8 @@ fn new_directory_takes_over_the_exemptions_of_its_nodes() {
 
     // A new namespace or keyspace inherits nothing from its name.
     let group = GroupReport { id: GroupId(9), name: "lost".into(), is_per_key: false, configuration: Default::default() };
-    directory.execute(Command::Create { group, spec: Default::default(), initial_commands: Vec::new() }).unwrap();
-    directory.execute(Command::Keyspace("players".into(), KeyspaceStep::Create)).unwrap();
+    directory.execute_checked(Command::Create { group, spec: Default::default(), initial_commands: Vec::new() }).unwrap();
+    directory.execute_checked(Command::Keyspace("players".into(), KeyspaceStep::Create)).unwrap();
     assert_eq!(directory.access_exemptions, Some(AccessExemptions::for_namespaces(["kafka".into()])));
 }
 
@@ -186,10 +186,10 @@ fn new_directory_takes_over_the_exemptions_of_its_nodes() {
 fn removed_namespace_or_keyspace_loses_its_exemptions() {
     let mut directory = directory_with(&["kafka"]);
     let change_keyspace = |step| Command::Keyspace("players".into(), step);
-    directory.execute(change_keyspace(KeyspaceStep::Create)).unwrap();
+    directory.execute_checked(change_keyspace(KeyspaceStep::Create)).unwrap();
     close(&mut directory, 5, 0, &["kafka", "players"]);
 
-    directory.execute(Command::Remove { id: GroupId(1), frees_name: true }).unwrap();
-    directory.execute(change_keyspace(KeyspaceStep::Remove { route_id: None, frees_names: true })).unwrap();
+    directory.execute_checked(Command::Remove { id: GroupId(1), frees_name: true }).unwrap();
+    directory.execute_checked(change_keyspace(KeyspaceStep::Remove { route_id: None, frees_names: true })).unwrap();
     assert_eq!(directory.access_exemptions, Some(AccessExemptions::default()));
 }

@@ -1,6 +1,6 @@
 //! Orders that cannot proceed: their reasons, their effect on other orders, and their withdrawal.
 
-use crate::model::{Model, names};
+use crate::model::{ExecuteChecked, Model, names};
 use concur_core::{GroupId, StateMachine, Time};
 use concur_directory::{
     Agent, Command, Directory, DirectoryError, DirectoryRequest, Goal, HostingState, LocalNode, NamespaceUpdate, NewNamespace, NewNode,
@@ -194,7 +194,7 @@ fn removal_is_withdrawn_only_while_the_node_has_a_namespace() {
     model.send(DirectoryRequest::remove_node("n0", true)).unwrap();
     model.place().unwrap();
     model.reconfigure(id);
-    assert_eq!(model.directory.execute(Command::CancelRemoval { name: "n0".into() }), Err(DirectoryError::Conflict));
+    assert_eq!(model.directory.execute_checked(Command::CancelRemoval { name: "n0".into() }), Err(DirectoryError::Conflict));
     assert_waits(&model, Goal::NodeEvacuated("n0"), "erasing its copies", "cannot be withdrawn");
 }
 

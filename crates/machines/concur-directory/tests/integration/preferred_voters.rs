@@ -1,6 +1,6 @@
 //! The voters of the namespace that is on every node.
 
-use crate::model::{Model, names, with_disk};
+use crate::model::{ExecuteChecked, Model, names, with_disk};
 use concur_core::StateMachine;
 use concur_directory::{Command, Directory, DirectoryError, DirectoryRequest, NamespaceState, NamespaceUpdate, QuorumChoice};
 use concur_peers::Change;
@@ -20,7 +20,7 @@ fn node_list(regions: &[&str]) -> Model {
     let primary = &mut model.directory.namespaces.get_mut(&id).unwrap().configuration;
     primary.directory_founders = primary.members[..3].to_vec();
     for name in nodes {
-        model.directory.execute(Command::SetListed { name, is_listed: true }).unwrap();
+        model.directory.execute_checked(Command::SetListed { name, is_listed: true }).unwrap();
     }
     model
 }
@@ -114,7 +114,7 @@ fn removed_preferred_voter_counts_as_lost() {
     prefer(&mut model, &["n0", "n1", "n2"]).unwrap();
     model.send(DirectoryRequest::remove_node("n0", true)).unwrap();
     settle(&mut model);
-    model.directory.execute(Command::ForgetNode { name: "n0".into() }).unwrap();
+    model.directory.execute_checked(Command::ForgetNode { name: "n0".into() }).unwrap();
     assert_eq!(settle(&mut model), []);
     assert_eq!(voters(&model), ["n1", "n2", "n3"]);
 }

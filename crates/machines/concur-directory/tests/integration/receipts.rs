@@ -1,6 +1,6 @@
 //! Receipts: the backups that they count, and the recoveries that reopen them.
 
-use crate::model::{Model, names};
+use crate::model::{ExecuteChecked, Model, names};
 use crate::succession::complete;
 use concur_core::{GroupId, StateMachine};
 use concur_directory::{
@@ -42,7 +42,7 @@ fn erase(model: &mut Model) {
 }
 
 fn begin_backup(model: &mut Model, id: GroupId, backup: u64, is_stale: bool) {
-    model.directory.execute(Command::RecordIdentifiedBackup { id, region: String::new(), backup, is_stale }).unwrap();
+    model.directory.execute_checked(Command::RecordIdentifiedBackup { id, region: String::new(), backup, is_stale }).unwrap();
 }
 
 fn declare_gone(model: &mut Model, id: u64) -> Result<(), DirectoryError> {
@@ -65,7 +65,7 @@ fn findings(model: &Model) -> Vec<concur_directory::finding::Finding> {
 #[test]
 fn receipt_counts_earlier_and_stale_backups_until_they_are_gone() {
     let (mut model, id) = start();
-    model.directory.execute(Command::RecordBackupStart { id, region: String::new() }).unwrap();
+    model.directory.execute_checked(Command::RecordBackupStart { id, region: String::new() }).unwrap();
     let snapshot_number = model.directory.audit.len() as u64;
     begin_backup(&mut model, id, BACKUP, false);
     erase(&mut model);
@@ -96,7 +96,7 @@ fn recovery_reopens_a_receipt_unless_its_survivor_has_scrubbed() {
         let (mut model, _) = start();
         erase(&mut model);
         let version = model.directory.version;
-        model.directory.execute(Command::ConfirmScrub { node: "n0".into(), version, erasures: vec![RECEIPT] }).unwrap();
+        model.directory.execute_checked(Command::ConfirmScrub { node: "n0".into(), version, erasures: vec![RECEIPT] }).unwrap();
 
         recover(&mut model, survivor);
         let warnings = model.view().succession("app").unwrap().warnings.concat();
@@ -142,7 +142,7 @@ fn recovery_is_not_listed_as_an_unchecked_restore() {
     let (mut model, _) = start();
     erase(&mut model);
     let version = model.directory.version;
-    model.directory.execute(Command::ConfirmScrub { node: "n0".into(), version, erasures: vec![RECEIPT] }).unwrap();
+    model.directory.execute_checked(Command::ConfirmScrub { node: "n0".into(), version, erasures: vec![RECEIPT] }).unwrap();
     recover(&mut model, "n0");
     complete(&mut model, [CopyPosition::default(), CopyPosition::default()]);
 
@@ -223,7 +223,7 @@ fn tenant_keeps_its_receipts_across_recoveries_but_inherits_none_from_a_removed_
         // A node gives the successor a related id.
         let request = DirectoryRequest::recover_namespace("app", Some("n1".into())).ignore_quorum();
         let command = model.prepare(request.into_parts(first_id.successor(number).0).0).unwrap().unwrap();
-        model.directory.execute(command).unwrap();
+        model.directory.execute_checked(command).unwrap();
         complete(&mut model, [CopyPosition::default(), CopyPosition::default()]);
         assert_eq!(remaining(&model, CopyKind::RestoredCopy), ["app"]);
         assert_eq!(tenants_trace(&model), history(&model).trace_erasure(RECEIPT));

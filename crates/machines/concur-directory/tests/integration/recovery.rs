@@ -1,6 +1,6 @@
 //! The plans for lost nodes, and their refusal in partitions and elections.
 
-use crate::model::{Model, names};
+use crate::model::{ExecuteChecked, Model, names};
 use concur_core::GroupId;
 use concur_directory::recovery::{NamespaceAction, NodeReport, QuorumState, RecoverySurvey, ReplicaReport, plan_recovery};
 use concur_directory::{AdminRequest, DIRECTORY_NAME, Placement, RegionRule, RestoreRequest, Survival};
@@ -215,7 +215,7 @@ fn restore_under_a_free_name_is_withdrawn_only_if_it_cannot_finish() {
         let (name, node, members) = ("copy".into(), "n2".into(), names(&["n2"]));
         let request = RestoreRequest { id: GroupId(99), name, node, members, configuration, spec, ..RestoreRequest::default() };
         let order = model.prepare(AdminRequest::RestoreNamespace(Box::new(request))).unwrap();
-        model.directory.execute(order.unwrap()).unwrap();
+        model.directory.execute_checked(order.unwrap()).unwrap();
         model
     };
     assert_steps(&survey(restoring(), &[], &[]), &[]);

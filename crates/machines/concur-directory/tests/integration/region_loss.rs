@@ -1,6 +1,6 @@
 //! What `status` and `recover` say about namespaces that must survive a zone, a region or either region.
 
-use crate::model::{Model, names};
+use crate::model::{ExecuteChecked, Model, names};
 use crate::recovery::survey;
 use crate::tie_break::{ask, recover, report_change, requests, start};
 use concur_directory::health::{PlacementSurvey, ReportedFinding, assess_health, unchecked_protections};
@@ -98,7 +98,7 @@ fn placed(labels: &[&str], replicas: u32, survive: Survival) -> Model {
     let id = model.create("orders", |new| new.members = (0..replicas).map(|index| format!("n{index}")).collect()).unwrap();
     let mut spec = model.namespace("orders").spec.clone();
     spec.placement = Placement::Planned { replicas, survive };
-    model.directory.execute(Command::Update { id, spec, target: None }).unwrap();
+    model.directory.execute_checked(Command::Update { id, spec, target: None }).unwrap();
     model.feature_level = None;
     model
 }
@@ -306,7 +306,7 @@ fn recovered_pair_names_the_nodes_that_it_awaits() {
     let (id, namespace) = model.directory.namespace("orders").unwrap();
     let mut spec = namespace.spec.clone();
     spec.placement = Placement::Planned { replicas: 4, survive: Survival::EitherRegion };
-    model.directory.execute(Command::Update { id, spec, target: None }).unwrap();
+    model.directory.execute_checked(Command::Update { id, spec, target: None }).unwrap();
 
     let expected = "stores new writes only there until it has voters in a second region; start n2, n3";
     assert_finding(&status(&mut model, &WEST), "region_lost", expected);
@@ -366,7 +366,7 @@ fn lead_without_a_voter_is_named() {
     let (id, namespace) = model.directory.namespace("orders").unwrap();
     let mut spec = namespace.spec.clone();
     spec.settings.lead = Some(names(&["paris", "london"]));
-    model.directory.execute(Command::Update { id, spec, target: None }).unwrap();
+    model.directory.execute_checked(Command::Update { id, spec, target: None }).unwrap();
 
     let status = status(&mut model, &[]);
     let finding = status.findings.iter().find(|finding| finding.cause == "lead_unmet").unwrap();
@@ -382,6 +382,6 @@ fn scrub_is_a_finding_only_once_it_fails() {
     assert!(model.view().node_waits().iter().any(|wait| wait.contains("n0 waits: it is scrubbing")));
     assert!(status(&mut model, &[]).findings.iter().all(|finding| !finding.text().contains("scrub")));
 
-    model.directory.execute(Command::ReportScrubError { node: "n0".into(), reason: "the disk is too full".into() }).unwrap();
+    model.directory.execute_checked(Command::ReportScrubError { node: "n0".into(), reason: "the disk is too full".into() }).unwrap();
     assert!(status(&mut model, &[]).findings.iter().any(|finding| finding.cause == "scrub_failed"));
 }

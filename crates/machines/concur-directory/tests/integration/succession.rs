@@ -1,6 +1,6 @@
 //! The recovery of a namespace: the choice of a copy, former copies, and erasures.
 
-use crate::model::{Model, names};
+use crate::model::{ExecuteChecked, Model, names};
 use concur_core::{Epoch, GroupId, ReplicaId, StateMachine, Time};
 use concur_directory::{
     Agent, Command, CopyPosition, DIRECTORY_NAME, Directory, DirectoryRequest, History, Holder, HostingState, Job, JobId, LocalNode,
@@ -25,7 +25,7 @@ fn recover(model: &mut Model, positions: [CopyPosition; 2]) -> Seed {
 pub(crate) fn complete(model: &mut Model, positions: impl IntoIterator<Item = CopyPosition>) -> Seed {
     let (id, _) = model.directory.succession("app").unwrap();
     let seed = order_seed(model, positions);
-    model.directory.execute(Command::Succession(id, SuccessionStep::Complete)).unwrap();
+    model.directory.execute_checked(Command::Succession(id, SuccessionStep::Complete)).unwrap();
     model.report(id, seed.configuration.clone());
     seed
 }
@@ -41,14 +41,14 @@ fn node_with_directory(model: &Model) -> LocalNode {
 fn order_seed(model: &mut Model, positions: impl IntoIterator<Item = CopyPosition>) -> Seed {
     let (id, succession) = model.directory.succession("app").unwrap();
     for (node, position) in succession.awaited.clone().into_iter().zip(positions.into_iter().map(Some)) {
-        model.directory.execute(Command::Succession(id, SuccessionStep::ConfirmSeal { node, position })).unwrap();
+        model.directory.execute_checked(Command::Succession(id, SuccessionStep::ConfirmSeal { node, position })).unwrap();
     }
     let leader = node_with_directory(model);
     let pass = Agent::new(GroupId(0), Duration::from_secs(600)).plan_pass(&model.directory, &leader, &HostingState::default(), Time(0));
     let [(_, Job::Lead(view))] = &pass.jobs[..] else { panic!("{pass:?}") };
     for operation in view.duties(&model.directory).into_iter().flatten() {
         if let Operation::Execute(command) = operation {
-            model.directory.execute(*command).unwrap();
+            model.directory.execute_checked(*command).unwrap();
         }
     }
     model.directory.successions.pending[&id].seed.clone().unwrap()
@@ -105,13 +105,13 @@ fn unreported_member_keeps_its_copy_until_the_release() {
     let seed = recover(&mut model, Default::default());
     let successor = model.directory.namespace("app").unwrap().0;
     let spec = model.namespace("app").spec.clone();
-    model.directory.execute(Command::Update { id: successor, spec, target: Some(["n2".into()].into()) }).unwrap();
+    model.directory.execute_checked(Command::Update { id: successor, spec, target: Some(["n2".into()].into()) }).unwrap();
     model.reconfigure(successor);
     for name in names(&["n0", "n1"]) {
         model.send(DirectoryRequest::remove_node(&name, true)).unwrap();
-        model.directory.execute(Command::ForgetNode { name }).unwrap();
+        model.directory.execute_checked(Command::ForgetNode { name }).unwrap();
     }
-    model.directory.execute(Command::ReportOrphan { id, node: "n3".into(), epoch: seed.configuration.epoch }).unwrap();
+    model.directory.execute_checked(Command::ReportOrphan { id, node: "n3".into(), epoch: seed.configuration.epoch }).unwrap();
     assert_eq!(model.directory.namespaces[&id].holders, [("n3".into(), Holder::Diverged)].into());
     model.send(DirectoryRequest::release_former_copies("app")).unwrap();
     model.erase_copies(id);
@@ -147,7 +147,7 @@ fn erasure_completes_only_if_the_successor_cannot_have_its_keys() {
         model.send(DirectoryRequest::release_former_copies("app")).unwrap();
         model.erase_copies(id);
         for node in names(&["n0", "n1"]) {
-            model.directory.execute(Command::ConfirmScrub { node, version: model.directory.version, erasures: vec![9] }).unwrap();
+            model.directory.execute_checked(Command::ConfirmScrub { node, version: model.directory.version, erasures: vec![9] }).unwrap();
         }
         let history = History::replay(model.directory.audit.entries_from(0));
         let receipt = history.namespaces.values().find_map(|namespace| namespace.erasures.first()).unwrap();
@@ -184,7 +184,7 @@ pub(crate) fn replace(model: &mut Model) -> GroupId {
     let id = model.directory.namespace("app").unwrap().0.successor(model.directory.version);
     let (request, _) = DirectoryRequest::recover_namespace("app", None).ignore_quorum().into_parts(id.0);
     let command = model.prepare(request).unwrap().unwrap();
-    model.directory.execute(command).unwrap();
+    model.directory.execute_checked(command).unwrap();
     complete(model, [CopyPosition::default(), CopyPosition::default()]);
     id
 }

@@ -1,6 +1,6 @@
 //! Tie-breaks: when an agent asks, what the directory grants, and when a namespace is protected.
 
-use crate::model::{Model, names};
+use crate::model::{ExecuteChecked, Model, names};
 use concur_core::{Epoch, GroupId, ReplicaId, ReplicaSet, StateMachine, Time, Wire};
 use concur_directory::{
     Agent, Author, Command, DIRECTORY_NAME, Directory, DirectoryReport, DirectoryRequest, HostingState, Job, JobId, LocalNode,
@@ -33,7 +33,7 @@ fn create(model: &mut Model, name: &str) -> GroupId {
 fn update(model: &mut Model, id: GroupId, change: impl FnOnce(&mut NamespaceSpec)) {
     let mut spec = model.directory.namespaces[&id].spec.clone();
     change(&mut spec);
-    model.directory.execute(Command::Update { id, spec, target: None }).unwrap();
+    model.directory.execute_checked(Command::Update { id, spec, target: None }).unwrap();
 }
 
 pub(crate) fn report_change(model: &mut Model, id: GroupId, change: &Change) {
@@ -47,7 +47,7 @@ pub(crate) fn requests(model: &Model, id: GroupId) -> [TieBreak; 2] {
 
 /// Whether a request is the stored grant after it was made.
 pub(crate) fn ask(model: &mut Model, id: GroupId, request: &TieBreak) -> bool {
-    model.directory.execute(Command::BreakTies(vec![(id, request.clone())])).unwrap();
+    model.directory.execute_checked(Command::BreakTies(vec![(id, request.clone())])).unwrap();
     model.directory.tie_break(id) == Some(request)
 }
 
@@ -60,7 +60,7 @@ pub(crate) fn recover(model: &mut Model, copy: &Directory) -> Configuration {
     };
     let (successor, members) = copy.successor(&report, std::slice::from_ref(&report), &Author::default()).unwrap();
     model.directory = successor;
-    model.directory.execute(Command::ResumeAfterRecovery).unwrap();
+    model.directory.execute_checked(Command::ResumeAfterRecovery).unwrap();
     members
 }
 
@@ -187,7 +187,7 @@ fn grant_is_stored_apart_and_goes_with_its_namespace() {
     assert_eq!(model.directory.to_bytes(), without_grant.to_bytes());
     assert!(has_entry(&model.directory) && !has_entry(&without_grant));
 
-    model.directory.execute(Command::Remove { id, frees_name: false }).unwrap();
+    model.directory.execute_checked(Command::Remove { id, frees_name: false }).unwrap();
     assert!(!ask(&mut model, id, &east));
     assert!(model.directory.changes().iter().any(|change| change.key.starts_with(b"tie-breaks/") && change.value.is_none()));
 }

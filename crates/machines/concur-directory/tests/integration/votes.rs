@@ -1,12 +1,12 @@
 //! The voters of the directory's own group, and regions that nodes report after they became members.
 
-use crate::model::{Model, names};
+use crate::model::{ExecuteChecked, Model, names};
 use concur_directory::{Command, Placement, Survival};
 use concur_peers::{Change, Newcomer};
 
 fn report_region(model: &mut Model, name: &str, region: &str) {
     let node = Newcomer { name: name.into(), region: region.into(), ..Newcomer::default() };
-    model.directory.execute(Command::Register { node, incarnation: 1, groups: Vec::new(), regions: Default::default() }).unwrap();
+    model.directory.execute_checked(Command::Register { node, incarnation: 1, groups: Vec::new(), regions: Default::default() }).unwrap();
 }
 
 #[test]

@@ -76,8 +76,13 @@ pub(super) struct PurgeOrder {
 }
 
 impl ErasureProgress {
-    pub(super) fn has_unpurged(&self) -> bool {
+    pub(crate) fn has_unpurged(&self) -> bool {
         self.queued_number > self.purged_number
+    }
+
+    /// The ids of its unfinished orders among the directory's erasures.
+    pub(crate) fn order_ids(&self) -> impl Iterator<Item = u64> {
+        self.orders.iter().map(|order| order.id)
     }
 }
 

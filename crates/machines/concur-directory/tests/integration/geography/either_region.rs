@@ -1,7 +1,7 @@
 //! The placement of namespaces that survive either of two regions.
 
 use super::{create, labels, labels_of, set_absent, settle, update};
-use crate::model::{Model, names};
+use crate::model::{ExecuteChecked, Model, names};
 use concur_core::GroupId;
 use concur_directory::{
     DirectoryRequest, KeyspaceChange, NewNode, NewRoute, Placement, QuorumChoice, RegionRule, RestoreRequest, Survival, plan,
@@ -200,7 +200,7 @@ fn recovered_namespace_stays_with_its_surviving_pair() {
         wall_ms: 0,
     };
     let command = model.prepare(request).unwrap().unwrap();
-    model.directory.execute(command).unwrap();
+    model.directory.execute_checked(command).unwrap();
     assert_eq!(model.view().successions[0].voters, ["n0", "n1"]);
 }
 

@@ -1,7 +1,7 @@
 //! The votes of the namespace that is on every node, and the retirement of a node, in a node list that an earlier release has founded.
 
 use super::{ZONES_AND_TWO_REGIONS, create, create_before_upgrade, labels, set_absent, settle, update};
-use crate::model::{Model, names, with_disk};
+use crate::model::{ExecuteChecked, Model, names, with_disk};
 use concur_directory::apply::{ChangePlan, ClusterSpec, Consent, Instruction, Rollout, forecast_moves, plan_changes};
 use concur_directory::{Command, DirectoryRequest, Survival, plan};
 
@@ -16,7 +16,7 @@ fn upgraded_node_list(labels: &[&str]) -> Model {
     let primary = &mut model.directory.namespaces.get_mut(&id).unwrap().configuration;
     primary.directory_founders = primary.members[..3].to_vec();
     for name in nodes {
-        model.directory.execute(Command::SetListed { name, is_listed: true }).unwrap();
+        model.directory.execute_checked(Command::SetListed { name, is_listed: true }).unwrap();
     }
     move_votes(&mut model);
     model.feature_level = None;

@@ -1,7 +1,7 @@
 //! Properties of the planner on seeded random clusters, whose labels mix regions, zones and names that the catalog lacks.
 
 use super::{create, create_before_upgrade, labels_of, set_absent, settle, update};
-use crate::model::{Model, names};
+use crate::model::{ExecuteChecked, Model, names};
 use concur_core::{GroupId, Rng};
 use concur_directory::{Command, DirectoryRequest, Placement, PlannedMove, Survival, plan};
 use std::collections::{BTreeMap, BTreeSet};
@@ -201,7 +201,7 @@ fn placement_that_is_stable_under_the_released_planner_gets_no_move_after_the_up
             create_before_upgrade(&mut cluster.model, &format!("ns{index}"), &Vec::from_iter(voters), survive, &lead);
         }
         while let Some(command @ Command::Place { id, .. }) = cluster.released_move() {
-            cluster.model.directory.execute(command).unwrap();
+            cluster.model.directory.execute_checked(command).unwrap();
             cluster.model.reconfigure(id);
             cluster.model.erase_copies(id);
         }
