@@ -283,6 +283,17 @@ impl Directory {
         self.live_namespaces().map(|(_, namespace)| namespace).filter(is_member)
     }
 
+    /// The live namespaces that must give up a node before it is forgotten. Unlike [`namespaces_on`](Self::namespaces_on), on which
+    /// logged commands depend, they include those that count it as a member or an observer while it still has to erase an earlier copy.
+    pub(crate) fn namespaces_naming<'a>(&'a self, node: &'a str) -> impl Iterator<Item = &'a Namespace> {
+        let names_node = move |namespace: &&Namespace| {
+            namespace.configuration.member_by_name(node).is_some()
+                || namespace.wanted_nodes().any(|name| name == node)
+                || namespace.holders.get(node).is_some_and(|holder| holder.is_member())
+        };
+        self.live_namespaces().map(|(_, namespace)| namespace).filter(names_node)
+    }
+
     /// The regions that a rule allows; `None` if it allows any.
     pub fn allowed_regions(&self, rule: &RegionRule) -> Option<BTreeSet<String>> {
         match rule {

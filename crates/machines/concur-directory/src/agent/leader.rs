@@ -45,7 +45,7 @@ impl LeaderView {
 
     fn directory_duties(&self, directory: &Directory) -> impl Iterator<Item = Operation> {
         let configuration = &self.group.configuration;
-        let has_left = |name: &&String| configuration.member_by_name(name).is_none() && directory.namespaces_on(name).next().is_none();
+        let has_left = |name: &&String| configuration.member_by_name(name).is_none() && directory.namespaces_naming(name).next().is_none();
         let leaving_nodes = directory.nodes.iter().filter(|(_, node)| node.state == NodeState::Leaving).map(|(name, _)| name);
         let forgetting = leaving_nodes.filter(has_left).map(|name| Command::ForgetNode { name: name.clone() });
         let placing = plan_step(directory, &self.availability).map(|planned_move| Command::Place {

@@ -199,6 +199,7 @@ impl Directory {
         next.quorum_orders.clear();
         // A withdrawal would erase a successor that may have begun to serve.
         let dropped_orders = std::mem::take(&mut next.successions.pending);
+        next.prune_dropped_voters();
         for id in dropped_orders.values().filter_map(|order| order.predecessor) {
             // Its copies may stay sealed, so nobody must wait for it to start.
             if let Some(namespace) = next.namespaces.get_mut(&id).filter(|it| it.lifecycle == Lifecycle::Creating(Vec::new())) {

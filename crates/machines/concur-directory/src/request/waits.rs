@@ -107,7 +107,7 @@ impl<'a> Waits<'a> {
     pub(crate) fn of_node(&self, name: &str, node: &Node) -> Option<String> {
         let AdminReply { directory, directory_members, .. } = self.reply;
         let is_behind = |namespace: &&Namespace| namespace.configuration.level < directory_members.level;
-        let count = directory.namespaces_on(name).count();
+        let count = directory.namespaces_naming(name).count();
         Some(match node.state {
             NodeState::Draining | NodeState::Leaving if count > 0 => {
                 format!("it is still a member of {}", concur_core::internal::pluralise(count, "namespace"))

@@ -91,6 +91,19 @@ fn successor_takes_a_missed_rule_from_the_namespace_but_keeps_its_own_orders() {
 }
 
 #[test]
+fn successor_keeps_no_record_of_the_successions_that_it_drops() {
+    let mut model = Model::with_nodes(&["a"; 3]);
+    model.create("app", |new| new.members = names(&["n0", "n1"])).unwrap();
+    model.send(DirectoryRequest::recover_namespace("app", None).ignore_quorum()).unwrap();
+    let has_dropped_voters = |model: &Model| model.directory.image().any(|(key, _)| key == "dropped-voters/1");
+    assert!(has_dropped_voters(&model));
+
+    recover(&mut model);
+    assert!(model.directory.successions.pending.is_empty());
+    assert!(!has_dropped_voters(&model));
+}
+
+#[test]
 fn separate_recoveries_differ_and_the_later_one_wins() {
     let model = Model::with_nodes(&["a"; 3]);
     let history = |name, time_ms| {

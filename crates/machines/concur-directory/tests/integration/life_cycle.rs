@@ -182,6 +182,25 @@ fn voter_is_rebuilt_although_its_node_has_lost_another_disk_since() {
 }
 
 #[test]
+fn leaving_node_is_not_forgotten_while_it_is_a_member_that_must_erase_an_earlier_copy() {
+    let mut model = Model::with_nodes(&["a"; 4]);
+    let id = model.create("orders", |new| new.members = names(&["n0", "n1", "n3"])).unwrap();
+    let epoch = model.namespace("orders").configuration.epoch;
+    model.directory.execute_checked(Command::ReportOrphan { id, node: "n3".into(), epoch }).unwrap();
+    model.availability.unreachable.insert("n3".into());
+    let refusal = model.send(DirectoryRequest::remove_node("n3", true)).unwrap_err().to_string();
+    assert!(refusal.contains("their members are pinned"), "{refusal}");
+
+    let forgetting = Command::ForgetNode { name: "n3".into() };
+    model.directory.execute_checked(Command::SetNodeState { name: "n3".into(), state: NodeState::Leaving }).unwrap();
+    assert!(!model.leader_commands().contains(&forgetting));
+
+    move_to(&mut model, id, &["n0", "n1", "n2"]);
+    assert!(model.leader_commands().contains(&forgetting));
+    model.directory.execute_checked(forgetting).unwrap();
+}
+
+#[test]
 fn leaving_node_is_not_forgotten_while_a_target_names_it() {
     let mut model = Model::with_nodes(&["a"; 4]);
     let id = model.create("orders", |_| {}).unwrap();

@@ -154,6 +154,30 @@ impl Model {
         changes
     }
 
+    /// A node that leads the directory.
+    pub(crate) fn directory_leader(&self) -> LocalNode {
+        let (name, configuration) = (DIRECTORY_NAME.into(), self.directory_members().into());
+        let group = RunningGroup { name, configuration, is_per_key: false, is_leader: true, is_removed: false, tie: None };
+        LocalNode { groups: [(GroupId(0), group)].into(), ..LocalNode::default() }
+    }
+
+    /// The commands that the directory's leader proposes.
+    pub(crate) fn leader_commands(&self) -> Vec<Command> {
+        let leader = self.directory_leader();
+        let pass = Agent::new(GroupId(0), Duration::from_secs(600)).plan_pass(&self.directory, &leader, &HostingState::default(), Time(0));
+
+        let mut commands = Vec::new();
+        for (_, job) in pass.jobs {
+            let Job::Lead(view) = job else { continue };
+            for operation in view.duties(&self.directory).into_iter().flatten() {
+                if let Operation::Execute(command) = operation {
+                    commands.push(*command);
+                }
+            }
+        }
+        commands
+    }
+
     pub(crate) fn erase_copies(&mut self, id: GroupId) {
         for (node, holder) in self.directory.namespaces[&id].holders.clone() {
             if let Holder::Leaver(epoch) = holder {

@@ -67,6 +67,7 @@ fn only_the_first_of_two_prepared_steps_applies() {
         let mut directory = model.directory.clone();
         let replies = log.map(|command| Command::decode_reply(&directory.apply(command, &ApplyContext { time_ms: 0 })));
         assert_eq!(replies, [Ok(()), Err(DirectoryError::Conflict)]);
+        assert_eq!(directory.check_invariants(), Ok(()));
     }
 }
 

@@ -3,8 +3,8 @@
 use crate::model::{ExecuteChecked, Model, names};
 use concur_core::{Epoch, GroupId, ReplicaId, StateMachine, Time};
 use concur_directory::{
-    Agent, Command, CopyPosition, DIRECTORY_NAME, Directory, DirectoryRequest, History, Holder, HostingState, Job, JobId, LocalNode,
-    Operation, RegionRule, RunningGroup, Seed, SuccessionStep,
+    Agent, Command, CopyPosition, Directory, DirectoryRequest, History, Holder, HostingState, Job, JobId, LocalNode, Operation, RegionRule,
+    Seed, SuccessionStep,
 };
 use std::time::Duration;
 
@@ -30,26 +30,14 @@ pub(crate) fn complete(model: &mut Model, positions: impl IntoIterator<Item = Co
     seed
 }
 
-/// A node that leads the directory.
-fn node_with_directory(model: &Model) -> LocalNode {
-    let (name, configuration) = (DIRECTORY_NAME.into(), model.directory_members().into());
-    let group = RunningGroup { name, configuration, is_per_key: false, is_leader: true, is_removed: false, tie: None };
-    LocalNode { groups: [(GroupId(0), group)].into(), ..LocalNode::default() }
-}
-
 /// Confirms the seals of the pending recovery of `app` with these positions, and lets the directory's leader choose a copy.
 fn order_seed(model: &mut Model, positions: impl IntoIterator<Item = CopyPosition>) -> Seed {
     let (id, succession) = model.directory.succession("app").unwrap();
     for (node, position) in succession.awaited.clone().into_iter().zip(positions.into_iter().map(Some)) {
         model.directory.execute_checked(Command::Succession(id, SuccessionStep::ConfirmSeal { node, position })).unwrap();
     }
-    let leader = node_with_directory(model);
-    let pass = Agent::new(GroupId(0), Duration::from_secs(600)).plan_pass(&model.directory, &leader, &HostingState::default(), Time(0));
-    let [(_, Job::Lead(view))] = &pass.jobs[..] else { panic!("{pass:?}") };
-    for operation in view.duties(&model.directory).into_iter().flatten() {
-        if let Operation::Execute(command) = operation {
-            model.directory.execute_checked(*command).unwrap();
-        }
+    for command in model.leader_commands() {
+        model.directory.execute_checked(command).unwrap();
     }
     model.directory.successions.pending[&id].seed.clone().unwrap()
 }
@@ -259,7 +247,7 @@ fn seeding_operations(model: &mut Model, predecessor: GroupId) -> Vec<Operation>
     let (id, _) = model.directory.succession("app").unwrap();
     let seed = order_seed(model, [CopyPosition::default(), CopyPosition::default()]);
 
-    let mut node = LocalNode { incarnation: 1, ..node_with_directory(model) };
+    let mut node = LocalNode { incarnation: 1, ..model.directory_leader() };
     node.identity.name.clone_from(&seed.configuration.members[0].name);
     let hosting = HostingState { seals: [(predecessor, [id].into())].into(), ..HostingState::default() };
     let pass = Agent::new(GroupId(0), Duration::from_secs(600)).plan_pass(&model.directory, &node, &hosting, Time(0));

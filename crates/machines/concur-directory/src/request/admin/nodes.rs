@@ -130,7 +130,7 @@ impl Directory {
         let force = force || self.nodes[&name].state == NodeState::Leaving;
         let is_on_every_node = |namespace: &Namespace| self.namespace(&namespace.name).is_some_and(|(id, _)| self.is_on_every_node(id));
         let blocks = |namespace: &&Namespace| !force || (namespace.spec.placement == Placement::Pinned && !is_on_every_node(namespace));
-        let names: Vec<&str> = self.namespaces_on(&name).filter(blocks).map(|namespace| namespace.name.as_str()).collect();
+        let names: Vec<&str> = self.namespaces_naming(&name).filter(blocks).map(|namespace| namespace.name.as_str()).collect();
         let remedy = match force {
             true => "their members are pinned: change them with `concur namespace set --members` or `concur member`".to_owned(),
             false => format!("run `concur node drain {name}` first, or add --force if the node is lost"),
