@@ -132,22 +132,20 @@ impl Directory {
         Ok(entries.into_iter().filter(|_| view.has_directory).map(|entry| chain.write(entry)).collect())
     }
 
-    /// Makes a call to the administration service; `None` if the node's release lacks it.
+    /// Makes a call to the administration service.
     #[cfg(feature = "admin")]
     pub(crate) async fn call<T, F>(
         &self,
         has_effect: bool,
         call: impl Fn(crate::connection::members::AdminServiceClient) -> F,
-    ) -> Result<Option<T>, AdminError>
+    ) -> Result<T, AdminError>
     where
         F: Future<Output = Result<tonic::Response<T>, tonic::Status>>,
     {
         let call = &call;
         let attempt = |node: Arc<NodeChannel>, _| async move {
-            match call(node.admin_client().await?).await {
-                Err(status) if crate::legacy::lacks_admin_service(&status) => Ok(None),
-                result => Ok(Some(result?.into_inner())),
-            }
+            let result = call(node.admin_client().await?).await;
+            result.map(tonic::Response::into_inner).map_err(|status| AttemptError::from(status).explained_for(&node))
         };
         self.retry(has_effect, self.client.deadline(), attempt).await
     }

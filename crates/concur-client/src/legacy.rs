@@ -1,13 +1,8 @@
-//! The code for etcd, and for releases that lack the `Admin` service or typed reasons.
+//! The code for servers that have only etcd's API, for errors that have only a text, and for erasures that one member cannot order.
 
-#[cfg(feature = "admin")]
-pub(crate) mod change;
-pub(crate) mod directory;
 #[cfg(feature = "admin")]
 mod erasure;
 pub(crate) mod login;
-#[cfg(feature = "admin")]
-pub(crate) mod releases;
 #[cfg(feature = "admin")]
 pub(crate) mod status;
 pub(crate) mod texts;
@@ -15,11 +10,15 @@ pub(crate) mod texts;
 use crate::error::is_grpc_response;
 use tonic::{Code, Status};
 
-/// Whether a call to the `Admin` service reached a release without it. Such a node takes the call for one of etcd's, and so looks for
-/// the namespace before it looks for the method.
+/// Whether a call to the `Admin` service reached a server without it, such as etcd or a namespace's own port.
 pub(crate) fn lacks_admin_service(status: &Status) -> bool {
     // A proxy's 404 has this code too, and may follow an applied request.
-    is_grpc_response(status) && (status.code() == Code::Unimplemented || texts::lacks_store(status))
+    is_grpc_response(status) && status.code() == Code::Unimplemented
+}
+
+/// The error message for a server that [lacks the service](lacks_admin_service).
+pub(crate) fn describe_missing_service(address: &str) -> String {
+    format!("{address} does not serve this call of the administration API; use the client port of a node that runs Concur 0.1.2 or later")
 }
 
 #[cfg(test)]
@@ -33,11 +32,9 @@ mod tests {
     }
 
     #[test]
-    fn release_without_the_admin_service_is_recognised_on_any_node() {
+    fn only_a_grpc_response_shows_that_the_admin_service_is_missing() {
         let grpc = "application/grpc";
         assert!(lacks_service(Code::Unimplemented, "unknown service or method /concur.admin.v1.Admin/GetCluster", grpc));
-        assert!(lacks_service(Code::Unavailable, "this node does not host the etcd API's namespace; use one of n1", grpc));
-        assert!(lacks_service(Code::Unavailable, "concur: namespace `a` is not on this node; use one of n1", grpc));
         assert!(!lacks_service(Code::FailedPrecondition, "namespace `a` is not on this node; use one of n1", grpc));
         assert!(!lacks_service(Code::Unimplemented, "", "text/html"));
     }

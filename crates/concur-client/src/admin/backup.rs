@@ -561,7 +561,7 @@ impl BackupWriter<'_> {
         manifest.identity.clone_from(&self.identity);
         manifest.keyspace.clone_from(&self.options.keyspace);
         manifest.unreachable_nodes = if cluster.has_directory { Vec::new() } else { unreachable_nodes.clone() };
-        // A server of an earlier release does not say whether it is protected.
+        // This stays if the operators cannot be listed.
         manifest.protected = self.connector.options.login.is_some();
         let (mut failure_kind, mut silent_nodes, mut confirmations) = (None, BTreeSet::new(), Vec::new());
         for (index, (name, source)) in sources.iter().enumerate() {
@@ -629,7 +629,7 @@ impl BackupWriter<'_> {
     async fn describe_operators(&self, session: &DirectorySession, manifest: &mut Manifest) {
         let list = session.directory.call(false, |mut admin| async move { admin.list_operators(ListOperatorsRequest {}).await }).await;
         let list = list.inspect_err(|error| self.connector.warn(&format!("the backup does not name the operators: {error}")));
-        let Ok(Some(list)) = list else { return };
+        let Ok(list) = list else { return };
         manifest.protected = list.protected;
         manifest.strict_access_grace_s = Some(list.strict_access_grace_seconds).filter(|grace_s| *grace_s > 0);
         manifest.access_exemptions = list.exemptions.map(Into::into);
@@ -637,7 +637,7 @@ impl BackupWriter<'_> {
         manifest.operators = added.map(|operator| (operator.name.clone(), operator.role().as_str_name().to_lowercase())).collect_map();
         let export = session.directory.call(false, |mut admin| async move { admin.export_operators(ListOperatorsRequest {}).await }).await;
         let export = export.inspect_err(|error| self.connector.warn(&format!("the backup lacks the operators' credentials: {error}")));
-        let saved = export.ok().flatten().unwrap_or_default().operators;
+        let saved = export.unwrap_or_default().operators;
         manifest.password_hashes = saved.into_iter().map(|operator| (operator.name, operator.password_hash)).collect_map();
     }
 

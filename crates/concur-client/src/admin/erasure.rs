@@ -17,7 +17,6 @@ use super::handle::Admin;
 use crate::ClientError;
 use crate::connection::scope::Scope;
 use crate::directory::{ClusterView, DirectoryRequest};
-use crate::legacy::lacks_admin_service;
 use crate::legacy::texts::{Cause, DecodeCause};
 use crate::retry::random_nonzero;
 use bytes::Bytes;
@@ -31,7 +30,7 @@ use tonic::Code;
 pub struct EraseOptions {
     /// The namespace; if `None`, the primary one.
     pub namespace: Option<String>,
-    /// A client that orders the scrubs under another login, which servers of an earlier release need if the passwords differ.
+    /// A client that orders the scrubs under another login, which a cluster below feature level 5 needs if the passwords differ.
     pub operator: Option<Admin>,
     /// Whether to only count the keys and find the holders.
     pub dry_run: bool,
@@ -177,7 +176,6 @@ impl Admin {
                     let EraseResponse { erasure_id: id, key_count, found_nothing, .. } = response;
                     return Ok(Erasure { id, namespace: request.namespace, key_count, view, admin: Self::new(connector), found_nothing });
                 }
-                Err(status) if lacks_admin_service(&status) => return self.erase_in_two_steps(self, request).await,
                 Err(status) => status,
             };
         // Until the directory holds the operators, only the primary namespace verifies one, and an operator may have been logged in as this

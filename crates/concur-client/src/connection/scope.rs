@@ -6,7 +6,6 @@
 use crate::ClientError;
 use crate::connection::address::is_same_address;
 use crate::error::is_grpc_response;
-use crate::legacy::lacks_admin_service;
 use crate::legacy::texts::{Cause, DecodeCause};
 use concur_directory::PRIMARY_ALIAS;
 use concur_directory::alarms::{DIVERGED_METADATA_KEY, INCONSISTENT_METADATA_KEY};
@@ -100,8 +99,8 @@ pub(crate) async fn probe_namespace(channel: &Channel, name: &str) -> Result<Pro
         }),
         Err(status) if status.metadata().contains_key(DIVERGED_METADATA_KEY) => Ok(Probe { is_diverged: true, ..Probe::default() }),
         Err(status) if Cause::of(&status) == Cause::NoQuorum => Ok(Probe { has_quorum: Some(false), ..Probe::default() }),
-        // etcd, a namespace's own port, or a release in which a node has one set of users.
-        Err(status) if status.code() == Code::Unimplemented || lacks_admin_service(&status) => Ok(Probe::default()),
+        // etcd, or a namespace's own port.
+        Err(status) if status.code() == Code::Unimplemented => Ok(Probe::default()),
         Err(status) => Err(status),
     }
 }

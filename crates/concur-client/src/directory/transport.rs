@@ -1,14 +1,15 @@
-//! One attempt of a request to the directory: through the `Admin` service, or through `Administer` at a release without that service.
+//! One attempt of a request to the directory.
 
 use super::{AdminError, AuditEntry, AuditEvent, ClusterView};
 use crate::ClientError;
 use crate::connection::members::{AdminServiceClient, NodeChannel};
 use crate::error::rejection_reason;
-use crate::legacy::{self, lacks_admin_service};
-use concur_core::Malformed;
+use crate::legacy::{describe_missing_service, lacks_admin_service};
+use concur_core::{Malformed, Wire};
 use concur_directory::proto::{creation_to_proto, error_from_reason, route_to_proto, update_to_proto, url_of};
-use concur_directory::{AdminRequest, DirectoryError, KeyspaceChange};
+use concur_directory::{AdminReply, AdminRequest, DirectoryError, KeyspaceChange, STORE_KIND};
 use concur_proto::concur::admin::v1 as pb;
+use concur_proto::concur::v1::AdministerRequest;
 use tonic::Status;
 
 /// The cluster's state after a request, and the page of the audit log that it asked for.
@@ -34,75 +35,45 @@ pub(crate) enum AttemptError {
 }
 
 pub(super) async fn send(node: &NodeChannel, request: &AdminRequest, options: &SendOptions) -> Result<DirectoryReply, AttemptError> {
-    let dry_run = options.dry_run;
     let mut intent_id = None;
     if let AdminRequest::IfUnchanged(conditional) = request {
         conditional.check().map_err(rejected)?;
         intent_id = Some(conditional.intent_id);
     }
     let (request, id) = &split_id(request.without_condition());
-    let states_zone = matches!(request, AdminRequest::SetZone { .. });
-    let needs_apply_level = matches!(request, AdminRequest::SetVoters { .. } | AdminRequest::OrderQuorums { .. });
 
-    match Box::pin(send_typed(node.admin_client().await?, request, *id, intent_id, options)).await {
-        // An earlier release ignores the field, and reports no feature level.
-        Ok(Some(reply)) if needs_apply_level && reply.view.feature_level == 0 => Err(earlier_release(node)),
-        Ok(Some(reply)) if has_lost_local_reads(request, &reply) => Err(ignored_local_reads(node)),
-        Ok(Some(reply)) if ignores_zone(request, &reply) => Err(release_without_zones(node)),
+    let result = match Box::pin(send_typed(node.admin_client().await?, request, *id, intent_id, options)).await {
         Ok(Some(reply)) => Ok(reply),
         Ok(None) if intent_id.is_some() => {
             Err(rejected(DirectoryError::Invalid("the update has an empty list of members or regions, or conflicting placements".into())))
         }
-        Ok(None) => legacy::directory::send(node, request, dry_run).await,
-        Err(AttemptError::Status(status)) if lacks_admin_service(&status) => {
-            if states_zone {
-                return Err(release_without_zones(node));
-            }
-            if needs_apply_level || intent_id.is_some() {
-                return Err(earlier_release(node));
-            }
-            legacy::directory::send(node, request, dry_run).await
-        }
+        Ok(None) => send_encoded(node, request, options.dry_run).await,
         Err(error) => Err(error),
-    }
-}
-
-/// An earlier release takes the statement of a zone for the addition of a region.
-fn ignores_zone(request: &AdminRequest, reply: &DirectoryReply) -> bool {
-    matches!(request, AdminRequest::SetZone { region: Some(_), .. }) && reply.view.feature_level < concur_directory::GEOGRAPHY_LEVEL
-}
-
-fn release_without_zones(node: &NodeChannel) -> AttemptError {
-    let reason = format!("{} runs a release that does not record zones; upgrade every node first", node.address);
-    rejected(DirectoryError::NotReady(reason))
-}
-
-/// Whether a request turns local reads on, and the reply's namespace lacks the setting. An earlier release ignores that field.
-fn has_lost_local_reads(request: &AdminRequest, reply: &DirectoryReply) -> bool {
-    let (name, settings) = match request {
-        AdminRequest::CreateNamespace { name, spec, .. } => (name, &spec.settings),
-        AdminRequest::UpdateNamespace { name, update } => (name, &update.settings),
-        _ => return false,
     };
-    let lacks_setting = reply.view.namespace(name).is_some_and(|namespace| namespace.spec.settings.local_reads_ms.is_none());
-    settings.local_reads().is_some() && lacks_setting
+    result.map_err(|error| error.explained_for(node))
 }
 
-fn ignored_local_reads(node: &NodeChannel) -> AttemptError {
-    let reason = format!("{} runs a release without `local_reads`, and has ignored that setting; upgrade every node first", node.address);
-    rejected(DirectoryError::Impossible(reason))
-}
+/// Sends a request that no message of the `Admin` service can express, so that the directory says what is wrong with it.
+async fn send_encoded(node: &NodeChannel, request: &AdminRequest, dry_run: bool) -> Result<DirectoryReply, AttemptError> {
+    let mut request = request.clone();
+    request.omit_default_kind(STORE_KIND);
 
-fn earlier_release(node: &NodeChannel) -> AttemptError {
-    let reason = format!("{} runs a release without preferred voters and conditional requests; upgrade every node first", node.address);
-    rejected(DirectoryError::NotReady(reason))
+    let message = AdministerRequest { request: request.to_bytes(), dry_run };
+    let reply = node.directory_client().await?.administer(message).await?.into_inner();
+    if !reply.rejection.is_empty() {
+        return Err(rejected(DirectoryError::from_bytes(&reply.rejection)?));
+    }
+
+    let mut reply = AdminReply::from_bytes(&reply.reply)?;
+    let page = std::mem::take(&mut reply.audit);
+    Ok(DirectoryReply { view: reply.into_view(), entries: page.entries, total_count: page.total_count })
 }
 
 fn rejected(error: DirectoryError) -> AttemptError {
     AttemptError::Final(error.into())
 }
 
-/// Separates a request from the id of its namespace, which releases without the administration service cannot check.
+/// Separates a request from the id of its namespace.
 pub(super) fn split_id(request: &AdminRequest) -> (AdminRequest, Option<u64>) {
     match request.clone() {
         AdminRequest::ChangeNamespace { name, id, change } => (change.into_request(name, None), Some(id.0)),
@@ -239,6 +210,18 @@ async fn change_keyspace(
         _ => return Ok(None),
     };
     Ok(Some(response?.into_inner()))
+}
+
+impl AttemptError {
+    /// Names the cause and the remedy if the node lacks the `Admin` service.
+    pub(super) fn explained_for(self, node: &NodeChannel) -> Self {
+        match self {
+            Self::Status(status) if lacks_admin_service(&status) => {
+                Self::Status(Status::with_metadata(status.code(), describe_missing_service(&node.address), status.metadata().clone()))
+            }
+            error => error,
+        }
+    }
 }
 
 impl From<Status> for AttemptError {

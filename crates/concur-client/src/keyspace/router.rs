@@ -10,8 +10,8 @@ use crate::connection::address::is_same_address;
 use crate::connection::cluster_check::ClusterCheck;
 use crate::connection::members::LEVEL_METADATA_KEY;
 use crate::connection::scope::Scope;
-use crate::legacy::lacks_admin_service;
 use crate::legacy::texts::POSITION_OUTDATED;
+use crate::legacy::{describe_missing_service, lacks_admin_service};
 use crate::retry::attempt::{Attempt, AttemptFailure, RetryPlan, with_timeout};
 use crate::{Client, ClientError, Options, Store};
 use bytes::Bytes;
@@ -197,9 +197,7 @@ impl Router {
             let node = &attempt.node;
             match with_timeout(attempt.timeout(), async { node.admin_client().await?.locate_keyspace(request).await }).await {
                 Ok(response) => Ok(Ok(response.into_inner())),
-                Err(status) if lacks_admin_service(&status) => {
-                    Ok(Err(refused(format!("{} does not support keyspaces; upgrade every node first", node.address))))
-                }
+                Err(status) if lacks_admin_service(&status) => Ok(Err(refused(describe_missing_service(&node.address)))),
                 Err(status) => Err(AttemptFailure::Failed(status)),
             }
         };

@@ -1,6 +1,6 @@
 //! The status of a cluster without a directory or a health report, by polling each member.
 //!
-//! etcd and the first releases have neither. A newer cluster may also run without a directory, or hide both from the user.
+//! etcd has neither. A cluster of Concur may also run without a directory, or hide both from the user.
 
 use super::texts::{Cause, DecodeCause};
 use crate::admin::health::status::{ClusterStatus, NodeStatus, derive_etcd_status, fetch_etcd_status};

@@ -137,12 +137,6 @@ pub(crate) fn cause_of_cancelled_watch(reason: &str) -> Cause {
     if causes.contains(&Cause::NoLeader) { Cause::NoLeader } else { causes.first().copied().unwrap_or(Cause::Other) }
 }
 
-/// Whether etcd's API has refused a call because this node lacks the store.
-pub(super) fn lacks_store(status: &Status) -> bool {
-    let prefixes = ["concur: namespace `", "concur: there is no namespace", "concur: the data of namespace"];
-    Cause::of(status) == Cause::PrimaryNotHosted || prefixes.iter().any(|prefix| status.message().starts_with(prefix))
-}
-
 fn suffix(cause: Cause) -> String {
     format!(" (cause: {})", cause.name())
 }

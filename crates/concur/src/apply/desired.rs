@@ -34,9 +34,6 @@ pub(super) fn cluster_spec(system: &System, view: Option<&ClusterView>) -> Clust
 /// Checks that the system and the cluster agree on whether the cluster is a node list, and on its primary namespace.
 pub(super) fn check_cluster(system: &System, view: &ClusterView) -> Result<(), Error> {
     let is_list = is_node_list(view);
-    if system.node_list && view.feature_level == 0 {
-        return Err(Error::NotReady("the responding node runs a release without `node_list`; upgrade every node first".into()));
-    }
     if view.is_node_list_starting() {
         return Err(Error::NotReady("the cluster has not finished its bootstrap".into()));
     }
@@ -80,8 +77,7 @@ pub(super) fn check_new_regions(system: &System, view: &ClusterView, warnings: &
 
 /// Describes the voters whose weights differ from the file's. No step changes a weight.
 pub(super) fn weight_differences(system: &System, view: &ClusterView) -> Vec<String> {
-    // An older release reports no weights.
-    let Some(default) = view.namespace(DEFAULT_NAMESPACE).filter(|_| view.feature_level > 0) else { return Vec::new() };
+    let Some(default) = view.namespace(DEFAULT_NAMESPACE) else { return Vec::new() };
 
     let mut differences = Vec::new();
     for Member { name, weight, .. } in system.members.iter().filter(|member| default.voters.contains(&member.name)) {

@@ -56,12 +56,6 @@ impl<'a> Exporter<'a> {
     fn export(observed: &'a Observed) -> Self {
         let view = &observed.view;
         let mut exporter = Self { view, system: System { node_list: is_node_list(view), ..System::default() }, warnings: Vec::new() };
-        if view.feature_level == 0 {
-            exporter.warnings.push(
-                "the responding node runs an older release, which reports no quorums, weights or node list; upgrade it, and export again"
-                    .into(),
-            );
-        }
 
         let mut node_settings = exporter.common_node_settings(observed);
         // The cluster's own list of nodes has their regions and client addresses too.

@@ -8,7 +8,7 @@ use crate::admin::handle::Admin;
 use crate::connection::members::AdminServiceClient;
 use crate::connection::scope::Scope;
 use crate::directory::{AdminError, DirectoryError, DirectoryRequest};
-use crate::legacy::lacks_admin_service;
+use crate::legacy::{describe_missing_service, lacks_admin_service};
 use concur_proto::concur::admin::v1 as pb;
 use concur_proto::concur::admin::v1::admin_client::AdminClient;
 use concur_proto::etcdserverpb::auth_client::AuthClient;
@@ -18,8 +18,6 @@ use std::time::Duration;
 use tonic::{Response, Status};
 
 pub use pb::{ListOperatorsResponse as OperatorList, Operator, OperatorRole};
-
-const UPGRADE_MESSAGE: &str = "the node runs a release without this call; upgrade every node first";
 
 /// How an operator is identified.
 #[derive(Clone, Copy)]
@@ -193,7 +191,7 @@ impl Admin {
         let request = pb::ConvertRootPasswordRequest { namespace };
         match connection.attempt(client!(AdminClient, connection).convert_root_password(request)).await {
             Ok(response) => Ok(response.into_inner().converted),
-            Err(status) if lacks_admin_service(&status) => Err(Error::failed(UPGRADE_MESSAGE)),
+            Err(status) if lacks_admin_service(&status) => Err(Error::failed(describe_missing_service(&connection.endpoint))),
             Err(status) => Err(connection.diagnose_operation(RequestKind::Write, &status).await),
         }
     }
@@ -212,7 +210,7 @@ impl Admin {
             Err(AdminError::Client(error)) if error.is_transient() && session.list().await.is_ok_and(|view| view.is_stale) => {
                 Err(Error::caused_by(ErrorKind::NoQuorum, error).with_context("the directory has no quorum"))
             }
-            result => result?.ok_or_else(|| Error::failed(UPGRADE_MESSAGE)),
+            result => Ok(result?),
         }
     }
 }

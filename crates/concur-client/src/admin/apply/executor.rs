@@ -73,9 +73,6 @@ impl<'a> Executor<'a> {
     async fn advance(&mut self) -> Result<Option<Plan>> {
         let observation = self.observe().await?;
         let view = &observation.view;
-        if view.feature_level < concur_peers::APPLY_LEVEL {
-            self.admin.refuse_outdated_nodes(view).await?;
-        }
 
         match self.rollout.next(&observation).map_err(apply::Error::from)? {
             Instruction::Send { step, request } => {

@@ -65,14 +65,14 @@ impl Admin {
             return Ok(view);
         }
 
-        for (_, other_view) in self.list_at_each_node(&view).await? {
+        for other_view in self.list_at_each_node(&view).await? {
             merge_listing(&mut view, other_view);
         }
         Ok(view)
     }
 
-    /// The name and the own listing of each node that responds.
-    pub(super) async fn list_at_each_node(&self, view: &ClusterView) -> Result<Vec<(String, ClusterView)>> {
+    /// The own listing of each node that responds.
+    async fn list_at_each_node(&self, view: &ClusterView) -> Result<Vec<ClusterView>> {
         let connector = &self.directory().await?.connector.with_status_timeout();
         let mut listings = Vec::new();
         for node in &view.nodes {
@@ -84,8 +84,8 @@ impl Admin {
     }
 }
 
-async fn list_at_node(connector: &Connector, node: &NodeView) -> Option<(String, ClusterView)> {
+async fn list_at_node(connector: &Connector, node: &NodeView) -> Option<ClusterView> {
     let address = connector.check.address_of(&node.name, &node.client);
     let connection = connector.connect_to(&address).await.ok()?;
-    Some((node.name.clone(), list_at(&connection).await.ok()?))
+    list_at(&connection).await.ok()
 }

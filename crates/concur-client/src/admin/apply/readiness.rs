@@ -21,8 +21,7 @@ impl Admin {
     ///
     /// # Errors
     ///
-    /// As for [`observe`](Self::observe). [`Unreachable`](crate::admin::ErrorKind::Unreachable) if the time passes, and
-    /// [`Failed`](crate::admin::ErrorKind::Failed) if nodes must be upgraded first.
+    /// As for [`observe`](Self::observe). [`Unreachable`](crate::admin::ErrorKind::Unreachable) if the time passes.
     pub async fn observe_when_ready(&self, desired: &System, wait_time: Option<Duration>) -> Result<Observed> {
         let wait_time = wait_time.unwrap_or(START_TIMEOUT);
         let patient_until = Instant::now() + wait_time.min(START_TIMEOUT) / 2;
@@ -66,7 +65,6 @@ impl Admin {
             return Ok(Readiness::Waiting(outage));
         }
         if view.feature_level < APPLY_LEVEL {
-            self.refuse_outdated_nodes(&view).await?;
             return Ok(Readiness::Waiting(describe_low_level(&view)));
         }
 
@@ -84,23 +82,6 @@ impl Admin {
             return Ok(Readiness::Waiting(obstacle));
         }
         Ok(Readiness::Ready(Box::new(observed)))
-    }
-
-    /// Fails if a running node has a release that cannot reach the feature level, because waiting does not help then.
-    pub(super) async fn refuse_outdated_nodes(&self, view: &ClusterView) -> Result {
-        let mut names = Vec::new();
-        for (name, listing) in self.list_at_each_node(view).await? {
-            // Earlier releases list no level.
-            if listing.feature_level == 0 {
-                names.push(name);
-            }
-        }
-
-        if names.is_empty() {
-            return Ok(());
-        }
-        let message = format!("upgrade {} first: applying a system needs the new release on every node", names.join(", "));
-        Err(Error::failed(message))
     }
 }
 

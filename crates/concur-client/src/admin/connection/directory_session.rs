@@ -3,8 +3,7 @@
 use super::connector::Connector;
 use crate::ClientError;
 use crate::admin::error::{Error, Result};
-use crate::directory::{AdminError, ClusterView, Directory, DirectoryError, DirectoryRequest};
-use crate::legacy::releases::find_outdated_members;
+use crate::directory::{AdminError, ClusterView, Directory, DirectoryRequest};
 use concur_directory::health::stalled_move;
 use concur_directory::{Goal, Progress};
 use concur_proto::concur::admin::v1 as pb;
@@ -40,23 +39,14 @@ impl DirectorySession {
     }
 
     pub(crate) async fn send(&self, request: DirectoryRequest) -> Result<ClusterView> {
-        let result = self.directory.send(request).await;
-        // During a rolling upgrade, an old member does not know the call, and a new one waits for the feature level.
-        if matches!(result, Err(AdminError::Client(_) | AdminError::Rejected(DirectoryError::NotReady(_))))
-            && let Ok(Ok(names)) = tokio::time::timeout(self.connector.status_timeout(), find_outdated_members(&self.connector)).await
-            && !names.is_empty()
-        {
-            let message = format!("upgrade {} first: this command needs the new release on every member", names.join(", "));
-            return Err(AdminError::from(DirectoryError::NotReady(message)).into());
-        }
-        Ok(result?)
+        Ok(self.directory.send(request).await?)
     }
 
     pub(crate) async fn list(&self) -> Result<ClusterView> {
         self.send(DirectoryRequest::list()).await
     }
 
-    /// The reports of all nodes; none from a release without that call.
+    /// The reports of all nodes.
     pub(crate) async fn reports(&self) -> Result<pb::StatusResponse> {
         Ok(self.reports_with_metadata().await?.0)
     }
@@ -69,7 +59,7 @@ impl DirectorySession {
 
         let directory = Directory { client: connector.open_client()? };
         let call = directory.call(false, |mut admin| async move { admin.status(pb::StatusRequest {}).await.map(Response::new) });
-        let Some((metadata, reports, _)) = call.await?.map(Response::into_parts) else { return Ok(Default::default()) };
+        let (metadata, reports, _) = call.await?.into_parts();
         Ok((reports, metadata))
     }
 
@@ -77,7 +67,7 @@ impl DirectorySession {
     pub(crate) async fn with_health(&self, mut view: ClusterView) -> ClusterView {
         let request = self.directory.call(false, |mut admin| async move { admin.status(pb::StatusRequest {}).await });
         if view.namespaces.iter().any(|namespace| !namespace.target.is_empty())
-            && let Ok(Ok(Some(health))) = tokio::time::timeout(self.connector.status_timeout(), request).await
+            && let Ok(Ok(health)) = tokio::time::timeout(self.connector.status_timeout(), request).await
         {
             for namespace in &mut view.namespaces {
                 namespace.blocked = stalled_move(&health.nodes, namespace).or(namespace.blocked.take());
@@ -91,7 +81,7 @@ impl DirectorySession {
     }
 
     /// Waits until `progress_of` is done, beginning with `view`, and returns the last view. If the goal is an operation, the directory is
-    /// listed again when a node reports progress. Other conditions, and releases without operations, are polled.
+    /// listed again when a node reports progress. Other conditions are polled.
     pub(crate) async fn wait(
         &self,
         mut view: ClusterView,
@@ -146,7 +136,7 @@ impl DirectorySession {
         let request = &pb::GetOperationRequest { name, wait_ms: OPERATION_WAIT_MS };
         let fetch = || self.directory.call(false, |mut admin| async move { admin.get_operation(request.clone()).await });
         let is_unchanged = |operation: pb::Operation| operation.state() == pb::operation::State::Running && operation.reason == reason;
-        while fetch().await.ok().flatten().is_some_and(is_unchanged) {}
+        while fetch().await.is_ok_and(is_unchanged) {}
     }
 }
 

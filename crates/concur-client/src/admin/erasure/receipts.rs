@@ -47,7 +47,7 @@ impl Admin {
     /// # Errors
     ///
     /// [`ErrorKind::InvalidInput`](crate::admin::ErrorKind::InvalidInput) if the audit log has no such receipt. It also fails without the
-    /// directory's quorum, because an outdated copy may lack a later restore, and at a node of an earlier release.
+    /// directory's quorum, because an outdated copy may lack a later restore.
     ///
     /// # Examples
     ///
@@ -63,14 +63,14 @@ impl Admin {
         let directory = self.directory().await?.directory;
         let result = directory.call(false, |mut admin| async move { admin.get_receipt(request.clone()).await }).await;
         let response = self.check_session(result.map_err(Error::from)).await?;
-        response.map(decode_receipt).ok_or_else(earlier_release)
+        Ok(decode_receipt(response))
     }
 
     /// The [receipts](Self::receipt) that are not complete, oldest first.
     ///
     /// # Errors
     ///
-    /// Fails without the directory's quorum, and at a node of an earlier release.
+    /// Fails without the directory's quorum.
     pub async fn open_receipts(&self) -> Result<Vec<ReceiptStatus>> {
         let directory = self.directory().await?.directory;
         let mut receipts = Vec::new();
@@ -78,7 +78,7 @@ impl Admin {
         loop {
             let request = &pb::ListOpenReceiptsRequest { after_id, ..Default::default() };
             let result = directory.call(false, |mut admin| async move { admin.list_open_receipts(request.clone()).await }).await;
-            let page = self.check_session(result.map_err(Error::from)).await?.ok_or_else(earlier_release)?;
+            let page = self.check_session(result.map_err(Error::from)).await?;
 
             receipts.extend(page.receipts.into_iter().map(decode_receipt));
             after_id = page.next_after_id;
@@ -102,8 +102,4 @@ fn decode_receipt(message: pb::ReceiptStatus) -> ReceiptStatus {
         remaining_count: message.remaining_count,
         notes: message.notes,
     }
-}
-
-fn earlier_release() -> Error {
-    Error::failed("this node's release cannot follow receipts for a client; upgrade every node, or run `concur audit receipt`")
 }

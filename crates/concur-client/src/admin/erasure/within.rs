@@ -7,7 +7,7 @@ use crate::admin::error::{Error, ErrorKind, Result};
 use crate::admin::handle::Admin;
 use crate::admin::keyspace::{KeyspaceAdmin, ShardResults, run_all};
 use crate::connection::scope::Scope;
-use crate::legacy::lacks_admin_service;
+use crate::legacy::{describe_missing_service, lacks_admin_service};
 use bytes::Bytes;
 use concur_proto::concur::admin::v1::admin_client::AdminClient;
 use concur_proto::concur::admin::v1::operation::State;
@@ -159,7 +159,7 @@ async fn queue_at_member(connector: &Connector, mut connection: Connection, requ
     let response = match result {
         Ok(response) => response.into_inner(),
         Err(status) if lacks_admin_service(&status) => {
-            return Err(Error::failed("this node's release cannot erase within a deadline; upgrade every node first"));
+            return Err(Error::failed(describe_missing_service(&connection.endpoint)));
         }
         Err(status) => {
             let kind = if request.dry_run { RequestKind::Read } else { RequestKind::Write };

@@ -10,6 +10,7 @@ use crate::admin::handle::Admin;
 use crate::connection::scope::Scope;
 use crate::directory::{ClusterView, DirectoryRequest, NamespaceState, NamespaceView, NodeState, Placement, RegionRule, Survival};
 use crate::error::{ErrorClass, classify};
+use crate::legacy::describe_missing_service;
 use concur_core::Wire;
 use concur_measure::{ClusterMeasurements, NamespaceRules, SURVEY_FORMAT, Survey};
 use concur_proto::concur::v1::MeasureRequest;
@@ -65,7 +66,7 @@ async fn fetch_survey(connection: &Connection, request: MeasureRequest) -> Resul
     let reply = tokio::time::timeout(connection.timeout, client!(MeasurementsClient, connection).measure(request)).await;
     let reply = reply.map_err(|_| Error::unreachable(format!("{endpoint} did not respond within --timeout")))?;
     let reply = reply.map_err(|status| match status.code() {
-        Code::Unimplemented => Error::unreachable(format!("{endpoint} runs a release that does not measure; upgrade it")),
+        Code::Unimplemented => Error::unreachable(describe_missing_service(endpoint)),
         _ if classify(&status) == ErrorClass::Permanent => {
             Error::failed(format!("{}; measurements need an operator or `root` of the primary namespace, through --user", status.message()))
         }

@@ -5,7 +5,7 @@ use crate::admin::connection::{RequestKind, client};
 use crate::admin::error::{Error, Result};
 use crate::admin::handle::Admin;
 use crate::admin::keyspace::{KeyspaceAdmin, run_all};
-use crate::legacy::lacks_admin_service;
+use crate::legacy::{describe_missing_service, lacks_admin_service};
 use concur_core::internal::prefix_end;
 use concur_proto::concur::admin::v1::admin_client::AdminClient;
 use concur_proto::concur::admin::v1::{UsageGroup, UsageRequest, UsageResponse};
@@ -34,11 +34,7 @@ impl Admin {
             connection.timeout = connection.timeout.max(SCAN_TIMEOUT);
             let failure = match connection.attempt(client!(AdminClient, connection).usage(request.clone())).await {
                 Ok(response) => return Ok(response.into_inner()),
-                Err(status) if lacks_admin_service(&status) => {
-                    // Without a directory, the search knows only the endpoints.
-                    search.extend(connection.list_members().await.into_iter().flatten().flat_map(|member| member.client_ur_ls));
-                    Error::unreachable(format!("{} runs a release that does not report usage; upgrade it", connection.endpoint))
-                }
+                Err(status) if lacks_admin_service(&status) => Error::unreachable(describe_missing_service(&connection.endpoint)),
                 Err(status) if status.code() == tonic::Code::PermissionDenied => {
                     Error::failed(format!("{}; use an admin, or in a store name a prefix that this user may read", status.message()))
                 }

@@ -4,7 +4,7 @@ use crate::admin::connection::connector::{Connector, Purpose};
 use crate::admin::connection::{RequestKind, client};
 use crate::admin::error::{Error, ErrorKind, Result};
 use crate::connection::scope::Scope;
-use crate::legacy::lacks_admin_service;
+use crate::legacy::{describe_missing_service, lacks_admin_service};
 use concur_core::internal::pluralise;
 use concur_proto::concur::admin::v1::admin_client::AdminClient;
 use concur_proto::concur::admin::v1::{RequestRecord, RequestsRequest, RequestsResponse};
@@ -182,9 +182,7 @@ impl Subscription {
         self.next_number = 0;
         match connection.attempt(client!(AdminClient, connection).requests(self.filter.clone())).await {
             Ok(response) => Ok(response.into_inner()),
-            Err(status) if lacks_admin_service(&status) => {
-                Err(Error::unreachable(format!("{name} runs a release that does not report requests; upgrade it")))
-            }
+            Err(status) if lacks_admin_service(&status) => Err(Error::unreachable(describe_missing_service(name))),
             Err(status) if status.code() == Code::PermissionDenied => {
                 Err(Error::failed(status.message()).with_context("requests need an operator or the namespace's root"))
             }

@@ -1,15 +1,12 @@
-//! Sends one change to one member: through the `Admin` service, or through `Change` at a release without that service.
+//! Sends one change to one member, through the `Admin` service.
 
 use super::group_view::GroupView;
 use crate::admin::connection::{Connection, client};
 use crate::error::rejection_reason;
-use crate::legacy::{self, lacks_admin_service};
-use concur::membership::{Change, ChangeError, Configuration, Newcomer, Outcome};
-use concur_core::Wire;
+use concur::membership::{Change, ChangeError, Configuration, Newcomer};
 use concur_directory::apply::Approval;
 use concur_directory::proto::{change_reason, configuration_from_proto, url_of};
 use concur_proto::concur::admin::v1 as pb;
-use concur_proto::concur::v1::ChangeReply;
 use pb::admin_client::AdminClient;
 use pb::quorums::Rule;
 use pb::rejection::Reason;
@@ -22,10 +19,6 @@ type ChangeOutcome = Result<Configuration, (Reason, String)>;
 pub(super) async fn send(connection: &Connection, view: &GroupView, change: &Change, epoch: Option<u64>) -> Result<ChangeOutcome, Status> {
     let response = match connection.attempt(Box::pin(send_typed(connection, view, change, epoch))).await {
         Ok(response) => response.into_inner(),
-        Err(status) if lacks_admin_service(&status) => {
-            let reply = legacy::change::send(connection, &view.group.namespace, change, epoch).await?;
-            return decode_outcome(&reply, view, change);
-        }
         Err(status) => return rejection_reason(&status).map(|reason| Err((reason, status.message().into()))).ok_or(status),
     };
     Ok(match (response.unchanged, change) {
@@ -105,15 +98,6 @@ pub(super) fn quorums_message(counts: Option<(u64, u64, u64)>, by_region: bool) 
         None => (if by_region { Rule::ByRegion } else { Rule::Majority }, [None; 3]),
     };
     pb::Quorums { rule: rule.into(), prepare, accept, fast }
-}
-
-fn decode_outcome(reply: &ChangeReply, view: &GroupView, change: &Change) -> Result<ChangeOutcome, Status> {
-    // The reply lacks this flag, as a status does.
-    let quorums_by_region = if let Change::Quorums { by_region, .. } = change { *by_region } else { view.group.quorums_by_region };
-    Ok(match Outcome::from_bytes(&reply.outcome).map_err(|_| undecodable())? {
-        Outcome::Done(configuration) => Ok(Configuration { quorums_by_region, ..configuration }),
-        Outcome::Refused(error) => rejected(&error),
-    })
 }
 
 fn with_timeout<T>(connection: &Connection, message: T) -> Request<T> {
