@@ -163,9 +163,12 @@ fn restored_cluster_adds_the_stores_of_its_file_open_or_closed() {
     let config = "[[namespace]]\nname = 'public'\nopen = true\n[[namespace]]\nname = 'private'\n";
     let mut restored = cluster("strict-restored", 1).with_config(config);
     restored.restore(0, &format!("backup restore {}", saved.dir().file("monday")));
-    restored.start_and_wait([0]);
-    restored.cli().retry("put key value -n public");
-    restored.cli().command("put key value -n private").assert_fails_with(3, &["user name is empty"]);
+    restored.start(0);
+    // Only the client gets the password. The node has the users of the backup.
+    let mut restored = restored.with_root_password();
+    restored.wait_until_started([0]);
+    restored.cli().anonymous().retry("put key value -n public");
+    restored.cli().anonymous().command("put key value -n private").assert_fails_with(3, &["user name is empty"]);
 }
 
 #[test]

@@ -176,10 +176,10 @@ impl RestorePlan<'_> {
 
     /// The saved users, if the target gives them to a store in place of its present ones, or to a copy beside the original.
     pub(super) fn revived_users(&self, target: &RestoreTarget) -> Option<Vec<String>> {
-        let has_present_users = self.replaced.is_some() || self.copied_from.is_some();
-        let replaces_users = has_present_users && self.saved_namespace().kind == concur_directory::STORE_KIND && !target.keep_users();
         let (_, summary) = self.verify_file().ok()?;
-        replaces_users.then(|| summary.users().to_vec())
+        let changes_users = self.replaced.is_some() || (self.copied_from.is_some() && !summary.users().is_empty());
+        let revives_users = changes_users && self.saved_namespace().kind == concur_directory::STORE_KIND && !target.keep_users();
+        revives_users.then(|| summary.users().to_vec())
     }
 
     fn allowed_nodes(&self) -> impl Iterator<Item = &NodeView> {
