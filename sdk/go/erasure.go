@@ -187,7 +187,7 @@ func (e *Erasure) sendToStore(ctx context.Context, router *namespaceRouter, keys
 }
 
 func (e *Erasure) sendToGroup(ctx context.Context, router *namespaceRouter, namespaceID uint64, keys span) (*adminpb.EraseWithinResponse, error) {
-	response, err := router.cluster.Admin.EraseWithin(ctx, &adminpb.EraseWithinRequest{
+	return router.cluster.Admin.EraseWithin(ctx, &adminpb.EraseWithinRequest{
 		Namespace:   router.name,
 		NamespaceId: &namespaceID,
 		ErasureId:   uint64(e.ID),
@@ -197,8 +197,4 @@ func (e *Erasure) sendToGroup(ctx context.Context, router *namespaceRouter, name
 		HistoryOnly: e.HistoryOnly,
 		DryRun:      e.DryRun,
 	})
-	if lacksMethod(err) {
-		return nil, rejectf(codes.FailedPrecondition, "concur: Erase needs feature level 7; upgrade every node first")
-	}
-	return response, err
 }

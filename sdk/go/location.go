@@ -67,9 +67,6 @@ func (c *Cluster) locate(ctx context.Context, name string, known *location, endp
 			pending = status.Errorf(codes.Unavailable, "concur: the restore of namespace %q at %s has no quorum yet", name, endpoint)
 		case err == nil && slices.Contains(known.ancestors, response.NamespaceId):
 			outdated = append(outdated, endpoint)
-		case name == defaultNamespace && known != nil && code == codes.NotFound:
-			// This namespace cannot be removed, but earlier releases deny it while they create their directory.
-			failure = status.Errorf(codes.Unavailable, "concur: %s has not learned of namespace %q yet", endpoint, name)
 		case known != nil && (err == nil || reasonOf(err) == adminpb.Rejection_NOT_FOUND):
 			// This node's copy of the directory may be outdated, so the others are asked too.
 			absence = replacedError(name)
@@ -159,7 +156,7 @@ func (c *Cluster) locateKeyspace(ctx context.Context, name string, needsQuorum b
 		case codes.NotFound, codes.InvalidArgument:
 			refusal = err
 		case codes.Unimplemented:
-			refusal = cmp.Or(refusal, status.Errorf(codes.Unimplemented, "concur: %s has no keyspaces; upgrade it", endpoint))
+			refusal = cmp.Or(refusal, status.Errorf(codes.Unimplemented, "concur: %s has no administration API: use the client port of a current Concur node", endpoint))
 		default:
 			c.recordCallFailure(ctx, connection)
 			failure = status.Errorf(codes.Unavailable, "concur: cannot locate keyspace %q: %s: %s", name, endpoint, status.Convert(err).Message())

@@ -67,7 +67,7 @@ func (c *Cluster) Receipt(ctx context.Context, id ReceiptID, options ...ReceiptO
 	request := &adminpb.GetReceiptRequest{ErasureId: uint64(id), Namespace: collectReceiptOptions(options).namespace}
 	response, err := c.Admin.GetReceipt(ctx, request)
 	if err != nil {
-		return ReceiptStatus{}, explainReceiptError(err)
+		return ReceiptStatus{}, err
 	}
 	return decodeReceipt(response), nil
 }
@@ -79,7 +79,7 @@ func (c *Cluster) OpenReceipts(ctx context.Context, options ...ReceiptOption) ([
 	for {
 		page, err := c.Admin.ListOpenReceipts(ctx, request)
 		if err != nil {
-			return nil, explainReceiptError(err)
+			return nil, err
 		}
 		for _, message := range page.Receipts {
 			receipts = append(receipts, decodeReceipt(message))
@@ -99,14 +99,6 @@ func collectReceiptOptions(options []ReceiptOption) (collected receiptOptions) {
 		option(&collected)
 	}
 	return collected
-}
-
-func explainReceiptError(err error) error {
-	if lacksMethod(err) {
-		const message = "concur: this release of the nodes cannot follow receipts; upgrade them, or run `concur audit receipt`"
-		return rejectf(codes.FailedPrecondition, message)
-	}
-	return err
 }
 
 func decodeReceipt(message *adminpb.ReceiptStatus) ReceiptStatus {

@@ -274,7 +274,7 @@ func checkFunctionParts(ctx context.Context, parts []*partState) error {
 			continue
 		}
 
-		// An earlier release would ignore the TTLs.
+		// A namespace at a lower feature level has no TTLs.
 		switch hasLevel, err := p.hasFeatureLevel(ctx, largePartLevel); {
 		case err != nil:
 			return err

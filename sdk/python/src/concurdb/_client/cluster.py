@@ -178,8 +178,7 @@ class Cluster:
     async def update_namespace(self, name: str, *, wait: Duration = _WAIT_SECONDS, **options: Unpack[NamespaceOptions]) -> None:
         """Moves a namespace, or changes its settings."""
         message = {"name": name, **_encode_options(options)}
-        # An earlier release would reject this field, and has no namespace that needs it.
-        if message.get("survive") in ("NODE", "REGION") and (await self._describe(name)).get("newer_survive"):
+        if message.get("survive") in ("NODE", "REGION"):
             message["replace_newer_survive"] = True
         await self._change("namespace/update", message, Effect.WRITE, wait)
 

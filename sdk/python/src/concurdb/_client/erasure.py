@@ -8,7 +8,7 @@ from collections.abc import Callable, Mapping
 from datetime import UTC, datetime, timedelta
 
 from .._error import ConcurError
-from .errors import NothingErased, OutcomeUnknown, Rejected
+from .errors import NothingErased, OutcomeUnknown
 from .function_scope import record_writes
 from .messages import Delete, Duration, Span, to_seconds
 from .operation import wait_for_operation
@@ -17,7 +17,7 @@ from .participant import Participant
 from .raw_fields import caller_level
 from .router import Context, Effect, Request
 from .runtime import now
-from .status import Code, Json, with_cause
+from .status import Json, with_cause
 
 _WITHIN_MAX = timedelta(days=366)
 _PARALLEL_SHARDS_MAX = 16
@@ -120,8 +120,6 @@ async def erase(context: Context, spans: Mapping[Participant, Span], options: Js
 
 
 def _explain(error: ConcurError, receipt: str, may_be_applied: bool) -> ConcurError:
-    if error.cause == "unknown_path" and not may_be_applied:
-        return Rejected("`erase` needs feature level 7; upgrade every node first", Code.FAILED_PRECONDITION, "NOT_READY")
     if may_be_applied:
         message = f"the erasure may be incomplete; repeat it with receipt={receipt!r}: {error}"
         return with_cause(OutcomeUnknown(message), error)

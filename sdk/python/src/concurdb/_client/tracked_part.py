@@ -73,8 +73,7 @@ class TrackedPart:
     def to_guard(self) -> Json:
         written = enumerate(self.writes.values())
         ttls = [{"operation": index, "ttl_s": entry.ttl} for index, entry in written if entry and entry.ttl]
-        # Earlier releases do not know the field.
-        return {"ticket": self.ticket.text, "counts": self._counts} | ({"ttls": ttls} if ttls else {})
+        return {"ticket": self.ticket.text, "counts": self._counts, "ttls": ttls}
 
     def _written_in(self, span: Span) -> dict[bytes, Entry | None]:
         return {key: entry for key, entry in self.writes.items() if span.contains(key)}
