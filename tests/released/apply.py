@@ -94,19 +94,11 @@ def main(old: str, new: str) -> None:
             for writer in writers:
                 writer.await_progress()
 
-        file = cluster.directory / "system.toml"
-        *first_names, last_name = REGIONS
-        for name in first_names:
+        for name in REGIONS:
             cluster.restart(name, program=new)
             await_writes(f"{name} is upgraded")
 
-        file.write_text(cluster.retry("config export") + "\n")
-        refusal = cluster.attempt(f"apply {file} --yes")
-        checks.expect_eq("apply fails during the upgrade", 1, refusal.returncode)
-        checks.expect_contains("apply names the outdated node", f"upgrade {last_name} first", refusal.stderr)
-        cluster.restart(last_name, program=new)
-        await_writes(f"{last_name} is upgraded")
-
+        file = cluster.directory / "system.toml"
         file.write_text(cluster.retry("config export") + "\n")
         checks.expect_contains("the export needs no step", "Nothing was changed", cluster.run(f"apply {file}"))
         for name in REGIONS:
@@ -122,8 +114,8 @@ def main(old: str, new: str) -> None:
         checks.expect_eq("the strategy of orders", "epaxos", orders["strategy"])
         checks.expect_eq("the voters of orders", ["n1", "n2", "n4"], orders["voters"])
 
-        restart_with_file(cluster, last_name, file)
-        await_writes(f"{last_name} runs with the edited file")
+        restart_with_file(cluster, "n4", file)
+        await_writes("n4 runs with the edited file")
         cluster.retry(f"diff {file} --strict")
 
         is_finished.set()

@@ -3,8 +3,8 @@
 
 usage: jurisdiction.py OLD NEW     (two `concur` binaries)
 
-Checks that the namespace serves after every step of a rolling upgrade and of one rollback, that the two voters are reported and keep their data,
-that no further member can be added outside, that a lost disk outside is not filled again, and that both can be replaced.
+Checks that the namespace serves after a stop of the whole cluster, also while a voter is absent, that the two voters are reported and keep their
+data, that no further member can be added outside, that a lost disk outside is not filled again, and that both can be replaced.
 """
 import json
 import os
@@ -48,15 +48,12 @@ def voters():
 
 def write_and_read(step, holders):
     """Writes a key, and waits until each holder's own copy has it."""
+    program = members["n1"].program
     written.append(f"key-{len(written):02}")
-    succeed("put", written[-1], MARK, program=old)
+    succeed("put", written[-1], MARK, program=program)
+    local_read = ("get", written[-1], "--level", "eventual")
     for name in holders:
-        wait_for(f"{name} to get the write {step}", lambda name=name: MARK in patients("get", written[-1], "--level", "eventual", program=old, at=name).stdout)
-
-
-def restart(name, program):
-    cluster.restart(name, program=program)
-    write_and_read(f"after the restart of {name}", ("n1", *OUTSIDE))
+        wait_for(f"{name} to get the write {step}", lambda name=name: MARK in patients(*local_read, program=program, at=name).stdout)
 
 
 def has_mark(name):
@@ -84,11 +81,13 @@ with cluster:
         wait_for(f"{name} to vote", lambda name=name: name in voters())
     write_and_read("outside the jurisdiction", OUTSIDE)
 
-    restart("n1", new)
+    # The level cannot rise while a member is absent.
+    cluster.stop()
+    cluster.start(*INSIDE, "n4", program=new)
+    write_and_read("while n5 is absent", ["n1", "n4"])
     expect_report("below feature level 4", succeed("members"))
     expect_refusal("below feature level 4")
-    for name, program in [("n4", new), ("n4", old), ("n1", old), *((name, new) for name in members)]:
-        restart(name, program)
+    cluster.start("n5", program=new)
 
     wait_for("the directory to be founded", lambda: concur("region", "add", "basement").returncode == 0)
     expect_report("by `concur members`", succeed("members"))
@@ -97,7 +96,7 @@ with cluster:
     write_and_read("after the upgrade", OUTSIDE)
     checks.expect_eq("the upgrade removes no voter", ["n1", *OUTSIDE], voters())
     for name in OUTSIDE:
-        checks.expect_eq(f"{name} has every key", len(written), succeed("get", "key-", "--prefix", "--level", "eventual", program=old, at=name).count(MARK))
+        checks.expect_eq(f"{name} has every key", len(written), succeed("get", "key-", "--prefix", "--level", "eventual", at=name).count(MARK))
 
     cluster.lose_disk("n5")
     cluster.launch("n5")

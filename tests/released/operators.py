@@ -3,7 +3,7 @@
 
 usage: operators.py OLD NEW     (two `concur` binaries)
 
-Checks after every step that the operator gets in with both programs through every node, and throughout that anonymous callers never do.
+The whole cluster stops once. The operator must get in through every node before and afterwards, and anonymous callers at no time.
 Afterwards `concur status` must name the tenant's copy of the operator's password, and `concur operator convert` must remove it.
 """
 import json
@@ -55,24 +55,23 @@ def await_anonymous_result(line, program, name):
     return testkit.wait_for(line, lambda: (result := concur(line, program, name, None)).returncode not in (2, 4) and result)
 
 
-def check_access(step):
+def check_access(step, program):
     print(step, flush=True)
-    for program in (old, new):
-        for name in members:
-            for line in ("namespace list", "put key value", "user list -n acme", "put key value -n acme"):
-                succeed(line, program=program, at=name)
-            for line in guarded_commands:
-                result = await_anonymous_result(line, program, name)
-                checks.expect_contains(f"anonymous `{line}` is refused at {name}", "user name is empty", result.stderr)
-        erase = "erase other -n acme" + (" --yes" if program == new else "")
-        for line in ("status", "members -n acme", "put other value -n acme", erase):
-            succeed(line, program=program)
+    for name in members:
+        for line in ("namespace list", "put key value", "user list -n acme", "put key value -n acme"):
+            succeed(line, program=program, at=name)
+        for line in guarded_commands:
+            result = await_anonymous_result(line, program, name)
+            checks.expect_contains(f"anonymous `{line}` is refused at {name}", "user name is empty", result.stderr)
+    erase = "erase other -n acme" + (" --yes" if program == new else "")
+    for line in ("status", "members -n acme", "put other value -n acme", erase):
+        succeed(line, program=program)
 
-        def save_backup(program=program):
-            shutil.rmtree(backup, ignore_errors=True)
-            return concur(f"backup save {backup} --region frankfurt", program).returncode == 0
+    def save_backup():
+        shutil.rmtree(backup, ignore_errors=True)
+        return concur(f"backup save {backup} --region frankfurt", program).returncode == 0
 
-        testkit.wait_for(f"a backup by {program}", save_backup)
+    testkit.wait_for(f"a backup by {program}", save_backup)
 
 
 with cluster:
@@ -87,27 +86,22 @@ with cluster:
     succeed("node list --settled", program=old)
     for line in ("namespace create acme --jurisdiction eu --replicas 2", "put key value -n acme"):
         succeed(line, program=old)
-    # Its rule keeps it out of the backups, for which the old release would need its password.
-    succeed("namespace create own --regions virginia --root-password tenant")
     threading.Thread(target=call_anonymously, daemon=True).start()
-    check_access("before the upgrade")
+    check_access("before the upgrade", old)
 
-    for name, program in [("n4", new), ("n1", new), ("n1", old), ("n2", new), ("n5", new), ("n1", new), ("n3", new)]:
-        cluster.stop(name)
-        cluster.launch(name, program=program)
-        check_access(f"{name} runs the {'new' if program == new else 'old'} release")
-
+    cluster.stop()
+    cluster.launch(program=new)
     testkit.wait_for("the directory to hold operators", lambda: concur("operator add nightly:secret --role backup").returncode == 0)
-    check_access("the feature level has risen")
+    check_access("the feature level has risen", new)
+    succeed("namespace create own --regions virginia --root-password tenant")
     succeed("namespace list", at="n4", user="nightly:secret")
     succeed(f"user passwd {PRESENT}")
     warnings = [line for line in succeed("status", user=PRESENT).splitlines() if "concur operator convert" in line]
     checks.expect("the status names the copied hash", any("acme" in line for line in warnings), str(warnings))
     succeed("get key -n acme")
     checks.expect_eq("the copy is converted", ["acme"], json.loads(succeed("operator convert -o json", user=PRESENT))["converted"])
-    for program in (old, new):
-        checks.expect_contains("the former password has ended", "invalid user ID or password", concur("get key -n acme", program).stderr)
-        succeed("get key -n acme", program=program, user=PRESENT)
-        succeed("user list -n own", program=program, user="root:tenant")
+    checks.expect_contains("the former password has ended", "invalid user ID or password", concur("get key -n acme").stderr)
+    succeed("get key -n acme", user=PRESENT)
+    succeed("user list -n own", user="root:tenant")
     testkit.wait_for("the warning to end", lambda: "concur operator convert" not in succeed("status", user=PRESENT))
     checks.finish()

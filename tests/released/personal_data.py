@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Checks that the calls of feature level 7 are refused beside a released node, and work once it is upgraded.
+"""Checks that the calls of feature level 7 are refused while a member of a released cluster is absent, and work once it has returned.
 
 The receipts of the upgraded cluster must then list the copies that the released program has made.
 
@@ -63,11 +63,18 @@ NEW_CALLS = {
 
 with Cluster(new) as cluster:
     cluster.start(program=old)
-    for name in ("n1", "n2"):
-        cluster.restart(name, program=new)
-    cluster.retry("namespace create app")
+    cluster.retry("namespace create app", program=old)
     for key in ("ada", "bob"):
-        cluster.retry(f"put {key} v -n app")
+        cluster.retry(f"put {key} v -n app", program=old)
+    cluster.retry("backup save earlier", program=old)
+    cluster.run("namespace restore app --from earlier --as drill", program=old)
+    for keyspace in ("source", "target"):
+        cluster.run(f"keyspace create {keyspace}", program=old)
+        cluster.run(f"keyspace add-route {keyspace} '' --shards 1", program=old)
+    cluster.run("keyspace copy source target --finish", program=old)
+
+    cluster.stop()
+    cluster.start("n1", "n2", program=new)
     cluster.retry("backup save saved")
 
     before = state()
@@ -77,16 +84,9 @@ with Cluster(new) as cluster:
     assert state() == before, "a refused call has changed something"
 
     assert not commit("small/", 128)
-    cluster.run("erase bob --yes -n app")
-    assert [count_keys(prefix) for prefix in ("small/", "bob")] == [128, 0]
+    assert count_keys("small/") == 128
 
-    cluster.run("namespace restore app --from saved --as drill", program=old)
-    for keyspace in ("source", "target"):
-        cluster.run(f"keyspace create {keyspace}", program=old)
-        cluster.run(f"keyspace add-route {keyspace} '' --shards 1", program=old)
-    cluster.run("keyspace copy source target --finish", program=old)
-
-    cluster.restart("n3", program=new)
+    cluster.start("n3", program=new)
     for name, call in NEW_CALLS.items():
         wait_for(f"{name} to succeed", lambda: not call(), interval_seconds=0.2)  # noqa: B023
     assert [count_keys(prefix) for prefix in ("ada", "session/", "large/")] == [0, 1, 200]
@@ -96,4 +96,4 @@ with Cluster(new) as cluster:
     cluster.run("audit source drill app")
     assert ("restored_copy", "drill") in remaining_copies("erase large/ --yes --prefix -n app")
     wait_for("the keyspace's source", lambda: ("keyspace_copy", "source") in remaining_copies("erase ada --yes --keyspace target --history-only"), 0.5)
-    print("ok: the new calls waited for the upgrade, and receipts list the released program's copies")
+    print("ok: the new calls waited for the absent member, and receipts list the released program's copies")

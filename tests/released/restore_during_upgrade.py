@@ -29,7 +29,7 @@ with Cluster(old) as cluster:
 
     cluster.restart("n1", program=new)
     cluster.retry("status", program=new)
-    cluster.retry("namespace restore orders --from saved --yes", program=new)
+    cluster.retry("restore orders --from saved --yes", program=new)
     assert any(namespace.get("source_node") == "n1" for namespace in cluster.call("concur/admin/cluster", {}, node="n1")["namespaces"])
     testkit.wait_for("three voters", lambda: voter_levels() == [old_level] * 3)
 

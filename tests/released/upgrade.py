@@ -5,7 +5,7 @@ usage: upgrade.py OLD NEW [STRATEGY [grpc]]     (two `concur` binaries)
 
 Checks that every acknowledged write survives, a watcher receives every write in order, a renewed lease stays alive, an abandoned lease expires,
 and all members have the same hash. The ids must not change, no counter may decrease, and a member with an empty directory must be able to rejoin.
-If the old binary has a directory, a created store and a tree must keep their data, and the directory must accept changes while releases are mixed.
+A created store and a tree must keep their data, and the directory must accept changes while releases are mixed.
 No comparison of digests may find a difference. The first member is downgraded once before the feature level is raised. Needs etcdctl.
 With `grpc`, all members run from a file that sets `network.protocol = "grpc"`, and the new binary must use only gRPC.
 """
@@ -25,7 +25,6 @@ from cluster import Cluster, StartMode
 
 if len(sys.argv) not in (3, 4, 5) or sys.argv[4:] not in ([], ["grpc"]):
     sys.exit(__doc__)
-DIRECTORY_LEVEL = 4
 
 old, new = (os.path.realpath(program) for program in sys.argv[1:3])
 strategy = sys.argv[3] if len(sys.argv) > 3 else "raft"
@@ -134,7 +133,7 @@ class CounterSampler(threading.Thread):
 
 
 def feature_levels():
-    """The feature level that each member reports. The first release has none."""
+    """The feature level that each member reports."""
     status = cluster.attempt("status -o json", program=new).stdout
     try:
         return [member.get("feature_level") or 0 for member in json.loads(status)]
@@ -162,11 +161,6 @@ def has_compared_digests(member, namespace):
 def check_no_divergence():
     warnings = [line for member in members.values() for line in Path(member.log).read_text().splitlines() if "divergence in namespace" in line]
     expect("no member reports a divergence", not warnings, "; ".join(warnings[:3]))
-
-
-def wait_for_upgrade_advice(name):
-    command = "namespace create early --timeout 1s"
-    wait_for(f"a directory command at {name} to name the old members", lambda: "upgrade n2, n3 first" in cluster.attempt(command, name, new).stderr)
 
 
 def create_namespaces(program, prefix):
@@ -208,8 +202,7 @@ with cluster:
     old_level, new_level = newest_level(old), newest_level(new)
     cluster.start()
     ctl("put", "ready", "yes")
-    if old_level >= DIRECTORY_LEVEL:
-        create_namespaces(old, "old")
+    create_namespaces(old, "old")
     initial_ids, counters = ids(), CounterSampler()
     renewed_lease, abandoned_lease = grant_lease(5), grant_lease(5)
     ctl("put", "lock", "kept", f"--lease={renewed_lease}")
@@ -222,28 +215,24 @@ with cluster:
     for program in (new, old):
         members["n1"].stop()
         start("n1", program)
-        if program == new and old_level < DIRECTORY_LEVEL:
-            for name in ("n1", "n2"):
-                wait_for_upgrade_advice(name)
-        elif program == new:
+        if program == new:
             create_namespaces(new, "mixed")
     for name in members:
         members[name].stop(signal.SIGKILL if name == "n2" else signal.SIGTERM)
         load.wait_for_progress(f"writes while {name} is down")
         start(name, new)
-        if name == "n1" and DIRECTORY_LEVEL <= old_level < new_level:
+        if name == "n1" and old_level < new_level:
             order_move_to_old_node()
     wait_for("the feature level to be raised", lambda: feature_levels() == [new_level] * 3)
-    if DIRECTORY_LEVEL <= old_level < new_level:
+    if old_level < new_level:
         wait_for("the move to end after the upgrade", lambda: len(cluster.query("namespace describe ahead", program=new)["voters"]) == 3)
     load.wait_for_progress("writes after the level was raised")
     wait_for("the abandoned lease to expire", lambda: abandoned_lease not in (ctl("lease", "list") or abandoned_lease))
     expect("the renewed lease is alive", "kept" in (ctl("get", "lock") or "") and keep_alive.process.poll() is None, " ".join(keep_alive.lines[-2:]))
 
     expected = load.stop()
-    if old_level >= DIRECTORY_LEVEL:
-        check_namespaces(new, "old")
-        check_namespaces(old, "mixed")
+    check_namespaces(new, "old")
+    check_namespaces(old, "mixed")
     for prefix, keys in expected.items():
         stored = (ctl("get", prefix, "--prefix", "--keys-only") or "").split()
         expect("all acknowledged writes survive", stored == keys, f"{len(stored)} of {len(keys)}")
@@ -258,7 +247,7 @@ with cluster:
     wait_for("equal hashes", lambda: len(hashes()) == 1)
     expect("all members have the same hash", len(hashes()) == 1)
 
-    namespaces = ["default", "old-store", "old-tree", "mixed-store", "mixed-tree"] if old_level >= DIRECTORY_LEVEL else ["default"]
+    namespaces = ["default", "old-store", "old-tree", "mixed-store", "mixed-tree"]
     wait_for("a comparison of digests in each namespace", lambda: all(has_compared_digests(member, name) for member in members.values() for name in namespaces))
     check_no_divergence()
 

@@ -1,6 +1,6 @@
 //! Linearizability between distant members, where followers read from a quorum and may learn of a commit before their leader does.
 //!
-//! `CONCUR_RELEASED_BINARY` is a release without either, and `CONCUR_KILL_ROUNDS` sets the number of faults in each phase.
+//! `CONCUR_RELEASED_BINARY` is the last release, and `CONCUR_KILL_ROUNDS` sets the number of faults in each phase.
 
 use crate::registers::{Api, Workload};
 use crate::{binary, cluster, concur};
@@ -67,7 +67,6 @@ async fn check_upgrade(mut cluster: Cluster, protocol: &str) {
     // A new follower meets an old leader, and then a new leader an old follower.
     for member in [1, 0] {
         upgrade(&mut cluster, member);
-        assert!(try_switch(&cluster, &format!("{protocol}-direct")).await.is_err(), "an old member cannot send direct votes");
         inject_faults(&mut cluster, &workload).await;
     }
 

@@ -299,22 +299,6 @@ fn run_round(round: u64, log: &str, mut holder: Command, mut successor: Command,
 }
 
 #[tokio::test]
-#[ignore = "needs the program of commit 0458f46: cargo xtask full locks"]
-async fn client_locks_at_a_released_server() {
-    let binary = std::env::var("CONCUR_RELEASED_BINARY").unwrap();
-    let cluster = Cluster::new(concur_testkit::Server::Concur(binary.into()), concur_testkit::TempDir::new("locks"), 1).spawn_all();
-    let store = Store::open(Options { timeout: TIMEOUT, ..Options::new(cluster.client_addresses()) }).unwrap();
-    let reader = store.acquire("n", LockOptions::new(TTL).with_mode(LockMode::Shared)).await.unwrap();
-    let reader_token = reader.token();
-    let release = async {
-        wait_for_queue(&store, "n", 2).await;
-        reader.release().await.unwrap();
-    };
-    let (writer, ()) = tokio::join!(store.lock("n", TTL), release);
-    assert!(writer.unwrap().token() > reader_token);
-}
-
-#[tokio::test]
 #[ignore = "needs Python, Go, Java and etcdctl: cargo xtask full locks"]
 async fn examples_and_etcdctl_wait_in_the_same_queue() {
     let (cluster, store) = start(1).await;

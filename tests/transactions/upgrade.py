@@ -1,4 +1,4 @@
-"""Upgrades three nodes in turn, under the released client's writes. Scopes are refused until the last one, and then work for the old stores."""
+"""Upgrades three nodes in turn, under the released client's writes. Scopes then work for the old stores."""
 
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -31,9 +31,6 @@ def main():
         writer = pool.submit(write)
         for upgraded_count, name in enumerate(deployment.nodes):
             report_throughput(upgraded_count)
-            if upgraded_count:
-                refusal = deployment.attempt("namespace set paxos --txn-scope bank --timeout 5")
-                assert refusal.returncode != 0 and "upgrade" in refusal.stderr, refusal
             deployment.restart(name, program=arguments.concur)
         for name in reversed(MIXED_NAMESPACES):
             if name == "default":

@@ -4,7 +4,9 @@ mod proxy;
 
 use crate::{cluster, etcd_cluster};
 use concur::{Fanout, Network, System, Transport};
-use concur_testkit::{Cluster, free_address, http, wait_until};
+use concur_proto::concur::peer::v1::peer_client::PeerClient;
+use concur_proto::concur::peer::v1::{Frames, Hello};
+use concur_testkit::{Cluster, free_address, grpc, http, wait_until};
 use proxy::{Fault, OtherProtocols, Proxy};
 use std::collections::BTreeSet;
 
@@ -230,6 +232,20 @@ async fn transport_changes_one_member_at_a_time() {
         }
         wait_until_connected(&cluster, transport).await;
     }
+}
+
+#[tokio::test]
+async fn peer_older_than_0_1_2_is_refused_with_the_remedy() {
+    let cluster = cluster("transport-old-peer", 1).start_all();
+    let hello = Hello { level: 7, peer: "db2:2380".into(), ..Hello::default() };
+    let messages = tokio_stream::once(Frames { hello: Some(hello), ..Frames::default() });
+
+    let status = PeerClient::new(grpc::channel(cluster.peer_address(0))).stream(messages).await.unwrap_err();
+
+    let remedy = "upgrade every node to 0.1.2 first, or stop all nodes";
+    assert!(status.message().contains(remedy), "{status}");
+    assert!(!status.metadata().contains_key("concur-refused"), "the peer would obey a rejection that has a code");
+    wait_until!(cluster, cluster.log(0).contains(remedy));
 }
 
 #[tokio::test]

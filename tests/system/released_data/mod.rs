@@ -86,12 +86,16 @@ fn unpack_into(cluster: &Cluster, archive: &Path) {
     }
 }
 
-/// Starts the members of a strategy's archive, with the file that it contains.
-fn start_from_archive(stem: &str) -> Cluster {
+/// The stopped members of a strategy's archive, with the file that it contains.
+fn cluster_from_archive(stem: &str) -> Cluster {
     let cluster = released_cluster().with_config("");
     unpack_into(&cluster, format!("{stem}.tar.xz").as_ref());
     fs::rename(cluster.dir().join("cluster.toml"), cluster.config_path()).unwrap();
-    start_members(cluster)
+    cluster
+}
+
+fn start_from_archive(stem: &str) -> Cluster {
+    start_members(cluster_from_archive(stem))
 }
 
 /// Gives the cluster a released configuration file, with the cluster's own addresses.
@@ -115,10 +119,7 @@ fn start_members(cluster: Cluster) -> Cluster {
 async fn data_directories_open_and_accept_writes() {
     let _ports = COMMON_PORTS.lock();
     for release in releases() {
-        let archives = sorted_dir_entries(&release).into_iter().filter_map(|path| Some(path.to_str()?.strip_suffix(".tar.xz")?.to_owned()));
-        let archives: Vec<String> = archives.collect();
-        assert!(archives.len() >= 6, "{}: {archives:?}", release.display());
-        for stem in archives {
+        for stem in archive_stems(&release) {
             println!("{stem}");
             let cluster = start_from_archive(&stem);
             assert_keys(&cluster, Path::new(&format!("{stem}.expected"))).await;
@@ -129,6 +130,36 @@ async fn data_directories_open_and_accept_writes() {
             wait_for_raised_feature_level(&cluster).await;
             cluster.common_hash(revision).await;
         }
+    }
+}
+
+/// The groups keep their old feature level meanwhile, because it rises only once every member has reported.
+#[tokio::test]
+#[ignore = "needs the ports 19371 to 19383; `cargo xtask ci` runs it"]
+async fn data_directories_serve_while_a_member_is_absent() {
+    let _ports = COMMON_PORTS.lock();
+    let present_members = [1, 2];
+    let absent_member = 3;
+    for stem in releases().iter().flat_map(|release| archive_stems(release)) {
+        println!("{stem}");
+        let mut cluster = cluster_from_archive(&stem);
+        for i in present_members {
+            cluster.start(i);
+        }
+        cluster.wait_until_ready(present_members);
+
+        for i in present_members {
+            assert_keys_at(&cluster, i, Path::new(&format!("{stem}.expected"))).await;
+        }
+        let orders = cluster.cli_at(&present_members).retry("get --namespace orders --prefix order/");
+        assert_eq!(orders, fs::read_to_string(format!("{stem}.orders.expected")).unwrap());
+        let revision = cluster.put(1, "new", "write").await;
+
+        cluster.start(absent_member);
+        cluster.wait_until_ready([absent_member]);
+        assert_eq!(cluster.get(absent_member, "new").await.as_deref(), Some("write"));
+        wait_for_raised_feature_level(&cluster).await;
+        cluster.common_hash(revision).await;
     }
 }
 
@@ -266,6 +297,14 @@ fn releases() -> Vec<PathBuf> {
     releases
 }
 
+/// The paths of a release's archives, one for each strategy, without their extension.
+fn archive_stems(release: &Path) -> Vec<String> {
+    let stems = sorted_dir_entries(release).into_iter().filter_map(|path| Some(path.to_str()?.strip_suffix(".tar.xz")?.to_owned()));
+    let stems: Vec<String> = stems.collect();
+    assert!(stems.len() >= 6, "{}: {stems:?}", release.display());
+    stems
+}
+
 /// A subdirectory of every release that has it.
 fn release_subdirs(name: &str, count_min: usize) -> Vec<PathBuf> {
     let subdirs: Vec<PathBuf> = releases().into_iter().map(|release| release.join(name)).filter(|path| path.exists()).collect();
@@ -289,22 +328,26 @@ fn decompress(path: &Path) -> Vec<u8> {
     bytes
 }
 
-/// Compares each member's keys with the file, which has the format of `etcdctl get --write-out=fields`.
 async fn assert_keys(cluster: &Cluster, expected_path: &Path) {
-    for client in MEMBERS.map(|i| cluster.client_address(i)) {
-        let all_keys = pb::RangeRequest { key: "\0".into(), range_end: "\0".into(), ..Default::default() };
-        let response = kv_client(client).range(all_keys).await.unwrap().into_inner();
-        assert!(response.kvs.iter().any(|kv| kv.key == "big" && kv.value == "v".repeat(200_000)), "the value of `big` differs");
-        let mut fields = String::new();
-        for kv in response.kvs {
-            writeln!(fields, "\"Key\" : {:?}\n\"CreateRevision\" : {}", text(&kv.key), kv.create_revision).unwrap();
-            writeln!(fields, "\"ModRevision\" : {}\n\"Version\" : {}", kv.mod_revision, kv.version).unwrap();
-            writeln!(fields, "\"Value\" : {:?}\n\"Lease\" : {}", text(&kv.value), kv.lease).unwrap();
-        }
-        writeln!(fields, "\"More\" : {}\n\"Count\" : {}", response.more, response.count).unwrap();
-        let fields: String = fields.split_inclusive('\n').filter(|line| line.len() <= LINE_BYTES_MAX).collect();
-        assert_eq!(fields, fs::read_to_string(expected_path).unwrap(), "{} at {client}", expected_path.display());
+    for i in MEMBERS {
+        assert_keys_at(cluster, i, expected_path).await;
     }
+}
+
+/// Compares a member's keys with the file, which has the format of `etcdctl get --write-out=fields`.
+async fn assert_keys_at(cluster: &Cluster, i: usize, expected_path: &Path) {
+    let all_keys = pb::RangeRequest { key: "\0".into(), range_end: "\0".into(), ..Default::default() };
+    let response = cluster.range(i, all_keys).await;
+    assert!(response.kvs.iter().any(|kv| kv.key == "big" && kv.value == "v".repeat(200_000)), "the value of `big` differs");
+    let mut fields = String::new();
+    for kv in response.kvs {
+        writeln!(fields, "\"Key\" : {:?}\n\"CreateRevision\" : {}", text(&kv.key), kv.create_revision).unwrap();
+        writeln!(fields, "\"ModRevision\" : {}\n\"Version\" : {}", kv.mod_revision, kv.version).unwrap();
+        writeln!(fields, "\"Value\" : {:?}\n\"Lease\" : {}", text(&kv.value), kv.lease).unwrap();
+    }
+    writeln!(fields, "\"More\" : {}\n\"Count\" : {}", response.more, response.count).unwrap();
+    let fields: String = fields.split_inclusive('\n').filter(|line| line.len() <= LINE_BYTES_MAX).collect();
+    assert_eq!(fields, fs::read_to_string(expected_path).unwrap(), "{} at n{i}", expected_path.display());
 }
 
 /// `HashKV` uses another function at feature level 0, so hashes from before and after the level rises cannot be compared.

@@ -12,6 +12,7 @@ use crate::shell::{
 };
 use crate::{chart, defects, delays, git_dependency, overload, parser_fuzz, released, released_manual, runner, sdk, targets, tools};
 use anyhow::{Context, Result, ensure};
+use std::path::Path;
 
 const SYSTEM_TESTS: Input = Code(&["tests/system", "examples", "packaging/debian"]);
 const SWEEP_INPUTS: &[Input] = &[Package("concur-sim")];
@@ -72,7 +73,7 @@ pub(crate) const PARTS: &[Check] = &[
     Check::new("upgrade", Waits(2), run_upgrade_tests)
         .needs(&["shipped", "earlier-releases"])
         .reads(&[PROGRAM, Code(&["tests/released", "tests/compat/zookeeper"])])
-        .counts("rolling upgrades per release, cycling through the strategies", 6, 1),
+        .counts("rolling upgrades from the last release, cycling through the strategies", 6, 1),
     Check::new("keyspaces", Waits(2), run_keyspace_tests)
         .needs(&["tools", "shipped"])
         .reads(&[PROGRAM, SDK, Code(&["tests/keyspaces", "tests/transactions"])])
@@ -312,7 +313,6 @@ fn run_lock_tests(options: &Options) -> Result<()> {
         .run()?;
     system_tests("locks:: --include-ignored")?
         .env("CONCUR_LOCK_ROUNDS", options.count.to_string())
-        .env("CONCUR_RELEASED_BINARY", released::build_binary("0458f46")?)
         .env("CONCUR_RELEASED_LOCK_CLIENT", released::build_lock_client()?)
         .env("PATH", path_with(&sdk::python())?)
         .run()
@@ -361,8 +361,7 @@ fn run_proxy_tests(_: &Options) -> Result<()> {
 fn run_distance_tests(options: &Options) -> Result<()> {
     tools::require(&["openssl", "python3"])?;
     let mut histories = system_tests("distance::distant_members --ignored --nocapture")?;
-    // Release 769740c5 is the last without quorum reads and direct votes.
-    histories.env("CONCUR_RELEASED_BINARY", released::build_binary("769740c5")?);
+    histories.env("CONCUR_RELEASED_BINARY", released::build_binary(LAST_RELEASE_COMMIT)?);
     histories.env("CONCUR_KILL_ROUNDS", options.count.to_string()).run()?;
     script("tests/proxies/distance.py").arg(shipped_program()).run()
 }
@@ -381,8 +380,7 @@ fn run_transaction_tests(options: &Options) -> Result<()> {
     sdk::with_programs(test("functions"))?.arg(released::checkout("769740c5")?).args(["--rounds", &rounds]).run()?;
     test("residency").run()?;
     test("latency").run()?;
-    // Release 87b69355 is the last without transactions.
-    let released_binary = released::build_binary("87b69355")?;
+    let released_binary = released::build_binary(LAST_RELEASE_COMMIT)?;
     test("upgrade").arg(&released_binary).run()?;
 
     // The earlier release is not optimised, so it is compared with the debug build.
@@ -418,39 +416,46 @@ fn run_overload_checks(options: &Options) -> Result<()> {
 
 fn run_upgrade_tests(options: &Options) -> Result<()> {
     tools::require(&["etcdctl", "python3"])?;
-    let (current_binary, strategies, mut upgrades) = (shipped_program(), builds::strategies()?, Vec::new());
-    for commit in released::commits()? {
-        let released_binary = released::build_binary(&commit)?;
-        for strategy in
-            strategies.iter().filter(|strategy| released::has_strategy(&commit, strategy)).cycle().take(options.count.try_into()?)
-        {
-            let mut upgrade = script("tests/released/upgrade.py");
-            upgrade.arg(&released_binary).arg(&current_binary).arg(strategy);
-            upgrades.push(upgrade);
-        }
-        let mut grpc_upgrade = script("tests/released/upgrade.py");
-        grpc_upgrade.arg(&released_binary).arg(&current_binary).args(["raft", "grpc"]);
-        upgrades.push(grpc_upgrade);
-    }
-    run_parallel(2, upgrades)?;
+    let current_binary = shipped_program();
     let last_binary = released::build_binary(LAST_RELEASE_COMMIT)?;
-    let last_sources = released::checkout(LAST_RELEASE_COMMIT)?;
-    script("tests/released/access.py").arg(&last_binary).arg(&current_binary).run()?;
-    script("tests/released/backup_timer.py").arg(last_binary).arg(&current_binary).arg(last_sources).run()?;
+    let from_last_release = |name: &str| {
+        let mut test = script(&format!("tests/released/{name}.py"));
+        test.arg(&last_binary).arg(&current_binary);
+        test
+    };
+
+    let strategies = builds::strategies()?;
+    let released_strategies = strategies.iter().filter(|strategy| released::has_strategy(LAST_RELEASE_COMMIT, strategy));
+    let mut upgrades = Vec::new();
+    for strategy in released_strategies.cycle().take(options.count.try_into()?) {
+        let mut upgrade = from_last_release("upgrade");
+        upgrade.arg(strategy);
+        upgrades.push(upgrade);
+    }
+    let mut grpc_upgrade = from_last_release("upgrade");
+    grpc_upgrade.args(["raft", "grpc"]);
+    upgrades.push(grpc_upgrade);
+    run_parallel(2, upgrades)?;
+
+    for name in ["access", "added_member", "restore_during_upgrade", "apply"] {
+        from_last_release(name).run()?;
+    }
+    from_last_release("backup_timer").arg(released::checkout(LAST_RELEASE_COMMIT)?).run()?;
+    run_early_release_tests(&current_binary)
+}
+
+/// The releases before 0.1.2 cannot run beside this one, so their clusters stop as a whole.
+fn run_early_release_tests(current_binary: &Path) -> Result<()> {
+    // Release da11f77f is 0.1.1.
+    script("tests/released/refusal.py").arg(released::build_binary("da11f77f")?).arg(current_binary).run()?;
     // Release 0458f46 adds members outside a namespace's jurisdiction.
-    script("tests/released/jurisdiction.py").arg(released::build_binary("0458f46")?).arg(&current_binary).run()?;
+    script("tests/released/jurisdiction.py").arg(released::build_binary("0458f46")?).arg(current_binary).run()?;
     // Release 87b69355 verifies the operator only in the primary namespace, and copies its password to each tenant.
-    script("tests/released/operators.py").arg(released::build_binary("87b69355")?).arg(&current_binary).run()?;
-    // Release 87b69355 has a directory, and holds its namespaces at feature level 4.
-    script("tests/released/added_member.py").arg(released::build_binary("87b69355")?).arg(&current_binary).run()?;
-    script("tests/released/restore_during_upgrade.py").arg(released::build_binary("769740c5")?).arg(&current_binary).run()?;
-    script("tests/released/direct_votes.py").arg(released::build_binary("769740c5")?).arg(&current_binary).run()?;
-    // Release c1b169fd is the last that cannot apply a file.
-    script("tests/released/apply.py").arg(released::build_binary("c1b169fd")?).arg(&current_binary).run()?;
+    script("tests/released/operators.py").arg(released::build_binary("87b69355")?).arg(current_binary).run()?;
     // Release c1b169fd is the last without deadlines, TTLs and large parts.
-    script("tests/released/personal_data.py").arg(released::build_binary("c1b169fd")?).arg(&current_binary).run()?;
+    script("tests/released/personal_data.py").arg(released::build_binary("c1b169fd")?).arg(current_binary).run()?;
     // Release 87b69355 expands all ACLs of a multi at once.
-    script("tests/released/large_multi.py").arg(released::build_binary("87b69355")?).arg(&current_binary).run()?;
+    script("tests/released/large_multi.py").arg(released::build_binary("87b69355")?).arg(current_binary).run()?;
     // Release 0458f46 builds every response in memory, without a size limit.
     let unbounded_binary = released::build_binary("0458f46")?;
     script("tests/released/large_requests.py").arg(unbounded_binary).arg(current_binary).run()

@@ -12,13 +12,8 @@ pub(crate) const LAST_RELEASE_VERSION: &str = "0.1.2";
 /// The release whose client has locks of a single key.
 const LOCK_CLIENT_COMMIT: &str = "0458f46";
 
-/// The released commits: those with a directory in `tests/released/data`.
-pub(crate) fn commits() -> Result<Vec<String>> {
-    let entries = std::fs::read_dir(repository_root().join("tests/released/data"))?;
-    let mut commits = entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect::<Result<Vec<_>>>()?;
-    commits.sort();
-    Ok(commits)
-}
+/// The releases whose programs the long checks run.
+const BUILT_COMMITS: [&str; 5] = ["0458f46", "87b69355", "c1b169fd", "da11f77f", LAST_RELEASE_COMMIT];
 
 /// Whether a released commit has this strategy. Its data has an archive for each.
 pub(crate) fn has_strategy(commit: &str, strategy: &str) -> bool {
@@ -53,8 +48,8 @@ fn build_dir() -> PathBuf {
 
 /// The build `earlier-releases`, which puts their programs into the cache.
 pub(crate) fn build_all() -> Result<()> {
-    for commit in commits()? {
-        build_binary(&commit)?;
+    for commit in BUILT_COMMITS {
+        build_binary(commit)?;
     }
     build_lock_client().map(drop)
 }
