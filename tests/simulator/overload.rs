@@ -31,7 +31,7 @@ fn run_all(strategies: impl Iterator<Item = Strategy>, schedule: impl Fn(Strateg
     runs
 }
 
-/// Runs a seed of `concur check --overload`. Its printed schedule must have each part of the situation, because seeds change their meaning.
+/// Runs a seed of `cargo xtask check --overload`. Its printed schedule must have each part of the situation, because seeds change their meaning.
 fn run_seed(name: &str, seed: u64, situation: &[&str]) -> (Outcome, Measurements) {
     let schedule = OverloadSchedule::generate(&options(name), seed);
     assert!(situation.iter().all(|part| schedule.to_string().contains(part)), "seed {seed} no longer has {situation:?}:\n{schedule}");

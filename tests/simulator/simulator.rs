@@ -7,7 +7,8 @@ use concur_core::{
     Value, wire_enum,
 };
 use concur_sim::kind::StoreKind;
-use concur_sim::{CheckMode, Fault, Options, Schedule, ShrinkBudget, Simulator, SweepConfig, Verdict, run, run_traced, shrink, sweep};
+use concur_sim::{Fault, Options, Schedule, ShrinkBudget, Simulator, SweepConfig, Verdict, run, run_traced, shrink, sweep};
+use concur_simulations::CheckMode;
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -45,11 +46,37 @@ fn old_copy_never_starts_as_a_quorum_by_itself() {
 fn check_takes_values_in_both_forms_and_rejects_unknown_flags() {
     let check = |line: &str| concur_sim::check(options("raft"), line.split(' ').map(str::to_owned));
     assert_eq!(check("--seed=5 --faults none --replicas=3 --nocapture --test-threads=1 --color never -q filter"), ExitCode::SUCCESS);
-    for line in
-        ["--sed 5", "--seed", "--seed=x", "--seed=5 --seeds=2", "--tree=yes", "--tree --namespaces", "--tree --disasters", "--apply --tree"]
-    {
+    for line in ["--sed 5", "--seed", "--seed=x", "--seed=5 --seeds=2", "--tree"] {
         assert_eq!(check(line), ExitCode::from(64), "{line}");
     }
+}
+
+#[test]
+fn check_of_a_mode_rejects_other_modes_and_flags_that_do_not_apply() {
+    let lines = [
+        "--tree=yes",
+        "--tree --namespaces",
+        "--tree --disasters",
+        "--apply --tree",
+        "--tree --order total",
+        "--namespaces --replicas 3",
+        "--overload --groups 2",
+        "--two-regions --strategy epaxos",
+        "--tree --out replay.html",
+        "--tree --seed 1 --out",
+    ];
+    for line in lines {
+        assert_eq!(concur_simulations::check(line.split(' ').map(str::to_owned)), ExitCode::from(64), "{line}");
+    }
+}
+
+#[test]
+fn check_of_a_mode_writes_the_replay_of_a_seed() {
+    let file = format!("{}/collections-{}.html", env!("CARGO_TARGET_TMPDIR"), std::process::id());
+    let args = ["--collections", "--seed", "1", "--faults", "none", "--out", &file];
+    assert_eq!(concur_simulations::check(args.map(str::to_owned)), ExitCode::SUCCESS);
+    assert!(std::fs::read_to_string(&file).unwrap().contains("seed 1"));
+    std::fs::remove_file(file).unwrap();
 }
 
 #[test]
@@ -60,12 +87,14 @@ fn failing_runs_of_namespaces_and_trees_are_shrunk() {
         false => Err(Corrupt::new("it cannot restart")),
     };
     let options = Options { faults: vec![Fault::PowerLossAll, Fault::Loss], ..Options::new(strategy) };
-    for mode in [CheckMode::Namespaces, CheckMode::Tree] {
+    for (mode, flag) in [(CheckMode::Namespaces, "--namespaces"), (CheckMode::Tree, "--tree")] {
         let config = SweepConfig { threads: 1, failures_max: 1, shrink_budget: SHRINK_BUDGET, ..SweepConfig::new(options.clone(), 0, 100) };
         let report = mode.report(&config, |_| {});
         let (_, shrunk) = report.text.split_once(" shrunk in ").expect("a run restarts its nodes");
         assert!(shrunk.contains(" 0 turns") && shrunk.matches("begins: ").count() == 1, "{}", report.text);
         assert_eq!(report.exit_code, 1);
+        let replay_command = &report.sweep.failures[0].replay;
+        assert!(replay_command.starts_with(&format!("cargo xtask check {flag} --strategy raft --seed ")), "{replay_command}");
     }
 }
 

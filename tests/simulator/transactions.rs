@@ -1,7 +1,7 @@
 //! Transactions across stores.
 
 use crate::seed_search::{assert_valid_and_covers, options};
-use concur_sim::transactions;
+use concur_simulations::transactions;
 
 #[test]
 fn transactions_match_the_reference_store_under_faults() {

@@ -3,7 +3,7 @@
 use crate::seed_search::assert_valid_and_covers;
 use concur_core::Strategy;
 use concur_sim::Options;
-use concur_sim::namespaces::disasters::two_regions;
+use concur_simulations::namespaces::disasters::two_regions;
 
 fn protected_namespace_survives_each_region_in_turn(strategies: impl Iterator<Item = Strategy>) {
     let situations = [

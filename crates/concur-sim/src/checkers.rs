@@ -1,8 +1,11 @@
 //! The checkers that every run must pass, whatever its state machine, and the records that they inspect.
 
+#[allow(missing_docs, reason = "its public items are for `internal`")]
 pub(crate) mod chains;
 pub(crate) mod confirmations;
+#[allow(missing_docs, reason = "its public items are for `internal`")]
 pub(crate) mod decisions;
+#[allow(missing_docs, reason = "its public items are for `internal`")]
 pub(crate) mod instrumented_machine;
 mod leader_stability;
 pub(crate) mod ledger;

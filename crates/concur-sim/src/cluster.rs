@@ -46,35 +46,35 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The virtual time at which every run begins.
-pub(crate) const START_TIME: Time = Time(1_000_000_000);
+pub const START_TIME: Time = Time(1_000_000_000);
 
-pub(crate) struct Cluster<'a, M: Mode<'a>> {
+pub struct Cluster<'a, M: Mode<'a>> {
     /// The mode's own state.
-    pub(crate) run: M,
-    pub(crate) schedule: &'a Schedule,
-    pub(crate) now: Time,
-    pub(crate) queue: Queue<Scheduled<M::Event>>,
-    pub(crate) rng: Rng,
-    pub(crate) nodes: Vec<Node>,
-    pub(crate) links: Links,
+    pub run: M,
+    pub schedule: &'a Schedule,
+    pub now: Time,
+    pub queue: Queue<Scheduled<M::Event>>,
+    pub rng: Rng,
+    pub nodes: Vec<Node>,
+    pub links: Links,
     /// Each episode of the schedule while it is active.
     pub(crate) active_episodes: Vec<Option<ActiveEpisode>>,
-    pub(crate) is_healed: bool,
+    pub is_healed: bool,
     /// The highest feature level of any group. The operator never starts a release below it.
     pub(crate) feature_level_min: u32,
     /// Events that arrived for a node while it was paused.
     pub(crate) held_events: Vec<(usize, Scheduled<M::Event>)>,
-    pub(crate) coverage: BTreeSet<&'static str>,
+    pub coverage: BTreeSet<&'static str>,
     pub(crate) trace: Option<Trace>,
-    pub(crate) recorder: Option<Box<Recorder>>,
-    pub(crate) fingerprint: u64,
+    pub recorder: Option<Box<Recorder>>,
+    pub fingerprint: u64,
     pub(crate) event_count: u64,
     last_id: u64,
     step_output: Output,
 }
 
 /// The part of a run that differs between ordinary, namespace and tree runs. The cluster calls these functions; a group is named by its index.
-pub(crate) trait Mode<'a>: Sized {
+pub trait Mode<'a>: Sized {
     type Event: ModeEvent;
 
     /// Whether each process learns which peers it reaches. Otherwise it only gets unreliable hints when a peer stops or starts.
@@ -154,15 +154,15 @@ pub(crate) trait Mode<'a>: Sized {
 
 /// An episode, resolved against the membership at its start.
 #[derive(Debug, Clone)]
-pub(crate) struct ActiveEpisode {
-    pub(crate) episode: Episode,
+pub struct ActiveEpisode {
+    pub episode: Episode,
     /// Each machine's position among the members; a non-member shares a member's position.
     pub(crate) positions: Vec<usize>,
 }
 
 impl<'a, M: Mode<'a>> Cluster<'a, M> {
     /// Machines with empty disks, which host no group yet.
-    pub(crate) fn with_mode(run: M, schedule: &'a Schedule) -> Self {
+    pub fn with_mode(run: M, schedule: &'a Schedule) -> Self {
         let machine_count = schedule.machine_count();
         Self {
             run,
@@ -187,7 +187,7 @@ impl<'a, M: Mode<'a>> Cluster<'a, M> {
     }
 
     /// Makes room for another group on every machine, and returns its index.
-    pub(crate) fn add_group(&mut self) -> usize {
+    pub fn add_group(&mut self) -> usize {
         for node in &mut self.nodes {
             node.groups.push(LocalGroup::new(None, Arc::default()));
             node.process.iter_mut().for_each(|process| process.drivers.push(None));
@@ -195,31 +195,31 @@ impl<'a, M: Mode<'a>> Cluster<'a, M> {
         self.nodes[0].groups.len() - 1
     }
 
-    pub(crate) fn schedule_after(&mut self, delay: Duration, event: impl Into<Scheduled<M::Event>>) {
+    pub fn schedule_after(&mut self, delay: Duration, event: impl Into<Scheduled<M::Event>>) {
         self.schedule_at(self.now + delay, event);
     }
 
-    pub(crate) fn schedule_at(&mut self, at: Time, event: impl Into<Scheduled<M::Event>>) {
+    pub fn schedule_at(&mut self, at: Time, event: impl Into<Scheduled<M::Event>>) {
         self.queue.push(at, event.into());
     }
 
     /// A number above all earlier ones and all initial incarnations, for disks, requests and values.
-    pub(crate) fn next_id(&mut self) -> u64 {
+    pub fn next_id(&mut self) -> u64 {
         self.last_id += 1;
         self.last_id
     }
 
     /// A random duration between two numbers of milliseconds.
-    pub(crate) fn random_millis(&mut self, min: u64, max: u64) -> Duration {
+    pub fn random_millis(&mut self, min: u64, max: u64) -> Duration {
         Duration::from_micros(self.rng.between(min * 1000, max * 1000))
     }
 
-    pub(crate) fn choose<T: Clone>(&mut self, items: &[T]) -> Option<T> {
+    pub fn choose<T: Clone>(&mut self, items: &[T]) -> Option<T> {
         (!items.is_empty()).then(|| items[self.rng.below(items.len() as u64) as usize].clone())
     }
 
     /// A random node that runs and has this property.
-    pub(crate) fn choose_node(&mut self, is_suitable: impl Fn(&Self, usize) -> bool) -> Option<usize> {
+    pub fn choose_node(&mut self, is_suitable: impl Fn(&Self, usize) -> bool) -> Option<usize> {
         let is_candidate = |&node: &usize| self.nodes[node].process.is_some() && is_suitable(self, node);
         let candidates: Vec<usize> = (0..self.nodes.len()).filter(is_candidate).collect();
         self.choose(&candidates)

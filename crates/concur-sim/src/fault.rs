@@ -207,7 +207,8 @@ pub struct Episode {
 
 impl Episode {
     /// The first of the affected nodes.
-    pub(crate) fn first_node(&self) -> usize {
+    #[doc(hidden)]
+    pub fn first_node(&self) -> usize {
         self.nodes.iter().next().map_or(0, |id| usize::from(id.0))
     }
 }

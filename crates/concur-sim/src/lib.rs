@@ -23,9 +23,7 @@
 //! alone into a conformance suite ([`examination`]) that any crate can run on its protocol. [`search`] visits every schedule of a small
 //! group.
 //!
-//! [`overload`] adds floods, slow links and slow disks to a schedule, and checks goodput, leases and recovery. [`namespaces`] runs a
-//! cluster with a directory, whose namespaces come and go. [`tree`] runs a tree with ZooKeeper clients. [`transactions`] runs
-//! transactions across stores.
+//! [`overload`] adds floods, slow links and slow disks to a schedule, and checks goodput, leases and recovery.
 //!
 //! These functions run the key-value store. A [`Simulator`] runs any other state machine, given its workload and checker as a [`kind`].
 //! [`check_state_machine`] needs only a generator of commands, and [`check_upgrade`] compares two releases of a typed machine.
@@ -34,21 +32,21 @@
 //!
 //! Internally, `cluster` has the machines, links, faults and event loop of all these runs. `schedule` and `fault` describe a run. `world`
 //! holds the state of an ordinary run, on which `nodes`, `injection`, `operator`, `clients` and `checkers` act. `store` is the key-value
-//! store's kind. `script` and `suite` describe, sweep and shrink the runs of namespaces and trees. `core_cluster` runs bare
-//! protocols, `adversary` aims faults at them, and `diagnosis` explains a failure on one screen.
+//! store's kind. `core_cluster` runs bare protocols, `adversary` aims faults at them, and `diagnosis` explains a failure on one screen.
+//! `internal` exports the cluster to `tools/simulations`, which simulates namespaces, trees and transactions on it.
 //!
 //! A seed gives the same trace on any machine: a run never iterates a hash map, reads a real clock or shares state with another run.
 //!
 //! Sockets, real time and the real engine's internals are not simulated. The simulated engine commits atomically after a delay, and is
 //! assumed to detect corruption when it opens; the real engine's tests cover that. An incompatible version is modelled as a node whose
-//! messages cannot be read in either direction. Except in [`namespaces`], groups exist for the whole run.
+//! messages cannot be read in either direction. Groups exist for the whole run.
 
 mod adversary;
 mod check;
 mod checkers;
 mod clients;
+#[allow(missing_docs, reason = "its public items are for `internal`")]
 mod cluster;
-mod collections;
 mod core_cluster;
 mod coverage;
 mod diagnosis;
@@ -56,12 +54,13 @@ pub mod examination;
 mod fault;
 mod hash;
 mod injection;
+#[doc(hidden)]
+pub mod internal;
 pub mod kind;
 pub mod latency;
 pub mod literature;
 pub mod load;
 mod machine_check;
-pub mod namespaces;
 mod nodes;
 mod observation;
 mod operator;
@@ -75,19 +74,15 @@ pub mod round_trips;
 mod run;
 pub mod scenario;
 mod schedule;
-mod script;
 mod scripted_run;
 pub mod search;
 mod shrink;
 mod simulator;
-mod single_group;
 mod store;
-mod suite;
 mod sweep;
-pub mod tree;
 mod world;
 
-pub use check::{CheckMode, check};
+pub use check::check;
 pub use checkers::ledger::Violation;
 pub use cluster::trace::Trace;
 pub use concur_core::Rng;
@@ -104,5 +99,4 @@ pub use schedule::{Client, Group, Network, Operation, OperationKind, Options, Sc
 pub use scripted_run::ScriptedRun;
 pub use shrink::{ShrinkBudget, ShrinkResult, shrink};
 pub use simulator::Simulator;
-pub use store::transactions;
 pub use sweep::{Failure, Progress, Sweep, SweepConfig, sweep};

@@ -33,7 +33,7 @@ mod connections;
 mod fitted_cost;
 mod machine;
 mod model;
-mod node;
+pub(crate) mod node;
 mod requests;
 mod simulation;
 mod steps;
@@ -42,7 +42,6 @@ mod validation;
 
 pub use fitted_cost::{Bench, FittedCost};
 pub use model::{Answer, Clients, Cost, Keys, Load, LoadError, LoadFault, LoadResult, MessageRecord, REPLICAS_MAX};
-pub(crate) use node::PendingInput;
 
 /// Simulates a load.
 ///

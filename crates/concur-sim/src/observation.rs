@@ -194,7 +194,7 @@ pub struct RecordedOutcome {
     pub is_interrupted: bool,
 }
 
-/// The result of [`CheckMode::record`](crate::CheckMode::record).
+/// A recorded run, with the descriptions that a replay page shows.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct RecordedRun {

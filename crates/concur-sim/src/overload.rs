@@ -26,12 +26,9 @@ mod cut_link;
 mod generator;
 pub(crate) mod measurements;
 mod phases;
-mod report;
 mod run;
 pub(crate) mod schedule;
 
 pub use measurements::Measurements;
-pub use report::{report, report_seed};
-pub(crate) use run::new_world;
-pub use run::run;
+pub use run::{record, run, trace};
 pub use schedule::{ClosedLoop, Degradation, Flood, OverloadSchedule, Scope};

@@ -13,7 +13,7 @@ thread_local! {
 }
 
 /// Calls `body`, and turns a panic into a violation without printing it.
-pub(crate) fn catch_panic<T>(body: impl FnOnce() -> T) -> Result<T, Violation> {
+pub fn catch_panic<T>(body: impl FnOnce() -> T) -> Result<T, Violation> {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
         let previous = std::panic::take_hook();

@@ -14,7 +14,7 @@ use crate::sweep::{Failure, Progress, Sweep, SweepConfig, sweep_with};
 use std::fmt::Write;
 
 /// The most lines of a trace that are printed.
-pub(crate) const TRACE_LINES_MAX: usize = 160;
+pub const TRACE_LINES_MAX: usize = 160;
 
 /// The result of a check.
 #[derive(Debug, Clone)]
@@ -41,7 +41,8 @@ impl Report {
     }
 
     /// Ends the text of a sweep's report with its verdict.
-    pub(crate) fn conclude(sweep: Sweep, lacks_coverage: bool, mut text: String) -> Self {
+    #[doc(hidden)]
+    pub fn conclude(sweep: Sweep, lacks_coverage: bool, mut text: String) -> Self {
         let is_violated = sweep.failures.iter().any(|failure| failure.violation.is_some());
         let exit_code = match (is_violated, sweep.failures.is_empty()) {
             (true, _) => 1,
@@ -140,7 +141,7 @@ impl Simulator<'_> {
 }
 
 /// Writes how many seeds covered each name. Returns whether that is fewer than required for any.
-pub(crate) fn write_coverage(text: &mut String, sweep: &Sweep, required: impl Iterator<Item = (&'static str, u64)>) -> bool {
+pub fn write_coverage(text: &mut String, sweep: &Sweep, required: impl Iterator<Item = (&'static str, u64)>) -> bool {
     let row = |(name, least)| CoverageRow { name, seeds: sweep.coverage.met.get(name).copied().unwrap_or(0), least };
     let rows: Vec<_> = required.map(row).collect();
     let _ = writeln!(text, "coverage: in how many of {} seeds", sweep.coverage.seeds);
@@ -149,7 +150,7 @@ pub(crate) fn write_coverage(text: &mut String, sweep: &Sweep, required: impl It
 }
 
 /// Writes the size and the speed of a sweep.
-pub(crate) fn write_totals(text: &mut String, config: &SweepConfig, sweep: &Sweep) {
+pub fn write_totals(text: &mut String, config: &SweepConfig, sweep: &Sweep) {
     let options = &config.options;
     let replicas = options.replicas.map_or("3 to 7".to_owned(), |n| n.to_string());
     let group_suffix = if options.groups > 1 { format!(" in {} groups", options.groups) } else { String::new() };
@@ -174,7 +175,7 @@ pub(crate) fn write_totals(text: &mut String, config: &SweepConfig, sweep: &Swee
 }
 
 /// Writes each failure with the command that replays it.
-pub(crate) fn write_failures(text: &mut String, sweep: &Sweep) {
+pub fn write_failures(text: &mut String, sweep: &Sweep) {
     for failure in &sweep.failures {
         let _ = writeln!(text, "seed {}: {}\n  {}", failure.seed, failure.message, failure.replay);
     }
@@ -184,11 +185,17 @@ pub(crate) fn write_failures(text: &mut String, sweep: &Sweep) {
 /// [`check`](fn@crate::check) or [`Simulator::check`].
 pub(crate) fn replay_command(simulator: Simulator<'_>, options: &Options, seed: u64) -> String {
     let (name, kind) = (options.strategy.traits.name, simulator.kind.name());
-    let mut line = match concur_decision::find(name) {
+    let command = match concur_decision::find(name) {
         _ if kind != StoreKind.name() => format!("Simulator::check of {kind}, with the flags --strategy {name} --seed {seed}"),
         Some(_) => format!("concur check --strategy {name} --seed {seed}"),
         None => format!("concur_sim::check of {name}, with the flags --seed {seed}"),
     };
+    command + &option_flags(options)
+}
+
+/// The flags that select the options other than the strategy, each after a space.
+pub fn option_flags(options: &Options) -> String {
+    let mut line = String::new();
     if let Some(replicas) = options.replicas {
         let _ = write!(line, " --replicas {replicas}");
     }

@@ -8,7 +8,7 @@ mod generator;
 mod local_reads;
 
 pub(crate) use generator::generate_quorum_sizes;
-pub(crate) use local_reads::seed_has_local_reads;
+pub use local_reads::seed_has_local_reads;
 
 use crate::fault::{Episode, Fault};
 use crate::plan::PlannedChange;
@@ -251,7 +251,8 @@ impl Schedule {
     }
 
     /// The protocol of that name. The schedule's own need not be registered.
-    pub(crate) fn strategy_named(&self, name: &str) -> Strategy {
+    #[doc(hidden)]
+    pub fn strategy_named(&self, name: &str) -> Strategy {
         let other = (self.strategies)(name).or_else(|| concur_decision::find(name));
         other.filter(|_| name != self.strategy.traits.name).unwrap_or(self.strategy)
     }
@@ -357,7 +358,8 @@ impl Schedule {
     }
 
     /// The name of a machine's region, or empty.
-    pub(crate) fn region_of(&self, machine: usize) -> String {
+    #[doc(hidden)]
+    pub fn region_of(&self, machine: usize) -> String {
         self.region_count().map_or_else(String::new, |count| format!("z{}", machine % count))
     }
 
@@ -417,7 +419,7 @@ impl Schedule {
 }
 
 /// Whether a protocol accepts custom quorum sizes. A protocol with fixed sizes is proved correct only for those.
-pub(crate) fn accepts_custom_quorums(strategy: &Strategy) -> bool {
+pub fn accepts_custom_quorums(strategy: &Strategy) -> bool {
     !strategy.has_own_quorums(ReplicaSet::first(3))
 }
 

@@ -1,9 +1,8 @@
-//! Shrinks a failing run: removes episodes, groups, planned changes, clients, operations and turns as long as the same violation occurs.
+//! Shrinks a failing run: removes episodes, groups, planned changes, clients and operations as long as the same violation occurs.
 
 use crate::cluster::trace::Trace;
 use crate::outcome::{Outcome, Verdict};
 use crate::schedule::Schedule;
-use crate::script::Script;
 use crate::simulator::Simulator;
 use std::time::{Duration, Instant};
 
@@ -70,19 +69,6 @@ impl Simulator<'_> {
     }
 }
 
-/// Like [`shrink`], for a script. Also returns the number of runs.
-pub(crate) fn shrink_script(script: Script, run: &dyn Fn(&Script) -> Outcome, budget: ShrinkBudget) -> Option<(Script, u64)> {
-    let (mut shrinker, size) = (Shrinker::new(script, run, budget)?, |script: &Script| script.schedule.episodes.len() + script.turns.len());
-    loop {
-        let size_before = size(&shrinker.smallest);
-        shrinker.remove_ranges(usize::MAX, 0, |script| &mut script.schedule.episodes);
-        shrinker.remove_ranges(usize::MAX, 0, |script| &mut script.turns);
-        if size(&shrinker.smallest) == size_before {
-            return Some((shrinker.smallest, shrinker.meter.run_count));
-        }
-    }
-}
-
 /// Measures how much of a [`ShrinkBudget`] is spent.
 pub(crate) struct BudgetMeter {
     budget: ShrinkBudget,
@@ -123,18 +109,25 @@ fn schedule_size(schedule: &Schedule) -> (usize, usize, usize, usize) {
     (schedule.episodes.len(), groups.len() + changes, clients, schedule.operation_count())
 }
 
-struct Shrinker<'a, T> {
+/// Reduces any description of a failing run, as long as it fails in the same way.
+pub struct Shrinker<'a, T> {
     run: &'a dyn Fn(&T) -> Outcome,
-    smallest: T,
+    /// The smallest failing run so far.
+    pub smallest: T,
     failure_kind: &'static str,
     meter: BudgetMeter,
 }
 
 impl<'a, T: Clone> Shrinker<'a, T> {
     /// `None` if the run does not fail.
-    fn new(failing: T, run: &'a dyn Fn(&T) -> Outcome, budget: ShrinkBudget) -> Option<Self> {
+    pub fn new(failing: T, run: &'a dyn Fn(&T) -> Outcome, budget: ShrinkBudget) -> Option<Self> {
         let failure_kind = failure_kind(&run(&failing))?;
         Some(Self { failure_kind, run, smallest: failing, meter: BudgetMeter::start(budget) })
+    }
+
+    /// The number of runs so far, including the first.
+    pub fn run_count(&self) -> u64 {
+        self.meter.run_count
     }
 
     /// Keeps a smaller schedule if it fails in the same way.
@@ -151,7 +144,7 @@ impl<'a, T: Clone> Shrinker<'a, T> {
     }
 
     /// Removes ranges of a list, halving their length each time, while it has more than `kept_min` items.
-    fn remove_ranges<Item>(&mut self, length_max: usize, kept_min: usize, list: impl Fn(&mut T) -> &mut Vec<Item>) {
+    pub fn remove_ranges<Item>(&mut self, length_max: usize, kept_min: usize, list: impl Fn(&mut T) -> &mut Vec<Item>) {
         let mut length = list(&mut self.smallest).len().min(length_max);
         while length > 0 && !self.meter.is_spent() {
             let mut start = 0;

@@ -114,12 +114,7 @@ type SeedRunner<'a> = &'a (dyn Fn(u64) -> Outcome + Sync);
 type ReplayCommand<'a> = &'a (dyn Fn(u64) -> String + Sync);
 
 /// Runs the seeds of any family of schedules.
-pub(crate) fn sweep_with(
-    config: &SweepConfig,
-    run: SeedRunner<'_>,
-    replay: ReplayCommand<'_>,
-    mut progress: impl FnMut(Progress),
-) -> Sweep {
+pub fn sweep_with(config: &SweepConfig, run: SeedRunner<'_>, replay: ReplayCommand<'_>, mut progress: impl FnMut(Progress)) -> Sweep {
     let started_at = Instant::now();
     let (next_index, done_count, failure_count) = (AtomicU64::new(0), AtomicU64::new(0), AtomicU64::new(0));
     let should_stop = AtomicBool::new(false);

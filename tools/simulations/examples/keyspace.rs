@@ -1,8 +1,8 @@
 //! Prints how the write throughput of a keyspace grows with its nodes.
 //!
-//! `cargo run --release -p concur-sim --example keyspace -- [nodes=3,9] [shards=N] [clients=N] [skew=X] [transactions=PERCENT] [seconds=X]`
+//! `cargo run --release -p concur-simulations --example keyspace -- [nodes=3,9] [shards=N] [clients=N] [skew=X] [transactions=PERCENT] [seconds=X]`
 
-use concur_sim::transactions::{KeyspaceLoad, keyspace_capacity};
+use concur_simulations::transactions::{KeyspaceLoad, keyspace_capacity};
 use std::time::Duration;
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {

@@ -5,7 +5,8 @@
 //! changes namespaces, while nodes crash between any two operations.
 //!
 //! ```no_run
-//! use concur_sim::{Options, Verdict, namespaces};
+//! use concur_sim::{Options, Verdict};
+//! use concur_simulations::namespaces;
 //!
 //! let outcome = namespaces::run(&Options::new(concur_decision::registry()[0]), 7);
 //! assert_eq!(outcome.verdict, Verdict::Valid);

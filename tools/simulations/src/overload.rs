@@ -1,24 +1,21 @@
-//! The core of `concur check --overload`: runs a sweep or replays a seed, and reports the result as text.
+//! The core of `cargo xtask check --overload`: runs a sweep or replays a seed, and reports the result as text.
 
-use crate::outcome::Outcome;
-use crate::overload::measurements::Measurements;
-use crate::overload::run::{run, trace};
-use crate::overload::schedule::OverloadSchedule;
-use crate::report::{Report, TRACE_LINES_MAX, replay_command, write_coverage, write_failures, write_totals};
-use crate::schedule::Options;
-use crate::simulator::Simulator;
-use crate::sweep::{Progress, Sweep, SweepConfig, sweep_with};
+use crate::suite::replay_command;
 use concur_core::Ordering;
+use concur_sim::internal::{TRACE_LINES_MAX, sweep_with, write_coverage, write_failures, write_totals};
+use concur_sim::overload::{Measurements, OverloadSchedule, run, trace};
+use concur_sim::{Observation, Options, Outcome, Progress, RecordedRun, Report, Sweep, SweepConfig};
 use std::fmt::Write;
 use std::sync::{Mutex, PoisonError};
 
+pub(crate) const FLAG: &str = "--overload";
 /// A sweep of at least this many seeds must cover every transition.
 const COVERING_SEEDS_MIN: u64 = 100;
 const TRANSITIONS: [&str; 2] = ["command rejected: overload", "speed probe sent"];
 const LEADER_TRANSITIONS: [&str; 3] = ["transfer from slow leader proposed", "relay to the leader chosen", "batch relayed to the leader"];
 
 /// Runs a sweep of overload schedules, and reports its coverage, the range of each measurement, and its failures.
-pub fn report(config: &SweepConfig, progress: impl FnMut(Progress)) -> Report {
+pub(crate) fn report(config: &SweepConfig, progress: impl FnMut(Progress)) -> Report {
     let (sweep, measurements) = sweep(config, progress);
     let traits = config.options.strategy.traits;
     let has_leader = traits.has_leader && traits.order == Ordering::Total;
@@ -33,7 +30,7 @@ pub fn report(config: &SweepConfig, progress: impl FnMut(Progress)) -> Report {
 }
 
 /// Runs one overload schedule, and reports it with its measurements. A failure includes the end of its trace.
-pub fn report_seed(options: &Options, seed: u64) -> Report {
+pub(crate) fn report_seed(options: &Options, seed: u64) -> Report {
     let (sweep, measurements) = sweep(&SweepConfig { threads: 1, twice_every: 1, ..SweepConfig::new(options.clone(), seed, 1) }, |_| {});
     let schedule = OverloadSchedule::generate(options, seed);
     let mut text = schedule.to_string();
@@ -46,6 +43,11 @@ pub fn report_seed(options: &Options, seed: u64) -> Report {
     Report::conclude(sweep, false, text)
 }
 
+pub(crate) fn record(options: &Options, seed: u64, observe: impl FnMut(Observation)) -> RecordedRun {
+    let schedule = OverloadSchedule::generate(options, seed);
+    RecordedRun::new(&schedule.base, concur_sim::overload::record(&schedule, observe))
+}
+
 fn sweep(config: &SweepConfig, progress: impl FnMut(Progress)) -> (Sweep, Vec<Measurements>) {
     let all_measurements = Mutex::new(Vec::new());
     let run_seed = |seed: u64| -> Outcome {
@@ -53,7 +55,7 @@ fn sweep(config: &SweepConfig, progress: impl FnMut(Progress)) -> (Sweep, Vec<Me
         all_measurements.lock().unwrap_or_else(PoisonError::into_inner).push(measurements);
         outcome
     };
-    let sweep = sweep_with(config, &run_seed, &|seed| replay_command(Simulator::STORE, &config.options, seed) + " --overload", progress);
+    let sweep = sweep_with(config, &run_seed, &|seed| replay_command(FLAG, &config.options, seed), progress);
     (sweep, all_measurements.into_inner().unwrap_or_else(PoisonError::into_inner))
 }
 

@@ -3,11 +3,10 @@
 //! The requests of these runs depend on the cluster's state, so a script cannot list them. It lists *turns* instead: the intervals in which
 //! each *actor*, a client or the operator, may act. Each turn has random numbers of its own, which the removal of another does not change.
 
-use crate::fault::{Episode, Fault};
-use crate::hash::mix_u64;
-use crate::schedule::{Options, Schedule};
 use concur_core::internal::CollectMap;
 use concur_core::{ReplicaId, ReplicaSet, Rng};
+use concur_sim::internal::{Shrinker, mix_u64};
+use concur_sim::{Episode, Fault, Options, Outcome, Schedule, ShrinkBudget};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
@@ -87,6 +86,21 @@ impl Script {
         episodes.extend(chosen_faults.map(|&(fault, strength)| Episode { fault, start: Duration::ZERO, lasts, nodes, strength }));
         episodes.retain(|episode| options.faults.contains(&episode.fault));
         episodes.sort_by_key(|episode| episode.start);
+    }
+
+    /// Removes episodes and turns as long as the run fails in the same way. Also returns the number of runs. `None` if it does not fail.
+    pub(crate) fn shrink(self, run: &dyn Fn(&Self) -> Outcome, budget: ShrinkBudget) -> Option<(Self, u64)> {
+        let size = |script: &Self| script.schedule.episodes.len() + script.turns.len();
+        let mut shrinker = Shrinker::new(self, run, budget)?;
+        loop {
+            let size_before = size(&shrinker.smallest);
+            shrinker.remove_ranges(usize::MAX, 0, |script| &mut script.schedule.episodes);
+            shrinker.remove_ranges(usize::MAX, 0, |script| &mut script.turns);
+            if size(&shrinker.smallest) == size_before {
+                let run_count = shrinker.run_count();
+                return Some((shrinker.smallest, run_count));
+            }
+        }
     }
 }
 

@@ -2,15 +2,12 @@
 //!
 //! All machines but the last, a spare, found the group.
 
-use crate::cluster::events::MachineEvent;
-use crate::cluster::local_group::StateEntries;
-use crate::cluster::node::{Node, node_index, node_name};
-use crate::cluster::trace::describe_epoch;
-use crate::cluster::{Cluster, Mode};
-use crate::fault::Fault;
 use concur_core::{Epoch, ReplicaId, Strategy};
 use concur_peers::{Change, Configuration, Member, Newcomer};
 use concur_replica::{Event, Output, Request, RequestId};
+use concur_sim::Fault;
+use concur_sim::internal::{Cluster, MachineEvent, Mode, Node, StateEntries, describe_epoch, node_index, node_name};
+use easy_ext::ext;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -46,14 +43,15 @@ pub(crate) trait SingleGroupMode<'a>: Mode<'a> {
     fn is_serving(world: &Cluster<'a, Self>, node: usize) -> bool;
 }
 
-impl<'a, M: SingleGroupMode<'a>> Cluster<'a, M> {
-    pub(crate) fn found_group(&mut self) {
+#[ext(SingleGroupExt)]
+pub(crate) impl<'a, M: SingleGroupMode<'a>> Cluster<'a, M> {
+    fn found_group(&mut self) {
         self.add_group();
         self.start_members(&Arc::new(self.founding_configuration()), false);
     }
 
     /// Makes a configuration the newest, and starts its members that have not run on their disks.
-    pub(crate) fn start_members(&mut self, configuration: &Arc<Configuration>, is_joining: bool) {
+    fn start_members(&mut self, configuration: &Arc<Configuration>, is_joining: bool) {
         self.run.group().configuration = configuration.clone();
         self.run.group().strategies.insert(configuration.epoch, self.schedule.strategy_named(&configuration.strategy));
         for member in &configuration.members {
@@ -67,7 +65,7 @@ impl<'a, M: SingleGroupMode<'a>> Cluster<'a, M> {
     }
 
     /// Adopts the configuration that a replica's step has entered, if it is the newest.
-    pub(crate) fn follow_membership(&mut self, node: usize, out: &Output) {
+    fn follow_membership(&mut self, node: usize, out: &Output) {
         self.coverage.extend(out.installed_snapshot.is_some().then_some("snapshot installed"));
         let newest = &self.run.group().configuration;
         if let Some(next) = out.configuration.as_ref().filter(|next| next.epoch > newest.epoch) {
@@ -78,11 +76,11 @@ impl<'a, M: SingleGroupMode<'a>> Cluster<'a, M> {
         }
     }
 
-    pub(crate) fn choose_serving_node(&mut self) -> Option<usize> {
+    fn choose_serving_node(&mut self) -> Option<usize> {
         self.choose_node(M::is_serving)
     }
 
-    pub(crate) fn rejoin_with_empty_disk(&mut self, node: usize) {
+    fn rejoin_with_empty_disk(&mut self, node: usize) {
         self.run.group().has_lost_disk = true;
         self.wipe_node(node);
         let configuration = self.run.group().configuration.clone();
@@ -90,7 +88,7 @@ impl<'a, M: SingleGroupMode<'a>> Cluster<'a, M> {
     }
 
     /// Asks for a rebuild if the newest configuration gives the vote to a node's lost disk.
-    pub(crate) fn rebuild_lost_vote(&mut self, node: usize) {
+    fn rebuild_lost_vote(&mut self, node: usize) {
         let has_lost_vote = |member: &&Member| member.role.votes() && member.incarnation != self.nodes[node].disk_boot.incarnation;
         if let Some(&Member { id, .. }) = self.run.group().configuration.member_by_name(&node_name(node)).filter(has_lost_vote) {
             self.coverage.insert("voter rebuilt");
@@ -98,7 +96,7 @@ impl<'a, M: SingleGroupMode<'a>> Cluster<'a, M> {
         }
     }
 
-    pub(crate) fn request_random_change(&mut self, fault: Fault) {
+    fn request_random_change(&mut self, fault: Fault) {
         let name = node_name(self.nodes.len() - 1);
         let is_spare_unused = self.nodes.last().is_some_and(|spare| !spare.is_member());
         let newcomer = Newcomer { peer: name.clone(), name, ..Newcomer::default() };
@@ -115,7 +113,7 @@ impl<'a, M: SingleGroupMode<'a>> Cluster<'a, M> {
     }
 
     /// Stops all members, and gives the founders a backup, as `concur snapshot restore` does. Returns the configuration to start.
-    pub(crate) fn install_backup(&mut self, mut state: StateEntries, is_provisional: bool) -> Arc<Configuration> {
+    fn install_backup(&mut self, mut state: StateEntries, is_provisional: bool) -> Arc<Configuration> {
         (0..self.nodes.len()).for_each(|node| self.wipe_node(node));
         let next_configuration = |previous: &Configuration| {
             let (epoch, term_base) = (Epoch(previous.epoch.0 + RESTORE_EPOCH_GAP), previous.term_base + RESTORE_EPOCH_GAP);
@@ -132,7 +130,7 @@ impl<'a, M: SingleGroupMode<'a>> Cluster<'a, M> {
         Arc::new(configuration)
     }
 
-    pub(crate) fn pick<T: Clone>(&mut self, items: &[T]) -> T {
+    fn pick<T: Clone>(&mut self, items: &[T]) -> T {
         self.choose(items).expect("there is a choice")
     }
 

@@ -1,15 +1,10 @@
 //! `Suite` sweeps, shrinks, records and reports the runs of a mode that follows a [`Script`].
 
-use crate::cluster::recorder::Recorder;
-use crate::fault::Fault;
-use crate::observation::{Observation, ObservationKind, RecordedOutcome, RecordedRun};
-use crate::outcome::{Outcome, Verdict};
-use crate::report::{Report, TRACE_LINES_MAX, replay_command, write_coverage, write_failures, write_totals};
-use crate::schedule::Options;
 use crate::script::{DISK_FAULTS, Script};
-use crate::shrink::shrink_script;
-use crate::simulator::Simulator;
-use crate::sweep::{Progress, Sweep, SweepConfig, sweep_with};
+use concur_sim::internal::{Recorder, TRACE_LINES_MAX, option_flags, sweep_with, write_coverage, write_failures, write_totals};
+use concur_sim::{
+    Fault, Observation, ObservationKind, Options, Outcome, Progress, RecordedOutcome, RecordedRun, Report, Sweep, SweepConfig, Verdict,
+};
 use std::fmt::Write;
 
 /// A fault of a disk counts as covered even if it finds nothing that it may damage, so a sweep must also cover these effects.
@@ -41,7 +36,7 @@ impl Suite {
     }
 
     pub(crate) fn sweep(&self, config: &SweepConfig, progress: impl FnMut(Progress)) -> Sweep {
-        let replay = |seed| format!("{} {}", replay_command(Simulator::STORE, &config.options, seed), self.flag);
+        let replay = |seed| replay_command(self.flag, &config.options, seed);
         sweep_with(config, &|seed| self.run_seed(&config.options, seed), &replay, progress)
     }
 
@@ -70,14 +65,17 @@ impl Suite {
         let ScriptOutcome { outcome, recorder, group_titles } = (self.run)(&script, true);
         recorder.into_iter().flat_map(|recorder| recorder.observations).for_each(observe);
         let result = RecordedOutcome { is_interrupted: outcome.verdict != Verdict::Valid, outcome };
-        RecordedRun { result, description: script.to_string(), machine_count: script.schedule.machine_count(), group_titles }
+        let mut run = RecordedRun::new(&script.schedule, result);
+        run.description = script.to_string();
+        run.group_titles = group_titles;
+        run
     }
 
     /// Ends a report with its failures, of which the first is shrunk.
     fn conclude(&self, config: &SweepConfig, sweep: Sweep, lacks_coverage: bool, mut text: String) -> Report {
         let run = |script: &Script| (self.run)(script, false).outcome;
         if let Some(failure) = sweep.failures.first()
-            && let Some((script, run_count)) = shrink_script((self.generate)(&config.options, failure.seed), &run, config.shrink_budget)
+            && let Some((script, run_count)) = (self.generate)(&config.options, failure.seed).shrink(&run, config.shrink_budget)
         {
             let _ = writeln!(text, "\nseed {} shrunk in {run_count} runs:\n{}", failure.seed, self.trace(&script, TRACE_LINES_MAX));
         }
@@ -98,4 +96,9 @@ impl Suite {
         }
         script.to_string() + &lines[lines.len().saturating_sub(lines_max)..].concat()
     }
+}
+
+/// The command that replays a seed of the mode that `flag` selects.
+pub(crate) fn replay_command(flag: &str, options: &Options, seed: u64) -> String {
+    format!("cargo xtask check {flag} --strategy {} --seed {seed}{}", options.strategy.traits.name, option_flags(options))
 }

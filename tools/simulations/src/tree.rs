@@ -3,7 +3,8 @@
 //! The clients behave like ZooKeeper's Java client, and every request and response passes through the real codec.
 //!
 //! ```no_run
-//! use concur_sim::{Options, Verdict, tree};
+//! use concur_sim::{Options, Verdict};
+//! use concur_simulations::tree;
 //!
 //! let outcome = tree::run(&Options::new(concur_decision::registry()[0]), 7);
 //! assert_eq!(outcome.verdict, Verdict::Valid);

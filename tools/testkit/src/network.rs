@@ -3,7 +3,7 @@
 //!
 //! A blackhole route blocks one direction between two hosts, so clients still reach a partitioned host.
 
-#[path = "../../../crates/tooling/concur-bench/src/resource_limit/namespace.rs"]
+#[path = "../../bench-suites/src/resource_limit/namespace.rs"]
 mod namespace;
 
 use crate::CommandExt;

@@ -10,7 +10,7 @@ use crate::terminal::exit::{CliResult, ExitStatus, Failure, MessageKind, print_m
 use crate::terminal::output::OutputArgs;
 use clap::{Args, ValueEnum};
 use concur_core::Strategy;
-use concur_sim::{CheckMode, Fault, Options, Progress, Report, SweepConfig};
+use concur_sim::{Fault, Options, Progress, Report, SweepConfig};
 use serde_json::{Value, json};
 use std::io::{IsTerminal, Write};
 use std::path::PathBuf;
@@ -48,33 +48,6 @@ pub(crate) struct CheckArgs {
     /// Write order of the store [default: chosen per seed]
     #[arg(long, env = "CONCUR_ORDER", value_enum, value_name = "ORDER")]
     order: Option<Order>,
-    /// Add a flood, a slow link, a slow disk or a cut-off follower to each run, and check goodput, leases and recovery
-    #[arg(long, env = "CONCUR_OVERLOAD", conflicts_with_all = ["groups", "replay", "latency"])]
-    overload: bool,
-    /// Run a cluster with a directory, whose nodes and namespaces come and go, and check their life cycle
-    #[arg(long, env = "CONCUR_NAMESPACES", conflicts_with_all = ["replicas", "groups", "overload", "latency"])]
-    namespaces: bool,
-    /// Run a tree with ZooKeeper clients, and check ZooKeeper's guarantees for order, watches and sessions
-    #[arg(long, env = "CONCUR_TREE", conflicts_with_all = ["replicas", "groups", "order", "overload", "namespaces", "latency"])]
-    tree: bool,
-    /// Lose quorums and regions, recover and restore namespaces, and check that no other namespace is harmed
-    #[arg(long, env = "CONCUR_DISASTERS", conflicts_with_all = ["replicas", "groups", "overload", "namespaces", "tree", "latency"])]
-    disasters: bool,
-    /// Run transactions across stores with mixed strategies, and check them against one reference store
-    #[arg(long, env = "CONCUR_TRANSACTIONS", conflicts_with_all = ["replicas", "groups", "order", "overload", "namespaces", "tree", "disasters", "latency"])]
-    transactions: bool,
-    /// Run a keyspace whose shards move, and check its ranges, watches and transactions against one reference map
-    #[arg(long, env = "CONCUR_KEYSPACES", conflicts_with_all = ["replicas", "groups", "order", "overload", "namespaces", "tree", "disasters", "transactions", "latency"])]
-    keyspaces: bool,
-    /// Run a typed state machine, and check its timers, events and outbox
-    #[arg(long, env = "CONCUR_COLLECTIONS", conflicts_with_all = ["replicas", "groups", "order", "overload", "namespaces", "tree", "disasters", "transactions", "keyspaces", "latency"])]
-    collections: bool,
-    /// Apply random systems to a running cluster, and check their goals, fault tolerance, residency and consent
-    #[arg(long, env = "CONCUR_APPLY", conflicts_with_all = ["replicas", "groups", "overload", "namespaces", "tree", "disasters", "transactions", "keyspaces", "collections", "latency"])]
-    apply: bool,
-    /// Lose either of two regions, and check that the namespaces that are called protected lose no write and serve again
-    #[arg(long, env = "CONCUR_TWO_REGIONS", conflicts_with_all = ["replicas", "groups", "order", "overload", "namespaces", "tree", "disasters", "transactions", "keyspaces", "collections", "apply", "latency"])]
-    two_regions: bool,
     /// Number of threads [default: one per core]
     #[arg(long, env = "CONCUR_THREADS", value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
     threads: Option<u16>,
@@ -122,29 +95,14 @@ impl CheckArgs {
         }
         let options = self.simulation_options()?;
         if let (Some(file), Some(seed)) = (&self.replay, self.seed) {
-            replay::write_replay(self.mode(), &options, seed, file)?;
+            replay::write_replay(&options, seed, file)?;
         }
         let report = match self.seed {
-            Some(seed) => self.mode().report_seed(&options, seed),
+            Some(seed) => Report::of_seed(&options, seed),
             None => self.run_sweep(options),
         };
         self.output.print(&report_json(&report), |_| report.text.clone())?;
         crate::terminal::exit::from_exit_code(report.exit_code.into())
-    }
-
-    fn mode(&self) -> CheckMode {
-        let modes = [
-            (self.overload, CheckMode::Overload),
-            (self.namespaces, CheckMode::Namespaces),
-            (self.tree, CheckMode::Tree),
-            (self.disasters, CheckMode::Disasters),
-            (self.transactions, CheckMode::Transactions),
-            (self.keyspaces, CheckMode::Keyspaces),
-            (self.collections, CheckMode::Collections),
-            (self.apply, CheckMode::Apply),
-            (self.two_regions, CheckMode::TwoRegions),
-        ];
-        modes.into_iter().find_map(|(is_selected, mode)| is_selected.then_some(mode)).unwrap_or(CheckMode::Ordinary)
     }
 
     fn strategy(&self) -> Result<Strategy, Failure> {
@@ -154,12 +112,6 @@ impl CheckArgs {
     fn simulation_options(&self) -> Result<Options, Failure> {
         let invalid_input = |message| Failure::new(ExitStatus::InvalidInput, message);
         let mut options = Options::new(self.strategy()?);
-        if self.two_regions && !options.strategy.traits.has_leader {
-            let name = options.strategy.traits.name;
-            let default_name = parse_strategy(None)?.0.traits.name;
-            let message = format!("--two-regions needs a strategy with a leader, and {name} has none: use `--strategy {default_name}`");
-            return Err(invalid_input(message));
-        }
         options.strategies = concur::find;
         options.replicas = self.replicas.map(usize::from);
         options.groups = self.groups.into();
@@ -187,7 +139,7 @@ impl CheckArgs {
                 print_progress(progress);
             }
         };
-        let report = self.mode().report(&sweep, on_progress);
+        let report = Report::of(&sweep, on_progress);
         if is_terminal {
             drop(write!(std::io::stderr().lock(), "\r\x1b[K"));
         }

@@ -13,18 +13,18 @@ pub type ChainId = u8;
 
 /// A chain's length and hash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct Chain {
-    pub(crate) count: u64,
-    pub(crate) hash: u64,
+pub struct Chain {
+    pub count: u64,
+    pub hash: u64,
 }
 
 /// The hash of each chain after each of its commands. The first replica to apply a command records it, and all others must match.
 #[derive(Debug, Default)]
-pub(crate) struct ChainHistory(BTreeMap<ChainId, Vec<u64>>);
+pub struct ChainHistory(BTreeMap<ChainId, Vec<u64>>);
 
 impl ChainHistory {
     /// Returns whether no replica has applied this command before, or else the chain and the position at which it diverges.
-    pub(crate) fn record(&mut self, record: &ApplyRecord) -> Result<bool, (ChainId, u64)> {
+    pub fn record(&mut self, record: &ApplyRecord) -> Result<bool, (ChainId, u64)> {
         let mut is_first = None;
         for &(id, Chain { count, hash }) in &record.chains {
             let hashes = self.0.entry(id).or_default();
@@ -38,31 +38,31 @@ impl ChainHistory {
     }
 
     /// Whether these chains are the whole history.
-    pub(crate) fn is_caught_up(&self, chains: &BTreeMap<ChainId, Chain>) -> bool {
+    pub fn is_caught_up(&self, chains: &BTreeMap<ChainId, Chain>) -> bool {
         self.0.iter().all(|(id, hashes)| chains.get(id).is_some_and(|chain| chain.count == hashes.len() as u64))
     }
 
     /// The id and the length of the first of these chains that is not a prefix of the history.
-    pub(crate) fn find_divergence(&self, chains: &BTreeMap<ChainId, Chain>) -> Option<(ChainId, u64)> {
+    pub fn find_divergence(&self, chains: &BTreeMap<ChainId, Chain>) -> Option<(ChainId, u64)> {
         let known_hash = |id: ChainId, count: u64| self.0.get(&id)?.get(count as usize - 1).copied();
         let divergent = chains.iter().find(|&(&id, chain)| chain.count > 0 && known_hash(id, chain.count) != Some(chain.hash));
         divergent.map(|(&id, chain)| (id, chain.count))
     }
 
     /// Forgets all but the first commands of each chain.
-    pub(crate) fn truncate(&mut self, count: u64) {
+    pub fn truncate(&mut self, count: u64) {
         self.0.values_mut().for_each(|hashes| hashes.truncate(count as usize));
     }
 }
 
 /// The record of an applied command.
 #[derive(Debug, Clone)]
-pub(crate) struct ApplyRecord {
+pub struct ApplyRecord {
     /// The chains that the command extended, in their state after it.
-    pub(crate) chains: Vec<(ChainId, Chain)>,
-    pub(crate) body: Bytes,
-    pub(crate) reply: Bytes,
-    pub(crate) time_ms: u64,
+    pub chains: Vec<(ChainId, Chain)>,
+    pub body: Bytes,
+    pub reply: Bytes,
+    pub time_ms: u64,
 }
 
 /// The record of a served query, with each chain's length at that time.
@@ -74,7 +74,7 @@ pub(crate) struct QueryRecord {
 
 /// The records since the last call of `take_records`.
 #[derive(Debug, Default)]
-pub(crate) struct MachineRecords {
-    pub(crate) applied_commands: Vec<ApplyRecord>,
+pub struct MachineRecords {
+    pub applied_commands: Vec<ApplyRecord>,
     pub(crate) queries: Vec<QueryRecord>,
 }

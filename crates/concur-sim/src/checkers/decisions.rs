@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 /// The first decision of each instance.
 #[derive(Debug, Default)]
-pub(crate) struct Decisions {
+pub struct Decisions {
     first_decisions: BTreeMap<(Epoch, Instance), Decision>,
     /// Every decided reconfiguration entry, applied or not, with the configuration that it carries.
     reconfigs: BTreeMap<(Epoch, BatchId), Bytes>,
@@ -21,7 +21,7 @@ pub(crate) struct Decisions {
 
 impl Decisions {
     /// Records a replica's decision and checks it against earlier ones.
-    pub(crate) fn record(&mut self, replica: ReplicaId, decision: &Decision) -> Result<(), Violation> {
+    pub fn record(&mut self, replica: ReplicaId, decision: &Decision) -> Result<(), Violation> {
         let (epoch, Instance { lane, number }) = (decision.epoch, decision.instances.first);
         if let Value::Seal(reconfig) = &decision.value
             && *self.reconfigs.entry((epoch, reconfig.id)).or_insert_with(|| reconfig.body.clone()) != reconfig.body
@@ -58,7 +58,7 @@ impl Decisions {
     }
 
     /// In a partial order, checks that every two conflicting commands are ordered.
-    pub(crate) fn check_conflicts_ordered(&self) -> Result<(), Violation> {
+    pub fn check_conflicts_ordered(&self) -> Result<(), Violation> {
         let decisions: Vec<OrderedDecision<'_>> = self
             .first_decisions
             .iter()

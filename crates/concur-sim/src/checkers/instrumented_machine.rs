@@ -15,7 +15,7 @@ use std::sync::Arc;
 const CHAIN_KEY_PREFIX: u8 = b'w';
 
 /// A [`Kind`]'s state machine with its chains and records.
-pub(crate) struct InstrumentedMachine {
+pub struct InstrumentedMachine {
     inner: Box<dyn Machine>,
     /// The key of each chain under per-key ordering; `None` under a total order.
     chain_keys: Option<Vec<Bytes>>,
@@ -35,29 +35,29 @@ impl InstrumentedMachine {
     }
 
     /// Wraps a machine that has no [`Kind`]. Without `chain_keys` it has a total order.
-    pub(crate) fn wrap(inner: Box<dyn Machine>, chain_keys: Option<Vec<Bytes>>) -> Self {
+    pub fn wrap(inner: Box<dyn Machine>, chain_keys: Option<Vec<Bytes>>) -> Self {
         let (chains, dirty_chains, records) = Default::default();
         Self { inner, chain_keys, chains, dirty_chains, reports_full_state: false, has_locks: false, records }
     }
 
-    pub(crate) fn with_locks(self) -> Self {
+    pub fn with_locks(self) -> Self {
         Self { has_locks: true, ..self }
     }
 
     /// Moves the records since the last call to `destination`.
-    pub(crate) fn take_records(&self, destination: &mut MachineRecords) {
+    pub fn take_records(&self, destination: &mut MachineRecords) {
         let mut records = self.records.borrow_mut();
         destination.applied_commands.append(&mut records.applied_commands);
         destination.queries.append(&mut records.queries);
     }
 
     /// The wrapped state machine.
-    pub(crate) fn inner(&self) -> &dyn Machine {
+    pub fn inner(&self) -> &dyn Machine {
         self.inner.as_ref()
     }
 
     /// The current state of each chain.
-    pub(crate) fn chains(&self) -> &BTreeMap<ChainId, Chain> {
+    pub fn chains(&self) -> &BTreeMap<ChainId, Chain> {
         &self.chains
     }
 
@@ -241,7 +241,7 @@ impl StateMachine for InstrumentedMachine {
     }
 }
 
-pub(crate) fn is_chain_key(key: &[u8]) -> bool {
+pub fn is_chain_key(key: &[u8]) -> bool {
     matches!(key, [CHAIN_KEY_PREFIX, _])
 }
 

@@ -30,7 +30,8 @@ impl Violation {
     }
 
     /// A replica's chain differs from the history at this position.
-    pub(crate) fn divergence((id, count): (ChainId, u64)) -> Self {
+    #[doc(hidden)]
+    pub fn divergence((id, count): (ChainId, u64)) -> Self {
         Self::new("agreement", format!("command {count} of chain {id}, or its reply, differs from that of another replica"))
     }
 

@@ -4,7 +4,7 @@ use concur_core::Time;
 
 /// A monotonic clock that may run fast or slow.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Clock {
+pub struct Clock {
     world_origin: Time,
     local_origin: Time,
     drift_per_million: i64,
@@ -12,7 +12,7 @@ pub(crate) struct Clock {
 
 impl Clock {
     /// The clock's reading at a world time.
-    pub(crate) fn read(&self, world_time: Time) -> Time {
+    pub fn read(&self, world_time: Time) -> Time {
         let elapsed = world_time.0 - self.world_origin.0;
         // Scale whole millions separately, to avoid overflow.
         let (millions, remainder) = (elapsed / 1_000_000, elapsed % 1_000_000);

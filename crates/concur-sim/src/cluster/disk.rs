@@ -22,7 +22,7 @@ const LOST_VIEWS_PER_MILLION: u32 = 20_000;
 
 impl<'a, M: Mode<'a>> Cluster<'a, M> {
     /// Starts writing all appended records, unless a write is in progress.
-    pub(crate) fn write_log(&mut self, node_index: usize) -> Result<(), Violation> {
+    pub fn write_log(&mut self, node_index: usize) -> Result<(), Violation> {
         let checkpoint_bytes = self.schedule.tuning.checkpoint_bytes;
         let node = &mut self.nodes[node_index];
         let process = node.process.as_mut().expect("only a running process writes its log");
@@ -253,7 +253,7 @@ impl<'a, M: Mode<'a>> Cluster<'a, M> {
     }
 
     /// The state that the engine will have once it has stored all of a running replica's applied changes.
-    pub(crate) fn applied_state(&mut self, group: usize, node_index: usize) -> StateEntries {
+    pub fn applied_state(&mut self, group: usize, node_index: usize) -> StateEntries {
         self.flush(group, node_index);
         let Node { groups, process, .. } = &self.nodes[node_index];
         let (mut state, process) = (groups[group].stored_state.clone(), process.as_ref().expect("the process is running"));
@@ -262,7 +262,7 @@ impl<'a, M: Mode<'a>> Cluster<'a, M> {
     }
 
     /// Stores all of a replica's applied changes at once.
-    pub(crate) fn sync_engine(&mut self, group: usize, node: usize) {
+    pub fn sync_engine(&mut self, group: usize, node: usize) {
         self.flush(group, node);
         let Some(process) = &mut self.nodes[node].process else { return };
         let (own_jobs, other_jobs) = std::mem::take(&mut process.engine_queue).into_iter().partition(|job| job.group == group);

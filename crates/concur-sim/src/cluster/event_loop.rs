@@ -11,7 +11,7 @@ use std::time::Duration;
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// What has not happened yet.
-pub(crate) type Pending = String;
+pub type Pending = String;
 
 impl<'a, M: Mode<'a>> Cluster<'a, M> {
     /// Handles the next event. Returns whether there was one.
@@ -28,7 +28,7 @@ impl<'a, M: Mode<'a>> Cluster<'a, M> {
     }
 
     /// Handles the events of this much time.
-    pub(crate) fn run_for(&mut self, duration: Duration) -> Result<(), Violation> {
+    pub fn run_for(&mut self, duration: Duration) -> Result<(), Violation> {
         let end = self.now + duration;
         while self.queue.next_at().is_some_and(|at| at <= end) {
             self.handle_next_event()?;
@@ -39,11 +39,7 @@ impl<'a, M: Mode<'a>> Cluster<'a, M> {
     }
 
     /// Runs until `check` finds nothing pending.
-    pub(crate) fn run_until(
-        &mut self,
-        timeout: Duration,
-        mut check: impl FnMut(&mut Self) -> Result<(), Pending>,
-    ) -> Result<(), Violation> {
+    pub fn run_until(&mut self, timeout: Duration, mut check: impl FnMut(&mut Self) -> Result<(), Pending>) -> Result<(), Violation> {
         let deadline = self.now + timeout;
         while let Err(pending) = check(self) {
             if self.now >= deadline {
@@ -55,7 +51,7 @@ impl<'a, M: Mode<'a>> Cluster<'a, M> {
     }
 
     /// The outcome of a run that has ended.
-    pub(crate) fn take_outcome(&mut self, verdict: Verdict, completed: u64) -> Outcome {
+    pub fn take_outcome(&mut self, verdict: Verdict, completed: u64) -> Outcome {
         let (fingerprint, met) = (self.fingerprint, std::mem::take(&mut self.coverage));
         Outcome { verdict, fingerprint, met, completed, events: self.event_count, lasted: self.now.since(START_TIME) }
     }

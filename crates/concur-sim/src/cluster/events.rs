@@ -8,13 +8,13 @@ use std::cmp::Ordering;
 use std::collections::BinaryHeap;
 
 /// An event of the machines, or of the run's mode.
-pub(crate) enum Scheduled<E> {
+pub enum Scheduled<E> {
     Machine(MachineEvent),
     Mode(E),
 }
 
 /// An event of the machines. `boot` is the node's boot count when the event was scheduled; the event is ignored if that process has ended.
-pub(crate) enum MachineEvent {
+pub enum MachineEvent {
     /// A message arrives.
     Message { node: usize, message: InflightMessage },
     /// A process's CPU is free again.
@@ -48,7 +48,7 @@ pub(crate) enum MachineEvent {
 }
 
 /// An event that only one mode has.
-pub(crate) trait ModeEvent {
+pub trait ModeEvent {
     /// The event's node, if the event must wait while that node is paused.
     fn node(&self) -> Option<usize> {
         None
@@ -88,28 +88,28 @@ impl<E: ModeEvent> From<E> for Scheduled<E> {
 
 /// A message in flight.
 #[derive(Debug, Clone)]
-pub(crate) struct InflightMessage {
+pub struct InflightMessage {
     /// The member ids of the receiver and the sender.
-    pub(crate) to: ReplicaId,
-    pub(crate) from: ReplicaId,
+    pub to: ReplicaId,
+    pub from: ReplicaId,
     /// The sending machine, its disk's incarnation and boot count, and the durable end of its log.
-    pub(crate) sender: usize,
-    pub(crate) disk_report: DiskReport,
+    pub sender: usize,
+    pub disk_report: DiskReport,
     pub(crate) durable_log_end: u64,
     /// Whether the sender ran the incompatible version.
     pub(crate) is_other_version: bool,
     /// The feature level of the sender's release.
     pub(crate) feature_level: u32,
-    pub(crate) bytes: Bytes,
+    pub bytes: Bytes,
     /// Whether it is delivered even if the link is cut.
-    pub(crate) is_stale: bool,
+    pub is_stale: bool,
     /// Its number in the recording; 0 if the run is not recorded.
-    pub(crate) id: u64,
+    pub id: u64,
 }
 
 /// Scheduled events in order of time, with ties in insertion order.
 #[derive(Debug)]
-pub(crate) struct Queue<T> {
+pub struct Queue<T> {
     entries: BinaryHeap<HeapEntry>,
     sequence: u64,
     /// The events are kept outside the heap, so that sifting moves only small entries.
@@ -123,7 +123,7 @@ impl<T> Default for Queue<T> {
 }
 
 impl<T> Queue<T> {
-    pub(crate) fn push(&mut self, at: Time, event: T) {
+    pub fn push(&mut self, at: Time, event: T) {
         self.sequence += 1;
         self.entries.push(HeapEntry { at, sequence: self.sequence, slot: self.events.insert(event) });
     }

@@ -33,7 +33,7 @@ impl<'a, M: Mode<'a>> Cluster<'a, M> {
     }
 
     /// Schedules the episodes, whose times count from now.
-    pub(crate) fn schedule_episodes(&mut self) {
+    pub fn schedule_episodes(&mut self) {
         for (index, episode) in self.schedule.episodes.iter().enumerate() {
             self.schedule_after(episode.start, MachineEvent::BeginEpisode(index));
             self.schedule_after(episode.start + episode.lasts, MachineEvent::EndEpisode(index));
@@ -41,13 +41,13 @@ impl<'a, M: Mode<'a>> Cluster<'a, M> {
     }
 
     /// Whether an episode of this fault is active at a node.
-    pub(crate) fn is_affected(&self, node: usize, fault: Fault) -> bool {
+    pub fn is_affected(&self, node: usize, fault: Fault) -> bool {
         let mut episodes = self.active_episodes.iter().flatten().map(|active| &active.episode);
         !self.is_healed && episodes.any(|episode| episode.fault == fault && episode.nodes.contains(ReplicaId(node as u8)))
     }
 
     /// Whether a fault that may occur at any opportunity during its episode occurs now.
-    pub(crate) fn strikes(&mut self, node: usize, fault: Fault, per_million: u32) -> bool {
+    pub fn strikes(&mut self, node: usize, fault: Fault, per_million: u32) -> bool {
         let has_struck = self.is_affected(node, fault) && self.rng.chance(per_million);
         self.coverage.extend(has_struck.then(|| fault.name()));
         has_struck
@@ -63,7 +63,7 @@ impl<'a, M: Mode<'a>> Cluster<'a, M> {
         M::begin_fault(self, episode_index, &active_episode)
     }
 
-    pub(crate) fn begin_machine_fault(&mut self, ActiveEpisode { episode, positions }: &ActiveEpisode) -> Result<(), Violation> {
+    pub fn begin_machine_fault(&mut self, ActiveEpisode { episode, positions }: &ActiveEpisode) -> Result<(), Violation> {
         self.coverage.extend((!episode.fault.is_silent_write_fault()).then(|| episode.fault.name()));
         match episode.fault {
             Fault::Loss | Fault::Duplicate | Fault::Reorder | Fault::Delay | Fault::Stale => self.links.set_message_faults(episode, true),
@@ -188,7 +188,7 @@ impl<'a, M: Mode<'a>> Cluster<'a, M> {
     }
 
     /// Heals all faults. Nodes that are down restart within an election timeout.
-    pub(crate) fn heal_machines(&mut self) {
+    pub fn heal_machines(&mut self) {
         self.trace_note(0, || "all faults are healed".to_owned());
         self.announce_connections();
         self.links.heal();
@@ -220,7 +220,7 @@ impl<'a, M: Mode<'a>> Cluster<'a, M> {
     }
 
     /// Starts a node if it is down and no fault keeps it down.
-    pub(crate) fn restart_node(&mut self, node_index: usize) -> Result<(), Violation> {
+    pub fn restart_node(&mut self, node_index: usize) -> Result<(), Violation> {
         let node = &self.nodes[node_index];
         if node.process.is_some() || node.is_damaged || node.is_paused || !node.may_start() {
             return Ok(());
@@ -236,7 +236,7 @@ impl<'a, M: Mode<'a>> Cluster<'a, M> {
     }
 
     /// Kills a node's process. The operating system and its page cache survive.
-    pub(crate) fn kill_process(&mut self, node: usize, down_until: Time) {
+    pub fn kill_process(&mut self, node: usize, down_until: Time) {
         if self.nodes[node].process.is_none() {
             return;
         }
@@ -250,7 +250,7 @@ impl<'a, M: Mode<'a>> Cluster<'a, M> {
         self.notify_peers(node, Health::Down, 800_000);
     }
 
-    pub(crate) fn cut_power(&mut self, node: usize, down_until: Time) {
+    pub fn cut_power(&mut self, node: usize, down_until: Time) {
         self.nodes[node].down_until = down_until;
         (self.nodes[node].is_paused, self.nodes[node].suspended_clock) = (false, None);
         self.lose_power(node);
@@ -281,7 +281,7 @@ impl<'a, M: Mode<'a>> Cluster<'a, M> {
     }
 
     /// Cuts a node's power, and restarts it after a random number of milliseconds.
-    pub(crate) fn crash(&mut self, node: usize, min_ms: u64, max_ms: u64) {
+    pub fn crash(&mut self, node: usize, min_ms: u64, max_ms: u64) {
         let restart_at = (self.now + self.random_millis(min_ms, max_ms)).max(self.nodes[node].down_until);
         self.cut_power(node, restart_at);
         self.schedule_at(restart_at, MachineEvent::Restart { node });

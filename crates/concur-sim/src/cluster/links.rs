@@ -7,7 +7,7 @@ use std::time::Duration;
 
 /// The state of all links.
 #[derive(Debug)]
-pub(crate) struct Links {
+pub struct Links {
     node_count: usize,
     /// The number of episodes that cut each link, indexed by from × to.
     cut_counts: Vec<u16>,
@@ -50,7 +50,7 @@ impl Links {
         self.cut_counts[from * self.node_count + to] > 0
     }
 
-    pub(crate) fn is_client_cut(&self, node: usize) -> bool {
+    pub fn is_client_cut(&self, node: usize) -> bool {
         self.client_cut_counts[node] > 0
     }
 
@@ -92,7 +92,7 @@ impl Links {
     }
 
     /// Cuts or restores one direction of a link.
-    pub(crate) fn set_direction_cut(&mut self, from: usize, to: usize, is_active: bool) {
+    pub fn set_direction_cut(&mut self, from: usize, to: usize, is_active: bool) {
         let cut_count = self.cut_count_mut(from, to);
         *cut_count = if is_active { *cut_count + 1 } else { cut_count.saturating_sub(1) };
     }

@@ -14,32 +14,32 @@ use std::time::Duration;
 
 /// A group's state on one machine, whether or not the machine is running.
 #[derive(Debug, Default)]
-pub(crate) struct LocalGroup {
+pub struct LocalGroup {
     /// The machine's member id in the group, while it has one.
-    pub(crate) id: Option<ReplicaId>,
+    pub id: Option<ReplicaId>,
     /// The configuration that its replica starts with, and whether it joined after the group began.
     pub(crate) initial_config: Arc<Configuration>,
-    pub(crate) joined_existing: bool,
+    pub joined_existing: bool,
     /// Whether the replica was started and has not been retired. A spare does not start by itself.
-    pub(crate) may_start: bool,
+    pub may_start: bool,
     /// The group's durable state in the engine.
-    pub(crate) stored_state: StateEntries,
+    pub stored_state: StateEntries,
     /// The stored index of that state.
     pub(crate) stored_index: StateEntries,
     /// The latest epoch whose start the engine has stored.
-    pub(crate) stored_epoch: Epoch,
+    pub stored_epoch: Epoch,
     /// The epoch and ballot that its voter made durable.
     pub(crate) durable_ballot: (Epoch, u64),
     /// Whether the disk was lost and the member does not vote with its new incarnation yet.
     pub(crate) is_rebuilding: bool,
     /// Until then, only urgent changes go to the engine.
-    pub(crate) unflushed_until: Time,
+    pub unflushed_until: Time,
     /// The uncounted group time at the replica's last step.
     pub(crate) measured_skip: Option<MeasuredSkip>,
 }
 
 /// A group's key-value entries in the engine.
-pub(crate) type StateEntries = BTreeMap<Bytes, Bytes>;
+pub type StateEntries = BTreeMap<Bytes, Bytes>;
 
 impl LocalGroup {
     /// The state of an initial member with this id, or of a spare.
@@ -48,33 +48,33 @@ impl LocalGroup {
     }
 
     /// Replaces the engine's state, clears the index, and returns the previous state.
-    pub(crate) fn replace_state(&mut self, state: StateEntries) -> StateEntries {
+    pub fn replace_state(&mut self, state: StateEntries) -> StateEntries {
         self.stored_index.clear();
         std::mem::replace(&mut self.stored_state, state)
     }
 
     /// Erases all durable state.
-    pub(crate) fn wipe(&mut self) {
+    pub fn wipe(&mut self) {
         self.replace_state(StateEntries::new());
         self.measured_skip = None;
         (self.joined_existing, self.stored_epoch, self.durable_ballot) = (true, Epoch(0), (Epoch(0), 0));
     }
 
     /// Lets the machine start a replica from this configuration, as the member with its name.
-    pub(crate) fn host(&mut self, name: &str, configuration: Arc<Configuration>, has_joined: bool) {
+    pub fn host(&mut self, name: &str, configuration: Arc<Configuration>, has_joined: bool) {
         (self.id, self.may_start) = (Some(member_id(&configuration, name)), true);
         (self.initial_config, self.joined_existing) = (configuration, has_joined);
     }
 
     /// Takes the machine out of the group.
-    pub(crate) fn leave(&mut self) {
+    pub fn leave(&mut self) {
         (self.id, self.may_start, self.is_rebuilding) = (None, false, false);
     }
 }
 
 /// Drives a running replica, and holds the state that this needs.
-pub(crate) struct ReplicaDriver {
-    pub(crate) replica: Replica<InstrumentedMachine>,
+pub struct ReplicaDriver {
+    pub replica: Replica<InstrumentedMachine>,
     /// Whether input was offered since its last step.
     has_input: bool,
     /// When its replica must step, if that was asked since the last input or step.
@@ -99,7 +99,7 @@ pub(crate) struct ReplicaDriver {
     pub(crate) pending_requests: BTreeMap<u64, PendingRequest>,
     pub(crate) next_token: u64,
     /// The epoch whose decisions it applies.
-    pub(crate) epoch: Epoch,
+    pub epoch: Epoch,
     /// The protocol of its epoch after its last step; `None` before the first step.
     pub(crate) last_protocol: Option<&'static str>,
     /// The incarnation and boot count with which each peer last reported its feature level.
@@ -226,12 +226,12 @@ impl EngineJob {
 }
 
 /// The id of a group that replaces no other.
-pub(crate) fn group_id(group: usize) -> GroupId {
+pub fn group_id(group: usize) -> GroupId {
     GroupId(group as u64)
 }
 
 /// A successor has its index in the bits that it does not inherit.
-pub(crate) fn group_index(id: GroupId) -> usize {
+pub fn group_index(id: GroupId) -> usize {
     let successor_index = id.0 / GroupId(0).successor(1).0;
     (if successor_index > 0 { successor_index } else { id.0 }) as usize
 }

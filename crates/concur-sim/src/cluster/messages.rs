@@ -83,7 +83,7 @@ impl<'a, M: Mode<'a>> Cluster<'a, M> {
     }
 
     /// Offers a message to its replica, unless there is a reason to drop it.
-    pub(crate) fn deliver(
+    pub fn deliver(
         &mut self,
         group: usize,
         node: usize,
@@ -99,17 +99,17 @@ impl<'a, M: Mode<'a>> Cluster<'a, M> {
     }
 
     /// Whether `to` runs, and the link to it is not cut.
-    pub(crate) fn are_connected(&self, from: usize, to: usize) -> bool {
+    pub fn are_connected(&self, from: usize, to: usize) -> bool {
         self.nodes[to].process.is_some() && !self.links.is_cut(from, to) && self.nodes[from].is_cut_off == self.nodes[to].is_cut_off
     }
 
-    pub(crate) fn set_cut_off(&mut self, node: usize, is_cut_off: bool) {
+    pub fn set_cut_off(&mut self, node: usize, is_cut_off: bool) {
         self.nodes[node].is_cut_off = is_cut_off;
         self.announce_connections();
     }
 
     /// Lets every node notice, a little later, that a process has started or ended, or that a partition has.
-    pub(crate) fn announce_connections(&mut self) {
+    pub fn announce_connections(&mut self) {
         for node in (0..self.nodes.len()).filter(|_| M::HAS_CONNECTIONS) {
             let delay = self.random_millis(1, 200);
             self.schedule_after(delay, MachineEvent::Connections { node });

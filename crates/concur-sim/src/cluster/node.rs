@@ -21,26 +21,26 @@ pub(crate) const LOW_TRAFFIC_CHECKPOINT_FACTOR: u64 = 4;
 
 /// A machine, running or not.
 #[derive(Debug, Default)]
-pub(crate) struct Node {
-    pub(crate) process: Option<Box<Process>>,
+pub struct Node {
+    pub process: Option<Box<Process>>,
     /// Its state for each group.
-    pub(crate) groups: Vec<LocalGroup>,
+    pub groups: Vec<LocalGroup>,
     /// The disk while no process has it open.
     pub(crate) disk: Option<MemDisk>,
     /// The number of starts.
-    pub(crate) boot_count: u64,
+    pub boot_count: u64,
     /// Its disk's incarnation, and the boot count within that incarnation.
-    pub(crate) disk_boot: DiskBoot,
+    pub disk_boot: DiskBoot,
     /// The end of its log at its last start.
     pub(crate) log_end: u64,
     /// Its records of other machines' disks, stored on its own disk.
-    pub(crate) peer_disks: BTreeMap<usize, DiskRecord>,
+    pub peer_disks: BTreeMap<usize, DiskRecord>,
     /// Whether its disk is an old copy, which its peers reject.
     pub(crate) has_old_disk: bool,
     /// A copy of its durable state, to be restored later.
     pub(crate) disk_copy: Option<Box<DiskCopy>>,
     /// Whether its disk was lost or rejected at a start, so that it stays down.
-    pub(crate) is_damaged: bool,
+    pub is_damaged: bool,
     /// The fault that corrupted or deleted part of its log or state.
     pub(crate) corruption: Option<Fault>,
     /// Whether it runs, or is about to run, a version that is incompatible with the group's original one.
@@ -49,29 +49,29 @@ pub(crate) struct Node {
     pub(crate) feature_level: u32,
     pub(crate) is_rolled_back: bool,
     /// The reading of its monotonic clock while the machine is suspended.
-    pub(crate) suspended_clock: Option<Time>,
+    pub suspended_clock: Option<Time>,
     /// A silent write fault that has happened or is pending.
     pub(crate) silent_fault: Option<SilentWriteFault>,
-    pub(crate) is_paused: bool,
+    pub is_paused: bool,
     /// When each other machine's last pulse arrived.
     pub(crate) pulses: BTreeMap<usize, Time>,
     /// Whether it is behind a partition that outlasts the healing of faults.
     pub(crate) is_cut_off: bool,
-    pub(crate) clock: Clock,
-    pub(crate) wall_offset_ms: i64,
+    pub clock: Clock,
+    pub wall_offset_ms: i64,
     /// The slowdown factors of syncs and of the engine.
     pub(crate) sync_slowdown: u32,
     pub(crate) engine_slowdown: u32,
-    pub(crate) stalled_until: Time,
+    pub stalled_until: Time,
     /// The point at which it next loses power, and the end of that outage.
     pub(crate) planned_crash: Option<(CrashPoint, Time)>,
     /// The earliest time of a restart.
-    pub(crate) down_until: Time,
+    pub down_until: Time,
     pub(crate) is_disk_full: bool,
     /// Every log byte before this position is *attested*: a later durable write records that it was durable.
     pub(crate) attested_end: u64,
     /// Every log byte before this position was reported as durable.
-    pub(crate) synced_end: u64,
+    pub synced_end: u64,
 }
 
 /// A write that the disk loses or misdirects while reporting success.
@@ -84,9 +84,9 @@ pub(crate) struct SilentWriteFault {
 
 /// A disk's incarnation and a boot count within it; later values compare greater.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
-pub(crate) struct DiskBoot {
-    pub(crate) incarnation: u64,
-    pub(crate) boot_count: u64,
+pub struct DiskBoot {
+    pub incarnation: u64,
+    pub boot_count: u64,
 }
 
 /// A copy of a machine's durable state.
@@ -114,14 +114,14 @@ pub(crate) enum CrashPoint {
 
 /// A running process: one log, one processor and one engine for the replicas of all groups.
 #[derive(Debug)]
-pub(crate) struct Process {
+pub struct Process {
     /// The driver of each group's replica, if the machine has one.
     pub(crate) drivers: Vec<Option<Box<ReplicaDriver>>>,
     /// The log's records of the groups that have no running replica.
-    pub(crate) idle_records: BTreeMap<GroupId, Vec<Bytes>>,
+    pub idle_records: BTreeMap<GroupId, Vec<Bytes>>,
     /// The other machines that it believes it reaches, in a mode with connections.
     pub(crate) connected_peers: BTreeSet<usize>,
-    pub(crate) log: Log<MemDisk>,
+    pub log: Log<MemDisk>,
     /// The CPU is busy until then.
     pub(crate) busy_until: Time,
     /// The reading of its monotonic clock at the last step.
@@ -133,7 +133,7 @@ pub(crate) struct Process {
     pub(crate) write_start: u64,
     pub(crate) engine_queue: VecDeque<EngineJob>,
     /// The CPU time that the mode has charged for the current step.
-    pub(crate) step_cost: Duration,
+    pub step_cost: Duration,
     /// Only an overload run uses these three.
     pub(crate) cpu: CpuAccount,
     pub(crate) egress: Egress,
@@ -163,7 +163,7 @@ impl Process {
     }
 
     /// The drivers of its replicas, each with its group.
-    pub(crate) fn running_drivers(&self) -> impl Iterator<Item = (usize, &ReplicaDriver)> {
+    pub fn running_drivers(&self) -> impl Iterator<Item = (usize, &ReplicaDriver)> {
         self.drivers.iter().enumerate().filter_map(|(group, driver)| Some((group, driver.as_deref()?)))
     }
 }
@@ -182,17 +182,17 @@ impl Node {
     }
 
     /// Whether it is a member of a group, or was until recently.
-    pub(crate) fn is_member(&self) -> bool {
+    pub fn is_member(&self) -> bool {
         self.groups.iter().any(|local_group| local_group.id.is_some())
     }
 
     /// Whether it was started for a group and has not been retired.
-    pub(crate) fn may_start(&self) -> bool {
+    pub fn may_start(&self) -> bool {
         self.groups.iter().any(|local_group| local_group.may_start)
     }
 
     /// The driver of a group's replica, while it runs.
-    pub(crate) fn driver(&self, group: usize) -> Option<&ReplicaDriver> {
+    pub fn driver(&self, group: usize) -> Option<&ReplicaDriver> {
         self.process.as_ref()?.drivers[group].as_deref()
     }
 
@@ -201,7 +201,7 @@ impl Node {
     }
 
     /// The disk identity that it reports to peers. Each start has a unique number.
-    pub(crate) fn disk_report(&self) -> DiskReport {
+    pub fn disk_report(&self) -> DiskReport {
         DiskReport {
             incarnation: self.disk_boot.incarnation,
             boot_count: self.disk_boot.boot_count,
@@ -211,7 +211,7 @@ impl Node {
     }
 
     /// Records a message's information about its sender's disk. A late message from an earlier start is ignored.
-    pub(crate) fn record_peer_disk(&mut self, sender: usize, report: &DiskReport, log_durable: u64) {
+    pub fn record_peer_disk(&mut self, sender: usize, report: &DiskReport, log_durable: u64) {
         let record = self.peer_disks.entry(sender).or_default();
         if (report.incarnation, report.boot_count) >= (record.incarnation, record.boot_count) {
             record.record_boot(report);
@@ -220,7 +220,7 @@ impl Node {
     }
 
     /// Whether it has lost durable state of any group.
-    pub(crate) fn has_lost_state(&self) -> bool {
+    pub fn has_lost_state(&self) -> bool {
         (0..self.groups.len()).any(|group| self.has_lost_state_in(group))
     }
 
@@ -239,7 +239,7 @@ impl Node {
     }
 
     /// Erases the disk and begins a new incarnation.
-    pub(crate) fn wipe(&mut self, incarnation: u64) {
+    pub fn wipe(&mut self, incarnation: u64) {
         self.disk = Some(MemDisk::default());
         self.groups.iter_mut().for_each(LocalGroup::wipe);
         self.peer_disks.clear();
@@ -264,17 +264,17 @@ impl Node {
     }
 
     /// A group's replica, while it runs.
-    pub(crate) fn replica(&self, group: usize) -> Option<&Replica<InstrumentedMachine>> {
+    pub fn replica(&self, group: usize) -> Option<&Replica<InstrumentedMachine>> {
         self.driver(group).map(|driver| &driver.replica)
     }
 
     /// Whether its process believes that it reaches a peer.
-    pub(crate) fn reaches(&self, peer: usize) -> bool {
+    pub fn reaches(&self, peer: usize) -> bool {
         self.process.as_ref().is_some_and(|process| process.connected_peers.contains(&peer))
     }
 
     /// A group's replica if it runs in this epoch with the member's role, or else what it lacks.
-    pub(crate) fn check_role(&self, group: usize, member: &Member, epoch: Epoch) -> Result<&Replica<InstrumentedMachine>, String> {
+    pub fn check_role(&self, group: usize, member: &Member, epoch: Epoch) -> Result<&Replica<InstrumentedMachine>, String> {
         let replica = self.replica(group).ok_or("does not run")?;
         let (own_epoch, state) = (replica.settings().configuration.epoch, replica.role());
         match (member.role, state) {
@@ -285,15 +285,15 @@ impl Node {
 }
 
 /// The first incarnation of a machine's disk.
-pub(crate) fn initial_incarnation(machine: usize) -> u64 {
+pub fn initial_incarnation(machine: usize) -> u64 {
     machine as u64 + 1
 }
 
 /// A machine's name in a mode whose replicas find their member by name.
-pub(crate) fn node_name(index: usize) -> String {
+pub fn node_name(index: usize) -> String {
     format!("n{index}")
 }
 
-pub(crate) fn node_index(name: &str) -> usize {
+pub fn node_index(name: &str) -> usize {
     name[1..].parse().expect("the name comes from `node_name`")
 }

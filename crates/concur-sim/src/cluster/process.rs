@@ -125,7 +125,7 @@ impl<'a, M: Mode<'a>> Cluster<'a, M> {
     }
 
     /// Starts a group's replica in a process that already runs other groups.
-    pub(crate) fn start_additional_replica(&mut self, group: usize, node_index: usize) -> Result<(), Violation> {
+    pub fn start_additional_replica(&mut self, group: usize, node_index: usize) -> Result<(), Violation> {
         let Some(process) = &mut self.nodes[node_index].process else { return Ok(()) };
         let mut records = BTreeMap::from_iter(process.idle_records.remove_entry(&self.run.group_id(group)));
         let (log_end, mut out) = (process.log.written_position().0, Output::default());
@@ -207,7 +207,7 @@ impl<'a, M: Mode<'a>> Cluster<'a, M> {
     }
 
     /// Like [`Self::node_settings`], for the member that has the node's name in the stored configuration.
-    pub(crate) fn settings_by_name(&mut self, group: usize, node: usize) -> Settings {
+    pub fn settings_by_name(&mut self, group: usize, node: usize) -> Settings {
         let local = &mut self.nodes[node].groups[group];
         // The replica's start reports a corrupt state.
         let stored_configuration = concur_replica::configuration_of(&Vec::from_iter(local.stored_state.clone())).ok().flatten();
@@ -216,7 +216,7 @@ impl<'a, M: Mode<'a>> Cluster<'a, M> {
     }
 
     /// Stops a replica in a process that continues. Its records stay in the log.
-    pub(crate) fn stop_replica(&mut self, group: usize, node: usize) {
+    pub fn stop_replica(&mut self, group: usize, node: usize) {
         self.record_stop(group, node);
         let Some(process) = &mut self.nodes[node].process else { return };
         process.idle_records.extend(process.drivers[group].take().map(|driver| (self.run.group_id(group), driver.replica.checkpoint())));
@@ -224,7 +224,7 @@ impl<'a, M: Mode<'a>> Cluster<'a, M> {
     }
 
     /// Ends a node's process, and gives it an empty disk with a new incarnation. It starts again once it hosts a group.
-    pub(crate) fn wipe_node(&mut self, node: usize) {
+    pub fn wipe_node(&mut self, node: usize) {
         self.stop_process(node);
         let incarnation = self.next_id();
         self.nodes[node].wipe(incarnation);
@@ -267,11 +267,11 @@ impl<'a, M: Mode<'a>> Cluster<'a, M> {
         Ok(())
     }
 
-    pub(crate) fn wall_ms(&self, node_index: usize) -> u64 {
+    pub fn wall_ms(&self, node_index: usize) -> u64 {
         (1_700_000_000_000 + self.now.0 as i64 / 1_000_000 + self.nodes[node_index].wall_offset_ms) as u64
     }
 
-    pub(crate) fn is_running(&self, node: usize, boot: u64) -> bool {
+    pub fn is_running(&self, node: usize, boot: u64) -> bool {
         self.nodes[node].boot_count == boot && self.nodes[node].process.is_some()
     }
 
@@ -295,7 +295,7 @@ impl<'a, M: Mode<'a>> Cluster<'a, M> {
     }
 
     /// Cuts the power; any subset of the unsynced sectors survives.
-    pub(crate) fn lose_power(&mut self, node_index: usize) {
+    pub fn lose_power(&mut self, node_index: usize) {
         self.trace_note(node_index, || "loses power".to_owned());
         self.stop_process(node_index);
         let Self { nodes, rng, .. } = self;
@@ -311,7 +311,7 @@ impl<'a, M: Mode<'a>> Cluster<'a, M> {
     }
 
     /// Resumes a paused node and delivers its held events.
-    pub(crate) fn resume_node(&mut self, node: usize) {
+    pub fn resume_node(&mut self, node: usize) {
         self.nodes[node].is_paused = false;
         if let Some(clock_reading) = self.nodes[node].suspended_clock.take() {
             self.nodes[node].clock.restart(self.now, clock_reading);

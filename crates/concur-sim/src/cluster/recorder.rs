@@ -10,8 +10,8 @@ use std::collections::BTreeMap;
 pub(crate) type RequestKey = (usize, usize, u64);
 
 #[derive(Debug, Default)]
-pub(crate) struct Recorder {
-    pub(crate) observations: Vec<Observation>,
+pub struct Recorder {
+    pub observations: Vec<Observation>,
     /// How many messages were sent.
     pub(crate) message_count: u64,
     /// The last recorded state of each replica, by machine and group.

@@ -148,7 +148,7 @@ impl<'a, M: Mode<'a>> Cluster<'a, M> {
     }
 
     /// Records that a client's request reaches a node.
-    pub(crate) fn record_request(&mut self, node: usize, key: RequestKey, op: OpId, action: &str, command: Option<&Bytes>) {
+    pub fn record_request(&mut self, node: usize, key: RequestKey, op: OpId, action: &str, command: Option<&Bytes>) {
         self.record(Some(key.0), |_, recorder, events| {
             recorder.commands.extend(command.map(|body| ((key.0, op), body.clone())));
             recorder.requests.insert(key, op);
@@ -157,7 +157,7 @@ impl<'a, M: Mode<'a>> Cluster<'a, M> {
     }
 
     /// Records the reply to a recorded request, with the value that it has read.
-    pub(crate) fn record_reply(&mut self, node: usize, key: RequestKey, result: Result<Option<String>, &Refused>) {
+    pub fn record_reply(&mut self, node: usize, key: RequestKey, result: Result<Option<String>, &Refused>) {
         self.record(Some(key.0), |_, recorder, events| {
             let Some(operation) = recorder.requests.remove(&key) else { return };
             let result = result.map_err(|&rejection| describe_rejection(rejection).to_owned());

@@ -20,13 +20,13 @@ impl<'a, M: Mode<'a>> Cluster<'a, M> {
     }
 
     /// Like [`Self::offer`], but the step is a later event. So the caller may be in a step itself, and its process does not end under it.
-    pub(crate) fn queue_input(&mut self, group: usize, node: usize, event: ReplicaEvent) {
+    pub fn queue_input(&mut self, group: usize, node: usize, event: ReplicaEvent) {
         let Some(driver) = self.nodes[node].driver_mut(group) else { return };
         driver.offer(event);
         self.queue_step(node);
     }
 
-    pub(crate) fn queue_step(&mut self, node: usize) {
+    pub fn queue_step(&mut self, node: usize) {
         let Some(process) = self.nodes[node].process.as_mut().filter(|process| process.next_step_at.is_none()) else { return };
         let at = *process.next_step_at.insert(process.busy_until.max(self.now + INPUT_DELAY));
         self.schedule_at(at, MachineEvent::Step { node, boot: self.nodes[node].boot_count });

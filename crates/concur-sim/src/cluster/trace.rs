@@ -190,7 +190,7 @@ pub(crate) fn list_replicas(replicas: ReplicaSet) -> String {
     }
 }
 
-pub(crate) fn describe_epoch(Configuration { epoch, strategy, members, .. }: &Configuration) -> String {
+pub fn describe_epoch(Configuration { epoch, strategy, members, .. }: &Configuration) -> String {
     let members: Vec<String> = members.iter().map(|member| format!("{} ({}, {})", member.name, member.id, member.role.name())).collect();
     format!("epoch {} with {strategy}: {}", epoch.0, members.join(", "))
 }

@@ -85,15 +85,17 @@ pub(super) enum ResourceState {
 
 /// The input since the last step.
 #[derive(Debug, Default)]
-pub(crate) struct PendingInput {
-    pub(crate) message_count: u64,
-    pub(crate) request_count: u64,
-    pub(crate) bytes: u64,
+#[doc(hidden)]
+pub struct PendingInput {
+    pub message_count: u64,
+    pub request_count: u64,
+    pub bytes: u64,
 }
 
+#[doc(hidden)]
 impl PendingInput {
     /// The nanoseconds for a step that handles this input, applies `applied_count` commands and produces `out`.
-    pub(crate) fn step_cost_ns(&self, cost: &Cost, applied_count: u64, out: &Output) -> u64 {
+    pub fn step_cost_ns(&self, cost: &Cost, applied_count: u64, out: &Output) -> u64 {
         let Cost { step, message_in, message_out, send, request, apply, kib, .. } = *cost;
         // A message to several recipients shares one encoding.
         let is_new_encoding = |(index, outgoing): &(usize, &concur_replica::OutgoingMessage)| {

@@ -1,9 +1,11 @@
 //! Runs an overload schedule in the ordinary event loop.
 
 use crate::cluster::trace::Trace;
+use crate::observation::{Observation, RecordedOutcome};
 use crate::outcome::Outcome;
 use crate::overload::measurements::Measurements;
 use crate::overload::schedule::OverloadSchedule;
+use crate::recording::record_world;
 use crate::store::StoreKind;
 use crate::world::World;
 use crate::world::overload_state::OverloadState;
@@ -14,12 +16,17 @@ pub fn run(schedule: &OverloadSchedule) -> (Outcome, Measurements) {
     (outcome, measurements)
 }
 
-/// The last events of a run.
-pub(super) fn trace(schedule: &OverloadSchedule) -> Trace {
+/// Runs a schedule and passes every observation to `observe`, in order.
+pub fn record(schedule: &OverloadSchedule, observe: impl FnMut(Observation)) -> RecordedOutcome {
+    record_world(new_world(schedule, false), observe)
+}
+
+/// Runs a schedule and returns its last events.
+pub fn trace(schedule: &OverloadSchedule) -> Trace {
     run_world(schedule, true).2.unwrap_or_default()
 }
 
-pub(crate) fn new_world(schedule: &OverloadSchedule, is_traced: bool) -> World<'_> {
+fn new_world(schedule: &OverloadSchedule, is_traced: bool) -> World<'_> {
     let mut world = World::new(&StoreKind, &schedule.base, is_traced);
     world.run.overload = Some(OverloadState::new(schedule));
     world.schedule_phases();

@@ -19,7 +19,7 @@ const DRAWS_PER_MILLION: u32 = 50_000;
 const LEASE_DIVISORS: [u64; 4] = [2, 4, 8, 32];
 
 /// Whether the runs of this seed have local reads, if their mode supports them. This has its own RNG.
-pub(crate) fn seed_has_local_reads(seed: u64) -> bool {
+pub fn seed_has_local_reads(seed: u64) -> bool {
     LOCAL_READ_SEEDS.contains(&seed) || (seed >= DRAWING_SEED_MIN && Rng::new(seed ^ 0x10ca_12ea_d500).chance(DRAWS_PER_MILLION))
 }
 

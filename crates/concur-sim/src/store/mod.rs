@@ -6,13 +6,13 @@ mod history;
 mod linearizability;
 mod machine;
 mod read_levels;
-pub mod transactions;
 mod watch;
 mod workload;
 
 pub(crate) use concur_kv::LeaseId;
 pub use concur_kv::Ordering;
-pub(crate) use workload::{lease_grant, lease_renewal, padded_put, put_all, value_read};
+pub use workload::put_all;
+pub(crate) use workload::{lease_grant, lease_renewal, padded_put, value_read};
 
 use crate::checkers::ledger::Violation;
 use crate::kind::{Checker, GeneratedOperation, History, Kind, Machine, OperationMix, Workload};
@@ -55,7 +55,7 @@ impl Kind for StoreKind {
 }
 
 /// An empty store without the checks of [`StoreKind`].
-pub(crate) fn new_store(ordering: Ordering) -> Box<dyn Machine> {
+pub fn new_store(ordering: Ordering) -> Box<dyn Machine> {
     Box::new(concur_kv::Kv::new(concur_kv::Config { ordering, ..Default::default() }))
 }
 

@@ -113,7 +113,7 @@ pub(crate) fn padded_put(id: OpId, key_number: u8, value_bytes: usize) -> Bytes 
 }
 
 /// A transaction that gives these keys one value.
-pub(crate) fn put_all(key_numbers: std::ops::Range<u8>, value: &Bytes) -> Bytes {
+pub fn put_all(key_numbers: std::ops::Range<u8>, value: &Bytes) -> Bytes {
     let put = |number| Op::Put(Put { key: key(number), value: value.clone(), ..Put::default() });
     Command::Txn(Txn { success: key_numbers.map(put).collect(), ..Txn::default() }).to_bytes()
 }

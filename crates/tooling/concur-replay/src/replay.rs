@@ -4,7 +4,7 @@ use crate::format::{escape_html, format_millis};
 use crate::page::{Page, Panel, paragraph};
 use crate::window::Window;
 use concur_core::internal::format_thousands;
-use concur_sim::{CheckMode, Observation, ObservationKind, Options, Outcome, RecordedRun, Schedule, Verdict};
+use concur_sim::{Observation, ObservationKind, Options, Outcome, RecordedRun, Schedule, Verdict};
 use std::collections::BTreeMap;
 use std::ops::Range;
 
@@ -53,13 +53,15 @@ impl Replay {
         Self::render(&title, &|observe| RecordedRun::new(schedule, concur_sim::record(schedule, observe)), limits)
     }
 
-    /// Runs a seed in any mode and renders it within the default [`Limits`].
-    pub fn of_seed(mode: CheckMode, options: &Options, seed: u64) -> Self {
+    /// Runs a seed and renders it within the default [`Limits`].
+    pub fn of_seed(options: &Options, seed: u64) -> Self {
         let title = format!("{}, seed {seed}", options.strategy.traits.title);
-        Self::render(&title, &|observe| mode.record(options, seed, observe), Limits::default())
+        let schedule = Schedule::generate(options, seed);
+        Self::render(&title, &|observe| RecordedRun::new(&schedule, concur_sim::record(&schedule, observe)), Limits::default())
     }
 
-    fn render(title: &str, runner: Runner<'_>, limits: Limits) -> Self {
+    /// Renders any run within `limits`. `runner` performs it and passes on each observation; it may be called several times.
+    pub fn render(title: &str, runner: Runner<'_>, limits: Limits) -> Self {
         let mut steps_max = limits.steps_max.max(1);
         let mut recording = Recording::record(runner, steps_max, u64::MAX);
         let violation_step = recording.violation_step();

@@ -3,22 +3,25 @@
 use super::application::{Application, Command, EVENT_LIMIT, Entry, KEY_COUNT};
 use super::driver::{Event, Purpose, Subscription, World};
 use super::ledger::{LEASE_MS, require};
-use crate::checkers::ledger::Violation;
-use crate::cluster::START_TIME;
+use crate::single_group::SingleGroupExt;
 use crate::single_group::{GROUP, REQUEST_TIMEOUT};
 use bytes::Bytes;
 use concur_core::Footprint;
 use concur_replica::{Consistency, Event as ReplicaEvent, Request, RequestId};
+use concur_sim::Violation;
+use concur_sim::internal::START_TIME;
 use concur_typed::{Claim, ClaimedEffect, CollectionQuery, Encoded, EventPage, OutboxCommand, Rejection};
 use concur_typed::{decode_reply, encode_command, encode_query};
+use easy_ext::ext;
 
 const WRITERS: [usize; 2] = [0, 1];
 const DELIVERER: usize = 2;
 /// The other clients subscribe.
 pub(super) const CLIENT_COUNT: usize = 5;
 
-impl World<'_> {
-    pub(super) fn wake_client(&mut self, client: usize) {
+#[ext(ClientsExt)]
+pub(super) impl World<'_> {
+    fn wake_client(&mut self, client: usize) {
         let has_turn = self.run.turns.take(client, self.now.since(START_TIME), &mut self.rng);
         let pause = self.random_millis(5, 300);
         self.schedule_after(pause, Event::WakeClient(client));
@@ -32,7 +35,7 @@ impl World<'_> {
     }
 
     /// Ends a delivery. Under faults its handler may fail, its deliverer may die, and its last command may arrive twice.
-    pub(super) fn finish_delivery(&mut self, claim: Claim) {
+    fn finish_delivery(&mut self, claim: Claim) {
         let step = if !self.is_healed && self.rng.chance(200_000) {
             self.run.ledger.released_tokens.insert(claim.token);
             OutboxCommand::Retry(claim)
@@ -43,7 +46,7 @@ impl World<'_> {
         (0..copies).for_each(|_| self.send_command(Purpose::Write, step.to_command("outbox")));
     }
 
-    pub(super) fn handle_reply(&mut self, purpose: Purpose, body: &[u8]) -> Result<(), Violation> {
+    fn handle_reply(&mut self, purpose: Purpose, body: &[u8]) -> Result<(), Violation> {
         match purpose {
             Purpose::Write => self.coverage.extend(match decode_reply(body) {
                 Some(Ok(())) => None,

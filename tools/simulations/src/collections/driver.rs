@@ -3,19 +3,18 @@
 use super::application::{Application, Entry};
 use super::clients::claimed_effects;
 use super::ledger::Ledger;
-use crate::checkers::chains::{ChainHistory, MachineRecords};
-use crate::checkers::instrumented_machine::InstrumentedMachine;
-use crate::checkers::ledger::Violation;
-use crate::cluster::events::{InflightMessage, ModeEvent};
-use crate::cluster::local_group::StateEntries;
-use crate::cluster::node::Node;
-use crate::cluster::{ActiveEpisode, Cluster, Mode};
-use crate::fault::Fault;
+use crate::collections::clients::ClientsExt;
 use crate::script::Turns;
+use crate::single_group::SingleGroupExt;
 use crate::single_group::{GROUP, REBUILD_INTERVAL, SingleGroup, SingleGroupMode};
 use concur_core::{DEADLINE_TOLERANCE_MS, Epoch, ReplicaId, StateMachine, Strategy};
 use concur_replica::{MemberState, Output, RequestId, Settings};
+use concur_sim::internal::{
+    ActiveEpisode, ChainHistory, Cluster, InflightMessage, InstrumentedMachine, MachineRecords, Mode, ModeEvent, Node, StateEntries,
+};
+use concur_sim::{Fault, Violation};
 use concur_typed::{Claim, Cursor, Typed};
+use easy_ext::ext;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -163,6 +162,7 @@ impl SingleGroupMode<'_> for CollectionsRun {
     }
 }
 
+#[ext(DriverExt)]
 impl World<'_> {
     fn take_backup(&mut self) {
         let Some(node) = self.choose_serving_node() else { return };

@@ -1,9 +1,9 @@
 //! `Ledger` checks timers and effects against the application's journal.
 
 use super::application::{Command, Entry, FIRST_SENDING_KEY, KEY_COUNT, OUTBOX_LIMIT, PANICKING_KEY};
-use crate::checkers::ledger::Violation;
-use crate::cluster::event_loop::Pending;
 use concur_core::Time;
+use concur_sim::Violation;
+use concur_sim::internal::Pending;
 use concur_typed::{Claim, ClaimedEffect, EffectId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -2,18 +2,16 @@
 
 use super::clients::CLIENT_COUNT;
 use super::driver::{CollectionsRun, Event, World, machines_of};
-use crate::checkers::ledger::Violation;
-use crate::cluster::Cluster;
-use crate::cluster::event_loop::Pending;
-use crate::cluster::node::node_index;
-use crate::fault::Fault::*;
-use crate::outcome::Verdict;
-use crate::panic_guard::catch_panic;
-use crate::schedule::Options;
+use crate::collections::clients::ClientsExt;
 use crate::script::{Script, Turns};
 use crate::single_group::GROUP;
+use crate::single_group::SingleGroupExt;
 use crate::suite::{ScriptOutcome, Suite};
 use concur_core::{Rng, StateMachine};
+use concur_sim::Fault::*;
+use concur_sim::internal::{Cluster, Pending, catch_panic, node_index};
+use concur_sim::{Options, Verdict, Violation};
+use easy_ext::ext;
 use std::time::Duration;
 
 const ACTIVE_TIME: Duration = Duration::from_secs(6);
@@ -100,6 +98,7 @@ fn run_script(script: &Script, is_recorded: bool) -> ScriptOutcome {
     ScriptOutcome { outcome, recorder: world.recorder, group_titles: vec![String::new()] }
 }
 
+#[ext(RunExt)]
 impl World<'_> {
     fn run_phases(&mut self) -> Result<(), Violation> {
         self.found_group();

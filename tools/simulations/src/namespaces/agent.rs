@@ -1,14 +1,18 @@
 //! Runs the product's [`Agent`] on each node, and performs the operations of its jobs one at a time. A node may
 //! pause or crash before any of them.
 
-use crate::checkers::instrumented_machine::InstrumentedMachine;
-use crate::checkers::ledger::Violation;
-use crate::cluster::local_group::group_index;
-use crate::cluster::node::{node_index, node_name};
-use crate::fault::Fault;
+use crate::namespaces::apply::operator::ApplyOperatorExt;
+use crate::namespaces::apply::tolerance::ToleranceExt;
+use crate::namespaces::directories::DirectoriesExt;
+use crate::namespaces::driver::DriverExt;
 use crate::namespaces::host::{DIRECTORY_ID, DirectoryReader, Host, HostedReplica, JobKey, RunningJob, Waiter};
 use crate::namespaces::ledger::Ledger;
+use crate::namespaces::network::NetworkExt;
+use crate::namespaces::node_list::NodeListExt;
+use crate::namespaces::operator::OperatorExt;
 use crate::namespaces::residency::{REGIONS, Trace};
+use crate::namespaces::succession::SuccessionExt;
+use crate::namespaces::world::WorldExt;
 use crate::namespaces::world::{Event, REQUEST_TIMEOUT, World, directory_of};
 use bytes::Bytes;
 use concur_core::internal::CollectMap;
@@ -19,6 +23,9 @@ use concur_directory::{
 use concur_execution::Consistency;
 use concur_peers::{Change, Member, Outcome};
 use concur_replica::{MemberState, Replica, Request, Settings};
+use concur_sim::internal::{InstrumentedMachine, group_index, node_index, node_name};
+use concur_sim::{Fault, Violation};
+use easy_ext::ext;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -31,8 +38,9 @@ const SUCCESSION_CRASHES_PER_MILLION: u32 = 150_000;
 /// The rate of crashes during a scrub.
 const SCRUB_CRASHES_PER_MILLION: u32 = 300_000;
 
-impl World<'_> {
-    pub(super) fn request_pass(&mut self, node: usize) {
+#[ext(AgentExt)]
+pub(super) impl World<'_> {
+    fn request_pass(&mut self, node: usize) {
         self.schedule_pass(node, Agent::PASS_INTERVAL_MIN);
     }
 
@@ -44,7 +52,7 @@ impl World<'_> {
         }
     }
 
-    pub(super) fn handle_pass(&mut self, node: usize) -> Result<(), Violation> {
+    fn handle_pass(&mut self, node: usize) -> Result<(), Violation> {
         let now = self.now;
         // The pass is late if the node was paused.
         if self.run.hosts[node].pass_at.take_if(|at| *at <= now).is_none() {
@@ -111,7 +119,7 @@ impl World<'_> {
     }
 
     /// Makes a pass's state durable. From then on, a group that it no longer lists does not survive a crash.
-    pub(super) fn store_hosting(&mut self, node: usize, hosting: HostingState) -> Result<(), Violation> {
+    fn store_hosting(&mut self, node: usize, hosting: HostingState) -> Result<(), Violation> {
         self.check_seals(node, &hosting)?;
         let (previous, disk) = (self.run.hosts[node].hosting.take().unwrap_or_default(), self.incarnation(node));
         let added = hosting.groups.iter().filter(|(group, _)| !previous.groups.contains_key(group));
@@ -168,7 +176,7 @@ impl World<'_> {
         Ok(())
     }
 
-    pub(super) fn start_job(&mut self, node: usize, key: JobKey, mut job: RunningJob) {
+    fn start_job(&mut self, node: usize, key: JobKey, mut job: RunningJob) {
         job.directory_id.get_or_insert(self.run.hosts[node].directory_id());
         self.run.hosts[node].jobs.insert(key, job);
         let delay =
@@ -176,7 +184,7 @@ impl World<'_> {
         self.schedule_after(delay, Event::Advance { node, boot: self.nodes[node].boot_count, job: key });
     }
 
-    pub(super) fn advance_job(&mut self, node: usize, key: JobKey) -> Result<(), Violation> {
+    fn advance_job(&mut self, node: usize, key: JobKey) -> Result<(), Violation> {
         let step = self.next_succession_step(node, key);
         if self.strikes(node, Fault::Chase, if step.is_some() { SUCCESSION_CRASHES_PER_MILLION } else { CRASHES_PER_MILLION }) {
             self.coverage.extend(step);
@@ -253,7 +261,7 @@ impl World<'_> {
         }
     }
 
-    pub(super) fn start_group(&mut self, node: usize, group: GroupId) -> Result<(), Violation> {
+    fn start_group(&mut self, node: usize, group: GroupId) -> Result<(), Violation> {
         self.start_additional_replica(group_index(group), node)?;
         for peer in Vec::from_iter((0..self.nodes.len()).filter(|&peer| self.nodes[node].reaches(peer))) {
             self.report_connection(node, group, peer, Health::Up);
@@ -261,7 +269,7 @@ impl World<'_> {
         Ok(())
     }
 
-    pub(super) fn stop_group(&mut self, node: usize, group: GroupId) {
+    fn stop_group(&mut self, node: usize, group: GroupId) {
         for waiter in self.run.hosts[node].replicas.remove(&group).into_iter().flat_map(|local| local.waiters.into_values()) {
             self.schedule_reply(Duration::ZERO, node, waiter, None);
         }
@@ -309,7 +317,7 @@ impl World<'_> {
     }
 
     /// Ends a job's read or operation. `body` is the reply, if there was one.
-    pub(super) fn finish_operation(&mut self, node: usize, key: JobKey, body: Option<Bytes>) -> Result<(), Violation> {
+    fn finish_operation(&mut self, node: usize, key: JobKey, body: Option<Bytes>) -> Result<(), Violation> {
         if self.nodes[node].synced_end < self.run.hosts[node].jobs[&key].awaited_log_end {
             self.schedule_reply(SYNC_POLL_INTERVAL, node, Waiter::Job(key), body);
             return Ok(());
@@ -399,7 +407,7 @@ impl World<'_> {
         has_succeeded
     }
 
-    pub(super) fn end_job(&mut self, node: usize, key: JobKey) {
+    fn end_job(&mut self, node: usize, key: JobKey) {
         self.run.hosts[node].jobs.remove(&key);
         self.request_pass(node);
     }
@@ -447,7 +455,7 @@ impl World<'_> {
     }
 
     /// A running node, as its agent sees it.
-    pub(super) fn view(&self, node: usize) -> LocalNode {
+    fn view(&self, node: usize) -> LocalNode {
         let Host { identity, replicas, jobs, .. } = &self.run.hosts[node];
         let reaches = |peer: usize| peer == node || self.nodes[node].reaches(peer);
         let running_group = |local: &HostedReplica, replica: &Replica<InstrumentedMachine>| RunningGroup {

@@ -6,28 +6,40 @@
 
 mod forecast;
 mod goal;
-mod operator;
+pub(super) mod operator;
 mod residency;
 mod systems;
-mod tolerance;
+pub(super) mod tolerance;
 mod zones;
 
-use crate::checkers::ledger::Violation;
-use crate::cluster::node::{node_index, node_name};
-use crate::kind::Ordering;
+use crate::namespaces::apply::forecast::ForecastExt;
+use crate::namespaces::apply::goal::GoalExt;
+use crate::namespaces::apply::operator::ApplyOperatorExt;
+use crate::namespaces::apply::residency::ConsentExt;
+use crate::namespaces::apply::tolerance::ToleranceExt;
 use crate::namespaces::apply_state::{Consenting, Operator, Progress};
+use crate::namespaces::clients::ClientsExt;
 use crate::namespaces::convergence::CONVERGENCE_TIMEOUT;
+use crate::namespaces::convergence::ConvergenceExt;
+use crate::namespaces::faults::FaultsExt;
 use crate::namespaces::faults::{CONTINUOUS_FAULTS, EPISODE_FAULTS};
+use crate::namespaces::operator::OperatorExt;
+use crate::namespaces::process::ProcessExt;
+use crate::namespaces::residency::ResidencyExt;
+use crate::namespaces::run::RunExt;
 use crate::namespaces::run::{CLIENT, LONG_TIMEOUT, QUORUM_LOST, new_script, run_world, short_or_long_timeout};
+use crate::namespaces::world::WorldExt;
 use crate::namespaces::world::{FOUNDER_COUNT, PRIMARY_ID, World};
-use crate::outcome::Outcome;
-use crate::schedule::Options;
 use crate::script::{Script, TURN_DURATION, Turns};
 use crate::suite::Suite;
 use concur_core::{GroupId, Rng};
 use concur_directory::apply::ClusterSpec;
 use concur_directory::{AdminRequest, Command};
 use concur_peers::Configuration;
+use concur_sim::internal::{node_index, node_name};
+use concur_sim::kind::Ordering;
+use concur_sim::{Options, Outcome, Violation};
+use easy_ext::ext;
 use std::sync::Arc;
 use std::time::Duration;
 use systems::SystemGenerator;
@@ -110,7 +122,8 @@ fn generate(options: &Options, seed: u64) -> Script {
     script
 }
 
-impl World<'_> {
+#[ext(ApplyExt)]
+pub(super) impl World<'_> {
     fn run_systems(&mut self, turns: Turns) -> Result<(), Violation> {
         // The systems have random numbers of their own, so that they stay the same while a failure is shrunk.
         let mut rng = Rng::new(self.schedule.seed ^ 0x5eed_a991_5157);
@@ -339,7 +352,7 @@ impl World<'_> {
     }
 
     /// Checks a namespace's new epoch against the start and the consents.
-    pub(super) fn check_applied_epoch(&mut self, group: GroupId, next: &Configuration) -> Result<(), Violation> {
+    fn check_applied_epoch(&mut self, group: GroupId, next: &Configuration) -> Result<(), Violation> {
         self.check_epoch_residency(group, next)?;
         self.check_epoch_tolerance(group, next)
     }

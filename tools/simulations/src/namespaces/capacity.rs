@@ -1,18 +1,20 @@
 //! Measures the write throughput of a cluster that has grown to some number of nodes.
 
-use crate::checkers::ledger::Violation;
-use crate::cluster::Cluster;
-use crate::cluster::node::node_index;
-use crate::kind::Ordering;
-use crate::load::Cost;
+use crate::namespaces::clients::ClientsExt;
 use crate::namespaces::convergence::CONVERGENCE_TIMEOUT;
+use crate::namespaces::convergence::ConvergenceExt;
 use crate::namespaces::host::Host;
+use crate::namespaces::operator::OperatorExt;
+use crate::namespaces::process::ProcessExt;
 use crate::namespaces::run::{LONG_TIMEOUT, new_script};
 use crate::namespaces::world::{FOUNDER_COUNT, NamespaceRun, PRIMARY_ID, World};
-use crate::panic_guard::catch_panic;
-use crate::schedule::{Options, Schedule};
 use concur_core::{Rng, Strategy};
 use concur_directory::{AdminRequest, Directory, NODES_MAX};
+use concur_sim::internal::{Cluster, catch_panic, node_index};
+use concur_sim::kind::Ordering;
+use concur_sim::load::Cost;
+use concur_sim::{Options, Schedule, Violation};
+use easy_ext::ext;
 use std::time::Duration;
 
 const CLIENTS_PER_MEMBER: usize = 32;
@@ -43,7 +45,8 @@ pub fn write_capacity(strategy: Strategy, namespace_count: usize, node_count: us
     catch_panic(|| world.grow(namespace_count).and_then(|()| world.measure_writes()))?
 }
 
-impl World<'_> {
+#[ext(CapacityExt)]
+pub(super) impl World<'_> {
     fn grow(&mut self, namespace_count: usize) -> Result<(), Violation> {
         self.found_cluster()?;
         for name in (0..namespace_count).map(|index| format!("shard-{index}")) {
@@ -58,7 +61,7 @@ impl World<'_> {
     }
 
     /// Repeats a request until the directory shows its effect.
-    pub(super) fn carry_out(&mut self, request: &AdminRequest, is_done: impl Fn(&Directory) -> bool) -> Result<(), Violation> {
+    fn carry_out(&mut self, request: &AdminRequest, is_done: impl Fn(&Directory) -> bool) -> Result<(), Violation> {
         self.run_until(CONVERGENCE_TIMEOUT, |world| {
             if is_done(&world.run.ledger.directory) {
                 return Ok(());

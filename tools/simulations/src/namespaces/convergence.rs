@@ -1,23 +1,25 @@
 //! The liveness checker: once the faults have ended, the cluster must reach the state that the directory describes.
 
-use crate::cluster::event_loop::Pending;
-use crate::cluster::local_group::group_index;
-use crate::cluster::node::node_index;
 use crate::namespaces::machine::WriteId;
+use crate::namespaces::node_list::NodeListExt;
 use crate::namespaces::residency::is_inside;
 use crate::namespaces::world::World;
+use crate::namespaces::world::WorldExt;
 use concur_core::{GroupId, StateMachine};
 use concur_directory::{Availability, Directory, Holder, Lifecycle, Namespace, NodeState, next_directory_change, plan};
 use concur_peers::{Configuration, Member};
 use concur_replica::Replica;
+use concur_sim::internal::{Pending, group_index, node_index};
+use easy_ext::ext;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 pub(super) const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(60);
 
-impl World<'_> {
+#[ext(ConvergenceExt)]
+pub(super) impl World<'_> {
     /// Checks that all targets are reached, all members have caught up, and all leavers have erased their copies.
-    pub(super) fn check_converged(&self) -> Result<(), Pending> {
+    fn check_converged(&self) -> Result<(), Pending> {
         let (directory, directory_id) = (&self.run.ledger.directory, self.run.ledger.directory_id());
         let configuration =
             self.run.ledger.groups.get(&directory_id).and_then(|history| history.latest()).filter(|_| directory.version > 0);

@@ -1,20 +1,24 @@
 //! A node's steps in the recovery of the directory: it starts a successor, or follows one.
 
-use crate::checkers::ledger::Violation;
-use crate::cluster::local_group::group_id;
-use crate::fault::Fault;
+use crate::namespaces::agent::AgentExt;
+use crate::namespaces::succession::SuccessionExt;
+use crate::namespaces::world::WorldExt;
 use crate::namespaces::world::{Event, World, directory_of};
 use concur_core::{Epoch, GroupId, StateMachine};
 use concur_directory::{Author, Directory, DirectoryReport};
 use concur_peers::Configuration;
 use concur_replica::stored_key;
+use concur_sim::internal::group_id;
+use concur_sim::{Fault, Violation};
+use easy_ext::ext;
 use std::time::Duration;
 
 const SWITCH_CRASHES_PER_MILLION: u32 = 200_000;
 
-impl World<'_> {
+#[ext(DirectoriesExt)]
+pub(super) impl World<'_> {
     /// A node's report. It never claims a quorum, so the plan must tell a running majority by itself.
-    pub(super) fn directory_report(&self, node: usize) -> DirectoryReport {
+    fn directory_report(&self, node: usize) -> DirectoryReport {
         let (host, copy) = (&self.run.hosts[node], self.directory_copy(node));
         DirectoryReport {
             node: host.identity.clone(),
@@ -27,7 +31,7 @@ impl World<'_> {
         }
     }
 
-    pub(super) fn start_successor_directory(&mut self, node: usize, reports: &[DirectoryReport]) -> Result<(), Violation> {
+    fn start_successor_directory(&mut self, node: usize, reports: &[DirectoryReport]) -> Result<(), Violation> {
         let id = group_id(self.add_group());
         let (copy, author) =
             (self.directory_copy(node).expect("the source has a copy"), Author { time_ms: self.wall_ms(node), ..Author::default() });
@@ -45,13 +49,13 @@ impl World<'_> {
     }
 
     /// Whether a connected peer runs a later directory. The node's own then counts as having no quorum.
-    pub(super) fn is_superseded(&self, node: usize) -> bool {
+    fn is_superseded(&self, node: usize) -> bool {
         let mut peers = (0..self.nodes.len()).filter(|&peer| self.run.ledger.has_recovered_directory() && self.nodes[node].reaches(peer));
         peers.any(|peer| self.directory_history(peer) > self.directory_history(node))
     }
 
     /// Follows the directory of a connected peer, if that needs no order.
-    pub(super) fn follow_unasked(&mut self, node: usize) -> Result<(), Violation> {
+    fn follow_unasked(&mut self, node: usize) -> Result<(), Violation> {
         let has_other_directory = |&peer: &usize| self.run.hosts[peer].directory_id() != self.run.hosts[node].directory_id();
         let mut peers = (0..self.nodes.len())
             .filter(|&peer| self.run.ledger.has_recovered_directory() && self.are_connected(node, peer))
@@ -63,13 +67,13 @@ impl World<'_> {
         self.follow_peer(node, peer)
     }
 
-    pub(super) fn follow_peer(&mut self, node: usize, peer: usize) -> Result<(), Violation> {
+    fn follow_peer(&mut self, node: usize, peer: usize) -> Result<(), Violation> {
         let configuration = self.directory_report(peer).configuration.expect("the peer runs a directory");
         self.switch_directory(node, self.run.hosts[peer].directory_id(), configuration, true)
     }
 
     /// Makes this the directory to which the operator and the checkers refer. It may list other nodes than the last one.
-    pub(super) fn select_directory(&mut self, id: GroupId) {
+    fn select_directory(&mut self, id: GroupId) {
         self.run.ledger.select_directory(id);
         for node in 0..self.nodes.len() {
             let host = &mut self.run.hosts[node];
@@ -101,7 +105,7 @@ impl World<'_> {
         self.start_group(node, id)
     }
 
-    pub(super) fn directory_copy(&self, node: usize) -> Option<&Directory> {
+    fn directory_copy(&self, node: usize) -> Option<&Directory> {
         directory_of(&self.nodes[node]).or(self.run.hosts[node].previous_directory.as_ref())
     }
 

@@ -9,21 +9,29 @@ mod remedies;
 mod survey;
 pub mod two_regions;
 
-use crate::checkers::ledger::Violation;
-use crate::cluster::event_loop::Pending;
-use crate::fault::Fault;
-use crate::kind::Ordering;
+use crate::namespaces::capacity::CapacityExt;
+use crate::namespaces::clients::ClientsExt;
 use crate::namespaces::convergence::CONVERGENCE_TIMEOUT;
+use crate::namespaces::convergence::ConvergenceExt;
+use crate::namespaces::disasters::losses::LossesExt;
+use crate::namespaces::disasters::remedies::RemediesExt;
 use crate::namespaces::faults::CONTINUOUS_FAULTS;
+use crate::namespaces::local_reads::LocalReadsExt;
 use crate::namespaces::operator::NAMES;
+use crate::namespaces::operator::OperatorExt;
+use crate::namespaces::process::ProcessExt;
+use crate::namespaces::residency::ResidencyExt;
 use crate::namespaces::run::{CLIENT, OPERATOR, new_script, run_world, short_or_long_timeout};
+use crate::namespaces::world::WorldExt;
 use crate::namespaces::world::{FOUNDER_COUNT, PRIMARY_NAME, World};
-use crate::outcome::Outcome;
-use crate::schedule::Options;
 use crate::script::{Script, TURN_DURATION, Turns};
 use crate::suite::Suite;
 use concur_core::{GroupId, Rng};
 use concur_directory::{AdminRequest, Lifecycle};
+use concur_sim::internal::Pending;
+use concur_sim::kind::Ordering;
+use concur_sim::{Fault, Options, Outcome, Violation};
+use easy_ext::ext;
 use std::time::Duration;
 
 /// How long disasters and faults occur.
@@ -91,6 +99,7 @@ fn generate(options: &Options, seed: u64) -> Script {
     script
 }
 
+#[ext(DisastersExt)]
 impl World<'_> {
     fn run_disasters(&mut self, mut turns: Turns) -> Result<(), Violation> {
         self.run.has_disasters = true;

@@ -1,21 +1,28 @@
 //! The [`Mode`] of a run with namespaces: starts the replicas that a node hosts, and passes their steps to the checkers.
 
-use crate::checkers::instrumented_machine::InstrumentedMachine;
-use crate::checkers::ledger::Violation;
-use crate::cluster::events::InflightMessage;
-use crate::cluster::local_group::group_index;
-use crate::cluster::node::{Node, node_name};
-use crate::cluster::trace::describe_epoch;
-use crate::cluster::{ActiveEpisode, Mode};
-use crate::kind::OpId;
+use crate::namespaces::agent::AgentExt;
+use crate::namespaces::apply::ApplyExt;
+use crate::namespaces::apply::operator::ApplyOperatorExt;
+use crate::namespaces::clients::ClientsExt;
+use crate::namespaces::faults::FaultsExt;
 use crate::namespaces::host::{Host, HostedReplica, Waiter};
+use crate::namespaces::local_reads::LocalReadsExt;
 use crate::namespaces::machine::new_machine;
+use crate::namespaces::network::NetworkExt;
+use crate::namespaces::operator::OperatorExt;
+use crate::namespaces::process::ProcessExt;
+use crate::namespaces::residency::ResidencyExt;
+use crate::namespaces::world::WorldExt;
 use crate::namespaces::world::{Event, NamespaceRun, World};
 use bytes::Bytes;
 use concur_core::{BootCount, Epoch, GroupId, Health, Ordering, ReplicaId, Strategy};
 use concur_directory::Directory;
 use concur_peers::{Configuration, Member, Role};
 use concur_replica::{Event as ReplicaEvent, Output, Request, RequestId, Settings};
+use concur_sim::Violation;
+use concur_sim::internal::{ActiveEpisode, InflightMessage, InstrumentedMachine, Mode, Node, describe_epoch, group_index, node_name};
+use concur_sim::kind::OpId;
+use easy_ext::ext;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -168,9 +175,10 @@ impl<'a> Mode<'a> for NamespaceRun {
     }
 }
 
-impl World<'_> {
+#[ext(DriverExt)]
+pub(super) impl World<'_> {
     /// The settings and the empty state machine of a group that the node hosts.
-    pub(super) fn replica_parts(&mut self, node: usize, group: GroupId) -> Option<(Settings, InstrumentedMachine)> {
+    fn replica_parts(&mut self, node: usize, group: GroupId) -> Option<(Settings, InstrumentedMachine)> {
         let host = &self.run.hosts[node];
         let record = host.hosting.as_ref()?.groups.get(&group)?;
         let (region, machine) = (host.identity.region.clone(), new_machine(record));
@@ -182,7 +190,7 @@ impl World<'_> {
     }
 
     /// Offers a request to a replica. It fails if the replica does not run.
-    pub(super) fn submit(&mut self, node: usize, group: GroupId, waiter: Waiter, request: Request) {
+    fn submit(&mut self, node: usize, group: GroupId, waiter: Waiter, request: Request) {
         let (request_id, index) = (RequestId(self.next_id()), group_index(group));
         let Some(local) = self.run.hosts[node].replicas.get_mut(&group) else {
             return self.schedule_reply(Duration::ZERO, node, waiter, None);
@@ -195,12 +203,12 @@ impl World<'_> {
         self.queue_input(index, node, ReplicaEvent::Request { request_id, request });
     }
 
-    pub(super) fn schedule_reply(&mut self, delay: Duration, node: usize, waiter: Waiter, body: Option<Bytes>) {
+    fn schedule_reply(&mut self, delay: Duration, node: usize, waiter: Waiter, body: Option<Bytes>) {
         self.schedule_after(delay, Event::Reply { node, boot: self.nodes[node].boot_count, waiter, body });
     }
 
     /// Checks a configuration that a node has, and the change that led to it.
-    pub(super) fn check_configuration(&mut self, node: usize, group: GroupId, next: &Arc<Configuration>) -> Result<(), Violation> {
+    fn check_configuration(&mut self, node: usize, group: GroupId, next: &Arc<Configuration>) -> Result<(), Violation> {
         if !self.run.ledger.group_mut(group).record_configuration(next)? {
             return Ok(());
         }

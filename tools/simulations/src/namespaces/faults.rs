@@ -1,14 +1,13 @@
 //! The faults that have a meaning of their own in a run with namespaces.
 
-use crate::checkers::ledger::Violation;
-use crate::cluster::local_group::group_index;
-use crate::cluster::node::node_name;
-use crate::cluster::{ActiveEpisode, Mode};
-use crate::fault::{Episode, Fault};
+use crate::namespaces::operator::OperatorExt;
 use crate::namespaces::operator::update;
 use crate::namespaces::world::{Event, PRIMARY_ID, World};
 use concur_core::GroupId;
 use concur_directory::{AdminRequest, NodeState};
+use concur_sim::internal::{ActiveEpisode, Mode, group_index, node_name};
+use concur_sim::{Episode, Fault, Violation};
+use easy_ext::ext;
 use std::time::Duration;
 
 /// The faults that begin at a scheduled time.
@@ -18,8 +17,9 @@ pub(super) const EPISODE_FAULTS: [Fault; 7] =
 pub(super) const CONTINUOUS_FAULTS: [(Fault, u32); 5] =
     [(Fault::Loss, 5), (Fault::Duplicate, 2), (Fault::Stale, 16), (Fault::Pause, 1), (Fault::Chase, 1)];
 
-impl World<'_> {
-    pub(super) fn begin_fault(&mut self, active: &ActiveEpisode) -> Result<(), Violation> {
+#[ext(FaultsExt)]
+pub(super) impl World<'_> {
+    fn begin_fault(&mut self, active: &ActiveEpisode) -> Result<(), Violation> {
         let (Episode { fault, lasts, strength, .. }, node) = (active.episode.clone(), active.episode.first_node());
         match fault {
             Fault::Kill if !self.run.apply.is_enabled => {
@@ -72,7 +72,7 @@ impl World<'_> {
     }
 
     /// Whether the directory and every namespace can continue without a disk.
-    pub(super) fn can_survive_without(&self, lost_disk: u64) -> bool {
+    fn can_survive_without(&self, lost_disk: u64) -> bool {
         let can_survive = |group: GroupId| self.run.ledger.groups[&group].can_survive_with(self.schedule, |disk| disk != lost_disk);
         self.run.ledger.directory.live_namespaces().map(|(group, _)| group).chain([self.run.ledger.directory_id()]).all(can_survive)
     }

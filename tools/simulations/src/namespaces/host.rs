@@ -1,13 +1,11 @@
 //! `Host` is what a node has beyond the cluster's machine: its identity, its record of hosted groups, and its agent.
 
-use crate::cluster::local_group::StateEntries;
-use crate::cluster::node::{node_index, node_name};
-use crate::load::PendingInput;
 use crate::namespaces::machine::WriteId;
 use concur_core::{GroupId, ReplicaId, Time};
 use concur_directory::{AdminRequest, Agent, Availability, Directory, HostingState, JobId, LeaderView, Lineage, NamespaceSpec, Operation};
 use concur_peers::{Configuration, DiskReport, Newcomer};
 use concur_replica::RequestId;
+use concur_sim::internal::{PendingInput, StateEntries, node_index, node_name};
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;

@@ -1,21 +1,17 @@
 //! `Ledger` holds the one true history of the directory and of each namespace, and checks every replica against it as the run proceeds.
 
-use crate::checkers::chains::{ApplyRecord, ChainHistory, MachineRecords};
-use crate::checkers::decisions::Decisions;
-use crate::checkers::ledger::Violation;
-use crate::cluster::local_group::group_index;
-use crate::cluster::node::Node;
 use crate::namespaces::host::DIRECTORY_ID;
 use crate::namespaces::machine::WriteId;
 use crate::namespaces::quorums::CountedQuorums;
 use crate::namespaces::residency::Copies;
-use crate::schedule::Schedule;
 use bytes::Bytes;
 use concur_core::{ApplyContext, Epoch, GroupId, ReplicaId, ReplicaSet, StateMachine, Value, Wire};
 use concur_directory::{Command, Directory, HostedRecord, Placement, SeedSource, SuccessionStep};
 use concur_network::Envelope;
 use concur_peers::{Configuration, Member, Role};
 use concur_replica::{Decision, MemberState, Output, Settings};
+use concur_sim::internal::{ApplyRecord, ChainHistory, Decisions, MachineRecords, Node, group_index};
+use concur_sim::{Schedule, Violation};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 

@@ -2,22 +2,27 @@
 //!
 //! Every member with local reads serves a strong read in each turn, so that it holds a lease, and another whenever the directory changes.
 
-use crate::checkers::ledger::Violation;
+use crate::namespaces::driver::DriverExt;
 use crate::namespaces::host::Waiter;
+use crate::namespaces::operator::OperatorExt;
 use crate::namespaces::operator::{NAMES, update};
+use crate::namespaces::world::WorldExt;
 use crate::namespaces::world::{REQUEST_TIMEOUT, World};
-use crate::schedule::seed_has_local_reads;
 use concur_core::{Footprint, GroupId, Phase, ReplicaSet};
 use concur_peers::LOCAL_READS_MS_MAX;
 use concur_replica::{Consistency, Request};
+use concur_sim::Violation;
+use concur_sim::internal::seed_has_local_reads;
+use easy_ext::ext;
 use std::time::Duration;
 
 /// The time that the namespaces get to adopt the setting before the disasters begin.
 const ADOPTION_TIME: Duration = Duration::from_secs(1);
 
-impl World<'_> {
+#[ext(LocalReadsExt)]
+pub(super) impl World<'_> {
     /// Asks for local reads with the longest lease, if the seed has them. The directory refuses that for trees and per-key order.
-    pub(super) fn enable_local_reads(&mut self) -> Result<(), Violation> {
+    fn enable_local_reads(&mut self) -> Result<(), Violation> {
         self.run.has_local_reads = seed_has_local_reads(self.schedule.seed);
         if !self.run.has_local_reads {
             return Ok(());
@@ -31,7 +36,7 @@ impl World<'_> {
     }
 
     /// Sends a strong read to every replica whose epoch has local reads.
-    pub(super) fn read_from_lease_holders(&mut self) {
+    fn read_from_lease_holders(&mut self) {
         for node in 0..self.nodes.len() {
             let leased = self.configurations(node).filter(|(_, configuration)| configuration.local_reads_ms.is_some());
             for group in Vec::from_iter(leased.map(|(group, _)| group)) {
@@ -46,7 +51,7 @@ impl World<'_> {
     }
 
     /// Records whether a group that has just stepped could still grant barriers, although its seals are complete.
-    pub(super) fn track_read_leases(&mut self, group: GroupId, has_directory_changed: bool) {
+    fn track_read_leases(&mut self, group: GroupId, has_directory_changed: bool) {
         let successions = &self.run.ledger.directory.successions;
         let is_seeding = successions.pending.values().any(|pending| pending.predecessor == Some(group) && pending.seed.is_some());
         if (is_seeding || successions.replaced_ids.contains(&group)) && self.has_running_quorum(group) {
@@ -58,7 +63,7 @@ impl World<'_> {
     }
 
     /// Checks a replaced group that has served a strong read. If the operator has left a quorum running, it needed no lease for that.
-    pub(super) fn check_late_read(&self, group: GroupId) -> Result<(), Violation> {
+    fn check_late_read(&self, group: GroupId) -> Result<(), Violation> {
         if self.run.unsealed_groups.contains(&group) {
             return Ok(());
         }

@@ -1,11 +1,10 @@
 //! The state machines of a run: the real directory, stores and trees, and the writes that clients send to them.
 
-use crate::checkers::instrumented_machine::InstrumentedMachine;
-use crate::kind::Kind;
-use crate::store::{Ordering, StoreKind, new_store, put_all};
 use bytes::Bytes;
 use concur_core::Wire;
 use concur_directory::{DIRECTORY_NAME, Directory, HostedRecord};
+use concur_sim::internal::{InstrumentedMachine, new_store, put_all};
+use concur_sim::kind::{Kind, Ordering, StoreKind};
 use concur_store::log::SECTOR_BYTES;
 use concur_tree::{Acl, Command, NodeKind, Operation, Tree, Write};
 

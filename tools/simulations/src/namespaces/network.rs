@@ -1,17 +1,17 @@
 //! What a node knows about its peers: their member ids, and the handshakes of its connections.
 
-use crate::checkers::ledger::Violation;
-use crate::cluster::events::InflightMessage;
-use crate::cluster::local_group::group_index;
-use crate::cluster::node::node_name;
-use crate::fault::Fault;
 use crate::namespaces::world::World;
+use crate::namespaces::world::WorldExt;
 use concur_core::{GroupId, Health};
 use concur_replica::{Event as ReplicaEvent, PeerIdentity};
+use concur_sim::internal::{InflightMessage, group_index, node_name};
+use concur_sim::{Fault, Violation};
+use easy_ext::ext;
 
-impl World<'_> {
+#[ext(NetworkExt)]
+pub(super) impl World<'_> {
     /// Gives a message the member id under which its receiver knows the sender, or says why it is dropped.
-    pub(super) fn identify_sender(&mut self, node: usize, group: GroupId, message: &mut InflightMessage) -> Result<(), &'static str> {
+    fn identify_sender(&mut self, node: usize, group: GroupId, message: &mut InflightMessage) -> Result<(), &'static str> {
         if self.run.ledger.is_directory(group) && self.is_affected(node, Fault::Delay) {
             return Err("the directory's messages are withheld");
         }
@@ -39,7 +39,7 @@ impl World<'_> {
     }
 
     /// Records a peer's disk and lineage. Nodes of one cluster must admit each other, whatever was recovered or restored.
-    pub(super) fn admit_peer(&mut self, node: usize, peer: usize) -> Result<(), Violation> {
+    fn admit_peer(&mut self, node: usize, peer: usize) -> Result<(), Violation> {
         let (report, lineage) = (self.nodes[peer].disk_report(), self.run.hosts[peer].lineage.clone());
         self.nodes[node].record_peer_disk(peer, &report, 0);
         let is_admitted = self.run.hosts[node].lineage.follow(node as u64, &lineage);
@@ -47,7 +47,7 @@ impl World<'_> {
     }
 
     /// Tells a replica the health of a connection, and what the peer has declared in its handshake.
-    pub(super) fn report_connection(&mut self, node: usize, group: GroupId, peer: usize, health: Health) {
+    fn report_connection(&mut self, node: usize, group: GroupId, peer: usize, health: Health) {
         if health == Health::Up && self.run.hosts[peer].hosting.is_some() {
             let identity = PeerIdentity { region: Some(self.run.hosts[peer].identity.region.clone()), incarnation: self.incarnation(peer) };
             self.queue_input(group_index(group), node, ReplicaEvent::PeerIdentity(node_name(peer), identity));

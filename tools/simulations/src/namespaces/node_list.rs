@@ -1,14 +1,17 @@
 //! Clusters that are started with a list of nodes: empty nodes announce themselves, and unlisted ones retire.
 
-use crate::cluster::event_loop::Pending;
-use crate::cluster::node::node_name;
 use crate::namespaces::host::RunningJob;
+use crate::namespaces::operator::OperatorExt;
+use crate::namespaces::world::WorldExt;
 use crate::namespaces::world::{World, directory_of};
 use concur_directory::{Command, NodeState, Operation};
+use concur_sim::internal::{Pending, node_name};
+use easy_ext::ext;
 
-impl World<'_> {
+#[ext(NodeListExt)]
+pub(super) impl World<'_> {
     /// Decides on an announcement at a node that has just read the directory, if the newcomer is still empty.
-    pub(super) fn prepare_admission(&mut self, node: usize, newcomer: usize, job: &mut RunningJob) -> Option<()> {
+    fn prepare_admission(&mut self, node: usize, newcomer: usize, job: &mut RunningJob) -> Option<()> {
         let (directory, replica) = (directory_of(&self.nodes[node])?, self.replica(node, self.run.hosts[node].directory_id())?);
         let host = Some(&self.run.hosts[newcomer]).filter(|host| host.hosting.is_none())?;
         let command =
@@ -19,7 +22,7 @@ impl World<'_> {
     }
 
     /// Restarts a random node without its own name in its list, or with it again.
-    pub(super) fn edit_node_list(&mut self) {
+    fn edit_node_list(&mut self) {
         let Some(node) = self.choose_node(|_, _| true) else { return };
         let was_unlisted = self.run.hosts[node].is_unlisted;
         self.run.hosts[node].is_unlisted = !was_unlisted;
@@ -30,7 +33,7 @@ impl World<'_> {
     }
 
     /// Switches off the nodes that have retired. A node that a later order needs is switched on again.
-    pub(super) fn switch_off_retired_nodes(&mut self) {
+    fn switch_off_retired_nodes(&mut self) {
         for node in Vec::from_iter((0..self.nodes.len()).filter(|&node| self.run.hosts[node].is_unlisted)) {
             let ledger = &self.run.ledger;
             let Some(members) = ledger.groups[&ledger.directory_id()].latest() else { return };
@@ -47,7 +50,7 @@ impl World<'_> {
     }
 
     /// Checks that every active node holds the primary namespace, and that no listed node retires.
-    pub(super) fn check_node_list(&self) -> Result<(), Pending> {
+    fn check_node_list(&self) -> Result<(), Pending> {
         let directory = &self.run.ledger.directory;
         let (_, primary) = directory.primary_namespace().filter(|(id, _)| directory.is_on_every_node(*id)).ok_or("no node is listed")?;
         for host in &self.run.hosts {

@@ -1,26 +1,29 @@
 //! The operator sends requests to random nodes, which validate and execute them as a real node does. It does not wait for replies, so its
 //! requests overlap with each other and with the moves that they cause.
 
-use crate::cluster::local_group::group_id;
-use crate::cluster::node::node_index;
+use crate::namespaces::agent::AgentExt;
 use crate::namespaces::host::{DirectoryReader, JobKey, RunningJob};
 use crate::namespaces::machine::WriteId;
 use crate::namespaces::residency::{REGIONS, is_inside};
+use crate::namespaces::world::WorldExt;
 use crate::namespaces::world::{Event, PRIMARY_ID, World, directory_of};
 use concur_core::GroupId;
 use concur_directory::{
     AdminRequest, Availability, Command, Environment, NamespaceSpec, NamespaceUpdate, NodeState, Operation, Placement, RegionRule, Survival,
 };
 use concur_peers::{Change, Newcomer};
+use concur_sim::internal::{group_id, node_index};
+use easy_ext::ext;
 
 /// The names of the namespaces that come and go.
 pub(super) const NAMES: [&str; 2] = ["a", "b"];
 /// The operator drains and removes nodes only while more than this many are active.
 const ACTIVE_NODES_MIN: usize = 3;
 
-impl World<'_> {
+#[ext(OperatorExt)]
+pub(super) impl World<'_> {
     /// Sends a request. With a list of nodes, an empty node announces itself instead, unless the operator has removed it.
-    pub(super) fn send_request(&mut self, request: AdminRequest) {
+    fn send_request(&mut self, request: AdminRequest) {
         let Some(node) = self.choose_entry_node() else { return };
         let key = JobKey::Operator(self.next_id());
         let reader = match &request {
@@ -34,17 +37,17 @@ impl World<'_> {
         self.start_job(node, key, RunningJob { reader: Some(reader), ..RunningJob::default() });
     }
 
-    pub(super) fn is_leaving(&self, name: &str) -> bool {
+    fn is_leaving(&self, name: &str) -> bool {
         self.run.ledger.directory.nodes.get(name).is_some_and(|listed| listed.state == NodeState::Leaving)
     }
 
     /// A random node that can take a request.
-    pub(super) fn choose_entry_node(&mut self) -> Option<usize> {
+    fn choose_entry_node(&mut self) -> Option<usize> {
         self.choose_node(|world, node| !world.run.hosts[node].is_away && directory_of(&world.nodes[node]).is_some())
     }
 
     /// Executes a command in a node's directory, without a condition.
-    pub(super) fn execute(&mut self, node: usize, command: Command) {
+    fn execute(&mut self, node: usize, command: Command) {
         if self.nodes[node].process.is_none() {
             return;
         }
@@ -52,7 +55,7 @@ impl World<'_> {
         self.start_job(node, key, RunningJob { duties, ..RunningJob::default() });
     }
 
-    pub(super) fn environment(&self, node: usize) -> Environment {
+    fn environment(&self, node: usize) -> Environment {
         Environment {
             has_stores: self.run.apply.is_enabled,
             find_strategy: self.schedule.strategies,
@@ -67,7 +70,7 @@ impl World<'_> {
     }
 
     /// Validates a request against the directory that a node has just read, and gives the job its command.
-    pub(super) fn prepare_request(&mut self, node: usize, request: AdminRequest, job: &mut RunningJob) {
+    fn prepare_request(&mut self, node: usize, request: AdminRequest, job: &mut RunningJob) {
         let Some(directory) = directory_of(&self.nodes[node]) else { return };
         let mut environment = self.environment(node);
         match &request {
@@ -109,7 +112,7 @@ impl World<'_> {
     }
 
     /// A request that is likely to be valid now.
-    pub(super) fn random_request(&mut self) -> Option<AdminRequest> {
+    fn random_request(&mut self) -> Option<AdminRequest> {
         let directory = &self.run.ledger.directory;
         let nodes_in = |state| Vec::from_iter(directory.nodes.iter().filter(|(_, node)| node.state == state).map(|(name, _)| name.clone()));
         let (active_nodes, draining_nodes) = (nodes_in(NodeState::Active), nodes_in(NodeState::Draining));
@@ -176,7 +179,7 @@ impl World<'_> {
     }
 
     /// Sometimes adds a node that has just left: by a request, or by a change of the directory's members that an earlier leader began.
-    pub(super) fn maybe_add_again(&mut self, leaver: usize) -> Option<()> {
+    fn maybe_add_again(&mut self, leaver: usize) -> Option<()> {
         let (newcomer, node) =
             (self.run.hosts[leaver].identity.clone(), self.choose_node(|world, _| !world.is_healed && !world.run.has_disasters)?);
         match self.rng.below(4) {
@@ -188,7 +191,7 @@ impl World<'_> {
     }
 
     /// A request to add a node, sometimes under a wrong region.
-    pub(super) fn addition(&mut self, node: usize) -> AdminRequest {
+    fn addition(&mut self, node: usize) -> AdminRequest {
         let mut newcomer = self.run.hosts[node].identity.clone();
         if !newcomer.region.is_empty() && self.rng.chance(300_000) {
             newcomer.region = self.choose(&REGIONS).map_or(newcomer.region, |(region, _)| region.into());
@@ -198,7 +201,7 @@ impl World<'_> {
 
     /// Tries to add a node outside a namespace's rule as `concur member add` does, under its true region, a false one or none. Or removes a
     /// learner that was added like that.
-    pub(super) fn change_members_by_hand(&mut self) -> Option<()> {
+    fn change_members_by_hand(&mut self) -> Option<()> {
         let replicas =
             (0..self.run.hosts.len()).flat_map(|node| self.configurations(node).map(move |(group, own)| (node, group, own.clone())));
         let restricted: Vec<_> = replicas.filter(|(.., configuration)| configuration.allowed_regions.is_some()).collect();
@@ -231,7 +234,7 @@ impl World<'_> {
     }
 
     /// A rule, and a number of replicas for which it allows enough of these nodes.
-    pub(super) fn random_rule(&mut self, nodes: &[String]) -> (RegionRule, u32) {
+    fn random_rule(&mut self, nodes: &[String]) -> (RegionRule, u32) {
         let jurisdiction = |name: &str| RegionRule::Jurisdiction(name.into());
         let rules = [RegionRule::Anywhere, jurisdiction("eu"), jurisdiction("us"), RegionRule::Regions(vec!["fra".into(), "nyc".into()])];
         let rule = self.choose(&rules).filter(|_| self.has_regions()).unwrap_or_default();
@@ -240,11 +243,11 @@ impl World<'_> {
     }
 
     /// A request to create a namespace under a new id.
-    pub(super) fn creation(&mut self, name: &str, replicas: u32) -> AdminRequest {
+    fn creation(&mut self, name: &str, replicas: u32) -> AdminRequest {
         self.restricted_creation(name, replicas, RegionRule::Anywhere)
     }
 
-    pub(super) fn restricted_creation(&mut self, name: &str, replicas: u32, rule: RegionRule) -> AdminRequest {
+    fn restricted_creation(&mut self, name: &str, replicas: u32, rule: RegionRule) -> AdminRequest {
         let mut spec = NamespaceSpec::default();
         spec.regions = rule;
         spec.placement = Placement::Planned { replicas, survive: Survival::Node };

@@ -1,27 +1,32 @@
 //! The life of a node: it founds or joins the cluster, and is retired.
 
-use crate::checkers::ledger::Violation;
-use crate::cluster::local_group::{LocalGroup, group_id};
-use crate::cluster::node::node_name;
+use crate::namespaces::agent::AgentExt;
 use crate::namespaces::convergence::CONVERGENCE_TIMEOUT;
+use crate::namespaces::convergence::ConvergenceExt;
 use crate::namespaces::host::{DIRECTORY_ID, Host};
+use crate::namespaces::operator::OperatorExt;
+use crate::namespaces::world::WorldExt;
 use crate::namespaces::world::{Event, FOUNDER_COUNT, PRIMARY_ID, PRIMARY_NAME, World};
 use concur_core::ReplicaId;
 use concur_directory::{AdminRequest, Agent, DiskId, HostedRecord, HostingState, Lineage, LocalNode, may_join_with_empty_disk};
 use concur_peers::{Configuration, Member, Newcomer};
+use concur_sim::Violation;
+use concur_sim::internal::{LocalGroup, group_id, node_name};
+use easy_ext::ext;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 const JOIN_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-impl World<'_> {
+#[ext(ProcessExt)]
+pub(super) impl World<'_> {
     /// Starts a primary namespace that has just decided to found the directory, and waits for the directory.
-    pub(super) fn found_cluster(&mut self) -> Result<(), Violation> {
+    fn found_cluster(&mut self) -> Result<(), Violation> {
         assert_eq!([self.add_group(), self.add_group()].map(group_id), [PRIMARY_ID, DIRECTORY_ID]);
         self.start_founders()
     }
 
-    pub(super) fn start_founders(&mut self) -> Result<(), Violation> {
+    fn start_founders(&mut self) -> Result<(), Violation> {
         let founder = |node: usize| {
             let Newcomer { name, peer, region, .. } = self.run.hosts[node].identity.clone();
             Member { id: ReplicaId(node as u8), name, peer, region, weight: 1, incarnation: self.incarnation(node), ..Member::default() }
@@ -40,7 +45,7 @@ impl World<'_> {
         self.run_until(CONVERGENCE_TIMEOUT, |world| world.check_converged())
     }
 
-    pub(super) fn handle_join(&mut self, node: usize) -> Result<(), Violation> {
+    fn handle_join(&mut self, node: usize) -> Result<(), Violation> {
         if self.run.hosts[node].hosting.is_some() || self.run.hosts[node].is_retired {
             return Ok(());
         }
@@ -90,7 +95,7 @@ impl World<'_> {
     }
 
     /// Starts the machines that the directory has begun to list, and retires those that it has forgotten.
-    pub(super) fn follow_directory(&mut self) -> Result<(), Violation> {
+    fn follow_directory(&mut self) -> Result<(), Violation> {
         for node in 0..self.nodes.len() {
             let Host { identity, was_listed, is_retired, .. } = &mut self.run.hosts[node];
             // A member that an operator adds by hand becomes a node again.
@@ -113,7 +118,7 @@ impl World<'_> {
         Ok(())
     }
 
-    pub(super) fn retire(&mut self, node: usize) {
+    fn retire(&mut self, node: usize) {
         self.note(node, |_| "has left the cluster".into());
         self.coverage.insert("node removed");
         self.run.hosts[node].hosting = None;

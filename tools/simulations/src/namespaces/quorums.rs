@@ -2,9 +2,9 @@
 //!
 //! This finds a wrong grant even in a run whose timing never turns it into two decisions.
 
-use crate::checkers::ledger::Violation;
 use concur_core::{Epoch, Phase, QuorumSystem, ReplicaId, ReplicaSet};
 use concur_replica::{MemberState, Settings};
+use concur_sim::Violation;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The quorums of one group. It suits groups that use the same quorums in both phases.

@@ -1,12 +1,9 @@
-//! The core of `concur check --namespaces`: runs a sweep or replays a seed, and reports the result as text.
+//! The core of `cargo xtask check --namespaces`: runs a sweep or replays a seed, and reports the result as text.
 
 use crate::namespaces::faults::{CONTINUOUS_FAULTS, EPISODE_FAULTS};
 use crate::namespaces::run::{QUORUM_LOST, generate, run_script};
-use crate::outcome::Outcome;
-use crate::report::Report;
-use crate::schedule::Options;
 use crate::suite::Suite;
-use crate::sweep::{Progress, SweepConfig};
+use concur_sim::{Options, Outcome, Progress, Report, SweepConfig};
 
 pub(crate) const SUITE: Suite = Suite {
     flag: "--namespaces",

@@ -2,15 +2,17 @@
 //!
 //! They judge by each node's true region, whatever an operator has listed. A disk that got its copy under an earlier rule may keep it.
 
-use crate::checkers::ledger::Violation;
-use crate::cluster::local_group::group_index;
 use crate::namespaces::host::Host;
 use crate::namespaces::machine::WriteId;
+use crate::namespaces::world::WorldExt;
 use crate::namespaces::world::{PRIMARY_ID, World};
 use concur_core::{Epoch, GroupId};
 use concur_directory::{CopyState, History};
 use concur_peers::Configuration;
 use concur_replica::Output;
+use concur_sim::Violation;
+use concur_sim::internal::group_index;
+use easy_ext::ext;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The regions of a run that has any, each with its jurisdiction.
@@ -58,9 +60,10 @@ pub(super) fn is_inside(configuration: &Configuration, region: &str) -> bool {
     configuration.allowed_regions.as_ref().is_none_or(|regions| regions.iter().any(|allowed| allowed == region))
 }
 
-impl World<'_> {
+#[ext(ResidencyExt)]
+pub(super) impl World<'_> {
     /// Checks that a new configuration adds no member that it lists outside the previous one's rule.
-    pub(super) fn check_newcomers(&self, group: GroupId, next: &Configuration) -> Result<(), Violation> {
+    fn check_newcomers(&self, group: GroupId, next: &Configuration) -> Result<(), Violation> {
         let Some(previous) = next.epoch.0.checked_sub(1).and_then(|epoch| self.run.ledger.groups[&group].configurations.get(&Epoch(epoch)))
         else {
             return Ok(());
@@ -75,7 +78,7 @@ impl World<'_> {
     }
 
     /// Checks what a step gives its disk. A new copy needs an epoch, since the node joined, whose rule allows the node.
-    pub(super) fn check_stored_payloads(&mut self, node: usize, group: GroupId, out: &Output) -> Result<(), Violation> {
+    fn check_stored_payloads(&mut self, node: usize, group: GroupId, out: &Output) -> Result<(), Violation> {
         let Host { identity, hosting: Some(hosting), .. } = &self.run.hosts[node] else { return Ok(()) };
         let (key, copies) = ((group, self.incarnation(node)), &mut self.run.ledger.copies);
         // A replica that is being erased has no record.
@@ -104,7 +107,7 @@ impl World<'_> {
     }
 
     /// Checks the messages of a step that began in `first_epoch`. A node that has never had the state needs a rule of the sender that allows it.
-    pub(super) fn check_sent_payloads(&self, node: usize, group: GroupId, first_epoch: Epoch, out: &Output) -> Result<(), Violation> {
+    fn check_sent_payloads(&self, node: usize, group: GroupId, first_epoch: Epoch, out: &Output) -> Result<(), Violation> {
         let own = self.replica(node, group).map(|replica| &replica.settings().configuration);
         let Some(own) = own.filter(|own| own.allowed_regions.is_some()) else { return Ok(()) };
         let local = &self.run.hosts[node].replicas[&group];
@@ -125,7 +128,7 @@ impl World<'_> {
     }
 
     /// Checks that the audit log lists every copy in its true region, and calls none scrubbed that a disk still has.
-    pub(super) fn check_audit_log(&self) -> Result<(), Violation> {
+    fn check_audit_log(&self) -> Result<(), Violation> {
         // The log of a recovered directory declares a gap.
         if self.run.ledger.has_recovered_directory() {
             return Ok(());

@@ -1,21 +1,26 @@
 //! One seeded run: requests, writes and faults for a while, then healing and the final checks.
 
-use crate::checkers::ledger::Violation;
-use crate::cluster::Cluster;
-use crate::fault::Fault;
-use crate::kind::Ordering;
+use crate::namespaces::clients::ClientsExt;
 use crate::namespaces::convergence::CONVERGENCE_TIMEOUT;
+use crate::namespaces::convergence::ConvergenceExt;
+use crate::namespaces::faults::FaultsExt;
 use crate::namespaces::faults::{CONTINUOUS_FAULTS, EPISODE_FAULTS};
 use crate::namespaces::host::Host;
+use crate::namespaces::node_list::NodeListExt;
 use crate::namespaces::operator::NAMES;
+use crate::namespaces::operator::OperatorExt;
+use crate::namespaces::process::ProcessExt;
 use crate::namespaces::residency::REGIONS;
+use crate::namespaces::residency::ResidencyExt;
+use crate::namespaces::world::WorldExt;
 use crate::namespaces::world::{FOUNDER_COUNT, NamespaceRun, PRIMARY_NAME, World};
-use crate::outcome::Verdict;
-use crate::panic_guard::catch_panic;
-use crate::schedule::Options;
 use crate::script::{Script, TURN_DURATION, Turns};
 use crate::suite::ScriptOutcome;
 use concur_core::Rng;
+use concur_sim::internal::{Cluster, catch_panic};
+use concur_sim::kind::Ordering;
+use concur_sim::{Fault, Options, Verdict, Violation};
+use easy_ext::ext;
 use std::time::Duration;
 
 /// How long the operator and the faults are active.
@@ -92,7 +97,8 @@ pub(super) fn short_or_long_timeout(seconds_min: u64, rng: &mut Rng) -> Duration
     if rng.chance(500_000) { Duration::from_secs(rng.between(seconds_min, seconds_min + 2)) } else { LONG_TIMEOUT }
 }
 
-impl World<'_> {
+#[ext(RunExt)]
+pub(super) impl World<'_> {
     fn run_phases(&mut self, mut turns: Turns) -> Result<(), Violation> {
         self.found_cluster()?;
         for node in FOUNDER_COUNT..self.rng.between(4, 6).min(self.nodes.len() as u64) as usize {
@@ -129,7 +135,7 @@ impl World<'_> {
     }
 
     /// Waits until the cluster has converged, and every namespace has acknowledged a new write.
-    pub(super) fn check_recovery(&mut self) -> Result<(), Violation> {
+    fn check_recovery(&mut self) -> Result<(), Violation> {
         let first_write = self.run.ledger.next_write();
         self.run_until(CONVERGENCE_TIMEOUT, |world| {
             // A change that was in progress may have made a group depend on the disk that was then lost.

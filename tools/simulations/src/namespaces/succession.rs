@@ -1,20 +1,22 @@
 //! A node's steps in the recovery or the restore of a namespace, and their checks.
 
-use crate::checkers::instrumented_machine::is_chain_key;
-use crate::checkers::ledger::Violation;
-use crate::cluster::local_group::{StateEntries, group_index};
-use crate::cluster::node::node_name;
+use crate::namespaces::driver::DriverExt;
 use crate::namespaces::machine::WriteId;
 use crate::namespaces::world::World;
+use crate::namespaces::world::WorldExt;
 use concur_core::{GroupId, Ordering};
 use concur_directory::{Command, CopyPosition, HostingState, Seed, SuccessionStep};
 use concur_peers::Configuration;
 use concur_replica::{RecoveredState, epoch_start_entries, machine_key, replay_log};
+use concur_sim::Violation;
+use concur_sim::internal::{StateEntries, group_index, is_chain_key, node_name};
+use easy_ext::ext;
 use std::collections::BTreeSet;
 
-impl World<'_> {
+#[ext(SuccessionExt)]
+pub(super) impl World<'_> {
     /// Checks that a node seals only namespaces that the operator has asked to recover or restore.
-    pub(super) fn check_seals(&self, node: usize, hosting: &HostingState) -> Result<(), Violation> {
+    fn check_seals(&self, node: usize, hosting: &HostingState) -> Result<(), Violation> {
         let ledger = &self.run.ledger;
         match hosting.seals.keys().find(|group| !ledger.succession_names.contains(&ledger.groups[*group].name)) {
             Some(&group) => Err(self.locate(node, group, Violation::new("bystander", "it is sealed, although no order names it"))),
@@ -23,7 +25,7 @@ impl World<'_> {
     }
 
     /// The command with which a node offers its sealed copy.
-    pub(super) fn report_position(&mut self, node: usize, successor: GroupId, group: GroupId) -> Result<Command, Violation> {
+    fn report_position(&mut self, node: usize, successor: GroupId, group: GroupId) -> Result<Command, Violation> {
         let position = self.replay_copy(node, group)?.map(|(position, _)| position);
         self.note(node, |_| format!("has {position:?}"));
         let committed = writes_in(&self.nodes[node].groups[group_index(group)].stored_state);
@@ -32,7 +34,7 @@ impl World<'_> {
     }
 
     /// Installs a successor's first state. Returns whether the node has that state.
-    pub(super) fn install_seed(&mut self, node: usize, group: GroupId, seed: &Seed) -> Result<bool, Violation> {
+    fn install_seed(&mut self, node: usize, group: GroupId, seed: &Seed) -> Result<bool, Violation> {
         let disk = self.incarnation(node);
         let source = match seed.copy {
             Some(copied) => self.replay_copy(node, copied)?.map(|(position, state)| (position.epoch, state)),
@@ -58,7 +60,7 @@ impl World<'_> {
     }
 
     /// Atomically stores a new group's state, at the start of its first epoch.
-    pub(super) fn install_state(&mut self, node: usize, group: GroupId, mut state: StateEntries, configuration: &Configuration) {
+    fn install_state(&mut self, node: usize, group: GroupId, mut state: StateEntries, configuration: &Configuration) {
         state.extend(epoch_start_entries(configuration));
         let local = &mut self.nodes[node].groups[group_index(group)];
         local.replace_state(state);

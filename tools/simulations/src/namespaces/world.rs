@@ -1,13 +1,5 @@
 //! The state of a run.
 
-use crate::checkers::instrumented_machine::InstrumentedMachine;
-use crate::checkers::ledger::Violation;
-use crate::cluster::Cluster;
-use crate::cluster::events::ModeEvent;
-use crate::cluster::local_group::{group_id, group_index};
-use crate::cluster::node::Node;
-use crate::kind::Ordering;
-use crate::load::Cost;
 use crate::namespaces::apply_state::{ApplyRun, Order};
 use crate::namespaces::host::{Backup, ForeignDisk, Host, JobKey, Waiter};
 use crate::namespaces::ledger::Ledger;
@@ -16,6 +8,11 @@ use concur_core::{GroupId, Strategy};
 use concur_directory::{AdminRequest, Directory};
 use concur_peers::Configuration;
 use concur_replica::Replica;
+use concur_sim::Violation;
+use concur_sim::internal::{Cluster, InstrumentedMachine, ModeEvent, Node, group_id, group_index};
+use concur_sim::kind::Ordering;
+use concur_sim::load::Cost;
+use easy_ext::ext;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -105,32 +102,33 @@ impl NamespaceRun {
     }
 }
 
-impl World<'_> {
-    pub(super) fn replica(&self, node: usize, group: GroupId) -> Option<&Replica<InstrumentedMachine>> {
+#[ext(WorldExt)]
+pub(super) impl World<'_> {
+    fn replica(&self, node: usize, group: GroupId) -> Option<&Replica<InstrumentedMachine>> {
         self.nodes[node].replica(group_index(group))
     }
 
     /// The groups that a node runs, each with its replica's configuration.
-    pub(super) fn configurations(&self, node: usize) -> impl Iterator<Item = (GroupId, &Arc<Configuration>)> {
+    fn configurations(&self, node: usize) -> impl Iterator<Item = (GroupId, &Arc<Configuration>)> {
         let drivers = self.nodes[node].process.iter().flat_map(|process| process.running_drivers());
         drivers.map(|(group, driver)| (self.run.id_of(group), &driver.replica.settings().configuration))
     }
 
-    pub(super) fn incarnation(&self, node: usize) -> u64 {
+    fn incarnation(&self, node: usize) -> u64 {
         self.nodes[node].disk_boot.incarnation
     }
 
-    pub(super) fn has_regions(&self) -> bool {
+    fn has_regions(&self) -> bool {
         !self.run.hosts[0].identity.region.is_empty()
     }
 
     /// Whether the stores are ordered per key.
-    pub(super) fn is_per_key(&self) -> bool {
+    fn is_per_key(&self) -> bool {
         self.schedule.ordering == Ordering::PerKey && self.schedule.strategy.traits.order == concur_core::Ordering::Partial
     }
 
     /// The strategy of a group that has never switched.
-    pub(super) fn strategy_of(&self, group: GroupId) -> Strategy {
+    fn strategy_of(&self, group: GroupId) -> Strategy {
         if self.run.ledger.is_directory(group) {
             self.schedule.strategy_named(concur_peers::FIRST_STRATEGIES[0])
         } else {
@@ -139,12 +137,12 @@ impl World<'_> {
     }
 
     /// A group's name and id, for messages.
-    pub(super) fn describe(&self, group: GroupId) -> String {
+    fn describe(&self, group: GroupId) -> String {
         format!("{}#{}", self.run.ledger.groups.get(&group).map_or("", |history| &history.name), group.0)
     }
 
     /// Says where a violation occurred.
-    pub(super) fn locate(&self, node: usize, group: GroupId, violation: Violation) -> Violation {
+    fn locate(&self, node: usize, group: GroupId, violation: Violation) -> Violation {
         Violation::new(violation.kind, format!("{} on n{node}: {}", self.describe(group), violation.message))
     }
 }

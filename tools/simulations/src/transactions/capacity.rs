@@ -2,18 +2,7 @@
 
 use super::turn_waiters::TurnWaiters;
 use super::world::{store_id, store_of};
-use crate::checkers::chains::MachineRecords;
-use crate::checkers::instrumented_machine::InstrumentedMachine;
-use crate::checkers::ledger::Violation;
-use crate::cluster::events::{InflightMessage, ModeEvent};
-use crate::cluster::local_group::group_index;
-use crate::cluster::node::{initial_incarnation, node_index, node_name};
-use crate::cluster::{ActiveEpisode, Cluster, Mode};
-use crate::load::{Cost, PendingInput};
-use crate::panic_guard::catch_panic;
-use crate::schedule::{Options, Schedule};
 use crate::script::Script;
-use crate::store::new_store;
 use bytes::Bytes;
 use concur_core::internal::CollectMap;
 use concur_core::{Epoch, Footprint, GroupId, ReplicaId, Rng, Strategy, Time, Wire};
@@ -26,6 +15,13 @@ use concur_kv::keyspace::shard_index;
 use concur_kv::{Account, Command, Op, Ordering, Put, Reply, Txn};
 use concur_peers::{Configuration, Newcomer};
 use concur_replica::{Consistency, Event as ReplicaEvent, Output, Request, RequestId, Settings};
+use concur_sim::internal::{
+    ActiveEpisode, Cluster, InflightMessage, InstrumentedMachine, MachineRecords, Mode, ModeEvent, PendingInput, catch_panic, group_index,
+    initial_incarnation, new_store, node_index, node_name,
+};
+use concur_sim::load::Cost;
+use concur_sim::{Options, Schedule, Violation};
+use easy_ext::ext;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -206,6 +202,7 @@ impl ModeEvent for Event {
     }
 }
 
+#[ext(CapacityExt)]
 impl World<'_> {
     fn measure(&mut self) -> Result<KeyspaceCapacity, Violation> {
         for configuration in self.run.shards.clone() {

@@ -2,13 +2,17 @@
 
 use super::network::cross_request;
 use super::world::{Event, Operation, Phase, REQUEST_TIMEOUT, Sender, Stage, World};
-use crate::checkers::ledger::Violation;
-use crate::fault::Fault;
+use crate::transactions::coordination::CoordinationExt;
+use crate::transactions::keyspace::KeyspaceExt;
+use crate::transactions::network::NetworkExt;
+use crate::transactions::workload::WorkloadExt;
 use bytes::Bytes;
 use concur_core::{Footprint, SessionId, Wire};
 use concur_kv::cross_txn::{CrossCommand, CrossReply, CutStep};
 use concur_kv::{Account, Answer, KvError, Query, RangeQuery, Reply};
 use concur_replica::{Consistency, Request, SessionPosition};
+use concur_sim::{Fault, Violation};
+use easy_ext::ext;
 use std::time::Duration;
 
 /// All clients share one session in each store.
@@ -21,9 +25,10 @@ pub(super) enum Action {
     Finish { has_succeeded: bool },
 }
 
-impl World<'_> {
+#[ext(ClientsExt)]
+pub(super) impl World<'_> {
     /// Continues a client whose round is complete or has timed out.
-    pub(super) fn wake_client(&mut self, client: usize) -> Result<(), Violation> {
+    fn wake_client(&mut self, client: usize) -> Result<(), Violation> {
         let state = &mut self.run.clients[client];
         state.round += 1;
         let (round, replies, mut operation) = (state.round, std::mem::take(&mut state.replies), state.operation.take());

@@ -6,20 +6,24 @@ use super::ledger::require;
 use super::network::{cross_request, user};
 use super::reference::{EXPIRING, Reads, TTL_S};
 use super::world::{Operation, Stage, Style, Transaction, World, store_id, store_of};
-use crate::checkers::ledger::Violation;
-use crate::cluster::local_group::group_index;
+use crate::transactions::network::NetworkExt;
+use crate::transactions::workload::WorkloadExt;
 use bytes::Bytes;
 use concur_core::Wire;
 use concur_kv::cross_txn::{
     Age, Coordinator, CrossCommand, CrossReply, Decision, Guard, PartResult, SNAPSHOT_LEVEL, Step, TrackedPart, TxnId, TxnOutcome,
 };
 use concur_kv::{Answer, KvError, LeaseId, Op, ROOT, RangeAnswer, RangeQuery, Reply, Revision, Target, Txn};
+use concur_sim::Violation;
+use concur_sim::internal::group_index;
+use easy_ext::ext;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-impl World<'_> {
+#[ext(CoordinationExt)]
+pub(super) impl World<'_> {
     /// A transaction whose home is the first of its groups.
-    pub(super) fn transaction(&mut self, style: Style, groups: Vec<usize>, parts: Vec<Txn>) -> Option<Operation> {
+    fn transaction(&mut self, style: Style, groups: Vec<usize>, parts: Vec<Txn>) -> Option<Operation> {
         let node = self.choose_member(groups[0])?;
         let ticket = store_of(self.nodes[node].replica(groups[0])?).cross_status().ticket;
         let mut txn = Transaction {
@@ -43,12 +47,7 @@ impl World<'_> {
         Some(Operation::Transaction(Box::new(txn)))
     }
 
-    pub(super) fn advance_coordination(
-        &mut self,
-        txn: &mut Transaction,
-        replies: &[Option<Bytes>],
-        elapsed: Duration,
-    ) -> Result<Action, Violation> {
+    fn advance_coordination(&mut self, txn: &mut Transaction, replies: &[Option<Bytes>], elapsed: Duration) -> Result<Action, Violation> {
         match &mut txn.stage {
             Stage::Running(runs) => {
                 let mut answer = replies.first().and_then(Option::as_ref).and_then(range_answer);

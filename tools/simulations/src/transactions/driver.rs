@@ -2,22 +2,21 @@
 
 use super::reference::{KEY_COUNT, marked};
 use super::world::{Event, MACHINE_COUNT, Operation, REQUEST_TIMEOUT, Sender, TransactionRun, World, store_id, store_of};
-use crate::checkers::chains::{ApplyRecord, MachineRecords};
-use crate::checkers::instrumented_machine::InstrumentedMachine;
-use crate::checkers::ledger::Violation;
-use crate::cluster::events::InflightMessage;
-use crate::cluster::local_group::group_index;
-use crate::cluster::node::{Node, node_index, node_name};
-use crate::cluster::trace::describe_epoch;
-use crate::cluster::{ActiveEpisode, Mode};
-use crate::fault::Fault;
-use crate::store::new_store;
+use crate::transactions::clients::ClientsExt;
+use crate::transactions::keyspace::KeyspaceExt;
+use crate::transactions::network::NetworkExt;
 use concur_core::{Epoch, Ordering as ApplyOrder, ReplicaId, Strategy, Wire};
 use concur_kv::cross_txn::{CrossCommand, CrossReply, Resolver, ResolverAction};
 use concur_kv::purge::{ErasureCommand, ErasureReply};
 use concur_kv::{Command, Ordering, Reply};
 use concur_peers::{Change, Configuration, Member, Newcomer};
 use concur_replica::{MemberState, Output, Request, Settings};
+use concur_sim::internal::{
+    ActiveEpisode, ApplyRecord, InflightMessage, InstrumentedMachine, MachineRecords, Mode, Node, describe_epoch, group_index, new_store,
+    node_index, node_name,
+};
+use concur_sim::{Fault, Violation};
+use easy_ext::ext;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -144,9 +143,10 @@ impl<'a> Mode<'a> for TransactionRun {
     }
 }
 
-impl World<'_> {
+#[ext(DriverExt)]
+pub(super) impl World<'_> {
     /// Makes a configuration a group's newest, and starts its members that have not run on their disks.
-    pub(super) fn enter_epoch(&mut self, group: usize, configuration: Arc<Configuration>, is_joining: bool) {
+    fn enter_epoch(&mut self, group: usize, configuration: Arc<Configuration>, is_joining: bool) {
         self.run.groups[group].strategies.insert(configuration.epoch, self.schedule.strategy_named(&configuration.strategy));
         for member in &configuration.members {
             let node = node_index(&member.name);
@@ -160,7 +160,7 @@ impl World<'_> {
     }
 
     /// A random protocol that exploits an ordering. A store may switch to any protocol.
-    pub(super) fn choose_strategy(&mut self, ordering: Ordering) -> Strategy {
+    fn choose_strategy(&mut self, ordering: Ordering) -> Strategy {
         let mut strategies = concur_decision::registry().to_vec();
         strategies.retain(|strategy| ordering == Ordering::Total || strategy.traits.order == ApplyOrder::Partial);
         self.choose(&strategies).expect("a registered protocol supports each ordering")

@@ -6,22 +6,27 @@ use super::ledger::require;
 use super::reference::{MARKER, Reference, marked};
 use super::workload::txn_of;
 use super::world::{Operation, Scan, World, store_of};
-use crate::checkers::ledger::Violation;
-use crate::cluster::event_loop::Pending;
+use crate::transactions::coordination::CoordinationExt;
+use crate::transactions::network::NetworkExt;
+use crate::transactions::workload::WorkloadExt;
 use bytes::Bytes;
 use concur_core::Wire;
 use concur_kv::cross_txn::CrossCommand;
 use concur_kv::keyspace::{KeyspaceMap, RangeMerge, Route, ShardAssignment, ShardRange, WatchCursor, shard_index};
 use concur_kv::{Answer, Command, DeleteRange, Op, Put, Query, RangeQuery, Reply, Revision, SortOrder, Txn};
 use concur_replica::Request;
+use concur_sim::Violation;
+use concur_sim::internal::Pending;
+use easy_ext::ext;
 use std::collections::{BTreeMap, BTreeSet};
 
 const SHARD_COUNTS: [u32; 2] = [3, 2];
 const KEY_SUFFIXES: [&str; 12] = ["", "a", "b", "c", "d", "e", "f", "g", "{t}", "{t}/1", "{t}/2", "{u}"];
 
-impl World<'_> {
+#[ext(KeyspaceExt)]
+pub(super) impl World<'_> {
     /// Creates the routes, and returns each shard's keys.
-    pub(super) fn create_keyspace(&mut self) -> Vec<Vec<Bytes>> {
+    fn create_keyspace(&mut self) -> Vec<Vec<Bytes>> {
         let (mut routes, mut keys) = (Vec::new(), Vec::new());
         for (number, count) in SHARD_COUNTS.into_iter().enumerate() {
             let mut route = Route::new(key_in(number, ""), Vec::new());
@@ -39,7 +44,7 @@ impl World<'_> {
         keys
     }
 
-    pub(super) fn keyspace_operation(&mut self) -> Option<Operation> {
+    fn keyspace_operation(&mut self) -> Option<Operation> {
         let mut ops = Vec::new();
         match self.rng.below(20) {
             0..6 => return Some(self.start_scan()),
@@ -70,7 +75,7 @@ impl World<'_> {
     }
 
     /// Checks that a request reveals no other route's key to a shard, and that its frontend admits it.
-    pub(super) fn check_routing(&self, group: usize, request: &Request) -> Result<(), Violation> {
+    fn check_routing(&self, group: usize, request: &Request) -> Result<(), Violation> {
         let Some(shard) = self.run.keyspace.shards.get(group) else { return Ok(()) };
         let (bytes, admission) = match request {
             Request::Read { query: Some(query), .. } => (query, shard.check_query(&Query::from_bytes(query).expect("the query is valid"))),
@@ -85,7 +90,7 @@ impl World<'_> {
     }
 
     /// Takes the replies of a scan's round, and returns its next queries. After the last, it checks the result.
-    pub(super) fn advance_scan(&mut self, scan: &mut Scan, replies: Vec<Option<Bytes>>) -> Result<Vec<(usize, RangeQuery)>, Violation> {
+    fn advance_scan(&mut self, scan: &mut Scan, replies: Vec<Option<Bytes>>) -> Result<Vec<(usize, RangeQuery)>, Violation> {
         for ((shard, query), reply) in scan.merge.requests().into_iter().zip(replies).filter_map(|(request, reply)| Some((request, reply?)))
         {
             let Ok(Reply::Read(Answer::Range(answer))) = Reply::from_bytes(&reply) else { panic!("a valid range got {reply:?}") };
@@ -102,7 +107,7 @@ impl World<'_> {
     }
 
     /// Resumes the watch from its cursor's text at a random member of each shard, and interrupts it after a few events.
-    pub(super) fn resume_watch(&mut self) -> Result<(), Violation> {
+    fn resume_watch(&mut self) -> Result<(), Violation> {
         let mut cursor: WatchCursor = self.run.keyspace.cursor.parse().expect("a cursor's text parses");
         for group in 0..self.run.keyspace.shards.len() {
             let Some(node) = self.choose_member(group) else { continue };
@@ -129,7 +134,7 @@ impl World<'_> {
         Ok(())
     }
 
-    pub(super) fn check_watch_complete(&self) -> Result<(), Pending> {
+    fn check_watch_complete(&self) -> Result<(), Pending> {
         let mut keys =
             (0..self.run.keyspace.shards.len()).flat_map(|group| self.run.ledger.keys[group].iter().map(move |key| (group, key)));
         let incomplete =

@@ -1,13 +1,13 @@
 //! `Ledger` applies each command to the reference store when the first replica applies it, and compares every result with that store.
 
 use super::reference::{EXPIRING, MARKER, Reads, Reference, reads_of};
-use crate::checkers::chains::{ApplyRecord, ChainHistory};
-use crate::checkers::ledger::Violation;
 use bytes::Bytes;
 use concur_core::{Footprint, StateMachine, Wire};
 use concur_kv::cross_txn::{CrossCommand, CrossError, CrossReply, Decision, PartResult, PartState, TxnId, TxnOutcome, is_large_part};
 use concur_kv::purge::{ErasureCommand, ErasureReply};
 use concur_kv::{Account, Command, DeleteRange, DueLease, Kv, KvError, LeaseId, Op, OpReply, Reply, Txn, TxnReply};
+use concur_sim::Violation;
+use concur_sim::internal::{ApplyRecord, ChainHistory};
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Default)]

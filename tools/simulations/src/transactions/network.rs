@@ -1,14 +1,14 @@
 //! The requests of clients and resolvers. Each goes to a random member, and may be lost, repeated or late.
 
 use super::world::{Event, Operation, REQUEST_TIMEOUT, Sender, World, store_id, store_of};
-use crate::checkers::ledger::Violation;
-use crate::cluster::node::node_name;
-use crate::fault::Fault;
 use bytes::Bytes;
 use concur_core::Wire;
 use concur_kv::cross_txn::{CrossCommand, CrossReply, InquiryAnswer};
 use concur_kv::{Account, AuthRevision};
 use concur_replica::{Event as ReplicaEvent, Request, RequestId};
+use concur_sim::internal::node_name;
+use concur_sim::{Fault, Violation};
+use easy_ext::ext;
 use std::time::Duration;
 
 pub(super) fn cross_request(group: usize, account: &Account, command: &CrossCommand, level: u32) -> Request {
@@ -20,8 +20,9 @@ pub(super) fn user(name: &str) -> Account {
     Account::User { name: name.into(), revision: AuthRevision(u64::MAX) }
 }
 
-impl World<'_> {
-    pub(super) fn send(&mut self, group: usize, request: Request, sender: Sender) {
+#[ext(NetworkExt)]
+pub(super) impl World<'_> {
+    fn send(&mut self, group: usize, request: Request, sender: Sender) {
         if self.strikes(0, Fault::Duplicate, 100_000) {
             let delay = self.random_millis(0, 600);
             self.schedule_after(delay, Event::Request { group, request: Box::new(request.clone()), sender: Sender::Nobody });
@@ -32,18 +33,18 @@ impl World<'_> {
         }
     }
 
-    pub(super) fn send_as_node(&mut self, group: usize, command: &CrossCommand, sender: Sender) {
+    fn send_as_node(&mut self, group: usize, command: &CrossCommand, sender: Sender) {
         self.send(group, cross_request(group, &Account::Node, command, 0), sender);
     }
 
-    pub(super) fn choose_member(&mut self, group: usize) -> Option<usize> {
+    fn choose_member(&mut self, group: usize) -> Option<usize> {
         self.choose_node(|world, node| {
             world.nodes[node].replica(group).is_some_and(|replica| replica.has_state())
                 && world.run.groups[group].configuration.member_by_name(&node_name(node)).is_some()
         })
     }
 
-    pub(super) fn submit(&mut self, group: usize, request: Request, sender: Sender) {
+    fn submit(&mut self, group: usize, request: Request, sender: Sender) {
         let Some(node) = self.choose_member(group) else { return };
         let request_id = RequestId(self.next_id());
         self.run.requests.insert(request_id, (node, sender));
@@ -56,7 +57,7 @@ impl World<'_> {
         }
     }
 
-    pub(super) fn answer_turns(&mut self, group: usize, node: usize) -> Result<(), Violation> {
+    fn answer_turns(&mut self, group: usize, node: usize) -> Result<(), Violation> {
         let (Some(waiters), Some(replica)) = (self.run.turn_waiters.get_mut(&(group, node)), self.nodes[node].replica(group)) else {
             return Ok(());
         };
@@ -68,7 +69,7 @@ impl World<'_> {
     }
 
     /// Passes a replica's reply to its sender; `None` stands for a rejection.
-    pub(super) fn handle_reply(&mut self, group: usize, request_id: RequestId, mut reply: Option<Bytes>) -> Result<(), Violation> {
+    fn handle_reply(&mut self, group: usize, request_id: RequestId, mut reply: Option<Bytes>) -> Result<(), Violation> {
         let (node, sender) =
             self.run.requests.remove(&request_id).ok_or_else(|| Violation::new("reply", "a request was answered twice"))?;
         if self.strikes(0, Fault::Loss, 30_000) {
@@ -94,7 +95,7 @@ impl World<'_> {
         Ok(())
     }
 
-    pub(super) fn accept_reply(&mut self, client: usize, slot: usize, reply: Option<Bytes>) {
+    fn accept_reply(&mut self, client: usize, slot: usize, reply: Option<Bytes>) {
         let state = &mut self.run.clients[client];
         (state.replies[slot], state.awaited_count) = (reply, state.awaited_count - 1);
         if state.awaited_count == 0 {

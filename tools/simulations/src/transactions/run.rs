@@ -4,22 +4,21 @@ use super::clients::SESSION;
 use super::reference::{EXPIRING, KEY_COUNT, marked};
 use super::workload::WIDE_OPERATION_COUNT;
 use super::world::{CLIENT_COUNT, Event, Group, MACHINE_COUNT, Phase, Sender, TransactionRun, World, store_id, store_of};
-use crate::checkers::ledger::Violation;
-use crate::cluster::Cluster;
-use crate::cluster::event_loop::Pending;
-use crate::cluster::node::{initial_incarnation, node_index, node_name};
-use crate::fault::Fault;
-use crate::outcome::{Outcome, Verdict};
-use crate::panic_guard::catch_panic;
-use crate::schedule::Options;
 use crate::script::{Script, Turns};
 use crate::suite::{ScriptOutcome, Suite};
+use crate::transactions::clients::ClientsExt;
+use crate::transactions::driver::DriverExt;
+use crate::transactions::keyspace::KeyspaceExt;
+use crate::transactions::workload::WorkloadExt;
 use bytes::Bytes;
 use concur_core::{Ordering as ApplyOrder, ReplicaId, Rng};
 use concur_kv::cross_txn::{CrossCommand, ResolverOptions};
 use concur_kv::{Account, Ordering};
 use concur_peers::{Configuration, Member};
 use concur_replica::Request;
+use concur_sim::internal::{Cluster, Pending, catch_panic, initial_incarnation, node_index, node_name};
+use concur_sim::{Fault, Options, Outcome, Verdict, Violation};
+use easy_ext::ext;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -179,6 +178,7 @@ fn run_script(script: &Script, is_keyspace: bool, is_recorded: bool) -> ScriptOu
     }
 }
 
+#[ext(RunExt)]
 impl World<'_> {
     fn run_phases(&mut self, is_keyspace: bool) -> Result<(), Violation> {
         let has_contention_phase = !is_keyspace && self.rng.chance(200_000);

@@ -3,6 +3,9 @@
 use super::network::{cross_request, user};
 use super::reference::{EXPIRING, KEY_COUNT, marked};
 use super::world::{Operation, Phase, Sender, Style, World, store_id};
+use crate::transactions::coordination::CoordinationExt;
+use crate::transactions::keyspace::KeyspaceExt;
+use crate::transactions::network::NetworkExt;
 use bytes::Bytes;
 use concur_core::Wire;
 use concur_kv::Account;
@@ -12,6 +15,7 @@ use concur_kv::{
     Access, Alarm, AlarmKind, AuthCommand, Command, Compare, DeleteRange, LeaseId, Op, Permission, Put, ROOT, RangeQuery, Relation,
     TXN_OPS_MAX, Target, Txn,
 };
+use easy_ext::ext;
 use std::time::Duration;
 
 /// A read, a write, a transaction and a cut must each finish under contention.
@@ -19,8 +23,9 @@ pub(super) const WIDE_OPERATION_COUNT: usize = 4;
 /// The user without write permission, and its role.
 const READER: &str = "reader";
 
-impl World<'_> {
-    pub(super) fn next_operation(&mut self, client: usize) -> Option<Operation> {
+#[ext(WorkloadExt)]
+pub(super) impl World<'_> {
+    fn next_operation(&mut self, client: usize) -> Option<Operation> {
         let (key, range_end) = (marked(0, 0), marked(0, KEY_COUNT));
         let read_all = txn_of(Op::Range(RangeQuery { key: key.clone(), range_end: range_end.clone(), ..RangeQuery::default() }));
         let style = self.random_style();
@@ -54,7 +59,7 @@ impl World<'_> {
     }
 
     /// Adds `root` and the reader to the first store, and enables auth there.
-    pub(super) fn enable_auth(&mut self) -> Operation {
+    fn enable_auth(&mut self) -> Operation {
         let mut commands = Vec::new();
         for name in [ROOT, READER] {
             commands.push(AuthCommand::RoleAdd { name: name.into() });
@@ -78,7 +83,7 @@ impl World<'_> {
         self.send(0, cross_request(0, &user(READER), &command, SNAPSHOT_LEVEL), Sender::Nobody);
     }
 
-    pub(super) fn random_style(&mut self) -> Style {
+    fn random_style(&mut self) -> Style {
         if self.rng.chance(350_000) { Style::Legacy } else { Style::Conditional }
     }
 
@@ -196,15 +201,15 @@ impl World<'_> {
         Operation::Cut { cut: Cut::new(group_count, self.next_id().into(), self.operation_timeout()), views: vec![0; group_count] }
     }
 
-    pub(super) fn operation_timeout(&mut self) -> Duration {
+    fn operation_timeout(&mut self) -> Duration {
         self.random_millis(if self.is_healed { 1500 } else { 100 }, 1500)
     }
 
-    pub(super) fn read(&self, group: usize, txn: Txn) -> Operation {
+    fn read(&self, group: usize, txn: Txn) -> Operation {
         Operation::Read { group, txn, since: self.run.ledger.position(group) }
     }
 
-    pub(super) fn writes(&mut self, group: usize, commands: Vec<Command>) -> Operation {
+    fn writes(&mut self, group: usize, commands: Vec<Command>) -> Operation {
         self.encoded_writes(group, commands.iter().map(Wire::to_bytes).collect())
     }
 

@@ -3,10 +3,6 @@
 use super::function::FunctionPart;
 use super::ledger::Ledger;
 use super::turn_waiters::TurnWaiters;
-use crate::checkers::instrumented_machine::InstrumentedMachine;
-use crate::cluster::Cluster;
-use crate::cluster::events::ModeEvent;
-use crate::cluster::local_group::group_id;
 use crate::script::Turns;
 use bytes::Bytes;
 use concur_core::{Epoch, ReplicaId, Strategy, Time};
@@ -15,6 +11,7 @@ use concur_kv::keyspace::{KeyspaceMap, RangeMerge, ShardAssignment};
 use concur_kv::{KeyValue, Kv, Ordering, RangeQuery, Txn};
 use concur_peers::Configuration;
 use concur_replica::{Replica, Request, RequestId};
+use concur_sim::internal::{Cluster, InstrumentedMachine, ModeEvent, group_id};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;

@@ -3,19 +3,24 @@
 //! It pings after a third of the session timeout without sending, and gives up a connection after two thirds without receiving. It then
 //! fails its outstanding requests, resumes the session at another member, and sets its watches again.
 
-use crate::checkers::ledger::Violation;
-use crate::cluster::node::node_name;
 use crate::tree::client_state::{Client, ClientState};
 use crate::tree::connection::ClientMessage;
+use crate::tree::network::NetworkExt;
 use crate::tree::request::{Reply, Request, Response, Session};
 use crate::tree::wire::reserved_xid;
 use crate::tree::workload::LOCK_PATH;
+use crate::tree::workload::WorkloadExt;
+use crate::tree::world::WorldExt;
 use crate::tree::world::{Event, Phase, World};
 use concur_core::Time;
+use concur_sim::Violation;
+use concur_sim::internal::node_name;
 use concur_tree::{Outcome, TreeError, Write};
+use easy_ext::ext;
 
-impl World<'_> {
-    pub(super) fn wake_client(&mut self, index: usize) -> Result<(), Violation> {
+#[ext(ClientExt)]
+pub(super) impl World<'_> {
+    fn wake_client(&mut self, index: usize) -> Result<(), Violation> {
         let (now, client) = (self.now, &mut self.run.clients[index]);
         if self.run.phase == Phase::Abandoned || client.wake_at.take_if(|at| *at <= now).is_none() {
             return Ok(());
@@ -35,7 +40,7 @@ impl World<'_> {
     }
 
     /// Wakes a client at its next deadline.
-    pub(super) fn schedule_client(&mut self, index: usize) {
+    fn schedule_client(&mut self, index: usize) {
         let client = &self.run.clients[index];
         let at = match client.state {
             ClientState::Disconnected => client.acts_at,
@@ -50,7 +55,7 @@ impl World<'_> {
     }
 
     /// Handles a frame, or with `None` the end of the stream.
-    pub(super) fn handle_response(&mut self, index: usize, connection: usize, response: Option<Response>) -> Result<(), Violation> {
+    fn handle_response(&mut self, index: usize, connection: usize, response: Option<Response>) -> Result<(), Violation> {
         if self.run.phase == Phase::Abandoned {
             return Ok(());
         }
@@ -74,7 +79,7 @@ impl World<'_> {
         Ok(())
     }
 
-    pub(super) fn send_request(&mut self, index: usize, request: Request) {
+    fn send_request(&mut self, index: usize, request: Request) {
         let client = &mut self.run.clients[index];
         let ClientState::Connected(connection) = client.state else { return };
         (client.last_xid, client.sent_at) = (client.last_xid + 1, self.now);
@@ -83,7 +88,7 @@ impl World<'_> {
         self.send_to_server(connection, ClientMessage::Request(xid, request));
     }
 
-    pub(super) fn disconnect(&mut self, index: usize) {
+    fn disconnect(&mut self, index: usize) {
         let backoff = self.random_millis(0, 150);
         let client = &mut self.run.clients[index];
         let Some(connection) = client.connection() else { return };
@@ -97,7 +102,7 @@ impl World<'_> {
     }
 
     /// No client may rely on a session when it expires.
-    pub(super) fn check_expiry(&mut self, node: usize, session: u64) -> Result<(), Violation> {
+    fn check_expiry(&mut self, node: usize, session: u64) -> Result<(), Violation> {
         self.note(node, |_| format!("session {session:x} expires"));
         let has_session = |client: &Client| client.session.as_ref().is_some_and(|own| own.id == session);
         match self.run.clients.iter().position(|client| has_session(client) && self.believes_connected(client)) {
@@ -202,7 +207,7 @@ mod tests {
 
     #[test]
     fn session_of_a_paused_client_may_expire_while_it_reads_old_frames() {
-        let script = generate(&crate::Options::new(concur_decision::registry()[0]), 0);
+        let script = generate(&concur_sim::Options::new(concur_decision::registry()[0]), 0);
         let mut world = World::with_mode(TreeRun::new(&script), &script.schedule);
         let session = Some(Session { id: 7, password: Default::default() });
         world.run.clients[0] = Client { session, state: ClientState::Connected(0), received_at: world.now, ..Client::default() };

@@ -1,15 +1,17 @@
 //! The [`Mode`] of a tree's run: starts its members, and passes what they apply to the ledger.
 
-use crate::checkers::chains::MachineRecords;
-use crate::checkers::instrumented_machine::InstrumentedMachine;
-use crate::checkers::ledger::Violation;
-use crate::cluster::events::InflightMessage;
-use crate::cluster::{ActiveEpisode, Mode};
+use crate::single_group::SingleGroupExt;
 use crate::single_group::{SingleGroup, SingleGroupMode};
+use crate::tree::client::ClientExt;
+use crate::tree::faults::FaultsExt;
+use crate::tree::frontend::FrontendExt;
 use crate::tree::machine::ObservedTree;
+use crate::tree::network::NetworkExt;
 use crate::tree::world::{Event, TreeRun, World};
 use concur_core::{Epoch, ReplicaId, Strategy};
 use concur_replica::{Output, Settings};
+use concur_sim::Violation;
+use concur_sim::internal::{ActiveEpisode, InflightMessage, InstrumentedMachine, MachineRecords, Mode};
 
 impl<'a> Mode<'a> for TreeRun {
     type Event = Event;

@@ -1,11 +1,13 @@
 //! The faults that have a meaning of their own for a tree, and the operator's changes.
 
-use crate::checkers::ledger::Violation;
-use crate::cluster::{ActiveEpisode, Mode};
-use crate::fault::{Episode, Fault};
 use crate::single_group::REBUILD_INTERVAL;
+use crate::single_group::SingleGroupExt;
+use crate::tree::world::WorldExt;
 use crate::tree::world::{Backup, Event, GROUP, World, tree_of};
 use concur_core::ReplicaId;
+use concur_sim::internal::{ActiveEpisode, Mode};
+use concur_sim::{Episode, Fault, Violation};
+use easy_ext::ext;
 use std::time::Duration;
 
 /// The faults that begin at a scheduled time.
@@ -28,8 +30,9 @@ pub(super) const CONTINUOUS_FAULTS: [(Fault, u32); 4] = [(Fault::Loss, 4), (Faul
 /// If one backup is restored twice, the tree's zxids rise only if the restores are in different seconds.
 const RESTORE_DURATION: Duration = Duration::from_millis(1100);
 
-impl World<'_> {
-    pub(super) fn begin_fault(&mut self, active: &ActiveEpisode) -> Result<(), Violation> {
+#[ext(FaultsExt)]
+pub(super) impl World<'_> {
+    fn begin_fault(&mut self, active: &ActiveEpisode) -> Result<(), Violation> {
         let (Episode { fault, lasts, nodes, .. }, node) = (active.episode.clone(), active.episode.first_node());
         match fault {
             Fault::Suspend => {
@@ -56,12 +59,12 @@ impl World<'_> {
         Ok(())
     }
 
-    pub(super) fn rebuild(&mut self, node: usize) {
+    fn rebuild(&mut self, node: usize) {
         self.rebuild_lost_vote(node);
         self.schedule_after(REBUILD_INTERVAL, Event::Rebuild { node });
     }
 
-    pub(super) fn take_backup(&mut self) {
+    fn take_backup(&mut self) {
         let Some(node) = self.choose_serving_node().filter(|&node| tree_of(&self.nodes[node]).history().is_some()) else { return };
         let chains = self.nodes[node].replica(GROUP).into_iter().flat_map(|replica| replica.machine().chains().values());
         let (command_count, zxid) = (chains.map(|chain| chain.count).sum(), tree_of(&self.nodes[node]).zxid());

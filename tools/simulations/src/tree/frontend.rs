@@ -1,27 +1,29 @@
 //! Drives a node's ZooKeeper server as the tree service does, and shows every frame to the ledger.
 
-use crate::checkers::ledger::Violation;
-use crate::fault::Fault;
-use crate::hash::mix;
-use crate::kind::OpId;
 use crate::single_group::REQUEST_TIMEOUT;
 use crate::tree::connection::ClientMessage;
+use crate::tree::network::NetworkExt;
 use crate::tree::wire;
 use crate::tree::world::{Event, Frontend, GROUP, World, tree_of};
 use bytes::Bytes;
 use concur_core::Time;
 use concur_replica::{ClientId, CommandOptions, Event as ReplicaEvent, MemberState, Output, Priority, Refused, Request, RequestId};
+use concur_sim::internal::mix;
+use concur_sim::kind::OpId;
+use concur_sim::{Fault, Violation};
 use concur_tree::{Command, Tree};
 use concur_zookeeper::{CloseReason, ConnectionId, Effect, MemberInfo, Peer, ProposalId, TICK_INTERVAL};
+use easy_ext::ext;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 const CONTAINER_INTERVAL_MS: u64 = 1000;
 const REFUSALS_PER_MILLION: u32 = 15_000;
 
-impl World<'_> {
+#[ext(FrontendExt)]
+pub(super) impl World<'_> {
     /// Passes the replies and the changes of a replica's step to the server.
-    pub(super) fn serve_step(&mut self, node: usize, out: &mut Output) -> Result<(), Violation> {
+    fn serve_step(&mut self, node: usize, out: &mut Output) -> Result<(), Violation> {
         let requests_max = self.run.outstanding_requests_max;
         self.run.frontends.entry(node).or_insert_with(|| Frontend::new(requests_max, tree_of(&self.nodes[node])));
         out.replies.iter().for_each(|(id, result)| self.record_reply(node, (GROUP, 0, id.0), result.as_ref().map(|_| None)));
@@ -58,14 +60,14 @@ impl World<'_> {
         Some(MemberInfo { is_serving, history: configuration.history.0, epoch, ensemble, settings, ..MemberInfo::default() })
     }
 
-    pub(super) fn tick_server(&mut self, node: usize) -> Result<(), Violation> {
+    fn tick_server(&mut self, node: usize) -> Result<(), Violation> {
         self.call_server(node, |frontend, tree, now, effects| {
             frontend.is_ticking = false;
             frontend.server.tick(tree, now, effects);
         })
     }
 
-    pub(super) fn handle_client_message(&mut self, connection: usize, message: ClientMessage) -> Result<(), Violation> {
+    fn handle_client_message(&mut self, connection: usize, message: ClientMessage) -> Result<(), Violation> {
         let (node, id) = (self.run.connections[connection].node, ConnectionId(connection as u64));
         self.note(node, |world| format!("{}  → {message:x?}", world.describe(connection)));
         let frame = match message {

@@ -3,14 +3,14 @@
 //! The first replica to apply a transaction decides its place. The ledger checks that the place is allowed, and computes the effect from
 //! the client's own request.
 
-use crate::checkers::chains::{ApplyRecord, ChainHistory};
-use crate::checkers::ledger::Violation;
 use crate::tree::machine::{Cause, Step};
 use crate::tree::model::{Context, Model, Trigger};
 use crate::tree::ordering::ConnectionHistory;
 use crate::tree::request::Request;
 use bytes::Bytes;
 use concur_core::{Time, Wire};
+use concur_sim::Violation;
+use concur_sim::internal::{ApplyRecord, ChainHistory};
 use concur_tree::{Command, JournalEntry, JournalEvent, Operation, Outcome, Reply, TreeError, Zxid};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

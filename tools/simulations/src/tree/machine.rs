@@ -1,8 +1,8 @@
 //! `ObservedTree` is the real tree, with a record of the steps in which its zxid rose.
 
-use crate::checkers::instrumented_machine::InstrumentedMachine;
 use bytes::Bytes;
 use concur_core::{ApplyContext, Change, Corrupt, Footprint, StateMachine};
+use concur_sim::internal::InstrumentedMachine;
 use concur_tree::{JournalEntry, Tree, Zxid};
 use std::cell::RefCell;
 

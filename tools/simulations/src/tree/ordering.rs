@@ -3,11 +3,11 @@
 //! The checker sits at the server's end of the connection. A request counts from its arrival and a response from its departure, which is
 //! the strictest view that a client can have.
 
-use crate::checkers::ledger::Violation;
 use crate::tree::ledger::{Ledger, SessionState};
 use crate::tree::request::{Reply, Request, Response, WatchKind};
 use crate::tree::watches::EventChecker;
 use concur_core::Time;
+use concur_sim::Violation;
 use concur_tree::{Outcome, TreeError, Zxid};
 use std::collections::VecDeque;
 

@@ -1,15 +1,9 @@
 //! One seeded run: requests and faults for a while, then healing and the checks of liveness.
 
-use crate::checkers::ledger::Violation;
-use crate::cluster::Cluster;
-use crate::cluster::event_loop::Pending;
-use crate::cluster::node::node_index;
-use crate::fault::Fault;
-use crate::outcome::Verdict;
-use crate::panic_guard::catch_panic;
-use crate::schedule::Options;
 use crate::script::Script;
+use crate::single_group::SingleGroupExt;
 use crate::suite::ScriptOutcome;
+use crate::tree::client::ClientExt;
 use crate::tree::client_state::ClientState;
 use crate::tree::faults::{CONTINUOUS_FAULTS, EPISODE_FAULTS};
 use crate::tree::frontend::ensemble_text;
@@ -17,7 +11,10 @@ use crate::tree::request::Request;
 use crate::tree::wire::without_dates;
 use crate::tree::world::{CLIENTS_MAX, Event, GROUP, Phase, TreeRun, World, tree_of};
 use concur_core::{Rng, StateMachine};
+use concur_sim::internal::{Cluster, Pending, catch_panic, node_index};
+use concur_sim::{Fault, Options, Verdict, Violation};
 use concur_tree::Read;
+use easy_ext::ext;
 use std::time::Duration;
 
 /// How long the clients and the faults are active.
@@ -55,6 +52,7 @@ pub(super) fn run_script(script: &Script, is_recorded: bool) -> ScriptOutcome {
     ScriptOutcome { outcome, recorder: world.recorder, group_titles: vec![String::new()] }
 }
 
+#[ext(RunExt)]
 impl World<'_> {
     fn run_phases(&mut self) -> Result<(), Violation> {
         let timeout = self.run.session_timeout;

@@ -1,9 +1,9 @@
 //! ZooKeeper's rules for watches, and the checker of one connection's events.
 
-use crate::checkers::ledger::Violation;
 use crate::tree::ledger::Transaction;
 use crate::tree::model::Model;
 use crate::tree::request::{ReadKind, Request, Watch, WatchEvent, WatchKind};
+use concur_sim::Violation;
 use concur_tree::{Outcome, TreeError, Zxid};
 use concur_zookeeper::codec::EventKind;
 use std::collections::{BTreeSet, VecDeque};

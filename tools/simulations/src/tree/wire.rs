@@ -1,8 +1,8 @@
 //! Converts requests and responses to and from ZooKeeper's frames, with the real codec.
 
-use crate::checkers::ledger::Violation;
 use crate::tree::request::{CREDENTIALS, ReadKind, Reply, Request, Response, Session, Watch, WatchEvent, WatchKind};
 use bytes::Bytes;
+use concur_sim::Violation;
 use concur_tree::{NodeKind, Outcome, Stat, TreeError, Write, Zxid};
 use concur_zookeeper::codec::{self, MultiResult, ReplyHeader, code, create_mode, opcode, watch_mode, watcher_type, xid};
 use std::time::Duration;

@@ -1,11 +1,15 @@
 //! Chooses what a connected client does next. The paths are few, so that requests conflict and watches fire.
 
-use crate::cluster::START_TIME;
 use crate::script::TURN_DURATION;
+use crate::single_group::SingleGroupExt;
+use crate::tree::client::ClientExt;
 use crate::tree::request::{ReadKind, Request, Watch, WatchKind, private_acl};
+use crate::tree::world::WorldExt;
 use crate::tree::world::{Phase, World};
 use bytes::Bytes;
+use concur_sim::internal::START_TIME;
 use concur_tree::{Acl, NodeKind, Write};
+use easy_ext::ext;
 use std::time::Duration;
 
 /// An ephemeral node that only its owner deletes.
@@ -16,9 +20,10 @@ const QUEUE_PATH: &str = "/queue";
 const READ_PATHS: [&str; 6] = [DATA_PATHS[0], DATA_PATHS[1], DATA_PATHS[2], DATA_PATHS[3], QUEUE_PATH, LOCK_PATH];
 const PIPELINE_REQUESTS_MAX: u64 = 8;
 
-impl World<'_> {
+#[ext(WorkloadExt)]
+pub(super) impl World<'_> {
     /// Sends a client's next requests, and returns the time until its next turn.
-    pub(super) fn act(&mut self, index: usize) -> Duration {
+    fn act(&mut self, index: usize) -> Duration {
         let client = &self.run.clients[index];
         let is_idle = client.pending_requests.is_empty();
         match self.run.phase {

@@ -1,9 +1,5 @@
 //! The state of a run.
 
-use crate::cluster::Cluster;
-use crate::cluster::events::ModeEvent;
-use crate::cluster::local_group::StateEntries;
-use crate::cluster::node::Node;
 use crate::script::{Script, Turns};
 pub(super) use crate::single_group::GROUP;
 use crate::single_group::SingleGroup;
@@ -14,8 +10,10 @@ use crate::tree::machine::ObservedTree;
 use concur_core::{Rng, Time};
 use concur_peers::Configuration;
 use concur_replica::RequestId;
+use concur_sim::internal::{Cluster, ModeEvent, Node, StateEntries};
 use concur_tree::{Tree, Zxid};
 use concur_zookeeper::{ProposalId, Server, ServerConfig};
+use easy_ext::ext;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -123,9 +121,10 @@ impl TreeRun {
     }
 }
 
-impl World<'_> {
+#[ext(WorldExt)]
+pub(super) impl World<'_> {
     /// Adds a line about a client to the trace, at the member that it has last dialled.
-    pub(super) fn note_client(&mut self, client: usize, text: &str) {
+    fn note_client(&mut self, client: usize, text: &str) {
         let node = self.run.connections.iter().rfind(|connection| connection.client == client).map_or(0, |connection| connection.node);
         self.note(node, |_| format!("c{client} {text}"));
     }

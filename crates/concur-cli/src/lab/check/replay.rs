@@ -3,11 +3,11 @@
 use crate::terminal::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use concur_backup::files::write_report;
 use concur_replay::Replay;
-use concur_sim::{CheckMode, Options};
+use concur_sim::Options;
 use std::path::Path;
 
-pub(super) fn write_replay(mode: CheckMode, options: &Options, seed: u64, file: &Path) -> CliResult {
-    let Replay { html, step_count, shown_steps, .. } = Replay::of_seed(mode, options, seed);
+pub(super) fn write_replay(options: &Options, seed: u64, file: &Path) -> CliResult {
+    let Replay { html, step_count, shown_steps, .. } = Replay::of_seed(options, seed);
     write_report(file, html).map_err(|error| Failure::new(ExitStatus::Failure, format!("cannot write {}: {error}", file.display())))?;
     let step_range = if shown_steps == (1..step_count + 1) {
         "all".to_owned()

@@ -6,7 +6,8 @@ use bytes::Bytes;
 use concur_core::{AnyEffect, AnyInput, AnyProtocol, Freshness, Frontier, Inspection, Strategy, Ticket, Time, Traits};
 use concur_decision::registry;
 use concur_replay::{CustomScript, Lesson, Limits, Replay, Request, Step, course};
-use concur_sim::{CheckMode, Fault, ObservationKind, Operation, Options, Schedule, Verdict};
+use concur_sim::{Fault, ObservationKind, Operation, Options, Schedule, Verdict};
+use concur_simulations::{CheckMode, namespaces, tree};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
@@ -68,12 +69,9 @@ impl AnyProtocol for StaleReads {
 #[test]
 fn namespaces_and_trees_have_pages_of_their_unrecorded_runs() {
     let options = Options::new(registry()[0]);
-    let runs = [
-        (CheckMode::Namespaces, concur_sim::namespaces::run(&options, 1), "default#0"),
-        (CheckMode::Tree, concur_sim::tree::run(&options, 1), ""),
-    ];
+    let runs = [(CheckMode::Namespaces, namespaces::run(&options, 1), "default#0"), (CheckMode::Tree, tree::run(&options, 1), "")];
     for (mode, unrecorded, title) in runs {
-        let replay = Replay::of_seed(mode, &options, 1);
+        let replay = mode.replay(&options, 1);
         assert_eq!((replay.outcome.fingerprint, replay.outcome.verdict), (unrecorded.fingerprint, Verdict::Valid));
         assert_eq!(embedded_data(&replay.html)["settings"]["panels"][0]["title"], title);
     }

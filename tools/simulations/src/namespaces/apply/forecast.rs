@@ -2,24 +2,32 @@
 //!
 //! Among equally good moves, the cluster may choose others. The checker therefore requires only what an operator relies on.
 
-use crate::checkers::ledger::Violation;
-use crate::cluster::node::{node_index, node_name};
+use crate::namespaces::apply::ApplyExt;
+use crate::namespaces::apply::goal::GoalExt;
+use crate::namespaces::apply::operator::ApplyOperatorExt;
+use crate::namespaces::apply::tolerance::ToleranceExt;
 use crate::namespaces::apply::voter_names;
 use crate::namespaces::apply::zones::is_named_by;
 use crate::namespaces::convergence::CONVERGENCE_TIMEOUT;
+use crate::namespaces::convergence::ConvergenceExt;
+use crate::namespaces::operator::OperatorExt;
 use crate::namespaces::world::{PRIMARY_ID, World};
 use concur_core::GroupId;
 use concur_directory::apply::{ChangePlan, ClusterSpec, MoveForecast, forecast_moves};
 use concur_directory::{AdminRequest, ClusterView, NodeState};
 use concur_peers::Configuration;
+use concur_sim::Violation;
+use concur_sim::internal::{node_index, node_name};
+use easy_ext::ext;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 type Configurations = BTreeMap<GroupId, Arc<Configuration>>;
 
-impl World<'_> {
+#[ext(ForecastExt)]
+pub(super) impl World<'_> {
     /// Begins in a cluster that has converged, and ends the checks of consent: a drain needs none.
-    pub(super) fn retire_and_add_node(&mut self) -> Result<(), Violation> {
+    fn retire_and_add_node(&mut self) -> Result<(), Violation> {
         self.run.apply.is_enabled = false;
         let name = node_name(self.rng.below(self.nodes.len() as u64) as usize);
         let view = self.cluster_view(0, false).expect("every node has the directory");

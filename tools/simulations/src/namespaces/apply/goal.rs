@@ -1,22 +1,28 @@
 //! The checker of goals: once the faults have ended, the groups' real configurations must be those of the last accepted system.
 
-use crate::checkers::ledger::Violation;
-use crate::cluster::event_loop::Pending;
-use crate::cluster::node::node_index;
+use crate::namespaces::agent::AgentExt;
+use crate::namespaces::apply::ApplyExt;
+use crate::namespaces::apply::operator::ApplyOperatorExt;
+use crate::namespaces::apply::tolerance::ToleranceExt;
 use crate::namespaces::apply::voter_names;
 use crate::namespaces::apply::zones::{is_named_by, true_region};
 use crate::namespaces::convergence::CONVERGENCE_TIMEOUT;
+use crate::namespaces::convergence::ConvergenceExt;
 use crate::namespaces::host::JobKey;
 use crate::namespaces::world::{PRIMARY_ID, World};
 use concur_core::{Epoch, GroupId};
 use concur_directory::apply::{ClusterSpec, DesiredGroup, Instruction, Observation, Rollout, Step, Voters, plan_changes};
 use concur_directory::{Agent, JobId, Placement, QuorumChoice, Survival};
 use concur_peers::{Configuration, Role};
+use concur_sim::Violation;
+use concur_sim::internal::{Pending, node_index};
+use easy_ext::ext;
 use std::collections::BTreeSet;
 
-impl World<'_> {
+#[ext(GoalExt)]
+pub(super) impl World<'_> {
     /// Waits until the cluster has converged at a goal, if it has one. Then checks that applying that again, or its export, does nothing.
-    pub(super) fn await_goal(&mut self, goal: Option<&ClusterSpec>) -> Result<(), Violation> {
+    fn await_goal(&mut self, goal: Option<&ClusterSpec>) -> Result<(), Violation> {
         self.run_until(CONVERGENCE_TIMEOUT, |world| {
             if world.depends_on_lost_disk() {
                 return Ok(());
@@ -89,7 +95,7 @@ impl World<'_> {
     }
 
     /// Checks that every node observes the primary namespace, and that it has as many voters as the directory, whose rule it follows.
-    pub(super) fn check_primary_is_settled(&self) -> Result<(), Pending> {
+    fn check_primary_is_settled(&self) -> Result<(), Pending> {
         let primary = self.latest_configuration(PRIMARY_ID);
         let directory = self.latest_configuration(self.run.ledger.directory_id());
         let is_settled = primary.members.len() == self.nodes.len() && self.voter_spread(&primary) == self.voter_spread(&directory);
@@ -113,7 +119,7 @@ impl World<'_> {
     }
 
     /// A leader may still be acting on what it saw before the last node returned, and begin another epoch.
-    pub(super) fn check_leaders_are_idle(&self) -> Result<(), Pending> {
+    fn check_leaders_are_idle(&self) -> Result<(), Pending> {
         let has_duty = |node: &usize| self.run.hosts[*node].jobs.keys().any(|key| matches!(key, JobKey::Agent(JobId::Lead(_))));
         match (0..self.nodes.len()).find(has_duty) {
             Some(node) => Err(format!("n{node} is performing a leader's duty")),

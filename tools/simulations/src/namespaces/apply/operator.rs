@@ -3,15 +3,20 @@
 //! It never sees the reply to a step, as if each were lost, so it often sends a step twice. While the faults last, its steps are delayed
 //! or lost, and it is killed between any two of them. It then repeats the apply with the same consents.
 
-use crate::checkers::ledger::Violation;
-use crate::cluster::local_group::group_id;
+use crate::namespaces::agent::AgentExt;
+use crate::namespaces::apply::residency::ConsentExt;
 use crate::namespaces::apply_state::{Consenting, Order, Progress};
 use crate::namespaces::host::{DirectoryReader, JobKey, RunningJob};
+use crate::namespaces::operator::OperatorExt;
+use crate::namespaces::world::WorldExt;
 use crate::namespaces::world::{Event, REQUEST_TIMEOUT, World, directory_of};
 use concur_core::Epoch;
 use concur_directory::apply::{Action, ChangePlan, Consent, Instruction, Observation, PlanError, Rollout, Step, Subject, plan_changes};
 use concur_directory::{AdminReply, AdminRequest, ClusterView, Command, DirectoryError, KeyspaceStep, Operation};
 use concur_peers::Change;
+use concur_sim::Violation;
+use concur_sim::internal::group_id;
+use easy_ext::ext;
 use std::time::Duration;
 
 pub(super) const STEP_DELAY_MAX: Duration = Duration::from_secs(2);
@@ -23,9 +28,10 @@ const RACING_ATTEMPTS_MAX: u32 = 3;
 /// The same for their steps.
 const RACING_STEPS_MAX: u32 = 60;
 
-impl World<'_> {
+#[ext(ApplyOperatorExt)]
+pub(in crate::namespaces) impl World<'_> {
     /// Lets an operator act on the listing that it has got, or ask for the next.
-    pub(super) fn advance_operator(&mut self, index: usize) -> Result<(), Violation> {
+    fn advance_operator(&mut self, index: usize) -> Result<(), Violation> {
         let operator = &mut self.run.apply.operators[index];
         if !operator.is_busy() {
             return Ok(());
@@ -67,14 +73,14 @@ impl World<'_> {
     }
 
     /// Replies with a node's copy of the directory. It is stale if no quorum has confirmed it.
-    pub(in crate::namespaces) fn answer_listing(&mut self, node: usize, index: usize, number: u64, is_stale: bool) {
+    fn answer_listing(&mut self, node: usize, index: usize, number: u64, is_stale: bool) {
         if self.run.apply.operators[index].listing_number == number {
             self.coverage.extend(is_stale.then_some("stale listing"));
             self.run.apply.operators[index].listing = self.cluster_view(node, is_stale);
         }
     }
 
-    pub(super) fn cluster_view(&self, node: usize, is_stale: bool) -> Option<ClusterView> {
+    fn cluster_view(&self, node: usize, is_stale: bool) -> Option<ClusterView> {
         let directory = directory_of(&self.nodes[node])?;
         let members = &self.replica(node, self.run.hosts[node].directory_id())?.settings().configuration;
         let environment = self.environment(node);
@@ -223,7 +229,7 @@ impl World<'_> {
     }
 
     /// Gives a step to a random node that can take it.
-    pub(in crate::namespaces) fn deliver_step(&mut self, operator: usize, order: Order) {
+    fn deliver_step(&mut self, operator: usize, order: Order) {
         let key = JobKey::Operator(self.next_id());
         match order {
             Order::Directory(request) => {
@@ -243,13 +249,7 @@ impl World<'_> {
     }
 
     /// Validates a step against the directory that a node has just read, and gives the job its command.
-    pub(in crate::namespaces) fn prepare_step(
-        &mut self,
-        node: usize,
-        operator: usize,
-        request: AdminRequest,
-        job: &mut RunningJob,
-    ) -> Result<(), Violation> {
+    fn prepare_step(&mut self, node: usize, operator: usize, request: AdminRequest, job: &mut RunningJob) -> Result<(), Violation> {
         let Some(directory) = directory_of(&self.nodes[node]).cloned() else { return Ok(()) };
         let mut command = match directory.prepare(request.clone(), &self.environment(node)) {
             Ok(Some(command)) => command,

@@ -2,21 +2,24 @@
 //!
 //! They check the rules. The checkers of every run with namespaces then keep the members and the data within those rules.
 
-use crate::checkers::ledger::Violation;
-use crate::cluster::node::node_index;
+use crate::namespaces::apply::ApplyExt;
 use crate::namespaces::apply_state::ResidencyBounds;
 use crate::namespaces::world::World;
 use concur_core::GroupId;
 use concur_directory::apply::{ClusterSpec, Consent};
 use concur_directory::{Command, Directory, RegionRule, keyspace_of_shard};
 use concur_peers::Configuration;
+use concur_sim::Violation;
+use concur_sim::internal::node_index;
+use easy_ext::ext;
 use std::collections::BTreeSet;
 
 /// Stands for all regions, also in a consent.
 const ANY_REGION: &str = "any";
 
-impl World<'_> {
-    pub(super) fn reset_residency_bounds(&mut self) {
+#[ext(ConsentExt)]
+pub(super) impl World<'_> {
+    fn reset_residency_bounds(&mut self) {
         let directory = &self.run.ledger.directory;
         let mut bounds = ResidencyBounds::default();
         for (group, namespace) in directory.live_namespaces() {
@@ -29,7 +32,7 @@ impl World<'_> {
     }
 
     /// Checks that a command which a node has accepted widens no rule beyond the consent of its own operator, whatever a rival has done.
-    pub(super) fn check_step_residency(&mut self, index: usize, before: &Directory, command: &Command) -> Result<(), Violation> {
+    fn check_step_residency(&mut self, index: usize, before: &Directory, command: &Command) -> Result<(), Violation> {
         let mut after = before.clone();
         if after.execute(command.clone()).is_err() {
             return Ok(());
@@ -55,7 +58,7 @@ impl World<'_> {
     }
 
     /// Checks an epoch's rule, and the true regions of its members.
-    pub(super) fn check_epoch_residency(&self, group: GroupId, next: &Configuration) -> Result<(), Violation> {
+    fn check_epoch_residency(&self, group: GroupId, next: &Configuration) -> Result<(), Violation> {
         let ResidencyBounds { start_regions, consents } = &self.run.apply.residency;
         let name = &self.run.ledger.groups[&group].name;
         let start = &start_regions[&group];

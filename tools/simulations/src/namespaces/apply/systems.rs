@@ -1,15 +1,15 @@
 //! `SystemGenerator` makes random systems for one list of nodes. They are valid by construction, and not by asking the planner.
 
-use crate::cluster::node::node_name;
 use crate::namespaces::apply::zones::{CATALOG_ZONES, STATED_ZONES, true_region};
 use crate::namespaces::operator::NAMES;
 use crate::namespaces::residency::REGIONS;
 use crate::namespaces::world::PRIMARY_NAME;
-use crate::schedule::{Schedule, accepts_custom_quorums};
 use concur_core::{Family, Ordering, ReplicaId, Rng, Strategy};
 use concur_directory::apply::{ClusterSpec, DesiredGroup, DesiredKeyspace, DesiredNamespace, DesiredRoute, Voters};
 use concur_directory::{QuorumChoice, RegionRule, Survival};
 use concur_peers::{Configuration, Member};
+use concur_sim::Schedule;
+use concur_sim::internal::{accepts_custom_quorums, node_name};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The regions beyond [`REGIONS`]. No node declares their jurisdictions, so only a system does.

@@ -14,20 +14,25 @@
 //! A tie-break also depends on other groups, so an epoch may count on it, but the start sets no bound by it. The runs with two regions
 //! test that it works.
 
-use crate::checkers::ledger::Violation;
-use crate::cluster::node::node_index;
+use crate::namespaces::apply::ApplyExt;
+use crate::namespaces::apply::operator::ApplyOperatorExt;
 use crate::namespaces::apply::voter_names;
 use crate::namespaces::apply::zones::true_region;
 use crate::namespaces::apply_state::{Failures, ToleranceBounds};
+use crate::namespaces::world::WorldExt;
 use crate::namespaces::world::{PRIMARY_ID, World, directory_of};
 use concur_core::internal::CollectMap;
 use concur_core::{GroupId, Phase, ReplicaSet};
 use concur_directory::{Availability, Command, Directory, Operation, keyspace_of_shard};
 use concur_peers::{Change, Configuration, Role};
+use concur_sim::Violation;
+use concur_sim::internal::node_index;
+use easy_ext::ext;
 use std::collections::{BTreeMap, BTreeSet};
 
-impl World<'_> {
-    pub(super) fn reset_tolerance_bounds(&mut self) {
+#[ext(ToleranceExt)]
+pub(in crate::namespaces) impl World<'_> {
+    fn reset_tolerance_bounds(&mut self) {
         let groups = self.run.ledger.directory.live_namespaces().map(|(group, _)| group);
         let start_epochs = groups.map(|group| (group, self.latest_configuration(group).epoch)).collect_map();
         let bounds = &mut self.run.apply.tolerance;
@@ -37,12 +42,12 @@ impl World<'_> {
     }
 
     /// Ends the excuses, in a cluster that has converged without faults. Its state becomes the start.
-    pub(super) fn forget_repairs(&mut self) {
+    fn forget_repairs(&mut self) {
         self.run.apply.tolerance = ToleranceBounds::default();
         self.reset_tolerance_bounds();
     }
 
-    pub(super) fn check_epoch_tolerance(&mut self, group: GroupId, next: &Configuration) -> Result<(), Violation> {
+    fn check_epoch_tolerance(&mut self, group: GroupId, next: &Configuration) -> Result<(), Violation> {
         let history = &self.run.ledger.groups[&group];
         let Some((_, previous)) = history.configurations.range(..next.epoch).next_back() else { return Ok(()) };
         let mut floor = self.tolerance_of(self.start_configuration(group));
@@ -90,7 +95,7 @@ impl World<'_> {
 
     /// Checks that a move between equally many voters under majorities has never been weaker than both its start and its goal. Consent
     /// is no excuse, because some order of the replacements always achieves that.
-    pub(super) fn check_no_needless_dip(&mut self, group: GroupId) -> Result<(), Violation> {
+    fn check_no_needless_dip(&mut self, group: GroupId) -> Result<(), Violation> {
         let start = self.start_configuration(group);
         let goal = self.latest_configuration(group);
         let has_majorities = |configuration: &Configuration| configuration.counts.is_none() && !configuration.quorums_by_region;
@@ -113,7 +118,7 @@ impl World<'_> {
     }
 
     /// Records that a leader's operation chooses a substitute, if it does.
-    pub(in crate::namespaces) fn record_substitution(&mut self, node: usize, operation: &Operation, availability: &Availability) {
+    fn record_substitution(&mut self, node: usize, operation: &Operation, availability: &Availability) {
         let Some(directory) = directory_of(&self.nodes[node]).filter(|_| self.run.apply.is_enabled) else { return };
         let (group, epoch) = match operation {
             Operation::Execute(command) => match &**command {
@@ -148,14 +153,14 @@ impl World<'_> {
     }
 
     /// Whether a directory may break the tie of two voters in each of two regions.
-    pub(super) fn has_tie_break(&self, configuration: &Configuration) -> bool {
+    fn has_tie_break(&self, configuration: &Configuration) -> bool {
         let label_of = |name: &String| self.run.hosts[node_index(name)].identity.region.as_str();
         let mut regions = Vec::from_iter(voter_names(configuration).iter().map(|name| true_region(label_of(name))));
         regions.sort_unstable();
         configuration.arbiter.is_some() && matches!(regions[..], [a, b, c, d] if a == b && b != c && c == d)
     }
 
-    pub(super) fn tolerance_of(&self, configuration: &Configuration) -> Failures {
+    fn tolerance_of(&self, configuration: &Configuration) -> Failures {
         let quorums = configuration.quorums(&self.schedule.strategy_named(&configuration.strategy));
         let can_continue =
             |lost: ReplicaSet| [Phase::Prepare, Phase::Accept].iter().all(|&phase| quorums.is_quorum(phase, quorums.voters.minus(lost)));

@@ -1,17 +1,18 @@
 //! Takes nodes away for an unlimited time, and returns them with their old disks, with empty ones, or with copies.
 
-use crate::checkers::ledger::Violation;
-use crate::cluster::Mode;
-use crate::cluster::local_group::group_index;
-use crate::cluster::node::node_index;
 use crate::namespaces::host::{ForeignDisk, Host};
+use crate::namespaces::process::ProcessExt;
+use crate::namespaces::world::WorldExt;
 use crate::namespaces::world::{World, directory_of};
 use crate::script::TURN_DURATION;
 use concur_core::GroupId;
 use concur_peers::DiskReport;
+use concur_sim::Violation;
+use concur_sim::internal::{Mode, group_index, node_index};
+use easy_ext::ext;
 
 #[derive(Clone, Copy)]
-enum Loss {
+pub(super) enum Loss {
     /// The disk is destroyed.
     Disk,
     /// The machine is switched off.
@@ -20,8 +21,9 @@ enum Loss {
     Network,
 }
 
-impl World<'_> {
-    pub(super) fn take_disaster_turn(&mut self) -> Result<(), Violation> {
+#[ext(LossesExt)]
+pub(super) impl World<'_> {
+    fn take_disaster_turn(&mut self) -> Result<(), Violation> {
         let away = Vec::from_iter((0..self.nodes.len()).filter(|&node| self.run.hosts[node].is_away));
         if self.rng.chance(if self.run.has_had_disaster { 20_000 } else { 150_000 }) {
             self.strike();
@@ -90,7 +92,7 @@ impl World<'_> {
         }
     }
 
-    pub(super) fn return_node(&mut self, node: usize) -> Result<(), Violation> {
+    fn return_node(&mut self, node: usize) -> Result<(), Violation> {
         if !std::mem::take(&mut self.run.hosts[node].is_away) {
             return Ok(());
         }
@@ -107,7 +109,7 @@ impl World<'_> {
     }
 
     /// Bootstraps an empty cluster with the same names and ids. Only the backups remain, and the old disks, which may dial the new nodes.
-    pub(super) fn lose_everything(&mut self) -> Result<(), Violation> {
+    fn lose_everything(&mut self) -> Result<(), Violation> {
         self.coverage.insert("everything lost");
         for node in 0..self.nodes.len() {
             self.note(node, |_| "is replaced by an empty machine".into());
@@ -148,7 +150,7 @@ impl World<'_> {
     }
 
     /// Whether a group cannot continue on the nodes that are not away. This ignores seals, so that a wrong seal gets no remedy.
-    pub(super) fn has_lost_quorum(&self, group: GroupId) -> bool {
+    fn has_lost_quorum(&self, group: GroupId) -> bool {
         let has_disk = |disk| {
             let host = (0..self.nodes.len()).find(|&node| self.incarnation(node) == disk).map(|node| &self.run.hosts[node]);
             let hosting = host.filter(|host| !host.is_away).and_then(|host| host.hosting.as_ref());
@@ -158,7 +160,7 @@ impl World<'_> {
     }
 
     /// The voters of a namespace that still have their copies, and are not away.
-    pub(super) fn survivors(&self, group: GroupId) -> Vec<usize> {
+    fn survivors(&self, group: GroupId) -> Vec<usize> {
         let has_copy = |&node: &usize| {
             let (host, local) = (&self.run.hosts[node], &self.nodes[node].groups[group_index(group)]);
             !host.is_away && local.may_start && !(local.joined_existing && local.stored_state.is_empty())

@@ -1,10 +1,12 @@
 //! The operator of a run with disasters. It knows which nodes are away, and otherwise follows `concur recover` and `concur status`.
 
-use crate::checkers::ledger::Violation;
-use crate::cluster::local_group::{group_id, group_index};
-use crate::cluster::node::{node_index, node_name};
+use crate::namespaces::directories::DirectoriesExt;
+use crate::namespaces::disasters::losses::LossesExt;
+use crate::namespaces::disasters::survey::SurveyExt;
 use crate::namespaces::host::Backup;
 use crate::namespaces::operator::NAMES;
+use crate::namespaces::operator::OperatorExt;
+use crate::namespaces::world::WorldExt;
 use crate::namespaces::world::{PRIMARY_NAME, World, directory_of};
 use concur_core::GroupId;
 use concur_directory::finding::Cause;
@@ -12,14 +14,18 @@ use concur_directory::recovery::{NamespaceAction, RecoveryStep, RecoverySurvey, 
 use concur_directory::{
     AdminRequest, Command, DirectoryRequest, Lifecycle, NodeState, Placement, RestoreRequest, Survival, plan_directory_recovery,
 };
+use concur_sim::Violation;
+use concur_sim::internal::{group_id, group_index, node_index, node_name};
+use easy_ext::ext;
 use std::rc::Rc;
 
 /// The name under which a backup is restored beside its namespace.
 const COPY_NAME: &str = "copy";
 
-impl World<'_> {
+#[ext(RemediesExt)]
+pub(super) impl World<'_> {
     /// Applies the remedies, or gives an order that no disaster has called for.
-    pub(super) fn take_operator_turn(&mut self) -> Result<(), Violation> {
+    fn take_operator_turn(&mut self) -> Result<(), Violation> {
         let name = self.choose(&[PRIMARY_NAME, NAMES[0], NAMES[1]]).unwrap_or(PRIMARY_NAME);
         let is_pending = self.run.ledger.directory.succession(name).is_some();
         match self.rng.below(60) {
@@ -49,7 +55,7 @@ impl World<'_> {
     }
 
     /// Takes one step of the present plan, so every plan is interrupted.
-    pub(super) fn apply_remedies(&mut self) -> Result<(), Violation> {
+    fn apply_remedies(&mut self) -> Result<(), Violation> {
         let Some((survey, entry)) = self.survey() else { return Ok(()) };
         let mut plan = plan_recovery(&survey);
         let is_lost = |node: &usize| {
@@ -182,7 +188,7 @@ impl World<'_> {
         Ok(())
     }
 
-    pub(super) fn send_order(&mut self, request: DirectoryRequest) {
+    fn send_order(&mut self, request: DirectoryRequest) {
         let (mut request, _) = request.into_parts(0);
         if let AdminRequest::RecoverNamespace { id, name, wall_ms, .. } = &mut request {
             (*id, *wall_ms) = (self.new_id(name), self.wall_ms(0));
@@ -198,7 +204,7 @@ impl World<'_> {
     }
 
     /// Saves a namespace's state from one of its replicas.
-    pub(super) fn back_up(&mut self, name: &str) -> Option<()> {
+    fn back_up(&mut self, name: &str) -> Option<()> {
         let (group, namespace) = self.run.ledger.directory.namespace(name).filter(|(_, listed)| listed.lifecycle == Lifecycle::Ready)?;
         let (spec, is_per_key) = (namespace.spec.clone(), namespace.is_per_key);
         let node =
@@ -210,7 +216,7 @@ impl World<'_> {
     }
 
     /// Uploads a namespace's backup to a node that the directory offers, and orders its restore under `name`.
-    pub(super) fn restore(&mut self, saved_name: &str, name: &str) -> Result<(), Violation> {
+    fn restore(&mut self, saved_name: &str, name: &str) -> Result<(), Violation> {
         let (Some(backup), Some(entry)) = (self.run.backups.get(saved_name).cloned(), self.choose_entry_node()) else { return Ok(()) };
         let (id, replicas) = (self.new_id(name), self.rng.between(1, 3) as u32);
         let directory = directory_of(&self.nodes[entry]).expect("an entry node has a directory");

@@ -1,16 +1,22 @@
 //! What `concur recover` would observe: the reports of the running nodes that are not away.
 
-use crate::cluster::node::node_name;
+use crate::namespaces::agent::AgentExt;
+use crate::namespaces::directories::DirectoriesExt;
+use crate::namespaces::operator::OperatorExt;
 use crate::namespaces::world::World;
+use crate::namespaces::world::WorldExt;
 use concur_core::MemberState;
 use concur_directory::AdminReply;
 use concur_directory::finding::Cause;
 use concur_directory::recovery::{NodeReport, RecoverySurvey, ReplicaReport};
+use concur_sim::internal::node_name;
+use easy_ext::ext;
 use std::collections::BTreeMap;
 
-impl World<'_> {
+#[ext(SurveyExt)]
+pub(super) impl World<'_> {
     /// The survey, and the node whose listing it has.
-    pub(super) fn survey(&self) -> Option<(RecoverySurvey, usize)> {
+    fn survey(&self) -> Option<(RecoverySurvey, usize)> {
         let present = (0..self.nodes.len()).filter(|&node| !self.run.hosts[node].is_away);
         let running = Vec::from_iter(present.clone().filter(|&node| self.nodes[node].process.is_some()));
         let (mut reports, mut configurations) = (BTreeMap::new(), BTreeMap::new());
@@ -62,7 +68,7 @@ impl World<'_> {
         Some((survey, entry))
     }
 
-    pub(super) fn namespaces_with_finding(&self, node: usize, cause: Cause) -> impl Iterator<Item = String> {
+    fn namespaces_with_finding(&self, node: usize, cause: Cause) -> impl Iterator<Item = String> {
         let state = self.directory_copy(node).zip(self.run.hosts[node].hosting.as_ref());
         let findings = state.into_iter().flat_map(move |(copy, hosting)| copy.missed_order_findings(&node_name(node), hosting));
         findings.filter(move |finding| finding.cause == cause).map(|finding| finding.namespace)

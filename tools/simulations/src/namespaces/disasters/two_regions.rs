@@ -9,18 +9,28 @@ mod sites;
 mod trials;
 
 use super::{DISASTER, EPISODE_FAULTS};
-use crate::checkers::ledger::Violation;
-use crate::kind::Ordering;
+use crate::namespaces::capacity::CapacityExt;
+use crate::namespaces::clients::ClientsExt;
+use crate::namespaces::convergence::ConvergenceExt;
+use crate::namespaces::disasters::DisastersExt;
+use crate::namespaces::disasters::losses::LossesExt;
+use crate::namespaces::disasters::remedies::RemediesExt;
+use crate::namespaces::disasters::two_regions::outages::OutagesExt;
+use crate::namespaces::disasters::two_regions::sites::SitesExt;
+use crate::namespaces::disasters::two_regions::trials::TrialsExt;
 use crate::namespaces::faults::CONTINUOUS_FAULTS;
 use crate::namespaces::operator::NAMES;
+use crate::namespaces::operator::OperatorExt;
+use crate::namespaces::residency::ResidencyExt;
 use crate::namespaces::run::{CLIENT, OPERATOR, new_script, run_world, short_or_long_timeout};
 use crate::namespaces::world::{FOUNDER_COUNT, PRIMARY_NAME, World};
-use crate::outcome::Outcome;
-use crate::schedule::Options;
 use crate::script::{Script, TURN_DURATION, Turns};
 use crate::suite::Suite;
 use concur_core::Rng;
 use concur_directory::{AdminRequest, DirectoryRequest, NodeState, Placement, RegionRule, Survival};
+use concur_sim::kind::Ordering;
+use concur_sim::{Options, Outcome, Violation};
+use easy_ext::ext;
 use outages::{Outage, OutageKind};
 use sites::{HOME_JURISDICTION, Site};
 use std::time::Duration;
@@ -81,6 +91,7 @@ fn generate(options: &Options, seed: u64) -> Script {
     script
 }
 
+#[ext(TwoRegionsExt)]
 impl World<'_> {
     fn run_two_regions(&mut self, turns: Turns) -> Result<(), Violation> {
         (self.run.has_disasters, self.run.has_two_regions) = (true, true);

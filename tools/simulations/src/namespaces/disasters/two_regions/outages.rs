@@ -1,10 +1,12 @@
 //! The ways in which a whole site is lost, and returns.
 
 use super::sites::Site;
-use crate::checkers::ledger::Violation;
-use crate::cluster::Mode;
+use crate::namespaces::disasters::two_regions::sites::SitesExt;
 use crate::namespaces::world::World;
 use concur_core::Time;
+use concur_sim::Violation;
+use concur_sim::internal::Mode;
+use easy_ext::ext;
 use std::time::Duration;
 
 /// Longer than any run.
@@ -76,8 +78,9 @@ impl OutageKind {
     }
 }
 
-impl World<'_> {
-    pub(super) fn begin_outage(&mut self, site: Site, kind: OutageKind) -> Outage {
+#[ext(OutagesExt)]
+pub(super) impl World<'_> {
+    fn begin_outage(&mut self, site: Site, kind: OutageKind) -> Outage {
         let nodes = self.nodes_at(site);
         self.note(nodes[0], |_| format!("begins an outage of the site {site:?}: {kind:?}"));
         for &node in &nodes {
@@ -120,7 +123,7 @@ impl World<'_> {
     }
 
     /// Cuts a silent site's connections once they have timed out.
-    pub(super) fn advance_outage(&mut self, outage: &mut Outage) {
+    fn advance_outage(&mut self, outage: &mut Outage) {
         if outage.disconnects_at.take_if(|at| *at <= self.now).is_none() {
             return;
         }
@@ -139,7 +142,7 @@ impl World<'_> {
         self.announce_connections();
     }
 
-    pub(super) fn end_outage(&mut self, outage: Outage) -> Result<(), Violation> {
+    fn end_outage(&mut self, outage: Outage) -> Result<(), Violation> {
         let nodes = self.nodes_at(outage.site);
         self.note(nodes[0], |_| format!("ends the outage of the site {:?}", outage.site));
         for &node in &nodes {

@@ -2,6 +2,7 @@
 
 use crate::namespaces::host::Host;
 use crate::namespaces::world::World;
+use easy_ext::ext;
 
 pub(super) const MACHINES_MIN: usize = 5;
 pub(super) const HOME_JURISDICTION: &str = "jp";
@@ -41,9 +42,10 @@ impl Site {
     }
 }
 
-impl World<'_> {
+#[ext(SitesExt)]
+pub(super) impl World<'_> {
     /// Labels each machine with its region or, in a third of the runs, with a zone of its own.
-    pub(super) fn lay_out_sites(&mut self) {
+    fn lay_out_sites(&mut self) {
         let has_zones = self.rng.chance(330_000);
         self.coverage.extend(has_zones.then_some("zones as labels"));
         for site in [Site::East, Site::West, Site::Third] {
@@ -56,7 +58,7 @@ impl World<'_> {
         }
     }
 
-    pub(super) fn nodes_at(&self, site: Site) -> Vec<usize> {
+    fn nodes_at(&self, site: Site) -> Vec<usize> {
         (0..self.nodes.len()).filter(|&node| Site::of_machine(node) == site).collect()
     }
 }

@@ -2,16 +2,23 @@
 
 use super::outages::{Outage, OutageKind};
 use super::sites::Site;
-use crate::checkers::ledger::Violation;
-use crate::cluster::event_loop::Pending;
-use crate::cluster::node::node_index;
 use crate::namespaces::convergence::CONVERGENCE_TIMEOUT;
+use crate::namespaces::convergence::ConvergenceExt;
+use crate::namespaces::disasters::DisastersExt;
+use crate::namespaces::disasters::survey::SurveyExt;
+use crate::namespaces::disasters::two_regions::TwoRegionsExt;
+use crate::namespaces::disasters::two_regions::outages::OutagesExt;
+use crate::namespaces::disasters::two_regions::sites::SitesExt;
 use crate::namespaces::world::World;
+use crate::namespaces::world::WorldExt;
 use crate::script::TURN_DURATION;
 use concur_core::{Epoch, GroupId};
 use concur_directory::recovery::{RecoveryStep, plan_recovery};
 use concur_directory::{Namespace, Placement, Survival};
 use concur_replica::{MemberState, Replica};
+use concur_sim::Violation;
+use concur_sim::internal::{Pending, node_index};
+use easy_ext::ext;
 use std::time::Duration;
 
 /// The time within which a protected namespace must acknowledge a write after the loss of a region: twenty election timeouts. A
@@ -22,8 +29,9 @@ const VERDICT_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long a run waits for protection after a disaster, which may have left the primary namespace in one region.
 const PROTECTION_TIMEOUT_AFTER_DISASTER: Duration = Duration::from_secs(10);
 
-impl World<'_> {
-    pub(super) fn run_trials(&mut self) -> Result<(), Violation> {
+#[ext(TrialsExt)]
+pub(super) impl World<'_> {
+    fn run_trials(&mut self) -> Result<(), Violation> {
         let regions = if self.rng.chance(500_000) { [Site::East, Site::West] } else { [Site::West, Site::East] };
         if self.run.has_had_disaster && self.wait_for_protection(PROTECTION_TIMEOUT_AFTER_DISASTER)?.is_some() {
             self.coverage.insert("unprotected after a disaster");
