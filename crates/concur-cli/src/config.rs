@@ -157,17 +157,7 @@ fn explanations_text(is_wide: bool) -> String {
 /// Wraps text to a readable line width.
 fn wrap_text(text: &str) -> String {
     const WIDTH: usize = 88;
-    let mut lines = vec![String::new()];
-    for word in text.split_whitespace() {
-        let line = lines.last_mut().expect("`lines` is never empty");
-        if !line.is_empty() && line.chars().count() + 1 + word.chars().count() > WIDTH {
-            lines.push(word.to_owned());
-        } else {
-            line.push_str(if line.is_empty() { "" } else { " " });
-            line.push_str(word);
-        }
-    }
-    lines.join("\n")
+    textwrap::fill(text, textwrap::Options::new(WIDTH).break_words(false).word_splitter(textwrap::WordSplitter::NoHyphenation))
 }
 
 /// Validate or export a configuration file, and list the settings

@@ -245,23 +245,13 @@ fn validate_endpoint(text: &str) -> Result<String, String> {
 
 /// Parses a duration with a unit, or a number of seconds.
 pub(crate) fn parse_seconds(text: &str) -> Option<Duration> {
-    parse_days(text).or_else(|| concur::parse_duration(text)).or_else(|| concur::parse_duration(&format!("{text}s")))
+    concur::parse_duration(text).or_else(|| concur::parse_duration(&format!("{text}s")))
 }
 
 pub(crate) fn parse_timeout(text: &str) -> Result<Duration, String> {
     let timeout_max = Duration::from_secs(24 * 3600);
     let duration = parse_seconds(text).filter(|duration| !duration.is_zero() && *duration <= timeout_max);
     duration.ok_or_else(|| "expected seconds or a duration with a unit, up to one day: 5, 500ms, 2min".into())
-}
-
-/// Parses a duration that begins with days, such as `30d` or `1d12h`.
-pub(crate) fn parse_days(text: &str) -> Option<Duration> {
-    let text = text.to_lowercase();
-    let (days, rest) = text.split_once('d').filter(|(days, _)| days.trim().parse::<f64>().is_ok())?;
-    let days = concur::parse_duration(&format!("{days}h"))?.checked_mul(24)?;
-
-    let rest = rest.strip_prefix("ays").or(rest.strip_prefix("ay")).unwrap_or(rest).trim();
-    if rest.is_empty() { Some(days) } else { days.checked_add(concur::parse_duration(rest)?) }
 }
 
 /// Runs a command's future on a new single-threaded runtime.

@@ -10,6 +10,7 @@ use crate::search_space::DEFAULT_NAMESPACE;
 use crate::survival::{recommended_survival, unnamed_zones_note};
 use concur::{Design, Freshness, Namespace, NamespaceKind, Region, System};
 use concur_directory::apply::{Action, DesiredGroup, DesiredNamespace, Step, Voters};
+use concur_directory::finding::quote_for_shell;
 use concur_directory::{NamespaceSettings, NewNamespace, Placement, QuorumChoice, RegionRule};
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
@@ -339,19 +340,14 @@ pub(crate) fn quorums_command(quorums: QuorumChoice, flags: &str) -> String {
 /// A `concur` command. An argument that begins with a dash goes last, so that it is not read as a flag.
 pub(crate) fn command(subcommand: &str, argument: &str, flags: &str) -> String {
     match argument.starts_with('-') {
-        true => format!("concur {subcommand}{flags} -- {}", quote(argument)),
-        false => format!("concur {subcommand} {}{flags}", quote(argument)),
+        true => format!("concur {subcommand}{flags} -- {}", quote_for_shell(argument)),
+        false => format!("concur {subcommand} {}{flags}", quote_for_shell(argument)),
     }
 }
 
 /// A flag and its value, with a space in front.
 pub(crate) fn flag(name: &str, value: &str) -> String {
-    format!(" --{name}{}{}", if value.starts_with('-') { '=' } else { ' ' }, quote(value))
-}
-
-fn quote(word: &str) -> String {
-    let is_plain = !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric() || "-_.,/".contains(c));
-    if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
+    format!(" --{name}{}{}", if value.starts_with('-') { '=' } else { ' ' }, quote_for_shell(value))
 }
 
 #[cfg(test)]
@@ -361,7 +357,7 @@ mod tests {
     #[test]
     fn words_are_quoted_for_a_shell_and_never_read_as_flags() {
         assert_eq!(command("region add", "eu-west-1", &flag("lead", "")), "concur region add eu-west-1 --lead ''");
-        assert_eq!(command("region add", "it's $HOME; *", ""), r"concur region add 'it'\''s $HOME; *'");
+        assert_eq!(command("region add", "it's $HOME; *", ""), r#"concur region add "it's "'$HOME; *'"#);
         assert_eq!(command("region add", "-x", &flag("jurisdiction", "-y")), "concur region add --jurisdiction=-y -- -x");
     }
 }

@@ -1,7 +1,6 @@
 //! `concur erase --within`: deletes keys, and prints the receipt of their later purge.
 
 use crate::audit::evidence::timestamp;
-use crate::connection::parse_days;
 use crate::terminal::directory_args::ProgressArgs;
 use crate::terminal::exit::{CliResult, ExitStatus, Failure};
 use crate::terminal::output::Table;
@@ -15,8 +14,7 @@ pub(crate) fn parse_within(text: &str) -> Result<Duration, String> {
     if text == "0" {
         return Ok(Duration::ZERO);
     }
-    let duration = parse_days(text).or_else(|| concur::parse_duration(text));
-    duration.ok_or_else(|| "expected 0, or a duration with a unit, such as 30min, 24h or 7d".into())
+    concur::parse_duration(text).ok_or_else(|| "expected 0, or a duration with a unit, such as 30min, 24h or 7d".into())
 }
 
 pub(crate) async fn erase_within(

@@ -3,6 +3,8 @@
 use crate::terminal::output::Table;
 use concur_lab::SearchResult;
 use concur_viz::SystemTable;
+use textwrap::core::{Word, break_words, display_width};
+use textwrap::wrap_algorithms::wrap_first_fit;
 
 const COLUMNS_MAX: usize = 100;
 /// The space that a [`Table`] leaves between columns.
@@ -55,7 +57,7 @@ fn render_grid(headers: &[String], rows: &[Vec<String>]) -> String {
 fn column_widths(rows: &[&Vec<String>]) -> Vec<usize> {
     let column_count = rows[0].len();
     let longest = |column: usize, split: fn(&str) -> Vec<String>| {
-        rows.iter().flat_map(|row| split(&row[column])).map(|part| part.chars().count()).max().unwrap_or_default()
+        rows.iter().flat_map(|row| split(&row[column])).map(|part| display_width(&part)).max().unwrap_or_default()
     };
     let mut widths = Vec::from_iter((0..column_count).map(|column| longest(column, |cell| cell.lines().map(String::from).collect())));
     let word_widths = Vec::from_iter((0..column_count).map(|column| longest(column, phrases)));
@@ -70,25 +72,19 @@ fn column_widths(rows: &[&Vec<String>]) -> Vec<usize> {
 
 /// Breaks a list between its items, and within an item only if that is longer than a line.
 fn wrap_list(text: &str, columns: usize) -> Vec<String> {
-    fill_lines(text.split_inclusive(", ").flat_map(|item| wrap(item, columns)), columns)
+    fill_lines(&Vec::from_iter(text.split_inclusive(", ").flat_map(|item| wrap(item, columns))), columns)
 }
 
 /// Breaks text between its [`phrases`].
 fn wrap(text: &str, columns: usize) -> Vec<String> {
-    fill_lines(phrases(text), columns)
+    fill_lines(&phrases(text), columns)
 }
 
 /// Puts as many parts on each line as fit. A part that is longer than a line is split.
-fn fill_lines(parts: impl IntoIterator<Item = String>, columns: usize) -> Vec<String> {
-    let mut lines: Vec<String> = Vec::new();
-    for part in parts {
-        let characters: Vec<char> = part.chars().collect();
-        match lines.last_mut() {
-            Some(line) if line.chars().count() + 1 + characters.len() <= columns => *line += &format!(" {part}"),
-            _ => lines.extend(characters.chunks(columns).map(String::from_iter)),
-        }
-    }
-    lines
+fn fill_lines(parts: &[String], columns: usize) -> Vec<String> {
+    let words = break_words(parts.iter().map(|part| Word { whitespace: " ", ..Word::from(part) }), columns);
+    let lines = wrap_first_fit(&words, &[columns as f64]).into_iter().filter(|line| !line.is_empty());
+    lines.map(|line| Vec::from_iter(line.iter().map(|word| word.word)).join(" ")).collect()
 }
 
 /// The words of a text, each with the unit, the count or the mark that follows it. A setting in backticks counts as one word.

@@ -13,8 +13,12 @@ use std::io::{ErrorKind, IsTerminal, Write};
 use std::os::fd::AsFd;
 use std::path::Path;
 use std::sync::Once;
+use textwrap::core::display_width;
 use tokio::io::Interest;
 use tokio::net::unix::pipe;
+
+/// The widest column of a table. A wider cell shifts the rest of its own row, so that one long value does not pad every row.
+const ALIGNED_WIDTH_MAX: usize = 200;
 
 /// An output format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -176,12 +180,13 @@ impl Table {
 
     pub(crate) fn render(&self) -> String {
         let column_count = self.rows.iter().map(Vec::len).max().unwrap_or(0);
-        let column_width = |column: usize| self.rows.iter().filter_map(|row| row.get(column)).map(|cell| cell.chars().count()).max();
-        // Format widths are limited to 16 bits, and very wide cells are not worth aligning.
-        let widths: Vec<usize> = (0..column_count).map(|column| column_width(column).unwrap_or(0).min(200)).collect();
+        let column_width = |column: usize| self.rows.iter().filter_map(|row| row.get(column)).map(|cell| display_width(cell)).max();
+        let widths: Vec<usize> = (0..column_count).map(|column| column_width(column).unwrap_or(0).min(ALIGNED_WIDTH_MAX)).collect();
+        let pad = |(cell, width): (&String, &usize)| cell.clone() + &" ".repeat(width.saturating_sub(display_width(cell)));
+
         let mut text = String::new();
         for row in &self.rows {
-            let cells: Vec<String> = row.iter().zip(&widths).map(|(cell, &column_width)| format!("{cell:<column_width$}")).collect();
+            let cells: Vec<String> = row.iter().zip(&widths).map(pad).collect();
             text.push_str(cells.join("  ").trim_end());
             text.push('\n');
         }
@@ -216,12 +221,7 @@ pub(crate) fn or_dash(text: &str) -> String {
 }
 
 pub(crate) fn format_size(bytes: f64) -> String {
-    for (unit, name) in [(1 << 30, "GiB"), (1 << 20, "MiB"), (1 << 10, "KiB")] {
-        if bytes >= f64::from(unit) {
-            return format!("{:.1} {name}", bytes / f64::from(unit));
-        }
-    }
-    format!("{bytes} B")
+    bytesize::ByteSize(bytes as u64).to_string()
 }
 
 /// A namespace's health or, if that is good or does not apply, its stage of life.
@@ -301,6 +301,21 @@ mod tests {
         let mut object = Map::new();
         insert_bytes(&mut object, "key", b"\xff\xfe\xfd\xfc");
         assert_eq!(object["key_base64"], "//79/A==");
+    }
+
+    #[test]
+    fn wide_and_combining_characters_align() {
+        let mut table = Table::new(&["KEY", "VALUE"]);
+        table.add_row(["東京".into(), "1".into()]);
+        table.add_row(["e\u{301}".into(), "2".into()]);
+        assert_eq!(table.render(), "KEY   VALUE\n東京  1\ne\u{301}     2\n");
+    }
+
+    #[test]
+    fn sizes_are_printed_in_powers_of_1024() {
+        for (bytes, text) in [(0.0, "0 B"), (1023.0, "1023 B"), (1536.0, "1.5 KiB"), (2e9, "1.9 GiB")] {
+            assert_eq!(format_size(bytes), text);
+        }
     }
 
     #[test]

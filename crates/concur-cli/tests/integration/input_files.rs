@@ -51,14 +51,12 @@ fn encoding_variants(clean_file: &str) -> Vec<(&'static str, Vec<u8>, Expectatio
         ("UTF-8 with a BOM", format!("\u{feff}{clean_file}").into_bytes(), SameOutput),
         ("UTF-16 of Windows", utf16(clean_file, true, u16::to_le_bytes), SameOutput),
         ("UTF-16BE", utf16(clean_file, true, u16::to_be_bytes), SameOutput),
-        ("UTF-16LE without a BOM", utf16(clean_file, false, u16::to_le_bytes), SameOutput),
-        ("UTF-16BE without a BOM", utf16(clean_file, false, u16::to_be_bytes), SameOutput),
+        ("UTF-16LE without a BOM", utf16(clean_file, false, u16::to_le_bytes), Error("UTF-16 without a byte-order mark")),
+        ("UTF-16BE without a BOM", utf16(clean_file, false, u16::to_be_bytes), Error("UTF-16 without a byte-order mark")),
         ("CRLF line endings", clean_file.replace('\n', "\r\n").into_bytes(), SameOutput),
-        ("CR line endings", clean_file.replace('\n', "\r").into_bytes(), SameOutput),
         ("no final newline", clean_file.trim_end().into(), SameOutput),
-        ("a Markdown fence", format!("```\n{clean_file}```\n").into_bytes(), SameOutput),
-        ("Latin-1", [b"# Z\xfcrich\n", clean_file.as_bytes()].concat(), Error("line 1 is not UTF-8 after `# Z`")),
-        ("a workbook", b"PK\x03\x04\x14\0".to_vec(), Error("a workbook")),
+        ("Latin-1", [b"# Z\xfcrich\n", clean_file.as_bytes()].concat(), Error("line 1 is not UTF-8")),
+        ("a workbook", b"PK\x03\x04\x14\0".to_vec(), Error("a binary file")),
         ("an oversized file", vec![b'#'; (1 << 20) + 1], Error("larger than 1 MiB")),
     ]
 }
@@ -71,6 +69,8 @@ fn topology_file_variants_are_accepted_or_explained() {
     let variants = [
         ("a word", TABLE.replace("90.5", "n/a").into_bytes(), Error("line 2: `n/a` is not a number")),
         ("a missing pair", b"from,to,rtt\neu,us,90.5\neu,asia,230\n".to_vec(), Error("between `us` and `asia` is missing")),
+        ("CR line endings", TABLE.replace('\n', "\r").into_bytes(), SameOutput),
+        ("a Markdown fence", format!("```\n{TABLE}```\n").into_bytes(), Error("line 6: ````` is not in the header row")),
         ("an empty file", Vec::new(), Error("it is empty")),
     ];
     let arguments = ["check", "--latency", "--strategy", "raft", "-o", "json", "--topology", "-"];
@@ -94,8 +94,11 @@ fn system_file_variants_are_accepted_or_explained() {
         ("a value with a space for its hyphen", replace("[system]", "[system]\nexecution = \"On Commit\""), SameOutput),
         ("units in capitals, without a space", replace("80 ms", "80MS"), SameOutput),
         ("seconds with a decimal comma", replace("80 ms", "0,08 s"), SameOutput),
+        ("days", replace("\"2 s\"", "\"0d 2s\""), SameOutput),
         ("several units", replace("\"2 s\"", "\"1s 1000ms\""), SameOutput),
         ("a key named after its flag", replace("[system]", "[system]\nstrategy = \"raft\""), Error("did you mean `decision_making`?")),
+        ("CR line endings", replace("\n", "\r"), Error("carriage return must be followed by newline")),
+        ("a Markdown fence", format!("```\n{clean_file}```\n").into_bytes(), Error("perhaps from a Markdown fence")),
         ("a special space", replace("quorum_size = 3", "quorum_size =\u{a0}3"), Error("this is a special space (U+00A0)")),
         ("typographic quotation marks", replace("\"eu\"\n", "“eu”\n"), Error("this is a typographic quotation mark (U+201C)")),
         ("a number in quotation marks", replace("quorum_size = 3", "quorum_size = \"3\""), Error("without quotation marks")),

@@ -118,9 +118,10 @@ pub(super) fn parse_step(text: &str) -> Result<Step, String> {
             parse_replica(candidate).ok_or_else(|| format!("`{candidate}` is not a replica; write it as `r0`"))?,
             parse_selector(rest)?,
         )),
-        ["run", ref rest @ .., "for", amount, unit] => {
-            let sides = rest.split(|word| *word == "|").map(parse_selector).collect::<Result<_, _>>()?;
-            Ok(Step::Run(sides, parse_duration(amount, unit)?))
+        ["run", ref rest @ ..] => {
+            let for_index = rest.iter().position(|word| *word == "for").ok_or_else(syntax_error)?;
+            let sides = rest[..for_index].split(|word| *word == "|").map(parse_selector).collect::<Result<_, _>>()?;
+            Ok(Step::Run(sides, parse_duration(&rest[for_index + 1..].join(" "))?))
         }
         ["expect", ref rest @ ..] => Ok(Step::Expect(parse_expectation(rest)?)),
         [first_word, ref rest @ ..] => parse_replica_step(parse_replica(first_word).ok_or_else(syntax_error)?, rest)
@@ -213,13 +214,8 @@ fn parse_instance(word: &str) -> Option<Instance> {
     Some(Instance { lane: LaneId(lane.parse().ok()?), number: number.parse().ok()? })
 }
 
-fn parse_duration(amount: &str, unit: &str) -> Result<Duration, String> {
-    let amount: u64 = amount.parse().map_err(|_| format!("`{amount}` is not a whole number; write a duration as `2 s` or `500 ms`"))?;
-    match unit {
-        "ms" => Ok(Duration::from_millis(amount)),
-        "s" => Ok(Duration::from_secs(amount)),
-        _ => Err(format!("`{unit}` is not a unit of time; use `ms` or `s`")),
-    }
+fn parse_duration(text: &str) -> Result<Duration, String> {
+    concur_core::parse_duration(text).ok_or_else(|| format!("`{text}` is not a duration; write one as `2 s` or `500 ms`"))
 }
 
 #[cfg(test)]
@@ -233,6 +229,7 @@ mod tests {
         let to = ReplicaSelector::Listed([r(1), r(2)].into_iter().collect());
         let vote = MessageFilter { from: ReplicaSelector::Listed(ReplicaSet::one(r(0))), to, kind: Some("Vote".into()), last: true };
         assert_eq!(parse_step("deliver r0 > r1 r2 Vote last"), Ok(Step::Deliver(vote)));
+        assert_eq!(parse_step("run all for 1.5s"), Ok(Step::Run(vec![ReplicaSelector::All], Duration::from_millis(1500))));
         assert_eq!(parse_step("run all for 2 s"), Ok(Step::Run(vec![ReplicaSelector::All], Duration::from_secs(2))));
         let instance = Instance { lane: LaneId(2), number: 7 };
         let expectation = Expectation::DecidedAt(ReplicaSelector::Listed(ReplicaSet::one(r(3))), "noop".into(), instance);

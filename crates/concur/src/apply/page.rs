@@ -2,6 +2,8 @@
 
 use std::fmt;
 use std::time::Duration;
+use textwrap::core::display_width;
+use textwrap::{Options, WordSplitter};
 
 pub(super) const COLUMNS_MAX: usize = 100;
 /// The space between two columns of a table.
@@ -27,7 +29,7 @@ impl Page {
 
     /// Adds a wrapped paragraph after a short marker, such as a number. Further lines are indented by `hang` more than the text.
     pub(super) fn item(&mut self, marker: &str, hang: usize, text: &str) {
-        let indent = width(marker) + hang;
+        let indent = display_width(marker) + hang;
         for (index, line) in wrap(text, COLUMNS_MAX - indent).into_iter().enumerate() {
             let prefix = if index == 0 { marker.to_owned() } else { " ".repeat(indent) };
             self.lines.push(prefix + &line);
@@ -48,7 +50,8 @@ impl Page {
                 let mut line = " ".repeat(indent);
                 for (cell, width) in cells.iter().zip(&widths) {
                     let text = cell.get(line_index).map_or("", String::as_str);
-                    line += &format!("{text:<padded$}", padded = width + COLUMN_GAP);
+                    line += text;
+                    line += &" ".repeat((width + COLUMN_GAP).saturating_sub(display_width(text)));
                 }
                 self.lines.push(line.trim_end().to_owned());
             }
@@ -66,7 +69,7 @@ impl fmt::Display for Page {
 /// Gives each column the width of its widest cell, and then narrows the widest column of values until the table fits.
 fn column_widths(rows: &[Vec<String>], available: usize) -> Vec<usize> {
     let column_count = rows.first().map_or(0, Vec::len);
-    let widest_cell = |column: usize| rows.iter().map(|row| width(&escape(&row[column]))).max().unwrap_or(0);
+    let widest_cell = |column: usize| rows.iter().map(|row| display_width(&escape(&row[column]))).max().unwrap_or(0);
     let mut widths: Vec<usize> = (0..column_count).map(|column| widest_cell(column).clamp(1, available)).collect();
     if let Some(label_width) = widths.first_mut() {
         *label_width = LABEL_COLUMNS_MAX.min(*label_width);
@@ -82,22 +85,8 @@ fn column_widths(rows: &[Vec<String>], available: usize) -> Vec<usize> {
 
 /// Escapes a text, and breaks it into lines at spaces. A word that fills more than a line is broken too.
 fn wrap(text: &str, columns: usize) -> Vec<String> {
-    let mut lines = Vec::new();
-    let mut line = String::new();
-    for word in escape(text).split(' ') {
-        let characters: Vec<char> = word.chars().collect();
-        for piece in characters.chunks(columns) {
-            if !line.is_empty() && width(&line) + 1 + piece.len() > columns {
-                lines.push(std::mem::take(&mut line));
-            }
-            if !line.is_empty() {
-                line.push(' ');
-            }
-            line.extend(piece);
-        }
-    }
-    lines.push(line);
-    lines
+    let options = Options::new(columns).word_splitter(WordSplitter::NoHyphenation);
+    textwrap::wrap(&escape(text), options).into_iter().map(String::from).collect()
 }
 
 /// Escapes the characters with which a name could forge a line, move the cursor or reorder the text around it.
@@ -114,10 +103,24 @@ fn escape(text: &str) -> String {
     escaped
 }
 
-fn width(text: &str) -> usize {
-    text.chars().count()
-}
-
 pub(super) fn milliseconds(duration: Duration) -> String {
     if duration < Duration::from_millis(1) { "<1 ms".into() } else { format!("{:.0} ms", duration.as_secs_f64() * 1e3) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lines_break_at_spaces_and_not_at_hyphens() {
+        assert_eq!(wrap("in eu-west-1 now", 10), ["in", "eu-west-1", "now"]);
+        assert_eq!(wrap("in abcdefgh", 5), ["in", "abcde", "fgh"]);
+    }
+
+    #[test]
+    fn wide_characters_align() {
+        let mut page = Page::default();
+        page.table(0, &[vec!["東京".into(), "1".into()], vec!["paris".into(), "2".into()]]);
+        assert_eq!(page.to_string(), "東京    1\nparis   2");
+    }
 }

@@ -7,6 +7,7 @@ use super::page::{Page, milliseconds};
 use super::{Action, Consent, Layout, Plan, PlannedChange, Replica, Restart, Step, Subject, WriteLatency};
 use crate::RoundTripSource;
 use concur_core::internal::pluralise;
+use concur_directory::finding::quote_for_shell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
@@ -305,7 +306,7 @@ fn write_consents(page: &mut Page, plan: &Plan) {
     page.blank_line();
     page.paragraph(0, "These flags give the consent that the plan needs:");
     for (consent, reasons) in reasons {
-        page.verbatim(2, &format!("--allow {}", shell_word(&consent.to_string())));
+        page.verbatim(2, &format!("--allow {}", quote_for_shell(&consent.to_string())));
         for reason in reasons {
             page.paragraph(6, reason);
         }
@@ -366,10 +367,4 @@ fn write_list(page: &mut Page, heading: &str, items: &[String]) {
 fn names(replicas: &[Replica]) -> String {
     let names: BTreeSet<&str> = replicas.iter().map(|replica| replica.name.as_str()).collect();
     Vec::from_iter(names).join(", ")
-}
-
-/// Quotes a text that a shell would otherwise split or expand.
-fn shell_word(text: &str) -> String {
-    let is_plain = text.chars().all(|character| character.is_ascii_alphanumeric() || "-_.:=".contains(character));
-    if is_plain { text.into() } else { format!("'{}'", text.replace('\'', r"'\''")) }
 }

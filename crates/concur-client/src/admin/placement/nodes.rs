@@ -4,6 +4,7 @@ use crate::admin::error::{Error, ErrorKind, Result};
 use crate::admin::handle::Admin;
 use crate::connection::address::is_same_address;
 use crate::directory::{ClusterView, DirectoryRequest, NewNode, NodeState, NodeView};
+use concur_directory::finding::quote_for_shell;
 use concur_tls::is_loopback;
 
 /// The number of other nodes that a new node's command lists. With the node itself, they make an odd number, which draws no warning.
@@ -69,15 +70,11 @@ pub(crate) fn start_command(view: &ClusterView, NewNode { name, peer, client, re
     let initial_cluster: Vec<String> = members.iter().map(|(name, peer)| format!("{name}={}", concur_tls::url(peer))).collect();
     let is_exposed = |address: &String| !concur_tls::is_tls(address) && !is_loopback(address);
     let insecure = if members.iter().map(|(_, peer)| *peer).chain([client]).any(is_exposed) { " --insecure" } else { "" };
-    let [name, client_url, initial_cluster] = [name, &concur_tls::url(client), &initial_cluster.join(",")].map(|word| shell_quote(word));
-    let region = if region.is_empty() { String::new() } else { format!(" --region {}", shell_quote(region)) };
+    let [name, client_url, initial_cluster] =
+        [name, &concur_tls::url(client), &initial_cluster.join(",")].map(|word| quote_for_shell(word));
+    let region = if region.is_empty() { String::new() } else { format!(" --region {}", quote_for_shell(region)) };
     format!(
         "concur serve --name {name}{region} --listen-client-urls {client_url} --initial-cluster {initial_cluster} \
          --initial-cluster-state existing{insecure}"
     )
-}
-
-fn shell_quote(word: &str) -> String {
-    let is_plain = word.chars().all(|c| c.is_ascii_alphanumeric() || "-_.:/=,".contains(c));
-    if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', "'\\''")) }
 }

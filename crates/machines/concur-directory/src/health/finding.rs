@@ -251,8 +251,32 @@ impl Remedy {
     }
 }
 
-/// Quotes a word unless a shell would leave it unchanged.
+/// Quotes an argument unless a shell would leave it unchanged. Commas and equals signs stay bare, as in `n1=HOST,n2=HOST`.
 pub fn quote_for_shell(word: &str) -> String {
     let quoter = shlex::Quoter::new().allow_nul(true);
-    quoter.quote(word).expect("only a NUL can fail, and it is allowed").into_owned()
+    let quote_item = |item: &str| {
+        let parts = item.split('=').map(|part| quoter.quote(part).expect("only a NUL can fail, and it is allowed"));
+        Vec::from_iter(parts).join("=")
+    };
+    Vec::from_iter(word.split(',').map(quote_item)).join(",")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lists_and_assignments_are_not_quoted() {
+        for word in ["n1=http://10.0.0.1:2380,n2=http://10.0.0.2:2380", "residency:orders=oregon", "root@db-1"] {
+            assert_eq!(quote_for_shell(word), word);
+        }
+    }
+
+    #[test]
+    fn any_text_stays_one_word() {
+        assert_eq!(quote_for_shell("{a,b}"), "'{a','b}'");
+        for word in ["", "a, b", "=x", "a=", "it's $(x); *", "n1=http://[::1]:2380", "東京"] {
+            assert_eq!(shlex::split(&quote_for_shell(word)), Some(vec![word.to_owned()]));
+        }
+    }
 }

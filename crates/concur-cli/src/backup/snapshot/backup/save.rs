@@ -205,11 +205,12 @@ impl BackupSaveArgs {
     }
 }
 
-/// A duration with a unit, which may begin with days. A bare number is refused, because seconds in place of days would empty the series.
+/// A duration with a unit. A bare number is refused, because seconds in place of days would empty the series.
 fn parse_age(text: &str) -> Result<Duration, String> {
-    // An age of months is more likely than one of minutes.
-    let age = crate::connection::parse_days(text).or_else(|| concur::parse_duration(text).filter(|_| !text.trim().ends_with(['m', 'M'])));
-    age.filter(|age| !age.is_zero())
+    // An age of months is more likely than one of minutes, unless it follows days, as in `1d30m`.
+    let may_mean_months = text.trim().ends_with(['m', 'M']) && !text.contains(['d', 'D']);
+    concur::parse_duration(text)
+        .filter(|age| !age.is_zero() && !may_mean_months)
         .ok_or_else(|| "expected a duration above zero with the unit d, h, min or s, such as 30d; m could be mistaken for months".into())
 }
 
@@ -260,7 +261,9 @@ mod tests {
 
     #[test]
     fn age_needs_an_unambiguous_unit() {
-        for (text, hours) in [("30d", 720), ("1 day", 24), ("2 Days", 48), ("1.5d", 36), ("1d12h", 36), ("48h", 48), ("7200 seconds", 2)] {
+        for (text, hours) in
+            [("30d", 720), ("1 day", 24), ("2 Days", 48), ("1.5d", 36), ("1d12h", 36), ("1d60m", 25), ("48h", 48), ("7200 seconds", 2)]
+        {
             assert_eq!(parse_age(text), Ok(Duration::from_secs(hours * 3600)), "{text}");
         }
         for text in ["30", "0d", "-1d", "6m", "6M", "d", "1dx", "1e30d", ""] {
