@@ -247,7 +247,15 @@ impl Schedule {
     /// The group's initial feature level, which is also that of its initial members' release.
     pub fn initial_feature_level(&self) -> u32 {
         let has_upgrade = self.episodes.iter().any(|episode| episode.fault == Fault::Upgrade);
-        if has_upgrade { Rng::new(self.seed ^ 0x5eed_1e7e_1000).below(u64::from(OPERATOR_CHANGE_LEVEL)) as u32 } else { FEATURE_LEVEL }
+        if !has_upgrade {
+            return FEATURE_LEVEL;
+        }
+
+        // Stored data may have any level. The first two differ most from the present one, so half of the runs are reserved for them.
+        let mut rng = Rng::new(self.seed ^ 0x5eed_1e7e_1000);
+        let early_level = rng.below(u64::from(OPERATOR_CHANGE_LEVEL)) as u32;
+        let any_level = rng.below(u64::from(FEATURE_LEVEL)) as u32;
+        if rng.chance(500_000) { early_level } else { any_level }
     }
 
     /// The protocol of that name. The schedule's own need not be registered.
