@@ -149,6 +149,13 @@ fn only_a_wider_rule_needs_consent() {
 }
 
 #[test]
+fn durations_in_a_file_take_days_as_flags_do() {
+    let in_days = format!("{SHOP}move_interval = \"1d\"\n");
+    let plan = plan_edit(&in_days, "\"1d\"", "\"24 h\"");
+    assert!(plan.changes.is_empty(), "{plan}");
+}
+
+#[test]
 fn omitted_key_means_its_default() {
     assert_eq!(consents(&plan_edit(SHOP, "replicas = 5", "")), ["tolerance:orders"]);
     assert_eq!(consents(&plan_edit(SHOP, "jurisdiction = \"EU\"", "")), ["residency:customers=any"]);
