@@ -1,12 +1,20 @@
-//! Smoke tests of the benchmark suites, at tiny sizes and with this binary as the baseline. Performance is not asserted.
+//! Smoke tests of the benchmark suites, at tiny sizes and with the program under test as the baseline. Performance is not asserted.
 
-use crate::{binary, concur};
-use concur_testkit::{CommandExt, TempDir, text};
+use crate::binary;
+use concur_testkit::{CommandExt, TempDir, clean_command, text};
 use serde_json::Value;
+use std::process::Command;
+
+/// The command that runs a suite on the program under test. The arguments begin with the suite's name.
+pub(crate) fn suite(arguments: &str) -> Command {
+    let mut command = clean_command(env!("CARGO_BIN_EXE_bench-suites-under-test"), "bench");
+    command.args(arguments.split(' ')).args(["--concur", binary()]);
+    command
+}
 
 fn run_bench(arguments: &str) -> Value {
-    let mut command = concur();
-    command.arg("bench").args(arguments.split(' ')).args(["--against", binary(), "--dir", env!("CARGO_TARGET_TMPDIR")]);
+    let mut command = suite(arguments);
+    command.args(["--against", binary(), "--dir", env!("CARGO_TARGET_TMPDIR")]);
     command.env("CONCUR_LOG_SEGMENT_BYTES", "4MiB").json_output()
 }
 
@@ -84,7 +92,7 @@ fn join_is_timed_until_the_new_member_serves() {
 
 #[test]
 fn missing_output_directory_is_reported_before_the_run() {
-    let output = concur().args(["bench", "flood", "--dir", "/nonexistent", "--json-file", "/nonexistent/report.json"]).output().unwrap();
+    let output = suite("flood --dir /nonexistent --json-file /nonexistent/report.json").output().unwrap();
     assert_eq!(String::from_utf8_lossy(&output.stderr), "error: /nonexistent/report.json: its directory does not exist\n");
 }
 
@@ -102,8 +110,8 @@ fn flood_suite_follows_its_schedule_and_draws_both_systems() {
 
 #[test]
 fn flood_suite_reports_a_limit_that_it_cannot_set_up() {
-    let mut command = concur();
-    command.args(["bench", "flood", "--alone", "--limit", "link", "--dir", env!("CARGO_TARGET_TMPDIR")]).env("PATH", "/nonexistent");
+    let mut command = suite("flood --alone --limit link");
+    command.args(["--dir", env!("CARGO_TARGET_TMPDIR")]).env("PATH", "/nonexistent");
     let output = command.output().unwrap();
     assert!(!output.status.success());
     assert!(text(&output.stderr).contains("cannot limit each member to 20 Mbit/s of peer traffic: cannot start unshare"), "{output:?}");

@@ -1,12 +1,13 @@
-//! `concur bench regions` and `--distance`: real processes with injected delays between regions.
+//! `cargo xtask bench regions` and `--distance`: real processes with injected delays between regions.
 
+use crate::bench::suite;
 use crate::concur;
 use concur_testkit::{CommandExt, TempDir};
 
 #[test]
 fn every_level_is_read_in_every_region() {
     // Use the build directory, because the temporary directory may be in memory.
-    let report = concur().args(["bench", "regions", "--reads", "1", "--dir", env!("CARGO_TARGET_TMPDIR")]).json_output();
+    let report = suite("regions --reads 1").args(["--dir", env!("CARGO_TARGET_TMPDIR")]).json_output();
     let regions = report["regions"].as_array().expect("`regions` is an array");
     assert_eq!(regions.len(), 3);
     for region in regions {

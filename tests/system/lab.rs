@@ -367,7 +367,7 @@ async fn measure_capacity(replicas: usize, clients: usize) -> f64 {
 
     let mut bench = concur();
     bench.args(["bench", "--endpoints", &cluster.client_addresses().join(","), "--duration", "5s", "--clients", &clients.to_string()]);
-    let report = concur_bench::with_cpu_quotas(&pids, CPU_PERCENT, || {
+    let report = concur_bench_suites::with_cpu_quotas(&pids, CPU_PERCENT, || {
         let report = bench.json_output();
         drop(cluster);
         report

@@ -44,29 +44,29 @@ PUTS_AND_GETS = "--workloads put,get --keys {10000|100}"
 ZOOKEEPER = "python3 tests/compat/zookeeper/compare.py CONCUR ZOOKEEPER --only"
 STRATEGIES = "raft,{multipaxos,zab,fastpaxos,mencius,paxos,|}epaxos"
 SECTIONS = {
-    "etcd": Section(160, f"concur bench compare --against OLD_ETCD,ETCD {PUTS_AND_GETS} -c 256,1 {CLOSED_LOOP}"),
-    "native": Section(50, f"concur bench compare --native --against ETCD {PUTS_AND_GETS} -c 256 {CLOSED_LOOP}"),
-    "values": Section(40, f"concur bench compare --against OLD_ETCD,ETCD --value-bytes 100000 --keys 100 -c 16 {CLOSED_LOOP}"),
+    "etcd": Section(160, f"cargo xtask bench compare --against OLD_ETCD,ETCD {PUTS_AND_GETS} -c 256,1 {CLOSED_LOOP}"),
+    "native": Section(50, f"cargo xtask bench compare --native --against ETCD {PUTS_AND_GETS} -c 256 {CLOSED_LOOP}"),
+    "values": Section(40, f"cargo xtask bench compare --against OLD_ETCD,ETCD --value-bytes 100000 --keys 100 -c 16 {CLOSED_LOOP}"),
     # The window must include one of the checkpoints that Concur writes once a minute.
-    "leases": Section(145, "concur bench leases --against ETCD --leases {50000|100} --warm-up {3s|0s} -d {60s|1s}"),
-    "list": Section(30, "concur bench paging --against ETCD --keys {100000|1000}"),
-    "long-list": Section(25, "concur bench paging --alone --keys {1000000|10000}"),
-    "open-loop": Section(95, f"concur bench compare --against OLD_ETCD,ETCD -c 256 {PAIRED}"),
+    "leases": Section(145, "cargo xtask bench leases --against ETCD --leases {50000|100} --warm-up {3s|0s} -d {60s|1s}"),
+    "list": Section(30, "cargo xtask bench paging --against ETCD --keys {100000|1000}"),
+    "long-list": Section(25, "cargo xtask bench paging --alone --keys {1000000|10000}"),
+    "open-loop": Section(95, f"cargo xtask bench compare --against OLD_ETCD,ETCD -c 256 {PAIRED}"),
     "hot-keys": Section(250, "python3 tools/benchmarks/hot_keys.py CONCUR ETCD --rounds {3|1} --seconds {3|0.2}"),
-    "large": Section(110, "concur bench large --alone --keys {10000000|2000} --reads {50000|200}"),
+    "large": Section(110, "cargo xtask bench large --alone --keys {10000000|2000} --reads {50000|200}"),
     "zookeeper": Section(100, ZOOKEEPER + " throughput memory --rounds {2|1} --seconds 1 --warm-up {30|1} --nodes {200000|500}"),
-    "strategies": Section(100, f"concur bench compare --strategy {STRATEGIES} --against CONCUR -c 64 {CLOSED_LOOP}"),
-    "transports": Section(50, f"concur bench compare --concur-arg=--peer-transport=grpc --against CONCUR {PUTS_AND_GETS} -c 256 {CLOSED_LOOP}"),
-    "regions": Section(270, "concur bench regions --strategy raft,raft-direct --against ETCD --reads {30|1}"),
+    "strategies": Section(100, f"cargo xtask bench compare --strategy {STRATEGIES} --against CONCUR -c 64 {CLOSED_LOOP}"),
+    "transports": Section(50, f"cargo xtask bench compare --concur-arg=--peer-transport=grpc --against CONCUR {PUTS_AND_GETS} -c 256 {CLOSED_LOOP}"),
+    "regions": Section(270, "cargo xtask bench regions --strategy raft,raft-direct --against ETCD --reads {30|1}"),
     "distances": Section(
         190,
-        "concur bench distances --strategy raft,raft-direct --against ETCD --round-trips {1ms,5ms,|}20ms,100ms --voters 3{,5|} -d {4s|300ms} --warm-up {1s|0s}",
+        "cargo xtask bench distances --strategy raft,raft-direct --against ETCD --round-trips {1ms,5ms,|}20ms,100ms --voters 3{,5|} -d {4s|300ms} --warm-up {1s|0s}",
     ),
-    "overload": Section(60, "concur bench flood --against ETCD --limit link --phase {3s|1s} --recovery-max {10s|1s}"),
+    "overload": Section(60, "cargo xtask bench flood --against ETCD --limit link --phase {3s|1s} --recovery-max {10s|1s}"),
     "scale": Section(
-        55, "concur bench scale --against ETCD --clients {1000|10} --watchers {10000|100} --leases {10000|50} --lease-ttl {10s|3s} --keys 10 -d {2s|300ms}"
+        55, "cargo xtask bench scale --against ETCD --clients {1000|10} --watchers {10000|100} --leases {10000|50} --lease-ttl {10s|3s} --keys 10 -d {2s|300ms}"
     ),
-    "join": Section(45, "concur bench pauses --against ETCD --keys {200000|500} --rate {2000|20} --calm 200ms --steady 1s --restarts 0 --busy 0"),
+    "join": Section(45, "cargo xtask bench pauses --against ETCD --keys {200000|500} --rate {2000|20} --calm 200ms --steady 1s --restarts 0 --busy 0"),
     "sessions": Section(80, ZOOKEEPER + " sessions --sessions {10000|30}"),
 }
 
@@ -91,9 +91,11 @@ def describe_run(programs: dict[str, Path], is_trial: bool) -> Json:
     return run
 
 
-def measure(command: str, programs: dict[str, Path]) -> Json | None:
+def measure(command: str, programs: dict[str, Path], suites: Path) -> Json | None:
     """Returns the command's report, or None if it fails."""
-    words = [",".join(str(programs.get(name, name)) for name in word.split(",")) for word in re.sub("^concur", "CONCUR", command).split()]
+    command = re.sub(r"^cargo xtask bench (\w+)", r"SUITES \1 --concur CONCUR", command)
+    paths = programs | {"SUITES": suites}
+    words = [",".join(str(paths.get(name, name)) for name in word.split(",")) for word in command.split()]
     # These variables would change the generator's and the servers' settings without showing in the command.
     environment = {name: value for name, value in os.environ.items() if not name.startswith(("CONCUR_", "ETCD_", "JVM_FLAGS", "STRATEGY"))}
     with tempfile.NamedTemporaryFile() as file, subprocess.Popen([*words, "--out", file.name], cwd=REPOSITORY, env=environment) as process:
@@ -122,6 +124,7 @@ def parse_options() -> argparse.Namespace:
     for name, description in PROGRAMS.items():
         flag = "--" + name.lower().replace("_", "-")
         parser.add_argument(flag, dest=name, type=Path, metavar="PATH", required="--list" not in sys.argv, help=description)
+    parser.add_argument("--suites", type=Path, metavar="PATH", required="--list" not in sys.argv, help="the program of tools/bench-suites")
     parser.add_argument("--fresh", action="store_true", help="discard the data of all sections first")
     parser.add_argument("--trial", type=Path, metavar="DIR", help="use tiny sizes, and write below DIR instead of the repository")
     parser.add_argument("--list", action="store_true", help="only print the sections, with their estimated durations on two cores")
@@ -158,7 +161,7 @@ def main() -> None:
     for name in options.sections or [name for name in SECTIONS if not (directory / f"{name}.json").exists()]:
         command, started_at = re.sub(r"\{(.*?)\|(.*?)\}", r"\2" if options.trial else r"\1", SECTIONS[name].command), time.monotonic()
         print(f"== {name}: {command}", flush=True)
-        report = measure(command, programs)
+        report = measure(command, programs, options.suites.resolve())
         # A build may have replaced a program meanwhile.
         check_run()
         if has_empty_window(report) and not options.trial:

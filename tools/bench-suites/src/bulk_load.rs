@@ -9,8 +9,8 @@ use tokio::task::JoinSet;
 use tonic::transport::Channel;
 
 use crate::paced_puts::{CALL_TIMEOUT, open_channels};
-use crate::workload::{Operation, OperationGenerator, WorkloadSpec};
-use crate::{BenchError, Endpoint, load};
+use concur_bench::workload::{Operation, OperationGenerator, WorkloadSpec};
+use concur_bench::{BenchError, Endpoint, load};
 
 /// etcd's default limit on operations per transaction.
 const TXN_PUTS_MAX: usize = 128;

@@ -20,11 +20,10 @@ use std::time::{Duration, Instant};
 
 use concur_proto::etcdserverpb::{StatusRequest, StatusResponse};
 
-use crate::BenchError;
 use crate::delayed_link::{DelayedLinks, Relay};
-use crate::grpc_client::{CallError, Endpoint, RpcMethod, SharedConnection, UnaryClient};
-use crate::load;
 use crate::sync_trace;
+use concur_bench::grpc_client::{CallError, Endpoint, RpcMethod, SharedConnection, UnaryClient};
+use concur_bench::{BenchError, load};
 use membership::MembershipClient;
 
 /// The default cluster size.
@@ -382,7 +381,7 @@ impl Cluster {
         loop {
             self.check_alive()?;
             let node = &self.nodes[index];
-            let Err(failure) = runtime.block_on(crate::load_client::check_ready(&node.client_endpoint, REQUEST_TIMEOUT)) else {
+            let Err(failure) = runtime.block_on(concur_bench::load_client::check_ready(&node.client_endpoint, REQUEST_TIMEOUT)) else {
                 return Ok(());
             };
             if Instant::now() > deadline {

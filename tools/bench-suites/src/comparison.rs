@@ -1,4 +1,4 @@
-//! `concur bench compare`: the comparison of Concur with etcd that produces the published table.
+//! `cargo xtask bench compare`: the comparison of Concur with etcd that produces the published table.
 //!
 //! Each system runs as a three-node cluster of real processes on this machine, with data on a real disk and the load generator on the same
 //! machine. In each round, every system runs once with fresh data; the order is reversed between rounds. A run covers every *case*: a
@@ -21,14 +21,15 @@ use std::time::Duration;
 
 use serde::Serialize;
 
+use crate::args::CompareArgs;
 use crate::cluster::{Cluster, ClusterOptions, DEFAULT_NODE_COUNT, SystemUnderTest};
-use crate::load::{self, LoadPlan, StopCondition};
-use crate::load_client::ClientProtocol;
-use crate::measurement::LoadReport;
 use crate::ratios::{self, PairedMetric};
 use crate::sync_trace::{self, SyncCount};
-use crate::workload::Workload;
-use crate::{BenchError, CompareArgs};
+use concur_bench::BenchError;
+use concur_bench::load::{self, LoadPlan, StopCondition};
+use concur_bench::load_client::ClientProtocol;
+use concur_bench::measurement::LoadReport;
+use concur_bench::workload::Workload;
 
 /// The maximum number of connections that the clients of a case share.
 pub(crate) const CONNECTIONS_MAX: usize = 3 * DEFAULT_NODE_COUNT;
@@ -65,77 +66,77 @@ type ReportsByRound = Vec<Vec<LoadReport>>;
 
 /// The result of comparing two systems.
 #[derive(Debug, Serialize)]
-pub struct Comparison {
+pub(crate) struct Comparison {
     /// The machine on which the benchmark ran.
-    pub machine: MachineInfo,
+    pub(crate) machine: MachineInfo,
     /// The system under test.
-    pub ours: SystemInfo,
+    pub(crate) ours: SystemInfo,
     /// The baseline.
-    pub theirs: SystemInfo,
+    pub(crate) theirs: SystemInfo,
     /// The number of rounds; each system runs once per round.
-    pub rounds: usize,
+    pub(crate) rounds: usize,
     /// The length of each measurement window.
-    pub seconds: f64,
+    pub(crate) seconds: f64,
     /// The length of the warm-up before each window.
-    pub warm_up_seconds: f64,
+    pub(crate) warm_up_seconds: f64,
     /// The value size in bytes.
-    pub value_bytes: usize,
+    pub(crate) value_bytes: usize,
     /// Size of the key space.
-    pub keys: u64,
+    pub(crate) keys: u64,
     /// The workload's random seed.
-    pub seed: u64,
+    pub(crate) seed: u64,
     /// One entry per workload and client count.
-    pub cases: Vec<CaseResult>,
+    pub(crate) cases: Vec<CaseResult>,
     /// Disk syncs in the traced run; `None` if tracing is unavailable or disabled.
-    pub syncs: Option<SyncComparison>,
+    pub(crate) syncs: Option<SyncComparison>,
 }
 
 /// The machine on which a benchmark ran.
 #[derive(Debug, Serialize)]
-pub struct MachineInfo {
+pub(crate) struct MachineInfo {
     /// The CPU model, or the architecture if the model is unknown.
-    pub processor: String,
+    pub(crate) processor: String,
     /// The number of cores available to this process.
-    pub cores: usize,
+    pub(crate) cores: usize,
     /// The kernel release.
-    pub kernel: String,
+    pub(crate) kernel: String,
     /// The filesystem that held the data.
-    pub filesystem: String,
+    pub(crate) filesystem: String,
 }
 
 /// The name and version of a benchmarked system.
 #[derive(Debug, Serialize)]
-pub struct SystemInfo {
+pub(crate) struct SystemInfo {
     /// The name shown in reports.
-    pub name: String,
+    pub(crate) name: String,
     /// The version that its binary reports.
-    pub version: String,
+    pub(crate) version: String,
 }
 
 /// The disk sync counts of both systems.
 #[derive(Debug, Serialize)]
-pub struct SyncComparison {
+pub(crate) struct SyncComparison {
     /// The count of the system under test.
-    pub ours: SyncCount,
+    pub(crate) ours: SyncCount,
     /// The count of the baseline.
-    pub theirs: SyncCount,
+    pub(crate) theirs: SyncCount,
 }
 
 /// A workload at a given client count.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
-pub struct Case {
+pub(crate) struct Case {
     /// The workload.
-    pub workload: Workload,
+    pub(crate) workload: Workload,
     /// The number of clients.
-    pub clients: usize,
+    pub(crate) clients: usize,
     /// The nodes to which the clients connect.
-    pub placement: Placement,
+    pub(crate) placement: Placement,
 }
 
 /// The nodes to which the clients of a case connect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Placement {
+pub(crate) enum Placement {
     /// All nodes, evenly.
     Spread,
     /// Only the leader, or the first node if there is no leader.
@@ -146,35 +147,35 @@ pub enum Placement {
 
 /// The results of both systems for one case.
 #[derive(Debug, Serialize)]
-pub struct CaseResult {
+pub(crate) struct CaseResult {
     /// The case.
     #[serde(flatten)]
-    pub case: Case,
+    pub(crate) case: Case,
     /// Operations per second.
-    pub throughput: Option<PairedMetric>,
+    pub(crate) throughput: Option<PairedMetric>,
     /// Median latency in microseconds.
-    pub p50_us: Option<PairedMetric>,
+    pub(crate) p50_us: Option<PairedMetric>,
     /// p99 latency in microseconds.
-    pub p99_us: Option<PairedMetric>,
+    pub(crate) p99_us: Option<PairedMetric>,
     /// Total CPU time of the three nodes per operation, in microseconds.
-    pub server_cpu_us_per_op: Option<PairedMetric>,
+    pub(crate) server_cpu_us_per_op: Option<PairedMetric>,
     /// Resident memory per node at the end of the case, in MiB.
-    pub resident_mib: Option<PairedMetric>,
+    pub(crate) resident_mib: Option<PairedMetric>,
     /// Failed operations over all rounds.
-    pub errors: ErrorCount,
+    pub(crate) errors: ErrorCount,
     /// The reports of the system under test, in round order.
-    pub ours: Vec<LoadReport>,
+    pub(crate) ours: Vec<LoadReport>,
     /// The reports of the baseline, in round order.
-    pub theirs: Vec<LoadReport>,
+    pub(crate) theirs: Vec<LoadReport>,
 }
 
 /// Failed operations of both systems.
 #[derive(Debug, Serialize)]
-pub struct ErrorCount {
+pub(crate) struct ErrorCount {
     /// Failures of the system under test.
-    pub ours: u64,
+    pub(crate) ours: u64,
     /// Failures of the baseline.
-    pub theirs: u64,
+    pub(crate) theirs: u64,
 }
 
 /// Runs the comparison, reporting progress through `log_progress`.
@@ -188,7 +189,9 @@ fn run_in_dir(args: &CompareArgs, dir: &Path, log_progress: &mut impl FnMut(&str
         return Err(BenchError::InvalidArgument("a comparison needs at least one workload and one client count".into()));
     };
     if args.workloads.contains(&Workload::Create) {
-        return Err(BenchError::InvalidArgument("--workloads create needs `concur bench --zookeeper`; etcd's API has only put".into()));
+        return Err(BenchError::InvalidArgument(
+            "--workloads create needs `cargo xtask bench --zookeeper`; etcd's API has only put".into(),
+        ));
     }
     let mut baselines = select_baselines(args, workload, dir, log_progress)?;
     let mut systems = strategy_systems(&args.binaries)?;

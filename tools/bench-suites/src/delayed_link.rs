@@ -14,7 +14,7 @@ use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::precise_timer::PreciseTimer;
+use concur_bench::precise_timer::PreciseTimer;
 
 const GREETING_BYTES_MAX: usize = 4096;
 const CHUNK_BYTES_MAX: usize = 16 << 10;

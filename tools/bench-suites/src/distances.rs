@@ -1,4 +1,4 @@
-//! `concur bench distances`: the latency of puts and strong reads under an open-loop load, between
+//! `cargo xtask bench distances`: the latency of puts and strong reads under an open-loop load, between
 //! voters that are equally far apart.
 //!
 //! The *floor* is one round trip, because every operation must reach a second voter. The leader
@@ -11,12 +11,14 @@ use std::time::Duration;
 
 use serde::Serialize;
 
+use crate::args::DistancesArgs;
+use crate::bulk_load;
 use crate::cluster::{Cluster, SystemUnderTest};
-use crate::comparison::{baseline_systems, durable_filesystem, strategy_systems, with_scratch_dir};
-use crate::load::{self, CONNECTIONS_PER_ENDPOINT, LoadPlan, StopCondition};
-use crate::load_client::ClientProtocol;
-use crate::workload::{OperationKind, Workload, WorkloadSpec};
-use crate::{BenchError, DistancesArgs, Endpoint, Latency, MachineInfo, SystemInfo, bulk_load};
+use crate::comparison::{MachineInfo, SystemInfo, baseline_systems, durable_filesystem, strategy_systems, with_scratch_dir};
+use concur_bench::load::{self, CONNECTIONS_PER_ENDPOINT, LoadPlan, StopCondition};
+use concur_bench::load_client::ClientProtocol;
+use concur_bench::workload::{OperationKind, Workload, WorkloadSpec};
+use concur_bench::{BenchError, Endpoint, Latency};
 
 const KEY_PREFIX: &str = "bench/";
 const KEY_COUNT: u64 = 1000;

@@ -1,4 +1,4 @@
-//! `concur bench flood`: goodput, latency and recovery of a cluster whose load rises fifty-fold.
+//! `cargo xtask bench flood`: goodput, latency and recovery of a cluster whose load rises fifty-fold.
 //!
 //! Each system runs once on a fresh three-node cluster. A closed loop measures its capacity, and a tenth of that is its planned load. An
 //! open loop of clients that time out and retry then offers the planned load, 5 times, 50 times, and the planned load again. *Goodput*
@@ -6,6 +6,7 @@
 //!
 //! A quiet client and some lease holders run on a thread of their own, so that a busy generator does not delay them.
 
+mod chart;
 mod lease_holders;
 mod quiet_client;
 mod report;
@@ -17,16 +18,17 @@ use std::net::TcpStream;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use crate::args::FloodArgs;
 use crate::cluster::{Cluster, ClusterOptions, SystemUnderTest};
-use crate::comparison::{baseline_system, concur_system, durable_filesystem, with_scratch_dir};
-use crate::resource_limit::with_limited_cluster;
-use crate::{BenchError, Endpoint, FloodArgs, MachineInfo, ResourceLimit, SystemInfo, load, resource_usage};
+use crate::comparison::{MachineInfo, SystemInfo, baseline_system, concur_system, durable_filesystem, with_scratch_dir};
+use crate::resource_limit::{ResourceLimit, with_limited_cluster};
+pub(crate) use chart::GoodputChart;
+use concur_bench::{BenchError, Endpoint, load, resource_usage};
 use lease_holders::LeaseHolders;
-pub use lease_holders::LeaseOutcome;
 use quiet_client::Probes;
-pub use report::{FloodReport, PhaseResult, SystemFlood};
-pub use schedule::FloodPhase;
-use schedule::Schedule;
+pub(crate) use report::FloodReport;
+use report::{PhaseResult, SystemFlood};
+use schedule::{FloodPhase, Schedule};
 use traffic::{Traffic, TrafficCounts};
 
 const METRICS_TIMEOUT: Duration = Duration::from_secs(10);

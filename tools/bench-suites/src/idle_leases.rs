@@ -1,4 +1,4 @@
-//! `concur bench leases`: the CPU time and the disk writes of a cluster that holds many leases and has no clients.
+//! `cargo xtask bench leases`: the CPU time and the disk writes of a cluster that holds many leases and has no clients.
 //!
 //! Each system runs once on a fresh three-node cluster. The leases have no keys, and are neither renewed nor left to expire.
 
@@ -11,11 +11,12 @@ use tokio::task::JoinSet;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
+use crate::args::LeasesArgs;
 use crate::cluster::{Cluster, ClusterOptions};
-use crate::comparison::{all_systems, durable_filesystem, with_scratch_dir};
+use crate::comparison::{MachineInfo, SystemInfo, all_systems, durable_filesystem, with_scratch_dir};
 use crate::paced_puts::{CALL_TIMEOUT, open_channels};
-use crate::resource_usage::{self, CpuSample};
-use crate::{BenchError, Endpoint, LeasesArgs, MachineInfo, SystemInfo, load};
+use concur_bench::resource_usage::{self, CpuSample};
+use concur_bench::{BenchError, Endpoint, load};
 
 const GRANT_CONCURRENCY: usize = 256;
 const RETRY_DELAY: Duration = Duration::from_millis(100);

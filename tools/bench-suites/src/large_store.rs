@@ -1,4 +1,4 @@
-//! `concur bench large`: the duration and peak memory of each step on a store with millions of keys.
+//! `cargo xtask bench large`: the duration and peak memory of each step on a store with millions of keys.
 //!
 //! Each system runs once on a fresh cluster. The generator loads the keys and overwrites a tenth of them. It then kills and restarts all
 //! nodes, so that the following steps start with cold in-process caches. Finally it reads random keys, watches the overwrites from their
@@ -19,14 +19,16 @@ use tokio_stream::StreamExt;
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint as TonicEndpoint};
 
+use crate::args::LargeArgs;
+use crate::bulk_load;
 use crate::cluster::{Cluster, ClusterOptions, SystemUnderTest};
-use crate::comparison::{CONNECTIONS_MAX, baseline_system, concur_system, durable_filesystem, with_scratch_dir};
-use crate::load::{self, LoadPlan, StopCondition};
-use crate::load_client::ClientProtocol;
+use crate::comparison::{CONNECTIONS_MAX, MachineInfo, SystemInfo, baseline_system, concur_system, durable_filesystem, with_scratch_dir};
 use crate::paced_puts::CALL_TIMEOUT;
 use crate::scale::dir_size_bytes;
-use crate::workload::{Workload, WorkloadSpec};
-use crate::{BenchError, LargeArgs, Latency, MachineInfo, SystemInfo, bulk_load, resource_usage};
+use concur_bench::load::{self, LoadPlan, StopCondition};
+use concur_bench::load_client::ClientProtocol;
+use concur_bench::workload::{Workload, WorkloadSpec};
+use concur_bench::{BenchError, Latency, resource_usage};
 
 /// The key prefix and its exclusive range end.
 const KEY_RANGE: (&str, &str) = ("large/", "large0");

@@ -12,9 +12,9 @@ use tonic::transport::{Channel, Endpoint as TonicEndpoint};
 
 use crate::comparison::CONNECTIONS_MAX;
 use crate::disk_probe::DiskProbe;
-use crate::grpc_client::{RpcMethod, SharedConnection, UnaryClient};
-use crate::measurement::{LATENCY_NS_MAX, Latency, new_histogram};
-use crate::{BenchError, Endpoint};
+use concur_bench::grpc_client::{RpcMethod, SharedConnection, UnaryClient};
+use concur_bench::measurement::{LATENCY_NS_MAX, Latency, new_histogram};
+use concur_bench::{BenchError, Endpoint};
 
 /// The measurements of one step.
 pub(crate) struct StepStats {

@@ -1,4 +1,4 @@
-//! `concur bench paging`: the time to read all keys in pages.
+//! `cargo xtask bench paging`: the time to read all keys in pages.
 //!
 //! As in Kubernetes, each page starts after the previous page's last key, and is read at the first page's revision.
 
@@ -9,13 +9,15 @@ use concur_core::internal::format_thousands;
 use concur_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use serde::Serialize;
 
+use crate::args::PagingArgs;
 use crate::cluster::{Cluster, ClusterOptions, SystemUnderTest};
-use crate::comparison::{all_systems, durable_filesystem, with_scratch_dir};
-use crate::grpc_client::{CallError, RpcMethod, SharedConnection, UnaryClient};
+use crate::comparison::{MachineInfo, SystemInfo, all_systems, durable_filesystem, with_scratch_dir};
 use crate::paced_puts::CALL_TIMEOUT;
-use crate::resource_usage::CpuSample;
-use crate::workload::{Workload, WorkloadSpec};
-use crate::{BenchError, Endpoint, MachineInfo, PagingArgs, SystemInfo, bulk_load, load, ratios};
+use crate::{bulk_load, ratios};
+use concur_bench::grpc_client::{CallError, RpcMethod, SharedConnection, UnaryClient};
+use concur_bench::resource_usage::CpuSample;
+use concur_bench::workload::{Workload, WorkloadSpec};
+use concur_bench::{BenchError, Endpoint, load};
 
 /// The key prefix and its exclusive range end.
 const KEY_RANGE: (&str, &str) = ("list/", "list0");

@@ -1,4 +1,4 @@
-//! `concur bench pauses`: write latency in steady state, while a member joins and while one restarts, first on an idle machine and then on
+//! `cargo xtask bench pauses`: write latency in steady state, while a member joins and while one restarts, first on an idle machine and then on
 //! a busy one.
 //!
 //! Each system runs once on a fresh, preloaded three-node cluster. Puts arrive at a fixed rate across the key space. Latency is measured
@@ -14,13 +14,15 @@ use tokio::sync::oneshot;
 
 use concur_core::internal::format_thousands;
 
+use crate::args::PausesArgs;
+use crate::bulk_load;
 use crate::cluster::{Cluster, ClusterOptions, DEFAULT_NODE_COUNT, EventTiming, SystemUnderTest};
-use crate::comparison::{baseline_system, concur_system, durable_filesystem, with_scratch_dir};
+use crate::comparison::{MachineInfo, SystemInfo, baseline_system, concur_system, durable_filesystem, with_scratch_dir};
 use crate::disk_probe::{DiskProbe, wait_for_stall_free_disk};
-use crate::measurement::Latency;
 use crate::paced_puts::{PaceConfig, PacedPuts, StepStats};
-use crate::workload::{Workload, WorkloadSpec};
-use crate::{BenchError, MachineInfo, PausesArgs, SystemInfo, bulk_load, load};
+use concur_bench::measurement::Latency;
+use concur_bench::workload::{Workload, WorkloadSpec};
+use concur_bench::{BenchError, load};
 
 const KEY_PREFIX: &str = "pauses/";
 /// How long puts continue after an event.
@@ -28,53 +30,53 @@ const POST_EVENT_DURATION: Duration = Duration::from_secs(3);
 /// The longest steady-state measurement on a busy machine.
 const BUSY_STEADY_DURATION_MAX: Duration = Duration::from_secs(30);
 
-/// The report of `concur bench pauses`.
+/// The report of `cargo xtask bench pauses`.
 #[derive(Debug, Serialize)]
-pub struct PausesReport {
+pub(crate) struct PausesReport {
     /// The machine on which the benchmark ran.
-    pub machine: MachineInfo,
+    pub(crate) machine: MachineInfo,
     /// The number of keys in the store.
-    pub keys: u64,
+    pub(crate) keys: u64,
     /// The value size in bytes.
-    pub value_bytes: usize,
+    pub(crate) value_bytes: usize,
     /// Puts per second.
-    pub rate: f64,
+    pub(crate) rate: f64,
     /// The system under test.
-    pub ours: SystemPauses,
+    pub(crate) ours: SystemPauses,
     /// The baseline.
-    pub theirs: Option<SystemPauses>,
+    pub(crate) theirs: Option<SystemPauses>,
 }
 
 /// One system's results.
 #[derive(Debug, Serialize)]
-pub struct SystemPauses {
+pub(crate) struct SystemPauses {
     /// The system.
-    pub system: SystemInfo,
+    pub(crate) system: SystemInfo,
     /// The measured events, in order.
-    pub moments: Vec<PauseEvent>,
+    pub(crate) moments: Vec<PauseEvent>,
 }
 
 /// A cluster event and the write latency during it.
 #[derive(Debug, Serialize)]
-pub struct PauseEvent {
+pub(crate) struct PauseEvent {
     /// A description of the event.
-    pub what: String,
+    pub(crate) what: String,
     /// The number of competing CPU-bound processes.
-    pub busy: usize,
+    pub(crate) busy: usize,
     /// The event's duration: the time until the joining or restarted member acknowledged a put.
-    pub took_seconds: f64,
+    pub(crate) took_seconds: f64,
     /// Whether the benchmark timed out waiting for the member to serve.
-    pub given_up: bool,
+    pub(crate) given_up: bool,
     /// The time until a joining member was promoted.
-    pub promoted_seconds: Option<f64>,
+    pub(crate) promoted_seconds: Option<f64>,
     /// The write latency.
-    pub latency: Latency,
+    pub(crate) latency: Latency,
     /// The slowest single-block sync that the benchmark's own probe measured on the same disk.
-    pub disk_max_us: f64,
+    pub(crate) disk_max_us: f64,
     /// The maximum write latency, excluding the disk stalls that the probe observed.
-    pub unstalled_max_us: f64,
+    pub(crate) unstalled_max_us: f64,
     /// The number of failed writes.
-    pub errors: u64,
+    pub(crate) errors: u64,
 }
 
 /// Benchmarks each system, reporting progress through `log_progress`.

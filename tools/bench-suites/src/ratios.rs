@@ -12,19 +12,19 @@ pub(crate) fn run_order(round: usize, system_count: usize) -> impl Iterator<Item
 
 /// One metric of both systems over all rounds, with its ratios.
 #[derive(Debug, Clone, PartialEq, Serialize)]
-pub struct PairedMetric {
+pub(crate) struct PairedMetric {
     /// The median of the system under test.
-    pub ours: f64,
+    pub(crate) ours: f64,
     /// The median of the baseline.
-    pub theirs: f64,
+    pub(crate) theirs: f64,
     /// The median of the per-round ratios `ours / theirs`.
-    pub ratio: f64,
+    pub(crate) ratio: f64,
     /// The smallest ratio.
-    pub ratio_min: f64,
+    pub(crate) ratio_min: f64,
     /// The largest ratio.
-    pub ratio_max: f64,
+    pub(crate) ratio_max: f64,
     /// The ratios in round order.
-    pub ratios: Vec<f64>,
+    pub(crate) ratios: Vec<f64>,
 }
 
 /// Pairs the rounds in which both systems have a value. Returns `None` if there is no such round.

@@ -1,4 +1,4 @@
-//! `concur bench regions`: the latency of puts and of each read level, on five durable nodes whose links emulate three regions.
+//! `cargo xtask bench regions`: the latency of puts and of each read level, on five durable nodes whose links emulate three regions.
 //!
 //! One client per region connects to its nearest node. First each client runs alone. Then all run concurrently: each puts a key, reads it
 //! several times at one level, and moves on to the next level. Like a session, a client sends its read token with every call.
@@ -20,13 +20,13 @@ use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::{Channel, Endpoint as TonicEndpoint};
 use tonic::{Request, Response};
 
+use crate::args::{BinaryArgs, RegionsArgs};
 use crate::cluster::{Cluster, SystemUnderTest};
-use crate::comparison::{baseline_systems, durable_filesystem, strategy_systems, with_scratch_dir};
-use crate::grpc_client::Endpoint;
-use crate::load;
-use crate::measurement::Latency;
-use crate::{BenchError, BinaryArgs, MachineInfo, RegionsArgs, SystemInfo};
-pub use paced_reads::PacedLatencies;
+use crate::comparison::{MachineInfo, SystemInfo, baseline_systems, durable_filesystem, strategy_systems, with_scratch_dir};
+use concur_bench::grpc_client::Endpoint;
+use concur_bench::measurement::Latency;
+use concur_bench::{BenchError, load};
+pub(crate) use paced_reads::PacedLatencies;
 
 /// The regions and their node counts. The first node leads.
 const REGIONS: [(&str, usize); 3] = [("virginia", 2), ("ireland", 2), ("tokyo", 1)];
@@ -39,49 +39,49 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(60);
 /// The time in which every node learns of the last write or change of leader.
 const SETTLING_TIME: Duration = Duration::from_millis(300);
 
-/// The report of `concur bench regions`.
+/// The report of `cargo xtask bench regions`.
 #[derive(Debug, Serialize)]
-pub struct RegionsReport {
+pub(crate) struct RegionsReport {
     /// The machine on which the benchmark ran.
-    pub machine: MachineInfo,
+    pub(crate) machine: MachineInfo,
     /// The benchmarked system.
-    pub system: SystemInfo,
+    pub(crate) system: SystemInfo,
     /// The results per region.
-    pub regions: Vec<RegionLatencies>,
+    pub(crate) regions: Vec<RegionLatencies>,
     /// The further strategies and the baselines.
-    pub others: Vec<SystemLatencies>,
+    pub(crate) others: Vec<SystemLatencies>,
 }
 
 /// The latencies of one system.
 #[derive(Debug, Serialize)]
-pub struct SystemLatencies {
+pub(crate) struct SystemLatencies {
     /// The system.
-    pub system: SystemInfo,
+    pub(crate) system: SystemInfo,
     /// The results per region.
-    pub regions: Vec<RegionLatencies>,
+    pub(crate) regions: Vec<RegionLatencies>,
 }
 
 /// The latencies in one region.
 #[derive(Debug, Serialize)]
-pub struct RegionLatencies {
+pub(crate) struct RegionLatencies {
     /// The region's name.
-    pub name: &'static str,
+    pub(crate) name: &'static str,
     /// The number of nodes in the region.
-    pub nodes: usize,
+    pub(crate) nodes: usize,
     /// The round-trip times to all regions, in report order.
-    pub apart_ms: [u64; 3],
+    pub(crate) apart_ms: [u64; 3],
     /// The round trip to the nearest majority, which no put can beat.
-    pub floor_ms: u64,
+    pub(crate) floor_ms: u64,
     /// The latency of a put while no other client runs.
-    pub lone_put: Latency,
+    pub(crate) lone_put: Latency,
     /// The latency of a strong read while no other client runs.
-    pub lone_read: Latency,
+    pub(crate) lone_read: Latency,
     /// The put latency while all regions run.
-    pub put: Latency,
+    pub(crate) put: Latency,
     /// The read latency by level while all regions run. A baseline has only `strong`.
-    pub reads: BTreeMap<&'static str, Latency>,
+    pub(crate) reads: BTreeMap<&'static str, Latency>,
     /// The latencies of steady strong reads. Concur serves them as local reads, and a baseline as ordinary ones.
-    pub paced: PacedLatencies,
+    pub(crate) paced: PacedLatencies,
 }
 
 /// Runs the benchmark, reporting progress through `log_progress`.

@@ -14,8 +14,8 @@ use std::time::{Duration, Instant};
 use serde::Serialize;
 
 use crate::cluster::{Cluster, ClusterOptions, DEFAULT_NODE_COUNT, SystemUnderTest};
-use crate::{BenchError, resource_usage};
 use cgroup::{Cgroup, Quota};
+use concur_bench::{BenchError, resource_usage};
 use network::PrivateNetwork;
 
 /// How long the members must write almost nothing before a quota applies.
@@ -26,7 +26,7 @@ const STARTUP_TIME_MAX: Duration = Duration::from_secs(15);
 /// A limit on one resource of each member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(tag = "resource", rename_all = "kebab-case")]
-pub enum ResourceLimit {
+pub(crate) enum ResourceLimit {
     /// A CPU quota.
     Cpu {
         /// The share of one core.

@@ -1,4 +1,4 @@
-//! `concur bench scale`: the time, latency, memory and disk cost of many clients, watchers, leases and keys.
+//! `cargo xtask bench scale`: the time, latency, memory and disk cost of many clients, watchers, leases and keys.
 //!
 //! Each system runs these steps once, in order, on a fresh three-node cluster:
 //!
@@ -24,16 +24,16 @@ use serde::Serialize;
 use tokio::task::JoinSet;
 use tonic::transport::Channel;
 
+use crate::args::ScaleArgs;
 use crate::cluster::{Cluster, ClusterOptions, SystemUnderTest};
-use crate::comparison::{CONNECTIONS_MAX, baseline_system, concur_system, durable_filesystem, with_scratch_dir};
+use crate::comparison::{CONNECTIONS_MAX, MachineInfo, SystemInfo, baseline_system, concur_system, durable_filesystem, with_scratch_dir};
 use crate::disk_probe::DiskProbe;
-use crate::load::{self, LoadPlan, StopCondition};
-use crate::load_client::ClientProtocol;
-use crate::measurement::{Latency, new_histogram};
 use crate::paced_puts::{CALL_TIMEOUT, PaceConfig, PacedPuts, StepStats, open_channels, record_latency};
-use crate::resource_usage;
-use crate::workload::Workload;
-use crate::{BenchError, Endpoint, MachineInfo, ScaleArgs, SystemInfo};
+use concur_bench::load::{self, LoadPlan, StopCondition};
+use concur_bench::load_client::ClientProtocol;
+use concur_bench::measurement::{Latency, new_histogram};
+use concur_bench::workload::Workload;
+use concur_bench::{BenchError, Endpoint, resource_usage};
 
 /// The number of concurrent lease grants.
 const GRANT_CONCURRENCY: usize = 64;
@@ -45,47 +45,47 @@ const LEASE_KEY_RANGE: (&str, &str) = ("scale/lease/", "scale/lease0");
 
 /// The results of both systems.
 #[derive(Debug, Serialize)]
-pub struct ScaleReport {
+pub(crate) struct ScaleReport {
     /// The machine on which the benchmark ran.
-    pub machine: MachineInfo,
+    pub(crate) machine: MachineInfo,
     /// The value size in bytes.
-    pub value_bytes: usize,
+    pub(crate) value_bytes: usize,
     /// The length of each measurement window.
-    pub seconds: f64,
+    pub(crate) seconds: f64,
     /// Paced puts per second.
-    pub rate: f64,
+    pub(crate) rate: f64,
     /// The system under test.
-    pub ours: SystemScaling,
+    pub(crate) ours: SystemScaling,
     /// The baseline.
-    pub theirs: SystemScaling,
+    pub(crate) theirs: SystemScaling,
 }
 
 /// One system's results.
 #[derive(Debug, Serialize)]
-pub struct SystemScaling {
+pub(crate) struct SystemScaling {
     /// The system.
-    pub system: SystemInfo,
+    pub(crate) system: SystemInfo,
     /// Its steps, in order.
-    pub steps: Vec<ScaleStep>,
+    pub(crate) steps: Vec<ScaleStep>,
 }
 
 /// The result of one step.
 #[derive(Debug, Serialize)]
-pub struct ScaleStep {
+pub(crate) struct ScaleStep {
     /// A description of the cluster's contents after the step.
-    pub what: String,
+    pub(crate) what: String,
     /// The step's duration.
-    pub took_seconds: f64,
+    pub(crate) took_seconds: f64,
     /// The operation whose latency was measured.
-    pub measured: String,
+    pub(crate) measured: String,
     /// The latency of that operation.
-    pub latency: Latency,
+    pub(crate) latency: Latency,
     /// Failed calls and missing events.
-    pub errors: u64,
+    pub(crate) errors: u64,
     /// The largest resident memory of any node, in MiB.
-    pub resident_mib: f64,
+    pub(crate) resident_mib: f64,
     /// Disk use of the node with the most data, in MiB.
-    pub disk_mib: f64,
+    pub(crate) disk_mib: f64,
 }
 
 /// Benchmarks both systems, reporting progress through `log_progress`.

@@ -15,15 +15,15 @@ use crate::ratios::median;
 
 /// One system's disk syncs in the traced run.
 #[derive(Debug, Clone, PartialEq, Serialize)]
-pub struct SyncCount {
+pub(crate) struct SyncCount {
     /// Puts acknowledged in the window.
-    pub puts: u64,
+    pub(crate) puts: u64,
     /// `fsync` and `fdatasync` calls that succeeded in the window, over all nodes.
-    pub syncs: u64,
+    pub(crate) syncs: u64,
     /// The mean number of puts per sync, counting each put once on every node.
-    pub puts_per_sync: f64,
+    pub(crate) puts_per_sync: f64,
     /// The median sync duration, in microseconds.
-    pub sync_p50_us: f64,
+    pub(crate) sync_p50_us: f64,
 }
 
 /// Returns the command prefix that traces a node's syncs into `trace`. The tracer runs as a grandchild, so the node remains the direct

@@ -1,15 +1,16 @@
 //! `cargo xtask benchmarks`: builds or installs each program that the arguments do not name, and runs `tools/benchmarks/measure.py`.
 
 use crate::shell::{CommandExt, command, script, target_path};
-use crate::tools;
+use crate::{rigs, tools};
 use anyhow::Result;
 use std::path::PathBuf;
 
 /// A flag of the script, and the function that provides its default.
 type Program = (&'static str, fn() -> Result<PathBuf>);
 
-const PROGRAMS: [Program; 4] = [
+const PROGRAMS: [Program; 5] = [
     ("--concur", || script("packaging/build").env("CONCUR_PROFILE", "dist").run().map(|()| target_path("dist/container/concur"))),
+    ("--suites", rigs::build_bench_suites),
     ("--etcd", || Ok(tools::current_etcd()?.join("etcd"))),
     ("--old-etcd", install_old_etcd),
     ("--zookeeper", install_zookeeper),

@@ -4,7 +4,7 @@ use crate::check::Load::{Computes, Waits};
 use crate::check::{Check, Options};
 use crate::shell::{CommandExt, command, command_line, read_file, target_path, write_if_changed};
 use crate::test_programs::TestPrograms;
-use crate::{released, sdk, shared_build, test_suites, tools};
+use crate::{released, rigs, sdk, shared_build, test_suites, tools};
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
@@ -14,6 +14,7 @@ pub(crate) const BUILDS: &[Check] = &[
     Check::new("tools", Waits(1), |_| install_tools()),
     Check::new("build", Computes, |_| build_tests()),
     Check::new("shipped", Computes, build_shipped_program).needs(&["build"]),
+    Check::new("bench-suites", Computes, build_bench_suites).needs(&["shipped"]),
     Check::new("earlier-releases", Computes, |_| released::build_all()),
 ];
 
@@ -35,6 +36,11 @@ pub(crate) fn debug_program() -> PathBuf {
 /// The program of `shipped`. Its directory also has the examples of `build`.
 pub(crate) fn shipped_program() -> PathBuf {
     target_path("shipped/concur")
+}
+
+/// The program of `bench-suites`. It measures the shipped program, which is beside it.
+pub(crate) fn bench_suites_program() -> PathBuf {
+    target_path("shipped/concur-bench-suites")
 }
 
 pub(crate) fn libraries() -> Result<Vec<Library>> {
@@ -127,4 +133,9 @@ fn build_shipped_program(options: &Options) -> Result<()> {
         std::os::unix::fs::symlink(target_path("debug").join(name), dir.join(name))?;
     }
     Ok(())
+}
+
+fn build_bench_suites(options: &Options) -> Result<()> {
+    let program = if options.is_debug { target_path("debug/concur-bench-suites") } else { rigs::build_bench_suites()? };
+    Ok(std::fs::hard_link(program, bench_suites_program())?)
 }

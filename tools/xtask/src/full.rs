@@ -10,12 +10,12 @@ use crate::runner::Input::{self, Code, Files, Package};
 use crate::shell::{
     CommandExt, cache_path, command, command_line, files_below, path_with, repository_root, run_parallel, script, target_path,
 };
-use crate::{chart, defects, delays, git_dependency, overload, parser_fuzz, released, released_manual, runner, sdk, targets, tools};
+use crate::{chart, defects, delays, git_dependency, overload, parser_fuzz, released, released_manual, rigs, runner, sdk, targets, tools};
 use anyhow::{Context, Result, ensure};
 use std::path::Path;
 
-const SYSTEM_TESTS: Input = Code(&["tests/system", "examples", "packaging/debian"]);
-const SWEEP_INPUTS: &[Input] = &[Package("concur-sim")];
+const SYSTEM_TESTS: Input = Code(&["tests/system", "examples", "packaging/debian", "tools/bench-suites"]);
+const SWEEP_INPUTS: &[Input] = &[Package("concur-simulations")];
 const SDK: Input = Code(&["sdk", "tests/sdk"]);
 /// The tests of deployments type the manual's commands.
 const DEPLOYMENT: Input =
@@ -157,7 +157,7 @@ pub(crate) const PARTS: &[Check] = &[
         .needs(&["tools", "shipped", "earlier-releases"])
         .reads(&[PROGRAM, SDK, Code(&["tests/transactions"])])
         .counts("rounds of faults", 3, 1),
-    Check::new("overload", Measures, run_overload_checks).needs(&["shipped"]).reads(&[PROGRAM, SYSTEM_TESTS]).counts(
+    Check::new("overload", Measures, run_overload_checks).needs(&["bench-suites"]).reads(&[PROGRAM, SYSTEM_TESTS]).counts(
         "seconds per phase of a flood",
         7,
         4,
@@ -167,11 +167,10 @@ pub(crate) const PARTS: &[Check] = &[
         .needs(&["shipped"])
         .reads(&[PROGRAM, Code(&["tests/compat"])])
         .counts("keys", 1_000_000, 20_000),
-    Check::new("bench", Measures, run_benchmarks).needs(&["shipped"]).reads(&[PROGRAM, Code(&["tests/compat/etcd"])]).counts(
-        "paired rounds",
-        3,
-        1,
-    ),
+    Check::new("bench", Measures, run_benchmarks)
+        .needs(&["bench-suites"])
+        .reads(&[PROGRAM, Code(&["tests/compat/etcd", "tools/bench-suites"])])
+        .counts("paired rounds", 3, 1),
 ];
 
 pub(crate) fn describe_parts() -> String {
@@ -507,7 +506,7 @@ fn explore_state_space(options: &Options) -> Result<()> {
 }
 
 fn run_seed_sweep(options: &Options) -> Result<()> {
-    command_line("cargo build --locked -q --profile sweep --package concur-sim --example check").run()?;
+    let program = rigs::build_simulations()?;
     runner::require_unchanged(SWEEP_INPUTS, &options.progress)?;
     let (strategies, first) = (builds::strategies()?, first_seed(1_000_000)?);
     let strategies_with_leader = builds::strategies_with_leader()?;
@@ -527,7 +526,7 @@ fn run_seed_sweep(options: &Options) -> Result<()> {
     ] {
         for strategy in if mode == "--two-regions" { &strategies_with_leader } else { &strategies } {
             let arguments = format!("{mode} --strategy {strategy} --first {first} --seeds {}", (options.count / divisor).max(3));
-            let sweep = || command(target_path("sweep/examples/check")).args(arguments.split(' ')).run();
+            let sweep = || command(&program).args(arguments.split(' ')).run();
             options.progress.run_item(&format!("check {arguments}"), sweep)?;
         }
     }
@@ -537,7 +536,7 @@ fn run_seed_sweep(options: &Options) -> Result<()> {
     for (mode, divisor) in [("--groups 1", 40), ("--disasters", 100)] {
         for strategy in &strategies {
             let arguments = format!("{mode} --strategy {strategy} --first {first} --seeds {}", (options.count / divisor).max(3));
-            let sweep = || command(target_path("sweep/examples/check")).args(arguments.split(' ')).run();
+            let sweep = || command(&program).args(arguments.split(' ')).run();
             options.progress.run_item(&format!("check {arguments}"), sweep)?;
         }
     }
@@ -557,10 +556,10 @@ fn count_instructions(_: &Options) -> Result<()> {
 /// Compares speed and size with etcd. No result is asserted.
 fn run_benchmarks(options: &Options) -> Result<()> {
     let etcd = tools::current_etcd()?.join("etcd");
-    let concur = shipped_program();
+    let suites = builds::bench_suites_program();
     let compare = format!("compare --rounds {} -c 1,64 -d 1s --warm-up 300ms --no-syncs", options.count);
     for arguments in [&compare, "large --keys 50000 --reads 5000"] {
-        command(&concur).arg("bench").args(arguments.split(' ')).arg("--dir").arg(target_path("")).arg("--etcd").arg(&etcd).run()?;
+        command(&suites).args(arguments.split(' ')).arg("--dir").arg(target_path("")).arg("--etcd").arg(&etcd).run()?;
     }
     Ok(())
 }

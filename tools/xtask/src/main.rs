@@ -21,6 +21,7 @@ mod packages;
 mod parser_fuzz;
 mod released;
 mod released_manual;
+mod rigs;
 mod runner;
 mod sdk;
 mod selection;
@@ -54,6 +55,8 @@ usage: cargo xtask COMMAND
   release [CHECK...]       run `all --quick --resume` in a frozen copy of one commit
       --commit COMMIT      check this commit instead of HEAD
   status [CHECK...]        whether each check has passed with its current inputs, and its duration; add --quick for those of `release`
+  check MODE [FLAG...]     simulate one of Concur's own features, such as --namespaces or --tree; --help lists the modes
+  bench SUITE [FLAG...]    start clusters of the shipped build and of etcd, and measure them; --help lists the suites
   version VERSION          raise the version of every package
   benchmarks [SECTION...]  measure the shipped build and generate docs/reference/benchmarks.md; takes the flags of tools/benchmarks/measure.py
   bless                    rewrite golden files and generated code
@@ -93,6 +96,9 @@ fn main() -> ExitCode {
 
 fn run(arguments: &[&str]) -> Result<()> {
     match arguments {
+        // These programs have their own help.
+        ["check", arguments @ ..] => rigs::check(arguments),
+        ["bench", arguments @ ..] => rigs::bench(arguments),
         _ if matches!(arguments, [] | ["help"]) || arguments.iter().any(|argument| matches!(*argument, "-h" | "--help")) => {
             print!("{}", help());
             Ok(())

@@ -2,7 +2,7 @@
 //!
 //! A flood fails if it costs a renewed lease or a leader, or if the cluster does not recover. Rates and latencies are only printed.
 
-use crate::builds::{self, shipped_program, system_tests};
+use crate::builds::{self, bench_suites_program, system_tests};
 use crate::shell::{CommandExt, command, read_file, target_path};
 use anyhow::{Result, ensure};
 use serde_json::Value;
@@ -60,8 +60,8 @@ fn select_floods<'a>(strategies: &'a [String], filter: Option<&str>, is_quick: b
 /// Runs one flood, and returns Concur's results.
 fn run_flood(strategy: &str, limit: &str, phase_s: u64) -> Result<Value> {
     let [json_file, svg_file] = ["json", "svg"].map(|extension| target_path(&format!("overload/{strategy}-{limit}.{extension}")));
-    let arguments = format!("bench flood --alone --strategy {strategy} --limit {limit} --phase {phase_s}s --recovery-max 30s");
-    let mut flood = command(shipped_program());
+    let arguments = format!("flood --alone --strategy {strategy} --limit {limit} --phase {phase_s}s --recovery-max 30s");
+    let mut flood = command(bench_suites_program());
     flood.args(arguments.split(' ')).arg("--dir").arg(target_path("")).arg("--json-file").arg(&json_file).arg("--svg-file").arg(svg_file);
     flood.run()?;
     Ok(serde_json::from_str::<Value>(&read_file(&json_file)?)?["ours"].take())

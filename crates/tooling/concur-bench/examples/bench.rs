@@ -6,9 +6,9 @@ use clap::Parser;
 #[derive(Parser)]
 struct Cli {
     #[command(flatten)]
-    bench: concur_bench::BenchArgs,
+    bench: concur_bench::LoadArgs,
 }
 
 fn main() {
-    std::process::exit(concur_bench::run(Cli::parse().bench));
+    std::process::exit(concur_bench::run(&Cli::parse().bench));
 }

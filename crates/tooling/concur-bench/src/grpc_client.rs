@@ -44,12 +44,14 @@ impl Endpoint {
         Endpoint::new(Ipv4Addr::LOCALHOST, port)
     }
 
-    pub(crate) fn new(address: Ipv4Addr, port: u16) -> Endpoint {
+    /// A port at an IPv4 address.
+    pub fn new(address: Ipv4Addr, port: u16) -> Endpoint {
         let authority = Authority::from_str(&format!("{address}:{port}")).expect("an IP address with a port is a valid authority");
         Endpoint { authority, port }
     }
 
-    pub(crate) async fn connect(&self) -> Result<TcpStream, CallError> {
+    /// Opens a TCP connection.
+    pub async fn connect(&self) -> Result<TcpStream, CallError> {
         let host = self.authority.host().trim_start_matches('[').trim_end_matches(']');
         let socket = concur_tls::connect_tcp(host, self.port).await.map_err(|_| CallError::ConnectFailed)?;
         socket.set_nodelay(true).map_err(|_| CallError::ConnectFailed)?;
@@ -85,7 +87,7 @@ impl Serialize for Endpoint {
 
 /// The gRPC methods that the load generator calls.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum RpcMethod {
+pub enum RpcMethod {
     /// Writes a key.
     Put,
     /// Reads keys.
@@ -112,7 +114,7 @@ impl RpcMethod {
 
 /// The reason for a failed call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
-pub(crate) enum CallError {
+pub enum CallError {
     /// The connection could not be established.
     #[error("the server cannot be reached")]
     ConnectFailed,
@@ -135,7 +137,7 @@ pub(crate) enum CallError {
 
 impl CallError {
     /// Returns the label under which reports count this kind of failure.
-    pub(crate) fn label(self) -> &'static str {
+    pub fn label(self) -> &'static str {
         match self {
             CallError::ConnectFailed => "connect",
             CallError::ConnectionBroken => "connection-broken",
@@ -181,7 +183,7 @@ fn status_name(code: u16) -> &'static str {
 }
 
 /// An HTTP/2 connection that several clients share and that is redialled when it breaks.
-pub(crate) struct SharedConnection {
+pub struct SharedConnection {
     endpoint: Endpoint,
     dial_timeout: Duration,
     /// The dial count, and the handle that clients clone.
@@ -191,7 +193,8 @@ pub(crate) struct SharedConnection {
 }
 
 impl SharedConnection {
-    pub(crate) fn new(endpoint: Endpoint, dial_timeout: Duration) -> Arc<SharedConnection> {
+    /// A connection that is dialled at its first use.
+    pub fn new(endpoint: Endpoint, dial_timeout: Duration) -> Arc<SharedConnection> {
         Arc::new(SharedConnection { endpoint, dial_timeout, current_sender: Mutex::new((0, None)), dial_lock: tokio::sync::Mutex::new(()) })
     }
 
@@ -242,7 +245,7 @@ async fn dial(endpoint: &Endpoint) -> Result<SendRequest<Bytes>, CallError> {
 }
 
 /// One client's handle to a shared connection.
-pub(crate) struct UnaryClient {
+pub struct UnaryClient {
     connection: Arc<SharedConnection>,
     cached_sender: Option<(u64, SendRequest<Bytes>)>,
     timeout: Duration,
@@ -254,7 +257,8 @@ pub(crate) struct UnaryClient {
 }
 
 impl UnaryClient {
-    pub(crate) fn new(connection: Arc<SharedConnection>, timeout: Duration) -> UnaryClient {
+    /// A client whose calls fail after `timeout`.
+    pub fn new(connection: Arc<SharedConnection>, timeout: Duration) -> UnaryClient {
         UnaryClient {
             connection,
             cached_sender: None,
@@ -267,7 +271,7 @@ impl UnaryClient {
     }
 
     /// Creates a client that sends its timeout with each request, as etcd's clients do.
-    pub(crate) fn with_deadline(connection: Arc<SharedConnection>, timeout: Duration) -> UnaryClient {
+    pub fn with_deadline(connection: Arc<SharedConnection>, timeout: Duration) -> UnaryClient {
         let timeout_header = HeaderValue::try_from(format!("{}m", timeout.as_millis())).ok();
         UnaryClient { timeout_header, ..UnaryClient::new(connection, timeout) }
     }
@@ -278,12 +282,12 @@ impl UnaryClient {
     }
 
     /// Returns the delay that the last response requested in `grpc-retry-pushback-ms`.
-    pub(crate) fn retry_pushback(&self) -> Option<Duration> {
+    pub fn retry_pushback(&self) -> Option<Duration> {
         self.retry_pushback
     }
 
     /// Connects if there is no connection.
-    pub(crate) async fn connect(&mut self) -> Result<(), CallError> {
+    pub async fn connect(&mut self) -> Result<(), CallError> {
         if self.cached_sender.is_none() {
             self.cached_sender = Some(self.connection.get_or_dial().await?);
         }
@@ -291,7 +295,7 @@ impl UnaryClient {
     }
 
     /// Sends one request and reads its response.
-    pub(crate) async fn call<A: Message + Default>(&mut self, method: RpcMethod, request: &impl Message) -> Result<A, CallError> {
+    pub async fn call<A: Message + Default>(&mut self, method: RpcMethod, request: &impl Message) -> Result<A, CallError> {
         let frame = self.encode_frame(request);
         self.retry_pushback = None;
         let response = match tokio::time::timeout(self.timeout, self.exchange(method, frame)).await {

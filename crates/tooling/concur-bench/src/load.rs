@@ -31,11 +31,11 @@ const FAILURE_BACKOFF: Duration = Duration::from_millis(5);
 /// The interval between updates of the progress line.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 /// The default number of shared connections per endpoint.
-pub(crate) const CONNECTIONS_PER_ENDPOINT: usize = 3;
+pub const CONNECTIONS_PER_ENDPOINT: usize = 3;
 
 /// The condition that ends a run.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(crate) enum StopCondition {
+pub enum StopCondition {
     /// After this duration.
     Elapsed(Duration),
     /// After this many completed or failed operations.
@@ -44,31 +44,47 @@ pub(crate) enum StopCondition {
 
 /// The settings of a run.
 #[derive(Debug, Clone)]
-pub(crate) struct LoadPlan {
-    pub(crate) protocol: ClientProtocol,
-    pub(crate) endpoints: Vec<Endpoint>,
+pub struct LoadPlan {
+    /// The API through which clients call.
+    pub protocol: ClientProtocol,
+    /// The servers.
+    pub endpoints: Vec<Endpoint>,
     /// The native client's options, if a client profile gives them.
-    pub(crate) profile_options: Option<concur_client::Options>,
-    pub(crate) client_region: Option<String>,
-    pub(crate) client_count: usize,
-    pub(crate) connection_count: usize,
-    pub(crate) thread_count: usize,
-    pub(crate) workload: Workload,
-    pub(crate) read_ratio: f64,
-    pub(crate) value_bytes: usize,
-    pub(crate) key_count: u64,
-    pub(crate) key_prefix: String,
-    pub(crate) seed: u64,
-    pub(crate) stop_condition: StopCondition,
-    pub(crate) warm_up: Duration,
+    pub profile_options: Option<concur_client::Options>,
+    /// The region that requests name.
+    pub client_region: Option<String>,
+    /// The number of clients.
+    pub client_count: usize,
+    /// The number of connections that the clients share.
+    pub connection_count: usize,
+    /// The number of the generator's threads.
+    pub thread_count: usize,
+    /// The operations to perform.
+    pub workload: Workload,
+    /// The fraction of reads in the mixed workload.
+    pub read_ratio: f64,
+    /// The size of each value.
+    pub value_bytes: usize,
+    /// The size of the key space.
+    pub key_count: u64,
+    /// The prefix of every key.
+    pub key_prefix: String,
+    /// The seed of keys, values and the operation mix.
+    pub seed: u64,
+    /// The end of the measurement window.
+    pub stop_condition: StopCondition,
+    /// The time before the measurement window.
+    pub warm_up: Duration,
     /// Operations per second in an open loop; `None` for a closed loop.
-    pub(crate) rate: Option<f64>,
-    pub(crate) timeout: Duration,
-    pub(crate) server_pids: Vec<u32>,
+    pub rate: Option<f64>,
+    /// The timeout of each operation.
+    pub timeout: Duration,
+    /// The local processes whose CPU time and memory are reported.
+    pub server_pids: Vec<u32>,
     /// Whether to populate the key space first.
-    pub(crate) populate_keys: bool,
+    pub populate_keys: bool,
     /// Whether to draw a progress line on a terminal.
-    pub(crate) show_progress: bool,
+    pub show_progress: bool,
 }
 
 impl LoadPlan {
@@ -85,7 +101,7 @@ impl LoadPlan {
 }
 
 /// Runs the load and measures it.
-pub(crate) fn run(plan: &LoadPlan) -> Result<LoadReport, BenchError> {
+pub fn run(plan: &LoadPlan) -> Result<LoadReport, BenchError> {
     let spec = workload_spec(plan);
     if plan.populate_keys {
         populate_keys(plan)?;
@@ -270,7 +286,7 @@ fn run_worker(
 }
 
 /// Builds a current-thread runtime.
-pub(crate) fn build_runtime() -> Result<tokio::runtime::Runtime, BenchError> {
+pub fn build_runtime() -> Result<tokio::runtime::Runtime, BenchError> {
     let result = tokio::runtime::Builder::new_current_thread().enable_all().build();
     result.map_err(|error| BenchError::MeasurementFailed(format!("cannot start the load generator's runtime: {error}")))
 }
@@ -336,7 +352,7 @@ async fn run_closed_loop(plan: &LoadPlan, spec: &WorkloadSpec, clients: Vec<(usi
                 if state.is_over(started_at) {
                     return;
                 }
-                let operation = operations.next();
+                let operation = operations.next_operation();
                 let outcome = client.execute(&operation).await;
                 let ended_at = Instant::now();
                 state.record(operation.kind, outcome, started_at, ended_at, ended_at);
@@ -377,7 +393,7 @@ async fn run_open_loop(
                     return;
                 }
                 let scheduled_at = start + interval.mul_f64(next_sequence_number.fetch_add(1, Ordering::Relaxed) as f64);
-                let operation = operations.next();
+                let operation = operations.next_operation();
                 let outcome = client.execute(&operation).await;
                 state.record(operation.kind, outcome, scheduled_at, Instant::now(), scheduled_at);
             }
@@ -430,7 +446,7 @@ fn workload_spec(plan: &LoadPlan) -> WorkloadSpec {
 }
 
 /// Writes every key once.
-pub(crate) fn populate_keys(plan: &LoadPlan) -> Result<(), BenchError> {
+pub fn populate_keys(plan: &LoadPlan) -> Result<(), BenchError> {
     let runtime = build_runtime()?;
     let outcome = runtime.block_on(plan.connector().populate(&workload_spec(plan), plan.seed));
     runtime.shutdown_background();

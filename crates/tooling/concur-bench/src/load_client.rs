@@ -27,9 +27,12 @@ const READY_KEY: &[u8] = b"bench-ready";
 
 /// The protocol in which clients talk to the servers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum ClientProtocol {
+pub enum ClientProtocol {
+    /// etcd's v3 API.
     Etcd,
+    /// Concur's own API, through `concur-client`.
     Native,
+    /// ZooKeeper's protocol.
     ZooKeeper,
 }
 
@@ -185,7 +188,7 @@ impl Connector<'_> {
 }
 
 /// Writes one key through an endpoint of etcd's API. A server that acknowledges the write is ready.
-pub(crate) async fn check_ready(endpoint: &Endpoint, timeout: Duration) -> Result<(), CallError> {
+pub async fn check_ready(endpoint: &Endpoint, timeout: Duration) -> Result<(), CallError> {
     let mut client = UnaryClient::new(SharedConnection::new(endpoint.clone(), timeout), timeout);
     let operation = Operation { kind: OperationKind::Put, key: Bytes::from_static(READY_KEY), value: Bytes::new() };
     execute_in_etcd(&mut client, &operation).await.map(|_| ())

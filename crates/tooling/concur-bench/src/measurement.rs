@@ -14,7 +14,7 @@ use crate::resource_usage::ServerUsage;
 use crate::workload::{OperationKind, Workload};
 
 /// The histogram's upper bound. Longer latencies are recorded as this value.
-pub(crate) const LATENCY_NS_MAX: u64 = 120_000_000_000;
+pub const LATENCY_NS_MAX: u64 = 120_000_000_000;
 
 /// The measurements of one thread's clients within the window.
 #[derive(Debug)]
@@ -86,7 +86,8 @@ impl Recorder {
     }
 }
 
-pub(crate) fn new_histogram() -> Histogram<u64> {
+/// An empty histogram of latencies in nanoseconds.
+pub fn new_histogram() -> Histogram<u64> {
     Histogram::new_with_bounds(1, LATENCY_NS_MAX, 3).expect("the histogram's bounds and precision are valid")
 }
 
@@ -110,7 +111,8 @@ pub struct Latency {
 }
 
 impl Latency {
-    pub(crate) fn from_histogram(latencies: &Histogram<u64>) -> Latency {
+    /// Summarises a histogram of latencies in nanoseconds.
+    pub fn from_histogram(latencies: &Histogram<u64>) -> Latency {
         let quantile_us = |quantile| latencies.value_at_quantile(quantile) as f64 / 1e3;
         Latency {
             count: latencies.len(),

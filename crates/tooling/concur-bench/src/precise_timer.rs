@@ -7,15 +7,17 @@ use std::time::Instant;
 
 use crate::BenchError;
 
+/// A timer for deadlines that are less than a millisecond apart.
 #[cfg(target_os = "linux")]
-pub(crate) struct PreciseTimer {
+pub struct PreciseTimer {
     /// The `timerfd`, wrapped as a pipe: Tokio can poll a pipe, and a timer becomes readable in the same way.
     timer: tokio::net::unix::pipe::Receiver,
 }
 
 #[cfg(target_os = "linux")]
 impl PreciseTimer {
-    pub(crate) fn new() -> Result<PreciseTimer, BenchError> {
+    /// Creates the timer, inside a runtime.
+    pub fn new() -> Result<PreciseTimer, BenchError> {
         use rustix::time::{TimerfdClockId, TimerfdFlags, timerfd_create};
         use tokio::net::unix::pipe::Receiver;
 
@@ -25,7 +27,7 @@ impl PreciseTimer {
     }
 
     /// Waits until the given time, or only yields if it has passed.
-    pub(crate) async fn wait_until(&mut self, deadline: Instant) -> Result<(), BenchError> {
+    pub async fn wait_until(&mut self, deadline: Instant) -> Result<(), BenchError> {
         use rustix::time::{Itimerspec, TimerfdTimerFlags, Timespec, timerfd_settime};
         use tokio::io::AsyncReadExt;
 
@@ -50,17 +52,19 @@ fn timer_error(error: std::io::Error) -> BenchError {
     BenchError::MeasurementFailed(format!("timerfd failed: {error}"))
 }
 
+/// A timer for deadlines that are less than a millisecond apart.
 #[cfg(not(target_os = "linux"))]
-pub(crate) struct PreciseTimer;
+pub struct PreciseTimer;
 
 #[cfg(not(target_os = "linux"))]
 impl PreciseTimer {
-    pub(crate) fn new() -> Result<PreciseTimer, BenchError> {
+    /// Creates the timer, inside a runtime.
+    pub fn new() -> Result<PreciseTimer, BenchError> {
         Ok(PreciseTimer)
     }
 
     /// Waits until the given time, with millisecond resolution.
-    pub(crate) async fn wait_until(&mut self, deadline: Instant) -> Result<(), BenchError> {
+    pub async fn wait_until(&mut self, deadline: Instant) -> Result<(), BenchError> {
         tokio::time::sleep_until(deadline.into()).await;
         Ok(())
     }

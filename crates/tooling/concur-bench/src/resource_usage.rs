@@ -27,13 +27,13 @@ pub struct ServerUsage {
 
 /// The cumulative CPU time of a set of processes at one instant.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct CpuSample {
+pub struct CpuSample {
     cpu_seconds: f64,
 }
 
 impl CpuSample {
     /// Reads the counters of the processes.
-    pub(crate) fn read(pids: &[u32]) -> Result<CpuSample, BenchError> {
+    pub fn read(pids: &[u32]) -> Result<CpuSample, BenchError> {
         let mut ticks = 0;
         for pid in pids {
             ticks += read_proc_file(*pid, "stat", cpu_ticks)?;
@@ -42,7 +42,7 @@ impl CpuSample {
     }
 
     /// CPU time since the earlier sample.
-    pub(crate) fn seconds_since(&self, earlier: &CpuSample) -> f64 {
+    pub fn seconds_since(&self, earlier: &CpuSample) -> f64 {
         self.cpu_seconds - earlier.cpu_seconds
     }
 }
@@ -55,12 +55,12 @@ pub(crate) fn usage_between(pids: &[u32], earlier: &CpuSample, later: &CpuSample
 }
 
 /// Resident memory of each process.
-pub(crate) fn resident_mib(pids: &[u32]) -> Result<Vec<f64>, BenchError> {
+pub fn resident_mib(pids: &[u32]) -> Result<Vec<f64>, BenchError> {
     pids.iter().map(|pid| read_proc_file(*pid, "status", |text| resident_kib(text).map(|kib| kib as f64 / 1024.0))).collect()
 }
 
 /// Resets the kernel's peak resident memory counter of each process.
-pub(crate) fn reset_peak_rss(pids: &[u32]) -> Result<(), BenchError> {
+pub fn reset_peak_rss(pids: &[u32]) -> Result<(), BenchError> {
     pids.iter().map(|pid| format!("/proc/{pid}/clear_refs")).try_for_each(|path| {
         fs::write(&path, "5")
             .map_err(|error| BenchError::MeasurementFailed(format!("cannot reset the peak memory counter: {path}: {error}")))
@@ -68,14 +68,14 @@ pub(crate) fn reset_peak_rss(pids: &[u32]) -> Result<(), BenchError> {
 }
 
 /// Returns the maximum of a `/proc/PID/status` field over the processes.
-pub(crate) fn max_status_field_mib(pids: &[u32], field_name: &str) -> Result<f64, BenchError> {
+pub fn max_status_field_mib(pids: &[u32], field_name: &str) -> Result<f64, BenchError> {
     pids.iter().try_fold(0.0, |largest, pid| {
         Ok(f64::max(largest, read_proc_file(*pid, "status", |text| status_field_kib(text, field_name))? as f64 / 1024.0))
     })
 }
 
 /// Returns the bytes that the processes have written to storage.
-pub(crate) fn written_bytes(pids: &[u32]) -> Result<u64, BenchError> {
+pub fn written_bytes(pids: &[u32]) -> Result<u64, BenchError> {
     let parse = |text: &str| text.lines().find_map(|line| line.strip_prefix("write_bytes: ")?.parse::<u64>().ok());
     pids.iter().map(|pid| read_proc_file(*pid, "io", parse)).sum()
 }

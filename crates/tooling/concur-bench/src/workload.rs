@@ -49,10 +49,14 @@ impl Workload {
 
 /// The kind of an operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum OperationKind {
+pub enum OperationKind {
+    /// A write of one key.
     Put,
+    /// A linearizable read.
     Get,
+    /// A read of the server's local state.
     GetSerializable,
+    /// The creation of a sequential node.
     Create,
 }
 
@@ -61,7 +65,8 @@ impl OperationKind {
         matches!(self, OperationKind::Put | OperationKind::Create)
     }
 
-    pub(crate) fn name(self) -> &'static str {
+    /// The name in reports.
+    pub fn name(self) -> &'static str {
         match self {
             OperationKind::Put => "put",
             OperationKind::Get => "get",
@@ -73,26 +78,22 @@ impl OperationKind {
 
 /// The workload parameters shared by all clients of a run.
 #[derive(Debug, Clone)]
-pub(crate) struct WorkloadSpec {
+pub struct WorkloadSpec {
     pub(crate) workload: Workload,
     /// The fraction of reads in a mixed workload, from 0 to 1.
     pub(crate) read_ratio: f64,
     pub(crate) key_prefix: String,
-    pub(crate) key_count: u64,
-    pub(crate) value_bytes: usize,
+    /// The size of the key space.
+    pub key_count: u64,
+    /// The size of each value.
+    pub value_bytes: usize,
     /// Random bytes, of which each value is a slice.
     pub(crate) random_block: Bytes,
 }
 
 impl WorkloadSpec {
-    pub(crate) fn new(
-        workload: Workload,
-        read_ratio: f64,
-        key_prefix: &str,
-        key_count: u64,
-        value_bytes: usize,
-        seed: u64,
-    ) -> WorkloadSpec {
+    /// Describes a run's operations, and generates the bytes of its values.
+    pub fn new(workload: Workload, read_ratio: f64, key_prefix: &str, key_count: u64, value_bytes: usize, seed: u64) -> WorkloadSpec {
         assert!(key_count > 0, "the key space must not be empty");
         let mut random = SplitMix64::new(seed, u64::MAX);
         let mut block = vec![0; value_bytes + BLOCK_EXTRA_BYTES];
@@ -103,7 +104,7 @@ impl WorkloadSpec {
     }
 
     /// Returns the key with the given index.
-    pub(crate) fn key(&self, key_index: u64) -> Bytes {
+    pub fn key(&self, key_index: u64) -> Bytes {
         format!("{}{key_index:08}", self.key_prefix).into()
     }
 
@@ -115,26 +116,30 @@ impl WorkloadSpec {
 
 /// An operation that is ready to send.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Operation {
-    pub(crate) kind: OperationKind,
-    pub(crate) key: Bytes,
+pub struct Operation {
+    /// The kind of request.
+    pub kind: OperationKind,
+    /// The key that it addresses.
+    pub key: Bytes,
     /// Empty unless it is a write.
-    pub(crate) value: Bytes,
+    pub value: Bytes,
 }
 
 /// One client's stream of operations.
 #[derive(Debug, Clone)]
-pub(crate) struct OperationGenerator {
+pub struct OperationGenerator {
     spec: WorkloadSpec,
     rng: SplitMix64,
 }
 
 impl OperationGenerator {
-    pub(crate) fn new(spec: &WorkloadSpec, seed: u64, client: u64) -> OperationGenerator {
+    /// The generator of one client. The seed and the client determine its operations.
+    pub fn new(spec: &WorkloadSpec, seed: u64, client: u64) -> OperationGenerator {
         OperationGenerator { spec: spec.clone(), rng: SplitMix64::new(seed, client) }
     }
 
-    pub(crate) fn next(&mut self) -> Operation {
+    /// Generates the client's next operation.
+    pub fn next_operation(&mut self) -> Operation {
         let operation_kind = match self.spec.workload {
             Workload::Put => OperationKind::Put,
             Workload::Get => OperationKind::Get,
@@ -149,7 +154,7 @@ impl OperationGenerator {
     }
 
     /// Returns the put that populates the key with the given index.
-    pub(crate) fn populate_operation(&mut self, key_index: u64) -> Operation {
+    pub fn populate_operation(&mut self, key_index: u64) -> Operation {
         Operation { kind: OperationKind::Put, key: self.spec.key(key_index), value: self.spec.value(&mut self.rng) }
     }
 }
@@ -193,7 +198,7 @@ mod tests {
     fn generate(workload: Workload, read_ratio: f64, seed: u64, client: u64, count: usize) -> Vec<Operation> {
         let spec = WorkloadSpec::new(workload, read_ratio, "bench/", 100, 256, seed);
         let mut operations = OperationGenerator::new(&spec, seed, client);
-        (0..count).map(|_| operations.next()).collect()
+        (0..count).map(|_| operations.next_operation()).collect()
     }
 
     #[test]

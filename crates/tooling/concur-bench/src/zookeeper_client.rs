@@ -243,7 +243,7 @@ mod tests {
         });
         let measure = |flags: &str| {
             let line = format!("--zookeeper --endpoints {address} --key-prefix a/b/ --warm-up 0s -n 20 {flags}");
-            crate::measure(&parse(&line).unwrap().load).unwrap()
+            crate::measure(&parse(&line).unwrap()).unwrap()
         };
         let count_of_size = |size| nodes.lock().unwrap().values().filter(|&&actual| actual == size).count();
 
@@ -267,9 +267,9 @@ mod tests {
             ("--workload create", "--zookeeper"),
         ];
         for (flags, name) in cases {
-            let error = crate::build_plan(&parse(flags).unwrap().load).unwrap_err();
+            let error = crate::build_plan(&parse(flags).unwrap()).unwrap_err();
             assert!(error.exit_code() == 3 && error.to_string().contains(name), "{flags}: {error}");
         }
-        assert_eq!(parse("--zookeeper").unwrap().load.endpoints, [Endpoint::loopback(2181)]);
+        assert_eq!(parse("--zookeeper").unwrap().endpoints, [Endpoint::loopback(2181)]);
     }
 }

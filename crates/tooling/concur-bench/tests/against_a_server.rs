@@ -6,7 +6,7 @@ use std::thread;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use clap::Parser;
-use concur_bench::{BenchArgs, LoadReport};
+use concur_bench::{LoadArgs, LoadReport};
 use concur_proto::etcdserverpb::{PutRequest, PutResponse, RangeRequest, RangeResponse, ResponseHeader};
 use concur_proto::mvccpb::KeyValue;
 use h2::server::SendResponse;
@@ -115,12 +115,12 @@ fn handle_range(message: Bytes, counters: &ServerCounters) -> Vec<u8> {
 #[derive(Parser)]
 struct Cli {
     #[command(flatten)]
-    bench: BenchArgs,
+    bench: LoadArgs,
 }
 
 fn measure(port: u16, flags: &str) -> LoadReport {
     let line = format!("bench --endpoints 127.0.0.1:{port} --warm-up 0s --timeout 180s {flags}");
-    concur_bench::measure(&Cli::parse_from(line.split_whitespace()).bench.load).unwrap()
+    concur_bench::measure(&Cli::parse_from(line.split_whitespace()).bench).unwrap()
 }
 
 #[test]

@@ -8,8 +8,8 @@ use tonic::Status;
 use tonic::transport::{Channel, Endpoint as TonicEndpoint};
 
 use super::{POLL_INTERVAL, REQUEST_TIMEOUT};
-use crate::BenchError;
-use crate::grpc_client::Endpoint;
+use concur_bench::BenchError;
+use concur_bench::grpc_client::Endpoint;
 
 /// The client that requests membership changes.
 pub(super) struct MembershipClient(ClusterClient<Channel>);

@@ -3,8 +3,9 @@
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use crate::args::BinaryArgs;
 use crate::cluster::SystemUnderTest;
-use crate::{BenchError, BinaryArgs};
+use concur_bench::BenchError;
 
 /// The name of every etcd in reports, where it is followed by the version.
 pub(super) const ETCD_NAME: &str = "etcd";
@@ -21,7 +22,8 @@ pub(crate) fn concur_system(args: &BinaryArgs) -> Result<SystemUnderTest, BenchE
     let binary = match &args.concur {
         Some(binary) => binary.clone(),
         None => std::env::current_exe()
-            .map_err(|error| BenchError::MeasurementFailed(format!("cannot determine the path of the current executable: {error}")))?,
+            .map_err(|error| BenchError::MeasurementFailed(format!("cannot determine the path of the current executable: {error}")))?
+            .with_file_name("concur"),
     };
     let mut trailing_args = args.concur_args.clone();
     trailing_args.extend(args.strategy.iter().flat_map(|strategy| ["--strategy".to_owned(), strategy.clone()]));

@@ -9,8 +9,8 @@ use concur_proto::etcdserverpb::{LeaseGrantRequest, LeaseGrantResponse, LeaseKee
 use serde::Serialize;
 use tokio::task::JoinSet;
 
-use crate::BenchError;
-use crate::grpc_client::{CallError, Endpoint, RpcMethod, SharedConnection, UnaryClient};
+use concur_bench::BenchError;
+use concur_bench::grpc_client::{CallError, Endpoint, RpcMethod, SharedConnection, UnaryClient};
 
 const LEASES_PER_MEMBER: usize = 4;
 const LEASE_TTL: Duration = Duration::from_secs(5);
@@ -22,13 +22,13 @@ const UNAVAILABLE: u16 = 14;
 
 /// The fate of the leases that were renewed throughout a flood.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
-pub struct LeaseOutcome {
+pub(crate) struct LeaseOutcome {
     /// The number of leases.
-    pub held: usize,
+    pub(crate) held: usize,
     /// The leases that the cluster reported as expired.
-    pub lost: usize,
+    pub(crate) lost: usize,
     /// The other leases whose last renewal, after the recovery phase, got no reply.
-    pub unconfirmed: usize,
+    pub(crate) unconfirmed: usize,
 }
 
 pub(super) struct LeaseHolders {

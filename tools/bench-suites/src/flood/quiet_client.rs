@@ -7,8 +7,8 @@ use concur_proto::etcdserverpb::{PutRequest, PutResponse};
 use tokio::task::JoinSet;
 
 use super::schedule::{FloodPhase, Schedule};
-use crate::grpc_client::{Endpoint, RpcMethod, SharedConnection, UnaryClient};
-use crate::measurement::{Latency, new_histogram};
+use concur_bench::grpc_client::{Endpoint, RpcMethod, SharedConnection, UnaryClient};
+use concur_bench::measurement::{Latency, new_histogram};
 
 const PROBE_INTERVAL: Duration = Duration::from_millis(50);
 /// How many consecutive probes must succeed, nine tenths of them at normal latency, for the cluster to count as recovered.

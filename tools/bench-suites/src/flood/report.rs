@@ -1,4 +1,4 @@
-//! The report of `concur bench flood`, and its tables.
+//! The report of `cargo xtask bench flood`, and its tables.
 
 use concur_core::internal::format_thousands;
 use std::collections::BTreeMap;
@@ -8,88 +8,90 @@ use serde::Serialize;
 
 use super::lease_holders::LeaseOutcome;
 use super::schedule::FloodPhase;
-use crate::report_format::{THREE_NODES, format_micros, format_setup};
-use crate::{Latency, MachineInfo, ResourceLimit, SystemInfo};
+use crate::comparison::{MachineInfo, SystemInfo};
+use crate::report_format::{THREE_NODES, format_setup};
+use crate::resource_limit::ResourceLimit;
+use concur_bench::{Latency, format_micros};
 
 /// The report warns if the generator skipped a larger fraction of a phase's requests.
 const SKIPPED_FRACTION_MAX: f64 = 0.05;
 
-/// The report of `concur bench flood`.
+/// The report of `cargo xtask bench flood`.
 #[derive(Debug, Serialize)]
-pub struct FloodReport {
+pub(crate) struct FloodReport {
     /// The machine on which the benchmark ran.
-    pub machine: MachineInfo,
+    pub(crate) machine: MachineInfo,
     /// The limit on each member.
-    pub limit: Option<ResourceLimit>,
+    pub(crate) limit: Option<ResourceLimit>,
     /// The value size in bytes.
-    pub value_bytes: usize,
+    pub(crate) value_bytes: usize,
     /// The number of connections that carried the load.
-    pub connections: usize,
+    pub(crate) connections: usize,
     /// The deadline of each attempt.
-    pub timeout_seconds: f64,
+    pub(crate) timeout_seconds: f64,
     /// The maximum number of retries of a put.
-    pub retries: u8,
+    pub(crate) retries: u8,
     /// Whether clients waited for `grpc-retry-pushback-ms`.
-    pub obeys_pushback: bool,
+    pub(crate) obeys_pushback: bool,
     /// The system under test.
-    pub ours: SystemFlood,
+    pub(crate) ours: SystemFlood,
     /// The baseline.
-    pub theirs: Option<SystemFlood>,
+    pub(crate) theirs: Option<SystemFlood>,
 }
 
 /// One system's results.
 #[derive(Debug, Serialize)]
-pub struct SystemFlood {
+pub(crate) struct SystemFlood {
     /// The system.
-    pub system: SystemInfo,
+    pub(crate) system: SystemInfo,
     /// Puts per second without overload.
-    pub capacity: f64,
+    pub(crate) capacity: f64,
     /// The phases, in order.
-    pub phases: Vec<PhaseResult>,
+    pub(crate) phases: Vec<PhaseResult>,
     /// The middle of each interval in seconds, and the goodput in it.
-    pub goodput_timeline: Vec<(f64, f64)>,
+    pub(crate) goodput_timeline: Vec<(f64, f64)>,
     /// The fate of the renewed leases.
-    pub leases: LeaseOutcome,
+    pub(crate) leases: LeaseOutcome,
     /// The most leader changes that a member saw; `None` if a member did not report them.
-    pub leader_changes: Option<u64>,
+    pub(crate) leader_changes: Option<u64>,
     /// The highest resident memory of a member; `None` without `/proc`.
-    pub peak_resident_mib: Option<f64>,
+    pub(crate) peak_resident_mib: Option<f64>,
     /// The highest latency of the quiet client that counts as normal.
-    pub normal_latency_max_us: f64,
+    pub(crate) normal_latency_max_us: f64,
     /// The time from the end of the flood to normal latency; `None` if the run ended first.
-    pub recovery_seconds: Option<f64>,
+    pub(crate) recovery_seconds: Option<f64>,
 }
 
 /// The load and the results of one phase. Rates are per second.
 #[derive(Debug, Serialize)]
-pub struct PhaseResult {
+pub(crate) struct PhaseResult {
     /// The phase.
-    pub phase: FloodPhase,
+    pub(crate) phase: FloodPhase,
     /// Its start, from the start of the first phase.
-    pub start_seconds: f64,
+    pub(crate) start_seconds: f64,
     /// Its length.
-    pub seconds: f64,
+    pub(crate) seconds: f64,
     /// The scheduled rate of new requests.
-    pub target_rate: f64,
+    pub(crate) target_rate: f64,
     /// The rate of new requests that the generator started.
-    pub offered_rate: f64,
+    pub(crate) offered_rate: f64,
     /// The scheduled requests that the generator could not start in time.
-    pub skipped_requests: u64,
+    pub(crate) skipped_requests: u64,
     /// The rate of attempts, including retries.
-    pub attempt_rate: f64,
+    pub(crate) attempt_rate: f64,
     /// The rate of successful replies within the deadline.
-    pub goodput: f64,
+    pub(crate) goodput: f64,
     /// The number of failed attempts, by kind.
-    pub failures: BTreeMap<&'static str, u64>,
+    pub(crate) failures: BTreeMap<&'static str, u64>,
     /// The latency of the quiet client's successful puts.
-    pub quiet_latency: Latency,
+    pub(crate) quiet_latency: Latency,
     /// The number of the quiet client's failed puts.
-    pub quiet_failures: u64,
+    pub(crate) quiet_failures: u64,
 }
 
 impl FloodReport {
     /// Returns the system under test, and then the baseline.
-    pub fn systems(&self) -> impl Iterator<Item = &SystemFlood> {
+    pub(crate) fn systems(&self) -> impl Iterator<Item = &SystemFlood> {
         std::iter::once(&self.ours).chain(&self.theirs)
     }
 

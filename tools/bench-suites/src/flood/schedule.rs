@@ -7,10 +7,10 @@ use serde::Serialize;
 /// The planned load, as a fraction of the capacity.
 const PLANNED_LOAD_FRACTION: f64 = 0.1;
 
-/// A phase of `concur bench flood`.
+/// A phase of `cargo xtask bench flood`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum FloodPhase {
+pub(crate) enum FloodPhase {
     /// The planned load: a tenth of the capacity.
     Planned,
     /// Five times the planned load.
@@ -25,7 +25,7 @@ impl FloodPhase {
     pub(super) const ALL: [FloodPhase; 4] = [Self::Planned, Self::Busy, Self::Flood, Self::Recovery];
 
     /// The name in reports.
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Planned => "planned",
             Self::Busy => "5 times",

@@ -10,9 +10,10 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use super::schedule::Schedule;
-use crate::grpc_client::{CallError, Endpoint, RpcMethod, SharedConnection, UnaryClient};
-use crate::workload::{OperationGenerator, Workload, WorkloadSpec};
-use crate::{BenchError, FloodArgs};
+use crate::args::FloodArgs;
+use concur_bench::BenchError;
+use concur_bench::grpc_client::{CallError, Endpoint, RpcMethod, SharedConnection, UnaryClient};
+use concur_bench::workload::{OperationGenerator, Workload, WorkloadSpec};
 
 const KEY_COUNT: u64 = 10_000;
 /// The client counts at which the capacity is measured.
@@ -157,7 +158,7 @@ impl Traffic {
     }
 
     fn next_request(&mut self) -> PutRequest {
-        let operation = self.operations.next();
+        let operation = self.operations.next_operation();
         PutRequest { key: operation.key, value: operation.value, ..PutRequest::default() }
     }
 }

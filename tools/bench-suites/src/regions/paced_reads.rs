@@ -1,4 +1,4 @@
-//! The part of `concur bench regions` that suits local reads: every region reads steadily, first without writes, and then at one write
+//! The part of `cargo xtask bench regions` that suits local reads: every region reads steadily, first without writes, and then at one write
 //! per second.
 //!
 //! Reads start at fixed intervals, whether or not earlier ones have ended. A client that waited for each read would send fewer while they
@@ -19,9 +19,9 @@ use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
 
 use super::{LEADER_TIMEOUT, SETTLING_TIME, connect, new_histogram};
-use crate::BenchError;
-use crate::grpc_client::Endpoint;
-use crate::measurement::Latency;
+use concur_bench::BenchError;
+use concur_bench::grpc_client::Endpoint;
+use concur_bench::measurement::Latency;
 
 const NAMESPACE: &str = "flags";
 const KEY: &str = "regions/flag";
@@ -37,15 +37,15 @@ const PUTS_PER_REGION_MAX: u32 = 10;
 /// The latencies of a client that starts a strong read every 10 ms.
 #[derive(Debug, Serialize)]
 #[non_exhaustive]
-pub struct PacedLatencies {
+pub(crate) struct PacedLatencies {
     /// The namespace's lease, if it has local reads.
-    pub local_reads_ms: Option<u64>,
+    pub(crate) local_reads_ms: Option<u64>,
     /// A strong read while nobody writes.
-    pub quiet_read: Latency,
+    pub(crate) quiet_read: Latency,
     /// A strong read at one write per second, which the regions send in turn.
-    pub read: Latency,
+    pub(crate) read: Latency,
     /// This region's share of those writes.
-    pub put: Latency,
+    pub(crate) put: Latency,
 }
 
 /// Creates a namespace with local reads, in which all nodes vote and the first leads. Returns false if the release has none.

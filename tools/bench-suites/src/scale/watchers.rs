@@ -14,10 +14,11 @@ use tokio::task::JoinSet;
 use tonic::Status;
 use tonic::transport::Channel;
 
+use crate::args::ScaleArgs;
 use crate::disk_probe::DiskProbe;
-use crate::measurement::{Latency, new_histogram};
 use crate::paced_puts::{CALL_TIMEOUT, PacedPuts, StepStats, record_latency};
-use crate::{BenchError, Endpoint, ScaleArgs};
+use concur_bench::measurement::{Latency, new_histogram};
+use concur_bench::{BenchError, Endpoint};
 
 const WATCHERS_PER_STREAM: usize = 100;
 /// The distance between consecutively written keys, so that consecutive events go to different streams.

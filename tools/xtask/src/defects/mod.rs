@@ -20,8 +20,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Instant;
 
-pub(crate) const INPUTS: &[Input] =
-    &[Input::Code(&["crates", "examples", "tests/system", "tools/defects"]), Input::Files(&["crates/concur-sim/tests"])];
+pub(crate) const INPUTS: &[Input] = &[
+    Input::Code(&["crates", "examples", "tests/system", "tools/defects", "tools/simulations"]),
+    Input::Files(&["crates/concur-sim/tests"]),
+];
 
 /// The seed that last caught each defect. It is only a hint, because any change to the simulator can change a seed's meaning.
 const SEEDS_FILE: &str = "tools/defect-seeds.json";
@@ -128,7 +130,7 @@ fn copy_sources(changed_files: BTreeMap<&Path, String>) -> Result<()> {
 
 /// Builds the simulator and the defects' tests. Both commands select the same packages, so each crate is compiled with one set of features.
 fn build(defects: &[Defect]) -> Result<TestPrograms> {
-    let mut packages = BTreeSet::from(["concur-sim"]);
+    let mut packages = BTreeSet::from(["concur-simulations"]);
     let mut target_flags = BTreeSet::new();
     for defect in defects {
         let Check::Test(arguments) = &defect.caught_by else { continue };
@@ -145,7 +147,7 @@ fn build(defects: &[Defect]) -> Result<TestPrograms> {
         cargo.current_dir(copy_dir()).env("CARGO_TARGET_DIR", target_path("defects/build")).env("RUSTFLAGS", "--cap-lints allow");
         cargo
     };
-    cargo("build --example check").run()?;
+    cargo("build --bin concur-simulations").run()?;
     if target_flags.is_empty() { Ok(TestPrograms::default()) } else { TestPrograms::build(cargo("test --no-run").args(target_flags)) }
 }
 
@@ -191,7 +193,7 @@ fn check_survival(defect: &Defect, flags: &str, seed_count: u64) -> Result<Strin
 }
 
 fn simulator(flags: &str) -> Command {
-    let mut simulator = command(target_path("defects/build/debug/examples/check"));
+    let mut simulator = command(target_path("defects/build/debug/concur-simulations"));
     simulator.args(flags.split_whitespace()).arg("--first-violation");
     simulator
 }
