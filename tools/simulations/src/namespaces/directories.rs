@@ -39,6 +39,7 @@ pub(super) impl World<'_> {
         let (successor, configuration) = copy
             .successor(&self.directory_report(node), reports, &author)
             .map_err(|error| Violation::new("recovery", format!("n{node} cannot recover the directory: {error}")))?;
+        successor.check_invariants().map_err(|broken| Violation::new("directory", format!("{broken}, after its recovery at n{node}")))?;
         self.note(node, |world| {
             format!("recovers the directory at version {} of {}", successor.version - 1, world.run.ledger.directory.version)
         });

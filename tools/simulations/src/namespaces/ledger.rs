@@ -15,6 +15,9 @@ use concur_sim::{Schedule, Violation};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+/// The most characters of a command that a violation shows.
+const COMMAND_CHARS_MAX: usize = 200;
+
 #[derive(Default)]
 pub(super) struct Ledger {
     /// The latest directory that any replica has.
@@ -202,6 +205,12 @@ impl Ledger {
         if directory.apply(command, &ApplyContext { time_ms: *time_ms }) != reply {
             return Err(Violation::new("agreement", format!("a reply at version {version} does not follow from the directory's history")));
         }
+        directory.check_invariants().map_err(|broken| {
+            let (.., command) = <(Option<u64>, String, Command)>::from_bytes(command).expect("nodes propose valid commands");
+            // A command may carry whole configurations, and its beginning names it.
+            let description: String = format!("{command:?}").chars().take(COMMAND_CHARS_MAX).collect();
+            Violation::new("directory", format!("{broken}, after this command at version {version}: {description}"))
+        })?;
         if directory.version == version {
             return Ok(());
         }
