@@ -46,6 +46,7 @@ mod transactions;
 mod tree;
 mod two_regions;
 mod typed_machines;
+mod variations;
 mod wide_area;
 
 use concur_sim::{MachineCheck, ShrinkBudget};

@@ -8,6 +8,7 @@ pub(crate) mod decisions;
 #[allow(missing_docs, reason = "its public items are for `internal`")]
 pub(crate) mod instrumented_machine;
 mod leader_stability;
+mod lease_renewals;
 pub(crate) mod ledger;
 mod liveness;
 mod overlapping_reads;

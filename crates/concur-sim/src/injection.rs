@@ -1,5 +1,6 @@
 //! The faults that only an ordinary run has: those that recur, and those that depend on its groups' members and leaders.
 
+mod ambush;
 mod chase;
 mod disk_loss;
 

@@ -132,6 +132,7 @@ impl World<'_> {
                 self.schedule_after(think_time, Event::AdvanceClient { group, client });
             }
         }
+        self.start_lease_holder();
         self.schedule_episodes();
         for group in 0..self.run.groups.len() {
             for task in 0..self.run.groups[group].spec.wishes.len() {
@@ -157,7 +158,7 @@ impl World<'_> {
                 self.handle_operator_reply(group, task, attempt, result)
             }
             Event::Reply { to: Requester::OpenLoop(index), result, .. } => self.handle_open_loop_reply(index, result),
-            Event::Reply { to: Requester::Reader(_), .. } => Ok(()),
+            Event::Reply { to: Requester::Reader(_) | Requester::LeaseHolder(_), .. } => Ok(()),
             Event::ClientTimeout { group, client, attempt } => self.handle_client_timeout(group, client, attempt),
             Event::OperatorTimeout { group, task, attempt } => self.handle_operator_timeout(group, task, attempt),
             Event::ChangeDue { group, task } => self.try_planned_change(group, task),
@@ -166,6 +167,11 @@ impl World<'_> {
             Event::Retire { group, node, id } => self.retire_node(group, node, id),
             Event::ReplaceDisk { node } => self.replace_disk(node),
             Event::ReconfigCrash { node, boot } => self.crash_during_reconfig(node, boot),
+            Event::AmbushPartition { machines, is_cut } => {
+                self.set_ambush_partition(machines, is_cut);
+                Ok(())
+            }
+            Event::AdvanceLeaseHolder => self.advance_lease_holder(),
             Event::AdvanceClient { group, client } => self.advance_client(group, client),
             Event::Strike { node, strike } => self.perform_strike(node, strike),
             Event::EndStrike { strike_number } => {

@@ -6,6 +6,7 @@
 
 mod generator;
 mod local_reads;
+mod variations;
 
 pub(crate) use generator::generate_quorum_sizes;
 pub use local_reads::seed_has_local_reads;
@@ -469,6 +470,9 @@ impl fmt::Display for Schedule {
         writeln!(f, "  election {:?}, heartbeat {:?}, healed at {:?}", tuning.election, tuning.heartbeat, self.healed)?;
         if self.reports_full_state() {
             writeln!(f, "  the state machine reports its full state instead of changes")?;
+        }
+        if self.has_ambushes() {
+            writeln!(f, "  partitions and power losses are aimed at reconfigurations")?;
         }
         if self.late {
             writeln!(f, "  messages wait for restarts")?;

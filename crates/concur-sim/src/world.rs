@@ -5,6 +5,7 @@ pub(crate) mod chase;
 pub(crate) mod client;
 pub(crate) mod events;
 pub(crate) mod group;
+pub(crate) mod lease_holder;
 pub(crate) mod membership_history;
 pub(crate) mod operator;
 pub(crate) mod overload_state;
@@ -24,6 +25,7 @@ use crate::world::chase::Chase;
 use crate::world::client::InflightRequest;
 use crate::world::events::Event;
 use crate::world::group::Group;
+use crate::world::lease_holder::LeaseHolder;
 use crate::world::overload_state::OverloadState;
 use concur_core::{BatchId, ReplicaId, ReplicaSet, Time};
 use std::collections::BTreeMap;
@@ -38,6 +40,7 @@ pub(crate) struct OrdinaryRun<'a> {
     /// The latest arrival time of a message that was delayed until a restart.
     pub(crate) last_delayed_arrival: Time,
     pub(crate) chase: Chase,
+    pub(crate) lease_holder: Option<LeaseHolder>,
     /// The machines that each targeted lost-disk episode has partitioned away.
     pub(crate) disk_loss_partitions: BTreeMap<usize, ReplicaSet>,
     /// The protocols' retention at each periodic check, if sampling is enabled.
@@ -68,6 +71,7 @@ impl<'a> World<'a> {
             overload: None,
             last_delayed_arrival: Time(0),
             chase: Chase::default(),
+            lease_holder: None,
             disk_loss_partitions: BTreeMap::new(),
             retention_samples: None,
             commit_times: None,

@@ -57,6 +57,13 @@ impl Script {
         Self { schedule, turns: Vec::new() }
     }
 
+    /// Sets the mode's usual timeouts. Some seeds shorten them.
+    pub(crate) fn set_timeouts(&mut self, heartbeat: Duration, election: Duration) {
+        self.schedule.tuning.heartbeat = heartbeat;
+        self.schedule.tuning.election = election;
+        self.schedule.vary_timeouts();
+    }
+
     /// Gives each actor all turns until the faults are healed.
     pub(crate) fn add_turns(&mut self, actor_count: usize, active_time: Duration) {
         self.schedule.healed = active_time;
@@ -106,8 +113,9 @@ impl Script {
 
 impl fmt::Display for Script {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Schedule { strategy, replicas, healed, episodes, .. } = &self.schedule;
+        let Schedule { strategy, replicas, healed, episodes, tuning, .. } = &self.schedule;
         writeln!(f, "{} on {replicas} machines, {} turns for requests, healed after {healed:?}", strategy.traits.name, self.turns.len())?;
+        writeln!(f, "  election {:?}, heartbeat {:?}", tuning.election, tuning.heartbeat)?;
         episodes.iter().try_for_each(|episode| writeln!(f, "  {episode}"))
     }
 }

@@ -20,7 +20,7 @@ impl World<'_> {
         }
         (0..self.run.groups.len()).try_for_each(|group| self.check_leader_stability(group))?;
         self.schedule_after(self.schedule.tuning.election / 2, Event::PeriodicCheck);
-        if !self.is_healed || self.awaits_recovery() {
+        if !self.is_healed || self.awaits_recovery() || self.awaits_renewal() {
             return Ok(());
         }
         (0..self.run.groups.len())

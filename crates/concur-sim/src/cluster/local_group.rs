@@ -188,6 +188,8 @@ pub(crate) enum Requester {
     OpenLoop(usize),
     /// A strong read that must see this write. It is checked at the node, and gets no reply.
     Reader(AcknowledgedWrite),
+    /// The lease holder, with the index of its request. The reply is checked at the node.
+    LeaseHolder(usize),
 }
 
 /// The request that a token identifies.

@@ -112,7 +112,7 @@ impl World<'_> {
         }
     }
 
-    fn delay_max_from(&self, node: usize) -> Duration {
+    pub(super) fn delay_max_from(&self, node: usize) -> Duration {
         self.schedule.network.one_way[node].iter().max().copied().unwrap_or_default()
     }
 

@@ -45,6 +45,7 @@ impl World<'_> {
                 matches!(request, Request::CommandAfter { .. }) && self.run.groups[group].spec.ordering == Ordering::PerKey;
             let options = match requester {
                 Requester::OpenLoop(index) => Some(self.overload().command_options(index)),
+                Requester::LeaseHolder(index) => Some(self.lease_command_options(index)),
                 _ => self.schedule.executes_everywhere().then(|| CommandOptions { executes_everywhere: true, ..Default::default() }),
             };
             let is_ordered = !may_be_overtaken && options.is_none_or(|options| options.priority != Priority::High);
@@ -101,6 +102,7 @@ impl World<'_> {
             Requester::OpenLoop(_) => {}
             Requester::Reader(write) if result.is_ok() => return self.check_read_after_write(group, node_index, write),
             Requester::Reader(_) => return Ok(()),
+            Requester::LeaseHolder(index) => return result.map_or(Ok(()), |reply| self.check_lease_reply(node_index, index, &reply.body)),
         }
         self.send_reply(group, node_index, requester, attempt, result, applied_frontier);
         Ok(())

@@ -28,6 +28,7 @@ impl World<'_> {
             self.count_transition(protocol_name, name);
             self.maybe_strike_after_transition(group, node_index, name);
             self.maybe_plan_reconfig_crash(group, node_index, name);
+            self.maybe_plan_ambush(node_index, name);
         }
         self.trace_step(group, node_index, out);
         let term = if out.trace_notes.is_empty() { None } else { self.check_leadership(group, node_index)? };

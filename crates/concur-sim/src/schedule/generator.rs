@@ -116,6 +116,7 @@ impl Schedule {
             healed: faults_end_at,
             others: Vec::new(),
         };
+        schedule.harassed |= has_operator && schedule.draws_ambushes();
         if schedule.has_local_reads() {
             schedule.aim_at_local_reads(&options.faults);
         }

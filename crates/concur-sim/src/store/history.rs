@@ -89,7 +89,8 @@ fn check_positions(spec: &Group, history: &History<'_>, entries: &[&HistoryEntry
 fn replay(spec: &Group, history: &History<'_>) -> Result<KeyVersions, Violation> {
     let mut kv = Kv::new(Config { ordering: spec.ordering, ..Config::default() });
     let mut versions = KeyVersions::new();
-    for command in history.applied_commands() {
+    // The lease holder changes no key, and its replies depend on group time, which the replay lacks.
+    for command in history.applied_commands().iter().filter(|command| command.op.client != workload::LEASE_HOLDER_CLIENT) {
         let reply = kv.apply(&command.body, &ApplyContext { time_ms: 0 });
         if reply != command.reply {
             let (original_reply, now) = (Reply::from_bytes(&command.reply), Reply::from_bytes(&reply));

@@ -12,7 +12,7 @@ mod workload;
 pub(crate) use concur_kv::LeaseId;
 pub use concur_kv::Ordering;
 pub use workload::put_all;
-pub(crate) use workload::{lease_grant, lease_renewal, padded_put, value_read};
+pub(crate) use workload::{LEASE_HOLDER_CLIENT, is_lease_alive, lease_grant, lease_renewal, padded_put, value_read};
 
 use crate::checkers::ledger::Violation;
 use crate::kind::{Checker, GeneratedOperation, History, Kind, Machine, OperationMix, Workload};

@@ -2,13 +2,16 @@
 //! applied commands can be traced back to their operations.
 
 use crate::kind::{GeneratedOperation, OpId, OperationMix, ReadQuery, Workload};
-use crate::schedule::{Operation, OperationKind};
+use crate::schedule::{CLIENTS_MAX, Operation, OperationKind};
 use bytes::Bytes;
 use concur_core::{Footprint, Rng, Span, Wire};
 use concur_kv::{
     Answer, Command, Compare, DeleteRange, LeaseId, Op, OpReply, Put, Query, RangeQuery, Relation, Reply, Revision, Target, Txn,
 };
 use std::collections::BTreeMap;
+
+/// The client number of the lease holder of an ordinary run. The open-loop clients of an overload run have the next one.
+pub(crate) const LEASE_HOLDER_CLIENT: u16 = CLIENTS_MAX as u16 - 2;
 
 /// The workload of one client.
 #[derive(Default)]
@@ -124,6 +127,11 @@ pub(crate) fn lease_grant(id: LeaseId, ttl_s: u64) -> Bytes {
 
 pub(crate) fn lease_renewal(ids: Vec<LeaseId>) -> Bytes {
     Command::LeaseRenew { ids }.to_bytes()
+}
+
+/// Whether the reply to a renewal says that its first lease was renewed.
+pub(crate) fn is_lease_alive(reply: &Bytes) -> bool {
+    matches!(Reply::from_bytes(reply), Ok(Reply::LeasesRenewed { ttls_s, .. }) if ttls_s[0] > 0)
 }
 
 /// The query of a read operation. Its limit is too large to take effect, and encodes the attempt.

@@ -12,6 +12,8 @@ pub(crate) struct Chase {
     pub(crate) highest_ballots: BTreeMap<usize, (Epoch, u64)>,
     /// The number of crashes injected during epoch changes and state transfers, with or without a chase.
     pub(crate) reconfig_crash_count: u32,
+    /// The number of ambushes of reconfigurations, with or without a chase.
+    pub(crate) ambush_count: u32,
     /// How often each transition occurred.
     pub(crate) transition_counts: BTreeMap<&'static str, u64>,
     /// The sum of `transition_counts`.

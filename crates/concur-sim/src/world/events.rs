@@ -6,7 +6,7 @@ use crate::hash::{mix, mix_u64};
 use crate::world::chase::Strike;
 use crate::world::client::InflightRequest;
 use crate::world::overload_state::Purpose;
-use concur_core::{Frontier, ReplicaId};
+use concur_core::{Frontier, ReplicaId, ReplicaSet};
 use concur_replica::{Refused, Reply};
 
 /// A scheduled event. `boot` is the node's boot count when the event was scheduled; the event is ignored if that process has ended.
@@ -32,6 +32,10 @@ pub(crate) enum Event {
     ReplaceDisk { node: usize },
     /// A node that was seen changing epoch or transferring a snapshot loses power, if it still runs.
     ReconfigCrash { node: usize, boot: u64 },
+    /// An ambush cuts these machines off from the others, or reconnects them.
+    AmbushPartition { machines: ReplicaSet, is_cut: bool },
+    /// The lease holder sends its next request.
+    AdvanceLeaseHolder,
     /// A client retries its operation or begins the next.
     AdvanceClient { group: usize, client: usize },
     /// A recurring fault is injected again.
@@ -81,6 +85,7 @@ impl ModeEvent for Event {
             Requester::Operator(task) => 1 << 16 | *task as u64,
             Requester::OpenLoop(index) => 1 << 17 | *index as u64,
             Requester::Reader(_) => 1 << 18,
+            Requester::LeaseHolder(_) => 1 << 19,
         } | (*group as u64) << 20;
         Some(mix(mix_u64(hash, to << 32 | u64::from(*attempt)), body))
     }

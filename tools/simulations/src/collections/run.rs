@@ -70,7 +70,7 @@ pub(crate) const SUITE: Suite = Suite {
 fn generate(options: &Options, seed: u64) -> Script {
     let rng = &mut Rng::new(seed ^ 0x5eed_c011_ec75);
     let mut script = Script::new(options, seed, if rng.chance(750_000) { 4 } else { 6 }, rng);
-    (script.schedule.tuning.heartbeat, script.schedule.tuning.election) = (Duration::from_millis(150), Duration::from_millis(500));
+    script.set_timeouts(Duration::from_millis(150), Duration::from_millis(500));
     script.add_turns(CLIENT_COUNT, ACTIVE_TIME);
     for _ in 0..rng.between(3, 7) {
         let fault = if rng.chance(100_000) { OldCopy } else { SUITE.episode_faults[rng.below(SUITE.episode_faults.len() as u64) as usize] };

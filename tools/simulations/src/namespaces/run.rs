@@ -36,7 +36,7 @@ pub(super) const QUORUM_LOST: &str = "quorum lost with a disk";
 /// A script with a real node's timeouts.
 pub(super) fn new_script(options: &Options, seed: u64, machine_count: usize, rng: &mut Rng) -> Script {
     let mut script = Script::new(options, seed, machine_count, rng);
-    (script.schedule.tuning.heartbeat, script.schedule.tuning.election) = (Duration::from_millis(250), Duration::from_millis(750));
+    script.set_timeouts(Duration::from_millis(250), Duration::from_millis(750));
     script
 }
 

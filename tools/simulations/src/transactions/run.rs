@@ -126,7 +126,7 @@ fn generate_with_moves(options: &Options, seed: u64) -> Script {
 fn generate(options: &Options, seed: u64) -> Script {
     let rng = &mut Rng::new(seed ^ 0x5eed_2bc0_5c21);
     let mut script = Script::new(options, seed, MACHINE_COUNT, rng);
-    (script.schedule.tuning.heartbeat, script.schedule.tuning.election) = (Duration::from_millis(120), Duration::from_millis(400));
+    script.set_timeouts(Duration::from_millis(120), Duration::from_millis(400));
     script.add_turns(CLIENT_COUNT, ACTIVE_TIME);
     for _ in 0..rng.between(1, 4) {
         let fault = SUITE.episode_faults[rng.below(SUITE.episode_faults.len() as u64) as usize];

@@ -31,7 +31,7 @@ pub(super) fn generate(options: &Options, seed: u64) -> Script {
     let rng = &mut Rng::new(seed ^ 0x5eed_72ee_5c21);
     // One machine is a spare.
     let mut script = Script::new(options, seed, if rng.chance(750_000) { 4 } else { 6 }, rng);
-    (script.schedule.tuning.heartbeat, script.schedule.tuning.election) = (Duration::from_millis(150), Duration::from_millis(500));
+    script.set_timeouts(Duration::from_millis(150), Duration::from_millis(500));
     script.add_turns(CLIENTS_MAX, ACTIVE_TIME);
     for _ in 0..rng.between(2, 5) {
         let fault = if rng.chance(200_000) { Fault::Split } else { EPISODE_FAULTS[rng.below(EPISODE_FAULTS.len() as u64) as usize] };
