@@ -7,7 +7,7 @@ use concur_core::{
     Value, wire_enum,
 };
 use concur_sim::kind::StoreKind;
-use concur_sim::{Fault, Options, Schedule, ShrinkBudget, Simulator, SweepConfig, Verdict, run, run_traced, shrink, sweep};
+use concur_sim::{Fault, Options, Report, Schedule, ShrinkBudget, Simulator, SweepConfig, Verdict, run, run_traced, shrink, sweep};
 use concur_simulations::CheckMode;
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -93,9 +93,44 @@ fn failing_runs_of_namespaces_and_trees_are_shrunk() {
         let (_, shrunk) = report.text.split_once(" shrunk in ").expect("a run restarts its nodes");
         assert!(shrunk.contains(" 0 turns") && shrunk.matches("begins: ").count() == 1, "{}", report.text);
         assert_eq!(report.exit_code, 1);
+        assert_fits_on_a_screen(&report.text);
         let replay_command = &report.sweep.failures[0].replay;
         assert!(replay_command.starts_with(&format!("cargo xtask check {flag} --strategy raft --seed ")), "{replay_command}");
     }
+}
+
+#[test]
+fn failure_in_every_mode_fits_on_a_screen() {
+    let mut strategy = options("raft").strategy;
+    strategy.recover = |_, _, _| Err(Corrupt::new("it cannot start"));
+    let config = SweepConfig { threads: 1, shrink_budget: ShrinkBudget::Runs(2), ..SweepConfig::new(Options::new(strategy), 0, 2) };
+
+    let reports = CheckMode::ALL.map(|mode| mode.report(&config, |_| {}));
+    for report in reports.into_iter().chain([Report::of(&config, |_| {})]) {
+        let (text, first) = (&report.text, &report.sweep.failures[0]);
+        assert!(text.starts_with(&format!("raft failed: {}\n", first.to_violation().kind)), "{text}");
+        assert!(text.contains(&format!("  replay: {}\n", first.replay)), "{text}");
+        assert!(text.ends_with("2 of 2 seeds failed, such as 1\nviolated\n"), "{text}");
+        assert_fits_on_a_screen(text);
+    }
+}
+
+#[test]
+fn replay_of_a_failure_ends_with_the_screen_of_its_sweep() {
+    let options = Options { faults: Vec::new(), replicas: Some(3), ..Options::new(Strategy::of::<NoQuorum>()) };
+    let swept = Report::of(&SweepConfig { shrink_budget: SHRINK_BUDGET, ..SweepConfig::new(options.clone(), 0, 1) }, |_| {});
+    assert!(swept.text.contains(" decides 0.0"), "{}", swept.text);
+    assert_fits_on_a_screen(&swept.text);
+
+    let replayed = Report::of_seed(&options, 0);
+    let (details, screen) = replayed.text.split_once("hasty failed: ").expect("the seed fails");
+    assert!(details.contains("the shrunk run:") && details.contains("client c0"), "{details}");
+    assert_fits_on_a_screen(screen);
+}
+
+fn assert_fits_on_a_screen(text: &str) {
+    assert!(text.lines().count() <= 40, "{text}");
+    assert!(text.lines().all(|line| line.chars().count() <= 100 || line.contains("replay:")), "{text}");
 }
 
 #[test]

@@ -2,6 +2,7 @@
 //!
 //! The CLI's additions, such as other output formats, are not included.
 
+use crate::diagnosis::wrap;
 use crate::fault::Fault;
 use crate::report::Report;
 use crate::schedule::Options;
@@ -133,7 +134,9 @@ pub fn print_report(report: &Report) -> ExitCode {
 pub fn print_first_violation(sweep: &Sweep) -> ExitCode {
     let Some(failure) = sweep.failures.first() else { return print_result(&format!("valid: {} seeds\n", sweep.coverage.seeds), 0) };
     match &failure.violation {
-        Some(violation) => print_result(&format!("violated: {} at seed {}\n{}\n", violation.kind, failure.seed, violation.message), 1),
+        Some(violation) => {
+            print_result(&format!("violated: {} at seed {}\n{}", violation.kind, failure.seed, wrap("what", &violation.message)), 1)
+        }
         None => print_result(&format!("unknown: {} at seed {}\n", failure.message, failure.seed), 2),
     }
 }

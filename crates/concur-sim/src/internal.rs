@@ -11,10 +11,11 @@ pub use crate::cluster::node::{Node, initial_incarnation, node_index, node_name}
 pub use crate::cluster::recorder::Recorder;
 pub use crate::cluster::trace::describe_epoch;
 pub use crate::cluster::{ActiveEpisode, Cluster, Mode, START_TIME};
+pub use crate::diagnosis::Diagnosis;
 pub use crate::hash::{mix, mix_u64};
 pub use crate::load::node::PendingInput;
 pub use crate::panic_guard::catch_panic;
-pub use crate::report::{TRACE_LINES_MAX, option_flags, write_coverage, write_failures, write_totals};
+pub use crate::report::{Explanation, TRACE_LINES_MAX, option_flags, write_coverage, write_totals};
 pub use crate::schedule::{accepts_custom_quorums, seed_has_local_reads};
 pub use crate::shrink::Shrinker;
 pub use crate::store::{new_store, put_all};

@@ -5,16 +5,30 @@ use crate::checkers::ledger::Violation;
 use crate::coverage::{CoverageRow, STORE_TRANSITIONS};
 use crate::diagnosis::Diagnosis;
 use crate::fault::Fault;
-use crate::kind::{Kind, Ordering, StoreKind};
+use crate::kind::{Kind, OpId, Ordering, StoreKind};
 use crate::outcome::{Outcome, Verdict};
-use crate::schedule::Options;
-use crate::shrink::{DEFAULT_SHRINK_BUDGET, ShrinkBudget};
+use crate::schedule::{CLIENTS_MAX, Options, Schedule};
+use crate::shrink::{DEFAULT_SHRINK_BUDGET, ShrinkBudget, ShrinkResult};
 use crate::simulator::Simulator;
 use crate::sweep::{Failure, Progress, Sweep, SweepConfig, sweep_with};
 use std::fmt::Write;
 
 /// The most lines of a trace that are printed.
 pub const TRACE_LINES_MAX: usize = 160;
+
+/// The most seeds that a report names besides the one that it explains.
+const OTHER_SEEDS_MAX: usize = 3;
+
+/// The explanation of a seed's failure, which each mode derives in its own way.
+#[derive(Debug)]
+pub struct Explanation {
+    /// One line that names the run, and says how far it was shrunk.
+    pub case: String,
+    /// The violation and its events.
+    pub diagnosis: Diagnosis,
+    /// The run and a longer trace, which only a replay prints.
+    pub details: String,
+}
 
 /// The result of a check.
 #[derive(Debug, Clone)]
@@ -30,14 +44,33 @@ pub struct Report {
 }
 
 impl Report {
-    /// Runs a sweep and reports the result. Shrinks the first failure and includes its trace.
+    /// Runs a sweep and reports the result. If a seed fails, the text explains the first failure on one screen.
     pub fn of(config: &SweepConfig, progress: impl FnMut(Progress)) -> Self {
         Simulator::STORE.report(config, progress)
     }
 
-    /// Runs one seed and reports the result.
+    /// Runs one seed and reports the result. A failure has a longer trace than in a sweep.
     pub fn of_seed(options: &Options, seed: u64) -> Self {
         Simulator::STORE.report_seed(options, seed)
+    }
+
+    /// Reports a sweep that has a failure on one screen, which explains the first.
+    #[doc(hidden)]
+    pub fn of_failure(options: &Options, sweep: Sweep, explanation: &Explanation) -> Self {
+        let (first, others) = sweep.failures.split_first().expect("the sweep has a failure");
+        let mut text = explanation.diagnosis.render(options.strategy.traits.name, &explanation.case, &first.replay);
+        if !others.is_empty() {
+            let seeds: Vec<String> = others.iter().take(OTHER_SEEDS_MAX).map(|failure| failure.seed.to_string()).collect();
+            let _ = writeln!(text, "{} of {} seeds failed, such as {}", sweep.failures.len(), sweep.coverage.seeds, seeds.join(", "));
+        }
+        Self::conclude(sweep, false, text)
+    }
+
+    /// Like [`Self::of_failure`], for the replay of one seed. Its `text` and a longer trace precede the screen.
+    #[doc(hidden)]
+    pub fn of_replayed_failure(options: &Options, sweep: Sweep, explanation: &Explanation, text: &str) -> Self {
+        let report = Self::of_failure(options, sweep, explanation);
+        Self { text: format!("{text}\n{}\n{}", explanation.details, report.text), ..report }
     }
 
     /// Ends the text of a sweep's report with its verdict.
@@ -64,20 +97,19 @@ impl Simulator<'_> {
     /// Like [`Report::of`], for this simulator's kind of state machine.
     pub fn report(&self, config: &SweepConfig, progress: impl FnMut(Progress)) -> Report {
         let sweep = self.sweep_with_adversary(config, progress);
-        let mut text = String::new();
         let options = &config.options;
+        if let Some(failure) = sweep.failures.first() {
+            let explanation = self.explain_failure(options, failure, config.shrink_budget);
+            return Report::of_failure(options, sweep, &explanation);
+        }
+
+        let mut text = String::new();
         let mut rows = sweep.coverage.lines(&options.strategy, &options.faults);
         if self.kind.name() != StoreKind.name() {
             rows.retain(|row| !STORE_TRANSITIONS.contains(&row.name));
         }
         let lacks_coverage = write_coverage(&mut text, &sweep, rows.iter().map(|row| (row.name, row.least)));
         write_totals(&mut text, config, &sweep);
-        for failure in sweep.failures.iter().skip(1) {
-            let _ = writeln!(text, "{}\n  {}", failure.message, failure.replay);
-        }
-        if let Some(failure) = sweep.failures.first() {
-            write_shrunk_failure(*self, &mut text, options, failure, config.shrink_budget);
-        }
         Report::conclude(sweep, lacks_coverage, text)
     }
 
@@ -98,16 +130,38 @@ impl Simulator<'_> {
         sweep.coverage.add(&outcome);
         (sweep.completed, sweep.events, sweep.virtual_time, sweep.fingerprint) = (completed_count, events, duration, fingerprint);
         sweep.failures.extend(Failure::of(seed, outcome.verdict, replay_command(*self, options, seed)));
-        let (exit_code, verdict) = match sweep.failures.first().map(|failure| failure.violation.is_some()) {
-            None => (0, "valid"),
-            Some(true) => (1, "violated"),
-            Some(false) => (2, "unknown"),
-        };
-        if let Some(failure) = sweep.failures.first() {
-            write_shrunk_failure(*self, &mut text, options, failure, DEFAULT_SHRINK_BUDGET);
+        let Some(failure) = sweep.failures.first() else { return Report::conclude(sweep, false, text) };
+        let explanation = self.explain_failure(options, failure, DEFAULT_SHRINK_BUDGET);
+        Report::of_replayed_failure(options, sweep, &explanation, &text)
+    }
+
+    /// Shrinks the run of a failed seed, and explains its failure.
+    fn explain_failure(&self, options: &Options, failure: &Failure, budget: ShrinkBudget) -> Explanation {
+        let seed = failure.seed;
+        let schedule = self.generate(options, seed);
+        if let Some(ShrinkResult { schedule, outcome, trace, runs }) = self.shrink_within(&schedule, budget) {
+            let violation = failure.violation_in(outcome.verdict);
+            let operations = named_operations(&schedule, &violation.message).into_iter();
+            let (fault_count, operation_count) = (schedule.episodes.len(), schedule.operation_count());
+            let diagram = trace.render_diagram(schedule.machine_count(), TRACE_LINES_MAX);
+            return Explanation {
+                case: format!("seed {seed}, shrunk in {runs} runs to {fault_count} faults and {operation_count} operations"),
+                details: format!("the shrunk run:\n{schedule}\n{diagram}{violation}\n"),
+                diagnosis: Diagnosis::with_items(violation, &trace, schedule.machine_count(), operations),
+            };
         }
-        let _ = writeln!(text, "{verdict}");
-        Report { sweep, exit_code, verdict, text }
+
+        if let Some(mut diagnosis) = self.find_adversarial_failure(options, seed) {
+            // The hint about a stopped replica applies only to the conformance suite.
+            diagnosis.has_stopped_replica = false;
+            let case = format!("an adversarial schedule of seed {seed}, shrunk; no replay page shows it");
+            return Explanation { case, details: diagnosis.full_diagram(), diagnosis };
+        }
+
+        // The run does not fail again, so it is not deterministic.
+        let (outcome, trace) = self.run_traced(&schedule);
+        let diagnosis = Diagnosis::with_trace(failure.violation_in(outcome.verdict), &trace, schedule.machine_count(), &[]);
+        Explanation { case: format!("seed {seed}"), diagnosis, details: String::new() }
     }
 
     /// The sweep of `concur check`, in which each seed also has adversarial schedules.
@@ -174,13 +228,6 @@ pub fn write_totals(text: &mut String, config: &SweepConfig, sweep: &Sweep) {
     );
 }
 
-/// Writes each failure with the command that replays it.
-pub fn write_failures(text: &mut String, sweep: &Sweep) {
-    for failure in &sweep.failures {
-        let _ = writeln!(text, "seed {}: {}\n  {}", failure.seed, failure.message, failure.replay);
-    }
-}
-
 /// The command that replays a seed. The CLI knows only the store and registered protocols; the crate of any other protocol or kind calls
 /// [`check`](fn@crate::check) or [`Simulator::check`].
 pub(crate) fn replay_command(simulator: Simulator<'_>, options: &Options, seed: u64) -> String {
@@ -214,23 +261,21 @@ pub fn option_flags(options: &Options) -> String {
     line
 }
 
-/// Shrinks a failure and writes its schedule and trace.
-fn write_shrunk_failure(simulator: Simulator<'_>, text: &mut String, options: &Options, failure: &Failure, budget: ShrinkBudget) {
-    let schedule = simulator.generate(options, failure.seed);
-    if let Some(shrink_result) = simulator.shrink_within(&schedule, budget) {
-        let _ = writeln!(text, "\nseed {} shrunk in {} runs:\n{}", failure.seed, shrink_result.runs, shrink_result.schedule);
-        text.push_str(&shrink_result.trace.render_diagram(shrink_result.schedule.machine_count(), TRACE_LINES_MAX));
-        let verdict_text = match &shrink_result.outcome.verdict {
-            Verdict::Valid => "valid".to_owned(),
-            Verdict::Violated(violation) => violation.to_string(),
-            Verdict::Unknown(message) => message.clone(),
-        };
-        let _ = writeln!(text, "{verdict_text}");
-    } else if let Some(adversarial_failure) = simulator.find_adversarial_failure(options, failure.seed) {
-        let _ = write!(text, "\nan adversarial schedule of seed {}, shrunk:\n{}", failure.seed, adversarial_failure.diagram);
-        let _ = writeln!(text, "A replay page does not show this failure, because the seed's whole replicas have passed.");
+/// Describes the operations of a schedule that a message names.
+fn named_operations(schedule: &Schedule, message: &str) -> Vec<String> {
+    let words: Vec<&str> = message.split(|character: char| !character.is_alphanumeric() && character != '.').collect();
+    let mut descriptions = Vec::new();
+    for (group_index, group) in schedule.groups().iter().enumerate() {
+        for (client_index, client) in (group_index * CLIENTS_MAX..).zip(&group.clients) {
+            for operation in &client.operations {
+                let name = OpId { client: client_index as u16, number: operation.number }.to_string();
+                if words.contains(&name.as_str()) {
+                    descriptions.push(format!("{name} is a {:?} of key {}", operation.act, operation.key));
+                }
+            }
+        }
     }
-    let _ = writeln!(text, "\nseed {}: {}\n  {}", failure.seed, failure.message, failure.replay);
+    descriptions
 }
 
 #[cfg(test)]

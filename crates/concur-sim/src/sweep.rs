@@ -187,6 +187,22 @@ impl Sweep {
 }
 
 impl Failure {
+    /// The violation to show for another run of this seed, such as a shrunk one: that run's own, or else this failure's.
+    #[doc(hidden)]
+    pub fn violation_in(&self, verdict: Verdict) -> Violation {
+        match verdict {
+            Verdict::Violated(violation) => violation,
+            Verdict::Unknown(message) => Violation::new("unknown", message),
+            Verdict::Valid => self.to_violation(),
+        }
+    }
+
+    /// The violation, or one of the kind `unknown` if a checker was inconclusive.
+    #[doc(hidden)]
+    pub fn to_violation(&self) -> Violation {
+        self.violation.clone().unwrap_or_else(|| Violation::new("unknown", &self.message))
+    }
+
     /// The failure for a verdict; `None` if the verdict is valid.
     pub(crate) fn of(seed: u64, verdict: Verdict, replay: String) -> Option<Self> {
         match verdict {

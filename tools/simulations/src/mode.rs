@@ -31,7 +31,8 @@ pub enum CheckMode {
 }
 
 impl CheckMode {
-    pub(crate) const ALL: [Self; 9] = [
+    /// Every mode.
+    pub const ALL: [Self; 9] = [
         Self::Overload,
         Self::Namespaces,
         Self::Disasters,

@@ -2,9 +2,9 @@
 
 use crate::suite::replay_command;
 use concur_core::Ordering;
-use concur_sim::internal::{TRACE_LINES_MAX, sweep_with, write_coverage, write_failures, write_totals};
+use concur_sim::internal::{Diagnosis, Explanation, TRACE_LINES_MAX, sweep_with, write_coverage, write_totals};
 use concur_sim::overload::{Measurements, OverloadSchedule, run, trace};
-use concur_sim::{Observation, Options, Outcome, Progress, RecordedRun, Report, Sweep, SweepConfig};
+use concur_sim::{Failure, Observation, Options, Outcome, Progress, RecordedRun, Report, Sweep, SweepConfig};
 use std::fmt::Write;
 use std::sync::{Mutex, PoisonError};
 
@@ -14,9 +14,14 @@ const COVERING_SEEDS_MIN: u64 = 100;
 const TRANSITIONS: [&str; 2] = ["command rejected: overload", "speed probe sent"];
 const LEADER_TRANSITIONS: [&str; 3] = ["transfer from slow leader proposed", "relay to the leader chosen", "batch relayed to the leader"];
 
-/// Runs a sweep of overload schedules, and reports its coverage, the range of each measurement, and its failures.
+/// Runs a sweep of overload schedules, and reports its coverage and the range of each measurement, or else its first failure.
 pub(crate) fn report(config: &SweepConfig, progress: impl FnMut(Progress)) -> Report {
     let (sweep, measurements) = sweep(config, progress);
+    if let Some(failure) = sweep.failures.first() {
+        let explanation = explain_failure(&config.options, failure);
+        return Report::of_failure(&config.options, sweep, &explanation);
+    }
+
     let traits = config.options.strategy.traits;
     let has_leader = traits.has_leader && traits.order == Ordering::Total;
     let least = u64::from(sweep.coverage.seeds >= COVERING_SEEDS_MIN && config.options.replicas.is_none_or(|count| count >= 3));
@@ -25,7 +30,6 @@ pub(crate) fn report(config: &SweepConfig, progress: impl FnMut(Progress)) -> Re
     let lacks_coverage = write_coverage(&mut text, &sweep, names.map(|name| (name, least)));
     write_ranges(&mut text, &measurements);
     write_totals(&mut text, config, &sweep);
-    write_failures(&mut text, &sweep);
     Report::conclude(sweep, lacks_coverage, text)
 }
 
@@ -36,16 +40,27 @@ pub(crate) fn report_seed(options: &Options, seed: u64) -> Report {
     let mut text = schedule.to_string();
     let _ = writeln!(text, "covered: {}", sweep.coverage.met.keys().copied().collect::<Vec<_>>().join(", "));
     let _ = writeln!(text, "measured: {}", measurements.first().cloned().unwrap_or_default());
-    if !sweep.failures.is_empty() {
-        text += &trace(&schedule).render_diagram(schedule.base.machine_count(), TRACE_LINES_MAX);
-    }
-    write_failures(&mut text, &sweep);
-    Report::conclude(sweep, false, text)
+
+    let Some(failure) = sweep.failures.first() else { return Report::conclude(sweep, false, text) };
+    let explanation = explain_failure(options, failure);
+    Report::of_replayed_failure(options, sweep, &explanation, &text)
 }
 
 pub(crate) fn record(options: &Options, seed: u64, observe: impl FnMut(Observation)) -> RecordedRun {
     let schedule = OverloadSchedule::generate(options, seed);
     RecordedRun::new(&schedule.base, concur_sim::overload::record(&schedule, observe))
+}
+
+/// Explains a failure by the end of its trace. A smaller load would not meet the same limits, so the run is not shrunk.
+fn explain_failure(options: &Options, failure: &Failure) -> Explanation {
+    let schedule = OverloadSchedule::generate(options, failure.seed);
+    let (trace, machine_count) = (trace(&schedule), schedule.base.machine_count());
+    let violation = failure.to_violation();
+    Explanation {
+        case: format!("seed {} under overload", failure.seed),
+        details: format!("{}{violation}\n", trace.render_diagram(machine_count, TRACE_LINES_MAX)),
+        diagnosis: Diagnosis::with_trace(violation, &trace, machine_count, &[]),
+    }
 }
 
 fn sweep(config: &SweepConfig, progress: impl FnMut(Progress)) -> (Sweep, Vec<Measurements>) {

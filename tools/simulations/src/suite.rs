@@ -1,9 +1,10 @@
 //! `Suite` sweeps, shrinks, records and reports the runs of a mode that follows a [`Script`].
 
 use crate::script::{DISK_FAULTS, Script};
-use concur_sim::internal::{Recorder, TRACE_LINES_MAX, option_flags, sweep_with, write_coverage, write_failures, write_totals};
+use concur_sim::internal::{Diagnosis, Explanation, Recorder, TRACE_LINES_MAX, option_flags, sweep_with, write_coverage, write_totals};
 use concur_sim::{
-    Fault, Observation, ObservationKind, Options, Outcome, Progress, RecordedOutcome, RecordedRun, Report, Sweep, SweepConfig, Verdict,
+    Failure, Fault, Observation, ObservationKind, Options, Outcome, Progress, RecordedOutcome, RecordedRun, Report, Sweep, SweepConfig,
+    Verdict,
 };
 use std::fmt::Write;
 
@@ -41,7 +42,13 @@ impl Suite {
     }
 
     pub(crate) fn report(&self, config: &SweepConfig, progress: impl FnMut(Progress)) -> Report {
-        let (sweep, mut text) = (self.sweep(config, progress), String::new());
+        let sweep = self.sweep(config, progress);
+        if let Some(failure) = sweep.failures.first() {
+            let explanation = self.explain_failure(config, failure);
+            return Report::of_failure(&config.options, sweep, &explanation);
+        }
+
+        let mut text = String::new();
         let has_all_faults = Fault::ALL.iter().all(|fault| config.options.faults.contains(fault));
         let least = u64::from(has_all_faults && sweep.coverage.seeds >= self.covering_seeds_min);
         let faults = self.continuous_faults.iter().map(|(fault, _)| fault).chain(self.episode_faults).chain(&DISK_FAULTS);
@@ -49,15 +56,20 @@ impl Suite {
             faults.map(|fault| fault.name()).chain(DISK_SITUATIONS).chain(self.situations.iter().copied()).map(|name| (name, least));
         let lacks_coverage = write_coverage(&mut text, &sweep, required.chain(self.rare_situations.iter().map(|&name| (name, 0))));
         write_totals(&mut text, config, &sweep);
-        self.conclude(config, sweep, lacks_coverage, text)
+        Report::conclude(sweep, lacks_coverage, text)
     }
 
     pub(crate) fn report_seed(&self, options: &Options, seed: u64) -> Report {
         let config = SweepConfig { threads: 1, twice_every: 1, ..SweepConfig::new(options.clone(), seed, 1) };
         let sweep = self.sweep(&config, |_| {});
-        let mut text = self.trace(&(self.generate)(options, seed), usize::MAX);
+        let script = (self.generate)(options, seed);
+        let (_, observations) = self.observe(&script);
+        let mut text = format!("{script}{}", render_notes(&observations, usize::MAX));
         let _ = writeln!(text, "covered: {}", sweep.coverage.met.keys().copied().collect::<Vec<_>>().join(", "));
-        self.conclude(&config, sweep, false, text)
+
+        let Some(failure) = sweep.failures.first() else { return Report::conclude(sweep, false, text) };
+        let explanation = self.explain_failure(&config, failure);
+        Report::of_replayed_failure(options, sweep, &explanation, &text)
     }
 
     pub(crate) fn record(&self, options: &Options, seed: u64, observe: impl FnMut(Observation)) -> RecordedRun {
@@ -71,31 +83,37 @@ impl Suite {
         run
     }
 
-    /// Ends a report with its failures, of which the first is shrunk.
-    fn conclude(&self, config: &SweepConfig, sweep: Sweep, lacks_coverage: bool, mut text: String) -> Report {
+    /// Shrinks the script of a failed seed, and explains its failure.
+    fn explain_failure(&self, config: &SweepConfig, failure: &Failure) -> Explanation {
+        let original = (self.generate)(&config.options, failure.seed);
         let run = |script: &Script| (self.run)(script, false).outcome;
-        if let Some(failure) = sweep.failures.first()
-            && let Some((script, run_count)) = (self.generate)(&config.options, failure.seed).shrink(&run, config.shrink_budget)
-        {
-            let _ = writeln!(text, "\nseed {} shrunk in {run_count} runs:\n{}", failure.seed, self.trace(&script, TRACE_LINES_MAX));
+        // A run that is not deterministic may not fail again.
+        let (script, run_count) = original.clone().shrink(&run, config.shrink_budget).unwrap_or((original, 1));
+
+        let (verdict, observations) = self.observe(&script);
+        let violation = failure.violation_in(verdict);
+        let (fault_count, turn_count) = (script.schedule.episodes.len(), script.turns.len());
+        Explanation {
+            case: format!("seed {}, shrunk in {run_count} runs to {fault_count} faults and {turn_count} turns", failure.seed),
+            details: format!("the shrunk run:\n{script}{}{violation}\n", render_notes(&observations, TRACE_LINES_MAX)),
+            diagnosis: Diagnosis::with_notes(violation, &observations, &script.schedule),
         }
-        write_failures(&mut text, &sweep);
-        Report::conclude(sweep, lacks_coverage, text)
     }
 
-    /// A script, the last notes of its run, and its violation.
-    fn trace(&self, script: &Script, lines_max: usize) -> String {
+    fn observe(&self, script: &Script) -> (Verdict, Vec<Observation>) {
         let ScriptOutcome { outcome, recorder, .. } = (self.run)(script, true);
-        let line = |Observation { at, kind, .. }| match kind {
-            ObservationKind::Note { node, text } => Some(format!("{:>9.4} s  n{node}  {text}\n", at.as_secs_f64())),
-            _ => None,
-        };
-        let mut lines: Vec<String> = recorder.into_iter().flat_map(|recorder| recorder.observations).filter_map(line).collect();
-        if let Verdict::Violated(violation) = outcome.verdict {
-            lines.push(format!("{violation}\n"));
-        }
-        script.to_string() + &lines[lines.len().saturating_sub(lines_max)..].concat()
+        (outcome.verdict, recorder.map(|recorder| recorder.observations).unwrap_or_default())
     }
+}
+
+/// The last notes of a run, in full.
+fn render_notes(observations: &[Observation], lines_max: usize) -> String {
+    let line = |Observation { at, kind, .. }: &Observation| match kind {
+        ObservationKind::Note { node, text } => Some(format!("{:>9.4} s  n{node}  {text}\n", at.as_secs_f64())),
+        _ => None,
+    };
+    let lines: Vec<String> = observations.iter().filter_map(line).collect();
+    lines[lines.len().saturating_sub(lines_max)..].concat()
 }
 
 /// The command that replays a seed of the mode that `flag` selects.

@@ -146,7 +146,7 @@ fn elapsed_ms(event: &TraceEvent) -> f64 {
     event.at.0 as f64 / 1e6 - 1_000.0
 }
 
-fn clip(text: &str, chars_max: usize) -> String {
+pub(crate) fn clip(text: &str, chars_max: usize) -> String {
     if text.chars().count() > chars_max { text.chars().take(chars_max - 1).chain(['…']).collect() } else { text.to_owned() }
 }
 

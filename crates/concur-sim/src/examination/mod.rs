@@ -248,9 +248,9 @@ impl<P: Protocol> ConformanceSuite<P> {
     fn run_sweep(&self, options: &Options, first_seed: u64, seeds: u64) -> Sweep {
         let config = SweepConfig { threads: 1, twice_every: 0, failures_max: 1, ..SweepConfig::new(options.clone(), first_seed, seeds) };
         let result = sweep(&config, |_| {});
-        if let Some(crate::Failure { seed, violation, message, .. }) = result.failures.first() {
-            let violation = violation.clone().unwrap_or_else(|| Violation::new("unknown", message));
-            let failure = Diagnosis::of_schedule(&Schedule::generate(options, *seed), violation);
+        if let Some(failure) = result.failures.first() {
+            let (seed, violation) = (failure.seed, failure.to_violation());
+            let failure = Diagnosis::of_schedule(&Schedule::generate(options, seed), violation);
             let replicas_env = options.replicas.map_or(String::new(), |replicas| format!("CONCUR_EXAM_REPLICAS={replicas} "));
             let command = format!("CONCUR_EXAM_SEED={seed} {replicas_env}{}", self.replay_command());
             self.report(&failure, &format!("seed {seed} of whole replicas, shrunk"), &command);

@@ -1,5 +1,8 @@
 //! Shortens the `Debug` text of a protocol's message, so that it fits on a line of a diagram.
 
+/// The longest byte string that is kept as a name.
+const NAME_CHARS_MAX: usize = 16;
+
 /// Removes payloads and the names of wrappers. `Accept { ballot: Ballot { round: 2, owner: ReplicaId(1) }, value: Batch(Batch { id:
 /// b1/1/4, … }) }` becomes `Accept{ballot=2/r1 value=b1/1/4}`.
 pub(crate) fn abbreviate(text: &str) -> String {
@@ -21,20 +24,34 @@ fn take_char(rest: &mut &str) -> Option<char> {
     first
 }
 
+/// Replaces each byte string with an ellipsis, unless it is a short name, such as a key.
 fn remove_byte_strings(text: &str) -> String {
     let mut result = String::new();
     let mut rest = text;
     while let Some((before, after)) = rest.split_once("b\"") {
         result += before;
-        result.push('…');
         rest = after;
+        // An ordinary string may end with the letter.
+        if result.ends_with(|last: char| is_name_char(last) || last == '"') {
+            result += "b\"";
+            continue;
+        }
+
+        let mut content = String::new();
         while let Some(character) = take_char(&mut rest).filter(|&character| character != '"') {
+            content.push(character);
             if character == '\\' {
                 take_char(&mut rest);
             }
         }
+        let is_name = (2..=NAME_CHARS_MAX).contains(&content.len()) && content.chars().all(is_name_char);
+        result += if is_name { &content } else { "…" };
     }
     result + rest
+}
+
+fn is_name_char(character: char) -> bool {
+    character.is_ascii_alphanumeric() || "/._-".contains(character)
 }
 
 /// Abbreviates the items up to the next closing bracket, which it leaves in `rest`.
@@ -96,5 +113,11 @@ mod tests {
         let message = format!("Accept {{ ballot: Ballot {{ round: 2, owner: ReplicaId(1) }}, values: [{batch}, Noop] }}");
         assert_eq!(abbreviate(&message), "Accept{ballot=2/r1 values=[b1/1/4 Noop]}");
         assert_eq!(abbreviate("r1 decided 0.3 (twice), and stopped)"), "r1 decided 0.3 (twice), and stopped)");
+    }
+
+    #[test]
+    fn abbreviation_keeps_keys_and_strings() {
+        assert_eq!(abbreviate(r#"key b"k0" has b"a value that is no name""#), "key k0 has …");
+        assert_eq!(abbreviate(r#"creates "/app/b" and "b" twice"#), r#"creates "/app/b" and "b" twice"#);
     }
 }
