@@ -18,11 +18,11 @@ impl System {
     /// Compares the listener on `address` with its settings. `has_tls_listener` says whether any listener uses those settings.
     pub(crate) fn listener_flaw(&self, kind: ListenerKind, address: &str, has_tls_listener: bool) -> Option<ListenerFlaw> {
         let security = &self.security;
-        let (name, options, flag_prefix) = match kind {
-            ListenerKind::Client => ("client", &security.client, "--"),
-            ListenerKind::Peer => ("peer", &security.peer, "--peer-"),
-            ListenerKind::Metrics => ("metrics", &security.client, "--"),
-            ListenerKind::ZooKeeper => ("ZooKeeper", &security.client, "--"),
+        let (name, options, ca_flag) = match kind {
+            ListenerKind::Client => ("client", &security.client, "--trusted-ca-file"),
+            ListenerKind::Peer => ("peer", &security.peer, "--peer-trusted-ca-file"),
+            ListenerKind::Metrics => ("metrics", &security.client, "--trusted-ca-file"),
+            ListenerKind::ZooKeeper => ("ZooKeeper", &security.client, "--trusted-ca-file"),
         };
         let has_ca = !options.trusted_ca_file.as_os_str().is_empty();
         let has_filter = !options.crl_file.as_os_str().is_empty() || !options.allowed_names.is_empty() || !options.allowed_hosts.is_empty();
@@ -32,7 +32,7 @@ impl System {
         let is_on_trusted_network = self.insecure || is_loopback_host(address);
 
         let use_tls = || "begin the address with `https://`".to_owned();
-        let set_ca = || format!("set `trusted_ca_file` ({flag_prefix}trusted-ca-file) to your own CA");
+        let set_ca = || format!("set `trusted_ca_file` ({ca_flag}) to your own CA");
         let (cause, accepted, why, fix) = match concur_tls::is_tls(address) {
             false if is_meant_to_be_open => return None,
             false if expects_certificates => {
