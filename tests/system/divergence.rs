@@ -92,12 +92,12 @@ pub(crate) fn alter_values(data_dir: &Path) {
     }
 }
 
-pub(crate) async fn start_counters(label: &str, extras: [u64; 3]) -> (Cluster, Vec<RunningMember<Counter>>) {
+pub(crate) async fn start_counters(label: &str, extras: [u64; 3]) -> (Cluster, Vec<RunningMember<concur::Kv>>) {
     let cluster = cluster(label, 3).with_config("[timeouts]\nheartbeat = \"50 ms\"\nelection = \"500 ms\"\n");
     let system = System::from_toml(&std::fs::read_to_string(cluster.dir().join("system.toml")).unwrap()).unwrap();
     let (system, mut members) = (System { data_dir: cluster.dir().join("data"), ..system }, Vec::new());
     for (name, extra) in ["n0", "n1", "n2"].into_iter().zip(extras) {
-        members.push(system.node_with(name, move |_| Counter { count: 0, extra }).await.unwrap());
+        members.push(system.member(name).byte_machine("custom", move |_| Counter { count: 0, extra }).start().await.unwrap());
     }
     wait_until_healthy(&cluster);
     (cluster, members)
@@ -118,7 +118,9 @@ async fn matrix_backup_of_a_disputed_state_names_its_source() {
 #[tokio::test]
 async fn non_deterministic_member_is_named_and_rebuilt() {
     let (cluster, members) = start_counters("diverged-machine", [0, 0, 100]).await;
-    let increment_at = async |i: usize| members[i].handle("default").unwrap().execute(None, Bytes::new(), TIMEOUT).await.map(|it| it.body);
+    let increment_at = async |i: usize| {
+        members[i].machine_handle::<Counter>("default").unwrap().execute(None, Bytes::new(), TIMEOUT).await.map(|it| it.body)
+    };
     assert_eq!(increment_at(2).await, Ok(101u64.to_bytes()));
     let remedy = wait_for_alarm(&cluster, "default", &[]);
     let mut views = members[2].observe("default").unwrap();

@@ -81,7 +81,7 @@ async fn status_shows_a_custom_state_machine() {
     let dir = concur_testkit::TempDir::new("custom-status");
     let system = concur::System { members, quorum_size: 1, data_dir: dir.join("data"), ..Default::default() };
     // Without its kind, a tree is a state machine like any other.
-    let cluster = system.concur_with(|_| concur_tree::Tree::new()).await.unwrap();
+    let cluster = system.cluster().byte_machine("custom", |_| concur_tree::Tree::new()).start().await.unwrap();
     cluster.ready().await.unwrap();
     let nodes = concur().args(["status", "--endpoints", &system.members[0].client]).json_output();
     assert_eq!([&nodes[0]["role"], &nodes[0]["namespaces"][0]["health"]], ["leader", "available"], "{nodes:#}");

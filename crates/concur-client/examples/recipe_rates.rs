@@ -172,9 +172,9 @@ impl StateMachine for Counter {
 }
 
 async fn print_state_machine_row(options: &Options) -> Result {
-    let cluster = System::default().concur_with(|_namespace| Counter::default()).await?;
+    let cluster = System::default().cluster().byte_machine("custom", |_| Counter::default()).start().await?;
     cluster.ready().await?;
-    let handle = cluster.members()[0].handle("default").ok_or("n1 is not a voter")?;
+    let handle = cluster.members()[0].machine_handle::<Counter>("default").ok_or("n1 is not a voter")?;
     print_row(options, "own state machine: one command", async move |run| {
         let mut session = Session::open(&handle, TTL).await?;
         run.repeat(async |_| Ok(session.execute(&handle, "increment".into(), TTL).await.map(drop)?)).await

@@ -105,7 +105,6 @@ pub use prediction::round_trips::{RoundTrip, RoundTripSource, RoundTrips};
 pub use prediction::{FailureOutcomes, Latency, Prediction};
 #[cfg(feature = "serve")]
 pub use start::node_list::NodeList;
-pub use start::node_options::NodeOptions;
 pub use start::run_error::RunError;
 #[cfg(feature = "serve")]
 pub use start::serve_options::ServeOptions;

@@ -9,7 +9,6 @@ pub(crate) mod free_ports;
 pub(crate) mod launch;
 #[cfg(feature = "serve")]
 pub(crate) mod node_list;
-pub(crate) mod node_options;
 #[cfg(feature = "serve")]
 pub(crate) mod referral_policy;
 pub(crate) mod run_error;

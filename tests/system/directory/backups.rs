@@ -208,10 +208,10 @@ async fn custom_state_machine_is_saved_restored_and_recovered() {
     };
     // Returns the state after a start, a backup, one command, and the lines.
     let run = async |name: &str, lines: &[&str]| {
-        let node = system(name).node_with("n1", |_| Journal::default()).await.unwrap();
+        let node = system(name).member("n1").byte_machine("custom", |_| Journal::default()).start().await.unwrap();
         node.ready().await.unwrap();
         cli("backup save series --keep 1").assert_success();
-        let reply = node.handle("default").unwrap().execute(None, "x".into(), Duration::from_secs(60)).await.unwrap();
+        let reply = node.machine_handle::<Journal>("default").unwrap().execute(None, "x".into(), Duration::from_secs(60)).await.unwrap();
         lines.iter().for_each(|line| drop(cli(line).assert_success()));
         node.stop().await.unwrap();
         reply.body
@@ -229,8 +229,9 @@ async fn custom_state_machine_is_saved_restored_and_recovered() {
     assert_eq!(run("from-backup", &online).await, "xxx");
     assert_eq!(run("from-backup", &[]).await, "xx");
     let data_dir = system("old").data_dir_of("n1");
-    cli("recover --force-new-cluster --yes --data-dir").arg(&data_dir).assert_fails_with(1, &["recover_with"]);
-    let recover = move || concur::offline::recover_with(&data_dir, concur::find, &Default::default(), |_| Journal::default());
+    cli("recover --force-new-cluster --yes --data-dir").arg(&data_dir).assert_fails_with(1, &["Builder::recover"]);
+    let builder = system("old").member("n1").byte_machine("custom", |_| Journal::default());
+    let recover = move || builder.recover(&Default::default());
     tokio::task::spawn_blocking(recover).await.unwrap().unwrap();
     assert_eq!(run("old", &[]).await, "xx");
 }

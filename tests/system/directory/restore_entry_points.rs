@@ -102,7 +102,7 @@ fn offline_members_derive_identical_states_and_cluster_ids() {
         system.restore_backup(name, None, &with_new_password(&backup), file_options).unwrap();
     };
     let without_primary = |system: &System, name: &str| {
-        system.restore_with_overrides(name, None, &[backup.join(TENANT_FILE)], FileOptions::default(), &new_password()).unwrap();
+        system.restore_snapshots(name, None, &[backup.join(TENANT_FILE)], FileOptions::default(), &new_password()).unwrap();
     };
     let table: [(&str, Restore<'_>, u64, u64); 3] = [
         ("unchanged", &unchanged, 0x7fc2_d9db_74d8_2f1e, 0xcf33_050d_c160_277b),
@@ -159,7 +159,7 @@ async fn restore_and_start(entry_point: EntryPoint, cluster: &Cluster, backup: &
 
     match entry_point {
         EntryPoint::SnapshotFunction => {
-            system.restore_with_overrides("n0", data_dir, &snapshots, FileOptions::default(), &new_password()).unwrap();
+            system.restore_snapshots("n0", data_dir, &snapshots, FileOptions::default(), &new_password()).unwrap();
         }
         EntryPoint::SnapshotCommand => {
             cluster.assert_success(restore_command("snapshot restore").args(snapshots));

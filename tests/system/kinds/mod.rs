@@ -2,7 +2,7 @@
 
 use crate::divergence::Counter;
 use crate::{binary, cluster, concur, registry, repository_path};
-use concur::{RunningMember, StateMachine, System};
+use concur::{Kv, RunningMember, System};
 use concur_testkit::{Cluster, CommandExt, POLL_INTERVAL, Process, clean_command};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -122,7 +122,7 @@ fn check_cell(cluster: &Cluster, env: &Variables, table: &Table, column: usize, 
 }
 
 /// Runs the script against three members in this process, because only an embedding program has a custom state machine.
-async fn check_column<M: StateMachine>(column: usize, start: impl AsyncFn(&System, &str) -> RunningMember<M>) {
+async fn check_column(column: usize, start: impl AsyncFn(&System, &str) -> RunningMember<Kv>) {
     let (cluster, table) = (cluster("kinds", 3).with_config(""), Table::read());
     // The script edits the file.
     let read_system = || {
@@ -170,7 +170,10 @@ async fn matrix_holds_for_a_tree() {
 #[tokio::test]
 #[ignore = "cargo xtask full matrix"]
 async fn matrix_holds_for_a_custom_machine() {
-    check_column(3, async |system: &System, name: &str| system.node_with(name, |_| Counter::default()).await.unwrap()).await;
+    check_column(3, async |system: &System, name: &str| {
+        system.member(name).byte_machine("custom", |_| Counter::default()).start().await.unwrap()
+    })
+    .await;
 }
 
 /// Runs the column of stores against processes whose namespaces use a protocol from another crate.

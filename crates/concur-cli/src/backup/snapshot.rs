@@ -268,7 +268,9 @@ impl RestoredMember {
 impl NewMemberArgs {
     /// Creates the member's data directory from snapshot files.
     pub(crate) fn restore(&self, files: &[PathBuf], file_options: FileOptions) -> CliResult<RestoredMember> {
-        self.restore_with(self.build_system()?, |system, name, data_dir| system.restore(name, data_dir, files, file_options))
+        self.restore_with(self.build_system()?, |system, name, data_dir| {
+            Ok(system.restore_snapshots(name, data_dir, files, file_options, &RuleOverrides::default())?.namespaces)
+        })
     }
 
     /// Calls `restore` with the system, the member's name and its data directory.

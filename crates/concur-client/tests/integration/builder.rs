@@ -9,8 +9,8 @@ use concur_client::directory::{DirectoryRequest, NewNamespace, Placement};
 use concur_client::{Client, ClientError, Level, Options, Store};
 use concur_testkit::{TIMEOUT, TempDir, free_address};
 use std::path::{Path, PathBuf};
+use std::sync::RwLock;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
-use std::sync::{Arc, RwLock};
 use std::time::Duration;
 
 static SLOW_QUERY_COUNT: AtomicUsize = AtomicUsize::new(0);
@@ -18,14 +18,14 @@ static SLOW_QUERY_GATE: RwLock<()> = RwLock::new(());
 
 /// One value in a file.
 struct Register {
-    file: Arc<PathBuf>,
-    _directory: Option<PrivateDirectory>,
+    file: PathBuf,
+    _directory: PrivateDirectory,
 }
 
 impl Register {
     fn private(context: &MachineContext<'_>) -> Self {
         let directory = context.create_directory().unwrap();
-        Self { file: directory.path().join("value").into(), _directory: Some(directory) }
+        Self { file: directory.path().join("value"), _directory: directory }
     }
 }
 
@@ -35,7 +35,7 @@ impl StateMachine for Register {
     }
 
     fn apply(&mut self, value: &Bytes, _: &ApplyContext) -> Bytes {
-        std::fs::write(&*self.file, value).unwrap();
+        std::fs::write(&self.file, value).unwrap();
         Bytes::new()
     }
 
@@ -44,7 +44,7 @@ impl StateMachine for Register {
             SLOW_QUERY_COUNT.fetch_add(1, SeqCst);
             drop(SLOW_QUERY_GATE.read());
         }
-        std::fs::read(&*self.file).unwrap_or_default().into()
+        std::fs::read(&self.file).unwrap_or_default().into()
     }
 
     fn image(&self) -> Box<dyn Iterator<Item = (Bytes, Bytes)> + '_> {
@@ -52,7 +52,7 @@ impl StateMachine for Register {
     }
 
     fn load(&mut self, entries: &mut dyn Iterator<Item = (Bytes, Bytes)>) -> Result<(), Corrupt> {
-        std::fs::write(&*self.file, entries.next().unwrap_or_default().1).unwrap();
+        std::fs::write(&self.file, entries.next().unwrap_or_default().1).unwrap();
         Ok(())
     }
 
@@ -168,14 +168,9 @@ async fn member_has_its_options_and_restores_a_named_machine() {
 }
 
 #[tokio::test]
-async fn default_machine_has_stores_beside_it_and_one_instance_at_a_time() {
+async fn default_machine_has_stores_beside_it() {
     let directory = TempDir::new("builder");
-    let file = Arc::new(directory.join("shared"));
-    let factory = move |_: &str| {
-        assert_eq!(Arc::strong_count(&file), 1, "another instance uses the file");
-        Register { file: file.clone(), _directory: None }
-    };
-    let member = sole_member(&directory).node_with("n1", factory).await.unwrap();
+    let member = sole_member(&directory).member("n1").byte_machine("custom", Register::private).start().await.unwrap();
     wait_for_member(&member, options(&member, "")).await;
 
     let admin = Admin::open(options(&member, "")).unwrap();

@@ -123,7 +123,7 @@ async fn new_command_is_rejected_until_the_last_member_is_upgraded() {
     let system = System { members, data_dir: directory.to_path_buf(), ..System::default() };
     let (client, mut old_members, mut new_members) = (TypedClient::<Counter<2>>::open(options).unwrap(), Vec::new(), Vec::new());
     for name in names {
-        old_members.push(system.node_typed::<Counter<1>>(name).await.unwrap());
+        old_members.push(system.member(name).machine::<Counter<1>>("custom").start().await.unwrap());
     }
     let deadline = Instant::now() + TIMEOUT;
     for (index, member) in old_members.into_iter().enumerate() {
@@ -134,7 +134,7 @@ async fn new_command_is_rejected_until_the_last_member_is_upgraded() {
             assert!(Instant::now() < deadline);
         }
         member.stop().await.unwrap();
-        new_members.push(system.node_typed::<Counter<2>>(names[index]).await.unwrap());
+        new_members.push(system.member(names[index]).machine::<Counter<2>>("custom").start().await.unwrap());
     }
     while let Err(error) = client.execute(&Command::Reset(1)).await {
         assert!(Instant::now() < deadline, "{error}");
@@ -145,7 +145,7 @@ async fn new_command_is_rejected_until_the_last_member_is_upgraded() {
     assert!(metrics.contains("\nconcur_machine_version{") && metrics.contains("\nconcur_machine_active_version{"), "{metrics}");
 
     new_members.remove(0).stop().await.unwrap();
-    let error = system.node_typed::<Counter<1>>("n1").await.err().unwrap().to_string();
+    let error = system.member("n1").machine::<Counter<1>>("custom").start().await.err().unwrap().to_string();
     assert!(error.contains("this program has version 1: upgrade it"), "{error}");
     for member in new_members {
         member.stop().await.unwrap();
@@ -153,25 +153,26 @@ async fn new_command_is_rejected_until_the_last_member_is_upgraded() {
 
     let error = system.node("n1").await.err().unwrap().to_string();
     assert!(error.contains("start that program instead"), "{error}");
-    let (data_dir, mut options) = (system.data_dir_of("n1"), concur::offline::RecoveryOptions::default());
+    let mut options = concur::offline::RecoveryOptions::default();
     options.ignore_quorum = true;
-    let error = concur::offline::recover_with(&data_dir, concur::find, &options, |_| Typed::<Counter<1>>::default()).unwrap_err();
+    let error = system.member("n1").machine::<Counter<1>>("custom").recover(&options).unwrap_err();
     assert!(error.to_string().contains("this program has version 1: upgrade it"), "{error}");
-    let recover = || concur::offline::recover_with(&data_dir, concur::find, &options, |_| Typed::<Counter<2>>::default()).unwrap();
+    let recover = || system.member("n1").machine::<Counter<2>>("custom").recover(&options).unwrap();
     recover();
-    let survivor = system.node_typed::<Counter<2>>("n1").await.unwrap();
+    let survivor = system.member("n1").machine::<Counter<2>>("custom").start().await.unwrap();
     assert_eq!(TypedClient::<Counter<2>>::open(in_process(&survivor)).unwrap().execute(&Command::Increment(0)).await.unwrap().value, 1);
     survivor.stop().await.unwrap();
-    assert!(recover()[0].revision > 0);
+    assert!(recover().groups[0].revision > 0);
 }
 
 #[tokio::test]
 async fn new_cluster_activates_its_version_and_rejects_announcements_of_clients() {
     let system = System { network: Network::InProcess, decision_making: concur::find("epaxos").unwrap().into(), ..System::default() };
-    let cluster = system.concur_typed::<Counter<2>>().await.unwrap();
+    let cluster = system.cluster().machine::<Counter<2>>("custom").start().await.unwrap();
     let announcement =
         concur_typed::Announcement { member: "n1".into(), version: 9, members: vec!["n1".into()], key_order: None }.to_command();
-    let reply = cluster.members()[0].handle("default").unwrap().execute(None, announcement, TIMEOUT).await.unwrap();
+    let reply =
+        cluster.members()[0].machine_handle::<Typed<Counter<2>>>("default").unwrap().execute(None, announcement, TIMEOUT).await.unwrap();
     assert_eq!(decode_reply::<()>(&reply.body), Some(Err(Rejection::Malformed)));
     let client = TypedClient::<Counter<2>>::open(in_process(&cluster.members()[1])).unwrap();
     let requests = tokio::spawn(async move {
@@ -185,7 +186,8 @@ async fn new_cluster_activates_its_version_and_rejects_announcements_of_clients(
 
 #[tokio::test]
 async fn typed_keyspace_routes_by_tag() {
-    let cluster = System { network: Network::InProcess, ..System::default() }.concur_typed::<Counter<1>>().await.unwrap();
+    let cluster =
+        System { network: Network::InProcess, ..System::default() }.cluster().machine::<Counter<1>>("custom").start().await.unwrap();
     wait_until_started(&cluster).await;
     let admin = Admin::open(in_process(&cluster.members()[0])).unwrap();
     admin.send(DirectoryRequest::change_keyspace("k", KeyspaceChange::Create)).await.unwrap();
@@ -331,7 +333,7 @@ impl Machine for Rows {
 async fn matrix_million_entries_are_written_and_recovered() {
     let directory = TempDir::new("rows");
     let system = System { quorum_size: 1, data_dir: directory.to_path_buf(), ..System::default() };
-    let cluster = system.concur_typed::<Rows>().await.unwrap();
+    let cluster = system.cluster().machine::<Rows>("custom").start().await.unwrap();
     let client = TypedClient::<Rows>::open(in_process(&cluster.members()[0])).unwrap();
     for round in 1..=10 {
         let started_at = Instant::now();
@@ -343,8 +345,8 @@ async fn matrix_million_entries_are_written_and_recovered() {
     cluster.stop().await.unwrap();
     let mut options = concur::offline::RecoveryOptions::default();
     options.ignore_quorum = true;
-    concur::offline::recover_with(&system.data_dir_of("n1"), concur::find, &options, |_| Typed::<Rows>::default()).unwrap();
-    let cluster = system.concur_typed::<Rows>().await.unwrap();
+    system.member("n1").machine::<Rows>("custom").recover(&options).unwrap();
+    let cluster = system.cluster().machine::<Rows>("custom").start().await.unwrap();
     let client = TypedClient::<Rows>::open(in_process(&cluster.members()[0])).unwrap();
     assert_eq!(client.query(Level::Strong, &()).await.unwrap().value, 1_000_000);
     cluster.stop().await.unwrap();

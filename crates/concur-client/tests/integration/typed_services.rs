@@ -144,7 +144,7 @@ async fn subscription_resumes_at_another_member_and_reports_a_lost_quorum() {
 
 #[tokio::test]
 async fn effect_outlasts_a_panic_a_hang_and_a_rejected_follow_up() {
-    let cluster = System { network: Network::InProcess, ..System::default() }.concur_typed::<Office>().await.unwrap();
+    let cluster = System { network: Network::InProcess, ..System::default() }.cluster().machine::<Office>("custom").start().await.unwrap();
     wait_until_started(&cluster).await;
     let client = open(Options { timeout: TIMEOUT, ..Options::in_process(cluster.members()[0].endpoint()) });
     let mut subscription = client.subscribe::<u32>("events", None).await.unwrap();

@@ -1,5 +1,6 @@
 //! A member stops at a command that only another program decodes, and continues once it runs that program.
 
+use concur::typed::Typed;
 use concur::{Footprint, Member, System};
 use concur_client::typed::{Context, Machine, MachineState, Map, Maps, TypedClient};
 use concur_client::{Level, Options};
@@ -45,12 +46,12 @@ async fn member_stops_instead_of_skipping_a_command() {
     let directory = TempDir::new("undecodable");
     let members = ["n1", "n2", "n3"].map(|name| Member::new(name, free_address(), free_address())).to_vec();
     let system = System { members, data_dir: directory.to_path_buf(), ..System::default() };
-    let first = system.node_typed::<Wide>("n1").await.unwrap();
-    let second = system.node_typed::<Wide>("n2").await.unwrap();
-    let outdated = system.node_typed::<Narrow>("n3").await.unwrap();
+    let first = system.member("n1").machine::<Wide>("custom").start().await.unwrap();
+    let second = system.member("n2").machine::<Wide>("custom").start().await.unwrap();
+    let outdated = system.member("n3").machine::<Narrow>("custom").start().await.unwrap();
 
     // The proposer marks commands only once the group has raised its feature level.
-    let handle = first.handle("default").unwrap();
+    let handle = first.machine_handle::<Typed<Wide>>("default").unwrap();
     let command = concur_typed::encode_command::<Wide>(&1000);
     let raised_level = async {
         loop {
@@ -75,7 +76,7 @@ async fn member_stops_instead_of_skipping_a_command() {
     assert!(reason.contains("cannot decode a command of version 1"), "{reason}");
     assert!(outdated.stop().await.is_err());
 
-    let upgraded = system.node_typed::<Wide>("n3").await.unwrap();
+    let upgraded = system.member("n3").machine::<Wide>("custom").start().await.unwrap();
     let client = TypedClient::<Wide>::open(Options { timeout: TIMEOUT, ..Options::in_process(upgraded.endpoint()) }).unwrap();
     assert_eq!(client.query(Level::Strong, &()).await.unwrap().value, Some(1000));
     for member in [first, second, upgraded] {

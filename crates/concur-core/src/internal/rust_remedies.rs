@@ -72,7 +72,7 @@ const COMMANDS: &[(&str, &str)] = &[
     ("concur bundle create", "`ServeOptions::node_list`"),
     ("concur config export", "`concur_client::admin::Admin::export_system`"),
     ("concur diff", "`Cluster::diff`, or `concur_client::admin::Admin::diff`"),
-    ("concur import etcd", "`System::restore` with a snapshot of etcd"),
+    ("concur import etcd", "`System::restore_snapshots` with a snapshot of etcd"),
     ("concur keyspace", "`DirectoryRequest::change_keyspace`"),
     ("concur keyspace copy", "`concur_client::admin::Admin::copy_keyspace`"),
     ("concur keyspace list", "`DirectoryRequest::list`"),

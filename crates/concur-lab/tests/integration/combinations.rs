@@ -85,7 +85,7 @@ fn build_system(strategy: Strategy, protocol: Transport, Choices { volume, execu
 
 /// The simulator's input for the options of a system's nodes.
 fn build_load(system: &System) -> Load {
-    let options = system.node_options("n0").expect("n0 is a member");
+    let options = system.node_config("n0").expect("n0 is a member");
     let group = &options.groups[0];
     let round_trips = (0..REGIONS.len()).map(|a| (0..REGIONS.len()).map(|b| round_trip(a, b)).collect()).collect();
     let load = Load {
@@ -94,8 +94,8 @@ fn build_load(system: &System) -> Load {
         ordering: concur::kv::Ordering::Total,
         thrifty: group.volume == Fanout::Thrifty,
         executes_everywhere: group.executes_everywhere,
-        heartbeat: options.heartbeat,
-        election: options.election,
+        heartbeat: options.heartbeat_interval,
+        election: options.election_timeout,
         warm_up: Duration::from_millis(400),
         cycle_min: Duration::from_millis(20),
         answers_max: OPERATIONS,

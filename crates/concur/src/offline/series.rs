@@ -54,8 +54,9 @@ impl BackupSeries {
         self.0.find(name).map(StoredBackup::new)
     }
 
-    /// Applies the rules of [`prune_backups`](super::prune_backups) after `newest` was saved, and removes its cluster's abandoned uploads.
-    /// The backups of `spared_cuts` stay.
+    /// Removes the backups that precede the last `keep` complete, current and intact ones, all but the last `keep` of the others, and
+    /// abandoned uploads. `newest` has just been saved, and only older backups of its cluster, region and keyspace are considered.
+    /// A backup stays if it belongs to `spared_cuts`, has other files, or has a namespace of which no later backup has a good copy.
     ///
     /// # Errors
     ///

@@ -91,7 +91,8 @@ impl<Target> Builder<Target> {
     /// Adds a typed machine, as a kind that [`Namespace::machine`](crate::Namespace::machine()) and `concur namespace create --machine` can
     /// name. Data directories record the name, so it must not change.
     ///
-    /// A machine named `custom` replaces the store as the default kind, as under [`System::concur_typed`].
+    /// A machine named `custom` replaces the store as the default kind. The data of `System::concur_typed` and its siblings
+    /// in 0.1.2 has that kind.
     pub fn machine<M: Machine>(self, name: &'static str) -> Self {
         Self { registry: self.registry.machine::<M>(name), ..self }
     }
@@ -155,11 +156,6 @@ impl Builder<AllMembers> {
     ///
     /// Returns [`RunError::Invalid`] if the system fails validation, and [`RunError::Node`] or [`RunError::Io`] if a member cannot start.
     pub async fn start(self) -> Result<Cluster<Kv>, RunError> {
-        self.start_as().await
-    }
-
-    /// `M` is the machine of the default kind.
-    pub(crate) async fn start_as<M>(self) -> Result<Cluster<M>, RunError> {
         let has_address = self.system.members.iter().any(|member| !member.peer.is_empty() || !member.client.is_empty());
         let is_temporary = self.target.is_temporary || (self.system.data_dir.as_os_str().is_empty() && !has_address);
         let may_found = self.new_cluster || self.system.is_on_loopback();
@@ -195,7 +191,23 @@ impl Builder<OneMember> {
     ///
     /// Fails if the system is invalid, the name is not a member's or lacks a peer address, or the node cannot start.
     pub async fn start(self) -> Result<RunningMember<Kv>, RunError> {
-        self.start_as().await
+        let OneMember { name, options, joins } = self.target;
+        let new_cluster = self.new_cluster || options.new_cluster;
+        let options = ServeOptions { registry: self.registry, joins: joins || options.joins, new_cluster, ..options };
+        let has_no_address = self.system.numbered_members().iter().any(|member| member.name == name && member.peer.is_empty());
+        if has_no_address && !self.system.node_list && options.listen_peer.is_empty() {
+            self.system.validate()?;
+            return Err(RunError::NoAddress { name });
+        }
+
+        let entry = if self.system.node_list || options.node_list.is_some() {
+            ClusterEntry::NodeList
+        } else if options.joins {
+            ClusterEntry::Join
+        } else {
+            ClusterEntry::Founding
+        };
+        RunningMember::spawn(self.system, name, entry, None, move |system, name, owner| system.serve_until(name, &options, owner)).await
     }
 
     /// Makes this stopped member the only voter of its namespaces, after the permanent loss of a quorum. Writes that it never received
@@ -203,7 +215,7 @@ impl Builder<OneMember> {
     ///
     /// # Errors
     ///
-    /// As for [`offline::recover`](crate::offline::recover).
+    /// As for [`Registry::recover`].
     pub fn recover(&self, options: &RecoveryOptions) -> Result<RecoveryReport, RunError> {
         self.registry.recover(&self.data_dir(), options)
     }
@@ -227,27 +239,6 @@ impl Builder<OneMember> {
             self.system.restore_backup(&self.target.name, Some(self.data_dir()), &merged.to_backup(), FileOptions::default())?;
         restored.warnings.extend(warnings);
         Ok(restored)
-    }
-
-    /// `M` is the machine of the default kind.
-    pub(crate) async fn start_as<M>(self) -> Result<RunningMember<M>, RunError> {
-        let OneMember { name, options, joins } = self.target;
-        let new_cluster = self.new_cluster || options.new_cluster;
-        let options = ServeOptions { registry: self.registry, joins: joins || options.joins, new_cluster, ..options };
-        let has_no_address = self.system.numbered_members().iter().any(|member| member.name == name && member.peer.is_empty());
-        if has_no_address && !self.system.node_list && options.listen_peer.is_empty() {
-            self.system.validate()?;
-            return Err(RunError::NoAddress { name });
-        }
-
-        let entry = if self.system.node_list || options.node_list.is_some() {
-            ClusterEntry::NodeList
-        } else if options.joins {
-            ClusterEntry::Join
-        } else {
-            ClusterEntry::Founding
-        };
-        RunningMember::spawn(self.system, name, entry, None, move |system, name, owner| system.serve_until(name, &options, owner)).await
     }
 
     fn data_dir(&self) -> PathBuf {

@@ -1,8 +1,7 @@
 //! The kinds of byte-level state machines, which may keep their state in files.
 
-use bytes::Bytes;
-use concur_core::{Corrupt, StateMachine};
-use concur_node::{EntryScan, EntryVisitor, GroupOptions, Kind, MACHINE_FILES_DIR, Seed};
+use concur_core::StateMachine;
+use concur_node::{GroupOptions, Kind, MACHINE_FILES_DIR};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tempfile::TempDir;
@@ -55,31 +54,5 @@ impl<M: StateMachine, F: Fn(&MachineContext<'_>) -> M + Send + Sync + 'static> K
 
     fn create_machine(&self, group: &GroupOptions) -> M {
         (self.factory)(&MachineContext { namespace: &group.name, data_dir: &self.data_dir })
-    }
-}
-
-/// The kind of a factory that knows only the namespace's name, so that two instances may open the same files. A restore's trial load
-/// therefore waits until the namespace has stopped. If the restore is withdrawn, the namespace loads its own state again.
-pub(crate) struct SharedFilesKind<F>(pub(crate) F);
-
-impl<M: StateMachine, F: Fn(&str) -> M + Send + Sync + 'static> Kind for SharedFilesKind<F> {
-    type Machine = M;
-
-    fn create_machine(&self, group: &GroupOptions) -> M {
-        self.0(&group.name)
-    }
-
-    fn check_state(&self, _: &GroupOptions, _: &mut dyn Iterator<Item = (Bytes, Bytes)>) -> Result<(), Corrupt> {
-        Ok(())
-    }
-
-    fn write_successor_state(&self, seed: &Seed, scan: &EntryScan<'_>, emit: &mut EntryVisitor<'_>) -> Result<(), Corrupt> {
-        if seed.copy.is_none() {
-            let mut machine = self.0(&seed.name);
-            let mut loader = machine.loader();
-            scan(&mut |key, value| loader.add(vec![(key, value)]).map(|()| true))?;
-            loader.finish(&mut machine)?;
-        }
-        scan(emit)
     }
 }

@@ -6,7 +6,6 @@ use crate::cluster::{Cluster, ClusterEntry, RunningMember, create_temp_dir};
 #[cfg(feature = "serve")]
 use crate::start::free_ports::BoundMembers;
 use crate::{Registry, RunError, System};
-use concur_core::StateMachine;
 use concur_kv::Kv;
 #[cfg(not(feature = "serve"))]
 use concur_node::PeerTransport;
@@ -44,39 +43,6 @@ impl System {
     /// ```
     pub async fn concur(&self) -> Result<Cluster<Kv>, RunError> {
         self.cluster().start().await
-    }
-
-    /// Runs all members in this process. `factory` receives a namespace's name and creates its state machine.
-    ///
-    /// Prefer [`System::cluster`] with [`Builder::byte_machine`](crate::Builder::byte_machine), which keeps stores beside the machine.
-    ///
-    /// # Errors
-    ///
-    /// The same as for [`System::concur`].
-    ///
-    /// # Examples
-    ///
-    /// ```no_run
-    /// # async fn example<Counter: concur::StateMachine + Default>() -> Result<(), Box<dyn std::error::Error>> {
-    /// use concur::{Network, Session, System};
-    /// use std::time::Duration;
-    ///
-    /// let system = System { network: Network::InProcess, ..System::default() };
-    /// let cluster = system.concur_with(|_namespace| Counter::default()).await?;
-    /// cluster.ready().await?;
-    /// let handle = cluster.members()[0].handle("default").ok_or("not a voter")?;
-    /// let timeout = Duration::from_secs(5);
-    /// let mut session = Session::open(&handle, timeout).await?;
-    /// let reply = session.execute(&handle, "increment".into(), timeout).await?;
-    /// # Ok(())
-    /// # }
-    /// ```
-    pub async fn concur_with<M, F>(&self, factory: F) -> Result<Cluster<M>, RunError>
-    where
-        M: StateMachine,
-        F: Fn(&str) -> M + Send + Sync + 'static,
-    {
-        self.cluster().registry(&Registry::of_factory(factory)).start_as().await
     }
 
     /// Returns the default data directory of a member.
@@ -279,8 +245,8 @@ mod tests {
     #[test]
     fn node_addresses_are_normalised() {
         let members = vec![Member::new("n1", "http://127.0.0.1:2380/", "127.0.0.1:2379"), Member::new("n2", "https://n2.test:2380", "")];
-        let options = System { quorum_size: 2, members, ..System::default() }.node_options("n1").expect("n1 is a member");
-        let addresses = options.members.iter().map(|member| (member.peer.as_str(), member.client.as_str())).collect::<Vec<_>>();
+        let config = System { quorum_size: 2, members, ..System::default() }.node_config("n1").expect("n1 is a member");
+        let addresses = config.members.iter().map(|member| (member.peer.as_str(), member.client.as_str())).collect::<Vec<_>>();
         assert_eq!(addresses, [("127.0.0.1:2380", "127.0.0.1:2379"), ("https://n2.test:2380", "")]);
     }
 
@@ -290,7 +256,7 @@ mod tests {
 
         const BASE: Strategy = crate::DecisionMaking::RAFT.0;
         const OWN: Strategy = Strategy { traits: &Traits { name: "own", title: "Own", ..*BASE.traits }, ..BASE };
-        let options = System { decision_making: OWN.into(), ..System::default() }.node_options("n1").unwrap();
-        assert_eq!((options.strategies)("own").unwrap().traits, OWN.traits);
+        let config = System { decision_making: OWN.into(), ..System::default() }.node_config("n1").unwrap();
+        assert_eq!((config.find_strategy)("own").unwrap().traits, OWN.traits);
     }
 }

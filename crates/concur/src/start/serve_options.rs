@@ -23,7 +23,7 @@ pub struct ServeOptions {
     pub region: Option<String>,
     /// The name to show in member lists, if the system names the member by its address.
     pub display_name: Option<String>,
-    /// Whether to remove all other members from the stored configuration first, as [`crate::offline::force_new_cluster`] does. Acknowledged
+    /// Whether to remove all other members from the stored configuration first, as etcd's `--force-new-cluster` does. Acknowledged
     /// writes may be lost.
     pub force_new_cluster: bool,
     /// With `force_new_cluster`, an exported audit log in which to look for the erasures that this node has missed.

@@ -123,9 +123,13 @@ impl System {
         }
     }
 
-    /// The configuration of the member `name`, without the options of a process. It has no jurisdictions or extensions either, so that
-    /// an offline restore gives the same result from a `System` as from [`NodeOptions`](crate::NodeOptions).
-    pub(crate) fn node_config(&self, name: &str) -> Result<NodeConfig, RunError> {
+    /// The configuration of the member `name`, without the options of a process, jurisdictions or extensions.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`RunError::NoSuchMember`] if no member has that name, and [`RunError::Invalid`] for a [node list](Self::node_list).
+    #[doc(hidden)]
+    pub fn node_config(&self, name: &str) -> Result<NodeConfig, RunError> {
         if self.node_list {
             let what = "a node of a list cannot be prepared offline".into();
             let why = "the nodes choose their first voters together, when they start";

@@ -3,8 +3,7 @@
 use crate::cluster::RunningMember;
 use crate::system::node_address::is_loopback_host;
 use crate::system::node_settings::{MEMBERS_KEY, OVERRIDES_KEY, format_node_list, format_overrides};
-use crate::{Member, Network, NodeList, Registry, RunError, Security, ServeOptions, System, Transport};
-use concur_core::StateMachine;
+use crate::{Member, Network, NodeList, RunError, Security, ServeOptions, System, Transport};
 use concur_kv::Kv;
 use concur_node::start::StopSignal;
 use concur_node::{InProcessTransport, Kinds, NodeConfig, NodeMember, StreamProtocol};
@@ -180,21 +179,6 @@ impl System {
         self.member(name).start().await
     }
 
-    /// Runs one member in this process, with state machines from `factory`. The other members run elsewhere.
-    ///
-    /// Prefer [`System::member`] with [`Builder::byte_machine`](crate::Builder::byte_machine), which keeps stores beside the machine.
-    ///
-    /// # Errors
-    ///
-    /// The same as for [`System::node`].
-    pub async fn node_with<M, F>(&self, name: &str, factory: F) -> Result<RunningMember<M>, RunError>
-    where
-        M: StateMachine,
-        F: Fn(&str) -> M + Send + Sync + 'static,
-    {
-        self.member(name).registry(&Registry::of_factory(factory)).start_as().await
-    }
-
     /// Runs one member in this process, with key-value stores, and joins a running cluster.
     ///
     /// Prefer [`System::member`] with [`Builder::join`](crate::Builder::join), which also takes options and state machines.
@@ -222,21 +206,6 @@ impl System {
     /// ```
     pub async fn join(&self, name: &str) -> Result<RunningMember<Kv>, RunError> {
         self.member(name).join().start().await
-    }
-
-    /// Runs one member that [joins](System::join) a cluster, with state machines from `factory`.
-    ///
-    /// Prefer [`System::member`] with [`Builder::byte_machine`](crate::Builder::byte_machine) and [`Builder::join`](crate::Builder::join).
-    ///
-    /// # Errors
-    ///
-    /// The same as for [`System::node`].
-    pub async fn join_with<M, F>(&self, name: &str, factory: F) -> Result<RunningMember<M>, RunError>
-    where
-        M: StateMachine,
-        F: Fn(&str) -> M + Send + Sync + 'static,
-    {
-        self.member(name).registry(&Registry::of_factory(factory)).join().start_as().await
     }
 
     /// The protocol with which a member dials its peers. A member that runs by itself uses the default even if the network is in-process.
@@ -292,7 +261,7 @@ fn force_new_cluster(config: &NodeConfig, options: &ServeOptions) -> Result<(), 
     let mut recovery = concur_backup::RecoveryOptions::default();
     recovery.audit_log.clone_from(&options.recovery_audit_log);
 
-    let report = concur_backup::force_new_cluster_and_report(&config.data_dir, config.find_strategy, &recovery, &kinds)?;
+    let report = concur_backup::force_new_cluster(&config.data_dir, config.find_strategy, &recovery, &kinds)?;
     for warning in report.warnings.iter().chain(&report.unknown_erasures) {
         tracing::warn!("{warning}");
     }

@@ -1,17 +1,18 @@
 //! [`Registry`] lists the protocols and state machines that a program adds to Concur's own.
 
 use crate::RunError;
-use crate::start::byte_machine::{IsolatedKind, MachineContext, SharedFilesKind};
+use crate::start::byte_machine::{IsolatedKind, MachineContext};
 use crate::system::known_strategies::find_or_insert;
 #[cfg(feature = "serve")]
-use concur_backup::{RecoveryOptions, RecoveryReport, recover_with_kinds};
+use concur_backup::{RecoveryOptions, RecoveryReport};
 use concur_core::{Ordering, Protocol, StateMachine, Strategy};
 use concur_node::{GroupOptions, Kind, Kinds};
 use std::io::{Error, ErrorKind};
 use std::path::Path;
 use std::sync::Arc;
 
-/// An application's machine of this name is its node's default kind.
+/// An application's machine of this name is its node's default kind. Data directories and backups of `System::node_typed` and its siblings
+/// in 0.1.2 have this kind.
 pub(crate) const CUSTOM_KIND: &str = "custom";
 pub(crate) const RESERVED_KINDS: [&str; 3] = ["store", concur_tree::KIND, "directory"];
 const NAME_BYTES_MAX: usize = 64;
@@ -41,10 +42,6 @@ impl std::fmt::Debug for RegisteredMachine {
     }
 }
 
-// `ServeOptions` contains a registry, and was released with these traits. Nothing changes a registry through a shared reference.
-impl std::panic::UnwindSafe for Registry {}
-impl std::panic::RefUnwindSafe for Registry {}
-
 impl Registry {
     /// Returns a registry that adds nothing.
     pub fn new() -> Self {
@@ -69,11 +66,6 @@ impl Registry {
         let kind = move |data_dir: &Path| Kinds::new(name, IsolatedKind { factory: factory.clone(), data_dir: data_dir.into() });
         self.machines.push(RegisteredMachine { name, validate: |_| Ok(()), kind_for_data_dir: Arc::new(kind) });
         self
-    }
-
-    /// The registry of [`System::concur_with`](crate::System::concur_with) and its siblings.
-    pub(crate) fn of_factory<M: StateMachine>(factory: impl Fn(&str) -> M + Send + Sync + 'static) -> Self {
-        Self::new().kind(CUSTOM_KIND, SharedFilesKind(factory), |_| Ok(()))
     }
 
     pub(crate) fn kind(mut self, name: &'static str, kind: impl Kind, validate: Validator) -> Self {
@@ -149,11 +141,13 @@ impl Registry {
     ///
     /// # Errors
     ///
-    /// As for [`offline::recover`](crate::offline::recover).
+    /// Returns [`RunError::Offline`] if the directory has no applied state, cannot be opened or is corrupt, if a machine is missing, panics
+    /// or is older than its state, or if a `root` needs a [new password](RecoveryOptions::root_password). Unless the options ignore
+    /// quorums, it also fails if the running voters of a namespace are a quorum, or would be one with this node.
     #[cfg(feature = "serve")]
     pub fn recover(&self, data_dir: &Path, options: &RecoveryOptions) -> Result<RecoveryReport, RunError> {
         self.install()?;
-        Ok(recover_with_kinds(data_dir, crate::find, options, &self.kinds(Kinds::default(), data_dir))?)
+        Ok(concur_backup::recover(data_dir, crate::find, options, &self.kinds(Kinds::default(), data_dir))?)
     }
 }
 

@@ -120,14 +120,14 @@ impl StateMachine for Sum {
 fn custom_state_machine_is_replicated() {
     runtime().block_on(async {
         let system = System { network: Network::InProcess, ..System::default() };
-        let cluster = system.concur_with(|_| Sum::default()).await.unwrap();
+        let cluster = system.cluster().byte_machine("custom", |_| Sum::default()).start().await.unwrap();
         wait_until_started(&cluster).await;
         for (i, member) in cluster.members().iter().enumerate() {
-            let handle = member.handle("default").unwrap();
+            let handle = member.machine_handle::<Sum>("default").unwrap();
             let reply = handle.execute(None, Bytes::from(vec![1, 2]), TIMEOUT).await.unwrap();
             assert_eq!(reply.body[..], (3 * (i as u64 + 1)).to_le_bytes());
         }
-        let reader = cluster.members()[0].handle("default").unwrap();
+        let reader = cluster.members()[0].machine_handle::<Sum>("default").unwrap();
         let full_range = Footprint::Everything;
         let (sum, _) = reader.read_with(concur::ReadLevel::Strong, full_range, TIMEOUT, |sum: &Sum| sum.0).await.unwrap();
         assert_eq!(sum, 9);
@@ -140,9 +140,9 @@ fn custom_state_machine_is_replicated() {
 fn session_deduplicates_retries_across_members() {
     runtime().block_on(async {
         let system = System { network: Network::InProcess, ..System::default() };
-        let cluster = system.concur_with(|_| Sum::default()).await.unwrap();
+        let cluster = system.cluster().byte_machine("custom", |_| Sum::default()).start().await.unwrap();
         wait_until_started(&cluster).await;
-        let handles: Vec<_> = cluster.members().iter().map(|member| member.handle("default").unwrap()).collect();
+        let handles: Vec<_> = cluster.members().iter().map(|member| member.machine_handle::<Sum>("default").unwrap()).collect();
         let mut session = concur::Session::open(&handles[0], TIMEOUT).await.unwrap();
         assert_eq!(
             session.retry(&handles[0], TIMEOUT).await,
@@ -316,14 +316,14 @@ impl StateMachine for NameSet {
     }
 }
 
-async fn execute(member: &RunningMember<NameSet>, command: &'static str) {
-    let handle = member.handle("default").unwrap();
+async fn execute(member: &RunningMember<concur::Kv>, command: &'static str) {
+    let handle = member.machine_handle::<NameSet>("default").unwrap();
     retry_until_ok(|| handle.execute(None, Bytes::from_static(command.as_bytes()), Duration::from_secs(5))).await;
 }
 
 /// Reads a member's state once it has applied all acknowledged commands.
-async fn read_names(member: &RunningMember<NameSet>) -> String {
-    let handle = member.handle("default").unwrap();
+async fn read_names(member: &RunningMember<concur::Kv>) -> String {
+    let handle = member.machine_handle::<NameSet>("default").unwrap();
     let reader =
         || handle.read_with(concur::ReadLevel::Strong, Footprint::Everything, Duration::from_secs(5), |names: &NameSet| names.query(b""));
     String::from_utf8(retry_until_ok(reader).await.0.to_vec()).unwrap()
@@ -334,7 +334,7 @@ fn custom_machine_is_recovered_while_its_members_run() {
     use concur::directory::DirectoryRequest;
     runtime().block_on(async {
         let system = System { network: concur::Network::InProcess, peer_management: concur::PeerManagement::Dynamic, ..System::default() };
-        let cluster = system.concur_with(|_| NameSet::default()).await.unwrap();
+        let cluster = system.cluster().byte_machine("custom", |_| NameSet::default()).start().await.unwrap();
         wait_until_started(&cluster).await;
         let (member, directory) = (&cluster.members()[0], cluster.members()[0].directory());
         execute(member, "+a").await;
@@ -360,7 +360,7 @@ fn deletions_survive_restart_without_change_tracking() {
             let name = strategy.traits.name;
             let directory = concur_testkit::TempDir::new(name);
             let system = networked_system(&directory, *strategy);
-            let start = |member: &'static str| system.node_with(member, |_| NameSet::default());
+            let start = |member: &'static str| system.member(member).byte_machine("custom", |_| NameSet::default()).start();
             let (first, second, third) = (start("n1").await.unwrap(), start("n2").await.unwrap(), start("n3").await.unwrap());
             execute(&first, "+a").await;
             execute(&first, "+b").await;

@@ -32,7 +32,7 @@ const VERSIONS_KEY: &[u8] = b"\0versions";
 const CLOCK_KEY: &[u8] = b"\0~clock";
 const UNLISTED_MAP: &str = "`Machine::maps` does not list it; a renamed field needs `#[state(name = \"...\")]` with its old name";
 
-/// A [`Machine`] as a [`StateMachine`]. Start members with `System::node_typed` or its siblings: only those announce their versions.
+/// A [`Machine`] as a [`StateMachine`]. Register it with `Builder::machine`: only then do members announce their versions.
 ///
 /// A unit test runs one copy with [`for_tests`](Self::for_tests) and [`execute`](Self::execute), as in the example of [`Machine`].
 #[derive(Debug)]

@@ -30,7 +30,7 @@ pub use manifest::{Manifest, ManifestEntry};
 pub use merge::MergedBackup;
 pub(crate) use merge::{known_warnings, unknown_erasures_note};
 pub use removal::RemovableBackup;
-pub use retention::{PrunedBackups, Retention, prune_backups, prune_backups_into, prune_backups_sparing};
+pub use retention::{PrunedBackups, Retention};
 pub use saved::SavedBackup;
 pub(crate) use saved::read_audit_file;
 pub use series::BackupSeries;

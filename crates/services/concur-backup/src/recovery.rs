@@ -4,7 +4,4 @@
 
 mod force_new_cluster;
 
-pub use force_new_cluster::{
-    RecoveredGroup, RecoveryOptions, RecoveryReport, force_new_cluster, force_new_cluster_and_report, force_new_cluster_with_kinds,
-    recover, recover_and_report, recover_as_sole_member, recover_with, recover_with_kinds,
-};
+pub use force_new_cluster::{RecoveredGroup, RecoveryOptions, RecoveryReport, force_new_cluster, recover};

@@ -11,7 +11,7 @@ use crate::terminal::exit::{CliResult, ExitStatus, Failure, MessageKind, print_m
 use crate::terminal::output::OutputArgs;
 use clap::Args;
 use concur_backup::files::StagingArea;
-use concur_backup::{FileOptions, write_tree_snapshot};
+use concur_backup::{FileOptions, RuleOverrides, write_tree_snapshot};
 use concur_zookeeper::import::DigestCheck;
 use directory::{ServerData, ServerDirectories, invalid};
 use serde_json::json;
@@ -150,7 +150,9 @@ fn create_data_directory(node: &NodeSpec, tree: concur_tree::Tree, parent: &Path
     let staging = StagingArea::new_in(parent).map_err(|error| io_failure(parent, &error))?;
     write_tree_snapshot(tree, TREE_NAMESPACE, &staging.path()).map_err(|error| Failure::new(ExitStatus::Failure, error.to_string()))?;
     let snapshots = [staging.path()];
-    node.system.restore(&node.name, Some(target.to_owned()), &snapshots, FileOptions::default()).map_err(offline_failure)?;
+    node.system
+        .restore_snapshots(&node.name, Some(target.to_owned()), &snapshots, FileOptions::default(), &RuleOverrides::default())
+        .map_err(offline_failure)?;
     Ok(())
 }
 

@@ -35,7 +35,7 @@ impl Fixture {
 
 fn cluster_id(spec: &ServerSpec) -> u64 {
     let node = spec.to_node();
-    node.system.node_options(&node.name).unwrap().cluster_id()
+    node.system.node_config(&node.name).unwrap().cluster_id()
 }
 
 #[test]

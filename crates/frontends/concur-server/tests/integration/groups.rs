@@ -7,6 +7,7 @@ use concur::{DecisionMaking, Member, Namespace, System};
 use concur_client::{Client, Options, Store};
 use concur_core::{ApplyContext, Corrupt, Footprint, Level, ReplicaId, ReplicaSet, StateMachine};
 use concur_http::Listeners;
+use concur_kv_service::{StoreOptions, store_kinds};
 use concur_node::handle::Refused;
 use concur_node::{GroupError, GroupOptions, Groups, Node, NodeConfig, NodeControl, NodeError, PeerTransport, group_id};
 use concur_proto::etcdserverpb::{RangeRequest, kv_client::KvClient};
@@ -102,10 +103,11 @@ impl TestCluster {
     }
 
     fn start_node(&self, member: &Member) -> TestNode {
-        let mut options = self.system.node_options(&member.name).unwrap();
-        options.groups[1].kind = "counter".into();
-        let config = NodeConfig { threads_max: self.threads_max, segment_bytes: SEGMENT_BYTES, reserve_bytes: 0, ..options.node_config() };
-        let kinds = options.store_kinds(1 << 30).with("counter", |_: &GroupOptions| Counter::default());
+        let mut config = self.system.node_config(&member.name).unwrap();
+        config.groups[1].kind = "counter".into();
+        let config = NodeConfig { threads_max: self.threads_max, segment_bytes: SEGMENT_BYTES, reserve_bytes: 0, ..config };
+        let kinds = store_kinds(StoreOptions { quota_bytes: 1 << 30, ..StoreOptions::default() })
+            .with("counter", |_: &GroupOptions| Counter::default());
         let bind = |address: &String| Listeners::bind([address.as_str()], None).unwrap();
         let (transport, frontend) = (
             PeerTransport::Streams(bind(&member.peer), concur_node::StreamProtocol::Tcp),
@@ -124,7 +126,7 @@ impl TestCluster {
     /// Options for a group that spans all members and is not in the nodes' configuration.
     fn group_options(&self, name: &str, kind: &str, strategy: &str) -> GroupOptions {
         let decision_making = DecisionMaking(concur::find(strategy).unwrap());
-        let template = System { decision_making, ..self.system.clone() }.node_options("n1").unwrap().groups.remove(0);
+        let template = System { decision_making, ..self.system.clone() }.node_config("n1").unwrap().groups.remove(0);
         GroupOptions { id: group_id(name), name: name.into(), kind: kind.into(), ..template }
     }
 
@@ -338,7 +340,7 @@ async fn custom_state_machine_has_metrics_and_health_endpoints() {
         Namespace { decision_making: concur::find("epaxos").map(DecisionMaking), order: concur::Order::PerKey, ..Namespace::new("keys") };
     let dir = TempDir::new("custom-metrics");
     let system = System { members, namespaces: vec![per_key_namespace], quorum_size: 1, data_dir: dir.join("data"), ..System::default() };
-    let cluster = system.concur_with(|_| Counter::default()).await.unwrap();
+    let cluster = system.cluster().byte_machine("custom", |_| Counter::default()).start().await.unwrap();
     cluster.ready().await.unwrap();
     let get = |path| http::get(&system.members[0].client, path);
     for (path, text) in [
@@ -353,7 +355,7 @@ async fn custom_state_machine_has_metrics_and_health_endpoints() {
     ] {
         assert!(get(path).contains(text), "{path}: {}", get(path));
     }
-    let status = serde_json::to_value(cluster.members()[0].handle("keys").unwrap().status().await.unwrap()).unwrap();
+    let status = serde_json::to_value(cluster.members()[0].machine_handle::<Counter>("keys").unwrap().status().await.unwrap()).unwrap();
     assert_eq!((&status["strategy"], &status["members"][0]["member"]["name"]), (&"epaxos".into(), &"n1".into()));
     assert!(http::post(&system.members[0].client, "/health", "").contains(" 405 "));
 

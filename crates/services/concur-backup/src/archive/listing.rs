@@ -94,7 +94,7 @@ impl BackupSeries {
         self.open(name).map_err(|error| if error.kind() == ErrorKind::NotFound { add_hint(error) } else { error })
     }
 
-    /// Applies the rules of [`prune_backups`](super::prune_backups) after `newest` was saved, and removes its cluster's abandoned uploads.
+    /// Applies the rules of [`Retention::prune_directories`] after `newest` was saved, and removes its cluster's abandoned uploads.
     /// The backups of `spared_cuts` stay.
     ///
     /// # Errors

@@ -27,7 +27,7 @@ const DATE_JUMP_REASON: &str =
     "the series has paused for unusually long, or a clock is ahead. If the clocks are right, a run that is an hour later removes it";
 pub(super) const FUTURE_REASON: &str = "it is dated in the future, so a clock is or was wrong";
 
-/// The result of [`prune_backups`].
+/// The result of pruning a series of backups.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct PrunedBackups {
@@ -43,36 +43,6 @@ pub struct PrunedBackups {
     pub damaged: BTreeMap<PathBuf, String>,
     /// Whether the bucket has only hidden the removed backups. It keeps their data until its own rules expire those versions.
     pub versions_remain: bool,
-}
-
-/// Removes the backups that precede the last `keep` complete, current and intact ones, and all but the last `keep` of the others.
-/// `newest` has just been saved. It considers only the directories beside `newest` whose names begin with `prefix` and are as long as
-/// its own, and that hold an older backup of the same cluster for the same region and keyspace.
-/// A backup stays if it has other files, or a namespace of which no later backup has a current and intact copy.
-///
-/// # Errors
-///
-/// Fails if `newest` or its parent cannot be read, or a file cannot be removed.
-pub fn prune_backups(newest: &Path, prefix: &str, keep: NonZeroUsize) -> Result<PrunedBackups> {
-    prune_backups_sparing(newest, prefix, keep, &BTreeSet::new())
-}
-
-/// Like [`prune_backups`], but also keeps the backups of these cuts.
-pub fn prune_backups_sparing(newest: &Path, prefix: &str, keep: NonZeroUsize, cuts: &BTreeSet<String>) -> Result<PrunedBackups> {
-    let mut result = PrunedBackups::default();
-    prune_backups_into(newest, prefix, keep, cuts, &mut result)?;
-    Ok(result)
-}
-
-/// Like [`prune_backups_sparing`], but `result` shows what was removed even if it fails.
-pub fn prune_backups_into(
-    newest: &Path,
-    prefix: &str,
-    keep: NonZeroUsize,
-    cuts: &BTreeSet<String>,
-    result: &mut PrunedBackups,
-) -> Result<()> {
-    Retention::keeping(keep, cuts).prune_without_record(|retention, emptied| retention.prune_directories(newest, prefix, result, emptied))
 }
 
 /// The limits on the backups of a series.
@@ -99,12 +69,17 @@ pub(super) trait Prunable {
 }
 
 impl Retention {
-    /// Applies the rules of [`prune_backups`] and the age limit. The backups whose data it deletes are added to `emptied`, also if it
-    /// fails. The caller records their removal, and then [deletes their marks](RemovableBackup::delete_mark).
+    /// Removes the backups that exceed the age limit or precede the last `keep` complete, current and intact ones, and all but the last
+    /// `keep` of the others. `newest` has just been saved. It considers only the directories beside `newest` whose names begin with `prefix`
+    /// and are as long as its own, and that hold an older backup of the same cluster for the same region and keyspace.
+    /// A backup stays if it has other files, or a namespace of which no later backup has a current and intact copy.
+    ///
+    /// The backups whose data it deletes are added to `emptied`, also if it fails. The caller records their removal, and then
+    /// [deletes their marks](RemovableBackup::delete_mark).
     ///
     /// # Errors
     ///
-    /// As for [`prune_backups`].
+    /// Fails if `newest` or its parent cannot be read, or a file cannot be removed.
     pub fn prune_directories(
         &self,
         newest: &Path,

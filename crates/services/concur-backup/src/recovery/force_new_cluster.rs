@@ -17,7 +17,7 @@ use crate::restore::ownership::OwnerGuard;
 use crate::restore::root_password::{RootPassword, check_no_references};
 use crate::restore::{CACHE_BYTES, OfflineError, begin_history, group_id, namespace_name, state_summary};
 use bytes::Bytes;
-use concur_core::{BootCount, Config, Corrupt, Epoch, GroupId, Ordering, ReplicaId, StateMachine, Strategy};
+use concur_core::{BootCount, Config, Corrupt, Epoch, GroupId, Ordering, ReplicaId, Strategy};
 use concur_directory::{AuditEntry, History, UndoneErasures, UnknownErasures};
 use concur_kv::{Kv, Revision, write_offline_successor_state};
 use concur_kv_service::{RootState, replace_root_reference};
@@ -47,20 +47,8 @@ use std::time::Duration;
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
 
 type StateEntries = Vec<(Bytes, Bytes)>;
-/// Calls [`Survivor::replay_log`] with an application's own state machine.
+/// Applies a group's log to a new state machine, for [`Survivor::replay_log`].
 type Replay<'a> = dyn Fn(&GroupOptions, Settings, RecoveredState) -> Result<ReplayedState, Corrupt> + 'a;
-
-/// Replays the logs of an application's own kinds.
-struct CustomReplay<'a> {
-    kinds: Vec<&'static str>,
-    replay: Box<Replay<'a>>,
-}
-
-impl<'a> CustomReplay<'a> {
-    fn of(kinds: &'a Kinds) -> Self {
-        Self { kinds: kinds.names(), replay: Box::new(|group, settings, state| kinds.replay_state(group, settings, state)) }
-    }
-}
 
 /// The result of a forced recovery for one group.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -77,18 +65,7 @@ pub struct RecoveredGroup {
     pub kept_revision: i64,
 }
 
-/// Makes the node that owns `data_dir` the only member of each of its groups, without contacting other members. `find_strategy` looks up
-/// the strategies that its groups use. If the cluster has a directory, the node drops its replica of it.
-///
-/// # Errors
-///
-/// Returns [`OfflineError::Nothing`] if the directory has no applied state, and [`OfflineError::Node`] if it cannot be opened, its data
-/// is corrupt, or a `root` needs a [new password](RecoveryOptions::root_password).
-pub fn recover_as_sole_member(data_dir: &Path, find_strategy: fn(&str) -> Option<Strategy>) -> Result<Vec<RecoveredGroup>, OfflineError> {
-    recover_groups(data_dir, find_strategy, Mode::Unconditional, &RecoveryOptions::default(), None).map(|report| report.groups)
-}
-
-/// Options of [`recover`].
+/// The options of an offline recovery.
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub struct RecoveryOptions {
@@ -104,7 +81,7 @@ pub struct RecoveryOptions {
     pub dry_run: bool,
 }
 
-/// The result of [`recover_and_report`].
+/// The result of an offline recovery.
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub struct RecoveryReport {
@@ -117,94 +94,33 @@ pub struct RecoveryReport {
     pub unknown_erasures: Option<String>,
 }
 
-/// Like [`recover_as_sole_member`], but first contacts the other members. The recovery would stop those that run, and lose their writes.
+/// Makes the node that owns `data_dir` the only member of each of its groups. `find_strategy` looks up their strategies, and `kinds` has the
+/// application's own state machines, without which their logs cannot be applied. If the cluster has a directory, the node drops its replica.
+///
+/// Unless the options ignore quorums, it first contacts the other members. The recovery would stop those that run, and lose their writes.
 ///
 /// # Errors
 ///
-/// Also returns [`OfflineError::Node`], and recovers nothing, if the running voters of one of the node's namespaces are a quorum, or
-/// would be one with this node.
+/// Returns [`OfflineError::Nothing`] if the directory has no applied state. Returns [`OfflineError::Node`] if it cannot be opened, its data
+/// is corrupt, a `root` needs a [new password](RecoveryOptions::root_password), or the running voters of one of the node's namespaces are
+/// a quorum, or would be one with this node. It also fails if a machine panics, or is older than its state.
 pub fn recover(
     data_dir: &Path,
     find_strategy: fn(&str) -> Option<Strategy>,
     options: &RecoveryOptions,
-) -> Result<Vec<RecoveredGroup>, OfflineError> {
-    recover_and_report(data_dir, find_strategy, options).map(|report| report.groups)
-}
-
-/// Like [`recover`], and also returns warnings.
-///
-/// # Errors
-///
-/// The same as for [`recover`].
-pub fn recover_and_report(
-    data_dir: &Path,
-    find_strategy: fn(&str) -> Option<Strategy>,
-    options: &RecoveryOptions,
-) -> Result<RecoveryReport, OfflineError> {
-    recover_with_options(data_dir, find_strategy, options, None)
-}
-
-/// Like [`recover`], for an application's own state machine, without which the log cannot be applied. `factory` gets the name of each
-/// namespace that is not a tree, and returns an empty machine.
-///
-/// # Errors
-///
-/// The same as for [`recover`]. It also fails if the machine panics, or is older than the state.
-pub fn recover_with<M: StateMachine>(
-    data_dir: &Path,
-    find_strategy: fn(&str) -> Option<Strategy>,
-    options: &RecoveryOptions,
-    factory: impl Fn(&str) -> M,
-) -> Result<Vec<RecoveredGroup>, OfflineError> {
-    let replay = Box::new(|group: &GroupOptions, settings, state| replay_state(factory(&group.name), settings, state));
-    let custom_replay = CustomReplay { kinds: vec![CUSTOM_KIND], replay };
-    recover_with_options(data_dir, find_strategy, options, Some(&custom_replay)).map(|report| report.groups)
-}
-
-/// Like [`recover_and_report`], with an application's kinds.
-#[doc(hidden)]
-pub fn recover_with_kinds(
-    data_dir: &Path,
-    find_strategy: fn(&str) -> Option<Strategy>,
-    options: &RecoveryOptions,
     kinds: &Kinds,
 ) -> Result<RecoveryReport, OfflineError> {
-    recover_with_options(data_dir, find_strategy, options, Some(&CustomReplay::of(kinds)))
-}
-
-fn recover_with_options(
-    data_dir: &Path,
-    find_strategy: fn(&str) -> Option<Strategy>,
-    options: &RecoveryOptions,
-    custom_replay: Option<&CustomReplay<'_>>,
-) -> Result<RecoveryReport, OfflineError> {
     let mode = if options.ignore_quorum { Mode::Unconditional } else { Mode::RequireQuorumLoss };
-    recover_groups(data_dir, find_strategy, mode, options, custom_replay)
+    recover_groups(data_dir, find_strategy, mode, options, kinds)
 }
 
-/// Like [`recover_as_sole_member`], for a start with etcd's `--force-new-cluster`. That flag may remain set across many starts, so this
-/// skips a data directory without data and any group that has no other member. A cluster of one node keeps its directory.
+/// Like [`recover`], for a start with etcd's `--force-new-cluster`, which contacts no other member. That flag may remain set across many
+/// starts, so this skips a data directory without data and any group that has no other member. A cluster of one node keeps its directory.
 ///
 /// # Errors
 ///
 /// Returns [`OfflineError::Node`] if the directory cannot be opened or its data is corrupt.
-pub fn force_new_cluster(data_dir: &Path, find_strategy: fn(&str) -> Option<Strategy>) -> Result<Vec<RecoveredGroup>, OfflineError> {
-    force_new_cluster_with_kinds(data_dir, find_strategy, &Kinds::default())
-}
-
-/// Like [`force_new_cluster`], with an application's kinds.
-#[doc(hidden)]
-pub fn force_new_cluster_with_kinds(
-    data_dir: &Path,
-    find_strategy: fn(&str) -> Option<Strategy>,
-    kinds: &Kinds,
-) -> Result<Vec<RecoveredGroup>, OfflineError> {
-    force_new_cluster_and_report(data_dir, find_strategy, &RecoveryOptions::default(), kinds).map(|report| report.groups)
-}
-
-/// Like [`force_new_cluster_with_kinds`], and also returns warnings.
-#[doc(hidden)]
-pub fn force_new_cluster_and_report(
+pub fn force_new_cluster(
     data_dir: &Path,
     find_strategy: fn(&str) -> Option<Strategy>,
     options: &RecoveryOptions,
@@ -213,7 +129,7 @@ pub fn force_new_cluster_and_report(
     if DataDir::peek_identity(data_dir)?.is_none() {
         return Ok(RecoveryReport::default());
     }
-    recover_groups(data_dir, find_strategy, Mode::SkipSoleVoter, options, Some(&CustomReplay::of(kinds)))
+    recover_groups(data_dir, find_strategy, Mode::SkipSoleVoter, options, kinds)
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -228,7 +144,7 @@ fn recover_groups(
     find_strategy: fn(&str) -> Option<Strategy>,
     mode: Mode,
     options: &RecoveryOptions,
-    custom_replay: Option<&CustomReplay<'_>>,
+    kinds: &Kinds,
 ) -> Result<RecoveryReport, OfflineError> {
     let root_hash = options.root_password.as_ref().map(|password| password.hash(random_id())).transpose()?;
     let skip_if_sole_voter = mode == Mode::SkipSoleVoter;
@@ -250,7 +166,7 @@ fn recover_groups(
     for group in node.namespace_groups()? {
         // Hold only one state in memory.
         drop(last_replayed.take());
-        match node.replay_group(group, custom_replay)? {
+        match node.replay_group(group, kinds)? {
             Some(replayed) => {
                 if !options.accept_divergence && is_diverged(&replayed.entries).map_err(|error| node.corruption_error(group, error))? {
                     return Err(divergence_error(&namespace_name(data_dir, group)).into());
@@ -332,7 +248,7 @@ fn recover_groups(
         if skip_if_sole_voter && is_sole_voter(configuration, name) && configuration.directory_founders.is_empty() {
             continue;
         }
-        let Some(replayed) = replayed.map_or_else(|| node.replay_group(group, custom_replay), |replayed| Ok(Some(replayed)))? else {
+        let Some(replayed) = replayed.map_or_else(|| node.replay_group(group, kinds), |replayed| Ok(Some(replayed)))? else {
             continue;
         };
         let mut entries = replayed.entries;
@@ -552,7 +468,7 @@ impl<'a> StoppedNode<'a> {
 
     /// Computes a group's recovered state, and writes nothing. Returns `None` for a namespace that the directory was still creating, or was
     /// moving to or from this node, if the node has no copy to continue from.
-    fn replay_group(&self, group: GroupId, custom_replay: Option<&CustomReplay<'_>>) -> Result<Option<ReplayedGroup>, OfflineError> {
+    fn replay_group(&self, group: GroupId, kinds: &Kinds) -> Result<Option<ReplayedGroup>, OfflineError> {
         let corruption_error = |error| self.corruption_error(group, error);
         let entries = match self.engine.reader().view(group)? {
             Some(view) => view.entries()?.collect::<Result<StateEntries, _>>()?,
@@ -569,34 +485,34 @@ impl<'a> StoppedNode<'a> {
         };
 
         let (namespace, kind) = (namespace_name(self.dir.root(), group), kind_name(&before.kind));
-        let custom_replay = custom_replay.filter(|custom| custom.kinds.contains(&registered_name(&before.kind)));
-        if custom_replay.is_none() && !["store", concur_tree::KIND].contains(&kind) {
+        let is_custom = kinds.names().contains(&registered_name(&before.kind));
+        if !is_custom && !["store", concur_tree::KIND].contains(&kind) {
             let reason =
                 format!("{namespace} has the kind `{kind}`, and only its own state machine can apply its log: use a program that has it");
             return Err(NodeError::Io { what: "nothing was recovered".into(), source: std::io::Error::other(reason) }.into());
         }
 
         let summarise = |entries: &StateEntries| match ordering_and_revision(&before.kind, entries, record) {
-            _ if custom_replay.is_some() => self.recorded_ordering(group).map(|ordering| (ordering, 0)),
+            _ if is_custom => self.recorded_ordering(group).map(|ordering| (ordering, 0)),
             Err(error) if before.kind != concur_tree::KIND => Err(self.custom_machine_error(group, &error)),
             result => result.map_err(corruption_error),
         };
         let (ordering, kept_revision) = summarise(&entries)?;
         let survivor = Survivor { identity, has_joined, group, namespace, find_strategy: self.find_strategy };
         let records = self.records.get(&group).cloned().unwrap_or_default();
-        let replay_built_in = |_: &GroupOptions, settings, state| match kind {
+        let replay = |options: &GroupOptions, settings, state| match kind {
+            _ if is_custom => kinds.replay_state(options, settings, state),
             concur_tree::KIND => replay_state(Tree::new(), settings, state),
             _ => replay_state(Kv::new(concur_kv::Config { ordering, ..concur_kv::Config::default() }), settings, state),
         };
-        let replay = custom_replay.map_or::<&Replay<'_>, _>(&replay_built_in, |custom| &*custom.replay);
-        let replayed = catch_unwind(AssertUnwindSafe(|| survivor.replay_log(replay, before.clone(), ordering, entries, records)))
+        let replayed = catch_unwind(AssertUnwindSafe(|| survivor.replay_log(&replay, before.clone(), ordering, entries, records)))
             .map_err(|payload| panic_error(&*payload))?;
         let (entries, term, decision_count) = replayed.map_err(corruption_error)?;
         let configuration = configuration_of(&entries).map_err(corruption_error)?.unwrap_or_default();
-        let revision = if custom_replay.is_some() { i64::try_from(decision_count).unwrap_or(i64::MAX) } else { summarise(&entries)?.1 };
+        let revision = if is_custom { i64::try_from(decision_count).unwrap_or(i64::MAX) } else { summarise(&entries)?.1 };
         let is_member = configuration.member_by_name(&identity.name).is_some();
         // A namespace that no client has written to may still lack the users that protect it.
-        let is_unfinished = self.hosted.hidden.contains(&group) && revision <= Revision::EMPTY.0 && custom_replay.is_none();
+        let is_unfinished = self.hosted.hidden.contains(&group) && revision <= Revision::EMPTY.0 && !is_custom;
         if is_unfinished || !is_member && !self.directory_ids.is_empty() {
             return Ok(None);
         }
@@ -606,7 +522,7 @@ impl<'a> StoppedNode<'a> {
         let (after, _) =
             rebase_to_epoch(&entries, |configuration| survivor.sole_member_configuration(configuration, term)).map_err(corruption_error)?;
         let result = RecoveredGroup { group, before, after, revision, kept_revision };
-        let is_store = custom_replay.is_none() && kind_name(&configuration.kind) == "store";
+        let is_store = !is_custom && kind_name(&configuration.kind) == "store";
         Ok(Some(ReplayedGroup { configuration, entries, is_store, result }))
     }
 
@@ -622,7 +538,7 @@ impl<'a> StoppedNode<'a> {
     fn custom_machine_error(&self, group: GroupId, cause: &Corrupt) -> OfflineError {
         let reason = format!(
             "{} cannot be read as a store ({}). If it is an application's own state machine, only that can apply its log: call \
-             `concur::offline::recover_with` from that program",
+             `concur::Builder::recover` from that program",
             namespace_name(self.dir.root(), group),
             cause.what
         );

@@ -72,7 +72,7 @@ async fn erased_keys_are_in_no_file_after_a_scrub_with_any_strategy() {
         concur::strategies().iter().map(|strategy| cluster.group_options(strategy.traits.name, "store", strategy.traits.name)).collect();
     let per_key_system =
         System { order: Order::PerKey, decision_making: DecisionMaking(concur::find("epaxos").unwrap()), ..cluster.system.clone() };
-    let template = per_key_system.node_options("n1").unwrap().groups.remove(0);
+    let template = per_key_system.node_config("n1").unwrap().groups.remove(0);
     groups.push(GroupOptions { id: group_id("per-key"), name: "per-key".into(), kind: "store".into(), ..template });
     let stopped_group = cluster.group_options("stopped", "store", "raft");
     join_all(groups.iter().chain([&stopped_group]).map(|group| cluster.start_group(group))).await;
@@ -116,7 +116,7 @@ async fn scrub_needs_no_absent_voter_and_a_retry_is_not_applied_again() {
     cluster.write_marks("third").await;
     drop(cluster.nodes.pop());
     cluster.erase_marks("third", 2).await;
-    let directories = ["n1", "n2"].map(|name| cluster.system.node_options(name).unwrap().node_config().data_dir);
+    let directories = ["n1", "n2"].map(|name| cluster.system.node_config(name).unwrap().data_dir);
     assert!(directories.iter().all(|directory| find_marks(directory) == MARKS));
     tokio::join!(cluster.scrub(), cluster.scrub());
     assert_eq!(directories.map(|directory| find_marks(&directory)), [[""; 0]; 2]);

@@ -1,7 +1,7 @@
 //! A new password for `root` in an offline recovery.
 
 use super::*;
-use concur::offline::{RecoveryOptions, RootPassword, recover_and_report};
+use concur::offline::{RecoveryOptions, RootPassword};
 
 #[tokio::test]
 async fn recovery_names_each_store_that_does_not_get_the_new_password() {
@@ -12,6 +12,6 @@ async fn recovery_names_each_store_that_does_not_get_the_new_password() {
 
     let mut options = RecoveryOptions::default();
     (options.ignore_quorum, options.root_password) = (true, Some(RootPassword::new("new")));
-    let warnings = recover_and_report(&cluster.system.data_dir_of("n1"), concur::find, &options).unwrap().warnings.join("\n");
+    let warnings = cluster.system.member("n1").recover(&options).unwrap().warnings.join("\n");
     assert!(warnings.contains("`root` of default keeps") && warnings.contains("public has authentication off"), "{warnings}");
 }
