@@ -56,7 +56,7 @@ def both_systems(report: Json) -> dict[str, Json]:
 
 
 def read_cases(report: Json, loop: str = "cases") -> dict[str, Runs]:
-    """The runs of `concur bench compare`, by the label of their case."""
+    """The runs of `cargo xtask bench compare`, by the label of their case."""
     cases: dict[str, Runs] = {}
     for pairing in report, *report["others"]:
         for case in pairing[loop]:
@@ -334,7 +334,7 @@ def distance_system(case: Json) -> str:
 
 
 def read_distances(report: Json) -> dict[int, dict[str, Latencies]]:
-    """The latencies of `concur bench distances`, by the number of voters and the operation."""
+    """The latencies of `cargo xtask bench distances`, by the number of voters and the operation."""
     clusters: dict[int, dict[str, Latencies]] = {}
     for case in report["cases"]:
         operations = clusters.setdefault(case["voters"], {})

@@ -18,7 +18,7 @@ const OTHER_PAGES: [&str; 8] = [
     "CONTRIBUTING.md",
     "CHANGELOG.md",
     "examples/README.md",
-    "crates/tooling/concur-bench/README.md",
+    "tools/bench-suites/README.md",
     "crates/concur-lab/README.md",
     "crates/concur-sim/README.md",
 ];

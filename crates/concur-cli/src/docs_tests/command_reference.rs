@@ -26,8 +26,6 @@ standard error.";
 
 /// A command refers to an earlier one for several flags with this many words. Fewer are easier to read in place.
 const SHARED_WORDS_MIN: usize = 14;
-/// The subcommands of this one repeat the project's own measurements, so the page only names their flags.
-const BENCHMARKS: &str = "concur bench ";
 /// The commands whose long description repeats a guide, so that the page has only their summary.
 const COMMANDS_WITH_GUIDES: &[&str] = &[
     "concur init",
@@ -92,11 +90,7 @@ impl Reference {
             let mut rows = self.remove_common_flags(command);
             rows.retain(|row| !inherited.contains(row));
             self.add_usage(command);
-            if name.starts_with(BENCHMARKS) {
-                self.page += &format!("\nIts `--help` describes {}.\n", join_names(&rows));
-            } else {
-                self.add_rows(command, rows);
-            }
+            self.add_rows(command, rows);
         }
         subcommands(command).for_each(|verb| self.add_command(verb, "###", &verb_flags));
     }

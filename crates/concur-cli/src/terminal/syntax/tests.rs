@@ -128,7 +128,7 @@ fn flags_of_etcdctl_and_of_the_online_restore_get_a_tip() {
 #[test]
 fn every_noun_has_list() {
     // `auth` is one switch, and the others are verbs.
-    let exceptions = ["auth", "bench", "demo", "export", "import"];
+    let exceptions = ["auth", "demo", "export", "import"];
     assert_eq!(paths_where(|command| command.has_subcommands() && command.find_subcommand("list").is_none()), exceptions);
 }
 
@@ -322,12 +322,15 @@ fn released_commands_flags_and_variables_remain_or_have_an_upgrade_step() {
     assert!(removed_names.is_empty(), "CHANGELOG.md has no upgrade step for these: {removed_names:#?}");
 }
 
-/// The flags and variables that a released command has lost. It must keep everything else.
+/// A released command that is gone, or else the flags and variables that it has lost. It must keep everything else.
 fn find_removed_names(root: &Command, line: &str) -> Vec<String> {
     let (names, items) = line.split_once(':').unwrap();
     let mut names = names.split('|');
     let path = names.next().unwrap();
-    assert_eq!(parse_line(&format!("{path} -V")).unwrap_err().kind(), clap::error::ErrorKind::DisplayVersion, "{path}");
+    let is_removed = parse_line(&format!("{path} -V")).unwrap_err().kind() != clap::error::ErrorKind::DisplayVersion;
+    if is_removed {
+        return vec![path.to_owned()];
+    }
 
     let mut words = format!("concur {path}").split(' ').map(OsString::from).collect();
     respell(root, &mut words);

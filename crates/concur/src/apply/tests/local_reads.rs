@@ -4,7 +4,7 @@ use super::{cluster, consents, system};
 use crate::apply::{Action, Plan, Subject, plan};
 use std::time::Duration;
 
-/// The topology of `concur bench regions`, with one node in each region.
+/// The topology of `cargo xtask bench regions`, with one node in each region.
 fn file(local_reads: &str) -> String {
     format!(
         r#"
