@@ -130,12 +130,20 @@ pub fn parse_count(text: &str) -> Result<usize, String> {
 
 /// Parses the size of a value.
 pub fn parse_value_bytes(text: &str) -> Result<usize, String> {
-    text.parse().ok().filter(|bytes| *bytes <= 64 << 20).ok_or_else(|| "expected an integer number of bytes, at most 64 MiB".into())
+    let bytes = concur_core::parse_size(text).filter(|bytes| *bytes <= 64 << 20);
+    bytes.map(|bytes| bytes as usize).ok_or_else(|| "expected a number of bytes, or a size such as 4KiB, at most 64 MiB".into())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn values_take_the_syntax_of_sizes() {
+        assert_eq!(parse_value_bytes("256"), Ok(256));
+        assert_eq!(parse_value_bytes("4KiB"), Ok(4096));
+        assert!(parse_value_bytes("65MiB").is_err());
+    }
 
     #[test]
     fn durations_require_a_unit() {
