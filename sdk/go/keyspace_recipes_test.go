@@ -99,7 +99,7 @@ func TestKeyspaceRecipesFollowARestoredShard(t *testing.T) {
 	check(t, err)
 	check(t, errorOf(pages.Next(ctx)))
 
-	runCommand(t, cluster, "namespace", "restore", "--keyspace", "players", "--from", saveBackup(t, cluster), "--yes")
+	runCommand(t, cluster, "restore", "--keyspace", "players", "--from", saveBackup(t, cluster), "--yes")
 	expectError(t, errorOf(watch.Next(ctx)), concur.ErrNamespaceReplaced)
 	expectError(t, errorOf(pages.Next(ctx)), concur.ErrNamespaceReplaced)
 	check(t, errorOf(players.Get(ctx, "k/1")))

@@ -216,7 +216,7 @@ func TestRecipesWaitForAUserThatTheBackupLacks(t *testing.T) {
 	terms, _ := lead(ctx, store, time.Hour)
 	<-terms
 
-	runCommand(t, nodes, "namespace", "restore", "shop", "--from", backup, "--yes", "--revive-users", "--user", "root:secret")
+	runCommand(t, nodes, "restore", "shop", "--from", backup, "--yes", "--revive-users", "--user", "root:secret")
 	await(t, "a denied campaign", func() bool {
 		return warnings.FilterMessageSnippet("campaigning").FilterMessageSnippet("authentication failed").Len() > 0
 	})

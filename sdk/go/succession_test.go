@@ -159,7 +159,7 @@ func TestApplicationFollowsAnOnlineRestoreOfDefault(t *testing.T) {
 	check(t, err)
 	expectError(t, concur.Run(ctx, other, func(tx *concur.Tx) error {
 		value, _, _ := tx.Get("config/marker")
-		runCommand(t, cluster, "namespace", "restore", "default", "--from", backup, "--yes")
+		runCommand(t, cluster, "restore", "default", "--from", backup, "--yes")
 		return tx.Put("config/copy", value)
 	}), concur.ErrNamespaceReplaced)
 	check(t, concur.Run(ctx, other, func(tx *concur.Tx) error { return tx.Put("k", "v") }))
@@ -359,7 +359,7 @@ func TestStoreWorksOnceItsRemovedNamespaceIsRestored(t *testing.T) {
 
 	runCommand(t, cluster, "namespace", "remove", "shop", "--yes")
 	expectError(t, errorOf(store.Put(ctx, "k", "v")), concur.ErrNamespaceReplaced)
-	runCommand(t, cluster, "namespace", "restore", "shop", "--from", backup)
+	runCommand(t, cluster, "restore", "shop", "--from", backup)
 	expectError(t, errorOf(store.Put(ctx, "k", "v")), concur.ErrNamespaceReplaced)
 	check(t, errorOf(store.Put(ctx, "k", "v")))
 }

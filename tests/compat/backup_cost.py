@@ -94,7 +94,7 @@ check_and_stop(source, "its server")
 measure("concur backup verify", concur, "backup verify backup")
 restore_offline("concur backup restore", concur, "backup restore backup", serve, RESTORE_MIB_MAX)
 empty = start(testkit.Member("empty", "empty"), serve)
-measure("concur namespace restore", concur, f"namespace restore --all --from backup --yes --endpoints {empty.client}", STREAMING_MIB_MAX)
+measure("concur restore", concur, f"restore --all --from backup --yes --endpoints {empty.client}", STREAMING_MIB_MAX)
 empty.wait_until_serving()
 check_and_stop(empty, "its server")
 if tools:

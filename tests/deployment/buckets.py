@@ -78,7 +78,7 @@ def check_series(cluster: Cluster, storage: ObjectStorage) -> None:
 
 def check_bad_input(cluster: Cluster, storage: ObjectStorage) -> None:
     save = "backup save s3://backups-eu/bad --keep 2 --recipients eu.pub"
-    restore = "namespace restore default --from s3://backups-eu/bad/latest --yes --identity eu.key"
+    restore = "restore default --from s3://backups-eu/bad/latest --yes --identity eu.key"
     older, url = (cluster.query(save)["directory"] for _ in range(2))
     cluster.run("put order book")
     audit_log, closed_address = cluster.run("audit export"), f"127.0.0.1:{free_port()}"
@@ -108,7 +108,7 @@ def check_memory(cluster: Cluster, _: ObjectStorage) -> None:
         cluster.call("kv/put", {"key": encode(str(number)), "value": value})
 
     source = "s3://backups-eu/large/latest --identity eu.key"
-    for command in ("backup save s3://backups-eu/large --recipients eu.pub", f"backup verify {source}", f"namespace restore default --yes --from {source}"):
+    for command in ("backup save s3://backups-eu/large --recipients eu.pub", f"backup verify {source}", f"restore default --yes --from {source}"):
         started_at, variables = time.monotonic(), cluster.environment | {"CONCUR_ENDPOINTS": cluster.endpoints[0]}
         process = subprocess.Popen([cluster.program, *command.split()], cwd=cluster.directory, env=variables, stdout=subprocess.DEVNULL)
         _, status, usage = os.wait4(process.pid, 0)

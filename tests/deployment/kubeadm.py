@@ -185,7 +185,7 @@ def check_restore(control_plane: SystemdHost) -> None:
     run_with_profile("concur backup save monday")
     create_objects(control_plane, "unsaved")
     for namespace in RESOURCES:
-        run_with_profile(f"concur namespace restore {namespace} --from monday --yes; concur namespace release {namespace} --yes")
+        run_with_profile(f"concur restore {namespace} --from monday --yes; concur namespace release {namespace} --yes")
 
     # With this resource version, the API server answers from its cache.
     for resource in RESOURCES.values():

@@ -167,7 +167,7 @@ def check_restore(cluster: SchedulerCluster, is_online: bool) -> None:
         cluster.await_results()
 
         if is_online:
-            cluster.run(f"namespace restore jobs --from {backup} --yes")
+            cluster.run(f"restore jobs --from {backup} --yes")
         else:
             cluster.restore_offline(f"backup restore {backup}")
 

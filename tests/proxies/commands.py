@@ -72,7 +72,7 @@ ADMINISTRATION = f"""
     backup save backup --user nightly:secret
     backup list => carts
     del cart -n carts
-    namespace restore carts --from backup --as copy
+    restore carts --from backup --as copy
     get cart -n copy => pen
     namespace recover copy --ignore-quorum --yes
     namespace release copy --yes

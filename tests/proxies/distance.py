@@ -42,7 +42,7 @@ REPLICATED = """
     erase key --yes -n wide
     alarm disarm -n wide
     backup save backup
-    namespace restore wide --from backup --yes
+    restore wide --from backup --yes
     namespace release wide --yes
 """
 DIRECTORY = f"""

@@ -166,7 +166,7 @@ class Timeline:
 
         self._check_caches_follow(applications, "lost")
         for namespace in namespaces:
-            self._cluster.run(f"namespace restore {namespace} --from {backup} --yes")
+            self._cluster.run(f"restore {namespace} --from {backup} --yes")
 
         self._check_return(f"a restore of {' and '.join(namespaces)}", applications, restored_marker="saved")
         self._check_caches_follow(applications, "new")
@@ -186,7 +186,7 @@ class Timeline:
             usual_addresses = node.client, node.advertised_client
             node.client = node.advertised_client = f"127.0.0.1:{free_port()}"
             cluster.start()
-            cluster.run(f"namespace restore --all --from {backup} --yes")
+            cluster.run(f"restore --all --from {backup} --yes")
             cluster.stop()
             node.client, node.advertised_client = usual_addresses
             cluster.launch()

@@ -12,7 +12,7 @@ const COMMANDS: &str = "put k v; get k; watch k --revision 1 --count 1; del k; c
     audit list; backup list; config list; explain; region add paris; region list; node list
     namespace create zookeeper --kind tree --replicas 1; namespace list; namespace describe zookeeper
     tree create /a; tree set /a b; tree get /a; tree stat /a; tree list; tree remove /a; erase k --dry-run; where
-    snapshot save --out one.snapshot; snapshot status one.snapshot; snapshot restore one.snapshot; snapshot list
+    snapshot save --out one.snapshot; snapshot status one.snapshot; snapshot restore one.snapshot
     backup save --out backup; audit export --out audit.jsonl; audit verify audit.jsonl; audit report --out page.html";
 
 #[tokio::test]

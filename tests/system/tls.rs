@@ -44,7 +44,7 @@ fn backup_is_saved_and_restored_over_tls() {
     cluster.start_and_wait([0]);
     let client = self_signed_client(&cluster, 0);
     assert!(client.run("get key --namespace orders").contains("value"));
-    client.run("namespace restore orders --from backup --as copy");
+    client.run("restore orders --from backup --as copy");
     assert!(client.run("get key --namespace copy").contains("value"));
 }
 

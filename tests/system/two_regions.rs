@@ -44,7 +44,7 @@ fn namespace_survives_each_region_in_turn() {
     cli.run("backup save saved --region tokyo");
     let manifest = std::fs::read_to_string(cluster.dir().join("saved/manifest.json")).unwrap();
     assert!(!manifest.contains(r#""survive": "either-region""#), "{manifest}");
-    cli.run("namespace restore orders --from saved --as copy");
+    cli.run("restore orders --from saved --as copy");
     assert_eq!(cli.json("namespace describe copy")["survive"], "either-region");
 
     // A tenant does not see the third site, so its status must not pass for a check of the protection.

@@ -34,7 +34,7 @@ pub(crate) struct LabArgs {
     #[arg(long, env = "CONCUR_EXAMPLE")]
     example: bool,
     /// Output directory for report.html, results.csv, system.toml and cluster.toml
-    #[arg(long = "out", alias = "dir", env = "CONCUR_LAB_DIR", default_value = "lab", value_name = "DIRECTORY")]
+    #[arg(long = "out", env = "CONCUR_LAB_DIR", default_value = "lab", value_name = "DIRECTORY")]
     dir: PathBuf,
     /// Also print the commands that apply the recommendation to a running cluster
     #[arg(long, env = "CONCUR_LAB_COMMANDS")]
@@ -54,7 +54,7 @@ pub(crate) struct VizArgs {
     /// Scenario file [default: the example]
     file: Option<PathBuf>,
     /// Output file; SVG if it ends in `.svg`, otherwise HTML [default: the figure's name, with `.svg`]
-    #[arg(long = "out", alias = "to", env = "CONCUR_VIZ_TO", value_name = "FILE")]
+    #[arg(long = "out", env = "CONCUR_VIZ_TO", value_name = "FILE")]
     to: Option<PathBuf>,
     #[command(flatten)]
     search: SearchArgs,

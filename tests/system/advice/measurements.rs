@@ -82,6 +82,6 @@ async fn bad_arguments_are_rejected_before_anything_is_applied() {
     cluster.put(0, "ready", "").await;
     let advise = |flag: &str, value: &str| cluster.cli_at(&[0]).command("advise --apply").args([flag, value]).output().unwrap();
     assert_eq!(advise("--namespace", "").status.code(), Some(64));
-    let output = advise("--report", cluster.dir().join("missing/report.html").to_str().unwrap());
+    let output = advise("--out", cluster.dir().join("missing/report.html").to_str().unwrap());
     assert!(output.stdout.is_empty() && String::from_utf8_lossy(&output.stderr).starts_with("error: cannot write"), "{output:?}");
 }

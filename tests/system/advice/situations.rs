@@ -158,8 +158,7 @@ async fn check_advice(cluster: &Cluster, situation: &str, clients: Clients) -> V
             / before.iter().map(|(count, _)| count).sum::<f64>()
     };
     let (report, window_s, verify_s) = (cluster.dir().file("report.html"), WINDOW.as_secs(), MEASURING_TIME.as_secs());
-    let result =
-        command(cluster, &format!("advise --window {window_s}s --apply --verify-time {verify_s}s --report {report}")).json_output();
+    let result = command(cluster, &format!("advise --window {window_s}s --apply --verify-time {verify_s}s --out {report}")).json_output();
     let (advice, applied) = (&result["namespaces"][0], &result["applied"][0]);
     let advised_ms = mean_ms(&clients.measure(cluster.size(), MEASURING_TIME).await);
     println!("{situation}: {}; the clients measure {:.0} ms, then {advised_ms:.0} ms; {applied}", advice["summary"], mean_ms(&before));

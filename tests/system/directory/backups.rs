@@ -225,7 +225,7 @@ async fn custom_state_machine_is_saved_restored_and_recovered() {
             .assert_success();
         assert_eq!(run(&name, &[]).await, "xx");
     }
-    let online = ["namespace restore default --from backup --as copy", "namespace restore default --from backup --yes"];
+    let online = ["restore default --from backup --as copy", "restore default --from backup --yes"];
     assert_eq!(run("from-backup", &online).await, "xxx");
     assert_eq!(run("from-backup", &[]).await, "xx");
     let data_dir = system("old").data_dir_of("n1");

@@ -34,7 +34,7 @@ fn assert_refused(cluster: &Cluster, line: &str, pair: &str) {
 }
 
 fn restore(name: &str, backup: &str) -> String {
-    format!("namespace restore --keyspace {name} --from {backup} --yes")
+    format!("restore --keyspace {name} --from {backup} --yes")
 }
 
 #[test]
@@ -72,7 +72,7 @@ fn matrix_origin_outlasts_removals_and_cancelled_copies() {
     cluster.cli().run("backup save end --keyspace c");
     run_without_warning(&cluster, &go_back);
     cluster.cli().run("backup save start --keyspace a");
-    cluster.cli().command("namespace restore --all --from start --from end --yes").assert_fails_with(3, &["both return writable"]);
+    cluster.cli().command("restore --all --from start --from end --yes").assert_fails_with(3, &["both return writable"]);
     assert_refused(&cluster, &restore("c", "end"), "c and a");
     run_without_warning(&cluster, &[&restore("b", "last")]);
     assert_refused(&cluster, "keyspace copy b c --cancel", "b and a");
@@ -136,7 +136,7 @@ fn matrix_copy_of_unknown_origin_warns_of_a_writable_original() {
 
     cluster.cli().run("backup save original --keyspace a");
     for (backups, expects_warning) in [("--from opened", false), ("--from opened --from original", true)] {
-        let output = cluster.cli().command(&format!("namespace restore --all {backups} --yes")).output().unwrap();
+        let output = cluster.cli().command(&format!("restore --all {backups} --yes")).output().unwrap();
         assert!(output.status.success(), "{output:?}");
         assert_eq!(String::from_utf8_lossy(&output.stderr).contains("a, c, d may include copies"), expects_warning, "{output:?}");
     }

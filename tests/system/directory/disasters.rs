@@ -120,7 +120,7 @@ fn open_cluster_survives_the_loss_of_its_primary_namespace_and_its_directory() {
 
     cluster.cli().retry_until("status", |output| output.status.code() == Some(4));
     cluster.cli().command(&advice(&plan(&cluster, 64))).assert_fails_with(4, &["concur restore default"]);
-    cluster.cli().retry("namespace restore default --from monday --yes");
+    cluster.cli().retry("restore default --from monday --yes");
     assert!(cluster.cli().retry("get key").contains("saved") && cluster.cli().run("get key -n orders").contains("kept"));
 }
 
@@ -185,6 +185,6 @@ fn restore_of_a_node_lists_primary_namespace_waits_for_its_voters() {
     let cluster = start(cluster("restore-voters", 3).with_start_mode(StartMode::NodeList), &lines);
     wait_for_voters(&cluster, "default", &["n0", "n1", "n2"]);
 
-    let report: Value = serde_json::from_str(&cluster.cli().run("namespace restore default --from monday --yes -o json")).unwrap();
+    let report: Value = serde_json::from_str(&cluster.cli().run("restore default --from monday --yes -o json")).unwrap();
     assert_eq!(report["restored"][0]["voters"].as_array().unwrap().len(), 3, "{report}");
 }

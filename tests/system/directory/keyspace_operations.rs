@@ -167,7 +167,7 @@ fn matrix_keyspace_keeps_its_routes_in_every_restore() {
         keys.iter().for_each(|key| assert_eq!(fleet.retry(&format!("get {key} --value-only")).trim(), "saved"));
     };
 
-    let restore = format!("namespace restore --keyspace k --from {eu}");
+    let restore = format!("restore --keyspace k --from {eu}");
     old.command(&format!("{restore} --yes")).assert_fails_with(3, &["--allow-mixed-cuts"]);
     old.command(&format!("{restore} --from {us}")).assert_fails_with(64, &["4 shards of k"]);
     old.run(&format!("{restore} --from {us} --yes"));
@@ -182,8 +182,8 @@ fn matrix_keyspace_keeps_its_routes_in_every_restore() {
     let manifest_only = old.cluster.dir().file("manifest-only");
     std::fs::create_dir(&manifest_only).unwrap();
     std::fs::copy(format!("{eu}/manifest.json"), format!("{manifest_only}/manifest.json")).unwrap();
-    old.command(&format!("namespace restore --keyspace k --from {us}")).assert_fails_with(3, &["manifest.json", "--skip-existing"]);
-    old.run(&format!("namespace restore --keyspace k --from {us} --from {manifest_only} --skip-existing"));
+    old.command(&format!("restore --keyspace k --from {us}")).assert_fails_with(3, &["manifest.json", "--skip-existing"]);
+    old.run(&format!("restore --keyspace k --from {us} --from {manifest_only} --skip-existing"));
     assert_restored(&old);
     (0..3).for_each(|i| old.cluster.kill(i));
 

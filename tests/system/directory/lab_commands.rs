@@ -55,7 +55,7 @@ fn assert_realised(fleet: &Fleet, recommendation: &Value) {
 fn printed_commands_create_and_change_the_recommended_namespaces() {
     let dir = TempDir::new("lab-commands");
     std::fs::write(dir.file("scenario.toml"), SCENARIO).unwrap();
-    let result = concur().args(["lab", &dir.file("scenario.toml"), "--seeds", "1", "--dir", &dir.file("lab")]).json_output();
+    let result = concur().args(["lab", &dir.file("scenario.toml"), "--seeds", "1", "--out", &dir.file("lab")]).json_output();
     let (commands, recommendations) = (&result["commands"], result["recommendations"].as_array().unwrap());
     let orders = recommendations.iter().position(|recommendation| recommendation["namespace"] == "orders").unwrap();
     let report = std::fs::read_to_string(dir.file("lab/report.html")).unwrap();

@@ -136,7 +136,7 @@ fn apply_turns_local_reads_on_and_off_under_clients_and_status_names_their_loss(
     clients.is_stopping.store(true, SeqCst);
     thread.join().unwrap();
     cli.run("backup save saved");
-    cli.run("namespace restore flags --from saved --as copy");
+    cli.run("restore flags --from saved --as copy");
     cluster.wait_for("the copy's lease", || (cli.json("namespace describe copy")["local_reads_ms"] == 300).then_some(()));
 
     // The printed pause includes two waits of 375 ms.

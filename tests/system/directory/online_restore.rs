@@ -89,9 +89,9 @@ fn matrix_open_cluster_is_saved_and_restored_without_any_member_of_its_primary_n
     fleet.cluster.kill(0);
     fleet.cluster.wait_for("the outage", || fleet.retry("namespace list").contains("n0 is unreachable").then_some(()));
     fleet.command(&format!("backup save {after} --timeout 10s")).assert_fails_with(2, &["incomplete: default was not saved"]);
-    fleet.retry(&format!("namespace restore default --from {before} --yes"));
+    fleet.retry(&format!("restore default --from {before} --yes"));
     assert_eq!(value(&fleet, "key"), "saved");
-    fleet.run(&format!("namespace restore orders --from {after} --yes"));
+    fleet.run(&format!("restore orders --from {after} --yes"));
 }
 
 #[tokio::test]
@@ -109,7 +109,7 @@ async fn matrix_restore_undoes_no_later_rule_revocation_or_quota_and_drops_no_me
         &format!("backup save {backup}"),
         "user revoke-role app root",
         "namespace set orders --replicas 2 --allow tolerance:orders --jurisdiction eu",
-        &format!("namespace restore orders --from {backup} --as copy"),
+        &format!("restore orders --from {backup} --as copy"),
     ] {
         fleet.run(&format!("{line} {ROOT}"));
     }
@@ -118,7 +118,7 @@ async fn matrix_restore_undoes_no_later_rule_revocation_or_quota_and_drops_no_me
 
     fleet.cluster.kill(1);
     fleet.cluster.wait_for("the loss", || fleet.retry(&format!("node list {ROOT}")).contains("unreachable").then_some(()));
-    fleet.run(&format!("namespace restore default --from {backup} --yes --revive-users {ROOT}"));
+    fleet.run(&format!("restore default --from {backup} --yes --revive-users {ROOT}"));
     fleet.command("get key --user app:secret").assert_fails_with(1, &["permission denied"]);
     fleet.cluster.start(1);
     let voters = || names(&fleet.json(&format!("namespace describe default {ROOT}"))["voters"]);
@@ -252,7 +252,7 @@ fn empty_cluster_is_restored_from_released_backups_of_two_jurisdictions() {
     assert_eq!(["a", "customer -n shop-eu", "customer -n shop-us"].map(|key| value(&fleet, key)), ["newer", "eu", "us"]);
     assert_eq!([fleet.voters("shop-us"), fleet.voters("shop-eu")], [["n0"], ["n1"]]);
     assert_eq!(
-        fleet.command("namespace restore --all --from in-us --skip-existing").current_dir(&dir).json_output()["restored"],
+        fleet.command("restore --all --from in-us --skip-existing").current_dir(&dir).json_output()["restored"],
         serde_json::json!([])
     );
 }
@@ -275,10 +275,10 @@ async fn protected_cluster_returns_with_every_kind_and_its_operators() {
         old.run(&format!("{line} {ROOT}"));
     }
     old.run(&format!("backup save {backup} --user nightly:pw"));
-    drop(old.json(&format!("namespace restore default --from {open} --as copy {ROOT}")));
+    drop(old.json(&format!("restore default --from {open} --as copy {ROOT}")));
     assert!(!old.command("get key -n copy").output().unwrap().status.success() && value(&old, &format!("key -n copy {ROOT}")) == "initial");
 
-    let (new, restore) = (start(&["paris"]), format!("namespace restore --all --from {backup} --yes"));
+    let (new, restore) = (start(&["paris"]), format!("restore --all --from {backup} --yes"));
     new.command(&restore).assert_fails_with(1, &["auth enable"]);
     enable_auth(&new).await;
     new.run(&format!("user passwd root:present {ROOT}"));
@@ -294,7 +294,7 @@ async fn protected_cluster_returns_with_every_kind_and_its_operators() {
     assert!(!new.command(&format!("get key {ROOT}")).output().unwrap().status.success());
     new.run("operator list --user nightly:pw");
     new.run("namespace create fresh --replicas 1 --user root:present");
-    new.run(&format!("namespace restore default --from {open} --as fresh --yes --user root:present"));
+    new.run(&format!("restore default --from {open} --as fresh --yes --user root:present"));
     new.command("get key -n fresh").assert_fails_with(3, &["user name is empty"]);
 
     // Offline, the directory begins only with the last member.
@@ -319,7 +319,7 @@ fn matrix_crash_leaves_the_old_data_or_the_new_under_every_strategy() {
         for line in ["put a saved -n orders", &format!("backup save {backup}"), "del a -n orders", "put b later -n orders"] {
             fleet.run(line);
         }
-        let restore = format!("namespace restore orders --from {backup} --yes");
+        let restore = format!("restore orders --from {backup} --yes");
         let mut client = fleet.command(&restore).stderr(Stdio::null()).spawn().unwrap();
         fleet.cluster.wait_for("the upload", || (has_upload(&fleet, 0) || client.try_wait().unwrap().is_some()).then_some(()));
         (0..3).for_each(|i| fleet.cluster.kill(i));
@@ -346,7 +346,7 @@ async fn each_restore_lets_clients_follow_and_says_so() {
     cluster.cli().run(&format!("backup save {earlier}"));
 
     let first_id = locate("orders").await.namespace_id;
-    assert!(cluster.cli().run(&format!("namespace restore --all --from {earlier} --yes")).contains(EFFECT));
+    assert!(cluster.cli().run(&format!("restore --all --from {earlier} --yes")).contains(EFFECT));
     let saved = [locate("default").await, locate("orders").await];
     assert_eq!(saved[0].predecessor_ids, [0]);
     assert_eq!(saved[1].predecessor_ids, [first_id]);
@@ -362,7 +362,7 @@ async fn each_restore_lets_clients_follow_and_says_so() {
     }
 
     cluster.cli().run("namespace remove orders --yes");
-    let output = cluster.cli().run(&format!("namespace restore orders --from {later}"));
+    let output = cluster.cli().run(&format!("restore orders --from {later}"));
     assert!(output.contains(EFFECT) && output.contains("while their namespace was missing"), "{output}");
     assert!(locate("orders").await.predecessor_ids.is_empty());
 }

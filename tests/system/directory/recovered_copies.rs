@@ -308,7 +308,7 @@ fn copy_from_a_restored_source_continues_only_after_a_cancellation() {
 
     // Two restores of one backup have different histories.
     for _ in 0..2 {
-        for line in ["put --keyspace a k new", "keyspace copy a b", "namespace restore --keyspace a --from saved --yes"] {
+        for line in ["put --keyspace a k new", "keyspace copy a b", "restore --keyspace a --from saved --yes"] {
             cluster.cli().run(line);
         }
         for flag in ["--dry-run", "--finish"] {

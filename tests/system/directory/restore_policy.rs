@@ -51,7 +51,7 @@ fn matrix_restore_at_start_raises_revisions_refuses_mixed_cuts_and_reports_its_g
     wait_for_gaps(&new, &["b", "b", "wide"]);
     assert!(put(&new) > lost_revision);
 
-    let restore = format!("namespace restore b --from {} --lift-residency-rule b,typo --rename-region nowhere=paris", backups[1]);
+    let restore = format!("restore b --from {} --lift-residency-rule b,typo --rename-region nowhere=paris", backups[1]);
     let warnings = new.cli().json(&restore)["warnings"].to_string();
     assert!(warnings.contains("typo has no effect") && warnings.contains("no region nowhere"), "{warnings}");
     new.cli().run(&wait_for_gaps(&new, &["a", "wide"])[0]);
@@ -69,7 +69,7 @@ fn partly_restored_scope_refuses_transactions() {
 
     let (snapshot, aside) = (cluster.dir().join("saved/0001-b.snapshot"), cluster.dir().join("aside"));
     fs::rename(&snapshot, &aside).unwrap();
-    cluster.cli().command("namespace restore --all --from saved --yes").assert_fails_with(3, &["b is not restored"]);
+    cluster.cli().command("restore --all --from saved --yes").assert_fails_with(3, &["b is not restored"]);
     wait_for_gaps(&cluster, &["b"]);
     let refusal = put_both(&cluster).output().unwrap();
     assert!(text(&refusal.stderr).contains("partly restored"), "{refusal:?}");
@@ -86,7 +86,7 @@ fn partly_restored_scope_refuses_transactions() {
     assert!(is_refused_for_now(&earlier_id, "partly restored"));
 
     fs::rename(&aside, &snapshot).unwrap();
-    cluster.cli().run("namespace restore --all --from saved --yes");
+    cluster.cli().run("restore --all --from saved --yes");
     wait_for_gaps(&cluster, &[]);
     cluster.wait_for("the scope", || put_both(&cluster).output().unwrap().status.success().then_some(()));
     assert!(is_refused_for_now(&earlier_id, "just been recovered or restored"));
@@ -108,7 +108,7 @@ fn matrix_source_of_a_copy_does_not_return_writable_beside_its_target() {
     let offline_restore = "backup restore before target --name n0 --data-dir refused";
     cluster.cli().command(offline_restore).assert_fails_with(3, &["both return writable", "nothing was restored"]);
 
-    let restore = |backup: &str| cluster.cli().command(&format!("namespace restore --keyspace old --from {backup} --yes"));
+    let restore = |backup: &str| cluster.cli().command(&format!("restore --keyspace old --from {backup} --yes"));
     restore("after").assert_success();
     for name in ["old", "new"] {
         restore("before").assert_fails_with(1, &["both would accept writes"]);
@@ -137,7 +137,7 @@ fn matrix_backup_is_restored_after_the_source_of_a_copy_is_created_again() {
     cluster.cli().run("keyspace copy new old");
     cluster.cli().run("backup save during");
     for backup in ["during", "saved"] {
-        cluster.cli().run(&format!("namespace restore --keyspace old --from {backup} --yes"));
+        cluster.cli().run(&format!("restore --keyspace old --from {backup} --yes"));
     }
 }
 
@@ -155,7 +155,7 @@ fn matrix_middle_of_a_chain_does_not_return_beside_its_own_copy() {
     cluster.cli().run("keyspace copy second third --finish");
     cluster.cli().run("backup save last");
 
-    let restore = |backup: &str| cluster.cli().command(&format!("namespace restore --keyspace second --from {backup} --yes"));
+    let restore = |backup: &str| cluster.cli().command(&format!("restore --keyspace second --from {backup} --yes"));
     restore("during").assert_fails_with(1, &["second was copied to third"]);
     for removed in ["second", "third"] {
         restore("after").assert_fails_with(1, &["second was copied to third"]);
@@ -163,7 +163,7 @@ fn matrix_middle_of_a_chain_does_not_return_beside_its_own_copy() {
     }
     restore("during").assert_success();
 
-    cluster.cli().run("namespace restore --keyspace third --from last --yes");
+    cluster.cli().run("restore --keyspace third --from last --yes");
     restore("after").assert_fails_with(1, &["second was copied to third"]);
 }
 
@@ -180,7 +180,7 @@ fn refused_route_leaves_its_whole_scope_unchanged() {
         cluster.cli().run(line);
     }
 
-    let restore = "namespace restore --keyspace old --from before --yes";
+    let restore = "restore --keyspace old --from before --yes";
     cluster.cli().command(restore).assert_fails_with(1, &["both would accept writes", "same transaction scope"]);
     assert!(cluster.cli().run("get --keyspace old b").contains("later"));
     wait_for_gaps(&cluster, &[]);
@@ -188,7 +188,7 @@ fn refused_route_leaves_its_whole_scope_unchanged() {
     // A target without its snapshot keeps its data too.
     let mut files = fs::read_dir(cluster.dir().join("before")).unwrap().flatten();
     fs::remove_file(files.find(|file| file.file_name().to_string_lossy().contains("new.")).unwrap().path()).unwrap();
-    cluster.cli().command("namespace restore --all --from before --yes").assert_fails_with(3, &["same transaction scope"]);
+    cluster.cli().command("restore --all --from before --yes").assert_fails_with(3, &["same transaction scope"]);
     assert!(cluster.cli().retry("get --keyspace old b").contains("later"));
 
     cluster.cli().command(&format!("{restore} --allow-mixed-cuts")).assert_fails_with(1, &["both would accept writes"]);
@@ -216,10 +216,10 @@ fn backup_that_overlaps_the_end_of_a_copy_fails_and_is_not_restored() {
     assert!(cluster.cli().run("backup verify overlapping").contains("old and its copy new are both writable"));
     cluster.cli().run("backup save repeated");
 
-    for line in ["keyspace remove new --yes", "namespace restore --keyspace old --from overlapping --yes"] {
+    for line in ["keyspace remove new --yes", "restore --keyspace old --from overlapping --yes"] {
         cluster.cli().retry(line);
     }
-    cluster.cli().command("namespace restore --keyspace new --from overlapping").assert_fails_with(1, &["both would accept writes"]);
+    cluster.cli().command("restore --keyspace new --from overlapping").assert_fails_with(1, &["both would accept writes"]);
     wait_for_gaps(&cluster, &[]);
 }
 
@@ -235,7 +235,7 @@ fn matrix_restore_of_both_ends_of_a_copy_replaces_the_read_only_one_first() {
         cluster.cli().run(line);
     }
     let assert_order = |backup: &str, earlier: &str, later: &str| {
-        let output = cluster.cli().run(&format!("namespace restore --all --from {backup} --yes"));
+        let output = cluster.cli().run(&format!("restore --all --from {backup} --yes"));
         assert!(output.find(earlier).unwrap() < output.find(later).unwrap(), "{output}");
     };
     assert_order("before", "second", "first");
@@ -248,7 +248,7 @@ fn matrix_restore_of_both_ends_of_a_copy_replaces_the_read_only_one_first() {
     assert_order("during", "second", "first");
     assert_order("after", "first", "second");
 
-    let restore = |name: &str| cluster.cli().command(&format!("namespace restore --keyspace {name} --from during --yes"));
+    let restore = |name: &str| cluster.cli().command(&format!("restore --keyspace {name} --from during --yes"));
     restore("second").assert_success();
     restore("first").assert_fails_with(1, &["concur keyspace copy first second --cancel"]);
 

@@ -92,14 +92,14 @@ fn matrix_only_a_shards_own_snapshot_restores_its_route() {
     let (fleet, shard) = start_with_route();
     let backup = fleet.cluster.dir().file("backup");
     fleet.run(&format!("backup save {backup}"));
-    fleet.command(&format!("namespace restore default --from {backup} --as {shard} --yes")).assert_fails_with(3, &["shard"]);
+    fleet.command(&format!("restore default --from {backup} --as {shard} --yes")).assert_fails_with(3, &["shard"]);
     change(&fleet, "remove-route", json!({"name": "players", "prefix": "ZXUv"}));
     change(&fleet, "remove", json!({"name": "players"}));
 
-    fleet.run(&format!("namespace restore {shard} --from {backup} --as copy"));
+    fleet.run(&format!("restore {shard} --from {backup} --as copy"));
     fleet.retry("put us/bob 1 -n copy");
     assert_eq!(locate_shard(&fleet), None);
-    fleet.run(&format!("namespace restore {shard} --from {backup}"));
+    fleet.run(&format!("restore {shard} --from {backup}"));
     assert_eq!(fleet.cluster.wait_for("the route", || locate_shard(&fleet)), shard);
     assert_eq!(fleet.run(&format!("get eu/ada --value-only -n {shard}")).trim(), "saved");
 }

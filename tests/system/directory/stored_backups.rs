@@ -169,12 +169,12 @@ async fn commands_obey_residency_and_refuse_damaged_objects() {
     let swapped = fs::read(Path::new(&backup).join("0000-default.snapshot.gz")).unwrap();
     for contents in [&swapped[..], &swapped[..20]] {
         fs::write(Path::new(&backup).join("0001-orders.snapshot.gz"), contents).unwrap();
-        fleet.command(&format!("namespace restore --all --yes --from {latest}")).assert_fails_with(3, &["orders.snapshot.gz", "damaged"]);
+        fleet.command(&format!("restore --all --yes --from {latest}")).assert_fails_with(3, &["orders.snapshot.gz", "damaged"]);
     }
-    fleet.command(&format!("namespace restore default --from {latest}")).assert_fails_with(64, &[&backup, "--yes"]);
+    fleet.command(&format!("restore default --from {latest}")).assert_fails_with(64, &[&backup, "--yes"]);
     let output = fleet.assert_success(&mut fleet.command(&format!("backup verify {latest} --region virginia")));
     assert!(concur_testkit::text(&output.stderr).contains("not checked, because of --region: orders"));
-    fleet.run(&format!("namespace restore default --as copy --from {latest}"));
+    fleet.run(&format!("restore default --as copy --from {latest}"));
 }
 
 #[tokio::test]
@@ -194,7 +194,7 @@ async fn plain_backups_are_listed_and_found_as_the_latest() {
     assert_eq!(listed("name"), [older.as_str(), newer.as_str()]);
     assert_eq!(listed("state"), ["complete", "complete"]);
     assert_eq!(fleet.json(&format!("backup verify {latest}"))["backups"][0]["name"], newer);
-    fleet.run(&format!("namespace restore default --as copy --from {latest}"));
+    fleet.run(&format!("restore default --as copy --from {latest}"));
     assert!(fleet.retry("get key -n copy").contains("newer"));
     fleet.command(&format!("backup fetch {latest} unused")).assert_fails_with(64, &[&newer]);
 

@@ -187,14 +187,14 @@ fn matrix_each_region_saves_its_share_of_one_cut() {
         fleet.cluster.wait_for("the scope", || put_both(fleet, "", "again").output().unwrap().status.success().then_some(()));
     };
 
-    old.command(&format!("namespace restore us --from {us}")).assert_fails_with(64, &["eu is in the same transaction scope"]);
-    old.command(&format!("namespace restore --all --from {eu} --from {later} --yes")).assert_fails_with(3, &["--allow-mixed-cuts"]);
+    old.command(&format!("restore us --from {us}")).assert_fails_with(64, &["eu is in the same transaction scope"]);
+    old.command(&format!("restore --all --from {eu} --from {later} --yes")).assert_fails_with(3, &["--allow-mixed-cuts"]);
     old.run("namespace set us --txn-scope none --allow clients:us");
     old.run("namespace remove us --yes");
     for sources in [later.clone(), format!("{later} --from {eu}")] {
-        old.command(&format!("namespace restore --all --from {sources} --skip-existing")).assert_fails_with(3, &["--allow-mixed-cuts"]);
+        old.command(&format!("restore --all --from {sources} --skip-existing")).assert_fails_with(3, &["--allow-mixed-cuts"]);
     }
-    old.run(&format!("namespace restore --all --from {eu} --from {us} --yes --revive-erased us"));
+    old.run(&format!("restore --all --from {eu} --from {us} --yes --revive-erased us"));
     assert_restored(&old);
     (0..3).for_each(|i| old.cluster.kill(i));
 

@@ -71,7 +71,7 @@ async fn matrix_of_a_registered_machine_keeps_its_state() {
     cluster.cli().retry("namespace set app --members n0,n1,n3");
     run(&cluster, "backup save backup");
     assert_eq!(increment(&cluster).await, 2);
-    run(&cluster, "namespace restore app --from backup --yes");
+    run(&cluster, "restore app --from backup --yes");
     assert_eq!(increment(&cluster).await, 2);
 
     (0..4).for_each(|i| cluster.kill(i));

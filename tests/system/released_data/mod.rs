@@ -261,7 +261,7 @@ fn released_backup_stream_is_restored_online() {
     for data in release_subdirs("node-list", 3) {
         let cluster = start_members(cluster_on_free_ports().with_start_mode(StartMode::NodeList).with_root_password());
         fs::write(cluster.dir().join("backup.tar"), decompress(&data.join("backup.txz"))).unwrap();
-        cluster.cli().retry("namespace restore --all --from backup.tar --yes");
+        cluster.cli().retry("restore --all --from backup.tar --yes");
         assert_protected_contents(&cluster, &data);
     }
 }

@@ -218,7 +218,7 @@ fn check_lab(_: &Options) -> Result<()> {
 fn check_in_browser(options: &Options) -> Result<()> {
     tools::require(&["chromium", "python3"])?;
     let dir = target_path("lab");
-    command(shipped_program()).args(["lab", "--seeds", &options.count.to_string(), "--dir"]).arg(&dir).run()?;
+    command(shipped_program()).args(["lab", "--seeds", &options.count.to_string(), "--out"]).arg(&dir).run()?;
     script("tests/browser/check_page.py").arg(dir.join("report.html")).arg("--shots").arg(dir.join("screenshots")).run()?;
     println!("screenshots are in {}", dir.join("screenshots").display());
     check_replays_in_browser()?;
@@ -242,10 +242,10 @@ fn check_console_in_browser() -> Result<()> {
 /// Checks every lesson, a replay with one group, one with two, and a failing one.
 fn check_replays_in_browser() -> Result<()> {
     let dir = target_path("replay");
-    command(shipped_program()).args(["learn", "--dir"]).arg(&dir).run()?;
+    command(shipped_program()).args(["learn", "--out"]).arg(&dir).run()?;
     for groups in ["1", "2"] {
         let page = dir.join(format!("groups-{groups}.html"));
-        command(shipped_program()).args(["check", "--seed", "91", "--groups", groups, "--replay"]).arg(page).run()?;
+        command(shipped_program()).args(["check", "--seed", "91", "--groups", groups, "--out"]).arg(page).run()?;
     }
     command(target_path("debug/examples/failing_run")).arg(dir.join("failing.html")).run()?;
     let mut pages = std::fs::read_dir(&dir)?.map(|entry| Ok(entry?.path())).collect::<Result<Vec<_>>>()?;

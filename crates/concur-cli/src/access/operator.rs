@@ -67,7 +67,7 @@ pub(crate) struct CredentialArgs {
     #[command(flatten)]
     login: NewLoginArgs,
     /// Identify the operator only by a client certificate with this common name
-    #[arg(long, alias = "certificate-only", conflicts_with = "password_stdin")]
+    #[arg(long, conflicts_with = "password_stdin")]
     no_password: bool,
 }
 

@@ -1,4 +1,4 @@
-//! `concur audit list`, `backup list` and `snapshot list`: the entries of the audit log.
+//! `concur audit list` and `backup list`: the entries of the audit log.
 
 use super::evidence::timestamp;
 use crate::connection::AnyNodeArgs;

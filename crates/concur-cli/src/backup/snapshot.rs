@@ -12,7 +12,7 @@ pub(crate) use backup::BackupCommand;
 
 use crate::access::password::RootPasswordArgs;
 use crate::backup::files::parse_renaming;
-use crate::connection::{block_on, parse_endpoint};
+use crate::connection::parse_endpoint;
 use crate::start::serve;
 use crate::terminal::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::terminal::output::OutputArgs;
@@ -29,9 +29,6 @@ use summary::{concur_details, concur_headline, concur_json, recovery_json, recov
 pub(crate) enum SnapshotCommand {
     /// Save a snapshot of a member's state
     Save(SaveArgs),
-    /// The same as `concur backup list`
-    #[command(hide = true)]
-    List(crate::audit::list::AuditListArgs),
     /// Verify a snapshot and show its contents
     #[command(alias = "verify")]
     Status(SnapshotStatusArgs),
@@ -185,7 +182,6 @@ impl SnapshotCommand {
     pub(crate) fn run(self) -> CliResult {
         match self {
             Self::Save(save) => save.run(),
-            Self::List(list) => block_on(list.list_backups()),
             Self::Status(status) => status.run(),
             Self::Restore(restore) => restore.run(),
         }

@@ -47,7 +47,7 @@ pub(crate) struct AdviseArgs {
     #[arg(long, env = "CONCUR_LEADER_INTERVAL", value_parser = parse_timeout, default_value = "10min", value_name = "DURATION")]
     leader_interval: Duration,
     /// Write an HTML report on the busiest namespace that has advice
-    #[arg(long = "out", alias = "report", env = "CONCUR_REPORT", conflicts_with = "watch", value_name = "FILE")]
+    #[arg(long = "out", env = "CONCUR_REPORT", conflicts_with = "watch", value_name = "FILE")]
     report: Option<PathBuf>,
     #[command(flatten)]
     connect_args: ConnectArgs,

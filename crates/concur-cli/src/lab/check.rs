@@ -31,7 +31,7 @@ pub(crate) struct CheckArgs {
     #[arg(long, env = "CONCUR_SEED", value_name = "X")]
     seed: Option<u64>,
     /// Write the run of `--seed` as a step-by-step HTML replay, which opens at the violation if there is one
-    #[arg(long = "out", alias = "replay", env = "CONCUR_REPLAY", requires = "seed", conflicts_with = "latency", value_name = "FILE")]
+    #[arg(long = "out", env = "CONCUR_REPLAY", requires = "seed", conflicts_with = "latency", value_name = "FILE")]
     replay: Option<PathBuf>,
     /// First seed of the sweep
     #[arg(long, env = "CONCUR_FIRST_SEED", default_value_t = 0, value_name = "X")]

@@ -19,7 +19,7 @@ pub(crate) struct LearnArgs {
     /// Strategy to cover (see `concur strategy list`) [default: all]
     strategy: Option<String>,
     /// Output directory
-    #[arg(long = "out", alias = "dir", env = "CONCUR_LEARN_DIR", default_value = "learn", value_name = "DIRECTORY")]
+    #[arg(long = "out", env = "CONCUR_LEARN_DIR", default_value = "learn", value_name = "DIRECTORY")]
     dir: PathBuf,
     /// Serve a playground in which you write, crash replicas and cut links, instead of writing lessons
     #[arg(long, env = "CONCUR_LEARN_SERVE", conflicts_with = "dir")]

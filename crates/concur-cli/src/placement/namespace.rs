@@ -42,9 +42,6 @@ pub(crate) enum NamespaceCommand {
     Set(SetArgs),
     /// Move a namespace to other regions, and wait until the former holders outside have scrubbed their files
     Move(MoveArgs),
-    /// The same as `concur restore`
-    #[command(hide = true)]
-    Restore(crate::restore::RestoreArgs),
     /// Withdraw a pending `move`, `set`, `recover` or `restore`
     Cancel(CancelArgs),
     /// Remove a namespace, and scrub its data from its holders' files
@@ -235,7 +232,6 @@ impl NamespaceCommand {
             Self::List { only, args } => block_on(list(only.namespace.as_deref(), args)),
             Self::Describe(args) => block_on(args.run()),
             Self::Set(args) => block_on(args.run()),
-            Self::Restore(args) => args.run(),
             Self::Move(args) => block_on(args.run()),
             Self::Cancel(args) => block_on(args.run()),
             Self::Recover(args) => block_on(args.run()),

@@ -1,4 +1,4 @@
-//! Parses the command line. Each command has one documented spelling; the released ones and the usual guesses work too, but are hidden.
+//! Parses the command line. Each command has one documented spelling; the usual guesses work too, but are hidden.
 
 pub(crate) mod suggestions;
 #[cfg(test)]
@@ -14,18 +14,9 @@ use std::ffi::OsString;
 
 const KEYSPACE_VARIABLE: &str = "CONCUR_KEYSPACE";
 
-/// Released top-level commands, and guesses, with their documented spellings. They are not hidden subcommands, which completion scripts
-/// would offer.
-const OTHER_SPELLINGS: &[(&str, &str)] = &[
-    ("kill", "demo kill"),
-    ("start", "demo start"),
-    ("ls", "tree list"),
-    ("validate", "config validate"),
-    ("delete", "del"),
-    ("set", "put"),
-    ("quorum", "quorums"),
-    ("version", "--version"),
-];
+/// Guesses at top-level commands, with their documented spellings. They are not hidden subcommands, which completion scripts would offer.
+const OTHER_SPELLINGS: &[(&str, &str)] =
+    &[("ls", "tree list"), ("delete", "del"), ("set", "put"), ("quorum", "quorums"), ("version", "--version")];
 
 /// Verbs, and the synonyms that each of them accepts unless its noun has that word already.
 const SYNONYMS: &[(&[&str], &[&str])] = &[

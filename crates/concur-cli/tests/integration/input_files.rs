@@ -106,5 +106,9 @@ fn system_file_variants_are_accepted_or_explained() {
         ("a bare number for a duration", replace("\"80 ms\"", "80"), Error("80 is not a duration with a unit")),
         ("a comma that may group thousands", replace("80 ms", "1,500 ms"), Error("is not a duration with a unit")),
     ];
-    check_variants(&["validate", "-o", "json", "-"], clean_file, encoding_variants(clean_file).into_iter().chain(variants).collect());
+    check_variants(
+        &["config", "validate", "-o", "json", "-"],
+        clean_file,
+        encoding_variants(clean_file).into_iter().chain(variants).collect(),
+    );
 }

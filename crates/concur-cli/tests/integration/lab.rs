@@ -58,14 +58,14 @@ fn lab_output_is_valid_and_deterministic() {
     assert_eq!(text.matches("cargo run --release").count(), usize::from(env!("BUILD_OPT_LEVEL") == "0"), "{text}");
     assert!(text.contains("Deploy it: concur init lab/cluster.toml --out prod --hosts virginia=HOST1,"), "{text}");
     for file in ["lab/system.toml", "lab/cluster.toml"] {
-        let (code, text) = code_and_output(&concur(&dir, &["validate", file]));
+        let (code, text) = code_and_output(&concur(&dir, &["config", "validate", file]));
         assert_eq!(code, Some(0), "{text}");
     }
     let report = std::fs::read_to_string(dir.join("lab/report.html")).expect("the report exists");
     assert!(report.starts_with("<!") && report.len() < 1 << 20);
     let first_results = std::fs::read(dir.join("lab/results.csv")).expect("the results exist");
     let (code, json) =
-        code_and_output(&concur(&dir, &["lab", "shop.toml", "--seeds", "1", "--dir", "again", "--threads", "1", "-o", "json"]));
+        code_and_output(&concur(&dir, &["lab", "shop.toml", "--seeds", "1", "--out", "again", "--threads", "1", "-o", "json"]));
     assert!(code == Some(0) && json.contains("\"param_strategy\""), "{json}");
     assert_eq!(
         std::fs::read(dir.join("again/results.csv")).expect("the results exist"),

@@ -138,7 +138,6 @@ fn no_variable_chooses_what_a_restore_replaces() {
         restore.env(format!("CONCUR_{name}"), "true").assert_fails_with(64, &["NAME|--keyspace <NAME>|--all"]);
     }
     command(&dir, "restore orders --from saved --yes").env("CONCUR_RESTORE_AS", "copy").assert_fails_with(64, &["pass --as"]);
-    command(&dir, "namespace restore orders --from saved --yes").env("CONCUR_RESTORE_ALL", "true").assert_fails_with(64, &["pass --all"]);
 }
 
 #[test]

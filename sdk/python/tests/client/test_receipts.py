@@ -118,7 +118,7 @@ def test_outdated_node_never_reports_a_complete_receipt():
 
         # The backup was not gone after all, and n3 misses its restore.
         servers.stop("n3")
-        servers.retry("namespace restore shop --from backup --yes --revive-erased shop")
+        servers.retry("restore shop --from backup --yes --revive-erased shop")
         assert cluster.namespace("shop").get("ada")
         assert "restored_copy" in kinds(read_both(servers, cluster, erasure.receipt))
 
@@ -154,5 +154,5 @@ def test_root_of_a_namespace_follows_only_its_own_receipts():
 
             # The tenant cannot see this copy, but must learn that there is one.
             servers.run("backup save backup")
-            servers.run("namespace restore tenant --from backup --as drill")
+            servers.run("restore tenant --from backup --as drill")
             assert "omitted" in kinds(read_both(servers, cluster, receipts["tenant"], flags, namespace="tenant"))

@@ -29,7 +29,7 @@ class Backup:
 
     def restore(self, flags=""):
         if self.is_online:
-            self.servers.run(f"namespace restore {self.name} --from {self._file} --yes {flags}")
+            self.servers.run(f"restore {self.name} --from {self._file} --yes {flags}")
         else:
             self.servers.restore_offline(f"snapshot restore {self._file}")
 
@@ -97,7 +97,7 @@ def test_keyspace_and_its_shard_follow_a_restore(shared_cluster, node, connect):
     result = in_background(lead, keyspace, "eu/{cron}", "", work)
     wait_for("the first term", lambda: tokens)
     with keyspace.register("eu/{search}", "one", "here"):
-        shared_cluster.run(f"namespace restore --keyspace {name} --from {name} --yes")
+        shared_cluster.run(f"restore --keyspace {name} --from {name} --yes")
         assert result() == "done" and tokens[0] < tokens[1]
         with contextlib.suppress(concurdb.NamespaceReplaced):
             shard.get("eu/{a}/k")

@@ -20,7 +20,10 @@ pub(super) const EQUIVALENTS: &[(&[&str], &[&str])] = &[
     (&["check perf", "check datascale"], &["bench"]),
     (&["make-mirror"], &["namespace set NAME --observers NODE", "backup save DIR"]),
     (&["keyspace restore"], &["restore --keyspace NAME --from BACKUP"]),
-    (&["restore namespace", "restore backup", "restore snapshot", "restore keyspace"], &["restore NAME --from BACKUP"]),
+    (
+        &["namespace restore", "restore namespace", "restore backup", "restore snapshot", "restore keyspace"],
+        &["restore NAME --from BACKUP"],
+    ),
     (&["defragment", "vacuum"], &["defrag"]),
     (&["expire", "ttl"], &["lease grant 60"]),
     (&["subscribe", "monitor"], &["watch KEY"]),

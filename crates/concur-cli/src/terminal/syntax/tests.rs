@@ -101,14 +101,6 @@ fn only_the_long_help_has_rare_flags_and_variables() {
 }
 
 #[test]
-fn hidden_duplicates_work_but_are_not_listed() {
-    assert_eq!(paths_where(Command::is_hide_set), ["namespace restore", "snapshot list"]);
-    assert_eq!(resolve("namespace restore orders --from monday"), "namespace restore");
-    assert_eq!(resolve("snapshots"), "snapshot list");
-    assert!(!help_screen("namespace --help").contains("\n  restore") && !help_screen("snapshot --help").contains("\n  list"));
-}
-
-#[test]
 fn flags_of_etcdctl_and_of_the_online_restore_get_a_tip() {
     for (line, tip) in [
         ("get key -w json", "-w is --output here"),
@@ -127,8 +119,8 @@ fn flags_of_etcdctl_and_of_the_online_restore_get_a_tip() {
 
 #[test]
 fn every_noun_has_list() {
-    // `auth` is one switch, and the others are verbs.
-    let exceptions = ["auth", "demo", "export", "import"];
+    // `auth` is one switch, `backup list` shows snapshots too, and the others are verbs.
+    let exceptions = ["auth", "demo", "export", "import", "snapshot"];
     assert_eq!(paths_where(|command| command.has_subcommands() && command.find_subcommand("list").is_none()), exceptions);
 }
 
@@ -219,7 +211,6 @@ fn guesses_reach_their_commands() {
         ("node delete n1", "node remove"),
         ("lease rm a", "lease revoke"),
         ("quorum get", "quorums show"),
-        ("kill n1", "demo kill"),
         ("locks report", "lock list"),
         ("lock list", "lock list"),
     ] {

@@ -103,7 +103,7 @@ fn recovery_reopens_a_receipt_unless_its_survivor_has_scrubbed() {
         assert_eq!(warnings.contains("1 later erasure: e1"), is_reopened, "{warnings}");
         assert_eq!(findings(&model).len(), usize::from(is_reopened));
         for remedy in findings(&model).into_iter().map(|finding| finding.remedy.unwrap()) {
-            assert_eq!(remedy.command.join(" "), "concur namespace restore app --accept-gaps");
+            assert_eq!(remedy.command.join(" "), "concur restore app --accept-gaps");
             assert!(remedy.description.contains("`concur restore app --accept-gaps`"), "{remedy:?}");
         }
     }

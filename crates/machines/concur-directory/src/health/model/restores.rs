@@ -38,9 +38,7 @@ fn acceptance(gap: &RestoreGap) -> Remedy {
         None if gap.namespace.is_empty() => vec!["--all"],
         None => vec![gap.namespace.as_str()],
     };
-    let mut accept = Remedy::command(&[&["restore"][..], &subject[..], &["--accept-gaps"][..]].concat());
-    // A program may run the command with the command line of 0.1.1, which knows it only as `namespace restore`.
-    accept.command.insert(1, "namespace".into());
+    let accept = Remedy::command(&[&["restore"][..], &subject[..], &["--accept-gaps"][..]].concat());
 
     match &gap.kind {
         RestoreGapKind::Missing(_) => accept.only_if("you can do without it").as_alternative_to("restore it from a backup that has it"),
