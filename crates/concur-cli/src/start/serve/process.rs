@@ -3,6 +3,7 @@
 use super::shutdown;
 use crate::start::log_writer::{LogFile, LogWriter};
 use crate::start::signals::{Disposition, set_disposition};
+use mimalloc::sys::{mi_option_allow_thp, mi_option_purge_delay};
 use rustix::process::{Resource, Rlimit, Signal, getrlimit, setrlimit};
 use std::ffi::{c_int, c_long};
 use std::hint::black_box;
@@ -14,15 +15,16 @@ const PURGE_INTERVAL: Duration = Duration::from_secs(6);
 /// Partly used huge pages waste about 20 MiB, so only a heap of this size gets them.
 const HUGE_PAGES_HEAP_KIB_MIN: u64 = 192 << 10;
 
-/// `mi_option_purge_delay` from mimalloc.h, and a delay long enough that it never expires between two purges.
-const MI_OPTION_PURGE_DELAY: c_int = 15;
+/// A delay long enough that it never expires between two purges.
 const PURGE_DELAY_MS: c_long = 60_000;
+
+/// Allows huge pages, but purges by small ones. With mimalloc's default of 2, a partly used range of 2 MiB would keep all its memory.
+const HUGE_PAGES_WITH_SMALL_PURGES: c_long = 1;
 
 // SAFETY: the declarations match mimalloc.h and malloc.h. The functions take no pointers and ignore unknown options.
 #[allow(unsafe_code)]
 unsafe extern "C" {
     safe fn mi_option_set_default(option: c_int, value: c_long);
-    safe fn mi_collect(force: bool);
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     safe fn mallopt(option: c_int, value: c_int) -> c_int;
 }
@@ -52,14 +54,15 @@ pub(super) fn raise_open_file_limit() {
 /// By default, mimalloc returns free pages every second under load, which makes the kernel zero them again, and never when idle. A
 /// background thread purges at a fixed interval instead.
 pub(super) fn configure_allocators() {
-    mi_option_set_default(MI_OPTION_PURGE_DELAY, PURGE_DELAY_MS);
+    mi_option_set_default(mi_option_purge_delay, PURGE_DELAY_MS);
+    mi_option_set_default(mi_option_allow_thp, HUGE_PAGES_WITH_SMALL_PURGES);
     let mut defers_huge_pages = std::env::var_os("MIMALLOC_ALLOW_THP").is_none() && allow_huge_pages(false);
     let purge_loop = move || {
         // mimalloc collects only on a thread that has allocated.
         drop(black_box(Box::new(0u8)));
         loop {
             std::thread::sleep(PURGE_INTERVAL);
-            mi_collect(true);
+            mimalloc::collect(true);
             if defers_huge_pages && anonymous_kib().is_some_and(|kib| kib >= HUGE_PAGES_HEAP_KIB_MIN) {
                 defers_huge_pages = !allow_huge_pages(true);
             }
