@@ -373,7 +373,7 @@ fn write_empty_store(
     is_successor: bool,
 ) -> Result<(), Corrupt> {
     let ordering = if group.order == Ordering::Total { concur_kv::Ordering::Total } else { concur_kv::Ordering::PerKey };
-    let mut state: BTreeMap<Bytes, Bytes> = Kv::new(concur_kv::Config { ordering, ..Default::default() }).image().collect();
+    let mut state: BTreeMap<Bytes, Bytes> = Kv::new(concur_kv::Config { ordering, ..Default::default() }).state_entries().collect();
     state.extend(users);
 
     let scan = |visit: &mut EntryVisitor<'_>| visit_entries(&state, visit);
