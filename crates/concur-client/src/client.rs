@@ -7,8 +7,8 @@ use crate::connection::members::{LEVEL_METADATA_KEY, MemberChannels, NodeChannel
 use crate::connection::nearest::{NearestMember, Route};
 use crate::connection::pipeline::Call;
 use crate::connection::scope::Scope;
+use crate::error::texts::{Cause, DecodeCause};
 use crate::error::{ClientError, ErrorClass, classify, rejection_reason};
-use crate::legacy::texts::{Cause, DecodeCause};
 use crate::options::Options;
 use crate::retry::RetryBudget;
 use crate::retry::attempt::{Attempt, AttemptFailure, QueryCost, RetryPlan, with_timeout};

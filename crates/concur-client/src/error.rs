@@ -1,6 +1,8 @@
 //! Client errors, and the classification of gRPC statuses for retries.
 
-use crate::legacy::texts::{Cause, DecodeCause, HISTORY_ENDED, LOCK_LOST, OWN_WRITE_CONFLICT, is_position_outdated, message_with_cause};
+pub(crate) mod texts;
+
+use crate::error::texts::{Cause, DecodeCause, HISTORY_ENDED, LOCK_LOST, OWN_WRITE_CONFLICT, is_position_outdated, message_with_cause};
 use bytes::Bytes;
 use concur_core::Malformed;
 use concur_core::internal::rust_remedies::with_rust_remedies;

@@ -11,7 +11,7 @@ use crate::client::Client;
 use crate::connection::members::{NodeChannel, WatchPermit};
 use crate::connection::nearest::Route;
 use crate::error::ClientError;
-use crate::legacy::texts::{Cause, DecodeCause, message_with_cause};
+use crate::error::texts::{Cause, DecodeCause, message_with_cause};
 use crate::retry::attempt::{Attempt, AttemptFailure, RetryPlan, with_timeout};
 use crate::retry::backoff;
 use bytes::Bytes;

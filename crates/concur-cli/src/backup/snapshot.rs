@@ -28,7 +28,7 @@ use summary::{concur_details, concur_headline, concur_json, recovery_json, recov
 #[derive(Debug, Subcommand)]
 pub(crate) enum SnapshotCommand {
     /// Save a snapshot of a member's state
-    Save(SaveArgs),
+    Save(Box<SaveArgs>),
     /// Verify a snapshot and show its contents
     #[command(alias = "verify")]
     Status(SnapshotStatusArgs),

@@ -7,8 +7,8 @@ use crate::access::auth_state::Grant;
 use crate::client::ClientInner;
 use crate::connection::scope::Scope;
 use crate::error::ErrorClass;
-use crate::legacy::texts::{Cause, DecodeCause};
-use crate::legacy::{self, lacks_admin_service};
+use crate::error::texts::{Cause, DecodeCause};
+use crate::etcd_fallback::{self, lacks_admin_service};
 use crate::retry::attempt::{Attempt, AttemptFailure, MemberFailover, RetryPlan, with_timeout};
 use crate::retry::call_failure::CallFailure;
 use crate::retry::retry_loop::{self, Failover, RepeatPolicy, RetryState};
@@ -77,7 +77,7 @@ async fn request_token(channel: &Channel, login: &Login, namespace: Option<&str>
     let request =
         LoginRequest { name: login.user.clone(), password: login.password.clone(), namespace: namespace.unwrap_or_default().into() };
     let result = match AdminClient::new(channel.clone()).login(request).await {
-        Err(status) if lacks_admin_service(&status) => legacy::login::request_token(channel, login, namespace).await,
+        Err(status) if lacks_admin_service(&status) => etcd_fallback::login::request_token(channel, login, namespace).await,
         result => result.map(|response| response.into_inner().token),
     };
     // etcd's code for this error would suggest an outage.

@@ -7,6 +7,7 @@
 
 pub(super) mod receipts;
 pub(super) mod repetition;
+mod two_steps;
 pub(super) mod within;
 
 use super::access::tenant::list_at;
@@ -17,7 +18,7 @@ use super::handle::Admin;
 use crate::ClientError;
 use crate::connection::scope::Scope;
 use crate::directory::{ClusterView, DirectoryRequest};
-use crate::legacy::texts::{Cause, DecodeCause};
+use crate::error::texts::{Cause, DecodeCause};
 use crate::retry::random_nonzero;
 use bytes::Bytes;
 use concur_proto::concur::admin::v1::admin_client::AdminClient;

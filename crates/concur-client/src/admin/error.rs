@@ -4,7 +4,7 @@ use crate::connection::members::NodeChannel;
 use crate::connection::scope::probe_namespace;
 use crate::directory::{AdminError, DirectoryError};
 use crate::error::name_in_process_member;
-use crate::legacy::texts::{Cause, DecodeCause};
+use crate::error::texts::{Cause, DecodeCause};
 use crate::{Client, ClientError};
 use concur::membership::ChangeError;
 use concur_proto::concur::admin::v1::rejection::Reason;

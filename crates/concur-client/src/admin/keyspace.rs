@@ -23,7 +23,7 @@ use super::erasure::{EraseOptions, Erasure};
 use super::error::{Error, Result};
 use super::handle::Admin;
 use crate::admin::keyspace::shard_messages::{fold_shard_messages, unknown_keyspace, unrouted_shards};
-use crate::legacy::lacks_admin_service;
+use crate::etcd_fallback::lacks_admin_service;
 use concur_core::internal::pluralise;
 use concur_kv::keyspace::{KeyspaceMap, Route, ShardRange};
 use concur_proto::concur::admin::v1::LocateKeyspaceRequest;

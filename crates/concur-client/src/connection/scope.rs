@@ -6,7 +6,7 @@
 use crate::ClientError;
 use crate::connection::address::is_same_address;
 use crate::error::is_grpc_response;
-use crate::legacy::texts::{Cause, DecodeCause};
+use crate::error::texts::{Cause, DecodeCause};
 use concur_directory::PRIMARY_ALIAS;
 use concur_directory::alarms::{DIVERGED_METADATA_KEY, INCONSISTENT_METADATA_KEY};
 use concur_directory::recovery::STARTING_KEY;

@@ -4,7 +4,7 @@ use super::{AdminError, AuditEntry, AuditEvent, ClusterView};
 use crate::ClientError;
 use crate::connection::members::{AdminServiceClient, NodeChannel};
 use crate::error::rejection_reason;
-use crate::legacy::{describe_missing_service, lacks_admin_service};
+use crate::etcd_fallback::{describe_missing_service, lacks_admin_service};
 use concur_core::{Malformed, Wire};
 use concur_directory::proto::{creation_to_proto, error_from_reason, route_to_proto, update_to_proto, url_of};
 use concur_directory::{AdminReply, AdminRequest, DirectoryError, KeyspaceChange, STORE_KIND};

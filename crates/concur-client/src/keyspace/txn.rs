@@ -1,7 +1,7 @@
 //! Splits a keyspace's transaction into one part per shard, and merges the parts' reads.
 
 use super::router::{Router, refused, split};
-use crate::legacy::texts::{APPLIED_PREFIX, Cause};
+use crate::error::texts::{APPLIED_PREFIX, Cause};
 use crate::retry::call_failure::CallFailure;
 use crate::store::MISMATCHED_REPLY;
 use crate::transaction::read_in_pages;

@@ -2,8 +2,8 @@
 //!
 //! The released variants of that type hold a text and no cause, so code that decides by the cause needs this type.
 
+use crate::error::texts::{Cause, DecodeCause};
 use crate::error::{ClientError, root_cause_message};
-use crate::legacy::texts::{Cause, DecodeCause};
 use concur_kv::KvError;
 use concur_kv::cross_txn::CrossError;
 use tonic::Status;

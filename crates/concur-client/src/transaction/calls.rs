@@ -3,8 +3,8 @@
 use super::ticket::Ticket;
 use crate::client::Client;
 use crate::connection::pipeline::Call;
+use crate::error::texts::{Cause, DecodeCause};
 use crate::error::{ClientError, rejection_reason, root_cause_message};
-use crate::legacy::texts::{Cause, DecodeCause};
 use crate::retry::attempt::{Attempt, AttemptFailure, QueryCost, RetryPlan, with_timeout};
 use crate::retry::call_failure::CallFailure;
 use concur_core::{Epoch, GroupId};

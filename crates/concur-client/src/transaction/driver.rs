@@ -6,7 +6,7 @@ use super::reservations::Reservations;
 use super::ticket::Ticket;
 use crate::client::Client;
 use crate::error::ClientError;
-use crate::legacy::texts::Cause;
+use crate::error::texts::Cause;
 use crate::retry::call_failure::CallFailure;
 use crate::retry::random_nonzero;
 use crate::transaction::function_run::waits_for_function;

@@ -1,8 +1,8 @@
 //! [`TransactionView`] routes and records the reads and writes of a transaction function.
 
 use super::ticket::Ticket;
+use crate::error::texts::LOCK_LOST;
 use crate::keyspace::router::{Router, refused, split};
-use crate::legacy::texts::LOCK_LOST;
 use crate::transaction::function_run::FunctionRun;
 use crate::watch::prefix_range;
 use crate::{Client, ClientError, Level, Lock, Store};

@@ -1,9 +1,9 @@
-//! Checks that the client and the command line decide by an error's text only in the client's `legacy/`.
+//! Checks that the client and the command line decide by an error's text only in the client's `error/texts.rs`.
 
 use super::code_without_comments;
 use crate::shell::{repository_root, rust_files};
 
-/// The functions of `legacy/` that find a cause in a text.
+/// The functions of `error/texts.rs` that find a cause in a text.
 const TEXT_PARSERS: [&str; 2] = ["of_message", "quoted_in"];
 /// Expressions for an error's text, and the ways to match one.
 const TEXTS: [&str; 6] = ["message()", "message", "reason()", "reason", "error.to_string()", "failure.to_string()"];
@@ -38,13 +38,13 @@ fn find_text_readers(code: &str) -> Vec<&str> {
 }
 
 #[test]
-fn only_legacy_code_and_released_accessors_read_error_texts() {
+fn only_the_text_module_and_released_accessors_read_error_texts() {
     let crates = repository_root().join("crates");
     let mut readers = Vec::new();
     for src in ["concur-client/src", "concur-cli/src"] {
         for file in rust_files(&crates.join(src)).unwrap() {
             let path = file.strip_prefix(&crates).unwrap().to_str().unwrap();
-            if path.starts_with("concur-client/src/legacy") || path.ends_with("tests.rs") {
+            if path == "concur-client/src/error/texts.rs" || path.ends_with("tests.rs") {
                 continue;
             }
             let code = code_without_comments(&file);
@@ -55,7 +55,10 @@ fn only_legacy_code_and_released_accessors_read_error_texts() {
             }
         }
     }
-    assert!(readers.is_empty(), "these functions decide by an error's text; use its typed cause, or move them to legacy/: {readers:#?}");
+    assert!(
+        readers.is_empty(),
+        "these functions decide by an error's text; use its typed cause, or move them to error/texts.rs: {readers:#?}"
+    );
 }
 
 #[test]

@@ -102,7 +102,7 @@ fn files_of_erasure_are_in_its_folders() {
 
             // The health model has a rule about erasures.
             let path = file.strip_prefix(&folder).unwrap().with_extension("");
-            let is_in_place = path.iter().any(|part| part == "erasure" || part == "legacy") || path.starts_with("health/model");
+            let is_in_place = path.iter().any(|part| part == "erasure") || path.starts_with("health/model");
             assert!(is_in_place, "{} belongs in an `erasure` folder", file.display());
         }
     }

@@ -8,7 +8,7 @@ use crate::admin::handle::Admin;
 use crate::connection::members::AdminServiceClient;
 use crate::connection::scope::Scope;
 use crate::directory::{AdminError, DirectoryError, DirectoryRequest};
-use crate::legacy::{describe_missing_service, lacks_admin_service};
+use crate::etcd_fallback::{describe_missing_service, lacks_admin_service};
 use concur_proto::concur::admin::v1 as pb;
 use concur_proto::concur::admin::v1::admin_client::AdminClient;
 use concur_proto::etcdserverpb::auth_client::AuthClient;

@@ -7,7 +7,7 @@ use crate::admin::error::{Error, ErrorKind, Result};
 use crate::admin::handle::Admin;
 use crate::admin::keyspace::{KeyspaceAdmin, ShardResults, run_all};
 use crate::connection::scope::Scope;
-use crate::legacy::{describe_missing_service, lacks_admin_service};
+use crate::etcd_fallback::{describe_missing_service, lacks_admin_service};
 use bytes::Bytes;
 use concur_proto::concur::admin::v1::admin_client::AdminClient;
 use concur_proto::concur::admin::v1::operation::State;

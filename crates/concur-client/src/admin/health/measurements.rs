@@ -10,7 +10,7 @@ use crate::admin::handle::Admin;
 use crate::connection::scope::Scope;
 use crate::directory::{ClusterView, DirectoryRequest, NamespaceState, NamespaceView, NodeState, Placement, RegionRule, Survival};
 use crate::error::{ErrorClass, classify};
-use crate::legacy::describe_missing_service;
+use crate::etcd_fallback::describe_missing_service;
 use concur_core::Wire;
 use concur_measure::{ClusterMeasurements, NamespaceRules, SURVEY_FORMAT, Survey};
 use concur_proto::concur::v1::MeasureRequest;

@@ -2,7 +2,7 @@
 //!
 //! One node assesses the cluster's health, in `Admin.Status`, and that report is the result. The client also calls each of the
 //! directory's nodes at its client address. That tests the address, reaches the nodes that the first one cannot, and gets the details of
-//! [`NodeStatus`] that the report lacks. `legacy/status.rs` has the polling that replaces a missing directory or report.
+//! [`NodeStatus`] that the report lacks. `etcd_fallback/status.rs` has the polling that replaces a missing directory or report.
 
 use crate::admin::access::tenant::list_at;
 use crate::admin::connection::connector::{Connector, Purpose};
@@ -14,7 +14,7 @@ use crate::admin::keyspace::shard_messages::fold_shard_messages;
 use crate::admin::placement::member_list::ListedMember;
 use crate::connection::scope::{Scope, locate};
 use crate::directory::{ClusterView, NodeView};
-use crate::legacy::status::{list_members, poll_members};
+use crate::etcd_fallback::status::{list_members, poll_members};
 use concur_core::MemberState;
 use concur_directory::health::{self, ReportedFinding, assess_health};
 use concur_directory::{Placement, Survival};

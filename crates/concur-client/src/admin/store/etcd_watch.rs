@@ -7,7 +7,7 @@ use crate::admin::connection::{Connection, RequestKind, client};
 use crate::admin::error::{Error, ErrorKind, Result};
 use crate::admin::handle::Admin;
 use crate::connection::scope::Scope;
-use crate::legacy::texts::{Cause, cause_of_cancelled_watch};
+use crate::error::texts::{Cause, cause_of_cancelled_watch};
 use crate::retry::retry_loop::{self, Failover, RepeatPolicy, RetryState};
 use bytes::Bytes;
 use concur_core::ReadToken;

@@ -7,7 +7,7 @@ from typing import Any
 from .._error import ConcurError, Remedy
 from .errors import Compacted, NamespaceReplaced, NotFound, PermissionDenied, ReadOnly, Rejected, Unauthenticated
 from .http import Response
-from .legacy import cause_of_text, is_etcd_text, is_lost_response, parse_cancel_reason
+from .error_texts import cause_of_text, is_etcd_text, is_lost_response, parse_cancel_reason
 from .runtime import TransportError
 
 Json = dict[str, Any]

@@ -5,7 +5,7 @@ use super::transfer::{SavedSnapshot, Staleness, Transfer};
 use crate::admin::connection::Connection;
 use crate::admin::connection::connector::Connector;
 use crate::admin::error::Error;
-use crate::legacy::texts::DecodeCause;
+use crate::error::texts::DecodeCause;
 use crate::retry::retry_loop::{self, Failover, RepeatPolicy, RetryState};
 use std::time::{Duration, Instant};
 

@@ -4,7 +4,7 @@ use crate::admin::connection::connector::{Connector, Purpose};
 use crate::admin::connection::{RequestKind, client};
 use crate::admin::error::{Error, ErrorKind, Result};
 use crate::connection::scope::Scope;
-use crate::legacy::{describe_missing_service, lacks_admin_service};
+use crate::etcd_fallback::{describe_missing_service, lacks_admin_service};
 use concur_core::internal::pluralise;
 use concur_proto::concur::admin::v1::admin_client::AdminClient;
 use concur_proto::concur::admin::v1::{RequestRecord, RequestsRequest, RequestsResponse};

@@ -2,12 +2,12 @@
 //!
 //! etcd has neither. A cluster of Concur may also run without a directory, or hide both from the user.
 
-use super::texts::{Cause, DecodeCause};
 use crate::admin::health::status::{ClusterStatus, NodeStatus, derive_etcd_status, fetch_etcd_status};
 use crate::admin::{Connector, MEMBER_STATUS_TIMEOUT, Result};
 use crate::connection::address::is_same_address;
 use crate::connection::cluster_check::ClusterCheck;
 use crate::connection::scope::Scope;
+use crate::error::texts::{Cause, DecodeCause};
 use concur_proto::concur::admin::v1::{NamespaceStatus, NodeHealth};
 use concur_proto::concur::v1::MemberStatus;
 use concur_proto::etcdserverpb as pb;

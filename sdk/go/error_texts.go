@@ -1,6 +1,6 @@
 package concur
 
-// This file reads the errors that have only a text: those of earlier releases, those that clientv3 has replaced with its own, and
+// This file reads the errors that have only a text: those of etcd, those that clientv3 has replaced with its own, and
 // etcd's cancellation of a watch. No other file reads such texts.
 
 import (

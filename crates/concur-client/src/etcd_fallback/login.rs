@@ -1,7 +1,7 @@
 //! The login at a server without `Admin.Login`: etcd, or a namespace's own port. It has the same results as that call.
 
 use crate::Login;
-use crate::legacy::texts::{Cause, DecodeCause};
+use crate::error::texts::{Cause, DecodeCause};
 use concur_proto::etcdserverpb::AuthenticateRequest;
 use concur_proto::etcdserverpb::auth_client::AuthClient;
 use tonic::transport::Channel;

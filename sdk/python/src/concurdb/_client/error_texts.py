@@ -1,4 +1,4 @@
-"""Reads the errors that have only a text: those of earlier releases, and etcd's cancellation of a watch. No other module reads such texts."""
+"""Reads the errors that have only a text: those of etcd's API, and its cancellation of a watch. No other module reads such texts."""
 
 _PREFIXES = {
     "etcdserver: invalid auth token": "invalid_token",

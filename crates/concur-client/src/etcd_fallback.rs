@@ -1,11 +1,8 @@
-//! The code for servers that have only etcd's API, for errors that have only a text, and for erasures that one member cannot order.
+//! Logins and the status for servers that have only etcd's API: etcd itself, or a namespace's own port.
 
-#[cfg(feature = "admin")]
-mod erasure;
 pub(crate) mod login;
 #[cfg(feature = "admin")]
 pub(crate) mod status;
-pub(crate) mod texts;
 
 use crate::error::is_grpc_response;
 use tonic::{Code, Status};
