@@ -37,7 +37,7 @@ pub(crate) enum SnapshotCommand {
     /// Accepts Concur snapshots and etcd snapshots (`etcdctl snapshot save`). Restore every member of the new cluster from the same files,
     /// each with its own name and directory, then start them with `concur serve` and the same member list. The new cluster gets a new
     /// cluster ID, so members of the old one cannot join it by mistake.
-    Restore(RestoreArgs),
+    Restore(Box<RestoreArgs>),
 }
 
 #[derive(Debug, Args)]

@@ -10,13 +10,15 @@ const TEXTS: [&str; 6] = ["message()", "message", "reason()", "reason", "error.t
 const MATCHERS: [&str; 7] = [".contains(", ".starts_with(", ".ends_with(", ".strip_prefix(", ".strip_suffix(", ".split_once(", "==\""];
 
 /// The files and functions that may read a text.
-const EXCEPTIONS: [(&str, &str); 7] = [
+const EXCEPTIONS: [(&str, &str); 8] = [
     // The released errors hold only a text, so their accessors parse it.
     ("concur-client/src/error.rs", "error_cause"),
     ("concur-client/src/error.rs", "is_read_only"),
     ("concur-client/src/error.rs", "quotes"),
     ("concur-client/src/error.rs", "was_applied"),
     ("concur-client/src/admin/error.rs", "error_cause"),
+    // Its poll of a member keeps only the text of an error.
+    ("concur-client/src/etcd_fallback/status.rs", "fetch_report"),
     // It omits its advice about a flag if the message already names that flag.
     ("concur-cli/src/terminal/exit.rs", "from"),
     // It omits the label `error:` if the message begins with its own.

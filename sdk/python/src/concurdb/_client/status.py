@@ -5,9 +5,9 @@ import json
 from typing import Any
 
 from .._error import ConcurError, Remedy
+from .error_texts import cause_of_text, is_etcd_text, is_lost_response, parse_cancel_reason
 from .errors import Compacted, NamespaceReplaced, NotFound, PermissionDenied, ReadOnly, Rejected, Unauthenticated
 from .http import Response
-from .error_texts import cause_of_text, is_etcd_text, is_lost_response, parse_cancel_reason
 from .runtime import TransportError
 
 Json = dict[str, Any]
