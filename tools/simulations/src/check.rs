@@ -1,4 +1,4 @@
-//! The command line of `cargo xtask check`: a mode, `--out`, and the flags of [`concur_sim::check`].
+//! The command line of `cargo xtask check`: a mode, `--out`, and the flags of [`concur_sim::check()`].
 
 use crate::mode::CheckMode;
 use concur_sim::Options;
@@ -13,7 +13,7 @@ Without a mode, the runs are those of `concur check`. `--out` writes the run of 
 
 modes:";
 
-/// Runs a sweep or replays one seed, and prints the result. The exit codes are those of [`concur_sim::check`].
+/// Runs a sweep or replays one seed, and prints the result. The exit codes are those of [`concur_sim::check()`].
 pub fn check(args: impl IntoIterator<Item = String>) -> ExitCode {
     let mut args = Vec::from_iter(args);
     let usage = format!("{USAGE} {}", CheckMode::ALL.map(CheckMode::flag).join(" "));

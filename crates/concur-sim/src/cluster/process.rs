@@ -206,7 +206,7 @@ impl<'a, M: Mode<'a>> Cluster<'a, M> {
         }
     }
 
-    /// Like [`Self::node_settings`], for the member that has the node's name in the stored configuration.
+    /// Like `node_settings`, for the member that has the node's name in the stored configuration.
     pub fn settings_by_name(&mut self, group: usize, node: usize) -> Settings {
         let local = &mut self.nodes[node].groups[group];
         // The replica's start reports a corrupt state.

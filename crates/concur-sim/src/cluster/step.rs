@@ -19,7 +19,7 @@ impl<'a, M: Mode<'a>> Cluster<'a, M> {
         self.request_step(node_index)
     }
 
-    /// Like [`Self::offer`], but the step is a later event. So the caller may be in a step itself, and its process does not end under it.
+    /// Like `offer`, but the step is a later event. So the caller may be in a step itself, and its process does not end under it.
     pub fn queue_input(&mut self, group: usize, node: usize, event: ReplicaEvent) {
         let Some(driver) = self.nodes[node].driver_mut(group) else { return };
         driver.offer(event);

@@ -19,7 +19,7 @@ impl<'a, M: Mode<'a>> Cluster<'a, M> {
         }
     }
 
-    /// Like [`Self::trace_note`], for a text that depends on the run.
+    /// Like `trace_note`, for a text that depends on the run.
     pub fn note(&mut self, node: usize, text: impl FnOnce(&Self) -> String) {
         if self.trace.is_none() && self.recorder.is_none() {
             return;

@@ -34,11 +34,11 @@ pub(super) struct Defect {
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum Check {
-    /// Flags of `concur check`.
+    /// Flags of `cargo xtask check`.
     Sweep(String),
     /// Arguments of `cargo test`.
     Test(String),
-    /// Flags of a `concur check` that must pass, because the defect removes only one of two redundant safeguards.
+    /// Flags of a `cargo xtask check` that must pass, because the defect removes only one of two redundant safeguards.
     Nothing(String),
 }
 

@@ -181,7 +181,7 @@ fn catch_by_sweep(defect: &Defect, flags: &str, seed_count: u64, seeds: &mut BTr
 
     let seed = violation.rsplit(' ').next().unwrap_or_default().parse()?;
     let (code, output) = with_timeout(&replay(seed)).capture()?;
-    ensure!(code == Some(0), "`concur check {flags} --seed {seed}` fails without a defect:\n{output}");
+    ensure!(code == Some(0), "`cargo xtask check {flags} --seed {seed}` fails without a defect:\n{output}");
     seeds.insert(defect.name.clone(), seed);
     Ok(format!("caught by {violation}"))
 }

@@ -60,7 +60,7 @@ const CYCLE_MODULES_MAX: usize = 3;
 #[test]
 fn modules_have_no_large_dependency_cycles() {
     let mut cycle_reports = Vec::new();
-    for dir in packages().into_iter().chain([repository_root().join("tools/fuzz")]) {
+    for dir in packages().into_iter().chain(["tools/bench-suites", "tools/fuzz"].map(|dir| repository_root().join(dir))) {
         // A library's re-exports form its API. A program has no API, so there they only hide dependencies.
         let re_exports = if dir.ends_with("concur-cli") { ReExports::Counted } else { ReExports::Skipped };
         let graph = module_graph::dependency_graph(&dir.join("src"), re_exports);
@@ -128,7 +128,8 @@ fn protocol_is_referenced_only_in_its_folder_and_the_registry() {
     let folders = std::fs::read_dir(&decision_src).unwrap().map(|e| e.unwrap().path()).filter(is_protocol);
     let names: Vec<String> = folders.map(|p| p.file_name().unwrap().to_str().unwrap().to_owned()).collect();
     assert!(names.len() >= 2, "{names:?}");
-    let files = packages().into_iter().flat_map(|dir| rust_files(&dir.join("src")).unwrap());
+    let rigs = ["tools/bench-suites", "tools/simulations"].map(|dir| repository_root().join(dir));
+    let files = packages().into_iter().chain(rigs).flat_map(|dir| rust_files(&dir.join("src")).unwrap());
     let is_word_char = |c: char| c.is_alphanumeric() || c == '_';
     for file in files {
         let own_folder = file.strip_prefix(&decision_src).ok().and_then(|p| p.components().next()).map(|c| c.as_os_str().to_owned());
