@@ -11,10 +11,23 @@ pub use keyspace::route_to_proto;
 pub use requests::{check_blind_survive, creation_to_proto, has_blind_survive, update_to_proto};
 
 use crate::STORE_KIND;
-use crate::{DirectoryError, NamespaceSettings, RegionRule, Survival};
+use crate::{AccessExemptions, DirectoryError, NamespaceSettings, RegionRule, Survival};
 use concur_core::internal::address;
 use concur_proto::concur::admin::v1 as pb;
 use pb::rejection::Reason;
+use std::collections::BTreeSet;
+
+impl From<AccessExemptions> for pb::AccessExemptions {
+    fn from(AccessExemptions { open_namespaces, certificate_tenants }: AccessExemptions) -> Self {
+        Self { open_namespaces: Vec::from_iter(open_namespaces), certificate_tenants: Vec::from_iter(certificate_tenants) }
+    }
+}
+
+impl From<pb::AccessExemptions> for AccessExemptions {
+    fn from(pb::AccessExemptions { open_namespaces, certificate_tenants }: pb::AccessExemptions) -> Self {
+        Self { open_namespaces: BTreeSet::from_iter(open_namespaces), certificate_tenants: BTreeSet::from_iter(certificate_tenants) }
+    }
+}
 
 /// The reason with which the API reports an error.
 pub fn error_reason(error: &DirectoryError) -> Reason {

@@ -5,7 +5,6 @@
 
 use crate::{Directory, keyspace_of_shard};
 use concur_core::{GroupId, wire_struct};
-use concur_proto::concur::admin::v1 as pb;
 use std::collections::BTreeSet;
 
 /// What a protected cluster still allows, because an earlier release did.
@@ -74,18 +73,6 @@ impl Directory {
             exemptions.open_namespaces.remove(name);
             exemptions.certificate_tenants.remove(name);
         }
-    }
-}
-
-impl From<AccessExemptions> for pb::AccessExemptions {
-    fn from(AccessExemptions { open_namespaces, certificate_tenants }: AccessExemptions) -> Self {
-        Self { open_namespaces: Vec::from_iter(open_namespaces), certificate_tenants: Vec::from_iter(certificate_tenants) }
-    }
-}
-
-impl From<pb::AccessExemptions> for AccessExemptions {
-    fn from(pb::AccessExemptions { open_namespaces, certificate_tenants }: pb::AccessExemptions) -> Self {
-        Self { open_namespaces: BTreeSet::from_iter(open_namespaces), certificate_tenants: BTreeSet::from_iter(certificate_tenants) }
     }
 }
 
