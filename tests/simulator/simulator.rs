@@ -119,7 +119,7 @@ fn failure_in_every_mode_fits_on_a_screen() {
 fn replay_of_a_failure_ends_with_the_screen_of_its_sweep() {
     let options = Options { faults: Vec::new(), replicas: Some(3), ..Options::new(Strategy::of::<NoQuorum>()) };
     let swept = Report::of(&SweepConfig { shrink_budget: SHRINK_BUDGET, ..SweepConfig::new(options.clone(), 0, 1) }, |_| {});
-    assert!(swept.text.contains(" decides 0.0"), "{}", swept.text);
+    assert!(swept.text.matches(" decides 0.").count() >= 2, "the diagram shows both decisions: {}", swept.text);
     assert_fits_on_a_screen(&swept.text);
 
     let replayed = Report::of_seed(&options, 0);
