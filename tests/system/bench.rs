@@ -92,7 +92,7 @@ fn join_is_timed_until_the_new_member_serves() {
 
 #[test]
 fn missing_output_directory_is_reported_before_the_run() {
-    let output = suite("flood --dir /nonexistent --json-file /nonexistent/report.json").output().unwrap();
+    let output = suite("flood --dir /nonexistent --out /nonexistent/report.json").output().unwrap();
     assert_eq!(String::from_utf8_lossy(&output.stderr), "error: /nonexistent/report.json: its directory does not exist\n");
 }
 

@@ -62,7 +62,7 @@ fn run_flood(strategy: &str, limit: &str, phase_s: u64) -> Result<Value> {
     let [json_file, svg_file] = ["json", "svg"].map(|extension| target_path(&format!("overload/{strategy}-{limit}.{extension}")));
     let arguments = format!("flood --alone --strategy {strategy} --limit {limit} --phase {phase_s}s --recovery-max 30s");
     let mut flood = command(bench_suites_program());
-    flood.args(arguments.split(' ')).arg("--dir").arg(target_path("")).arg("--json-file").arg(&json_file).arg("--svg-file").arg(svg_file);
+    flood.args(arguments.split(' ')).arg("--dir").arg(target_path("")).arg("--out").arg(&json_file).arg("--svg-file").arg(svg_file);
     flood.run()?;
     Ok(serde_json::from_str::<Value>(&read_file(&json_file)?)?["ours"].take())
 }
