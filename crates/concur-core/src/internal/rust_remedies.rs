@@ -92,7 +92,6 @@ const COMMANDS: &[(&str, &str)] = &[
     ("concur namespace recover @directory", "`concur_client::admin::Admin::recover_directory`, and then `resume_directory`"),
     ("concur namespace release", "`DirectoryRequest::release_former_copies`"),
     ("concur namespace remove", "`DirectoryRequest::remove_namespace`"),
-    // Nodes of 0.1.1 name this spelling.
     ("concur namespace set", "`DirectoryRequest::update_namespace` or `set_txn_scope`"),
     ("concur node add", "`DirectoryRequest::add_node`"),
     ("concur node drain", "`DirectoryRequest::drain_node`"),
