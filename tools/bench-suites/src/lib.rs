@@ -29,6 +29,9 @@ use concur_bench::{BenchError, OutputFormat, print_progress, to_json, write_stdo
 use flood::{FloodReport, GoodputChart};
 use std::path::{Path, PathBuf};
 
+// Only the program uses it. `cargo test` does not build the program, and would call the dependency unused.
+use mimalloc as _;
+
 pub use resource_limit::with_cpu_quotas;
 
 /// Runs the suite that the program's arguments select, and returns the exit code, which is that of [`concur_bench::run`].

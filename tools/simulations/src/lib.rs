@@ -19,5 +19,8 @@ mod suite;
 pub mod transactions;
 pub mod tree;
 
+// Only the program uses it. `cargo test` does not build the program, and would call the dependency unused.
+use mimalloc as _;
+
 pub use check::check;
 pub use mode::CheckMode;
