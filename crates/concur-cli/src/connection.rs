@@ -245,7 +245,8 @@ fn validate_endpoint(text: &str) -> Result<String, String> {
 
 /// Parses a duration with a unit, or a number of seconds.
 pub(crate) fn parse_seconds(text: &str) -> Option<Duration> {
-    concur::parse_duration(text).or_else(|| concur::parse_duration(&format!("{text}s")))
+    let has_unit = text.contains(char::is_alphabetic);
+    if has_unit { concur::parse_duration(text) } else { concur::parse_duration(&format!("{text}s")) }
 }
 
 pub(crate) fn parse_timeout(text: &str) -> Result<Duration, String> {
@@ -271,7 +272,7 @@ mod tests {
         for (text, millis) in [("5", 5_000), ("0.5", 500), ("5s", 5_000), ("500 ms", 500), ("1m30s", 90_000)] {
             assert_eq!(parse_timeout(text), Ok(Duration::from_millis(millis)), "{text}");
         }
-        for text in ["0", "", "-1", "five", "2 days", "25h", "5 5"] {
+        for text in ["0", "", "-1", "five", "2 days", "25h", "5 5", "1h30", "1m30"] {
             assert!(parse_timeout(text).is_err(), "{text}");
         }
     }

@@ -70,12 +70,16 @@ pub fn parse_go_duration(text: &str) -> Option<Duration> {
     (!text.is_empty()).then_some(total)
 }
 
-/// Parses a size in bytes such as `4096`, `512 KiB`, `1.5 MiB` or `2 GB`, and drops any fraction of a byte.
-/// Returns `None` if the text is invalid.
+/// Parses a size in bytes such as `4096`, `512 KiB`, `1.5 MiB` or `2 GB`. Returns `None` unless the text is a whole number of bytes.
 pub fn parse_size(text: &str) -> Option<u64> {
+    let (number, unit_name) = split_number(text)?;
+    let unit_name = if unit_name.is_empty() { "B" } else { unit_name };
     // `8G` is refused, because programs disagree on whether it is a power of 1000 or of 1024.
-    let size = bytesize::ParseOptions::default().reject_short_units().parse(text.trim()).ok()?;
-    Some(size.as_u64()).filter(|bytes| *bytes <= SIZE_MAX)
+    let unit = bytesize::ParseOptions::default().reject_short_units().parse_unit(unit_name).ok()?;
+
+    // A fraction of a byte usually means that the unit was forgotten.
+    let bytes: f64 = number * unit;
+    (bytes.fract() == 0.0 && bytes <= SIZE_MAX as f64).then_some(bytes as u64)
 }
 
 fn split_number(text: &str) -> Option<(f64, &str)> {
@@ -162,15 +166,23 @@ mod tests {
             ("1.5 mib", 3 << 19),
             ("8GiB", 8 << 30),
             ("1 TiB", 1 << 40),
-            ("0.1 KiB", 102),
+            ("1,5 mib", 3 << 19),
+            ("1_000_000_000", 1_000_000_000),
         ] {
             assert_eq!(parse_size(text), Some(bytes), "{text}");
         }
     }
 
     #[test]
+    fn fractions_of_a_byte_are_refused() {
+        for text in ["1.5", "0.3 B", "0.1 KiB"] {
+            assert_eq!(parse_size(text), None, "{text}");
+        }
+    }
+
+    #[test]
     fn ambiguous_and_excessive_sizes_are_refused() {
-        for text in ["", "MiB", "8G", "1m", "-1", "1,5 MiB", "1,500", "1.2.3 MB", "1e9", "2 東京", "99 EiB", "18446744073709551616"] {
+        for text in ["", "MiB", "8G", "1m", "-1", "1 5", "1,500", "1.2.3 MB", "1e9", "2 東京", "99 EiB", "18446744073709551616"] {
             assert_eq!(parse_size(text), None, "{text}");
         }
     }

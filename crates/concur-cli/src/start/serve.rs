@@ -109,7 +109,7 @@ pub(crate) struct ServeArgs {
     #[arg(long, env = "CONCUR_AUTH_TOKEN", hide_env_values = true, default_value = "simple", value_name = "KIND,…")]
     auth_token: String,
     /// Lifetime of a simple token after its last use, in seconds
-    #[arg(long, env = "CONCUR_AUTH_TOKEN_TTL", default_value_t = 300, value_parser = clap::value_parser!(u64).range(1..), value_name = "SECONDS")]
+    #[arg(long, env = "CONCUR_AUTH_TOKEN_TTL", default_value_t = 300, value_parser = parse_token_ttl, value_name = "SECONDS")]
     auth_token_ttl: u64,
     /// bcrypt cost for password hashes; each increment doubles the work
     #[arg(long, env = "CONCUR_BCRYPT_COST", default_value_t = 10, value_parser = clap::value_parser!(u32).range(4..=31), value_name = "COST")]
@@ -364,7 +364,7 @@ impl ServeArgs {
     }
 
     fn retention(&self) -> CliResult<Retention> {
-        parse_retention(self.auto_compaction_mode == CompactionMode::Revision, &self.auto_compaction_retention)
+        parse_retention(self.auto_compaction_mode == CompactionMode::Revision, &self.auto_compaction_retention, parse_duration)
     }
 }
 
@@ -412,8 +412,8 @@ fn run_node_with(spec: &NodeSpec, bundle: Option<InstalledBundle>) -> Result<(),
     system.serve(name, &options, shutdown_signal(), on_ready).inspect(|()| tracing::info!("stopped"))
 }
 
-/// Parses `--auto-compaction-retention`.
-pub(crate) fn parse_retention(is_revision_mode: bool, text: &str) -> CliResult<Retention> {
+/// Parses `--auto-compaction-retention`. The syntax of a period depends on the program: `etcd` has Go's.
+pub(crate) fn parse_retention(is_revision_mode: bool, text: &str, parse_period: fn(&str) -> Option<Duration>) -> CliResult<Retention> {
     let invalid_retention =
         || Failure::new(ExitStatus::UsageError, format!("--auto-compaction-retention: expected a duration or a count, found `{text}`"));
     let count = text.parse::<u64>().ok();
@@ -429,7 +429,7 @@ pub(crate) fn parse_retention(is_revision_mode: bool, text: &str) -> CliResult<R
         }
         (false, Some(hours)) => Retention::Period { keep_ms: hours.saturating_mul(3_600_000) },
         (false, None) => {
-            let keep = parse_go_duration(text).ok_or_else(invalid_retention)?;
+            let keep = parse_period(text).ok_or_else(invalid_retention)?;
             match u64::try_from(keep.as_millis()).map_err(|_| invalid_retention())? {
                 0 => Retention::Everything,
                 keep_ms => Retention::Period { keep_ms },
@@ -486,6 +486,12 @@ fn parse_emulated_rtt(text: &str) -> Result<(String, Duration), String> {
     let (name, rtt) = text.split_once('=').ok_or("expected NAME=TIME, such as n2=80ms")?;
     let rtt = parse_millis(rtt)?;
     if rtt > EMULATED_RTT_MAX { Err("the round trip must be at most 1s".into()) } else { Ok((name.into(), rtt)) }
+}
+
+/// Parses a token's lifetime into whole seconds.
+fn parse_token_ttl(text: &str) -> Result<u64, String> {
+    let seconds = crate::connection::parse_seconds(text).map(|ttl| ttl.as_secs()).filter(|seconds| *seconds > 0);
+    seconds.ok_or_else(|| "expected a positive number of seconds, or a duration of at least 1s, such as 5min".into())
 }
 
 fn parse_byte_size(text: &str) -> Result<u64, String> {
@@ -562,16 +568,27 @@ mod tests {
             ("1h30m", minutes(90)),
             ("0.5h", minutes(30)),
             ("90m0s", minutes(90)),
+            ("30min", minutes(30)),
+            ("1d", hours(24)),
             ("-1", None),
             ("5x", None),
             ("h", None),
             ("", None),
             ("0s", Some(Retention::Everything)),
         ] {
-            assert_eq!(parse_retention(false, text).ok(), expected, "{text}");
+            assert_eq!(parse_retention(false, text, parse_duration).ok(), expected, "{text}");
         }
-        assert_eq!(parse_retention(true, "1000").ok(), Some(Retention::Revisions { keep: 1000 }));
-        assert_eq!(parse_retention(true, "0").ok(), Some(Retention::Everything));
-        assert_eq!(parse_retention(true, "5m").ok(), Some(Retention::Revisions { keep: 300_000_000_000 }));
+        assert_eq!(parse_retention(true, "1000", parse_duration).ok(), Some(Retention::Revisions { keep: 1000 }));
+        assert_eq!(parse_retention(true, "0", parse_duration).ok(), Some(Retention::Everything));
+        assert_eq!(parse_retention(true, "5m", parse_duration).ok(), Some(Retention::Revisions { keep: 300_000_000_000 }));
+        assert!(parse_retention(false, "1d", parse_go_duration).is_err());
+    }
+
+    #[test]
+    fn token_lifetime_is_seconds_or_a_duration() {
+        assert_eq!(parse_token_ttl("300"), Ok(300));
+        assert_eq!(parse_token_ttl("5m"), Ok(300));
+        assert!(parse_token_ttl("0").is_err());
+        assert!(parse_token_ttl("500ms").is_err());
     }
 }

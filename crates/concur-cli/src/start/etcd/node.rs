@@ -51,7 +51,8 @@ pub(super) fn node_spec(settings: &Settings) -> Result<NodeSpec, String> {
         "revision" => true,
         other_value => return Err(format!("unknown auto-compaction-mode \"{other_value}\"")),
     };
-    let retention = serve::parse_retention(is_revision_mode, settings.text("auto-compaction-retention")).map_err(Failure::into_message)?;
+    let retention = serve::parse_retention(is_revision_mode, settings.text("auto-compaction-retention"), parse_go_duration)
+        .map_err(Failure::into_message)?;
     let options = ServeOptions {
         data_dir: Some(data_dir),
         listen_peer: parse_address_flag(settings, "listen-peer-urls")?,
