@@ -129,6 +129,8 @@ enum Command {
     #[command(subcommand)]
     Config(config::ConfigCommand),
     /// Benchmark a Concur, etcd or ZooKeeper cluster
+    ///
+    /// The suites that measure Concur itself run in a checkout, with `cargo xtask bench`.
     Bench(Box<bench::BenchCommand>),
     Advise(lab::advise::AdviseArgs),
     Lab(lab::LabArgs),

@@ -19,6 +19,7 @@ use std::path::PathBuf;
 ///
 /// Each seed is one run of 3 to 7 replicas with clients and faults. The exit code is 0 if all runs pass, 1 if a checker found a violation
 /// (the replay command is printed) or the sweep missed a coverage goal, and 2 if a checker ran out of budget.
+/// The simulations of Concur's own features, such as trees and transactions, run in a checkout, with `cargo xtask check`.
 #[derive(Debug, Args)]
 pub(crate) struct CheckArgs {
     /// Strategy to test (see `concur strategy list`) [default: the default strategy]

@@ -141,13 +141,6 @@ fn no_variable_chooses_what_a_restore_replaces() {
 }
 
 #[test]
-fn completions_have_the_flags_of_hidden_duplicates() {
-    let script = command(&TempDir::new("completions"), "completions fish").output().unwrap().stdout;
-    let is_hidden_restore = |line: &str| line.contains("subcommand namespace;") && line.contains("seen_subcommand_from restore");
-    assert!(String::from_utf8(script).unwrap().lines().any(|line| is_hidden_restore(line) && line.contains("-l skip-existing")));
-}
-
-#[test]
 fn rebuild_refuses_the_flags_of_a_new_member() {
     let dir = TempDir::new("rebuild");
     for line in ["member replace n1 --region paris", "member replace n1 --client-url 127.0.0.1:1"] {

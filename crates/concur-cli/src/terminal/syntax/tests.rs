@@ -7,11 +7,10 @@ use concur_testkit::golden;
 use std::collections::BTreeSet;
 use std::path::Path;
 
-/// Every command for people below the root, with its path. It includes those that are hidden as duplicates.
+/// Every command for people below the root, with its path.
 fn all_commands() -> Vec<(String, Command)> {
     fn collect(parent: &Command, prefix: &str, commands: &mut Vec<(String, Command)>) {
-        let is_duplicate = |command: &Command| command.get_about().is_some_and(|about| about.to_string().starts_with("The same as"));
-        for command in parent.get_subcommands().filter(|command| !command.is_hide_set() || is_duplicate(command)) {
+        for command in parent.get_subcommands().filter(|command| !command.is_hide_set()) {
             commands.push((format!("{prefix}{command}"), command.clone()));
             collect(command, &format!("{prefix}{command} "), commands);
         }
@@ -84,7 +83,7 @@ fn full_listing_has_every_command_in_80_columns() {
 #[test]
 fn every_summary_has_an_example_and_no_variable() {
     let mut root = help::summarise(help::add_examples(definition()));
-    for (path, _) in all_commands().into_iter().filter(|(_, command)| !command.is_hide_set()) {
+    for (path, _) in all_commands() {
         let summary = root.try_get_matches_from_mut(format!("concur {path} -h").split(' ')).unwrap_err().to_string();
         assert!(summary.contains(&format!("Examples:\n  concur {path}")) && !summary.contains("[env:"), "{summary}");
     }
