@@ -141,6 +141,12 @@ fn no_variable_chooses_what_a_restore_replaces() {
 }
 
 #[test]
+fn completions_have_the_flags_of_a_command() {
+    let script = command(&TempDir::new("completions"), "completions fish").assert_success();
+    assert!(script.lines().any(|line| line.contains("subcommand restore") && line.contains("-l skip-existing")));
+}
+
+#[test]
 fn rebuild_refuses_the_flags_of_a_new_member() {
     let dir = TempDir::new("rebuild");
     for line in ["member replace n1 --region paris", "member replace n1 --client-url 127.0.0.1:1"] {
