@@ -106,5 +106,9 @@ fn invalid_handshakes_close_the_connection() {
     assert_eq!(response(&[1, 1, 0, 0, 0, 255]), "", "a malformed hello must close the connection");
     assert_eq!(response(&[1, 9, 0, 0, 0]), "", "an incomplete hello must close the connection");
     assert_eq!(response(&[3, 0, 0, 0, 0]), "", "an envelope before the hello must close the connection");
-    assert!(response(&[1, 2, 0, 0, 0, 8, 7]).contains("belongs to a different cluster from n0"));
+
+    // The hello's field 1 is the cluster, and its field 12 is the feature level.
+    let hello_of_other_cluster = |level: u8| [1, 4, 0, 0, 0, 1 << 3, 7, 12 << 3, level];
+    assert!(response(&hello_of_other_cluster(7)).contains("runs a release older than 0.1.2"));
+    assert!(response(&hello_of_other_cluster(8)).contains("belongs to a different cluster from n0"));
 }
