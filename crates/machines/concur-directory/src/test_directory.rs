@@ -5,7 +5,7 @@ use crate::{
     NamespaceSpec, OperatorChange, PairVoter, Placement, QuorumChoice, QuorumOrder, RestoreGapChange, TieBreak,
 };
 use concur_core::{Epoch, GroupId, ReplicaId};
-use concur_peers::{Configuration, Member, Newcomer, Role};
+use concur_peers::{Configuration, FIRST_STRATEGIES, Member, Newcomer, Role};
 use std::collections::BTreeMap;
 
 /// The namespace `app`, which is moving from n0 and n1 to all three nodes.
@@ -67,7 +67,7 @@ fn node_commands() -> Vec<Command> {
 fn namespace_commands(arbiter: Epoch) -> Vec<Command> {
     let voter =
         |id| Member { id: ReplicaId(id), name: format!("n{id}"), role: Role::Voter, weight: 1, incarnation: 1, ..Member::default() };
-    let configuration = Configuration::initial("raft", vec![voter(0), voter(1)]);
+    let configuration = Configuration::initial(FIRST_STRATEGIES[0], vec![voter(0), voter(1)]);
     let epoch = configuration.epoch;
     let pair = configuration.members.iter().map(|voter| PairVoter { id: voter.id, incarnation: 1, name: voter.name.clone() }).collect();
     let group = |id, name: &str| GroupReport { id, name: name.into(), is_per_key: false, configuration: configuration.clone() };
