@@ -168,7 +168,7 @@ fn restored_cluster_adds_the_stores_of_its_file_open_or_closed() {
     let mut restored = restored.with_root_password();
     restored.wait_until_started([0]);
     restored.cli().anonymous().retry("put key value -n public");
-    restored.cli().anonymous().command("put key value -n private").assert_fails_with(3, &["user name is empty"]);
+    restored.cli().anonymous().command("put key value -n private").assert_fails_with(3, &["the cluster is protected"]);
 }
 
 #[test]
