@@ -94,6 +94,7 @@ impl CheckRequest {
             (Some(seed), Some(seeds)) => {
                 return Err(format!("--seed replays one seed and --seeds sweeps many: use `--first {seed} --seeds {seeds}`"));
             }
+            (None, Some(0)) => return Err("--seeds must be at least 1".into()),
             (Some(seed), None) => CheckTask::Replay(seed),
             (None, _) if flags.contains_key(FIRST_VIOLATION) => CheckTask::FirstViolation,
             (None, _) => CheckTask::Sweep,

@@ -26,7 +26,7 @@ pub(crate) struct CheckArgs {
     #[arg(long, env = "CONCUR_STRATEGY", value_name = "NAME")]
     strategy: Option<String>,
     /// Number of seeds to run
-    #[arg(long, env = "CONCUR_SEEDS", default_value_t = 1_000, value_name = "N")]
+    #[arg(long, env = "CONCUR_SEEDS", default_value_t = 1_000, value_parser = clap::value_parser!(u64).range(1..), value_name = "N")]
     seeds: u64,
     /// Run only this seed and print its details
     #[arg(long, env = "CONCUR_SEED", value_name = "X")]

@@ -21,6 +21,11 @@ fn snapshot_does_not_replace_another_kind_of_file() {
 }
 
 #[test]
+fn check_without_a_seed_is_no_verdict() {
+    command(&TempDir::new("no-seeds"), "check --seeds 0").assert_fails_with(64, &["--seeds"]);
+}
+
+#[test]
 fn remote_location_is_not_taken_for_a_local_path() {
     let dir = TempDir::new("remote-paths");
     for line in [
