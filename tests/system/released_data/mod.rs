@@ -133,14 +133,29 @@ async fn data_directories_open_and_accept_writes() {
     }
 }
 
-/// The groups keep their old feature level meanwhile, because it rises only once every member has reported.
+/// Each release is opened with another strategy.
 #[tokio::test]
 #[ignore = "needs the ports 19371 to 19383; `cargo xtask ci` runs it"]
 async fn data_directories_serve_while_a_member_is_absent() {
+    let mut stems = Vec::new();
+    for (i, release) in releases().iter().enumerate() {
+        stems.extend(archive_stems(release).into_iter().cycle().nth(i));
+    }
+    assert_served_while_a_member_is_absent(stems).await;
+}
+
+#[tokio::test]
+#[ignore = "run by `cargo xtask full matrix`"]
+async fn matrix_data_directories_serve_while_a_member_is_absent() {
+    assert_served_while_a_member_is_absent(releases().iter().flat_map(|release| archive_stems(release)).collect()).await;
+}
+
+/// The groups keep their old feature level meanwhile, because it rises only once every member has reported.
+async fn assert_served_while_a_member_is_absent(stems: Vec<String>) {
     let _ports = COMMON_PORTS.lock();
     let present_members = [1, 2];
     let absent_member = 3;
-    for stem in releases().iter().flat_map(|release| archive_stems(release)) {
+    for stem in stems {
         println!("{stem}");
         let mut cluster = cluster_from_archive(&stem);
         for i in present_members {

@@ -83,7 +83,7 @@ fn build_docs() -> Result<()> {
 }
 
 fn open_released_data() -> Result<()> {
-    builds::tests("concur-system-tests", "system", "released_data:: --ignored")?.run()
+    builds::tests("concur-system-tests", "system", "released_data:: --ignored --skip matrix")?.run()
 }
 
 /// Runs every example of the crates that users embed.
