@@ -60,7 +60,8 @@ SECTIONS = {
     "regions": Section(270, "cargo xtask bench regions --strategy raft,raft-direct --against ETCD --reads {30|1}"),
     "distances": Section(
         190,
-        "cargo xtask bench distances --strategy raft,raft-direct --against ETCD --round-trips {1ms,5ms,|}20ms,100ms --voters 3{,5|} -d {4s|300ms} --warm-up {1s|0s}",
+        "cargo xtask bench distances --strategy raft,raft-direct --against ETCD --round-trips {1ms,5ms,|}20ms,100ms "
+        "--voters 3{,5|} -d {4s|300ms} --warm-up {1s|0s}",
     ),
     "overload": Section(60, "cargo xtask bench flood --against ETCD --limit link --phase {3s|1s} --recovery-max {10s|1s}"),
     "scale": Section(

@@ -97,7 +97,7 @@ impl Sources {
     pub(super) fn read(tree: &Path, defects: &[Defect]) -> Result<Self> {
         let (mut packages, mut all_text) = (BTreeMap::new(), String::new());
         for (name, dir) in crate::packages::package_dirs(tree)? {
-            if dir.starts_with(tree.join("tools")) {
+            if dir.starts_with(tree.join("tools")) && name != "concur-simulations" {
                 continue;
             }
             for file in rust_files(&dir)? {
