@@ -5,6 +5,7 @@ mod profile;
 
 use crate::terminal::exit::{CliResult, ExitStatus, Failure, print_notice};
 use crate::terminal::flag_sources::FlagSources;
+use crate::terminal::seconds::parse_seconds;
 use clap::{Args, ValueHint};
 use concur::{TlsOptions, TlsPolicy};
 use concur_client::admin::etcd::{Connection, Target};
@@ -241,12 +242,6 @@ fn validate_endpoint(text: &str) -> Result<String, String> {
         Some((host, port)) if !host.is_empty() && !host.contains("//") && is_port(port) => Ok(text.trim_end_matches('/').to_owned()),
         _ => Err("expected HOST:PORT, http://HOST:PORT or https://HOST:PORT".into()),
     }
-}
-
-/// Parses a duration with a unit, or a number of seconds.
-pub(crate) fn parse_seconds(text: &str) -> Option<Duration> {
-    let has_unit = text.contains(char::is_alphabetic);
-    if has_unit { concur::parse_duration(text) } else { concur::parse_duration(&format!("{text}s")) }
 }
 
 pub(crate) fn parse_timeout(text: &str) -> Result<Duration, String> {

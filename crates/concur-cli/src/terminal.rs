@@ -10,6 +10,7 @@ pub(crate) mod local_paths;
 pub(crate) mod output;
 pub(crate) mod password_prompt;
 pub(crate) mod process_group;
+pub(crate) mod seconds;
 pub(crate) mod shell;
 pub(crate) mod syntax;
 pub(crate) mod text_file;

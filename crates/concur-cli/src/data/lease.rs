@@ -1,9 +1,10 @@
 //! `concur lease`: grant, revoke, keep-alive, timetolive, list.
 
-use crate::connection::{ConnectArgs, block_on, parse_seconds};
+use crate::connection::{ConnectArgs, block_on};
 use crate::data::store::{NamespaceArgs, format_lease_id, parse_lease_id};
 use crate::terminal::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::terminal::output::{OutputArgs, Table, escape_bytes};
+use crate::terminal::seconds::parse_seconds;
 use clap::{Args, Subcommand};
 use concur_client::ClientError;
 use concur_client::admin::etcd::{Connection, RequestKind};

@@ -8,11 +8,12 @@ mod watchdog;
 
 pub(crate) use watchdog::run as run_watchdog;
 
-use crate::connection::{ConnectArgs, block_on, parse_seconds, parse_timeout};
+use crate::connection::{ConnectArgs, block_on, parse_timeout};
 use crate::data::store::{NamespaceArgs, format_lease_id};
 use crate::start::signals::{FORWARDED, Signals};
 use crate::terminal::exit::{CliResult, ExitStatus, Failure, MessageKind, from_exit_code, print_message};
 use crate::terminal::output::{OutputArgs, escape_bytes, insert_bytes, own_variable, unless_reader_leaves};
+use crate::terminal::seconds::parse_seconds;
 use clap::{Args, Subcommand};
 use concur_client::{Leader, Lock, LockError, LockMode, LockOptions, Sequencer, Store};
 use serde_json::{Map, Value, json};

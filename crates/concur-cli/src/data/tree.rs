@@ -9,6 +9,7 @@ use crate::data::store::{LevelParser, warn_if_interrupted};
 use crate::start::zookeeper::TREE_NAMESPACE;
 use crate::terminal::exit::{CliResult, ExitStatus, Failure};
 use crate::terminal::output::{OutputArgs, Table, escape_bytes, insert_bytes, unless_reader_leaves, write_stdout};
+use crate::terminal::seconds::parse_seconds;
 use bytes::Bytes;
 use clap::{Args, Subcommand};
 use concur_client::admin::{self, Admin};
@@ -462,7 +463,7 @@ fn parse_path_prefix(text: &str) -> Result<String, String> {
 }
 
 fn parse_ttl(text: &str) -> Result<Duration, String> {
-    let ttl = crate::connection::parse_seconds(text).filter(|ttl| ttl.as_millis() > 0);
+    let ttl = parse_seconds(text).filter(|ttl| ttl.as_millis() > 0);
     ttl.ok_or_else(|| "expected seconds or a duration with a unit: 30, 500ms, 2h".into())
 }
 

@@ -3,10 +3,11 @@
 mod apply;
 mod write;
 
-use crate::connection::{ConnectArgs, block_on, parse_seconds, parse_timeout};
+use crate::connection::{ConnectArgs, block_on, parse_timeout};
 use crate::keyspace::tables::{count_states, shard_filter};
 use crate::terminal::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::terminal::output::{OutputArgs, Table};
+use crate::terminal::seconds::parse_seconds;
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use concur::shard_names::keyspace_of_shard;

@@ -3,7 +3,7 @@
 use super::region::suggest_jurisdiction;
 use crate::access::password::RootPasswordArgs;
 use crate::audit::evidence::{findings, join};
-use crate::connection::{AnyNodeArgs, OnlyNamespaceArgs, block_on, parse_seconds};
+use crate::connection::{AnyNodeArgs, OnlyNamespaceArgs, block_on};
 use crate::data::store::LevelParser;
 use crate::keyspace::tables::{needs_attention, routes_table, shard_filter};
 use crate::recovery::namespace::{RecoverArgs, ReleaseArgs};
@@ -12,6 +12,7 @@ use crate::terminal::directory_args::{ConsentArgs, ListArgs, ProgressArgs};
 use crate::terminal::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::terminal::flag_sources::FlagSources;
 use crate::terminal::output::{Table, or_dash};
+use crate::terminal::seconds::parse_seconds;
 use clap::{Args, Subcommand, ValueEnum};
 use concur::shard_names::fold_shard_messages;
 use concur_client::admin::etcd::Target;

@@ -17,6 +17,7 @@ mod trees;
 
 use crate::start::log_writer::{self, stream_output};
 use crate::terminal::exit::{CliResult, ExitStatus, Failure};
+use crate::terminal::seconds::parse_seconds;
 use crate::terminal::text_file;
 use addresses::parse_address;
 use clap::{Args, ValueEnum};
@@ -490,7 +491,7 @@ fn parse_emulated_rtt(text: &str) -> Result<(String, Duration), String> {
 
 /// Parses a token's lifetime into whole seconds.
 fn parse_token_ttl(text: &str) -> Result<u64, String> {
-    let seconds = crate::connection::parse_seconds(text).map(|ttl| ttl.as_secs()).filter(|seconds| *seconds > 0);
+    let seconds = parse_seconds(text).map(|ttl| ttl.as_secs()).filter(|seconds| *seconds > 0);
     seconds.ok_or_else(|| "expected a positive number of seconds, or a duration of at least 1s, such as 5min".into())
 }
 

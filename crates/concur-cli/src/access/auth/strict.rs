@@ -1,10 +1,11 @@
 //! `concur auth strict`.
 
-use crate::connection::{ConnectArgs, block_on, parse_seconds};
+use crate::connection::{ConnectArgs, block_on};
 use crate::terminal::confirmation::confirm_at_terminal;
 use crate::terminal::exit::{CliResult, ExitStatus, Failure};
 use crate::terminal::flag_sources::FlagSources;
 use crate::terminal::output::OutputArgs;
+use crate::terminal::seconds::parse_seconds;
 use clap::{Args, ValueEnum};
 use concur::shard_names::join_namespaces;
 use concur_client::admin::{Admin, Cause};
