@@ -70,8 +70,10 @@ fn status_of_a_keyspace_warns_that_its_third_site_is_down() {
     cluster.kill(4);
 
     let cli = cluster.cli_at(&EAST);
-    let output = cli.retry_until("status --keyspace users", |output| text(&output.stdout).contains("the third site is down"));
-    assert!(output.status.success() && text(&output.stdout).contains("likewise 1 other shard"), "{output:?}");
+    // A shard that has just begun an epoch first gives that as its reason.
+    let names_both_shards = |report: &str| report.contains("the third site is down") && report.contains("likewise 1 other shard");
+    let output = cli.retry_until("status --keyspace users", |output| names_both_shards(&text(&output.stdout)));
+    assert!(output.status.success(), "{output:?}");
 }
 
 fn wait_until_protected(cluster: &Cluster) {
