@@ -365,7 +365,7 @@ impl ServeArgs {
     }
 
     fn retention(&self) -> CliResult<Retention> {
-        parse_retention(self.auto_compaction_mode == CompactionMode::Revision, &self.auto_compaction_retention, parse_duration)
+        parse_retention(self.auto_compaction_mode == CompactionMode::Revision, &self.auto_compaction_retention, parse_retention_period)
     }
 }
 
@@ -437,6 +437,12 @@ pub(crate) fn parse_retention(is_revision_mode: bool, text: &str, parse_period: 
             }
         }
     })
+}
+
+/// A period in Go's syntax or in ours. `1M` is refused, because a minute in place of a month would discard the history.
+fn parse_retention_period(text: &str) -> Option<Duration> {
+    let may_mean_months = text.trim().ends_with('M');
+    parse_go_duration(text).or_else(|| parse_duration(text).filter(|_| !may_mean_months))
 }
 
 /// Reads and validates a configuration file.
@@ -571,13 +577,14 @@ mod tests {
             ("90m0s", minutes(90)),
             ("30min", minutes(30)),
             ("1d", hours(24)),
+            ("1M", None),
             ("-1", None),
             ("5x", None),
             ("h", None),
             ("", None),
             ("0s", Some(Retention::Everything)),
         ] {
-            assert_eq!(parse_retention(false, text, parse_duration).ok(), expected, "{text}");
+            assert_eq!(parse_retention(false, text, parse_retention_period).ok(), expected, "{text}");
         }
         assert_eq!(parse_retention(true, "1000", parse_duration).ok(), Some(Retention::Revisions { keep: 1000 }));
         assert_eq!(parse_retention(true, "0", parse_duration).ok(), Some(Retention::Everything));
