@@ -128,7 +128,7 @@ pub fn sweep_with(config: &SweepConfig, run: SeedRunner<'_>, replay: ReplayComma
                     break;
                 }
                 let failures_before = worker_sweep.failures.len();
-                worker_sweep.run_seed(run, replay, config, config.first + index);
+                worker_sweep.run_seed(run, replay, config, config.first.wrapping_add(index));
                 let new_failures = (worker_sweep.failures.len() - failures_before) as u64;
                 let failures = failure_count.fetch_add(new_failures, Ordering::Relaxed) + new_failures;
                 if failures >= config.failures_max as u64 {

@@ -26,6 +26,12 @@ fn check_without_a_seed_is_no_verdict() {
 }
 
 #[test]
+fn seeds_of_a_check_continue_after_the_largest() {
+    let output = command(&TempDir::new("last-seeds"), &format!("check --strategy raft --seeds 2 --first {}", u64::MAX)).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+}
+
+#[test]
 fn remote_location_is_not_taken_for_a_local_path() {
     let dir = TempDir::new("remote-paths");
     for line in [
