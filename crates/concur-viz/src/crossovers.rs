@@ -31,7 +31,7 @@ pub struct Crossing {
     pub winner: String,
 }
 
-/// A [`Crossovers`] chart that reports only its explicit [`crossings`](Crossovers::crossings), for data in which others may be noise.
+/// A [`Crossovers`] chart that reports only its explicit `crossings`, for data in which others may be noise.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ConfirmedCrossovers(pub Crossovers);
 
