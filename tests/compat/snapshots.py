@@ -108,8 +108,8 @@ class Server(testkit.Member):
             (role, self.json("role", "get", role).get("perm")) for role in roles]
 
 
-def start_etcd(directory, program=None):
-    return Server(directory, program or etcd, "--log-level", "error")
+def start_etcd(directory, *flags, program=None):
+    return Server(directory, program or etcd, "--log-level", "error", *flags)
 
 
 def start_concur(directory):
@@ -203,7 +203,8 @@ def check_etcd_to_concur():
 def check_import(name, program=None):
     """An etcd data directory is rejected after SIGKILL, and imported after a restart and a clean stop."""
     directory, new = path(f"{name}.etcd"), path(f"{name}.concur")
-    source = start_etcd(directory, program=program)
+    # By default, etcd commits every 100 ms, so its database may be complete when it is killed.
+    source = start_etcd(directory, "--backend-batch-interval", "1h", program=program)
     write_history(source, "one")
     source.ctl("compaction", str(source.revision() - 3))
     write_history(source, "two")
