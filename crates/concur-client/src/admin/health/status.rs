@@ -78,7 +78,15 @@ impl Admin {
         let connection = self.connector.connect().await?;
         let connector = self.connector.following(&connection);
         // The assessment waits briefly for elections, so the nodes are asked after it.
-        let (health, directory) = tokio::join!(fetch_health(&connection), fetch_directory(&connector));
+        let (health, mut directory) = tokio::join!(fetch_health(&connection), fetch_directory(&connector));
+        // A report that names the directory shows that there is one, and that the user may list it.
+        let is_directory = |namespace: &NamespaceStatus| namespace.name == concur_directory::DIRECTORY_NAME;
+        let has_directory = health.as_ref().is_some_and(|health| health.namespaces.iter().any(is_directory));
+        if has_directory && directory.is_none() {
+            // A new cluster may have founded its directory during that wait.
+            directory = Box::pin(fetch_directory(&connector)).await;
+        }
+
         let tasks = if let Some(Ok(cluster)) = &directory {
             probe_nodes(&connector, cluster)
         } else {
@@ -89,9 +97,6 @@ impl Admin {
             // etcd's tokens may be valid only at the member that issued them.
             poll_members(if health.is_some() { &connector } else { &self.connector }, members)
         };
-        // A report that names the directory shows that there is one, and that the user may list it.
-        let is_directory = |namespace: &NamespaceStatus| namespace.name == concur_directory::DIRECTORY_NAME;
-        let has_directory = health.as_ref().is_some_and(|health| health.namespaces.iter().any(is_directory));
         let directory = directory.and_then(Result::ok);
         let health = health.unwrap_or_else(|| {
             let findings = directory.iter().flat_map(health::unchecked_protections).map(Into::into).collect();
