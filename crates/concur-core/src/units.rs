@@ -77,9 +77,10 @@ pub fn parse_size(text: &str) -> Option<u64> {
     // `8G` is refused, because programs disagree on whether it is a power of 1000 or of 1024.
     let unit = bytesize::ParseOptions::default().reject_short_units().parse_unit(unit_name).ok()?;
 
-    // A fraction of a byte usually means that the unit was forgotten.
+    // A fraction of a byte usually means that the unit was forgotten, unless it is a rounding error, as in `4.1 GB`.
     let bytes: f64 = number * unit;
-    (bytes.fract() == 0.0 && bytes <= SIZE_MAX as f64).then_some(bytes as u64)
+    let is_whole = (bytes - bytes.round()).abs() <= bytes * f64::EPSILON;
+    (is_whole && bytes <= SIZE_MAX as f64).then_some(bytes.round() as u64)
 }
 
 fn split_number(text: &str) -> Option<(f64, &str)> {
@@ -161,6 +162,8 @@ mod tests {
             ("2KB", 2_000),
             ("2 MB", 2_000_000),
             ("2 GB", 2_000_000_000),
+            ("4.1 GB", 4_100_000_000),
+            ("8.2MB", 8_200_000),
             ("512 KiB", 512 << 10),
             ("1.5 MiB", 3 << 19),
             ("1.5 mib", 3 << 19),
