@@ -10,7 +10,7 @@ use crate::connection::address::is_same_address;
 use crate::connection::cluster_check::ClusterCheck;
 use crate::connection::scope::locate;
 use crate::retry::failures::failure_of;
-use concur_core::{GroupId, MemberState, Wire};
+use concur_core::{GroupId, Wire};
 use concur_directory::alarms::DIVERGED_ALARM;
 use concur_directory::finding::Cause;
 use concur_directory::health::ReportedFinding;
@@ -19,7 +19,7 @@ use concur_directory::{ClusterIdentity, ClusterView, DIRECTORY_NAME, NODES_MAX, 
 use concur_peers::Configuration;
 use concur_proto::concur::admin::v1::admin_client::AdminClient;
 use concur_proto::concur::admin::v1::{self as pb, NodeHealth};
-use concur_proto::concur::v1::{GroupStatus, StatusReply};
+use concur_proto::concur::v1::StatusReply;
 use concur_tls::ConnectCause;
 use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
@@ -208,8 +208,9 @@ impl Collector {
     fn add(&mut self, address: String, Reply { own_status, nodes, view }: Reply) {
         self.add_reports(nodes);
         for group in own_status.groups {
-            let listed_id = view.namespace(&group.namespace).map(|listed| listed.id);
-            self.add_group(&own_status.name, group, listed_id);
+            if let Ok(configuration) = Configuration::from_bytes(&group.configuration) {
+                self.configurations.insert((group.namespace, group.epoch), configuration);
+            }
         }
         self.listings.push((address, own_status.name, view));
     }
@@ -230,21 +231,8 @@ impl Collector {
                 report.is_complete = node.errors.len() == report.erased_votes.len();
                 report.has_lost_disk |= node.findings.iter().any(|finding| finding.cause == Cause::DiskLost.as_str());
                 report.replicas = replica_reports(node.replicas);
-                // An earlier release drops them from the reports that it relays.
-                report.removed_replicas.extend(replica_reports(node.removed_replicas));
+                report.removed_replicas = replica_reports(node.removed_replicas);
             }
-        }
-    }
-
-    /// Adds a group of a node's native status. Earlier releases report a removed replica only there, and without its id.
-    fn add_group(&mut self, node: &str, group: GroupStatus, listed_id: Option<GroupId>) {
-        if MemberState::from_name(&group.role) == Some(MemberState::Removed)
-            && let Some((id, report)) = listed_id.zip(self.reports.get_mut(node))
-        {
-            report.removed_replicas.entry(group.namespace.clone()).or_insert_with(|| removed_replica_report(id, &group));
-        }
-        if let Ok(configuration) = Configuration::from_bytes(&group.configuration) {
-            self.configurations.insert((group.namespace, group.epoch), configuration);
         }
     }
 
@@ -300,11 +288,6 @@ impl Collector {
     }
 }
 
-fn removed_replica_report(id: GroupId, group: &GroupStatus) -> ReplicaReport {
-    let voters = group.members.iter().filter(|member| group.voters.contains(&member.node)).map(|member| member.name.clone());
-    replica_report(pb::ReplicaStatus { namespace_id: id.0, epoch: group.epoch, voters: voters.collect(), ..Default::default() })
-}
-
 fn replica_reports(replicas: Vec<pb::ReplicaStatus>) -> BTreeMap<String, ReplicaReport> {
     replicas.into_iter().map(|replica| (replica.namespace.clone(), replica_report(replica))).collect()
 }
@@ -325,7 +308,6 @@ fn replica_report(replica: pb::ReplicaStatus) -> ReplicaReport {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use concur_proto::concur::v1::MemberStatus;
 
     fn report(removed_replicas: Vec<pb::ReplicaStatus>) -> pb::NodeStatus {
         pb::NodeStatus { name: "n1".into(), health: NodeHealth::Healthy.into(), removed_replicas, ..Default::default() }
@@ -348,24 +330,9 @@ mod tests {
     }
 
     #[test]
-    fn relay_by_an_earlier_release_keeps_a_removed_replica() {
+    fn removed_replica_is_collected() {
         let mut collector = Collector::default();
         collector.add_reports(vec![report(vec![pb::ReplicaStatus { namespace: "orders".into(), epoch: 4, ..Default::default() }])]);
-        collector.add_reports(vec![report(Vec::new())]);
         assert_eq!(collector.reports["n1"].removed_replicas["orders"].epoch, 4);
-    }
-
-    #[test]
-    fn native_status_shows_the_removed_replica_of_an_earlier_release() {
-        let mut collector = Collector::default();
-        collector.add_reports(vec![report(Vec::new())]);
-        for role in ["voter", "removed"] {
-            let members = [(1, "n0"), (2, "n2")].map(|(node, name)| MemberStatus { node, name: name.into(), ..Default::default() }).into();
-            let group = GroupStatus { namespace: role.into(), role: role.into(), epoch: 4, voters: vec![1], members, ..Default::default() };
-            collector.add_group("n1", group, Some(GroupId(7)));
-        }
-
-        let removed = collector.reports["n1"].removed_replicas.values().map(|it| (it.id, it.epoch, it.voters.join(",")));
-        assert_eq!(Vec::from_iter(removed), [(GroupId(7), 4, "n0".into())]);
     }
 }

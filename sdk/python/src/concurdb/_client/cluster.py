@@ -285,7 +285,7 @@ def _encode_options(options: NamespaceOptions) -> Json:
         # An absent list keeps its value, but `{"names": null}` is an empty one.
         if value is None:
             continue
-        # A node of an earlier release rejects this field.
+        # A node of 0.1.2 rejects this field.
         if name == "allow" and not value:
             continue
         fields = message.setdefault("settings", {}) if name in ("quota_bytes", "share", "lead", "reads", "etcd_port") else message

@@ -1,7 +1,6 @@
 """Parses the packed form of a range response, which takes less than half the CPU time of its JSON.
 
-Its first line is the JSON object without the keys, whose number follows. A member of an earlier release
-ignores the request for this form, and sends JSON.
+Its first line is the JSON object without the keys, whose number follows.
 """
 
 import dataclasses
