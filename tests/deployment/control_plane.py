@@ -143,7 +143,7 @@ def issue_certificates():
         ca = name if "selfSigned" in issuer else issuer["ca"]["secretName"]
         command = f"openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout {name}.key -out {name}.crt"
         if spec.get("isCA"):
-            run(f"{command} -subj /CN={spec['commonName']}")
+            run(f"{command} -subj /CN={spec['commonName']} -addext keyUsage=critical,keyCertSign")
         elif Path(f"{ca}.crt").exists():
             names = ",".join(f"DNS:{host}" for host in spec["dnsNames"])
             usages = ",".join(usage.replace(" auth", "Auth") for usage in spec["usages"] if usage.endswith(" auth"))
