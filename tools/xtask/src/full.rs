@@ -71,7 +71,7 @@ pub(crate) const PARTS: &[Check] = &[
         .reads(&[PROGRAM, Code(&["tests/system/certificates"]), DEPLOYMENT])
         .counts("MiB in the large store", 1024, 32),
     Check::new("upgrade", Waits(2), run_upgrade_tests)
-        .needs(&["shipped", "earlier-releases"])
+        .needs(&["tools", "shipped", "earlier-releases"])
         .reads(&[PROGRAM, Code(&["tests/released", "tests/compat/zookeeper"])])
         .counts("rolling upgrades from the last release, cycling through the strategies", 6, 1),
     Check::new("keyspaces", Waits(2), run_keyspace_tests)
@@ -439,7 +439,11 @@ fn run_upgrade_tests(options: &Options) -> Result<()> {
     for name in ["access", "added_member", "restore_during_upgrade", "apply"] {
         from_last_release(name).run()?;
     }
-    from_last_release("backup_timer").arg(released::checkout(LAST_RELEASE_COMMIT)?).run()?;
+
+    // It imports the released Python client, which needs the package's dependencies.
+    let mut backup_timer = command(sdk::python());
+    backup_timer.arg("tests/released/backup_timer.py").arg(&last_binary).arg(&current_binary);
+    backup_timer.arg(released::checkout(LAST_RELEASE_COMMIT)?).run()?;
     run_early_release_tests(&current_binary)
 }
 
