@@ -54,7 +54,11 @@ async fn reference_is_resolved_or_replaced_by_a_new_password() {
 
     let recover = format!("recover --force-new-cluster --yes --data-dir {}", fleet.cluster.data_dir(2).display());
     fleet.command(&recover).assert_fails_with(1, &["`root` of orders", "--root-password"]);
-    fleet.run(&format!("{recover} --root-password new"));
+    let recover = format!("{recover} --root-password new");
+    for line in [recover.clone(), format!("{recover} --dry-run")] {
+        fleet.command(&line).assert_fails_with(1, &["nothing was changed", "the new cluster is open", "--accept-open"]);
+    }
+    fleet.run(&format!("{recover} --accept-open"));
     fleet.cluster.start(2);
     assert!(fleet.retry(&format!("get key -n orders --user root:new --endpoints {}", fleet.cluster.client_address(2))).contains("value"));
 }

@@ -273,6 +273,6 @@ async fn tree_needs_a_quorum_of_its_users_and_denies_nobody_without_it() {
     assert_eq!(ann.get("/node").await.unwrap(), "data");
 
     (0..3).for_each(|i| cluster.kill(i));
-    let recovery = cluster.assert_success(&mut cluster.cli().command("recover --force-new-cluster --data-dir n2 --yes"));
-    assert!(text(&recovery.stderr).contains("the cluster is now open"), "{}", text(&recovery.stderr));
+    let recovery = cluster.assert_success(&mut cluster.cli().command("recover --force-new-cluster --data-dir n2 --yes --accept-open"));
+    assert!(text(&recovery.stderr).contains("the new cluster is open"), "{}", text(&recovery.stderr));
 }

@@ -168,6 +168,9 @@ pub(crate) struct OfflineRecoveryArgs {
     /// Recover even if this node's state has diverged from the other members'
     #[arg(long)]
     accept_divergence: bool,
+    /// Recover a node that lacks the protected primary namespace, which leaves the new cluster open
+    #[arg(long)]
+    accept_open: bool,
     /// An exported audit log, in which to look for erasures that this node has missed
     #[arg(long, env = "CONCUR_AUDIT_LOG", value_name = "FILE")]
     audit_log: Option<PathBuf>,
@@ -327,6 +330,7 @@ impl OfflineRecoveryArgs {
         print_message(MessageKind::Note, DATA_LOSS_WARNING);
         let mut options = RecoveryOptions::default();
         options.accept_divergence = self.accept_divergence;
+        options.accept_open = self.accept_open;
         options.audit_log = self.audit_log;
         options.dry_run = self.dry_run;
         (options.ignore_quorum, options.root_password) = (self.ignore_quorum, self.password_args.read()?.map(RootPassword::new));

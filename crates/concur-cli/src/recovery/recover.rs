@@ -12,8 +12,16 @@ use concur_client::admin::{self, ErrorKind, NamespaceAction, NamespaceRecovery, 
 use serde_json::json;
 use std::time::Duration;
 
-const OFFLINE_FIELDS: [&str; 7] =
-    ["data_dir", "audit_log", "ignore_quorum", "accept_divergence", "root_password", "root_password_stdin", "root_password_file"];
+const OFFLINE_FIELDS: [&str; 8] = [
+    "data_dir",
+    "audit_log",
+    "ignore_quorum",
+    "accept_divergence",
+    "accept_open",
+    "root_password",
+    "root_password_stdin",
+    "root_password_file",
+];
 
 /// Bring a cluster back after it has lost nodes
 ///

@@ -119,7 +119,7 @@ const COMMANDS: &[(&str, &str)] = &[
 
 const FLAGS: &[(&str, &str)] = &[
     ("--accept-divergence", "`RecoveryOptions::accept_divergence`"),
-    ("--accept-open", "`DirectoryRequest::accept_open`"),
+    ("--accept-open", "`accept_open` in `RecoveryOptions` or `DirectoryRequest`"),
     ("--advertise-client-urls", "`ServeOptions::advertise_client`"),
     ("--allow", "`Cluster::apply_with_consent`"),
     ("--allow-mixed-cuts", "`allow_mixed_cuts` in `NodeList` or `RestoreOptions`"),

@@ -14,7 +14,7 @@ use crate::archive::{known_warnings, read_audit_file, unknown_erasures_note};
 use crate::restore::engine_sink::{EngineSink, visit_entries};
 use crate::restore::inspection::{CUSTOM_KIND, kind_name};
 use crate::restore::ownership::OwnerGuard;
-use crate::restore::root_password::{RootPassword, check_no_references};
+use crate::restore::root_password::{RootPassword, check_no_references, refusal};
 use crate::restore::{CACHE_BYTES, OfflineError, begin_history, group_id, namespace_name, state_summary};
 use bytes::Bytes;
 use concur_core::{BootCount, Config, Corrupt, Epoch, GroupId, Ordering, ReplicaId, StateMachine, Strategy};
@@ -73,6 +73,8 @@ pub struct RecoveryOptions {
     pub ignore_quorum: bool,
     /// Whether to recover from a state that differed from the other members'.
     pub accept_divergence: bool,
+    /// Whether to recover a node of a protected cluster that lacks the protected primary namespace. The new cluster is open.
+    pub accept_open: bool,
     /// Replaces references to the operator's password. They need it unless the node also has the protected primary namespace.
     pub root_password: Option<RootPassword>,
     /// An exported audit log of the cluster, in which to look for the erasures that the node has missed.
@@ -222,16 +224,30 @@ fn recover_groups(
         )?;
     }
 
+    // The stored directory may lack the grace period's latest change, and 0.1.2 could protect a cluster without a grace period.
+    let is_protected =
+        |directory: concur_node::Directory| directory.operators.primary.is_enabled || directory.strict_access_grace_s > Some(0);
+    let loses_operators = directory.is_some() && !has_operator && !is_interrupted;
+    let opens_cluster =
+        loses_operators && (node.stored_directory().is_some_and(is_protected) || concur_node::load_strict_access(data_dir)? > 0);
+    if opens_cluster {
+        let effect = "this node lacks the protected primary namespace, so the new cluster is open: trees and machines need no login";
+        if !options.accept_open {
+            let remedy =
+                "Recover an up-to-date member of the primary namespace, restore a backup, or run `concur recover` with --accept-open";
+            return Err(refusal(format!("{effect}. {remedy}")));
+        }
+        warnings.push(effect.into());
+    }
+
     if options.dry_run {
         return Ok(RecoveryReport { groups: Vec::new(), warnings, unknown_erasures });
     }
 
-    // If the recovery does not begin, the old directory turns the setting on again, and a repetition warns again.
-    let is_listed_as_strict = node.stored_directory().is_some_and(|directory| directory.strict_access_grace_s > Some(0));
-    if directory.is_some() && !has_operator && !is_interrupted && (is_listed_as_strict || concur_node::load_strict_access(data_dir)? > 0) {
+    // If the recovery does not begin, the old directory closes the cluster again, and a repetition needs consent again.
+    if opens_cluster {
         concur_node::store_strict_access(data_dir, 0)?;
         concur_node::store_access_rules(data_dir, &concur_node::AccessRules::Open)?;
-        warnings.push("this node lacks the primary namespace, so the cluster is now open: trees and machines need no login".into());
     }
 
     begin_recovery(&dir)?;

@@ -62,6 +62,6 @@ pub(super) fn open_cluster_error() -> OfflineError {
     refusal(reason.into())
 }
 
-pub(super) fn refusal(reason: String) -> OfflineError {
+pub(crate) fn refusal(reason: String) -> OfflineError {
     concur_node::io("nothing was changed")(std::io::Error::new(std::io::ErrorKind::InvalidInput, reason)).into()
 }
