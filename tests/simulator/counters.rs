@@ -2,7 +2,7 @@
 
 use crate::SHRINK_BUDGET;
 use bytes::Bytes;
-use concur_core::{ApplyContext, Corrupt, Footprint, Freshness, Rng, StateMachine, Wire};
+use concur_core::{ApplyContext, Corrupt, Footprint, Level, Rng, StateMachine, Wire};
 use concur_sim::kind::{Checker, GeneratedOperation, History, Kind, Machine, OpId, OperationMix, Ordering, ReadQuery, Workload};
 use concur_sim::{Group, Operation, OperationKind, Options, Simulator, SweepConfig, Verdict, Violation};
 use std::collections::BTreeMap;
@@ -147,7 +147,7 @@ impl Checker for SumChecker {
             let mut earlier_ops = completed_ops
                 .iter()
                 .filter(|(other, _)| other.operation.key == entry.operation.key && other.returned_at < Some(entry.invoked_at));
-            if entry.level == Freshness::Strong
+            if entry.level == Level::Strong
                 && let Some((other, larger_sum)) = earlier_ops.find(|&&(_, other_sum)| other_sum > sum)
             {
                 return violation_verdict("stale sum", format!("{} returned {sum} after {} had returned {larger_sum}", entry.id, other.id));

@@ -11,7 +11,7 @@ use concur::apply::QuorumChoice;
 use concur::{RoundTrips, Scenario, System};
 use concur_client::admin::Admin;
 use concur_client::directory::{ClusterView, DirectoryRequest, RegionRule};
-use concur_client::{Freshness, Options, Store};
+use concur_client::{Level, Options, Store};
 use concur_lab::Search;
 use concur_proto::etcdserverpb::PutRequest;
 use concur_sim::load::{self, Bench, Cost, Load};
@@ -101,7 +101,7 @@ async fn median_write_latency(address: String, namespace: String, is_etcd: bool,
 }
 
 /// The median latency of reads of a key that was written through this member.
-async fn median_read_latency(address: &str, namespace: String, key: String, level: Freshness) -> Duration {
+async fn median_read_latency(address: &str, namespace: String, key: String, level: Level) -> Duration {
     let (store, mut latencies) =
         (Store::open(Options { namespace, prefer_nearest: false, ..Options::new([address]) }).unwrap(), Vec::new());
     let query = concur_client::kv::RangeQuery { key: key.into(), ..Default::default() };
@@ -165,7 +165,7 @@ async fn check_recommendation(cluster: &Cluster, system: &System, recommendation
         mispredictions.extend(((measured_ms / predicted_ms - 1.0).abs() > TOLERANCE).then_some(line));
         if let Some(predicted_ms) = region["reads"]["median_ms"].as_f64() {
             let (address, key) = (cluster.client_address(member_in(&region["nearest_replica"])), text(&region["region"]) + "/0");
-            let read_latency = median_read_latency(address, namespace.clone(), key, Freshness::Eventual).await;
+            let read_latency = median_read_latency(address, namespace.clone(), key, Level::Eventual).await;
             let measured_ms = (read_latency + client_round_trip).as_secs_f64() * 1e3;
             let line = format!("{namespace}, reads in {}: predicted {predicted_ms:.1} ms, measured {measured_ms:.1} ms", region["region"]);
             println!("{line}");

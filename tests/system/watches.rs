@@ -3,7 +3,7 @@
 use crate::{cluster, fault_config};
 use concur_client::kv::Command;
 use concur_client::tree::{NewNode, Tree};
-use concur_client::{Freshness, Options, Store};
+use concur_client::{Level, Options, Store};
 use concur_proto::concur::v1 as pb;
 use concur_proto::concur::v1::concur_client::ConcurClient;
 use concur_testkit::grpc::channel;
@@ -93,9 +93,9 @@ async fn second_restore_of_a_snapshot_is_another_history() {
         stores.push(store);
     }
 
-    let error = stores[0].get("k", Freshness::ReadYourWrites).await.unwrap_err();
+    let error = stores[0].get("k", Level::ReadYourWrites).await.unwrap_err();
     assert!(error.to_string().contains("another history"), "{error}");
-    assert_eq!(stores[1].get("k", Freshness::ReadYourWrites).await.unwrap().value.unwrap().value, "kept");
+    assert_eq!(stores[1].get("k", Level::ReadYourWrites).await.unwrap().value.unwrap().value, "kept");
 }
 
 #[tokio::test]

@@ -5,7 +5,7 @@
 //! The example starts an in-process cluster. `sdk/python/tests/client/test_manual.py` compares it with the pages.
 
 use concur_client::kv::{Compare, Op, Put, Relation, Target, Txn};
-use concur_client::{ClientError, Freshness, Level, LockOptions, Options, Store, Watch};
+use concur_client::{ClientError, Level, LockOptions, Options, Store, Watch};
 use std::time::Duration;
 
 #[tokio::main(flavor = "current_thread")]
@@ -50,7 +50,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let token = store.client().token().to_string();
     let reader = Store::open(options)?;
     reader.client().merge_token(&token.parse()?)?;
-    let colour = reader.get("colour", Freshness::Causal).await?.value.ok_or("no colour")?;
+    let colour = reader.get("colour", Level::Causal).await?.value.ok_or("no colour")?;
     println!("{}", colour.value.escape_ascii()); // green
 
     let lock = store.acquire("report", LockOptions::new(Duration::from_secs(10))).await?;

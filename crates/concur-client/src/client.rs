@@ -18,7 +18,7 @@ use crate::session::token_tracker::TokenTracker;
 use crate::session::{SequenceGuard, SessionManager};
 use crate::transaction::{Ticket, WriteClaims};
 use bytes::Bytes;
-use concur_core::{Confirmation, Freshness, HistoryMismatch, Level, ReadToken};
+use concur_core::{Confirmation, HistoryMismatch, Level, ReadToken};
 use concur_kv::keyspace::KeyspaceMap;
 use concur_proto::concur::admin::v1::rejection::Reason;
 use concur_proto::concur::v1 as pb;
@@ -33,7 +33,7 @@ use tonic::metadata::MetadataValue;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ReadOptions {
     /// The read level; if `None`, the namespace's `reads` setting.
-    pub level: Option<Freshness>,
+    pub level: Option<Level>,
     /// Whether a member may fall back to the level `eventual` if it cannot serve the requested level in time.
     pub degrade: bool,
 }
@@ -249,13 +249,13 @@ impl Client {
         }
     }
 
-    /// Reads from the namespace's state machine at a [`Level`] or a [`Freshness`]. The response is never staler than that level allows.
+    /// Reads from the namespace's state machine at a [`Level`] or a [`Level`]. The response is never staler than that level allows.
     ///
     /// # Errors
     ///
     /// As for [`read_with`](Self::read_with).
-    pub async fn read(&self, level: impl Into<Freshness>, query: Bytes) -> Result<Stamped<Bytes>, ClientError> {
-        self.read_with(ReadOptions { level: Some(level.into()), degrade: false }, query).await.map(|(stamped_response, _)| stamped_response)
+    pub async fn read(&self, level: Level, query: Bytes) -> Result<Stamped<Bytes>, ClientError> {
+        self.read_with(ReadOptions { level: Some(level), degrade: false }, query).await.map(|(stamped_response, _)| stamped_response)
     }
 
     /// Reads, and accepts a staler response if the member cannot serve the level within one attempt. Also returns the level served.
@@ -263,8 +263,8 @@ impl Client {
     /// # Errors
     ///
     /// As for [`read_with`](Self::read_with).
-    pub async fn read_or_degrade(&self, level: impl Into<Freshness>, query: Bytes) -> Result<(Stamped<Bytes>, Freshness), ClientError> {
-        self.read_with(ReadOptions { level: Some(level.into()), degrade: true }, query).await
+    pub async fn read_or_degrade(&self, level: Level, query: Bytes) -> Result<(Stamped<Bytes>, Level), ClientError> {
+        self.read_with(ReadOptions { level: Some(level), degrade: true }, query).await
     }
 
     /// The positions that this client has read and written. The token can be passed as text to another client's [`Client::merge_token`],
@@ -304,7 +304,7 @@ impl Client {
     /// - [`ClientError::NotDone`] if the timeout or the retry budget ran out.
     /// - [`ClientError::Refused`] if the request was rejected and a retry cannot help, for example because the read token belongs to
     ///   another history.
-    pub async fn read_with(&self, options: ReadOptions, query: Bytes) -> Result<(Stamped<Bytes>, Freshness), ClientError> {
+    pub async fn read_with(&self, options: ReadOptions, query: Bytes) -> Result<(Stamped<Bytes>, Level), ClientError> {
         Ok(self.read_until(options, query, QueryCost::Unbounded, self.deadline()).await?)
     }
 
@@ -314,7 +314,7 @@ impl Client {
         query: Bytes,
         cost: QueryCost,
         deadline: Instant,
-    ) -> Result<(Stamped<Bytes>, Freshness), CallFailure> {
+    ) -> Result<(Stamped<Bytes>, Level), CallFailure> {
         self.read_within(options, query, cost, None, deadline).await
     }
 
@@ -326,10 +326,10 @@ impl Client {
         cost: QueryCost,
         bytes_max: Option<usize>,
         deadline: Instant,
-    ) -> Result<(Stamped<Bytes>, Freshness), CallFailure> {
-        let level = options.level.unwrap_or(Freshness::Strong);
+    ) -> Result<(Stamped<Bytes>, Level), CallFailure> {
+        let level = options.level.unwrap_or(Level::Strong);
         let mut plan = RetryPlan { follows_successor: !level.uses_token(), ..RetryPlan::read(deadline) };
-        let is_weak = level != Freshness::Strong || (options.level.is_none() && self.inner.is_default_level_weak.load(Ordering::Relaxed));
+        let is_weak = level != Level::Strong || (options.level.is_none() && self.inner.is_default_level_weak.load(Ordering::Relaxed));
         if is_weak || self.inner.has_local_reads.load(Ordering::Relaxed) {
             plan.route = Route::Member;
         }
@@ -353,7 +353,7 @@ impl Client {
 
         let level = if reply.level.is_empty() { level } else { reply.level.parse().unwrap_or(level) };
         if options.level.is_none() {
-            self.inner.is_default_level_weak.store(level != Freshness::Strong, Ordering::Relaxed);
+            self.inner.is_default_level_weak.store(level != Level::Strong, Ordering::Relaxed);
         }
         self.inner.has_local_reads.store(reply.stamp.as_ref().is_some_and(|stamp| stamp.has_local_reads), Ordering::Relaxed);
         let (stamped_response, served_level) = self.record_response(reply.payload, reply.stamp, reply.namespace_id)?;
@@ -362,13 +362,13 @@ impl Client {
     }
 
     fn read_request(&self, options: ReadOptions, query: &Bytes, deadline_ms: u32) -> Request<Call> {
-        let level = options.level.unwrap_or(Freshness::Strong);
+        let level = options.level.unwrap_or(Level::Strong);
         let read = pb::ReadRequest {
             namespace: self.inner.options.namespace.clone(),
             level: level_to_proto(level) as i32,
             // The namespace's level may depend on the token.
-            token: self.inner.token_tracker.token_for_read(options.level.unwrap_or(Freshness::Causal)),
-            staleness_ms_max: if let Freshness::Bounded(age) = level { u32::try_from(age.as_millis()).unwrap_or(u32::MAX) } else { 0 },
+            token: self.inner.token_tracker.token_for_read(options.level.unwrap_or(Level::Causal)),
+            staleness_ms_max: if let Level::Bounded(age) = level { u32::try_from(age.as_millis()).unwrap_or(u32::MAX) } else { 0 },
             query: query.clone(),
             deadline_ms,
             degrade: options.degrade,
@@ -480,20 +480,20 @@ enum SendOutcome {
     HistoryMismatch,
 }
 
-fn level_to_proto(level: Freshness) -> pb::Level {
+fn level_to_proto(level: Level) -> pb::Level {
     match level {
-        Freshness::Strong => pb::Level::Strong,
-        Freshness::Bounded(_) => pb::Level::Bounded,
-        Freshness::Causal => pb::Level::Causal,
-        Freshness::Monotonic => pb::Level::Monotonic,
-        Freshness::ReadYourWrites => pb::Level::ReadYourWrites,
-        Freshness::Eventual => pb::Level::Eventual,
+        Level::Strong => pb::Level::Strong,
+        Level::Bounded(_) => pb::Level::Bounded,
+        Level::Causal => pb::Level::Causal,
+        Level::Monotonic => pb::Level::Monotonic,
+        Level::ReadYourWrites => pb::Level::ReadYourWrites,
+        Level::Eventual => pb::Level::Eventual,
     }
 }
 
 /// The level that a member served instead of the requested one: `eventual` after degrading, or `strong`.
-fn level_from_proto(level: pb::Level) -> Freshness {
-    if level == pb::Level::Strong { Freshness::Strong } else { Freshness::Eventual }
+fn level_from_proto(level: pb::Level) -> Level {
+    if level == pb::Level::Strong { Level::Strong } else { Level::Eventual }
 }
 
 impl Client {

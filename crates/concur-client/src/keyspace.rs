@@ -15,7 +15,7 @@ use crate::connection::cluster_check::ClusterCheck;
 use crate::retry::outage::retry_if_lazy;
 use crate::store::removed_prefix_range;
 use crate::watch::prefix_range;
-use crate::{ClientError, Freshness, Options, Stamped, Store, Watch};
+use crate::{ClientError, Level, Options, Stamped, Store, Watch};
 use bytes::Bytes;
 use concur_kv::keyspace::WatchCursor;
 use concur_kv::{DeleteRange, DeleteReply, KeyValue, Op, Put, PutReply, RangeAnswer, RangeQuery, Txn};
@@ -73,7 +73,7 @@ impl Keyspace {
     /// # Errors
     ///
     /// As for [`shard`](Self::shard) and [`Store::query`].
-    pub async fn get(&self, key: impl Into<Bytes>, level: impl Into<Freshness>) -> Result<Stamped<Option<KeyValue>>, ClientError> {
+    pub async fn get(&self, key: impl Into<Bytes>, level: Level) -> Result<Stamped<Option<KeyValue>>, ClientError> {
         let (key, level) = (&key.into(), level.into());
         self.router.with_shard(key, |client| async move { Store::of(client).get(key.clone(), level).await }).await
     }
@@ -111,7 +111,7 @@ impl Keyspace {
     /// # Errors
     ///
     /// As for that method.
-    pub async fn get_prefix(&self, prefix: impl Into<Bytes>, level: impl Into<Freshness>) -> Result<RangeAnswer, ClientError> {
+    pub async fn get_prefix(&self, prefix: impl Into<Bytes>, level: Level) -> Result<RangeAnswer, ClientError> {
         self.range(level, prefix_range(&prefix.into())).await
     }
 
@@ -123,10 +123,10 @@ impl Keyspace {
     /// # Errors
     ///
     /// As for [`pages`](Self::pages), and at the level `strong` as for [`txn`](Self::txn).
-    pub async fn range(&self, level: impl Into<Freshness>, range: RangeQuery) -> Result<RangeAnswer, ClientError> {
+    pub async fn range(&self, level: Level, range: RangeQuery) -> Result<RangeAnswer, ClientError> {
         let level = level.into();
         let pages = self.pages(level, range.clone(), u32::MAX).await?;
-        if level == Freshness::Strong && !pages.is_snapshot(&range).await? {
+        if level == Level::Strong && !pages.is_snapshot(&range).await? {
             return self.range_atomic(range).await;
         }
         pages.collect().await
@@ -137,7 +137,7 @@ impl Keyspace {
     /// # Errors
     ///
     /// As for [`get`](Self::get). [`ClientError::Refused`] if the query names a revision, or sorts by anything but the key.
-    pub async fn pages(&self, level: impl Into<Freshness>, range: RangeQuery, page_keys: u32) -> Result<Pages, ClientError> {
+    pub async fn pages(&self, level: Level, range: RangeQuery, page_keys: u32) -> Result<Pages, ClientError> {
         let level = level.into();
         concur_kv::check_range(&range)?;
         self.router.with_map(&[(&range.key, &range.range_end)], |map| Pages::open(&self.router, map, level, &range, page_keys)).await

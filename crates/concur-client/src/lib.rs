@@ -30,7 +30,7 @@
 //!
 //! [`recipes`] has service discovery, group membership, compare-and-set documents and barriers.
 //!
-//! Each read specifies its [`Freshness`]. The client tracks the read token that the session-based levels need, and [`Client::token`]
+//! Each read specifies its [`Level`]. The client tracks the read token that the session-based levels need, and [`Client::token`]
 //! exports it for another client. [`Store::get_with`] can use the namespace's default level, and [`Store::cache`] serves reads of a prefix
 //! from local memory.
 //!
@@ -68,7 +68,7 @@ pub mod typed;
 mod watch;
 
 pub use client::{Client, ReadOptions, Stamp, Stamped};
-pub use concur_core::{Confirmation, Freshness, HistoryMismatch, Level, ReadToken};
+pub use concur_core::{Confirmation, HistoryMismatch, Level, ReadToken};
 pub use concur_kv::cross_txn::{PartResult, TxnId};
 pub use concur_kv::keyspace::WatchCursor;
 pub use concur_kv::lock::{Leader, LockMode, Sequencer};

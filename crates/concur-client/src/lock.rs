@@ -483,8 +483,7 @@ impl Store {
     /// Waits for a change, and then looks for the claim's turn without a quorum.
     async fn wait_for_turn(&self, acquisition: &mut Acquisition, wakeup: Wakeup) {
         wait_for_change(self, wakeup).await;
-        if let Ok(Stamped { value: Answer::Txn(reply), .. }) = self.query(crate::Freshness::Causal, Query::Txn(acquisition.request())).await
-        {
+        if let Ok(Stamped { value: Answer::Txn(reply), .. }) = self.query(crate::Level::Causal, Query::Txn(acquisition.request())).await {
             acquisition.preview(&reply);
         }
     }

@@ -13,7 +13,7 @@ use crate::retry::random_nonzero;
 use crate::transaction::function_run::record_plain_command;
 use crate::watch::{Watch, Watcher, prefix_range};
 use bytes::Bytes;
-use concur_core::{Confirmation, Freshness, Level, Wire};
+use concur_core::{Confirmation, Level, Wire};
 use concur_kv::{
     Answer, Command, DeleteRange, DeleteReply, KeyValue, LeaseId, Put, PutReply, Query, RangeAnswer, RangeQuery, Reply, Txn, TxnReply,
 };
@@ -109,7 +109,7 @@ impl Store {
     /// # Errors
     ///
     /// As for [`query`](Self::query).
-    pub async fn get(&self, key: impl Into<Bytes>, level: impl Into<Freshness>) -> Result<Stamped<Option<KeyValue>>, ClientError> {
+    pub async fn get(&self, key: impl Into<Bytes>, level: Level) -> Result<Stamped<Option<KeyValue>>, ClientError> {
         let Stamped { value, stamp } = self.range(level, RangeQuery { key: key.into(), ..RangeQuery::default() }).await?;
         Ok(Stamped { value: value.kvs.into_iter().next(), stamp })
     }
@@ -119,7 +119,7 @@ impl Store {
     /// # Errors
     ///
     /// As for [`query`](Self::query).
-    pub async fn get_prefix(&self, prefix: impl Into<Bytes>, level: impl Into<Freshness>) -> Result<Stamped<RangeAnswer>, ClientError> {
+    pub async fn get_prefix(&self, prefix: impl Into<Bytes>, level: Level) -> Result<Stamped<RangeAnswer>, ClientError> {
         self.range(level, prefix_range(&prefix.into())).await
     }
 
@@ -128,7 +128,7 @@ impl Store {
     /// # Errors
     ///
     /// As for [`query`](Self::query).
-    pub async fn range(&self, level: impl Into<Freshness>, range: RangeQuery) -> Result<Stamped<RangeAnswer>, ClientError> {
+    pub async fn range(&self, level: Level, range: RangeQuery) -> Result<Stamped<RangeAnswer>, ClientError> {
         let Stamped { value, stamp } = self.query(level, Query::Range(range)).await?;
         match value {
             Answer::Range(value) => Ok(Stamped { value, stamp }),
@@ -141,11 +141,7 @@ impl Store {
     /// # Errors
     ///
     /// As for [`query`](Self::query).
-    pub async fn get_with(
-        &self,
-        key: impl Into<Bytes>,
-        options: ReadOptions,
-    ) -> Result<(Stamped<Option<KeyValue>>, Freshness), ClientError> {
+    pub async fn get_with(&self, key: impl Into<Bytes>, options: ReadOptions) -> Result<(Stamped<Option<KeyValue>>, Level), ClientError> {
         let (Stamped { value, stamp }, level) = self.range_with(options, RangeQuery { key: key.into(), ..RangeQuery::default() }).await?;
         Ok((Stamped { value: value.kvs.into_iter().next(), stamp }, level))
     }
@@ -155,7 +151,7 @@ impl Store {
     /// # Errors
     ///
     /// As for [`query`](Self::query).
-    pub async fn range_with(&self, options: ReadOptions, range: RangeQuery) -> Result<(Stamped<RangeAnswer>, Freshness), ClientError> {
+    pub async fn range_with(&self, options: ReadOptions, range: RangeQuery) -> Result<(Stamped<RangeAnswer>, Level), ClientError> {
         let (Stamped { value, stamp }, level) = self.query_with(options, Query::Range(range), None).await?;
         match value {
             Answer::Range(value) => Ok((Stamped { value, stamp }, level)),
@@ -322,8 +318,8 @@ impl Store {
     /// # Errors
     ///
     /// [`ClientError::Store`] if the store rejects the query, or any error of [`Client::read_with`].
-    pub async fn query(&self, level: impl Into<Freshness>, query: Query) -> Result<Stamped<Answer>, ClientError> {
-        Ok(self.query_with(ReadOptions { level: Some(level.into()), degrade: false }, query, None).await?.0)
+    pub async fn query(&self, level: Level, query: Query) -> Result<Stamped<Answer>, ClientError> {
+        Ok(self.query_with(ReadOptions { level: Some(level), degrade: false }, query, None).await?.0)
     }
 
     pub(crate) async fn query_with(
@@ -331,7 +327,7 @@ impl Store {
         options: ReadOptions,
         query: Query,
         bytes_max: Option<usize>,
-    ) -> Result<(Stamped<Answer>, Freshness), ClientError> {
+    ) -> Result<(Stamped<Answer>, Level), ClientError> {
         let (query, deadline) = (query.to_bytes(), self.client.deadline());
         let read = || async {
             let (Stamped { value, stamp }, level) =

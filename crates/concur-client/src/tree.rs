@@ -6,7 +6,7 @@
 use crate::retry::attempt::QueryCost;
 use crate::{Client, ClientError, Level, Options, ReadOptions, Stamped, Watcher};
 use bytes::Bytes;
-use concur_core::{Freshness, Wire};
+use concur_core::Wire;
 use concur_tree::native::{CREATED_EVENT, encode_request, inherit_acls};
 use concur_tree::{Operation, Reply};
 
@@ -133,7 +133,7 @@ impl Tree {
     /// # Errors
     ///
     /// As for [`read`](Self::read): for example [`TreeError::NoNode`].
-    pub async fn get(&self, path: &str, level: impl Into<Freshness>) -> Result<Stamped<NodeData>, Error> {
+    pub async fn get(&self, path: &str, level: Level) -> Result<Stamped<NodeData>, Error> {
         convert(self.read(Read::GetData { path: path.into() }, level).await?, Outcome::into_data)
     }
 
@@ -142,8 +142,8 @@ impl Tree {
     /// # Errors
     ///
     /// As for [`read`](Self::read).
-    pub async fn stat(&self, path: &str, level: impl Into<Freshness>) -> Result<Stamped<Option<Stat>>, Error> {
-        let options = ReadOptions { level: Some(level.into()), degrade: false };
+    pub async fn stat(&self, path: &str, level: Level) -> Result<Stamped<Option<Stat>>, Error> {
+        let options = ReadOptions { level: Some(level), degrade: false };
         match self.query(Read::Exists { path: path.into() }, options).await?.0 {
             Stamped { value: Outcome::Failed(TreeError::NoNode), stamp } => Ok(Stamped { value: None, stamp }),
             outcome => convert(outcome, |outcome| outcome.into_stat().map(Some)),
@@ -155,7 +155,7 @@ impl Tree {
     /// # Errors
     ///
     /// As for [`read`](Self::read).
-    pub async fn list(&self, path: &str, options: &ListOptions, level: impl Into<Freshness>) -> Result<Stamped<Page>, Error> {
+    pub async fn list(&self, path: &str, options: &ListOptions, level: Level) -> Result<Stamped<Page>, Error> {
         convert(self.read(options.to_read(path), level).await?, Outcome::into_page)
     }
 
@@ -164,8 +164,8 @@ impl Tree {
     /// # Errors
     ///
     /// [`Error::Rejected`] if the tree rejects it, and otherwise as for [`Client::read_with`].
-    pub async fn read(&self, read: Read, level: impl Into<Freshness>) -> Result<Stamped<Outcome>, Error> {
-        Ok(self.read_with(read, ReadOptions { level: Some(level.into()), degrade: false }).await?.0)
+    pub async fn read(&self, read: Read, level: Level) -> Result<Stamped<Outcome>, Error> {
+        Ok(self.read_with(read, ReadOptions { level: Some(level), degrade: false }).await?.0)
     }
 
     /// Performs any read with the given options; the defaults use the namespace's level. Also returns the level served.
@@ -173,7 +173,7 @@ impl Tree {
     /// # Errors
     ///
     /// As for [`read`](Self::read).
-    pub async fn read_with(&self, read: Read, options: ReadOptions) -> Result<(Stamped<Outcome>, Freshness), Error> {
+    pub async fn read_with(&self, read: Read, options: ReadOptions) -> Result<(Stamped<Outcome>, Level), Error> {
         let (outcome, level) = self.query(read, options).await?;
         Ok((convert(outcome, Some)?, level))
     }
@@ -192,7 +192,7 @@ impl Tree {
         convert(decode(self.client.execute(encode_request(&operation)).await?)?, Some)
     }
 
-    async fn query(&self, read: Read, options: ReadOptions) -> Result<(Stamped<Outcome>, Freshness), ClientError> {
+    async fn query(&self, read: Read, options: ReadOptions) -> Result<(Stamped<Outcome>, Level), ClientError> {
         let query = encode_request(&Operation::Read(read));
         let (response, level) = self.client.read_until(options, query, QueryCost::Bounded, self.client.deadline()).await?;
         Ok((decode(response)?, level))

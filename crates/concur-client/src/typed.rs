@@ -16,7 +16,7 @@ use crate::store::MISMATCHED_REPLY;
 use crate::watch::prefix_range;
 use bytes::Bytes;
 pub use concur_core::Footprint;
-use concur_core::{Freshness, Wire};
+use concur_core::{Level, Wire};
 use concur_kv::keyspace::{KeyspaceMap, ShardRange};
 use concur_kv::{Answer, Reply};
 #[doc(hidden)]
@@ -79,12 +79,12 @@ impl<M: Machine> TypedClient<M> {
         }
     }
 
-    /// Evaluates a query at a [`Level`](crate::Level) or a [`Freshness`].
+    /// Evaluates a query at a [`Level`](crate::Level) or a [`Level`].
     ///
     /// # Errors
     ///
     /// A [`Rejection`], [`Undecodable`], or any error of [`Client::read`].
-    pub async fn query(&self, level: impl Into<Freshness>, query: &M::Query) -> Result<Stamped<M::Answer>, TypedError> {
+    pub async fn query(&self, level: Level, query: &M::Query) -> Result<Stamped<M::Answer>, TypedError> {
         decode_answer(self.client.read(level, checked_query::<M>(query)?).await?)
     }
 }
@@ -138,13 +138,8 @@ impl<M: Machine> TypedKeyspace<M> {
     /// # Errors
     ///
     /// As for [`Keyspace::shard`] and [`TypedClient::query`].
-    pub async fn query(
-        &self,
-        key: impl Into<Bytes>,
-        level: impl Into<Freshness>,
-        query: &M::Query,
-    ) -> Result<Stamped<M::Answer>, TypedError> {
-        let (level, query) = (level.into(), &checked_query::<M>(query)?);
+    pub async fn query(&self, key: impl Into<Bytes>, level: Level, query: &M::Query) -> Result<Stamped<M::Answer>, TypedError> {
+        let (level, query) = (level, &checked_query::<M>(query)?);
         decode_answer(self.router.with_shard(&key.into(), |client| async move { client.read(level, query.clone()).await }).await?)
     }
 
@@ -153,13 +148,8 @@ impl<M: Machine> TypedKeyspace<M> {
     /// # Errors
     ///
     /// As for [`query`](Self::query), in any shard.
-    pub async fn query_all(
-        &self,
-        prefix: impl Into<Bytes>,
-        level: impl Into<Freshness>,
-        query: &M::Query,
-    ) -> Result<Vec<Stamped<M::Answer>>, TypedError> {
-        let (range, level, query) = (&prefix_range(&prefix.into()), level.into(), &checked_query::<M>(query)?);
+    pub async fn query_all(&self, prefix: impl Into<Bytes>, level: Level, query: &M::Query) -> Result<Vec<Stamped<M::Answer>>, TypedError> {
+        let (range, level, query) = (&prefix_range(&prefix.into()), level, &checked_query::<M>(query)?);
         let read_all = |map: Arc<KeyspaceMap>| {
             let read = |share: ShardRange| {
                 let (client, query) = (self.router.client(&share.shard), query.clone());
@@ -192,7 +182,7 @@ fn checked_query<M: Machine>(query: &M::Query) -> Result<Bytes, Rejection> {
 }
 
 async fn query_collection<T: DeserializeOwned>(client: &Client, query: CollectionQuery) -> Result<T, TypedError> {
-    let options = ReadOptions { level: Some(Freshness::Strong), degrade: false };
+    let options = ReadOptions { level: Some(Level::Strong), degrade: false };
     let (answer, _) =
         client.read_until(options, query.to_query(), QueryCost::Bounded, client.deadline()).await.map_err(ClientError::from)?;
     Ok(decode_answer(answer)?.value)

@@ -7,30 +7,8 @@ use std::str::FromStr;
 use std::time::Duration;
 
 /// How fresh a read must be.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Level {
-    /// Serializable: the contacted member responds immediately from its applied state, which may be stale.
-    Eventual,
-    /// Linearizable: the read sees every write that was acknowledged before it began.
-    Strong,
-}
-
-impl Level {
-    /// Both levels.
-    pub const ALL: [Self; 2] = [Self::Strong, Self::Eventual];
-
-    /// The level's name in configuration files, flags and responses.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Strong => "strong",
-            Self::Eventual => "eventual",
-        }
-    }
-}
-
-/// The consistency levels that a read can request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
-pub enum Freshness {
+pub enum Level {
     /// Linearizable: the read sees every write that was acknowledged before it began.
     #[default]
     Strong,
@@ -46,7 +24,7 @@ pub enum Freshness {
     Eventual,
 }
 
-impl Freshness {
+impl Level {
     /// One example of each level.
     pub const ALL: [Self; 6] =
         [Self::Strong, Self::Bounded(Duration::from_secs(1)), Self::Causal, Self::Monotonic, Self::ReadYourWrites, Self::Eventual];
@@ -76,7 +54,7 @@ impl Freshness {
 }
 
 /// The format of configuration files, flags and responses: the name, followed by the bound for `bounded`.
-impl fmt::Display for Freshness {
+impl fmt::Display for Level {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.name())?;
         let Self::Bounded(age) = self else { return Ok(()) };
@@ -86,7 +64,7 @@ impl fmt::Display for Freshness {
 }
 
 /// Parsing is case-insensitive, and also accepts etcd's names for the levels.
-impl FromStr for Freshness {
+impl FromStr for Level {
     type Err = Malformed;
 
     fn from_str(text: &str) -> Result<Self, Malformed> {
@@ -101,15 +79,6 @@ impl FromStr for Freshness {
             "serializable" => Ok(Self::Eventual),
             "bounded" => Err(error),
             name => Self::ALL.into_iter().find(|level| level.name() == name).ok_or(error),
-        }
-    }
-}
-
-impl From<Level> for Freshness {
-    fn from(level: Level) -> Self {
-        match level {
-            Level::Strong => Self::Strong,
-            Level::Eventual => Self::Eventual,
         }
     }
 }
@@ -130,10 +99,12 @@ pub enum Consistency {
     Eventual,
 }
 
+/// The requirement for a caller that keeps [no read token](Level::without_token).
 impl From<Level> for Consistency {
     fn from(level: Level) -> Self {
         match level {
-            Level::Strong => Self::Strong,
+            Level::Strong | Level::Causal | Level::Monotonic | Level::ReadYourWrites => Self::Strong,
+            Level::Bounded(age) => Self::Bounded(age),
             Level::Eventual => Self::Eventual,
         }
     }
@@ -147,27 +118,27 @@ mod tests {
     #[test]
     fn bounds_in_logged_commands_keep_their_meaning() {
         for (bound, millis) in [("1,5 s", 1500), (".5s", 500), ("1M", 60_000), ("0.001h", 3600), ("2 seconds", 2000)] {
-            assert_eq!(format!("bounded={bound}").parse(), Ok(Freshness::Bounded(Duration::from_millis(millis))), "{bound}");
+            assert_eq!(format!("bounded={bound}").parse(), Ok(Level::Bounded(Duration::from_millis(millis))), "{bound}");
         }
         for bound in ["0", "1d", "1w", "1 hr", "5 5s", "1_000ms", "1,500 ms"] {
-            assert!(format!("bounded={bound}").parse::<Freshness>().is_err(), "{bound}");
+            assert!(format!("bounded={bound}").parse::<Level>().is_err(), "{bound}");
         }
-        assert_eq!(Freshness::Bounded(Duration::from_hours(24)).to_string(), "bounded=86400s");
+        assert_eq!(Level::Bounded(Duration::from_hours(24)).to_string(), "bounded=86400s");
     }
 
     #[test]
     fn levels_round_trip_through_text() {
-        for level in Freshness::ALL {
+        for level in Level::ALL {
             assert_eq!(level.to_string().parse(), Ok(level));
         }
-        let fractional_bound = Freshness::Bounded(Duration::from_nanos(1_234_567));
+        let fractional_bound = Level::Bounded(Duration::from_nanos(1_234_567));
         assert_eq!(
             (fractional_bound.to_string().parse(), " Bounded = 1m30s".parse()),
-            (Ok(fractional_bound), Ok(Freshness::Bounded(Duration::from_secs(90))))
+            (Ok(fractional_bound), Ok(Level::Bounded(Duration::from_secs(90))))
         );
-        assert_eq!(("READ_YOUR_WRITES".parse(), "serializable".parse()), (Ok(Freshness::ReadYourWrites), Ok(Freshness::Eventual)));
+        assert_eq!(("READ_YOUR_WRITES".parse(), "serializable".parse()), (Ok(Level::ReadYourWrites), Ok(Level::Eventual)));
         for invalid_text in ["", "bounded", "bounded=", "bounded=2", "causal=2s", "weak"] {
-            assert!(invalid_text.parse::<Freshness>().is_err(), "{invalid_text}");
+            assert!(invalid_text.parse::<Level>().is_err(), "{invalid_text}");
         }
     }
 }

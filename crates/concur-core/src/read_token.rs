@@ -7,7 +7,7 @@
 //! Positions are comparable only within one history. Restoring a snapshot or forcing a new cluster after quorum loss starts a new history,
 //! which may lack the token's position. A token therefore also identifies its cluster and history, and a member rejects foreign tokens.
 
-use crate::{Consistency, Epoch, Freshness, Frontier, GroupId, Malformed, Reader, Wire, wire_struct};
+use crate::{Consistency, Epoch, Frontier, GroupId, Level, Malformed, Reader, Wire, wire_struct};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
@@ -135,12 +135,12 @@ impl ReadToken {
     /// # Errors
     ///
     /// [`HistoryMismatch`] if the level uses the token, and the token belongs to a different cluster or history.
-    pub fn consistency(&self, level: Freshness, cluster: u64, group: GroupId, history: Epoch) -> Result<Consistency, HistoryMismatch> {
+    pub fn consistency(&self, level: Level, cluster: u64, group: GroupId, history: Epoch) -> Result<Consistency, HistoryMismatch> {
         Ok(match level {
-            Freshness::Strong => Consistency::Strong,
-            Freshness::Bounded(age) => Consistency::Bounded(age),
-            Freshness::Eventual => Consistency::Eventual,
-            Freshness::Causal | Freshness::Monotonic | Freshness::ReadYourWrites => {
+            Level::Strong => Consistency::Strong,
+            Level::Bounded(age) => Consistency::Bounded(age),
+            Level::Eventual => Consistency::Eventual,
+            Level::Causal | Level::Monotonic | Level::ReadYourWrites => {
                 self.required_frontier(level, cluster, group, history)?.map_or(Consistency::Eventual, Consistency::After)
             }
         })
@@ -153,7 +153,7 @@ impl ReadToken {
     /// [`HistoryMismatch`] if the token belongs to a different cluster or history.
     pub fn required_frontier(
         &self,
-        level: Freshness,
+        level: Level,
         cluster: u64,
         group: GroupId,
         history: Epoch,
@@ -166,8 +166,8 @@ impl ReadToken {
             return Err(HistoryMismatch);
         }
         let Some(GroupPosition { read_frontier, write_frontier, .. }) = entry else { return Ok(None) };
-        let mut frontier = if level == Freshness::ReadYourWrites { Frontier::default() } else { read_frontier.clone() };
-        if level != Freshness::Monotonic {
+        let mut frontier = if level == Level::ReadYourWrites { Frontier::default() } else { read_frontier.clone() };
+        if level != Level::Monotonic {
             frontier.join(write_frontier);
         }
         Ok((frontier != Frontier::default()).then_some(frontier))
@@ -248,7 +248,7 @@ mod tests {
         Position { cluster: 7, group: GroupId(group), history: Epoch(history), applied: Frontier::slots(Epoch(history + 2), count) }
     }
 
-    fn required_count(token: &ReadToken, level: Freshness, group: u64) -> Result<Option<u64>, HistoryMismatch> {
+    fn required_count(token: &ReadToken, level: Level, group: u64) -> Result<Option<u64>, HistoryMismatch> {
         let after = token.required_frontier(level, 7, GroupId(group), Epoch(0))?;
         Ok(after.map(|after| after.count()))
     }
@@ -256,12 +256,12 @@ mod tests {
     #[test]
     fn each_level_requires_its_own_frontier() {
         let mut token = ReadToken::default();
-        assert_eq!(required_count(&token, Freshness::Causal, 1), Ok(None));
+        assert_eq!(required_count(&token, Level::Causal, 1), Ok(None));
         token.record(position(1, 0, 5), false);
         token.record(position(1, 0, 3), true);
         token.record(position(1, 0, 4), false);
         token.record(position(2, 0, 9), true);
-        let levels = [Freshness::Causal, Freshness::Monotonic, Freshness::ReadYourWrites];
+        let levels = [Level::Causal, Level::Monotonic, Level::ReadYourWrites];
         assert_eq!(levels.map(|level| required_count(&token, level, 1)), [Ok(Some(5)), Ok(Some(5)), Ok(Some(3))]);
         assert_eq!(levels.map(|level| required_count(&token, level, 2)), [Ok(Some(9)), Ok(None), Ok(Some(9))]);
         assert_eq!(levels.map(|level| required_count(&token, level, 3)), [Ok(None); 3]);
@@ -280,7 +280,7 @@ mod tests {
         let mut token = ReadToken::default();
         token.record(position(1, 1000, 5), true);
         let is_accepted =
-            |token: &ReadToken, cluster, history| token.required_frontier(Freshness::Causal, cluster, GroupId(1), Epoch(history)).is_ok();
+            |token: &ReadToken, cluster, history| token.required_frontier(Level::Causal, cluster, GroupId(1), Epoch(history)).is_ok();
         assert!(is_accepted(&token, 7, 1000) && !is_accepted(&token, 7, 0) && !is_accepted(&token, 8, 1000));
         let mut restored_token = ReadToken::default();
         restored_token.record(position(1, 2000, 1), false);
@@ -301,7 +301,7 @@ mod tests {
         written.record(position(1, 0, 3), true);
         restored.record(position(1, 1000, 1), true);
         let merged: ReadToken = format!("{read}, {written}").parse().unwrap();
-        let levels = [Freshness::Monotonic, Freshness::ReadYourWrites];
+        let levels = [Level::Monotonic, Level::ReadYourWrites];
         assert_eq!(levels.map(|level| required_count(&merged, level, 1)), [Ok(Some(5)), Ok(Some(3))]);
         for text in [format!("{read},{restored}"), format!("{read},00"), format!("{read},").repeat(BYTES_MAX / 8)] {
             assert!(text.parse::<ReadToken>().is_err());

@@ -1,6 +1,6 @@
 //! Parsing and formatting of human-readable durations and sizes.
 //!
-//! Durations have no library. The directory validates the text of a [read level](crate::Freshness) while it applies a logged command, so
+//! Durations have no library. The directory validates the text of a [read level](crate::Level) while it applies a logged command, so
 //! every release must accept exactly the same bounds, and no library has this grammar.
 
 use std::time::Duration;

@@ -10,7 +10,7 @@ use crate::own_formula::OwnFormula;
 use crate::search_space::SearchSpace;
 use crate::text::to_ms;
 use crate::zones::ZONES_PER_REGION;
-use concur::{DecisionMaking, Execution, Fanout, Freshness, Objective, Order, Quorums};
+use concur::{DecisionMaking, Execution, Fanout, Level, Objective, Order, Quorums};
 use concur_core::{CommitPath, Ordering, Phase, QuorumRule, QuorumSystem, ReplicaId, ReplicaSet};
 
 /// The weight of the mean in a quantile's closed form. It breaks the ties between candidates that serve that one client alike.
@@ -619,9 +619,9 @@ impl ReplicaRtts {
                 _ => self.quorum_ms(Phase::Prepare, entry_replica),
             };
         match space.workload.read_level() {
-            Freshness::Strong => strong_ms,
+            Level::Strong => strong_ms,
             // The replica cannot renew its proof of freshness within so short a bound.
-            Freshness::Bounded(bound) if to_ms(bound) < 2.0 * strong_ms => strong_ms,
+            Level::Bounded(bound) if to_ms(bound) < 2.0 * strong_ms => strong_ms,
             _ => 0.0,
         }
     }

@@ -8,7 +8,7 @@ use crate::region_names::{cluster_region_names, is_valid_name};
 use crate::result::Recommendation;
 use crate::search_space::DEFAULT_NAMESPACE;
 use crate::survival::{recommended_survival, unnamed_zones_note};
-use concur::{Design, Freshness, Namespace, NamespaceKind, Region, System};
+use concur::{Design, Level, Namespace, NamespaceKind, Region, System};
 use concur_directory::apply::{Action, DesiredGroup, DesiredNamespace, Step, Voters};
 use concur_directory::finding::quote_for_shell;
 use concur_directory::{NamespaceSettings, NewNamespace, Placement, QuorumChoice, RegionRule};
@@ -158,7 +158,7 @@ impl TargetCluster<'_> {
 
         // A file without a level must not reset that of a running namespace.
         let level = configured.map_or(self.system.reads, |configured| Some(configured.read_level()));
-        group.settings.reads = level.filter(|level| *level != Freshness::Strong).map(|level| level.to_string());
+        group.settings.reads = level.filter(|level| *level != Level::Strong).map(|level| level.to_string());
         group.settings.lead = Some(self.lead(recommendation, configured));
         group.settings.zookeeper_port = tree.and_then(|tree| tree.zookeeper_port);
 

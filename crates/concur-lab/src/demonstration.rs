@@ -3,7 +3,7 @@
 //! Each need has a script for two users of three Raft replicas. It runs with all safeguards, and again without each one. The transcript
 //! and the anomaly come from the store's replies.
 
-use concur::{Freshness, Need, System, WriteMethod};
+use concur::{Level, Need, System, WriteMethod};
 use concur_core::Wire;
 use concur_kv::{Answer, Reply};
 use concur_sim::{OperationKind, Schedule, ScriptedRun, Violation};
@@ -52,7 +52,7 @@ pub fn demonstrate(need: Need) -> Result<Vec<Demonstration>, Violation> {
     let required = Safeguards { level: need.read_level(), writes: need.write_method(), reads_together: need == Need::AllOrNothing };
     let transaction = if required.writes == WriteMethod::Transaction { "a transaction" } else { "a conditional transaction" };
     let variants = [
-        (format!("{} reads", required.level), Safeguards { level: Freshness::Eventual, ..required }),
+        (format!("{} reads", required.level), Safeguards { level: Level::Eventual, ..required }),
         (transaction.into(), Safeguards { writes: WriteMethod::Put, ..required }),
         ("one read for both keys".into(), Safeguards { reads_together: false, ..required }),
     ];
@@ -64,7 +64,7 @@ pub fn demonstrate(need: Need) -> Result<Vec<Demonstration>, Violation> {
 
 #[derive(Clone, Copy, PartialEq)]
 struct Safeguards {
-    level: Freshness,
+    level: Level,
     writes: WriteMethod,
     reads_together: bool,
 }
@@ -78,7 +78,7 @@ fn play(need: Need, safeguards: Safeguards) -> Result<Transcript, Violation> {
     run.run_for(PAUSE)?;
     // A replica's first read waits for a quorum at every level.
     let warm_up_client = run.add_client();
-    run.execute(warm_up_client, CUT_OFF_REPLICA, 0, OperationKind::Peek, Freshness::Eventual)?;
+    run.execute(warm_up_client, CUT_OFF_REPLICA, 0, OperationKind::Peek, Level::Eventual)?;
 
     let mut script = Script { run, clients, safeguards, keys: BTreeMap::new(), steps: Vec::new() };
     let anomaly = match need {
@@ -158,7 +158,7 @@ impl Script<'_> {
 
     /// Returns whether the key is found.
     fn read(&mut self, user: usize, replica: usize, key: &'static str) -> Result<bool, Violation> {
-        let kind = if self.safeguards.level == Freshness::Strong { OperationKind::Get } else { OperationKind::Peek };
+        let kind = if self.safeguards.level == Level::Strong { OperationKind::Get } else { OperationKind::Peek };
         let is_found = key_count(&self.execute(user, replica, key, kind)?) > 0;
         let outcome = match (replica, is_found) {
             (CUT_OFF_REPLICA, true) => "gets no data from that replica, retries at another and finds the",

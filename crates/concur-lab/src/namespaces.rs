@@ -262,7 +262,7 @@ pub(crate) fn namespace_workload(scenario: &Scenario, namespace: &Namespace) -> 
     let mut workload = own_workload.unwrap_or(&scenario.workload).clone();
     let level = namespace.read_level();
     let is_derived = !workload.needs.is_empty() && workload.freshness.is_none();
-    if (is_derived || workload.read_level() == scenario.workload.read_level()) && level != concur::Freshness::Strong {
+    if (is_derived || workload.read_level() == scenario.workload.read_level()) && level != concur::Level::Strong {
         workload.freshness = Some(level);
         workload.needs.retain(|need| own_workload.is_some() || need.allows(level));
     }

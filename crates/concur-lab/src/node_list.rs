@@ -13,7 +13,7 @@ use crate::result::Recommendation;
 use crate::search_space::DEFAULT_NAMESPACE;
 use crate::survival::{recommended_survival, unnamed_zones_note};
 use concur::directory::Survival;
-use concur::{Api, Design, Freshness, Member, Namespace, NamespaceKind, Network, PeerManagement, Scenario, System};
+use concur::{Api, Design, Level, Member, Namespace, NamespaceKind, Network, PeerManagement, Scenario, System};
 use std::collections::BTreeMap;
 
 /// The first port that is tried for a namespace that etcd's clients use, if it is not the primary one.
@@ -135,7 +135,7 @@ impl Comparison<'_> {
     /// Makes the simulated read level the default of each store that states none. ZooKeeper's protocol fixes that of a tree.
     fn set_read_levels(&self, system: &mut System) {
         let default_level = self.space.workload.read_level();
-        if system.reads.is_none() && default_level != Freshness::Strong && self.space.workload.api != Some(Api::ZooKeeper) {
+        if system.reads.is_none() && default_level != Level::Strong && self.space.workload.api != Some(Api::ZooKeeper) {
             system.reads = Some(default_level);
         }
 
@@ -145,8 +145,8 @@ impl Comparison<'_> {
             if let Some(namespace) = namespace
                 && namespace.kind == NamespaceKind::Store
                 && namespace.machine.is_empty()
-                && namespace.read_level() == Freshness::Strong
-                && level != Freshness::Strong
+                && namespace.read_level() == Level::Strong
+                && level != Level::Strong
             {
                 namespace.freshness = Some(level);
             }

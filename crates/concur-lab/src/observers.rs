@@ -4,7 +4,7 @@
 
 use crate::candidate::Candidate;
 use crate::search_space::SearchSpace;
-use concur::{Freshness, Objective};
+use concur::{Level, Objective};
 
 /// The most observers, unless the scenario says otherwise.
 const DEFAULT_OBSERVERS_MAX: usize = 8;
@@ -44,7 +44,7 @@ impl SearchSpace<'_> {
     /// The allowed regions that bring weak reads nearer than these voters are. Each in turn is the one that saves most.
     pub(crate) fn possible_observers(&self, replicas: &[usize]) -> Vec<usize> {
         let reads = self.workload.reads;
-        if reads == 0.0 || self.workload.read_level() == Freshness::Strong || self.survives_either_region || self.is_sharded() {
+        if reads == 0.0 || self.workload.read_level() == Level::Strong || self.survives_either_region || self.is_sharded() {
             return Vec::new();
         }
         let nearest_allowed = |client: usize| self.regions[self.nearest_replica(&self.regions, &[], client).1];

@@ -1,7 +1,7 @@
 //! The quorums that the search tries for a strategy and a number of replicas.
 
 use crate::search_space::SearchSpace;
-use concur::{DecisionMaking, Freshness, Network, Quorums, System};
+use concur::{DecisionMaking, Level, Network, Quorums, System};
 use concur_core::{CommitPath, Phase, ReplicaSet};
 
 /// The smallest quorum that the search tries. A single voter would commit or read alone.
@@ -16,7 +16,7 @@ impl SearchSpace<'_> {
             return Some(stated).filter(is_allowed).into_iter().collect();
         }
         let (defaults, commit_path) = ((strategy.0.quorums)(ReplicaSet::first(count)), strategy.0.traits.delay);
-        let has_quorum_reads = self.workload.reads > 0.0 && matches!(self.workload.read_level(), Freshness::Strong | Freshness::Bounded(_));
+        let has_quorum_reads = self.workload.reads > 0.0 && matches!(self.workload.read_level(), Level::Strong | Level::Bounded(_));
         let small_accepts = (QUORUM_SIZE_MIN..defaults.size(Phase::Accept)).map(|accept| (count + 1 - accept, accept));
         let small_prepares = (QUORUM_SIZE_MIN..defaults.size(Phase::Prepare)).map(|prepare| (prepare, count + 1 - prepare));
         let pairs: Vec<(usize, usize)> = match commit_path {

@@ -67,10 +67,10 @@ fn describe_consistency(subject: &str, workload: &Workload) -> String {
     let cheapest = Need::cheapest_level(needs);
     let remark = if level == cheapest { String::new() } else { format!("; the lab simulates `{level}`") };
     let reads = match workload.api {
-        Some(Api::ZooKeeper) if needs.iter().all(|need| need.allows(concur::Freshness::Causal)) => "the tree without `sync`".into(),
+        Some(Api::ZooKeeper) if needs.iter().all(|need| need.allows(concur::Level::Causal)) => "the tree without `sync`".into(),
         Some(Api::ZooKeeper) => "the tree after a `sync`".into(),
         Some(Api::Etcd) if cheapest.uses_token() => format!("{subject} at `{cheapest}` (metadata `concur-level` and `concur-token`)"),
-        Some(Api::Etcd) if cheapest != concur::Freshness::Strong => format!("{subject} at `{cheapest}` (metadata `concur-level`)"),
+        Some(Api::Etcd) if cheapest != concur::Level::Strong => format!("{subject} at `{cheapest}` (metadata `concur-level`)"),
         _ => format!("{subject} at `{cheapest}`"),
     };
     format!("For {phrases}, read {reads}{grouping} and write with {writes}{remark}.")

@@ -7,7 +7,7 @@ use crate::fault::Fault;
 use crate::probes::sample_rare_operations;
 use crate::search_space::SearchSpace;
 use crate::text::to_ms;
-use concur::{Execution, Fanout, Freshness, Level, Limits, Order, Quorums};
+use concur::{Execution, Fanout, Level, Limits, Order, Quorums};
 use concur_kv::Ordering;
 use concur_sim::load::{Answer, Clients, Load, LoadError, LoadFault, LoadResult};
 use std::time::Duration;
@@ -48,7 +48,7 @@ impl Conditions {
             warm_up: Duration::from_secs(2),
             lasts: Duration::from_secs(20),
             // Weak reads are cheap to simulate, and rare writes need samples too.
-            answers_max: if workload.read_level() == Freshness::Strong {
+            answers_max: if workload.read_level() == Level::Strong {
                 600
             } else {
                 (60.0 / (1.0 - workload.reads)).clamp(600.0, 3_000.0) as usize
@@ -186,8 +186,8 @@ pub fn build_load(space: &SearchSpace<'_>, candidate: &Candidate, conditions: &C
     let outage = (!lost_replicas.is_empty()).then_some(LoadFault::Down { replicas: lost_replicas, from: Duration::ZERO, lasts: FOREVER });
     // A client stays with its replica, so a token never makes it wait.
     let (level, staleness_bound) = match workload.read_level() {
-        Freshness::Strong => (Level::Strong, None),
-        Freshness::Bounded(bound) => (Level::Eventual, Some(bound)),
+        Level::Strong => (Level::Strong, None),
+        Level::Bounded(bound) => (Level::Eventual, Some(bound)),
         _ => (Level::Eventual, None),
     };
     let (conflicts, conflicting_clients) = if conditions.conflicts == workload.conflict_rate() {

@@ -385,9 +385,7 @@ fn setting_sentences(space: &SearchSpace<'_>, result: &CandidateResult) -> Vec<S
     let mut sentences = Vec::from_iter(crowded_regions_sentence(space, candidate));
     let farthest_ms =
         space.observers(candidate).into_iter().map(|region| space.nearest_replica(&candidate.replicas, &[], region).0).reduce(f64::max);
-    if let Some(farthest_ms) =
-        farthest_ms.filter(|_| space.workload.reads > 0.0 && space.workload.read_level() != concur::Freshness::Strong)
-    {
+    if let Some(farthest_ms) = farthest_ms.filter(|_| space.workload.reads > 0.0 && space.workload.read_level() != concur::Level::Strong) {
         sentences.push(format!(
             "Clients that connect to an observer save up to {} on each read for which they request the level `{}`.",
             format_latency(farthest_ms),

@@ -12,7 +12,7 @@ use crate::world::client::{InflightRequest, PendingOp};
 use crate::world::events::Event;
 use crate::world::group::Group;
 use bytes::Bytes;
-use concur_core::{Epoch, Footprint, Freshness, Frontier, GroupId, Position, ReadToken, ReplicaId, SessionId, Span};
+use concur_core::{Epoch, Footprint, Frontier, GroupId, Level, Position, ReadToken, ReplicaId, SessionId, Span};
 use concur_replica::{Refused, Reply, Request, SessionPosition};
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ const CLUSTER_ID: u64 = 1;
 
 /// The frontier that a write must follow.
 fn required_frontier(token: &ReadToken, group: usize) -> Option<Frontier> {
-    token.required_frontier(Freshness::Causal, CLUSTER_ID, GroupId(group as u64), Epoch(0)).expect("a run has only one cluster history")
+    token.required_frontier(Level::Causal, CLUSTER_ID, GroupId(group as u64), Epoch(0)).expect("a run has only one cluster history")
 }
 
 fn reads_single_key(footprint: &Footprint) -> bool {
@@ -106,7 +106,7 @@ impl World<'_> {
             client.history.push(HistoryEntry {
                 id,
                 operation,
-                level: Freshness::Strong,
+                level: Level::Strong,
                 token_source: None,
                 is_awaited: false,
                 invoked_at: now,

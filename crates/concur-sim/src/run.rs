@@ -17,7 +17,7 @@ use crate::world::events::Event;
 use crate::world::group::Group;
 use crate::world::overload_state::OverloadState;
 use crate::{Outcome, Verdict};
-use concur_core::Freshness;
+use concur_core::Level;
 
 /// Runs a schedule.
 pub fn run(schedule: &Schedule) -> Outcome {
@@ -102,7 +102,7 @@ impl World<'_> {
             return Verdict::Violated(violation);
         }
         let open_loop_entries = self.run.overload.as_ref().map(OverloadState::history);
-        let open_loop_client = open_loop_entries.iter().map(|entries| ClientHistory { weak_read_level: Freshness::Eventual, entries });
+        let open_loop_client = open_loop_entries.iter().map(|entries| ClientHistory { weak_read_level: Level::Eventual, entries });
         let clients = clients.iter().map(|client| ClientHistory { weak_read_level: client.weak_read_level, entries: &client.history });
         let (clients, is_searchable) = (clients.chain(open_loop_client).collect(), open_loop_entries.is_none());
         checker.check_history(&History { seed: self.schedule.seed, clients, ledger, is_searchable })

@@ -14,7 +14,7 @@ pub use local_reads::seed_has_local_reads;
 use crate::fault::{Episode, Fault};
 use crate::plan::PlannedChange;
 use crate::store::Ordering;
-use concur_core::{Freshness, Protocol, ReplicaId, ReplicaSet, Rng, Strategy};
+use concur_core::{Level, Protocol, ReplicaId, ReplicaSet, Rng, Strategy};
 use concur_network::Fanout;
 use concur_peers::{FEATURE_LEVEL, OPERATOR_CHANGE_LEVEL, REGION_QUORUM_LEVEL};
 use std::fmt;
@@ -378,11 +378,11 @@ impl Schedule {
     }
 
     /// The read level of a client's weak reads. This has its own RNG.
-    pub fn freshness(&self, client: usize) -> Freshness {
+    pub fn freshness(&self, client: usize) -> Level {
         let mut rng = Rng::new(self.seed ^ 0x1e7e_1000 ^ (client as u64) << 32);
         let staleness_bound = self.tuning.election * [1, 40, 160][rng.below(3) as usize] / 40;
-        let levels = [Freshness::Bounded(staleness_bound), Freshness::Causal, Freshness::Monotonic, Freshness::ReadYourWrites];
-        levels.get(rng.below(6) as usize).copied().unwrap_or(Freshness::Eventual)
+        let levels = [Level::Bounded(staleness_bound), Level::Causal, Level::Monotonic, Level::ReadYourWrites];
+        levels.get(rng.below(6) as usize).copied().unwrap_or(Level::Eventual)
     }
 
     /// The client, if any, that passes its read token to `client` before this operation.

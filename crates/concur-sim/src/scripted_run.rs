@@ -15,7 +15,7 @@ use crate::store::{Ordering, StoreKind};
 use crate::world::World;
 use crate::world::client::Client;
 use bytes::Bytes;
-use concur_core::{Freshness, ReplicaId, ReplicaSet, Strategy};
+use concur_core::{Level, ReplicaId, ReplicaSet, Strategy};
 use std::time::Duration;
 
 /// A recorded run of one group that the caller drives.
@@ -123,7 +123,7 @@ impl<'a> ScriptedRun<'a> {
             self.world.run.kind.workload(&group.spec),
             group.spec.keys,
             election_timeout,
-            Freshness::Eventual,
+            Level::Eventual,
         );
         client.operations.clear();
         group.clients.push(client);
@@ -136,7 +136,7 @@ impl<'a> ScriptedRun<'a> {
     ///
     /// Fails on a violation, or if the client's previous operation is still pending.
     pub fn put(&mut self, client: usize, node: usize, key: u8) -> Result<String, Violation> {
-        self.put_at_level(client, node, key, Freshness::Eventual)
+        self.put_at_level(client, node, key, Level::Eventual)
     }
 
     /// Like [`put`](Self::put), for a client that reads at `level`. If that level uses a read token, the write carries it.
@@ -144,7 +144,7 @@ impl<'a> ScriptedRun<'a> {
     /// # Errors
     ///
     /// Fails on a violation, or if the client's previous operation is still pending.
-    pub fn put_at_level(&mut self, client: usize, node: usize, key: u8, level: Freshness) -> Result<String, Violation> {
+    pub fn put_at_level(&mut self, client: usize, node: usize, key: u8, level: Level) -> Result<String, Violation> {
         self.request(client, node, key, OperationKind::Put, level)
     }
 
@@ -153,8 +153,8 @@ impl<'a> ScriptedRun<'a> {
     /// # Errors
     ///
     /// Fails on a violation, or if the client's previous operation is still pending.
-    pub fn get(&mut self, client: usize, node: usize, key: u8, level: Freshness) -> Result<String, Violation> {
-        self.request(client, node, key, if level == Freshness::Strong { OperationKind::Get } else { OperationKind::Peek }, level)
+    pub fn get(&mut self, client: usize, node: usize, key: u8, level: Level) -> Result<String, Violation> {
+        self.request(client, node, key, if level == Level::Strong { OperationKind::Get } else { OperationKind::Peek }, level)
     }
 
     /// Has a client perform any operation, waits for its outcome, and returns the store's encoded reply.
@@ -162,7 +162,7 @@ impl<'a> ScriptedRun<'a> {
     /// # Errors
     ///
     /// Fails on a violation, or if there is no reply within 100 election timeouts.
-    pub fn execute(&mut self, client: usize, node: usize, key: u8, kind: OperationKind, level: Freshness) -> Result<Bytes, Violation> {
+    pub fn execute(&mut self, client: usize, node: usize, key: u8, kind: OperationKind, level: Level) -> Result<Bytes, Violation> {
         let name = self.request(client, node, key, kind, level)?;
         let deadline = self.now() + self.world.schedule.tuning.election * 100;
         while self.now() < deadline {
@@ -245,7 +245,7 @@ impl<'a> ScriptedRun<'a> {
         }
     }
 
-    fn request(&mut self, client_index: usize, node: usize, key: u8, kind: OperationKind, level: Freshness) -> Result<String, Violation> {
+    fn request(&mut self, client_index: usize, node: usize, key: u8, kind: OperationKind, level: Level) -> Result<String, Violation> {
         // A reply that a replica has just sent may still be in the queue.
         self.run_for(self.world.schedule.network.client)?;
         let client = &mut self.world.run.groups[0].clients[client_index];

@@ -5,7 +5,7 @@
 //! Without arguments, the example spawns three copies of itself. With a name, it runs that member.
 
 use bytes::Bytes;
-use concur::{ApplyContext, Corrupt, Footprint, Handle, Member, ReadLevel, Session, StateMachine, System};
+use concur::{ApplyContext, Corrupt, Footprint, Handle, Level, Member, Session, StateMachine, System};
 use std::io::Read;
 use std::net::TcpListener;
 use std::process::{Child, Command, Stdio};
@@ -91,7 +91,7 @@ async fn run_member(name: &str, directory: &str, peers: &[String]) -> Result<(),
     let first_id = reserve(&handle, count).await?;
     let total_count = MEMBERS.iter().map(|(_, count)| count).sum::<u64>();
     loop {
-        let (next_id, stamp) = handle.read_with(ReadLevel::Strong, Footprint::Everything, TIMEOUT, |ids: &IdAllocator| ids.next_id).await?;
+        let (next_id, stamp) = handle.read_with(Level::Strong, Footprint::Everything, TIMEOUT, |ids: &IdAllocator| ids.next_id).await?;
         if next_id == total_count {
             println!("{name}: reserved {:?} of {next_id} IDs, after {} decisions", first_id..first_id + count, stamp.position);
             break;

@@ -10,7 +10,7 @@ pub(crate) mod store;
 use crate::cluster::group_observer::GroupObserver;
 use crate::cluster::partial_readiness::QuorumLost;
 use crate::{Registry, RunError, System};
-use concur_core::{Freshness, MemberState, StateMachine};
+use concur_core::{Level, MemberState, StateMachine};
 use concur_kv_service::StoreHandle;
 use concur_node::handle::Handle;
 #[cfg(feature = "serve")]
@@ -100,7 +100,7 @@ pub struct RunningMember<M> {
     endpoint: InProcessEndpoint,
     machine: PhantomData<fn() -> M>,
     /// The default read level of each namespace.
-    pub(crate) default_read_levels: BTreeMap<String, Freshness>,
+    pub(crate) default_read_levels: BTreeMap<String, Level>,
     /// The namespaces that the system declares, if the member is a node of a list.
     listed_namespaces: Option<Vec<String>>,
     /// Whether it was started to join a running cluster.
@@ -430,7 +430,7 @@ impl<M> RunningMember<M> {
     }
 
     /// The default read level in a namespace's settings, which overrides the system's.
-    pub(crate) fn own_read_level(&self, namespace: &str) -> Option<Freshness> {
+    pub(crate) fn own_read_level(&self, namespace: &str) -> Option<Level> {
         self.group(namespace)?.settings().reads?.parse().ok()
     }
 

@@ -73,7 +73,7 @@ pub use cluster::error::ClusterError;
 pub use cluster::{Cluster, RunningMember, StopReason};
 pub use concur_core::{ApplyContext, Change, Consistency, Corrupt, Footprint, Frontier, ReplicaId, Span, StateMachine, Strategy};
 pub use concur_core::{ApplyStep, EpochContext, Loader, ReplyNeeds, StateLost, StoredState};
-pub use concur_core::{Confirmation, Freshness, HistoryMismatch, Level, ReadToken};
+pub use concur_core::{Confirmation, HistoryMismatch, Level, ReadToken};
 pub use concur_core::{parse_duration, parse_size};
 pub use concur_decision::{Ballots, Classic, DecisionMaking, Leadership, Optimistic};
 #[cfg(feature = "serve")]
@@ -84,8 +84,8 @@ pub use concur_kv_service::ETCD_VERSION;
 pub use concur_kv_service::auth::AuthOptions;
 pub use concur_network::Fanout;
 pub use concur_node::handle::{
-    Answer, ClientId, GroupStatus, Handle, Level as ReadLevel, MemberState, MemberStatus, ReadOptions, ReconfigureError, Refused, Reply,
-    Session, SnapshotSource, Stamp, TokenRefused,
+    Answer, ClientId, GroupStatus, Handle, MemberState, MemberStatus, ReadOptions, ReconfigureError, Refused, Reply, Session,
+    SnapshotSource, Stamp, TokenRefused,
 };
 pub use concur_node::{GroupView, NodeError};
 pub use prediction::comparison::Comparison;

@@ -17,8 +17,8 @@ pub(crate) mod workload_sample;
 use crate::regions::{self, canonical_name};
 use crate::system::regulation::Regulation;
 use crate::{Keyspace, Security};
+use concur_core::Level;
 use concur_core::internal::CollectMap;
-use concur_core::{Freshness, Level};
 use concur_decision::DecisionMaking;
 use concur_directory::Survival;
 use concur_network::Fanout;
@@ -110,7 +110,7 @@ pub struct System {
     /// may be repeated. If empty, the cluster chooses. The primary namespace is `default`, unless `etcd_namespace` names another.
     pub voters: Vec<String>,
     /// The default read level of the default namespace; if `None`, strong reads.
-    pub reads: Option<Freshness>,
+    pub reads: Option<Level>,
     /// The default namespace's [`txn_scope`](Namespace::txn_scope).
     pub txn_scope: String,
     /// The keyspaces of a node list.
@@ -266,7 +266,7 @@ pub struct Namespace {
     /// The default read level.
     pub reads: Level,
     /// Any of the six read levels. Overrides `reads`.
-    pub freshness: Option<Freshness>,
+    pub freshness: Option<Level>,
     /// The jurisdiction that all voters must be in, or empty.
     pub jurisdiction: String,
     /// Whether messages go to all voters or only to a quorum; if `None`, the system's volume.
@@ -470,8 +470,8 @@ impl Namespace {
     }
 
     /// Returns the effective default read level.
-    pub fn read_level(&self) -> Freshness {
-        self.freshness.unwrap_or(self.reads.into())
+    pub fn read_level(&self) -> Level {
+        self.freshness.unwrap_or(self.reads)
     }
 }
 
@@ -512,7 +512,7 @@ impl System {
         Self { quorum_size: members.len(), members, regions, network: Network::InProcess, ..Self::default() }
     }
 
-    pub(crate) fn read_levels(&self) -> BTreeMap<String, Freshness> {
+    pub(crate) fn read_levels(&self) -> BTreeMap<String, Level> {
         // The directory has those of a node list.
         if self.node_list {
             return BTreeMap::new();

@@ -6,7 +6,7 @@
 use crate::cluster::store::REQUEST_TIMEOUT;
 use crate::{Refused, RunningMember, TokenRefused};
 use bytes::Bytes;
-use concur_core::{Freshness, ReadToken, Wire};
+use concur_core::{Level, ReadToken, Wire};
 use concur_node::handle::TokenRequest;
 use concur_tree::{Command, Operation, Query, Reply};
 use concur_tree_service::TreeHandle;
@@ -144,7 +144,7 @@ impl Tree {
     /// # Errors
     ///
     /// As for [`read`](Self::read): for example [`TreeError::NoNode`].
-    pub async fn get(&self, path: &str, level: impl Into<Freshness>) -> Result<NodeData, Error> {
+    pub async fn get(&self, path: &str, level: Level) -> Result<NodeData, Error> {
         Ok(self.read(Read::GetData { path: path.into() }, level).await?.into_data().ok_or(MALFORMED_REPLY)?)
     }
 
@@ -153,7 +153,7 @@ impl Tree {
     /// # Errors
     ///
     /// As for [`read`](Self::read).
-    pub async fn stat(&self, path: &str, level: impl Into<Freshness>) -> Result<Option<Stat>, Error> {
+    pub async fn stat(&self, path: &str, level: Level) -> Result<Option<Stat>, Error> {
         match self.read(Read::Exists { path: path.into() }, level).await {
             Err(error) if error.tree_error() == Some(TreeError::NoNode) => Ok(None),
             result => Ok(Some(result?.into_stat().ok_or(MALFORMED_REPLY)?)),
@@ -165,7 +165,7 @@ impl Tree {
     /// # Errors
     ///
     /// As for [`read`](Self::read).
-    pub async fn list(&self, path: &str, options: &ListOptions, level: impl Into<Freshness>) -> Result<Page, Error> {
+    pub async fn list(&self, path: &str, options: &ListOptions, level: Level) -> Result<Page, Error> {
         Ok(self.read(options.to_read(path), level).await?.into_page().ok_or(MALFORMED_REPLY)?)
     }
 
@@ -174,9 +174,9 @@ impl Tree {
     /// # Errors
     ///
     /// [`Error::Rejected`] if the tree rejects it, and [`Error::Refused`] if the replica does or it times out.
-    pub async fn read(&self, read: Read, level: impl Into<Freshness>) -> Result<Outcome, Error> {
+    pub async fn read(&self, read: Read, level: Level) -> Result<Outcome, Error> {
         let body = Query { identities: self.identities.clone(), read }.to_bytes();
-        self.send(TokenRequest::Read { level: level.into(), body }).await
+        self.send(TokenRequest::Read { level, body }).await
     }
 
     async fn execute(&self, mut operation: Operation) -> Result<Outcome, Error> {

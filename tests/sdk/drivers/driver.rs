@@ -4,8 +4,8 @@ use bytes::Bytes;
 use concur_client::kv::{Compare, Op, Put, RangeQuery, Relation, Target, Txn};
 use concur_client::tls::{Dialer, TlsOptions, TlsPolicy};
 use concur_client::{
-    Cache, CacheOptions, Change, ClientError, Freshness, Keyspace, KeyspaceWatcher, Level, Lock, LockOptions, Login, Options, Store,
-    TransactionView, Watch, Watcher,
+    Cache, CacheOptions, Change, ClientError, Keyspace, KeyspaceWatcher, Level, Lock, LockOptions, Login, Options, Store, TransactionView,
+    Watch, Watcher,
 };
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, VecDeque};
@@ -80,7 +80,7 @@ impl Driver {
             }
             "put" => return Ok(json!({"revision": store?.put(text("key"), text("value")).await?.value.revision.0})),
             "get" => {
-                let entry = store?.get(text("key"), text("level").parse::<Freshness>()?).await?.value;
+                let entry = store?.get(text("key"), text("level").parse::<Level>()?).await?.value;
                 let (value, version) = entry.map_or((None, 0), |entry| (Some(decode(entry.value)), entry.version));
                 return Ok(json!({"value": value, "version": version}));
             }

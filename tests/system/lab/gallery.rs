@@ -3,7 +3,7 @@
 use super::{cluster, median_read_latency, median_write_latency, round_trip, start_recommended_system, wait_until_serving};
 use crate::repository_path;
 use concur::{DecisionMaking, Scenario, System};
-use concur_client::Freshness;
+use concur_client::Level;
 use concur_lab::Search;
 
 /// The share of the predicted gain that real processes must deliver.
@@ -72,7 +72,7 @@ async fn measure(search: Search<'_>, operation: Operation) -> Latency {
                 Operation::Write => {
                     (region.writes, median_write_latency(address, namespace, false, region.region.clone(), client_round_trip).await)
                 }
-                Operation::StrongRead => (region.reads, median_read_latency(&address, namespace, "k".into(), Freshness::Strong).await),
+                Operation::StrongRead => (region.reads, median_read_latency(&address, namespace, "k".into(), Level::Strong).await),
             };
             Latency {
                 predicted_ms: region.share * predicted.unwrap().median_ms,

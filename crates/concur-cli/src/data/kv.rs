@@ -11,7 +11,7 @@ use clap::Args;
 use concur_client::admin;
 use concur_client::kv::{DeleteRange, DeleteReply, KeyValue, LeaseId, Put, RangeAnswer, RangeQuery, Revision};
 use concur_core::internal::pluralise;
-use concur_core::{Freshness, ReadToken};
+use concur_core::{Level, ReadToken};
 use serde_json::{Value, json};
 use std::ffi::OsString;
 use std::io::{IsTerminal, Read};
@@ -24,7 +24,7 @@ pub(crate) struct GetArgs {
     keys: KeyRangeArgs,
     /// Read consistency level [default: strong; with --namespace or a keyspace's single key, the `reads` setting]
     #[arg(long, value_parser = LevelParser)]
-    level: Option<Freshness>,
+    level: Option<Level>,
     /// Read token from an earlier read or write, as printed by `-o wide` and `-o json`
     #[arg(long, env = "CONCUR_SEEN", default_value = "", hide_default_value = true, value_name = "TOKEN")]
     token: ReadToken,
@@ -84,7 +84,7 @@ impl GetArgs {
             if self.token != ReadToken::default() {
                 return Err(Failure::new(ExitStatus::UsageError, "a read token belongs to one shard, so --token needs a single key"));
             }
-            let level = self.level.map_or(Freshness::Strong, Freshness::without_token);
+            let level = self.level.map_or(Level::Strong, Level::without_token);
             let result = if self.atomic { keyspace.range_atomic(request).await } else { keyspace.range(level, request).await };
             return Ok((result.map_err(admin::Error::from)?, None));
         }

@@ -10,7 +10,7 @@ use clap::builder::{PossibleValue, TypedValueParser};
 use concur_client::admin::{ResponseMetadata, StoreClient};
 use concur_client::kv::KeyValue;
 use concur_client::{ClientError, Keyspace, admin};
-use concur_core::Freshness;
+use concur_core::Level;
 use concur_core::internal::prefix_end;
 use serde_json::{Map, Value, json};
 use std::ffi::{OsStr, OsString};
@@ -20,9 +20,9 @@ use std::ffi::{OsStr, OsString};
 pub(crate) struct LevelParser;
 
 impl TypedValueParser for LevelParser {
-    type Value = Freshness;
+    type Value = Level;
 
-    fn parse_ref(&self, command: &clap::Command, arg: Option<&clap::Arg>, value: &OsStr) -> Result<Freshness, clap::Error> {
+    fn parse_ref(&self, command: &clap::Command, arg: Option<&clap::Arg>, value: &OsStr) -> Result<Level, clap::Error> {
         let parse = |text: &str| {
             text.parse().map_err(|_| "expected strong, bounded=2s, causal, monotonic, read-your-writes or eventual".to_owned())
         };
@@ -30,25 +30,25 @@ impl TypedValueParser for LevelParser {
     }
 
     fn possible_values(&self) -> Option<Box<dyn Iterator<Item = PossibleValue> + '_>> {
-        let value = |level: Freshness| {
-            let name = if matches!(level, Freshness::Bounded(_)) { "bounded=2s" } else { level.name() };
+        let value = |level: Level| {
+            let name = if matches!(level, Level::Bounded(_)) { "bounded=2s" } else { level.name() };
             PossibleValue::new(name).help(match level {
-                Freshness::Strong => "Linearizable: sees every previously acknowledged write",
-                Freshness::Bounded(_) => "Bounded staleness: sees every write acknowledged at least this long ago",
-                Freshness::Causal => "Sees all reads and writes recorded in the token",
-                Freshness::Monotonic => "Sees all reads recorded in the token",
-                Freshness::ReadYourWrites => "Sees all writes recorded in the token",
-                Freshness::Eventual => "Serializable: one member serves committed state, which may be stale",
+                Level::Strong => "Linearizable: sees every previously acknowledged write",
+                Level::Bounded(_) => "Bounded staleness: sees every write acknowledged at least this long ago",
+                Level::Causal => "Sees all reads and writes recorded in the token",
+                Level::Monotonic => "Sees all reads recorded in the token",
+                Level::ReadYourWrites => "Sees all writes recorded in the token",
+                Level::Eventual => "Serializable: one member serves committed state, which may be stale",
             })
         };
-        Some(Box::new(Freshness::ALL.into_iter().map(value)))
+        Some(Box::new(Level::ALL.into_iter().map(value)))
     }
 }
 
 /// The metadata of a response: its read level and revision, and the member that served it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Stamp {
-    level: Freshness,
+    level: Level,
     revision: i64,
     member: String,
     /// Additional fields, which depend on the API.

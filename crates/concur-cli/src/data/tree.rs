@@ -16,7 +16,7 @@ use concur_client::admin::{self, Admin};
 use concur_client::directory::DirectoryError;
 use concur_client::tree::{Acl, Error, EventKind, Identity, NewNode, Outcome, Permissions, Read, Stat, Tree, TreeError};
 use concur_client::{ErrorCause, ReadOptions, Stamped};
-use concur_core::{Freshness, ReadToken};
+use concur_core::{Level, ReadToken};
 use serde_json::{Map, Value, json};
 use std::ffi::OsString;
 use std::io::{IsTerminal, Read as _};
@@ -67,7 +67,7 @@ struct TreeArgs {
 struct LevelArgs {
     /// Read consistency level [default: the namespace's `reads` setting]
     #[arg(long, value_parser = LevelParser)]
-    level: Option<Freshness>,
+    level: Option<Level>,
     /// Read token from an earlier read or write, as printed by `-o json`
     #[arg(long, env = "CONCUR_SEEN", default_value = "", hide_default_value = true, value_name = "TOKEN")]
     token: ReadToken,
@@ -199,7 +199,7 @@ impl CreateArgs {
             }
             result => client.check(&self.path, result).await?,
         };
-        let value = client.node_json(&created.value.path, &created.value.stat, &created, Freshness::Strong);
+        let value = client.node_json(&created.value.path, &created.value.stat, &created, Level::Strong);
         self.tree_args.output.print(&value.into(), |_| format!("{}\n", created.value.path))
     }
 }
@@ -239,7 +239,7 @@ impl SetArgs {
     async fn run(self) -> CliResult {
         let (data, client) = (read_data(&self.data)?, self.tree_args.open().await?);
         let stat = client.check(&self.path, client.tree.set(&self.path, data, self.if_version).await).await?;
-        let value = client.node_json(&self.path, &stat.value, &stat, Freshness::Strong);
+        let value = client.node_json(&self.path, &stat.value, &stat, Level::Strong);
         self.tree_args.output.print(&value.into(), |_| format!("version {}\n", stat.value.version))
     }
 }
@@ -255,7 +255,7 @@ impl RemoveArgs {
         }
         let (client, mut paths) = (self.tree_args.open().await?, Vec::new());
         if self.recursive {
-            let level_args = LevelArgs { level: Some(Freshness::Strong), token: ReadToken::default() };
+            let level_args = LevelArgs { level: Some(Level::Strong), token: ReadToken::default() };
             let mut walk = list::Walk::new(&client, &self.path, &level_args).recursive(true).including_hidden(true);
             while let Some((path, _)) = walk.next().await? {
                 paths.push(path);
@@ -343,20 +343,20 @@ async fn explain_missing_tree(admin: &Admin, namespace: &str, error: admin::Erro
 }
 
 impl TreeClient {
-    async fn read(&self, path: &str, read: Read, level_args: &LevelArgs) -> CliResult<(Stamped<Outcome>, Freshness)> {
+    async fn read(&self, path: &str, read: Read, level_args: &LevelArgs) -> CliResult<(Stamped<Outcome>, Level)> {
         self.check(path, self.try_read(read, level_args).await).await
     }
 
-    async fn try_read(&self, read: Read, level_args: &LevelArgs) -> Result<(Stamped<Outcome>, Freshness), Error> {
+    async fn try_read(&self, read: Read, level_args: &LevelArgs) -> Result<(Stamped<Outcome>, Level), Error> {
         let merge_result = self.tree.client().merge_token(&level_args.token);
         merge_result.map_err(|error| concur_client::ClientError::Options(error.to_string()))?;
 
         let has_token = !level_args.token.is_empty();
-        let level = if has_token { level_args.level } else { level_args.level.map(Freshness::without_token) };
+        let level = if has_token { level_args.level } else { level_args.level.map(Level::without_token) };
         let (response, served_level) = self.tree.read_with(read.clone(), ReadOptions { level, degrade: false }).await?;
         // Only the member knows the namespace's own level.
         if !has_token && served_level.uses_token() {
-            return self.tree.read_with(read, ReadOptions { level: Some(Freshness::Strong), degrade: false }).await;
+            return self.tree.read_with(read, ReadOptions { level: Some(Level::Strong), degrade: false }).await;
         }
         Ok((response, served_level))
     }
@@ -382,12 +382,12 @@ impl TreeClient {
         Err(Failure::new(status, format!("{path}: {error}{hint}")))
     }
 
-    fn node_json<T>(&self, path: &str, stat: &Stat, response: &Stamped<T>, level: Freshness) -> Map<String, Value> {
+    fn node_json<T>(&self, path: &str, stat: &Stat, response: &Stamped<T>, level: Level) -> Map<String, Value> {
         let fields = [("path", json!(path)), ("stat", stat_json(stat)), ("stamp", self.stamp_json(response, level))];
         fields.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
     }
 
-    fn stamp_json<T>(&self, Stamped { stamp, .. }: &Stamped<T>, level: Freshness) -> Value {
+    fn stamp_json<T>(&self, Stamped { stamp, .. }: &Stamped<T>, level: Level) -> Value {
         let (level, token) = (level.to_string(), self.tree.client().token().to_string());
         json!({ "level": level, "node": stamp.name, "namespace": stamp.namespace, "epoch": stamp.epoch, "token": token })
     }

@@ -21,7 +21,7 @@ use concur_client::directory::{
     ClusterView, CopyState, DirectoryError, DirectoryRequest, History, NamespaceSettings, NamespaceUpdate, NamespaceView, NewNamespace,
     Placement, RegionRule, Survival,
 };
-use concur_core::Freshness;
+use concur_core::Level;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
@@ -177,7 +177,7 @@ pub(crate) struct SpecArgs {
     share: Option<u32>,
     /// Default read level [default: strong]
     #[arg(long, value_parser = LevelParser, value_name = "LEVEL", hide_possible_values = true)]
-    reads: Option<Freshness>,
+    reads: Option<Level>,
     /// Port on which the members serve the namespace to etcd's clients; 0 for none
     #[arg(long, env = "CONCUR_ETCD_PORT", value_name = "PORT")]
     etcd_port: Option<u16>,

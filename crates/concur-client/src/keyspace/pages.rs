@@ -2,7 +2,7 @@
 
 use super::router::{Router, check_history, name_shard, refused, split, try_join_all};
 use crate::store::MISMATCHED_REPLY;
-use crate::{ClientError, Freshness, Store};
+use crate::{ClientError, Level, Store};
 use concur_core::Epoch;
 use concur_kv::keyspace::{KeyspaceMap, RangeMerge, ShardRange, WatchCursor};
 use concur_kv::{Answer, KeyValue, KvError, Query, RangeAnswer, RangeQuery, Revision};
@@ -14,7 +14,7 @@ use std::sync::Arc;
 pub struct Pages {
     router: Arc<Router>,
     map: Arc<KeyspaceMap>,
-    level: Freshness,
+    level: Level,
     merge: RangeMerge,
     histories: BTreeMap<String, Epoch>,
 }
@@ -46,7 +46,7 @@ impl Pages {
     pub(super) async fn open(
         router: &Arc<Router>,
         map: Arc<KeyspaceMap>,
-        level: Freshness,
+        level: Level,
         range: &RangeQuery,
         page_keys: u32,
     ) -> Result<Self, ClientError> {
@@ -91,7 +91,7 @@ impl Pages {
         let calls = stores.into_iter().zip(requests).map(|(store, (shard, range))| async move {
             let result = match store.range(level, range.clone()).await {
                 // This member is behind the one that served the first page.
-                Err(ClientError::Store(KvError::FutureRevision)) => store.range(Freshness::Strong, range).await,
+                Err(ClientError::Store(KvError::FutureRevision)) => store.range(Level::Strong, range).await,
                 result => result,
             };
             let answer = result.map_err(|error| name_shard(&shard, error))?.value;
@@ -110,7 +110,7 @@ impl Pages {
 /// Whether a shard confirms that its share of a range has not changed since a revision of a history.
 async fn revalidate(store: Store, share: ShardRange, revision: Revision, history: Option<Epoch>) -> Result<bool, ClientError> {
     let ShardRange { shard, key, range_end } = share;
-    let answer = match store.query(Freshness::Strong, Query::Revalidate { key, range_end, revision }).await {
+    let answer = match store.query(Level::Strong, Query::Revalidate { key, range_end, revision }).await {
         // A member of release 0.1.2 cannot decode the query.
         Err(ClientError::Store(KvError::Malformed)) => return Ok(false),
         result => result.map_err(|error| name_shard(&shard, error))?.value,

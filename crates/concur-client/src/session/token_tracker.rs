@@ -1,7 +1,7 @@
 //! `TokenTracker` maintains a client's read token, so that later requests are ordered after its earlier reads and writes.
 
 use bytes::Bytes;
-use concur_core::{Epoch, Freshness, GroupId, HistoryMismatch, ReadToken, Wire};
+use concur_core::{Epoch, GroupId, HistoryMismatch, Level, ReadToken, Wire};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio::sync::watch;
 
@@ -37,7 +37,7 @@ impl TrackedToken {
 
 impl TokenTracker {
     /// The token for a read at this level.
-    pub(crate) fn token_for_read(&self, level: Freshness) -> Bytes {
+    pub(crate) fn token_for_read(&self, level: Level) -> Bytes {
         let mut state = self.lock();
         if level.uses_token() && !state.token.is_empty() { state.encode() } else { Bytes::new() }
     }
@@ -159,16 +159,16 @@ mod tests {
     #[test]
     fn token_of_another_history_is_kept_until_reset() {
         let tracker = TokenTracker::default();
-        assert!(tracker.token_for_write().is_empty() && tracker.token_for_read(Freshness::Causal).is_empty());
+        assert!(tracker.token_for_write().is_empty() && tracker.token_for_read(Level::Causal).is_empty());
         tracker.merge_response(&token(0, 5).to_bytes());
-        assert!(!tracker.token_for_write().is_empty() && tracker.token_for_read(Freshness::Strong).is_empty());
+        assert!(!tracker.token_for_write().is_empty() && tracker.token_for_read(Level::Strong).is_empty());
         tracker.merge_response(&token(1000, 1).to_bytes());
         assert_eq!(
             (tracker.token(), tracker.token_for_write().is_empty()),
             (token(0, 5), true),
             "writes continue, and reads are rejected with the old token"
         );
-        assert!(!tracker.token_for_read(Freshness::Causal).is_empty());
+        assert!(!tracker.token_for_read(Level::Causal).is_empty());
         tracker.reset();
         tracker.merge_response(&token(1000, 1).to_bytes());
         assert_eq!(tracker.token(), token(1000, 1));

@@ -17,7 +17,7 @@ use crate::session::history::History;
 use crate::watch::prefix_range;
 use crate::{Change, ClientError, Store, Watch, Watcher};
 use bytes::Bytes;
-use concur_core::{Epoch, Freshness};
+use concur_core::{Epoch, Level};
 use concur_kv::{KvError, RangeAnswer, RangeQuery, Revision, SortOrder, SortTarget};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -58,8 +58,8 @@ pub struct Cached<T> {
     pub value: T,
     /// The revision at which the store held it; never below that of an earlier result, except after an offline restore.
     pub revision: Revision,
-    /// [`Freshness::Bounded`] with the cache's age, or possibly [`Freshness::Monotonic`] with [`CacheOptions::degrade`].
-    pub level: Freshness,
+    /// [`Level::Bounded`] with the cache's age, or possibly [`Level::Monotonic`] with [`CacheOptions::degrade`].
+    pub level: Level,
 }
 
 /// A local copy of a prefix, kept current until it is dropped. It has its own client, and shares no read token with the [`Store`] that
@@ -178,7 +178,7 @@ impl Cache {
             return Err(ClientError::NotDone(message));
         }
         let rounded_age = Duration::from_millis(age.as_millis() as u64 + 1).min(age_max);
-        let level = if age > age_max { Freshness::Monotonic } else { Freshness::Bounded(rounded_age) };
+        let level = if age > age_max { Level::Monotonic } else { Level::Bounded(rounded_age) };
         Ok(Cached { value: read(&state), revision: state.revision, level })
     }
 }
@@ -245,7 +245,7 @@ impl CacheUpdater {
         let source = self.store.bound();
         let mut new_state = CacheState { confirmed_at: now(), source: Some(source.clone()), ..CacheState::default() };
         let mut query = RangeQuery { limit: PAGE_KEYS_MAX, ..self.range.clone() };
-        let mut page = source.range(Freshness::Strong, query.clone()).await?.value;
+        let mut page = source.range(Level::Strong, query.clone()).await?.value;
         self.check_succession(new_state.history())?;
 
         (new_state.revision, query.revision) = (page.revision, page.revision);
@@ -256,7 +256,7 @@ impl CacheUpdater {
             }
             let Some(last_entry) = page.kvs.last().filter(|_| page.more) else { break };
             query.key = [&last_entry.key[..], &[0]].concat().into();
-            page = source.range(Freshness::Strong, query.clone()).await?.value;
+            page = source.range(Level::Strong, query.clone()).await?.value;
         }
         self.state.send_replace(new_state);
         Ok(())
@@ -324,7 +324,7 @@ impl CacheUpdater {
     async fn read_range(&self, query: RangeQuery) -> Result<RangeAnswer, ClientError> {
         let cached_revision = self.state.borrow().revision;
         let source = self.state.borrow().source.clone().expect("the cache is loaded before it is confirmed");
-        let response = source.range(Freshness::Strong, query).await?.value;
+        let response = source.range(Level::Strong, query).await?.value;
         // Early releases name no history.
         if response.revision < cached_revision {
             return Err(ClientError::history_ended());

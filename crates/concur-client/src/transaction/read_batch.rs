@@ -3,7 +3,7 @@
 use super::ticket::Ticket;
 use super::view::{Source, TransactionView};
 use crate::store::MISMATCHED_REPLY;
-use crate::{Client, ClientError, Freshness, ReadOptions, Store};
+use crate::{Client, ClientError, Level, ReadOptions, Store};
 use bytes::Bytes;
 use concur_kv::{Answer, Op, OpReply, Ordering, Query, RangeQuery, TXN_OPS_MAX, Txn};
 use futures_util::future::try_join_all;
@@ -58,7 +58,7 @@ impl TransactionView {
         }
 
         let txn = Txn { success: queries.iter().cloned().map(Op::Range).collect(), ..Txn::default() };
-        let strong = ReadOptions { level: Some(Freshness::Strong), degrade: false };
+        let strong = ReadOptions { level: Some(Level::Strong), degrade: false };
         let result = Store::of(client.clone()).query_with(strong, Query::Txn(txn), Some(ANSWER_BYTES_MAX)).await;
         let replies = match result.map(|(answer, _)| answer.value) {
             Ok(Answer::Txn(reply)) => reply.replies,

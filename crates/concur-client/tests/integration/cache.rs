@@ -3,7 +3,7 @@
 use crate::started::wait_until_started;
 use concur::{Cluster, Kv, Namespace, Optimistic, Order, System};
 use concur_client::kv::{Command, Op, Put, Txn};
-use concur_client::{Cache, CacheOptions, ClientError, Freshness, Options, Store, Watch};
+use concur_client::{Cache, CacheOptions, ClientError, Level, Options, Store, Watch};
 use concur_testkit::TIMEOUT;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -103,7 +103,7 @@ async fn cache_is_bounded_and_monotonic_across_members() {
         last_revision = cached_entries.revision;
         let value = acknowledged_writes.iter().position(|(revision, _)| *revision == last_revision).map(|round| round.to_string());
         assert_eq!(cached_entries.value.into_values().collect::<Vec<_>>(), value.map_or(Vec::new(), |value| vec![value; 2]));
-        if let Freshness::Bounded(age) = cached_entries.level {
+        if let Level::Bounded(age) = cached_entries.level {
             assert!(
                 acknowledged_writes
                     .iter()
@@ -121,13 +121,13 @@ async fn cache_reloads_after_a_compaction() {
     writer.put("p/old", "1").await.unwrap();
     let cache = reader.cache("p/", LENIENT_OPTIONS).await.unwrap();
     proxy.send_replace(None);
-    wait_until(|| cache.entries().unwrap().level == Freshness::Monotonic).await;
+    wait_until(|| cache.entries().unwrap().level == Level::Monotonic).await;
     writer.delete("p/old").await.unwrap();
     let revision = writer.put("p/new", "2").await.unwrap().value.revision;
     writer.execute(Command::Compact { revision }).await.unwrap();
     assert_eq!(cached_keys(&cache), ["p/old"]);
     proxy.send_replace(Some(address(&cluster, 0)));
-    wait_until(|| matches!(cache.entries().unwrap().level, Freshness::Bounded(_))).await;
+    wait_until(|| matches!(cache.entries().unwrap().level, Level::Bounded(_))).await;
     assert_eq!(cached_keys(&cache), ["p/new"]);
     cluster.stop().await.unwrap();
 }
@@ -142,7 +142,7 @@ async fn cache_without_a_quorum_fails_or_degrades() {
     wait_until(|| opened_at.elapsed() > STRICT_OPTIONS.staleness_max * 2 && strict_cache.get("p/k").is_ok()).await;
     cluster.members()[1..].iter().for_each(concur::RunningMember::request_stop);
     wait_until(|| matches!(strict_cache.get("p/k"), Err(ClientError::NotDone(_)))).await;
-    wait_until(|| lenient_cache.get("p/k").unwrap().level == Freshness::Monotonic).await;
+    wait_until(|| lenient_cache.get("p/k").unwrap().level == Level::Monotonic).await;
     assert_eq!(lenient_cache.get("p/k").unwrap().value, Some("v".into()));
     cluster.stop().await.unwrap();
 }

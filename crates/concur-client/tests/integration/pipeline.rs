@@ -7,7 +7,7 @@ use concur::Kv;
 use concur::{Cluster, Namespace, System, Timeouts};
 use concur_client::admin::Admin;
 use concur_client::kv::{Put, Query, RangeQuery};
-use concur_client::{ClientError, Freshness, Level, Login, Options, ReadOptions, Store, Watch};
+use concur_client::{ClientError, Level, Login, Options, ReadOptions, Store, Watch};
 use concur_core::{Frontier, GroupId, Position, ReadToken, Wire};
 use concur_proto::concur::v1 as pb;
 use concur_proto::concur::v1::pipeline_client::PipelineClient;
@@ -122,7 +122,7 @@ async fn write_concurrently(store: &Store, rounds: i64) {
         async move {
             for version in 1..=rounds {
                 store.put(key.clone(), vec![task; 2000]).await.unwrap();
-                let entry = store.get(key.clone(), Freshness::Causal).await.unwrap().value.unwrap();
+                let entry = store.get(key.clone(), Level::Causal).await.unwrap().value.unwrap();
                 assert_eq!((entry.version, entry.value), (version, vec![task; 2000].into()));
             }
         }
@@ -137,7 +137,7 @@ async fn calls_share_successive_streams() {
     write_concurrently(&store, 20).await;
     assert!(proxy.pipelines.load(SeqCst) >= 2 && proxy.requests.load(SeqCst) < 640, "{:?} requests for 1280 calls", proxy.requests);
     store.client().reset_token();
-    assert_eq!(store.get_with("a", ReadOptions::default()).await.unwrap().1, Freshness::Strong);
+    assert_eq!(store.get_with("a", ReadOptions::default()).await.unwrap().1, Level::Strong);
     assert!(store.client().namespace_id().is_some());
     cluster.stop().await.unwrap();
 }

@@ -4,7 +4,7 @@ use crate::started::wait_until_started;
 use bytes::Bytes;
 use concur::kv::{Command, Put};
 use concur::{Cluster, Kv, Leadership, Namespace, Optimistic, Order, ReadOptions, ReadResponse, System};
-use concur_client::{Client, ClientError, Freshness, Level, Options, ReadToken, Store};
+use concur_client::{Client, ClientError, Level, Options, ReadToken, Store};
 use concur_core::{Epoch, Frontier, GroupId, Position};
 use concur_proto::etcdserverpb::kv_client::KvClient;
 use concur_proto::etcdserverpb::{PutRequest, RangeRequest};
@@ -38,17 +38,17 @@ async fn shared_token_makes_writes_visible_at_another_member() {
             writer.put("k", value.clone()).await.unwrap();
             let token: ReadToken = writer.client().token().to_string().parse().unwrap();
             reader.client().merge_token(&token).unwrap();
-            let response = reader.get("k", Freshness::Causal).await.unwrap();
+            let response = reader.get("k", Level::Causal).await.unwrap();
             assert_eq!((&response.value.unwrap().value[..], response.stamp.level), (value.as_bytes(), Level::Eventual), "{namespace}");
         }
         // With the writer's token, its writes are visible at every member.
         let other_client = store_at(&cluster, 1, namespace);
         other_client.client().merge_token(&writer.client().token()).unwrap();
-        assert!(other_client.get("k", Freshness::Monotonic).await.unwrap().value.is_some(), "{namespace}");
+        assert!(other_client.get("k", Level::Monotonic).await.unwrap().value.is_some(), "{namespace}");
         writer.put("k", "last").await.unwrap();
-        let own_write = writer.get("k", Freshness::ReadYourWrites).await.unwrap().value.unwrap();
+        let own_write = writer.get("k", Level::ReadYourWrites).await.unwrap().value.unwrap();
         assert_eq!(&own_write.value[..], b"last", "{namespace}");
-        let bounded_response = reader.get("k", Freshness::Bounded(Duration::from_secs(3600))).await.unwrap();
+        let bounded_response = reader.get("k", Level::Bounded(Duration::from_secs(3600))).await.unwrap();
         assert!(bounded_response.value.is_some(), "{namespace}");
     }
     cluster.stop().await.unwrap();
@@ -65,12 +65,12 @@ async fn token_of_another_history_is_rejected_until_reset() {
     assert!(store.client().merge_token(&foreign_token).is_err(), "tokens of two clusters must not merge");
     let fresh_client = store_at(&cluster, 0, "default");
     fresh_client.client().merge_token(&foreign_token).unwrap();
-    let error = fresh_client.get("k", Freshness::Causal).await.unwrap_err();
+    let error = fresh_client.get("k", Level::Causal).await.unwrap_err();
     assert!(matches!(&error, ClientError::Refused(message) if message.contains("another history")), "{error}");
     fresh_client.put("k", "w").await.expect("a write does not depend on the token");
-    assert!(fresh_client.get("k", Freshness::Causal).await.is_err(), "reads still depend on the token");
+    assert!(fresh_client.get("k", Level::Causal).await.is_err(), "reads still depend on the token");
     fresh_client.client().reset_token();
-    assert!(fresh_client.get("k", Freshness::Causal).await.is_ok());
+    assert!(fresh_client.get("k", Level::Causal).await.is_ok());
     cluster.stop().await.unwrap();
 }
 
@@ -91,19 +91,19 @@ async fn degraded_reads_are_opt_in_and_reported() {
     unreachable_token.record(Position { cluster: cluster_id, group: status.group, history: Epoch(0), applied }, false);
     client.merge_token(&unreachable_token).unwrap();
     let query = || concur_core::Wire::to_bytes(&concur_client::kv::Query::Range(Default::default()));
-    assert!(client.read(Freshness::Causal, query()).await.is_err());
+    assert!(client.read(Level::Causal, query()).await.is_err());
 
     // The member degrades after three quarters of an attempt. On a busy machine, the last quarter of a short one may not suffice.
     let mut timeout = Duration::from_secs(4);
     let served_level = loop {
         let patient_client = Client::open(Options { timeout, attempt_time_max: timeout, ..Options::new([&endpoint]) }).unwrap();
         patient_client.merge_token(&unreachable_token).unwrap();
-        match patient_client.read_or_degrade(Freshness::Causal, query()).await {
+        match patient_client.read_or_degrade(Level::Causal, query()).await {
             Err(ClientError::NotDone(_)) if timeout < TIMEOUT / 2 => timeout *= 2,
             result => break result.unwrap().1,
         }
     };
-    assert_eq!(served_level, Freshness::Eventual);
+    assert_eq!(served_level, Level::Eventual);
     cluster.stop().await.unwrap();
 }
 
@@ -150,14 +150,14 @@ async fn etcd_clients_select_levels_by_metadata() {
 
 #[tokio::test]
 async fn namespace_level_applies_only_to_reads_without_a_level() {
-    let table = |level: Freshness| format!("[[namespace]]\nname = \"{}\"\nreads = \"{level}\"\n", level.name());
-    let config_toml = format!("[system]\nquorum_size = 3\n{}", Freshness::ALL.map(table).concat());
+    let table = |level: Level| format!("[[namespace]]\nname = \"{}\"\nreads = \"{level}\"\n", level.name());
+    let config_toml = format!("[system]\nquorum_size = 3\n{}", Level::ALL.map(table).concat());
     let system = System { etcd_namespace: "eventual".into(), ..System::from_toml(&config_toml).unwrap() };
     assert_eq!(System::from_toml(&system.to_toml()).unwrap().namespaces, system.namespaces);
     assert!(System::from_toml(&config_toml.replace("bounded=", "bounded=x")).unwrap_err().to_string().contains("read-your-writes"));
     let cluster = system.concur().await.unwrap();
     wait_until_started(&cluster).await;
-    for level in Freshness::ALL {
+    for level in Level::ALL {
         let store = store_at(&cluster, 0, level.name());
         store.put("k", "v").await.unwrap();
         assert_eq!(store.get_with("k", Default::default()).await.unwrap().1, level);
@@ -175,11 +175,11 @@ async fn namespace_level_applies_only_to_reads_without_a_level() {
     }
     assert!(store_at(&cluster, 0, "eventual").get_with("k", Default::default()).await.unwrap().0.value.is_some());
     let mut etcd = KvClient::connect(format!("http://{}", cluster.members()[0].client_addresses()[0])).await.unwrap();
-    let (options, mut token) = (ReadOptions { level: Some(Freshness::Strong), degrade: true }, ReadToken::default());
+    let (options, mut token) = (ReadOptions { level: Some(Level::Strong), degrade: true }, ReadToken::default());
     let range = RangeRequest { key: "k".into(), ..Default::default() };
     let (linearizable_result, degraded_result) = tokio::join!(etcd.range(range), embedded_store.read("k", options, &mut token));
     assert!(linearizable_result.is_err());
-    assert_eq!(degraded_result, Ok(ReadResponse { value: Some("v".into()), level: Freshness::Eventual }));
+    assert_eq!(degraded_result, Ok(ReadResponse { value: Some("v".into()), level: Level::Eventual }));
     cluster.stop().await.unwrap();
 }
 
@@ -189,11 +189,11 @@ async fn library_reads_at_every_level_with_a_token_from_another_member() {
     for namespace in ["default", "orders"] {
         let [writer, reader] = [0, 2].map(|member| cluster.members()[member].store(namespace).unwrap());
         let mut token = ReadToken::default();
-        for level in Freshness::ALL {
+        for level in Level::ALL {
             let put = Command::Put(Put { key: "k".into(), value: level.name().into(), ..Put::default() });
             writer.execute_after(&put, &mut token).await.unwrap();
             let options = ReadOptions { level: Some(level), degrade: false };
-            if level == Freshness::Monotonic {
+            if level == Level::Monotonic {
                 writer.read("k", options, &mut token).await.unwrap();
             }
             let response = reader.read("k", options, &mut token).await.unwrap();
@@ -201,7 +201,7 @@ async fn library_reads_at_every_level_with_a_token_from_another_member() {
             assert!(!level.uses_token() || response.value == Some(level.name().into()), "{namespace}: {response:?}");
         }
         token.record(Position { cluster: 1, group: GroupId(1), history: Epoch(0), applied: Frontier::slots(Epoch(1), 1) }, false);
-        let error = reader.read("k", ReadOptions { level: Some(Freshness::Causal), degrade: true }, &mut token).await;
+        let error = reader.read("k", ReadOptions { level: Some(Level::Causal), degrade: true }, &mut token).await;
         assert!(error.unwrap_err().to_string().contains("another history"));
     }
     cluster.stop().await.unwrap();

@@ -4,7 +4,7 @@ use crate::admin::start_sole_member;
 use concur_client::admin::etcd::Target;
 use concur_client::admin::{Admin, ErrorKind, StoreClient};
 use concur_client::kv::{Alarm, AlarmKind, Command, DeleteRange, LeaseId, Put, RangeQuery, Revision, SortOrder};
-use concur_client::{Freshness, ReadToken};
+use concur_client::{Level, ReadToken};
 use concur_proto::etcdserverpb as pb;
 use std::time::Duration;
 
@@ -25,10 +25,10 @@ async fn both_apis_read_write_and_compact_alike() {
 
         let token: ReadToken = metadata.token.parse().unwrap();
         let last_key = RangeQuery { sort_order: SortOrder::Descend, limit: 1, ..range.clone() };
-        let (answer, metadata) = store.range(Some(Freshness::Causal), &token, last_key).await.unwrap();
+        let (answer, metadata) = store.range(Some(Level::Causal), &token, last_key).await.unwrap();
         assert_eq!(answer.kvs[0].key, "b");
         assert_eq!(answer.count, 2);
-        assert_eq!(metadata.level, Freshness::Causal);
+        assert_eq!(metadata.level, Level::Causal);
 
         let (deletion, _) = store.delete_range(DeleteRange { key: "a".into(), range_end: "z".into(), prev_kv: true }).await.unwrap();
         assert_eq!(deletion.prev_kvs.len(), 2);

@@ -6,7 +6,7 @@ use concur_client::tree::{
     Acl, Error, EventKind, Identity, ListOptions, NewNode, NodeKind, Permissions, Rejection, Tree, TreeError, TreeWatcher, Write,
     digest_token,
 };
-use concur_client::{ClientError, Freshness, Level, Options};
+use concur_client::{ClientError, Level, Options};
 use concur_core::Wire;
 use concur_testkit::TIMEOUT;
 use concur_tree::native::encode_request;
@@ -54,7 +54,7 @@ async fn reads_beyond_the_share_of_one_step_are_served_later() {
     let cluster = start_cluster(1).await;
     let tree = cluster.members()[0].tree("t").unwrap();
     tree.create(NewNode::new("/a", vec![0; 1_000_000])).await.unwrap();
-    let read = |tree: concur::tree::Tree| async move { tree.get("/a", Freshness::Strong).await.unwrap().stat.data_length };
+    let read = |tree: concur::tree::Tree| async move { tree.get("/a", Level::Strong).await.unwrap().stat.data_length };
     let reads: tokio::task::JoinSet<_> = (0..40).map(|_| read(tree.clone())).collect();
     assert_eq!(reads.join_all().await, [1_000_000; 40]);
 }
@@ -87,7 +87,7 @@ async fn client_and_library_see_the_same_nodes() {
     assert_eq!(embedded.stat("/a", Level::Strong).await, Ok(None));
     assert_eq!(embedded.set("/q", "y", Some(0)).await.unwrap().version, 1);
     tree.client().merge_token(&embedded.token()).unwrap();
-    for level in Freshness::ALL {
+    for level in Level::ALL {
         assert_eq!(tree.get("/q", level).await.unwrap().value.data.unwrap(), "y", "{level}");
     }
     assert_eq!(tree.delete("/q", None).await.unwrap_err().tree_error(), Some(TreeError::NotEmpty));

@@ -11,7 +11,7 @@ use crate::search_space::SearchSpace;
 use crate::successive_halving::SearchError;
 use crate::survival::recommended_survival;
 use crate::text::{format_approximate, join_list};
-use concur::{Api, Freshness, Keyspace, Member, NodeList, Observed, Route, System};
+use concur::{Api, Keyspace, Level, Member, NodeList, Observed, Route, System};
 use concur_core::internal::fnv1a;
 use concur_directory::KEYSPACE_NAME_CHARS_MAX;
 use std::collections::BTreeMap;
@@ -259,7 +259,7 @@ fn build_keyspace(space: &SearchSpace<'_>, result: &CandidateResult) -> Result<K
         let problem = format!("the shards of `{name}` need their leaders in {}, which is also the name of a node", node.name);
         return Err(refusal(&problem, "a `lead` with that name would put every shard on that node", "give the node another name"));
     }
-    route.reads = route.reads.or(Some(space.workload.read_level()).filter(|level| *level != Freshness::Strong));
+    route.reads = route.reads.or(Some(space.workload.read_level()).filter(|level| *level != Level::Strong));
     keyspace.routes.push(route);
     Ok(keyspace)
 }

@@ -10,7 +10,7 @@ use crate::search::{keeps_regions, widen};
 use crate::search_space::{NAMESPACES_MAX, SearchSpace};
 use crate::spread::is_near_saturation;
 use crate::text::{format_latency, join_list, to_ms};
-use concur::{Api, Freshness, NamespaceKind, Objective, Order, PeerManagement, Quorums};
+use concur::{Api, Level, NamespaceKind, Objective, Order, PeerManagement, Quorums};
 use concur_directory::local_reads_wait;
 use std::time::Duration;
 
@@ -107,7 +107,7 @@ impl SearchSpace<'_> {
     pub(crate) fn strong_and_local_read_ms(&self, candidate: &Candidate) -> [f64; 2] {
         let members = self.member_regions(candidate);
         let mut strong_space = self.clone();
-        strong_space.workload.freshness = Some(Freshness::Strong);
+        strong_space.workload.freshness = Some(Level::Strong);
 
         let mean_ms = |latency_ms: &dyn Fn(usize) -> f64| self.clients.iter().map(|&(region, share)| share * latency_ms(region)).sum();
         [mean_ms(&|region| strong_space.read_ms(candidate, region, &[])), mean_ms(&|region| self.nearest_replica(&members, &[], region).0)]
@@ -166,7 +166,7 @@ fn local_reads_phrase(space: &SearchSpace<'_>, candidate: &Candidate) -> Option<
     let is_plain = !space.is_sharded() && !space.is_idle();
     let is_allowed = may_set_key && is_plain && space.order != Some(Order::PerKey) && workload.api != Some(Api::ZooKeeper);
     let writes_rarely = workload.rate.is_none_or(|rate| rate * (1.0 - workload.reads) <= LOCAL_READS_WRITE_RATE_MAX + 1e-6);
-    if !is_allowed || is_taken || !writes_rarely || workload.read_level() != Freshness::Strong {
+    if !is_allowed || is_taken || !writes_rarely || workload.read_level() != Level::Strong {
         return None;
     }
 

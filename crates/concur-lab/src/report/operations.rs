@@ -5,7 +5,7 @@ use crate::search_space::SearchSpace;
 use crate::successive_halving::SearchError;
 use crate::text::{format_latency, to_ms};
 use crate::trial::{Conditions, build_load};
-use concur::{Freshness, Level, Workload};
+use concur::{Level, Workload};
 use concur_sim::load::{Clients, Cost, Load, MessageRecord, run};
 use concur_viz::{Message, ReadLevels, RegionReads, SequenceDiagram};
 use std::time::Duration;
@@ -91,7 +91,7 @@ impl Comparison<'_> {
         // The search has measured the scenario's own level with more samples, and the verdict quotes those.
         let searched_ms = |region: usize, is_strong: bool| {
             let level = space.workload.read_level();
-            let is_own_level = is_strong == (level == Freshness::Strong) && !matches!(level, Freshness::Bounded(_));
+            let is_own_level = is_strong == (level == Level::Strong) && !matches!(level, Level::Bounded(_));
             let reads = self.best().distribution(|sample| sample.is_read && sample.place == region);
             (is_own_level && !reads.is_empty()).then(|| reads.quantile_ms(0.5))
         };
@@ -110,7 +110,7 @@ impl Comparison<'_> {
 
     /// The gain of the observers that weaker reads would justify, and that this system lacks.
     pub(super) fn observers_note(&self) -> Option<String> {
-        let workload = Workload { reads: 1.0, freshness: Some(Freshness::Eventual), ..Workload::default() };
+        let workload = Workload { reads: 1.0, freshness: Some(Level::Eventual), ..Workload::default() };
         let space = SearchSpace { workload, ..self.space.clone() };
         let members = self.space.member_regions(&self.best().ranked.candidate);
         let observers = space.possible_observers(&members);

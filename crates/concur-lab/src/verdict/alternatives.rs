@@ -7,7 +7,7 @@ use crate::comparison::Comparison;
 use crate::objective::{convert_score, format_objective, objective_noun, objective_value};
 use crate::search_space::SearchSpace;
 use crate::text::{contrast_values, format_approximate, format_dollars, format_latency};
-use concur::{Api, Execution, Fanout, Freshness, Objective, Prices};
+use concur::{Api, Execution, Fanout, Level, Objective, Prices};
 use concur_core::internal::pluralise;
 
 /// From this share of reads, `everywhere` is considered.
@@ -93,8 +93,8 @@ impl Comparison<'_> {
             variant.workload.freshness = Some(level);
             variant
         };
-        let everywhere = variant(Execution::Everywhere, Freshness::Eventual);
-        let strong_ms = variant(Execution::OnCommit, Freshness::Strong).mean_ms(candidate, &[]);
+        let everywhere = variant(Execution::Everywhere, Level::Eventual);
+        let strong_ms = variant(Execution::OnCommit, Level::Strong).mean_ms(candidate, &[]);
         let mean_ms = everywhere.mean_ms(candidate, &[]);
         let write_ms: f64 = space.clients.iter().map(|&(region, share)| share * everywhere.write_ms(candidate, region, &[])).sum();
         (strong_ms >= REMOTE_READ_MIN_MS && mean_ms < strong_ms * (1.0 - MODEL_ERROR)).then(|| {

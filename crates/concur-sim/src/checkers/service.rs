@@ -8,7 +8,7 @@ use crate::cluster::START_TIME;
 use crate::kind::HistoryEntry;
 use crate::world::World;
 use crate::world::events::Event;
-use concur_core::{Freshness, ReplicaId};
+use concur_core::{Level, ReplicaId};
 use std::time::Duration;
 
 impl World<'_> {
@@ -49,8 +49,7 @@ impl World<'_> {
 
     fn shows_progress<'h>(&self, history: impl Iterator<Item = &'h HistoryEntry> + Clone) -> bool {
         let healed_at = START_TIME + self.schedule.healed;
-        let served =
-            history.filter(|entry| entry.invoked_at >= healed_at && entry.returned_at.is_some() && entry.level == Freshness::Strong);
+        let served = history.filter(|entry| entry.invoked_at >= healed_at && entry.returned_at.is_some() && entry.level == Level::Strong);
         [false, true].into_iter().all(|is_read| served.clone().any(|entry| entry.operation.act.is_read() == is_read))
     }
 }

@@ -5,7 +5,7 @@ use crate::checkers::ledger::{AppliedCommand, Ledger};
 use crate::kind::workload::OpId;
 use crate::schedule::Operation;
 use bytes::Bytes;
-use concur_core::{Freshness, ReplicaId, Time};
+use concur_core::{Level, ReplicaId, Time};
 
 /// The complete history of one group.
 ///
@@ -54,7 +54,7 @@ impl<'a> History<'a> {
 #[non_exhaustive]
 pub struct ClientHistory<'a> {
     /// The read level of its weak reads.
-    pub weak_read_level: Freshness,
+    pub weak_read_level: Level,
     /// Its operations, in the order in which they began.
     pub entries: &'a [HistoryEntry],
 }
@@ -68,7 +68,7 @@ pub struct HistoryEntry {
     /// The operation in the schedule.
     pub operation: Operation,
     /// Its read level.
-    pub level: Freshness,
+    pub level: Level,
     /// The index of the client that passed on its read token before this operation, and how many operations that client had finished.
     pub token_source: Option<(usize, usize)>,
     /// Whether the client waited for the reply before continuing.

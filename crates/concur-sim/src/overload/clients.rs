@@ -10,7 +10,7 @@ use crate::world::client::InflightRequest;
 use crate::world::events::{Event, OverloadEvent};
 use crate::world::overload_state::{OpenLoopRequest, Purpose};
 use bytes::Bytes;
-use concur_core::{Freshness, ReplicaId};
+use concur_core::{Level, ReplicaId};
 use concur_replica::{Consistency, Refused, Reply, Request};
 use std::time::Duration;
 
@@ -96,7 +96,7 @@ impl World<'_> {
         let entry = HistoryEntry {
             id,
             operation,
-            level: Freshness::Strong,
+            level: Level::Strong,
             token_source: None,
             is_awaited: false,
             invoked_at: self.now,

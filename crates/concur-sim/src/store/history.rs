@@ -18,7 +18,7 @@ use crate::kind::{ChainId, History, HistoryEntry};
 use crate::outcome::Verdict;
 use crate::schedule::Group;
 use bytes::Bytes;
-use concur_core::{ApplyContext, Freshness, ReplicaId, StateMachine, Wire};
+use concur_core::{ApplyContext, Level, ReplicaId, StateMachine, Wire};
 use concur_kv::{Answer, Config, Kv, Ordering, Reply, Revision};
 use std::collections::BTreeMap;
 
@@ -60,8 +60,8 @@ fn check_positions(spec: &Group, history: &History<'_>, entries: &[&HistoryEntry
             let Some(positions) = check_read(spec, history, &versions, entry)? else { continue };
             positions_by_op.insert(entry.id, positions.clone());
             match entry.level {
-                Freshness::Strong => positioned.push(PositionedOp { entry, positions }),
-                Freshness::Eventual if !history.was_served_without_quorum(&entry.query) => {
+                Level::Strong => positioned.push(PositionedOp { entry, positions }),
+                Level::Eventual if !history.was_served_without_quorum(&entry.query) => {
                     eventual_reads.push(PositionedOp { entry, positions })
                 }
                 _ => {}

@@ -11,7 +11,7 @@ use crate::kind::HistoryEntry;
 use crate::outcome::Verdict;
 use crate::schedule::{Group, OperationKind};
 use bytes::Bytes;
-use concur_core::{Freshness, Time, Wire};
+use concur_core::{Level, Time, Wire};
 use concur_kv::{Answer, KeyValue, OpReply, Reply};
 use std::collections::BTreeSet;
 
@@ -55,7 +55,7 @@ fn project_onto_key(spec: &Group, entries: &[&HistoryEntry], number: u8) -> Vec<
     let mut ops: Vec<Op> = Vec::new();
     let mut in_doubt_writes: Vec<Op> = Vec::new();
     for entry in entries {
-        if entry.level != Freshness::Strong || !workload::touched_keys(&entry.operation, spec.keys).contains(&number) {
+        if entry.level != Level::Strong || !workload::touched_keys(&entry.operation, spec.keys).contains(&number) {
             continue;
         }
         let own_value = 1 + (u64::from(entry.id.client) << 32 | u64::from(entry.id.number));

@@ -12,7 +12,7 @@
 use super::history::ChainPosition;
 use crate::checkers::ledger::Violation;
 use crate::kind::{ChainId, ClientHistory, History, HistoryEntry, OpId};
-use concur_core::{Freshness, Time};
+use concur_core::{Level, Time};
 use std::collections::BTreeMap;
 
 /// The positions of the operations that got a reply or were applied.
@@ -46,11 +46,11 @@ impl CausalPast {
         all
     }
 
-    fn min_positions(&self, level: Freshness) -> MinPositions {
+    fn min_positions(&self, level: Level) -> MinPositions {
         match level {
-            Freshness::Causal => self.all_positions(),
-            Freshness::Monotonic => self.read_positions.clone(),
-            Freshness::ReadYourWrites => self.written_positions.clone(),
+            Level::Causal => self.all_positions(),
+            Level::Monotonic => self.read_positions.clone(),
+            Level::ReadYourWrites => self.written_positions.clone(),
             _ => MinPositions::new(),
         }
     }
@@ -156,7 +156,7 @@ fn check_staleness_bounds(clients: &[ClientHistory<'_>], positions: &OpPositions
     acknowledged_writes.sort_unstable_by_key(|(at, entry)| (*at, entry.id));
     let mut reads: Vec<(Time, &HistoryEntry)> = Vec::new();
     for entry in entries().filter(|entry| entry.returned_at.is_some()) {
-        if let Freshness::Bounded(bound) = entry.level {
+        if let Level::Bounded(bound) = entry.level {
             reads.push((Time(entry.invoked_at.0.saturating_sub(bound.as_nanos() as u64 * 10 / 9 + 1)), entry));
         }
     }

@@ -5,7 +5,7 @@ use crate::kind::{HistoryEntry, OpId, Workload};
 use crate::schedule;
 use crate::schedule::{Operation, OperationKind};
 use bytes::Bytes;
-use concur_core::{Freshness, ReadToken, ReplicaId, SessionId, Time};
+use concur_core::{Level, ReadToken, ReplicaId, SessionId, Time};
 use concur_replica::Request;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -43,7 +43,7 @@ pub(crate) struct Client {
     pub(crate) pipelined_attempts: BTreeMap<u32, usize>,
     pub(crate) attempt_count: u32,
     /// The level of its weak reads.
-    pub(crate) weak_read_level: Freshness,
+    pub(crate) weak_read_level: Level,
     /// The positions that it has read and written.
     pub(crate) read_token: ReadToken,
     pub(crate) workload: Box<dyn Workload>,
@@ -73,7 +73,7 @@ impl Client {
         workload: Box<dyn Workload>,
         key_count: u8,
         election_timeout: Duration,
-        weak_read_level: Freshness,
+        weak_read_level: Level,
     ) -> Self {
         let mut operations = client.operations.clone();
         // Every client ends with one more write and read, to exercise the healed system.
@@ -117,16 +117,14 @@ impl Client {
     }
 
     /// The read level of an operation.
-    pub(crate) fn level_of(&self, operation: &Operation) -> Freshness {
+    pub(crate) fn level_of(&self, operation: &Operation) -> Level {
         match operation.act {
             OperationKind::Peek => self.weak_read_level,
             // A client with a level other than `Eventual` uses it for every second `Get`, and so mixes weak and strong reads.
-            OperationKind::Get
-                if self.weak_read_level != Freshness::Eventual && operation.number % 2 == 1 && operation.number < 1 << 20 =>
-            {
+            OperationKind::Get if self.weak_read_level != Level::Eventual && operation.number % 2 == 1 && operation.number < 1 << 20 => {
                 self.weak_read_level
             }
-            _ => Freshness::Strong,
+            _ => Level::Strong,
         }
     }
 

@@ -6,7 +6,7 @@ use super::{Error, QuorumChoice};
 use crate::system::group_spec::GroupSpec;
 use crate::system::registry::CUSTOM_KIND;
 use crate::validation::placement::{resolve_voters, spelling_of};
-use crate::{Finding, Freshness, Keyspace, Member, Namespace, Order, Quorums, Route, Severity, System, ValidationError};
+use crate::{Finding, Keyspace, Level, Member, Namespace, Order, Quorums, Route, Severity, System, ValidationError};
 use concur_core::{Ordering, ReplicaSet};
 use concur_directory::apply::{ClusterSpec, DesiredGroup, DesiredKeyspace, DesiredNamespace, DesiredRoute, Voters};
 use concur_directory::{ClusterView, NamespaceSettings, NewNode, NodeView, RegionRule, STORE_KIND, Survival};
@@ -115,7 +115,7 @@ impl Translator<'_> {
     fn default_namespace(&self) -> DesiredNamespace {
         let system = self.system;
         let spec = system.default_group();
-        let mut group = self.group(&spec, system.reads.unwrap_or(Freshness::Strong));
+        let mut group = self.group(&spec, system.reads.unwrap_or(Level::Strong));
 
         if self.has_fixed_members() {
             group.voters = Some(Voters::Pinned(self.names(spec.voters)));
@@ -157,7 +157,7 @@ impl Translator<'_> {
     }
 
     /// The keys that the default namespace and the others share.
-    fn group(&self, spec: &GroupSpec, reads: Freshness) -> DesiredGroup {
+    fn group(&self, spec: &GroupSpec, reads: Level) -> DesiredGroup {
         let mut group = DesiredGroup::new(spec.strategy.0.traits.name);
         group.quorums = Some(match spec.quorums {
             Quorums::Majority => QuorumChoice::Majority,
@@ -248,7 +248,7 @@ impl Translator<'_> {
         group.voters = Some(planned_voters(route.replicas, route.survive));
         group.regions = Some(rule(self.respell(&route.regions), &route.jurisdiction));
 
-        group.settings = settings(route.share, self.respell(&route.lead), route.reads.unwrap_or(Freshness::Strong));
+        group.settings = settings(route.share, self.respell(&route.lead), route.reads.unwrap_or(Level::Strong));
         group.settings.quota_bytes = Some(route.quota_bytes.unwrap_or(self.system.limits.quota_bytes));
         group.settings.move_interval_ms = Some(milliseconds(route.move_interval.unwrap_or_default()));
         group.settings.open = route.open;
@@ -314,7 +314,7 @@ impl Translator<'_> {
     }
 }
 
-fn settings(share: u32, lead: Vec<String>, reads: Freshness) -> NamespaceSettings {
+fn settings(share: u32, lead: Vec<String>, reads: Level) -> NamespaceSettings {
     let mut settings = NamespaceSettings::default();
     settings.share = Some(share);
     settings.lead = Some(lead);

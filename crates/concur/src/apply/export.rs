@@ -8,7 +8,7 @@ use crate::file::schema::set_read_level;
 use crate::system::group_spec::ANY_LEADER;
 use crate::system::node_address::complete_client_address;
 use crate::system::node_settings::MEMBERS_KEY;
-use crate::{DecisionMaking, Freshness, Keyspace, Member, Namespace, NamespaceKind, Order, Region, Route, System, regions};
+use crate::{DecisionMaking, Keyspace, Level, Member, Namespace, NamespaceKind, Order, Region, Route, System, regions};
 use concur_directory::apply::{ClusterSpec, DesiredGroup, DesiredKeyspace, DesiredNamespace, DesiredRoute, Subject, Voters};
 use concur_directory::{ClusterView, NamespaceSettings, NamespaceView, NodeState, RegionRule};
 use std::collections::{BTreeMap, BTreeSet};
@@ -220,7 +220,7 @@ impl<'a> Exporter<'a> {
         if lead != self.system.lead {
             namespace.lead = if lead.is_empty() { vec![ANY_LEADER.into()] } else { lead };
         }
-        set_read_level(&mut namespace.reads, &mut namespace.freshness, read_level(settings).unwrap_or(Freshness::Strong));
+        set_read_level(&mut namespace.reads, &mut namespace.freshness, read_level(settings).unwrap_or(Level::Strong));
         namespace.share = settings.share.unwrap_or(1);
         namespace.quota_bytes = self.own_quota(settings).filter(|_| namespace.machine.is_empty());
         namespace.etcd_port = settings.etcd_port();
@@ -374,8 +374,8 @@ fn order(namespace: &DesiredNamespace) -> Order {
 }
 
 /// The read level, unless it is the default.
-fn read_level(settings: &NamespaceSettings) -> Option<Freshness> {
-    settings.reads.as_ref()?.parse().ok().filter(|level| *level != Freshness::Strong)
+fn read_level(settings: &NamespaceSettings) -> Option<Level> {
+    settings.reads.as_ref()?.parse().ok().filter(|level| *level != Level::Strong)
 }
 
 /// The move interval, unless it follows from the ports.

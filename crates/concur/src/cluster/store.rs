@@ -2,7 +2,7 @@
 
 use crate::RunningMember;
 use bytes::Bytes;
-use concur_core::{Confirmation, Footprint, Freshness, ReadToken, Wire};
+use concur_core::{Confirmation, Footprint, ReadToken, Wire};
 use concur_kv::{Answer, Command, DeleteRange, Kv, KvError, LeaseId, Oversized, Put, Query, RangeQuery, Reply};
 use concur_kv_service::StoreHandle;
 use concur_kv_service::watch::{KeyChange, Subscription, WatchSpec, WatchUpdate};
@@ -37,7 +37,7 @@ pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
 pub struct Store {
     handle: Handle<Kv>,
     store_handle: Option<StoreHandle>,
-    default_read_level: Freshness,
+    default_read_level: Level,
     timeout: Duration,
 }
 
@@ -81,7 +81,7 @@ pub struct ReadResponse {
     /// The key's value, if it exists.
     pub value: Option<Bytes>,
     /// The level that was served. It is weaker than requested only with [`ReadOptions::degrade`].
-    pub level: Freshness,
+    pub level: Level,
 }
 
 /// The parameters of a watch.

@@ -17,7 +17,7 @@ use crate::{
     Execution, Fanout, Keyspace, Link, Member, Namespace, NamespaceKind, Network, Order, PeerManagement, Quorums, Region, Route, System,
     Transport, Version,
 };
-use concur_core::{Freshness, Level, Phase};
+use concur_core::{Level, Phase};
 use concur_directory::Survival;
 use key::key;
 use value::Kind::{Boolean, Count, Duration, Names, ReadLevel, RegionPair, Size, Strategy, Text, Texts};
@@ -308,15 +308,15 @@ fn make_quorum_sizes_explicit(system: &mut System) {
     system.quorums = Quorums::Counts { prepare, accept, fast };
 }
 
-fn set_namespace_read_level(namespace: &mut Namespace, new_value: Freshness) {
+fn set_namespace_read_level(namespace: &mut Namespace, new_value: Level) {
     set_read_level(&mut namespace.reads, &mut namespace.freshness, new_value);
 }
 
 /// Stores `Strong` or `Eventual` in `level`, and any other read level in `freshness`.
-pub(crate) fn set_read_level(level: &mut Level, freshness: &mut Option<Freshness>, new_value: Freshness) {
+pub(crate) fn set_read_level(level: &mut Level, freshness: &mut Option<Level>, new_value: Level) {
     match new_value {
-        Freshness::Strong => (*level, *freshness) = (Level::Strong, None),
-        Freshness::Eventual => (*level, *freshness) = (Level::Eventual, None),
+        Level::Strong => (*level, *freshness) = (Level::Strong, None),
+        Level::Eventual => (*level, *freshness) = (Level::Eventual, None),
         other => *freshness = Some(other),
     }
 }

@@ -3,7 +3,7 @@
 use crate::regions::canonical_name;
 use crate::validation::placement::Placements;
 use crate::{DecisionMaking, Execution, Fanout, Member, Namespace, NamespaceKind, Network, Order, Quorums, System};
-use concur_core::{Freshness, Ordering, QuorumRule, QuorumSystem, REPLICAS_MAX, ReplicaId, ReplicaSet};
+use concur_core::{Level, Ordering, QuorumRule, QuorumSystem, REPLICAS_MAX, ReplicaId, ReplicaSet};
 use concur_directory::{NamespaceSettings, Survival};
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ pub(crate) struct GroupSpec {
     pub(crate) execution: Execution,
     pub(crate) quorums: Quorums,
     pub(crate) share: u32,
-    reads: Freshness,
+    reads: Level,
     pub(crate) local_reads: Option<Duration>,
     open: Option<bool>,
     quota_bytes: Option<u64>,
@@ -43,7 +43,7 @@ impl GroupSpec {
         let mut settings = NamespaceSettings::default();
         (settings.share, settings.quota_bytes, settings.etcd_port) = (Some(self.share), self.quota_bytes, self.etcd_port);
         (settings.zookeeper_port, settings.lead) = (self.zookeeper_port, self.lead.clone());
-        settings.reads = (self.reads != Freshness::Strong).then(|| self.reads.to_string());
+        settings.reads = (self.reads != Level::Strong).then(|| self.reads.to_string());
         settings.local_reads_ms = self.local_reads.map(|lease| u64::try_from(lease.as_millis()).unwrap_or(u64::MAX));
         settings.open = self.open;
         settings
@@ -104,7 +104,7 @@ impl System {
             execution: self.execution,
             quorums: self.quorums,
             share: self.share,
-            reads: self.reads.unwrap_or(Freshness::Strong),
+            reads: self.reads.unwrap_or(Level::Strong),
             local_reads: None,
             open: None,
             quota_bytes: None,

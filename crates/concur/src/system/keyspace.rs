@@ -1,7 +1,7 @@
 //! The description of a keyspace, which shards one set of keys over many stores.
 
 use crate::DecisionMaking;
-use concur_core::Freshness;
+use concur_core::Level;
 use concur_directory::Survival;
 use std::time::Duration;
 
@@ -36,7 +36,7 @@ pub struct Route {
     /// The preferred leaders; if empty, the cluster spreads the leaders over the nodes.
     pub lead: Vec<String>,
     /// The default read level; if `None`, strong reads.
-    pub reads: Option<Freshness>,
+    pub reads: Option<Level>,
     /// Each shard's [weight under overload](crate::Namespace::share).
     pub share: u32,
     /// The maximum size of each shard; if `None`, [`Limits::quota_bytes`](crate::Limits::quota_bytes).

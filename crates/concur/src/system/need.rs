@@ -1,6 +1,6 @@
 //! An application's consistency needs, and the cheapest reads and writes that meet them.
 
-use crate::Freshness;
+use crate::Level;
 use std::time::Duration;
 
 /// A consistency requirement in an application's terms.
@@ -67,14 +67,14 @@ impl Need {
     }
 
     /// Returns the cheapest sufficient read level. A conditional transaction detects a stale read, so it needs no fresh one.
-    pub fn read_level(self) -> Freshness {
+    pub fn read_level(self) -> Level {
         match self {
-            Self::NeverSellTwice | Self::UniqueNames | Self::NoLostUpdates | Self::AllOrNothing | Self::StaleIsFine => Freshness::Eventual,
-            Self::SeeLatest => Freshness::Strong,
-            Self::SeeRecent => Freshness::Bounded(Duration::from_secs(5)),
-            Self::SeeOwnEdits => Freshness::ReadYourWrites,
-            Self::NeverGoBack => Freshness::Monotonic,
-            Self::RepliesAfterPosts => Freshness::Causal,
+            Self::NeverSellTwice | Self::UniqueNames | Self::NoLostUpdates | Self::AllOrNothing | Self::StaleIsFine => Level::Eventual,
+            Self::SeeLatest => Level::Strong,
+            Self::SeeRecent => Level::Bounded(Duration::from_secs(5)),
+            Self::SeeOwnEdits => Level::ReadYourWrites,
+            Self::NeverGoBack => Level::Monotonic,
+            Self::RepliesAfterPosts => Level::Causal,
         }
     }
 
@@ -88,19 +88,19 @@ impl Need {
     }
 
     /// Returns whether reads at this level are sufficient.
-    pub fn allows(self, level: Freshness) -> bool {
+    pub fn allows(self, level: Level) -> bool {
         match (self.read_level(), level) {
-            (Freshness::Eventual, _) | (_, Freshness::Strong) => true,
-            (Freshness::Bounded(age_max), Freshness::Bounded(age)) => age <= age_max,
-            (required, Freshness::Causal) => required.uses_token(),
+            (Level::Eventual, _) | (_, Level::Strong) => true,
+            (Level::Bounded(age_max), Level::Bounded(age)) => age <= age_max,
+            (required, Level::Causal) => required.uses_token(),
             (required, _) => required == level,
         }
     }
 
     /// Returns the cheapest read level that is sufficient for all of `needs`.
-    pub fn cheapest_level(needs: &[Self]) -> Freshness {
-        let mut levels = [Freshness::Eventual].into_iter().chain(needs.iter().map(|need| need.read_level())).chain([Freshness::Causal]);
-        levels.find(|&level| needs.iter().all(|need| need.allows(level))).unwrap_or(Freshness::Strong)
+    pub fn cheapest_level(needs: &[Self]) -> Level {
+        let mut levels = [Level::Eventual].into_iter().chain(needs.iter().map(|need| need.read_level())).chain([Level::Causal]);
+        levels.find(|&level| needs.iter().all(|need| need.allows(level))).unwrap_or(Level::Strong)
     }
 
     fn spellings(self) -> [&'static str; 2] {

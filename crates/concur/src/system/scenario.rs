@@ -3,7 +3,7 @@
 //! The scenario tables are part of the configuration file. A running system ignores them; `concur lab` searches for the system that
 //! serves them best.
 
-use crate::{Document, Freshness, Level, Need, Order, Prices, Quorums, Regulation, System, ValidationError};
+use crate::{Document, Level, Need, Order, Prices, Quorums, Regulation, System, ValidationError};
 use concur_decision::DecisionMaking;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -222,7 +222,7 @@ pub struct Workload {
     /// The size of a value, in bytes.
     pub value_bytes: usize,
     /// Any of the six read levels. Overrides `level`.
-    pub freshness: Option<Freshness>,
+    pub freshness: Option<Level>,
     /// The fraction of clients that use only the hot key, from 0 to 1.
     pub conflicting_clients: f64,
     /// The clients' API; if `None`, the lab reports on both.
@@ -259,8 +259,8 @@ impl Default for Workload {
 
 impl Workload {
     /// Returns the effective read level.
-    pub fn read_level(&self) -> Freshness {
-        self.freshness.unwrap_or_else(|| if self.needs.is_empty() { self.level.into() } else { Need::cheapest_level(&self.needs) })
+    pub fn read_level(&self) -> Level {
+        self.freshness.unwrap_or_else(|| if self.needs.is_empty() { self.level } else { Need::cheapest_level(&self.needs) })
     }
 
     /// Returns the fraction of all operations on the hot key, combining `conflicts` and `conflicting_clients`.

@@ -24,7 +24,7 @@ async fn node_list_bootstraps_only_the_default_namespace_and_stores_its_settings
         node_list: true,
         members: vec![member("a"), member("b"), member("c")],
         lead: vec!["b".into()],
-        reads: Some(concur::Freshness::Causal),
+        reads: Some(concur::Level::Causal),
         namespaces: vec![concur::Namespace::new("orders")],
         ..System::default()
     };

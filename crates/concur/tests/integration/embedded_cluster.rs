@@ -129,7 +129,7 @@ fn custom_state_machine_is_replicated() {
         }
         let reader = cluster.members()[0].machine_handle::<Sum>("default").unwrap();
         let full_range = Footprint::Everything;
-        let (sum, _) = reader.read_with(concur::ReadLevel::Strong, full_range, TIMEOUT, |sum: &Sum| sum.0).await.unwrap();
+        let (sum, _) = reader.read_with(concur::Level::Strong, full_range, TIMEOUT, |sum: &Sum| sum.0).await.unwrap();
         assert_eq!(sum, 9);
         assert_eq!(Level::Strong, Namespace::new("x").reads);
         cluster.stop().await.unwrap();
@@ -325,7 +325,7 @@ async fn execute(member: &RunningMember<concur::Kv>, command: &'static str) {
 async fn read_names(member: &RunningMember<concur::Kv>) -> String {
     let handle = member.machine_handle::<NameSet>("default").unwrap();
     let reader =
-        || handle.read_with(concur::ReadLevel::Strong, Footprint::Everything, Duration::from_secs(5), |names: &NameSet| names.query(b""));
+        || handle.read_with(concur::Level::Strong, Footprint::Everything, Duration::from_secs(5), |names: &NameSet| names.query(b""));
     String::from_utf8(retry_until_ok(reader).await.0.to_vec()).unwrap()
 }
 

@@ -9,7 +9,6 @@ use crate::answer_budget::{answer_bytes, key_value_bytes};
 use crate::call_meter::response_bytes;
 use crate::metrics::Call;
 use concur_access::user_name;
-use concur_core::Freshness;
 use concur_http::ResponseCharge;
 use concur_http::overload::unread_responses_status;
 use concur_http::scheduling::{admit_in_order, bulk_task, mark_bulk, response_budget};
@@ -135,13 +134,13 @@ impl Etcd {
             Box::pin(self.wait_for_level(read_metadata, freshness, &context)).await?;
         }
         let started_at = std::time::Instant::now();
-        let last_step = match self.read_range(query, read_level(freshness != Freshness::Strong), &context).await {
+        let last_step = match self.read_range(query, read_level(freshness != Level::Strong), &context).await {
             Ok(range) => {
                 annotate(|record| record.revision = range.answer.revision.0.unsigned_abs());
                 let mut answer = self.range_response(range, &context);
                 self.announce_local_reads(&mut answer);
                 summary.measure(meter, head.metadata().as_ref(), freshness, || response_fingerprint(&answer));
-                concur_http::scheduling::record_success((&self.namespace, freshness == Freshness::Strong), started_at, context.deadline);
+                concur_http::scheduling::record_success((&self.namespace, freshness == Level::Strong), started_at, context.deadline);
                 let Some(read_metadata) = read_metadata else { return Ok(answer) };
                 self.attach_token(*read_metadata, freshness, false, &context, answer).boxed()
             }
@@ -167,7 +166,7 @@ impl Etcd {
         let Answer::Range(answer) = self.query(query, Level::Strong, context).await? else { return Err(unexpected_reply()) };
 
         let response = context.response(convert::range_response(self.header(answer.revision), answer));
-        self.attach_token(*read_metadata, Freshness::Strong, false, context, response).await
+        self.attach_token(*read_metadata, Level::Strong, false, context, response).await
     }
 
     fn read_range<'a>(
@@ -267,7 +266,7 @@ impl Etcd {
         context: &RequestContext,
     ) -> Result<Option<Box<ReadMetadata>>, Status> {
         let Some(read_metadata) = ReadMetadata::from_metadata(head.metadata())?.map(Box::new) else { return Ok(None) };
-        Box::pin(self.wait_for_level(&read_metadata, Freshness::Causal, context)).await?;
+        Box::pin(self.wait_for_level(&read_metadata, Level::Causal, context)).await?;
         Ok(Some(read_metadata))
     }
 
@@ -279,7 +278,7 @@ impl Etcd {
         message: A,
     ) -> Result<Response<A>, Status> {
         match read_metadata {
-            Some(read_metadata) => Box::pin(self.attach_token(*read_metadata, Freshness::Strong, true, context, context.response(message)))
+            Some(read_metadata) => Box::pin(self.attach_token(*read_metadata, Level::Strong, true, context, context.response(message)))
                 .await
                 .map_err(failure_after_write),
             None => Ok(context.response(message)),
@@ -295,7 +294,7 @@ impl Etcd {
         let (context, read_metadata) = self.admit(Call::Txn, head, || has_write(&request)).await?;
         let is_serializable = is_all_serializable(&request);
         let level = self.wait_if_serializable(is_serializable, read_metadata.as_deref(), &context).await?;
-        let response = self.run_txn(head, meter, request, level != Freshness::Strong, &context).await?;
+        let response = self.run_txn(head, meter, request, level != Level::Strong, &context).await?;
         match read_metadata {
             Some(read_metadata) if is_serializable => {
                 Box::pin(self.attach_token(*read_metadata, level, true, &context, context.response(response))).await
@@ -325,7 +324,7 @@ impl Etcd {
                 None => self.query(Query::Txn(txn), level, context).await,
             };
             match &result {
-                Ok(_) => ReadSummary::default().measure(meter, head.metadata().as_ref(), level.into(), || 0),
+                Ok(_) => ReadSummary::default().measure(meter, head.metadata().as_ref(), level, || 0),
                 Err(status) => measure_error(&self.request_log, status),
             }
             match result? {
@@ -378,7 +377,7 @@ impl Etcd {
         let read_metadata = ReadMetadata::from_metadata(request.metadata())?;
         let request = request.into_inner();
         let freshness = self.wait_if_serializable(request.serializable, read_metadata.as_ref(), &context).await?;
-        let level = read_level(freshness != Freshness::Strong);
+        let level = read_level(freshness != Level::Strong);
         convert::check_range(&request).map_err(kv_error_status)?;
         let query = convert::range(request).map_err(kv_error_status)?;
         if !query.is_in_default_order() {
@@ -517,8 +516,8 @@ pub(super) fn split_request<Q>(request: Request<Q>) -> (Request<()>, Q) {
     (Request::from_parts(metadata, extensions, ()), message)
 }
 
-fn parse_range(request: pb::RangeRequest, read_metadata: Option<&ReadMetadata>) -> Result<(Freshness, RangeQuery), Status> {
-    let freshness = read_metadata.and_then(ReadMetadata::level).unwrap_or_else(|| read_level(request.serializable).into());
+fn parse_range(request: pb::RangeRequest, read_metadata: Option<&ReadMetadata>) -> Result<(Level, RangeQuery), Status> {
+    let freshness = read_metadata.and_then(ReadMetadata::level).unwrap_or_else(|| read_level(request.serializable));
     convert::check_range(&request).map_err(kv_error_status)?;
     Ok((freshness, convert::range(request).map_err(kv_error_status)?))
 }

@@ -22,7 +22,7 @@
 
 use super::errors::token_rejection_status;
 use super::{Etcd, RequestContext, rejection_status};
-use concur_core::{Freshness, ReadToken};
+use concur_core::{Level, ReadToken};
 use concur_kv::Revision;
 use concur_node::handle::TokenRequest;
 use concur_proto::cause::ErrorCause;
@@ -40,7 +40,7 @@ const LOCAL_READS_HEADER: &str = "concur-local-reads";
 /// The read level and read token in a request's metadata.
 #[derive(Default)]
 pub(super) struct ReadMetadata {
-    level: Option<Freshness>,
+    level: Option<Level>,
     token: ReadToken,
     revalidated_revision: Option<Revision>,
 }
@@ -55,7 +55,7 @@ impl ReadMetadata {
                 LEVEL_HEADER => {
                     let expected = "concur-level: expected one of strong, bounded=2s, causal, monotonic, read-your-writes, eventual";
                     let (level, found) = (parse_header(value, expected)?, found.get_or_insert_default());
-                    found.level = Some(if found.level.is_none_or(|earlier| earlier == level) { level } else { Freshness::Strong });
+                    found.level = Some(if found.level.is_none_or(|earlier| earlier == level) { level } else { Level::Strong });
                 }
                 REVALIDATE_HEADER => {
                     let revision = parse_header(value, "concur-revalidate: expected the revision of an earlier read")?;
@@ -75,7 +75,7 @@ impl ReadMetadata {
         }
 
         if !has_token && let Some(found) = &mut found {
-            found.level = found.level.map(Freshness::without_token);
+            found.level = found.level.map(Level::without_token);
         }
         Ok(found)
     }
@@ -86,7 +86,7 @@ impl ReadMetadata {
     }
 
     /// The requested read level.
-    pub(super) fn level(&self) -> Option<Freshness> {
+    pub(super) fn level(&self) -> Option<Level> {
         self.level
     }
 }
@@ -98,13 +98,8 @@ fn parse_header<T: std::str::FromStr>(value: &HeaderValue, error_message: &str) 
 
 impl Etcd {
     /// Waits until this member has applied enough for a read at this level. A strong read waits in the read itself.
-    pub(super) async fn wait_for_level(
-        &self,
-        read_metadata: &ReadMetadata,
-        level: Freshness,
-        context: &RequestContext,
-    ) -> Result<(), Status> {
-        if level == Freshness::Strong || (level.uses_token() && read_metadata.token.is_empty()) {
+    pub(super) async fn wait_for_level(&self, read_metadata: &ReadMetadata, level: Level, context: &RequestContext) -> Result<(), Status> {
+        if level == Level::Strong || (level.uses_token() && read_metadata.token.is_empty()) {
             return Ok(());
         }
         self.token_request(read_metadata.token.clone(), TokenRequest::Wait { level }, context).await.map(|_| ())
@@ -116,13 +111,13 @@ impl Etcd {
         is_serializable: bool,
         read_metadata: Option<&ReadMetadata>,
         context: &RequestContext,
-    ) -> Result<Freshness, Status> {
+    ) -> Result<Level, Status> {
         match read_metadata {
-            _ if !is_serializable => Ok(Freshness::Strong),
+            _ if !is_serializable => Ok(Level::Strong),
             Some(metadata @ ReadMetadata { level: Some(level), .. }) => {
                 Box::pin(self.wait_for_level(metadata, *level, context)).await.map(|()| *level)
             }
-            _ => Ok(Freshness::Eventual),
+            _ => Ok(Level::Eventual),
         }
     }
 
@@ -130,7 +125,7 @@ impl Etcd {
     pub(super) async fn attach_token<T>(
         &self,
         read_metadata: ReadMetadata,
-        level: Freshness,
+        level: Level,
         is_write: bool,
         context: &RequestContext,
         mut response: Response<T>,

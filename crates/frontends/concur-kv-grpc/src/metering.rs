@@ -1,7 +1,7 @@
 //! Passes a gRPC call's metadata, summary and status to its [`RequestMeter`], and observes the keys of sampled writes.
 
 use bytes::Bytes;
-use concur_core::{Footprint, Freshness};
+use concur_core::Footprint;
 use concur_http::overload::PUSHBACK_HEADER;
 use concur_http::scheduling::client_address;
 use concur_kv::{Command, Kv, LazyRange, Op, RangeQuery, SortTarget, Txn};
@@ -89,7 +89,7 @@ impl ReadSummary {
     }
 
     /// Counts the read, which has succeeded. `fingerprint` identifies its result, and is called only for sampled keys.
-    pub fn measure(&self, meter: &RequestMeter<'_>, headers: &HeaderMap, level: Freshness, fingerprint: impl FnOnce() -> u64) {
+    pub fn measure(&self, meter: &RequestMeter<'_>, headers: &HeaderMap, level: Level, fingerprint: impl FnOnce() -> u64) {
         meter.measure_read(region(headers), Read { level, key: &self.key, is_head_read: self.is_head_read }, fingerprint);
     }
 }

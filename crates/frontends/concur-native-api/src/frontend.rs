@@ -3,7 +3,7 @@
 use crate::pinned_views::PinnedViews;
 use crate::recent_erasures::RecentErasures;
 use concur_access::AccessControl;
-use concur_core::{Freshness, Strategy};
+use concur_core::{Level, Strategy};
 use concur_node::Identity;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -36,7 +36,7 @@ pub struct NativeContext {
     /// The largest command.
     pub request_bytes_max: usize,
     /// The default read level, by namespace, unless the namespace's settings have one. Unlisted namespaces use `strong`.
-    pub default_read_levels: BTreeMap<String, Freshness>,
+    pub default_read_levels: BTreeMap<String, Level>,
     /// The namespaces that any member may host.
     pub unrestricted_namespaces: BTreeSet<String>,
     /// Looks up a strategy by name.

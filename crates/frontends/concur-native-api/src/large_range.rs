@@ -1,7 +1,7 @@
 //! Streams a range that exceeds the response size limit in chunks, as a single message.
 
 use bytes::Bytes;
-use concur_core::{Freshness, Wire};
+use concur_core::Wire;
 use concur_kv::{Answer, KeyValue, LazyRange, Query, RangeAnswer, Reply};
 use concur_kv_grpc::RangeReader;
 use concur_kv_grpc::chunked_body::{ChunkedBody, Encoding, grpc_prefix, ok_trailers};
@@ -25,13 +25,13 @@ pub(super) struct StreamedRange {
 pub(super) async fn reread_oversized_range(
     store: &StoreHandle,
     query: &Bytes,
-    level: Freshness,
+    level: Level,
     timeout: Duration,
 ) -> Result<Option<LazyRange>, Status> {
     let Ok(query) = Query::from_bytes(query) else { return Ok(None) };
     let (account, Query::Range(range)) = query.split_account() else { return Ok(None) };
     // That state may have new locks.
-    let level = if level == Freshness::Strong { Level::Strong } else { Level::Eventual };
+    let level = if level == Level::Strong { Level::Strong } else { Level::Eventual };
     RangeReader { store, account, deadline: Instant::now() + timeout }.read(range.clone(), level).await.map(Some)
 }
 

@@ -66,7 +66,7 @@ use concur_kv_grpc::{
 use concur_proto::cause::ErrorCause;
 
 use bytes::Bytes;
-use concur_core::{Freshness, ReadToken, SessionId, Wire};
+use concur_core::{Level, ReadToken, SessionId, Wire};
 use concur_directory::health::{open_cluster_warning, open_namespace_warning};
 use concur_kv::cross_txn::{CrossCommand, CrossError};
 use concur_kv::{Command, Oversized};
@@ -113,7 +113,7 @@ impl NativeFrontend {
         primary.and_then(|group| store_of(&group)?.serving_state().identity()).unwrap_or(self.shared.identity)
     }
 
-    fn default_read_level(&self, group: &GroupEntry) -> Freshness {
+    fn default_read_level(&self, group: &GroupEntry) -> Level {
         let own_level = group.settings().reads.and_then(|level| level.parse().ok());
         own_level.or_else(|| self.shared.default_read_levels.get(&group.name).copied()).unwrap_or_default()
     }
@@ -123,7 +123,7 @@ impl NativeFrontend {
         if requested_timeout.is_zero() { self.shared.request_timeout } else { requested_timeout.min(self.shared.request_timeout) }
     }
 
-    fn stamp(&self, namespace: &str, stamp: ReplicaStamp, level: Freshness, token: &ReadToken) -> Option<pb::Stamp> {
+    fn stamp(&self, namespace: &str, stamp: ReplicaStamp, level: Level, token: &ReadToken) -> Option<pb::Stamp> {
         Some(pb::Stamp {
             level: level_to_proto(level) as i32,
             namespace: namespace.to_owned(),
@@ -142,7 +142,7 @@ impl NativeFrontend {
 impl NativeFrontend {
     /// The stamp of a strongly consistent response.
     fn strong_stamp(&self, namespace: &str, stamp: ReplicaStamp) -> Option<pb::Stamp> {
-        self.stamp(namespace, stamp, Freshness::Strong, &ReadToken::default())
+        self.stamp(namespace, stamp, Level::Strong, &ReadToken::default())
     }
 }
 
@@ -383,7 +383,7 @@ impl NativeFrontend {
         }
         record_success(name, deadline - timeout, deadline);
         let confirmation = confirmation.map(|confirmation| pb::Confirmation { unconfirmed: confirmation.unconfirmed });
-        let stamp = self.stamp(name, reply.stamp, Freshness::Strong, &token).map(|stamp| pb::Stamp { confirmation, ..stamp });
+        let stamp = self.stamp(name, reply.stamp, Level::Strong, &token).map(|stamp| pb::Stamp { confirmation, ..stamp });
         Ok(pb::CallResult { payload: reply.body, stamp, namespace_id: Some(group.id.0), level: String::new() })
     }
 
@@ -434,12 +434,12 @@ impl NativeFrontend {
         let CallContext { metadata, credentials, .. } = context;
         let (name, handle) = (group.name.as_str(), group.any_handle());
         let level = match pb::Level::try_from(request.level) {
-            Ok(pb::Level::Strong) => Freshness::Strong,
-            Ok(pb::Level::Bounded) => Freshness::Bounded(Duration::from_millis(request.staleness_ms_max.into())),
-            Ok(pb::Level::Causal) => Freshness::Causal,
-            Ok(pb::Level::Monotonic) => Freshness::Monotonic,
-            Ok(pb::Level::ReadYourWrites) => Freshness::ReadYourWrites,
-            Ok(pb::Level::Eventual) => Freshness::Eventual,
+            Ok(pb::Level::Strong) => Level::Strong,
+            Ok(pb::Level::Bounded) => Level::Bounded(Duration::from_millis(request.staleness_ms_max.into())),
+            Ok(pb::Level::Causal) => Level::Causal,
+            Ok(pb::Level::Monotonic) => Level::Monotonic,
+            Ok(pb::Level::ReadYourWrites) => Level::ReadYourWrites,
+            Ok(pb::Level::Eventual) => Level::Eventual,
             Err(_) => return Err(Status::invalid_argument("unknown read level")),
         };
         let level = requested_level(metadata, level);
@@ -453,7 +453,7 @@ impl NativeFrontend {
         let summary = summaries::summarize_query(group, &request.query);
         let (body, client_token) = (self.authenticated_query(group, credentials, request.query).await?, parse_token(&request.token)?);
         let options = ReadOptions { level, degrade: request.degrade };
-        let default_level = if uses_default_level { self.default_read_level(group) } else { Freshness::Strong };
+        let default_level = if uses_default_level { self.default_read_level(group) } else { Level::Strong };
         let (served_level, result) = handle.read(client_token, options, default_level, body.clone(), timeout).await;
         let (mut reply, mut token) = match result {
             Ok(result) => result,
@@ -476,7 +476,7 @@ impl NativeFrontend {
         }
         summaries::trace_reply(&mut trace, group, &body, &reply.body);
         summary.measure(meter, metadata.as_ref(), served_level, || summaries::answer_fingerprint(&reply.body));
-        record_success((name, served_level == Freshness::Strong), deadline - timeout, deadline);
+        record_success((name, served_level == Level::Strong), deadline - timeout, deadline);
         let large_range = match store {
             // Boxed, so that the future of every request stays small.
             Some(store) => Box::pin(large_range::reread_oversized_range(store, &body, served_level, timeout)).await?.map(Box::new),
@@ -588,25 +588,25 @@ fn member_to_proto(status: MemberStatus) -> pb::MemberStatus {
     }
 }
 
-fn level_to_proto(level: Freshness) -> pb::Level {
+fn level_to_proto(level: Level) -> pb::Level {
     match level {
-        Freshness::Strong => pb::Level::Strong,
-        Freshness::Bounded(_) => pb::Level::Bounded,
-        Freshness::Causal => pb::Level::Causal,
-        Freshness::Monotonic => pb::Level::Monotonic,
-        Freshness::ReadYourWrites => pb::Level::ReadYourWrites,
-        Freshness::Eventual => pb::Level::Eventual,
+        Level::Strong => pb::Level::Strong,
+        Level::Bounded(_) => pb::Level::Bounded,
+        Level::Causal => pb::Level::Causal,
+        Level::Monotonic => pb::Level::Monotonic,
+        Level::ReadYourWrites => pb::Level::ReadYourWrites,
+        Level::Eventual => pb::Level::Eventual,
     }
 }
 
 /// The level of a read with this `level` field; `None` for the namespace's. If the metadata disagrees, the read is strong.
-fn requested_level(metadata: &MetadataMap, level: Freshness) -> Option<Freshness> {
+fn requested_level(metadata: &MetadataMap, level: Level) -> Option<Level> {
     let mut named_levels = metadata.get_all(LEVEL_HEADER).iter().filter(|value| *value != "namespace").peekable();
-    if level == Freshness::Strong && named_levels.peek().is_none() && metadata.contains_key(LEVEL_HEADER) {
+    if level == Level::Strong && named_levels.peek().is_none() && metadata.contains_key(LEVEL_HEADER) {
         return None;
     }
     let agrees = named_levels.all(|value| value.to_str().ok().and_then(|text| text.parse().ok()) == Some(level));
-    Some(if agrees { level } else { Freshness::Strong })
+    Some(if agrees { level } else { Level::Strong })
 }
 
 /// Parses a request's read token. Empty bytes give an empty token.

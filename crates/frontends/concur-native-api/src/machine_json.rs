@@ -7,7 +7,7 @@ use crate::call::CallContext;
 use crate::{LEVEL_HEADER, NativeFrontend, level_to_proto};
 use bytes::Bytes;
 use concur_access::MachineRequest;
-use concur_core::{Freshness, ReadToken, Wire};
+use concur_core::{Level, ReadToken, Wire};
 use concur_kv_grpc::{denial_status, parse_timeout};
 use concur_node::random::random_id;
 use concur_node::{JsonCall, JsonCodec, JsonReply};
@@ -161,9 +161,9 @@ impl Route {
 
     fn read_request(self, query: Bytes, metadata: &MetadataMap) -> Result<pb::ReadRequest, Status> {
         let expected = "strong, bounded=2s, causal, monotonic, read-your-writes or eventual";
-        let level = parse_header(metadata.as_ref(), LEVEL_HEADER, expected)?.unwrap_or(Freshness::Strong);
+        let level = parse_header(metadata.as_ref(), LEVEL_HEADER, expected)?.unwrap_or(Level::Strong);
         let level = if metadata.contains_key(TOKEN_HEADER) { level } else { level.without_token() };
-        let staleness_ms_max = if let Freshness::Bounded(age) = level { u32::try_from(age.as_millis()).unwrap_or(u32::MAX) } else { 0 };
+        let staleness_ms_max = if let Level::Bounded(age) = level { u32::try_from(age.as_millis()).unwrap_or(u32::MAX) } else { 0 };
 
         let Self { namespace, deadline_ms, token, .. } = self;
         Ok(pb::ReadRequest { namespace, level: level_to_proto(level) as i32, token, staleness_ms_max, query, deadline_ms, degrade: false })

@@ -11,7 +11,7 @@ use crate::summaries::API;
 use crate::tree_access::tree_of;
 use crate::tree_watch::TreeWatch;
 use concur_access::Interruption;
-use concur_core::{Freshness, GroupId, ReadToken};
+use concur_core::{GroupId, Level, ReadToken};
 use concur_http::scheduling::{bulk_task, mark_bulk, request_task};
 use concur_kv_grpc::{denial_status, kv_error_status};
 use concur_kv_service::auth::Credentials;
@@ -230,7 +230,7 @@ async fn wait_until_stale(group: &GroupEntry) {
             continue;
         }
 
-        let request = TokenRequest::Wait { level: Freshness::Bounded(QUORUM_CHECK_INTERVAL) };
+        let request = TokenRequest::Wait { level: Level::Bounded(QUORUM_CHECK_INTERVAL) };
         let result = group.any_handle().with_token(ReadToken::default(), request, QUORUM_CHECK_INTERVAL).await;
         if matches!(result, Err(TokenRefused::Refused(Refused::Expired | Refused::Unknown | Refused::Stopping))) {
             return;

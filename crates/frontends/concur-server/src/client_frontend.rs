@@ -7,7 +7,7 @@ use crate::plan::FrontendOptions;
 use crate::rescue_socket::bind_after_disk_loss;
 use crate::root_reset::serve_root_resets;
 use concur_access::{AccessControl, ConfiguredTrees, Namespaces, TreeLogins};
-use concur_core::Freshness;
+use concur_core::Level;
 use concur_etcd_api::{EtcdLimits, EtcdNamespaces, is_admin_api_path, is_machine_path, refuse_unknown_header};
 use concur_http::{
     CallFuture, Dispatch, Http2Service, HttpRules, Listeners, RequestBody, RequestMemoryBudget, Responder, ResponseFuture, ServeLimits,
@@ -40,7 +40,7 @@ pub struct ClientFrontend {
     /// Whether the client listeners show the tenants' names, counts and sizes only to operators, even in an open cluster.
     pub private_metrics: bool,
     /// The default level of native reads, by namespace. Unlisted namespaces use `strong`.
-    pub default_read_levels: BTreeMap<String, Freshness>,
+    pub default_read_levels: BTreeMap<String, Level>,
     /// The namespaces that are not restricted to particular members or regions. `concur member add` adds a member to these.
     pub unrestricted_namespaces: BTreeSet<String>,
     /// The options of the trees, whose superusers guard an open cluster.

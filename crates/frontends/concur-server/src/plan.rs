@@ -3,7 +3,7 @@
 use concur_node::{Kinds, NodeConfig, PeerTransport};
 #[cfg(feature = "serve")]
 use {
-    concur_core::{Freshness, Strategy},
+    concur_core::{Level, Strategy},
     concur_http::{HttpRules, Listeners, ServeLimits},
     concur_kv_service::auth::AuthOptions,
     concur_node::NodeMember,
@@ -74,7 +74,7 @@ pub struct FrontendOptions {
     /// Whether the client listeners show the tenants' names, counts and sizes only to operators, even in an open cluster.
     pub private_metrics: bool,
     /// The default level of native reads, by namespace. Unlisted namespaces use `strong`.
-    pub default_read_levels: BTreeMap<String, Freshness>,
+    pub default_read_levels: BTreeMap<String, Level>,
     /// The namespaces that are not restricted to particular members or regions. `concur member add` adds a member to these.
     pub unrestricted_namespaces: BTreeSet<String>,
     /// The strategies that a request may also name by title, or in another spelling.

@@ -8,7 +8,7 @@
 use crate::history::{History, Window};
 use crate::latencies::to_us;
 use crate::traffic::Traffic;
-use concur_core::Freshness;
+use concur_core::Level;
 use std::time::Duration;
 
 /// A value of this size is *large*.
@@ -35,7 +35,7 @@ pub struct Write<'a> {
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Read<'a> {
     /// The level served.
-    pub level: Freshness,
+    pub level: Level,
     /// The key or the start of the range, if it is known.
     pub key: &'a [u8],
     /// Whether it reads only the first key of a range.
@@ -146,10 +146,10 @@ impl Recorder {
     pub fn record_read(&mut self, now: Duration, region: &[u8], read: Read<'_>, latency: Duration, fingerprint: impl FnOnce() -> u64) {
         self.expire_read_sample(now);
         let traffic = self.history.current(now);
-        let (row, level_index) = (traffic.row(region), Freshness::ALL.iter().position(|level| level.name() == read.level.name()));
+        let (row, level_index) = (traffic.row(region), Level::ALL.iter().position(|level| level.name() == read.level.name()));
         row.reads.record(latency);
         row.count_reads(level_index.unwrap_or(0), 1);
-        if read.level == Freshness::Strong {
+        if read.level == Level::Strong {
             row.strong_read_total_us = row.strong_read_total_us.saturating_add(to_us(latency));
         }
         traffic.counters.head_reads += u64::from(read.is_head_read);

@@ -4,7 +4,7 @@
 
 use crate::handle::TreeHandle;
 use crate::records::{describe_operation, user_name};
-use concur_core::{Freshness, Time};
+use concur_core::{Level, Time};
 use concur_measure::{Read, Write};
 use concur_node::handle::Refused;
 use concur_node::measurement_time;
@@ -49,7 +49,7 @@ fn meter_request(log: &RequestLog, request: &ServedRequest, time: Duration, late
         Some(RequestRoute::Logged) => _ = meter.measure_write(b"", Write { value_bytes: request.bytes, ..Write::default() }),
         Some(RequestRoute::LocalRead { key, fingerprint }) => {
             let key = key.map(u64::to_le_bytes);
-            let read = Read { level: Freshness::Causal, key: key.as_slice().as_flattened(), is_head_read: false };
+            let read = Read { level: Level::Causal, key: key.as_slice().as_flattened(), is_head_read: false };
             meter.measure_read(b"", read, || fingerprint);
         }
         None => {}

@@ -1,7 +1,7 @@
 //! [`ResponseMetadata`] describes a response of either API in one form.
 
 use crate::{Stamp, Store};
-use concur_core::Freshness;
+use concur_core::Level;
 use concur_kv::Revision;
 use concur_proto::etcdserverpb::ResponseHeader;
 use tonic::metadata::MetadataMap;
@@ -16,7 +16,7 @@ const UNCONFIRMED_METADATA_KEY: &str = "concur-unconfirmed";
 #[non_exhaustive]
 pub struct ResponseMetadata {
     /// The level of a read. A write has the level `strong`.
-    pub level: Freshness,
+    pub level: Level,
     /// The revision of the response.
     pub revision: Revision,
     /// The ID of the responding member; see [`StoreClient::member_name`](crate::admin::StoreClient::member_name).
@@ -32,12 +32,12 @@ pub struct ResponseMetadata {
 }
 
 impl ResponseMetadata {
-    pub(in crate::admin) fn from_native(store: &Store, level: Freshness, revision: Revision, stamp: Stamp) -> Self {
+    pub(in crate::admin) fn from_native(store: &Store, level: Level, revision: Revision, stamp: Stamp) -> Self {
         let token = store.client().token().to_string();
         Self { level, revision, member_id: stamp.node, term: None, stamp: Some(stamp), token, unconfirmed: None }
     }
 
-    pub(in crate::admin) fn from_etcd(level: Freshness, header: Option<&ResponseHeader>, metadata: &MetadataMap) -> Self {
+    pub(in crate::admin) fn from_etcd(level: Level, header: Option<&ResponseHeader>, metadata: &MetadataMap) -> Self {
         let header = header.cloned().unwrap_or_default();
         let text_of = |key: &str| metadata.get(key).and_then(|value| value.to_str().ok());
         Self {
@@ -67,7 +67,7 @@ mod tests {
         if let Some(list) = list {
             metadata.insert(UNCONFIRMED_METADATA_KEY, list.parse().unwrap());
         }
-        ResponseMetadata::from_etcd(Freshness::Strong, None, &metadata).unconfirmed
+        ResponseMetadata::from_etcd(Level::Strong, None, &metadata).unconfirmed
     }
 
     #[test]

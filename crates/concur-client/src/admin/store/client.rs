@@ -7,7 +7,7 @@ use crate::admin::handle::Admin;
 use crate::admin::health::alarms::{UNEXPECTED_RESPONSE, read_alarms};
 use crate::{ClientError, ReadOptions, Store, Undeleted};
 use bytes::Bytes;
-use concur_core::{Freshness, ReadToken};
+use concur_core::{Level, ReadToken};
 use concur_kv::{Command, DeleteRange, DeleteReply, KvError, Put, PutReply, RangeAnswer, RangeQuery, Reply, Revision};
 use std::time::Duration;
 
@@ -59,16 +59,16 @@ impl StoreClient {
     /// # Errors
     ///
     /// Fails if the store is unreachable or rejects the request, or if the token belongs to another history.
-    pub async fn range(&self, level: Option<Freshness>, token: &ReadToken, query: RangeQuery) -> Result<(RangeAnswer, ResponseMetadata)> {
-        let level = if token.is_empty() { level.map(Freshness::without_token) } else { level };
+    pub async fn range(&self, level: Option<Level>, token: &ReadToken, query: RangeQuery) -> Result<(RangeAnswer, ResponseMetadata)> {
+        let level = if token.is_empty() { level.map(Level::without_token) } else { level };
         match &self.transport {
-            Transport::Etcd(connection) => connection.range(level.unwrap_or(Freshness::Strong), token, query).await,
+            Transport::Etcd(connection) => connection.range(level.unwrap_or(Level::Strong), token, query).await,
             Transport::Native(store) => {
                 store.client().merge_token(token).map_err(|error| Error::invalid(error.to_string()))?;
                 let mut result = store.range_with(ReadOptions { level, degrade: false }, query.clone()).await;
                 // Only the member knows the namespace's own level.
                 if token.is_empty() && result.as_ref().is_ok_and(|(_, served_level)| served_level.uses_token()) {
-                    result = store.range_with(ReadOptions { level: Some(Freshness::Strong), degrade: false }, query).await;
+                    result = store.range_with(ReadOptions { level: Some(Level::Strong), degrade: false }, query).await;
                 }
                 let (range, level) = store.client().diagnose(result).await?;
 
@@ -167,7 +167,7 @@ async fn write(store: &Store, command: Command) -> Result<(Reply, ResponseMetada
         _ => return Err(UNEXPECTED_RESPONSE.into()),
     };
 
-    let mut metadata = ResponseMetadata::from_native(store, Freshness::Strong, revision, reply.stamp);
+    let mut metadata = ResponseMetadata::from_native(store, Level::Strong, revision, reply.stamp);
     metadata.unconfirmed = confirmation.map(|confirmation| confirmation.unconfirmed);
     Ok((reply.value, metadata))
 }

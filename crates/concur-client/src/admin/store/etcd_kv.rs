@@ -4,7 +4,7 @@ use crate::admin::connection::response_metadata::{ResponseMetadata, TOKEN_METADA
 use crate::admin::connection::{Connection, RequestKind, client};
 use crate::admin::error::Result;
 use crate::connection::members::LEVEL_METADATA_KEY;
-use concur_core::{Freshness, ReadToken};
+use concur_core::{Level, ReadToken};
 use concur_kv::{DeleteRange, DeleteReply, KeyValue, LeaseId, Put, PutReply, RangeAnswer, RangeQuery, Revision, SortOrder, SortTarget};
 use concur_proto::etcdserverpb as pb;
 use concur_proto::etcdserverpb::kv_client::KvClient;
@@ -24,13 +24,13 @@ impl Connection {
         };
         let (headers, response, _) = self.call_with_failover(RequestKind::Write, send).await?.into_parts();
 
-        let metadata = ResponseMetadata::from_etcd(Freshness::Strong, response.header.as_ref(), &headers);
+        let metadata = ResponseMetadata::from_etcd(Level::Strong, response.header.as_ref(), &headers);
         Ok((response, metadata))
     }
 
     pub(in crate::admin) async fn range(
         &self,
-        level: Freshness,
+        level: Level,
         token: &ReadToken,
         query: RangeQuery,
     ) -> Result<(RangeAnswer, ResponseMetadata)> {
@@ -51,12 +51,12 @@ impl Connection {
         let Put { key, value, lease, prev_kv, ignore_value, ignore_lease } = put;
         let message = pb::PutRequest { key, value, lease: lease.0, prev_kv, ignore_value, ignore_lease };
         let send = |member: Connection| {
-            let request = with_token(message.clone(), Freshness::Strong, &ReadToken::default());
+            let request = with_token(message.clone(), Level::Strong, &ReadToken::default());
             async move { client!(KvClient, member).put(request).await }
         };
         let (headers, response, _) = self.call_with_failover(RequestKind::Write, send).await?.into_parts();
 
-        let metadata = ResponseMetadata::from_etcd(Freshness::Strong, response.header.as_ref(), &headers);
+        let metadata = ResponseMetadata::from_etcd(Level::Strong, response.header.as_ref(), &headers);
         let reply = PutReply { revision: metadata.revision, prev_kv: response.prev_kv.map(to_key_value) };
         Ok((reply, metadata))
     }
@@ -65,12 +65,12 @@ impl Connection {
         let DeleteRange { key, range_end, prev_kv } = delete;
         let message = pb::DeleteRangeRequest { key, range_end, prev_kv };
         let send = |member: Connection| {
-            let request = with_token(message.clone(), Freshness::Strong, &ReadToken::default());
+            let request = with_token(message.clone(), Level::Strong, &ReadToken::default());
             async move { client!(KvClient, member).delete_range(request).await }
         };
         let (headers, response, _) = self.call_with_failover(RequestKind::Write, send).await?.into_parts();
 
-        let metadata = ResponseMetadata::from_etcd(Freshness::Strong, response.header.as_ref(), &headers);
+        let metadata = ResponseMetadata::from_etcd(Level::Strong, response.header.as_ref(), &headers);
         let prev_kvs = response.prev_kvs.into_iter().map(to_key_value).collect();
         let reply = DeleteReply { revision: metadata.revision, deleted: response.deleted.unsigned_abs(), prev_kvs };
         Ok((reply, metadata))
@@ -97,9 +97,9 @@ impl Connection {
 
 /// Attaches the read level and the token as metadata, which also requests a token in the response. etcd ignores both, and serves such
 /// reads linearizably.
-fn with_token<T>(message: T, level: Freshness, token: &ReadToken) -> Request<T> {
+fn with_token<T>(message: T, level: Level, token: &ReadToken) -> Request<T> {
     let mut request = Request::new(message);
-    let is_etcd_level = matches!(level, Freshness::Strong | Freshness::Eventual);
+    let is_etcd_level = matches!(level, Level::Strong | Level::Eventual);
     if !is_etcd_level && let Ok(value) = level.to_string().parse() {
         request.metadata_mut().insert(LEVEL_METADATA_KEY, value);
     }
@@ -109,7 +109,7 @@ fn with_token<T>(message: T, level: Freshness, token: &ReadToken) -> Request<T> 
     request
 }
 
-fn to_range_request(query: RangeQuery, level: Freshness) -> pb::RangeRequest {
+fn to_range_request(query: RangeQuery, level: Level) -> pb::RangeRequest {
     let sort_order = match query.sort_order {
         SortOrder::None => pb::range_request::SortOrder::None,
         SortOrder::Ascend => pb::range_request::SortOrder::Ascend,
@@ -129,7 +129,7 @@ fn to_range_request(query: RangeQuery, level: Freshness) -> pb::RangeRequest {
         revision: query.revision.0,
         sort_order: sort_order.into(),
         sort_target: sort_target.into(),
-        serializable: level == Freshness::Eventual,
+        serializable: level == Level::Eventual,
         keys_only: query.keys_only,
         count_only: query.count_only,
         min_mod_revision: query.min_mod_revision.0,

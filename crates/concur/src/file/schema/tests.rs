@@ -15,7 +15,7 @@ fn sample_values(kind: Kind) -> Vec<Value> {
         Texts | Names | RegionPair => vec![Value::Texts(vec!["first".into(), "sécond".into()])],
         Kind::Keyword(words) => words.iter().map(|word| text(word)).collect(),
         Strategy => crate::strategies().iter().map(|strategy| text(strategy.traits.name)).collect(),
-        ReadLevel => Freshness::ALL.iter().map(|level| text(&level.to_string())).collect(),
+        ReadLevel => Level::ALL.iter().map(|level| text(&level.to_string())).collect(),
     }
 }
 

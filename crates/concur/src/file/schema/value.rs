@@ -1,6 +1,6 @@
 //! A key's [`Kind`] says which TOML it accepts, and [`Field`] converts between the parsed [`Value`] and a Rust type.
 
-use concur_core::Freshness;
+use concur_core::Level;
 use concur_decision::DecisionMaking;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -150,7 +150,7 @@ impl Field for DecisionMaking {
     }
 }
 
-impl Field for Freshness {
+impl Field for Level {
     fn to_value(&self) -> Option<Value> {
         Some(Value::Text(self.to_string()))
     }

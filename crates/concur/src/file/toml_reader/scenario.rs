@@ -79,7 +79,7 @@ impl<'t> TomlReader<'t> {
         self.read_number(&mut section, "skew", 10.0, "a Zipf exponent from 0 to 10, such as 0.99", &mut workload.skew);
         workload.api = self.read_keyword(&mut section, "api", &Api::NAMES).or(workload.api);
         if workload.api == Some(Api::ZooKeeper) && section.has_key("api") && !section.has_key("level") && workload.needs.is_empty() {
-            set_read_level(&mut workload.level, &mut workload.freshness, crate::Freshness::Causal);
+            set_read_level(&mut workload.level, &mut workload.freshness, crate::Level::Causal);
         }
         if workload.clients == 0 || workload.clients as f64 > CLIENTS_MAX {
             self.report_invalid_value(section.field_path("clients"), "a number of clients from 1 to 1000000");

@@ -4,7 +4,7 @@ use super::{Section, TomlReader, format_choices};
 use crate::Finding;
 use crate::file::schema::{Field, Key, Kind, Presence, Value};
 use crate::file::spelling::closest_match;
-use concur_core::{Freshness, parse_duration, parse_size};
+use concur_core::{Level, parse_duration, parse_size};
 use concur_decision::DecisionMaking;
 use toml::de::DeValue;
 
@@ -67,7 +67,7 @@ impl<'t> TomlReader<'t> {
                     self.findings.push(Finding::error("C004", field, format!("`{text}` is not a read level"), why, fix));
                     return None;
                 }
-                let names = Freshness::ALL.map(|level| (level.to_string(), level));
+                let names = Level::ALL.map(|level| (level.to_string(), level));
                 let keywords = names.each_ref().map(|(name, level)| (name.as_str(), *level));
                 text.parse().ok().or_else(|| self.parse_keyword(field.into(), text, &keywords)).to_value()
             }

@@ -2,7 +2,7 @@
 
 use super::spec::read_level;
 use crate::{DirectoryError, NamespaceSettings, local_reads_wait};
-use concur_core::Freshness;
+use concur_core::Level;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
@@ -198,11 +198,11 @@ pub(super) fn setting_risks(name: &str, present: &NamespaceSettings, changed: &N
 }
 
 /// Whether a read level gives every guarantee of another.
-fn implies(level: Freshness, other: Freshness) -> bool {
+fn implies(level: Level, other: Level) -> bool {
     match (level, other) {
-        (Freshness::Strong, _) | (_, Freshness::Eventual) => true,
-        (Freshness::Bounded(staleness), Freshness::Bounded(other_staleness)) => staleness <= other_staleness,
-        (Freshness::Causal, Freshness::Monotonic | Freshness::ReadYourWrites) => true,
+        (Level::Strong, _) | (_, Level::Eventual) => true,
+        (Level::Bounded(staleness), Level::Bounded(other_staleness)) => staleness <= other_staleness,
+        (Level::Causal, Level::Monotonic | Level::ReadYourWrites) => true,
         _ => level == other,
     }
 }

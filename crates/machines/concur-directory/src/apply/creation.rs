@@ -5,7 +5,7 @@ use super::path::{GENERAL_ORDER, Stage, placement_action};
 use super::spec::{DesiredGroup, DesiredNamespace, DesiredRoute, Voters};
 use super::{Action, Step, Subject};
 use crate::{NamespaceSettings, NewNamespace, NewRoute, Placement, QuorumChoice};
-use concur_core::Freshness;
+use concur_core::Level;
 
 impl DesiredNamespace {
     /// The steps that create it.
@@ -93,7 +93,7 @@ impl DesiredGroup {
             quota_bytes: None,
             share: Some(1),
             lead: Some(Vec::new()),
-            reads: Some(Freshness::Strong.to_string()),
+            reads: Some(Level::Strong.to_string()),
             etcd_port: Some(0),
             zookeeper_port: Some(0),
             move_interval_ms: Some(interval_of_port.as_millis() as u64),

@@ -5,7 +5,7 @@ use crate::{
     STORE_KIND, Survival,
 };
 use bytes::Bytes;
-use concur_core::Freshness;
+use concur_core::Level;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The regions, nodes, namespaces and keyspaces that a cluster should have.
@@ -204,7 +204,7 @@ pub(super) fn kind_name(kind: &str) -> &str {
     if kind == STORE_KIND { "" } else { kind }
 }
 
-pub(super) fn read_level(settings: &NamespaceSettings) -> Option<Freshness> {
+pub(super) fn read_level(settings: &NamespaceSettings) -> Option<Level> {
     settings.reads.as_ref()?.parse().ok()
 }
 
@@ -227,7 +227,7 @@ fn effective_settings(view: &ClusterView, namespace: &NamespaceView, default_quo
     settings.move_interval_ms = Some(settings.move_interval().as_millis() as u64);
     settings.share.get_or_insert(1);
     settings.local_reads_ms.get_or_insert(0);
-    settings.reads.get_or_insert_with(|| Freshness::Strong.to_string());
+    settings.reads.get_or_insert_with(|| Level::Strong.to_string());
     if namespace.keyspace.is_none() && settings.lead.is_none() {
         settings.lead.clone_from(&view.default_settings.lead);
     }

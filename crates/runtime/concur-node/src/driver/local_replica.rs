@@ -16,9 +16,7 @@ use crate::peers::{Attributes, GroupListing, LocalIdentity};
 use crate::requests::RequestLog;
 use crate::round_trips::RoundTrips;
 use bytes::Bytes;
-use concur_core::{
-    Confirmation, Epoch, Footprint, Freshness, GroupId, Ordering, Position, ReadToken, ReplicaId, ReplicaSet, Span, StateMachine,
-};
+use concur_core::{Confirmation, Epoch, Footprint, GroupId, Ordering, Position, ReadToken, ReplicaId, ReplicaSet, Span, StateMachine};
 use concur_directory::NamespaceSettings;
 use concur_directory::finding::Finding;
 use concur_peers::Configuration;
@@ -643,7 +641,7 @@ impl<M: StateMachine> LocalReplica<M> {
             return Err(Refused::Busy.into());
         }
 
-        let consistency = |level: Freshness| match configuration.level {
+        let consistency = |level: Level| match configuration.level {
             0..TOKEN_FEATURE_LEVEL if level.uses_token() => Err(TokenRefused::TooEarly),
             _ => Ok(token.consistency(level, cluster, self.id, history)?),
         };
@@ -661,7 +659,7 @@ impl<M: StateMachine> LocalReplica<M> {
                 Request::Read { consistency: Consistency::Eventual, footprint: Footprint::Everything, query: None, timeout }
             }
             TokenRequest::Write { session, body } => {
-                let required_frontier = token.required_frontier(Freshness::Causal, cluster, self.id, history)?;
+                let required_frontier = token.required_frontier(Level::Causal, cluster, self.id, history)?;
                 match required_frontier {
                     Some(required_frontier) => Request::CommandAfter { required_frontier, session, body, timeout },
                     None => Request::Command { session, body, timeout },

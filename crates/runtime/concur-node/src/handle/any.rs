@@ -2,7 +2,7 @@
 
 use super::{Answer, ClientId, ConfirmedTokenResult, GroupStatus, Handle, Level, ReadOptions, SnapshotSource, TokenRequest, TokenResult};
 use bytes::Bytes;
-use concur_core::{Epoch, Footprint, Freshness, ReadToken, SessionId, StateMachine};
+use concur_core::{Epoch, Footprint, ReadToken, SessionId, StateMachine};
 use concur_peers::{Change, ChangeError};
 use concur_replica::Refused;
 use std::any::Any;
@@ -19,10 +19,10 @@ pub trait AnyHandle: Any + Send + Sync {
         &self,
         token: ReadToken,
         options: ReadOptions,
-        default_level: Freshness,
+        default_level: Level,
         body: Bytes,
         timeout: Duration,
-    ) -> BoxFuture<(Freshness, TokenResult)>;
+    ) -> BoxFuture<(Level, TokenResult)>;
     fn with_token(&self, token: ReadToken, operation: TokenRequest, timeout: Duration) -> BoxFuture<TokenResult>;
     fn with_token_confirmed(&self, token: ReadToken, operation: TokenRequest, timeout: Duration) -> BoxFuture<ConfirmedTokenResult>;
     fn open_session(&self, session: SessionId, timeout: Duration) -> BoxFuture<Answer>;
@@ -43,10 +43,10 @@ impl<M: StateMachine> AnyHandle for Handle<M> {
         &self,
         token: ReadToken,
         options: ReadOptions,
-        default_level: Freshness,
+        default_level: Level,
         body: Bytes,
         timeout: Duration,
-    ) -> BoxFuture<(Freshness, TokenResult)> {
+    ) -> BoxFuture<(Level, TokenResult)> {
         let handle = self.clone();
         Box::pin(async move { Handle::read(&handle, token, options, default_level, body, timeout).await })
     }

@@ -2,7 +2,7 @@
 
 use super::{Answer, GroupRequest, Handle, Refused, Reply, ReplyBudget, SessionPosition};
 use bytes::Bytes;
-use concur_core::{Confirmation, Freshness, HistoryMismatch, ReadToken, StateMachine};
+use concur_core::{Confirmation, HistoryMismatch, Level, ReadToken, StateMachine};
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
@@ -16,7 +16,7 @@ const FIRST_ATTEMPT_SHARE: f64 = 0.75;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ReadOptions {
     /// The read level, or `None` for the namespace's default.
-    pub level: Option<Freshness>,
+    pub level: Option<Level>,
     /// Whether the member may fall back to `eventual` if it cannot serve the requested level in time.
     pub degrade: bool,
 }
@@ -27,14 +27,14 @@ pub enum TokenRequest {
     /// Run a query in the state machine's encoding.
     Read {
         /// The read's consistency level.
-        level: Freshness,
+        level: Level,
         /// The query.
         body: Bytes,
     },
     /// Wait until a read at this level could be served, and return no data. Later reads on this member meet that level too.
     Wait {
         /// The consistency level to wait for.
-        level: Freshness,
+        level: Level,
     },
     /// Return immediately, with no data and a token that covers all earlier reads on this member.
     Refresh {
@@ -105,21 +105,21 @@ impl<M: StateMachine> Handle<M> {
         &self,
         token: ReadToken,
         options: ReadOptions,
-        default_level: Freshness,
+        default_level: Level,
         body: Bytes,
         timeout: Duration,
-    ) -> (Freshness, TokenResult) {
+    ) -> (Level, TokenResult) {
         let read_at_level = |level, timeout| self.with_token(token.clone(), TokenRequest::Read { level, body: body.clone() }, timeout);
         let mut level = options.level.unwrap_or(default_level);
-        let may_degrade = options.degrade && level != Freshness::Eventual;
+        let may_degrade = options.degrade && level != Level::Eventual;
         let first_timeout = if may_degrade { timeout.mul_f64(FIRST_ATTEMPT_SHARE) } else { timeout };
         let mut response = read_at_level(level, first_timeout).await;
         if options.level.is_none() && matches!(response, Err(TokenRefused::TooEarly)) {
-            level = Freshness::Strong;
+            level = Level::Strong;
             response = read_at_level(level, first_timeout).await;
         }
         if may_degrade && matches!(response, Err(TokenRefused::Refused(_) | TokenRefused::TooEarly)) {
-            level = Freshness::Eventual;
+            level = Level::Eventual;
             response = read_at_level(level, timeout - first_timeout).await;
         }
         (level, response)

@@ -1,6 +1,6 @@
 //! `RequestRecord` describes a finished call, in bounded memory.
 
-use concur_core::Freshness;
+use concur_core::Level;
 use std::fmt::Debug;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -34,7 +34,7 @@ pub struct RequestRecord {
     pub omitted_operation_count: usize,
     /// Whether the call deletes keys that it does not name, as a lease's revocation does.
     pub has_unnamed_keys: bool,
-    pub level: Option<Freshness>,
+    pub level: Option<Level>,
     pub outcome: Outcome,
     pub revision: u64,
     pub sent_bytes: usize,

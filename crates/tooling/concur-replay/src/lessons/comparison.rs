@@ -4,7 +4,7 @@ use super::script::{Draft, LessonError, Script, WARM_UP, cluster_led_by_first, d
 use super::strategy::measure_write;
 use crate::format::{format_millis, join_list};
 use crate::page::table;
-use concur_core::{Freshness, Strategy};
+use concur_core::{Level, Strategy};
 use std::time::Duration;
 
 /// The replica that the partition isolates.
@@ -48,7 +48,7 @@ pub(super) fn compare_writes(strategies: &[Strategy]) -> Result<Draft, LessonErr
 pub(super) fn compare_read_levels(strategy: Strategy) -> Result<Draft, LessonError> {
     let schedule = cluster_led_by_first(strategy)?;
     let (mut runs, mut rows, mut stale_levels) = (Vec::new(), Vec::new(), Vec::new());
-    for level in Freshness::ALL {
+    for level in Level::ALL {
         let mut script = Script::start(&schedule)?;
         script.add_caption(describe_guarantee(level));
         let client = script.perform(|run| Ok(run.add_client()))?;
@@ -104,14 +104,14 @@ pub(super) fn compare_read_levels(strategy: Strategy) -> Result<Draft, LessonErr
     })
 }
 
-fn describe_guarantee(level: Freshness) -> String {
+fn describe_guarantee(level: Level) -> String {
     let visible_writes = match level {
-        Freshness::Strong => "every write that was acknowledged before it began".to_owned(),
-        Freshness::Bounded(bound) => format!("every write that was acknowledged more than {} ago", format_millis(bound)),
-        Freshness::Causal => "everything that its client has read or written".to_owned(),
-        Freshness::Monotonic => "everything that its client has read, but may miss the client's writes".to_owned(),
-        Freshness::ReadYourWrites => "everything that its client has written".to_owned(),
-        Freshness::Eventual => "a committed state, which may be old".to_owned(),
+        Level::Strong => "every write that was acknowledged before it began".to_owned(),
+        Level::Bounded(bound) => format!("every write that was acknowledged more than {} ago", format_millis(bound)),
+        Level::Causal => "everything that its client has read or written".to_owned(),
+        Level::Monotonic => "everything that its client has read, but may miss the client's writes".to_owned(),
+        Level::ReadYourWrites => "everything that its client has written".to_owned(),
+        Level::Eventual => "a committed state, which may be old".to_owned(),
     };
     format!("At this level a read sees {visible_writes}.")
 }

@@ -5,7 +5,7 @@ use super::narration::Detail;
 use super::script::{Draft, ELECTION_TIMEOUT, LessonError, Script, WARM_UP, cluster_led_by_first_of};
 use crate::format::{format_millis, format_replicas};
 use concur_core::internal::pluralise;
-use concur_core::{Freshness, Strategy};
+use concur_core::{Level, Strategy};
 use concur_sim::{Observation, ObservationKind, Schedule};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -38,7 +38,7 @@ pub enum Step {
     /// Writes a value, by default the operation's name.
     Put(Request, Option<String>),
     /// Reads at a level.
-    Get(Request, Freshness),
+    Get(Request, Level),
     /// Cuts a replica's power.
     Crash(usize),
     /// Restarts a crashed replica from its disk.
@@ -128,7 +128,7 @@ impl CustomScript {
     }
 
     /// The read level of each named client. The checkers judge a client's whole history by one level.
-    fn client_levels(&self) -> Result<BTreeMap<String, Freshness>, LessonError> {
+    fn client_levels(&self) -> Result<BTreeMap<String, Level>, LessonError> {
         let mut levels = BTreeMap::new();
         for step in &self.steps {
             if let Step::Get(Request { client: Some(name), .. }, level) = step {
@@ -155,7 +155,7 @@ pub(super) struct Interpreter {
     partitions: Vec<Vec<usize>>,
     keys: BTreeMap<String, u8>,
     clients: BTreeMap<String, usize>,
-    levels: BTreeMap<String, Freshness>,
+    levels: BTreeMap<String, Level>,
     pub(super) labels: Labels,
 }
 
@@ -227,13 +227,7 @@ impl Interpreter {
     }
 
     /// Sends a read at `level`, or else a write, and returns the operation's name.
-    fn send(
-        &mut self,
-        script: &mut Script,
-        schedule: &Schedule,
-        request: &Request,
-        level: Option<Freshness>,
-    ) -> Result<String, LessonError> {
+    fn send(&mut self, script: &mut Script, schedule: &Schedule, request: &Request, level: Option<Level>) -> Result<String, LessonError> {
         let next_key = self.keys.len() as u8;
         let key = *self.keys.entry(request.key.clone()).or_insert(next_key);
         require(key < schedule.keys, || format!("a script may use at most {} keys", schedule.keys))?;
@@ -245,7 +239,7 @@ impl Interpreter {
             };
             match level {
                 Some(level) => run.get(client, request.via, key, level),
-                None => run.put_at_level(client, request.via, key, client_level.unwrap_or(Freshness::Eventual)),
+                None => run.put_at_level(client, request.via, key, client_level.unwrap_or(Level::Eventual)),
             }
         });
         let is_busy = matches!(&sent, Err(LessonError::Violation { violation, .. }) if violation.kind == "script");

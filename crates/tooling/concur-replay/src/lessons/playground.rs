@@ -14,7 +14,7 @@ use super::narration::Detail;
 use super::script::{Draft, ELECTION_TIMEOUT, LessonError, Recording, Script, WARM_UP, describe_delays};
 use crate::format::{format_millis, join_list};
 use concur_core::internal::{format_thousands, pluralise};
-use concur_core::{Freshness, Ordering, Strategy};
+use concur_core::{Level, Ordering, Strategy};
 use concur_sim::Schedule;
 use serde_json::json;
 use std::collections::BTreeSet;
@@ -160,7 +160,7 @@ impl Playground {
         let write_count = self.actions.iter().filter(|(_, action)| matches!(action, Action::Step(Step::Put(..)))).count();
         let action = match Vec::from_iter(fields.split('.'))[..] {
             ["put", via, key] => Action::Step(Step::Put(request(via, key)?, Some((write_count + 1).to_string()))),
-            ["get", via, key] => Action::Step(Step::Get(request(via, key)?, Freshness::Strong)),
+            ["get", via, key] => Action::Step(Step::Get(request(via, key)?, Level::Strong)),
             ["crash", replica] => Action::Step(Step::Crash(self.parse_replica(replica)?)),
             ["restart", replica] => Action::Step(Step::Restart(self.parse_replica(replica)?)),
             ["cut", a, b] => Action::Cut(self.parse_link(a, b)?),

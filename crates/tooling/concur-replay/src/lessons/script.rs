@@ -8,7 +8,7 @@ use crate::explanations::{background_kinds, ballot_name};
 use crate::format::{format_millis, join_list};
 use crate::page::{Caption, Page, Panel, paragraph};
 use crate::window::Window;
-use concur_core::{Freshness, Strategy};
+use concur_core::{Level, Strategy};
 use concur_sim::{Observation, ObservationKind, ReplicaView, Schedule, ScriptedRun, Violation};
 use std::time::Duration;
 
@@ -173,7 +173,7 @@ impl<'a> Script<'a> {
             run.run_for(WARM_UP / 4)?;
             let client = run.add_client();
             for node in 0..schedule.replicas {
-                run.get(client, node, 0, Freshness::Eventual)?;
+                run.get(client, node, 0, Level::Eventual)?;
                 run.run_until(EVENT_TIMEOUT, |observation| matches!(observation.kind, ObservationKind::Reply { result: Ok(_), .. }))?;
             }
             run.run_for(WARM_UP.saturating_sub(run.now()))?;

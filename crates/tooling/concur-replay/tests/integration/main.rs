@@ -3,7 +3,7 @@
 mod playground;
 
 use bytes::Bytes;
-use concur_core::{AnyEffect, AnyInput, AnyProtocol, Freshness, Frontier, Inspection, Strategy, Ticket, Time, Traits};
+use concur_core::{AnyEffect, AnyInput, AnyProtocol, Frontier, Inspection, Level, Strategy, Ticket, Time, Traits};
 use concur_decision::registry;
 use concur_replay::{CustomScript, Lesson, Limits, Replay, Request, Step, course};
 use concur_sim::{Fault, ObservationKind, Operation, Options, Schedule, Verdict};
@@ -263,7 +263,7 @@ fn request(via: usize) -> Request {
 #[test]
 fn scripted_minority_is_stale_until_the_partition_heals() {
     let put = |via, value: &str| Step::Put(request(via), Some(value.into()));
-    let (read, pause) = (Step::Get(request(1), Freshness::Eventual), Step::Run(Duration::from_secs(3)));
+    let (read, pause) = (Step::Get(request(1), Level::Eventual), Step::Run(Duration::from_secs(3)));
     let partition = [put(0, "old"), pause.clone(), Step::Isolate(vec![0, 1]), pause.clone(), put(2, "new"), read.clone()];
     let steps = [&partition[..], &[Step::Heal, pause, read]].concat();
     for &strategy in registry() {
@@ -276,7 +276,7 @@ fn scripted_minority_is_stale_until_the_partition_heals() {
 #[test]
 fn scripted_replay_shows_keys_and_values_instead_of_operation_names() {
     let put = Step::Put(Request { waits: false, ..request(0) }, Some("cat".into()));
-    let steps = vec![put.clone(), put.clone(), put, Step::Get(request(1), Freshness::Strong)];
+    let steps = vec![put.clone(), put.clone(), put, Step::Get(request(1), Level::Strong)];
     let playback = CustomScript { strategy: registry()[0], replicas: 3, seed: 1, steps }.play().unwrap();
 
     let shown = embedded_data(&playback.html).to_string();

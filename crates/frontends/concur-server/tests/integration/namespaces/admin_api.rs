@@ -1,7 +1,7 @@
 //! The administration service, and the metadata that all APIs share.
 
 use super::*;
-use concur_client::{ClientError, Freshness, Options, Store};
+use concur_client::{ClientError, Level, Options, Store};
 use concur_proto::metadata::{MEMBERS, NAMESPACE_ID, NOT_APPLIED, REASON};
 use concur_testkit::http;
 use serde_json::{Value, json};
@@ -166,11 +166,11 @@ async fn check_recreation(cluster: &TestCluster) {
     let is_replaced = |error| matches!(error, ClientError::Refused(reason) if reason.contains("created again"));
     for store in [&pinned, &unpinned] {
         assert!(store.put("k", "").await.is_err_and(is_replaced));
-        assert!(store.get("k", Freshness::Strong).await.is_err_and(is_replaced));
+        assert!(store.get("k", Level::Strong).await.is_err_and(is_replaced));
         assert!(store.watch(concur_client::Watch { key: "k".into(), ..Default::default() }).await.is_err_and(is_replaced));
-        assert!(store.get("k", Freshness::ReadYourWrites).await.is_err_and(is_replaced));
+        assert!(store.get("k", Level::ReadYourWrites).await.is_err_and(is_replaced));
         store.client().reset_token();
-        assert_eq!(store.get("k", Freshness::ReadYourWrites).await.unwrap().value.unwrap().version, 2);
+        assert_eq!(store.get("k", Level::ReadYourWrites).await.unwrap().value.unwrap().version, 2);
         assert_eq!(store.client().namespace_id(), Some(2));
     }
 

@@ -11,7 +11,7 @@ use crate::{
     AuditEvent, Command, Directory, Lifecycle, NAMESPACES_MAX, NAMESPACES_PER_NODE_MAX, NODES_MAX, Namespace, NamespaceSettings,
     NamespaceSpec, Node, NodeState, Placement, REPLICAS_PER_NAMESPACE_MAX, RegionRule, keyspace_of_shard,
 };
-use concur_core::{Freshness, GroupId, Ordering, ReplicaId};
+use concur_core::{GroupId, Level, Ordering, ReplicaId};
 use concur_peers::{Configuration, GEOGRAPHY_LEVEL, Member, Role, SAFE_DEFAULTS_LEVEL, SHORTCUT_LEVEL};
 use std::collections::BTreeSet;
 
@@ -79,7 +79,7 @@ impl Directory {
         if settings.quota_bytes == Some(0) {
             return Err(Invalid("a quota must be above zero".into()));
         }
-        if let Some(level) = settings.reads.as_ref().filter(|level| level.len() > NAME_CHARS_MAX || level.parse::<Freshness>().is_err()) {
+        if let Some(level) = settings.reads.as_ref().filter(|level| level.len() > NAME_CHARS_MAX || level.parse::<Level>().is_err()) {
             return Err(Invalid(format!("`{level}` is not a read level")));
         }
         let leaders = settings.lead.as_deref().unwrap_or_default();
