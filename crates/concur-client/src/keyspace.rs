@@ -74,7 +74,7 @@ impl Keyspace {
     ///
     /// As for [`shard`](Self::shard) and [`Store::query`].
     pub async fn get(&self, key: impl Into<Bytes>, level: Level) -> Result<Stamped<Option<KeyValue>>, ClientError> {
-        let (key, level) = (&key.into(), level.into());
+        let key = &key.into();
         self.router.with_shard(key, |client| async move { Store::of(client).get(key.clone(), level).await }).await
     }
 
@@ -124,7 +124,6 @@ impl Keyspace {
     ///
     /// As for [`pages`](Self::pages), and at the level `strong` as for [`txn`](Self::txn).
     pub async fn range(&self, level: Level, range: RangeQuery) -> Result<RangeAnswer, ClientError> {
-        let level = level.into();
         let pages = self.pages(level, range.clone(), u32::MAX).await?;
         if level == Level::Strong && !pages.is_snapshot(&range).await? {
             return self.range_atomic(range).await;
@@ -138,7 +137,6 @@ impl Keyspace {
     ///
     /// As for [`get`](Self::get). [`ClientError::Refused`] if the query names a revision, or sorts by anything but the key.
     pub async fn pages(&self, level: Level, range: RangeQuery, page_keys: u32) -> Result<Pages, ClientError> {
-        let level = level.into();
         concur_kv::check_range(&range)?;
         self.router.with_map(&[(&range.key, &range.range_end)], |map| Pages::open(&self.router, map, level, &range, page_keys)).await
     }
