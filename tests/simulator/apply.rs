@@ -1,9 +1,9 @@
 //! Clusters to which operators apply random systems.
 
 use crate::seed_search::{assert_valid_and_covers, options};
-use concur_sim::SweepConfig;
 use concur_simulations::CheckMode;
 use concur_simulations::namespaces::apply;
+use concur_simulator::SweepConfig;
 
 #[test]
 fn applied_systems_reach_their_goals_under_faults() {

@@ -5,9 +5,9 @@ macro_rules! check_protocols {
     ($($folder:ident::$protocol:ident),+) => {
         $(mod $folder {
             use concur_decision::$folder::$protocol;
-            use concur_sim::examination::ConformanceSuite;
+            use concur_simulator::examination::ConformanceSuite;
 
-            concur_sim::check_strategy!($protocol, seeds = 4, schedules = 200);
+            concur_simulator::check_strategy!($protocol, seeds = 4, schedules = 200);
 
             #[test]
             #[ignore = "cargo xtask full matrix"]

@@ -3,8 +3,8 @@
 use crate::SHRINK_BUDGET;
 use bytes::Bytes;
 use concur_core::{ApplyContext, Corrupt, Footprint, Level, Rng, StateMachine, Wire};
-use concur_sim::kind::{Checker, GeneratedOperation, History, Kind, Machine, OpId, OperationMix, Ordering, ReadQuery, Workload};
-use concur_sim::{Group, Operation, OperationKind, Options, Simulator, SweepConfig, Verdict, Violation};
+use concur_simulator::kind::{Checker, GeneratedOperation, History, Kind, Machine, OpId, OperationMix, Ordering, ReadQuery, Workload};
+use concur_simulator::{Group, Operation, OperationKind, Options, Simulator, SweepConfig, Verdict, Violation};
 use std::collections::BTreeMap;
 
 /// A deliberate mistake in the state machine.

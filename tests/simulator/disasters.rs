@@ -2,8 +2,8 @@
 
 use crate::seed_search::assert_valid_and_covers;
 use concur_core::Strategy;
-use concur_sim::Options;
 use concur_simulations::namespaces::disasters;
+use concur_simulator::Options;
 
 fn every_disaster_has_a_way_back(strategies: impl Iterator<Item = Strategy>) {
     let situations = ["namespace recovered", "namespace restored", "directory recovered", "stale node returned", "other history refused"];

@@ -1,7 +1,7 @@
 //! Several groups share each machine's log and disk. Every group's invariants hold regardless of the other groups.
 
 use crate::seed_search::{assert_valid_and_covers, options, run_seed};
-use concur_sim::{Options, Schedule, run};
+use concur_simulator::{Options, Schedule, run};
 
 fn three_group_options(name: &str) -> Options {
     Options { replicas: Some(3), groups: 3, ..options(name) }

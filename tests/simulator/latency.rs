@@ -1,8 +1,8 @@
 //! Commit latencies equal their closed forms, for every published table and every strategy.
 
 use concur_core::{CommitPath, Ordering, Strategy};
-use concur_sim::latency::{PUBLISHED_TOPOLOGIES, Topology, measure_sequential, measure_simultaneous, quorums};
-use concur_sim::literature::{SiteLatencies, compare_latencies, exceptions, published_results, tolerance_percent};
+use concur_simulator::latency::{PUBLISHED_TOPOLOGIES, Topology, measure_sequential, measure_simultaneous, quorums};
+use concur_simulator::literature::{SiteLatencies, compare_latencies, exceptions, published_results, tolerance_percent};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

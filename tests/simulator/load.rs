@@ -3,8 +3,8 @@
 use concur_core::{Level, Rng, Strategy};
 use concur_decision::{find, registry};
 use concur_kv::Ordering;
-use concur_sim::latency::{PUBLISHED_TOPOLOGIES, Topology, quorums};
-use concur_sim::load::{Answer, Bench, Clients, Cost, FittedCost, Keys, Load, LoadFault, LoadResult, run};
+use concur_simulator::latency::{PUBLISHED_TOPOLOGIES, Topology, quorums};
+use concur_simulator::load::{Answer, Bench, Clients, Cost, FittedCost, Keys, Load, LoadFault, LoadResult, run};
 use std::time::Duration;
 
 const fn ms(millis: u64) -> Duration {
@@ -188,7 +188,7 @@ fn recorded_messages_and_bytes_match_a_write() {
     let result = measure(&load);
     let answer = result.answers[3];
     assert_eq!((answer.place, answer.by, answer.took), (3, 0, ms(30)));
-    let belongs_to_write = |message: &&concur_sim::load::MessageRecord| {
+    let belongs_to_write = |message: &&concur_simulator::load::MessageRecord| {
         message.left >= answer.asked && message.arrived <= answer.asked + answer.took && message.bytes > 1_000
     };
     let path: Vec<_> =

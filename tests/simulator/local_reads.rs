@@ -2,9 +2,9 @@
 
 use crate::seed_search::{assert_valid_and_covers, options, run_seed};
 use concur_core::Strategy;
-use concur_sim::Options;
-use concur_sim::kind::Ordering;
 use concur_simulations::namespaces::disasters;
+use concur_simulator::Options;
+use concur_simulator::kind::Ordering;
 
 /// From this seed on, every run has local reads.
 const FIRST_SEED: u64 = 1_000_000_000;

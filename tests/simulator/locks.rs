@@ -6,8 +6,8 @@ use bytes::Bytes;
 use concur_core::{ApplyContext, Corrupt, Footprint, Rng, StateMachine, Wire};
 use concur_kv::lock::{Acquisition, Claim, LockMode, Progress};
 use concur_kv::{Command, Config, Kv, LeaseId, Reply};
-use concur_sim::kind::{Checker, GeneratedOperation, History, Kind, Machine, OpId, OperationMix, Ordering, ReadQuery, Workload};
-use concur_sim::{Group, Operation, OperationKind, Options, Simulator, Verdict, Violation};
+use concur_simulator::kind::{Checker, GeneratedOperation, History, Kind, Machine, OpId, OperationMix, Ordering, ReadQuery, Workload};
+use concur_simulator::{Group, Operation, OperationKind, Options, Simulator, Verdict, Violation};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 

@@ -3,7 +3,7 @@
 use crate::default_machine_check;
 use bytes::Bytes;
 use concur_core::{ApplyContext, Change, Corrupt, Footprint, Rng, StateMachine, Wire};
-use concur_sim::{MachineCheck, MachineFailure, ShrinkBudget};
+use concur_simulator::{MachineCheck, MachineFailure, ShrinkBudget};
 use std::collections::{BTreeMap, HashMap};
 use std::time::UNIX_EPOCH;
 
@@ -151,7 +151,7 @@ fn matrix_store_passes() {
         (key, value) => Command::Put(Put { key, value: value.to_bytes(), ..Put::default() }),
     };
     for ordering in [Ordering::Total, Ordering::PerKey] {
-        concur_sim::check_state_machine(|| Kv::new(Config { ordering, ..Config::default() }), generate, Command::to_bytes).unwrap();
+        concur_simulator::check_state_machine(|| Kv::new(Config { ordering, ..Config::default() }), generate, Command::to_bytes).unwrap();
     }
 }
 

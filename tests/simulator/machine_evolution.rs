@@ -2,7 +2,7 @@
 
 use crate::default_machine_check;
 use concur_core::Rng;
-use concur_sim::{MachineCheck, MachineFailure};
+use concur_simulator::{MachineCheck, MachineFailure};
 use concur_typed::{Context, Events, Machine, Map, Maps, Outbox, Typed, encode_command};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};

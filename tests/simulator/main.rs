@@ -49,7 +49,7 @@ mod typed_machines;
 mod variations;
 mod wide_area;
 
-use concur_sim::{MachineCheck, ShrinkBudget};
+use concur_simulator::{MachineCheck, ShrinkBudget};
 
 /// Tests assert on shrunk runs, which a budget in time would make depend on the machine's load.
 const SHRINK_BUDGET: ShrinkBudget = ShrinkBudget::Runs(2000);

@@ -1,9 +1,9 @@
 //! Clusters with a directory, whose namespaces and nodes come and go. A test names the seeded defect that it must catch.
 
 use crate::seed_search::{assert_valid_and_covers, options};
-use concur_sim::Options;
-use concur_sim::load::Cost;
 use concur_simulations::namespaces;
+use concur_simulator::Options;
+use concur_simulator::load::Cost;
 
 const COMMON_SITUATIONS: &[&str] = &[
     "store written",

@@ -2,8 +2,8 @@
 
 use crate::seed_search::options;
 use concur_core::Strategy;
-use concur_sim::overload::{self, ClosedLoop, Degradation, Flood, Measurements, OverloadSchedule, Scope};
-use concur_sim::{Options, Outcome, Verdict};
+use concur_simulator::overload::{self, ClosedLoop, Degradation, Flood, Measurements, OverloadSchedule, Scope};
+use concur_simulator::{Options, Outcome, Verdict};
 use std::time::Duration;
 
 const MBIT_BYTES: u64 = 125_000;

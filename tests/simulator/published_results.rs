@@ -1,7 +1,7 @@
 //! Compares published measurements with a [`Load`] of the same set-up. `crates/concur-sim/README.md` has the table.
 
-use concur_sim::latency::{PUBLISHED_TOPOLOGIES, Topology};
-use concur_sim::load::{Clients, Cost, Keys, Load, LoadResult, run};
+use concur_simulator::latency::{PUBLISHED_TOPOLOGIES, Topology};
+use concur_simulator::load::{Clients, Cost, Keys, Load, LoadResult, run};
 use std::time::Duration;
 
 /// A row of the table.

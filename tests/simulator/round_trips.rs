@@ -2,9 +2,9 @@
 
 use concur_core::Strategy;
 use concur_decision::{all_strategies, find};
-use concur_sim::latency::Topology;
-use concur_sim::load::{Clients, Load, LoadFault, run};
-use concur_sim::round_trips::{OperationCost, measure};
+use concur_simulator::latency::Topology;
+use concur_simulator::load::{Clients, Load, LoadFault, run};
+use concur_simulator::round_trips::{OperationCost, measure};
 use std::fs;
 use std::time::Duration;
 

@@ -1,12 +1,13 @@
-//! Every scenario in `crates/concur-sim/scenarios/` passes, and sends the messages that `scenario_traces.txt` records.
+//! Every scenario in `crates/tooling/concur-simulator/scenarios/` passes, and sends the messages that `scenario_traces.txt` records.
 
-use concur_sim::scenario::{play, trace};
+use concur_simulator::scenario::{play, trace};
 use std::collections::BTreeMap;
 use std::fs;
 
 /// The text of each scenario, by file name.
 fn scenarios() -> BTreeMap<String, String> {
-    let entries = fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../../crates/concur-sim/scenarios")).unwrap().map(Result::unwrap);
+    let entries =
+        fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../../crates/tooling/concur-simulator/scenarios")).unwrap().map(Result::unwrap);
     entries.map(|entry| (entry.file_name().into_string().unwrap(), fs::read_to_string(entry.path()).unwrap())).collect()
 }
 

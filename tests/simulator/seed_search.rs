@@ -1,6 +1,6 @@
 //! Finds the seeds whose runs reach a situation. Any change to a run's random numbers gives every seed a new meaning, so no test relies on one.
 
-use concur_sim::{Options, Outcome, Schedule, Verdict};
+use concur_simulator::{Options, Outcome, Schedule, Verdict};
 
 const SEEDS_MAX: u64 = 500;
 
@@ -24,5 +24,5 @@ pub(crate) fn assert_valid_and_covers(run: fn(&Options, u64) -> Outcome, options
 
 /// An ordinary run.
 pub(crate) fn run_seed(options: &Options, seed: u64) -> Outcome {
-    concur_sim::run(&Schedule::generate(options, seed))
+    concur_simulator::run(&Schedule::generate(options, seed))
 }

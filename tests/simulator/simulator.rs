@@ -6,14 +6,14 @@ use concur_core::{
     Boot, CommitPath, Context, Corrupt, Family, Floor, Frontier, Input, Inspection, Instance, Ordering, Protocol, Strategy, Traits, Urgent,
     Value, wire_enum,
 };
-use concur_sim::kind::StoreKind;
-use concur_sim::{Fault, Options, Report, Schedule, ShrinkBudget, Simulator, SweepConfig, Verdict, run, run_traced, shrink, sweep};
 use concur_simulations::CheckMode;
+use concur_simulator::kind::StoreKind;
+use concur_simulator::{Fault, Options, Report, Schedule, ShrinkBudget, Simulator, SweepConfig, Verdict, run, run_traced, shrink, sweep};
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 use std::time::Duration;
 
-fn short_sweep(options: Options, seeds: u64) -> concur_sim::Sweep {
+fn short_sweep(options: Options, seeds: u64) -> concur_simulator::Sweep {
     let mut config = SweepConfig::new(options, 1_000_000, seeds);
     config.twice_every = 8;
     sweep(&config, |_| {})
@@ -44,7 +44,7 @@ fn old_copy_never_starts_as_a_quorum_by_itself() {
 
 #[test]
 fn check_takes_values_in_both_forms_and_rejects_unknown_flags() {
-    let check = |line: &str| concur_sim::check(options("raft"), line.split(' ').map(str::to_owned));
+    let check = |line: &str| concur_simulator::check(options("raft"), line.split(' ').map(str::to_owned));
     assert_eq!(check("--seed=5 --faults none --replicas=3 --nocapture --test-threads=1 --color never -q filter"), ExitCode::SUCCESS);
     for line in ["--sed 5", "--seed", "--seed=x", "--seed=5 --seeds=2", "--tree"] {
         assert_eq!(check(line), ExitCode::from(64), "{line}");

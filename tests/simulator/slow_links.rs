@@ -1,7 +1,7 @@
 //! Three sites 100 ms apart use links of limited bandwidth evenly, and do not fill them with copies of values that are in transit.
 
 use concur_decision::find;
-use concur_sim::load::{Clients, Cost, Load, LoadResult, run};
+use concur_simulator::load::{Clients, Cost, Load, LoadResult, run};
 use std::time::Duration;
 
 const SITE_COUNT: usize = 3;

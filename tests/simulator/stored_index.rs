@@ -1,7 +1,7 @@
 //! Stores that read from their engine write a stored index, and restart from it.
 
 use crate::seed_search::{assert_valid_and_covers, options, run_seed};
-use concur_sim::Options;
+use concur_simulator::Options;
 
 #[test]
 fn replicas_restart_from_their_stored_index() {

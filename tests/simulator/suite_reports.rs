@@ -5,9 +5,9 @@ use concur_core::{
     Boot, Context, Corrupt, Input, Inspection, Instance, Protocol, QuorumRule, QuorumSystem, ReplicaId, ReplicaSet, Traits, Urgent, Value,
     wire_struct,
 };
-use concur_sim::examination::ConformanceSuite;
-use concur_sim::search::{SearchCase, search, write_submission};
-use concur_sim::{Options, Report, Schedule};
+use concur_simulator::examination::ConformanceSuite;
+use concur_simulator::search::{SearchCase, search, write_submission};
+use concur_simulator::{Options, Report, Schedule};
 
 /// Decides each value at once, without asking any peer. Its quorums need every voter.
 #[derive(Debug, Clone, Hash)]

@@ -2,8 +2,8 @@
 
 use concur_core::{CommitPath, Phase, ReplicaSet, Strategy, nearest_quorum_rtt};
 use concur_network::{NoThriftyEffect, check_thrifty};
-use concur_sim::latency::{PUBLISHED_TOPOLOGIES, Topology};
-use concur_sim::load::{Answer, Clients, Cost, Load, LoadFault, LoadResult, run};
+use concur_simulator::latency::{PUBLISHED_TOPOLOGIES, Topology};
+use concur_simulator::load::{Answer, Clients, Cost, Load, LoadFault, LoadResult, run};
 use std::time::Duration;
 
 /// The leader's region, California. Its round trips to the others are 85, 21, 118 and 156 ms.

@@ -1,8 +1,8 @@
 //! Trees with ZooKeeper clients.
 
 use crate::seed_search::{assert_valid_and_covers, options};
-use concur_sim::Options;
 use concur_simulations::tree;
+use concur_simulator::Options;
 
 const COMMON_SITUATIONS: &[&str] =
     &["read between pipelined writes", "event", "event from setWatches", "session resumed", "ephemeral node expired", "voter rebuilt"];

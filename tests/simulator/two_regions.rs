@@ -2,8 +2,8 @@
 
 use crate::seed_search::assert_valid_and_covers;
 use concur_core::Strategy;
-use concur_sim::Options;
 use concur_simulations::namespaces::disasters::two_regions;
+use concur_simulator::Options;
 
 fn protected_namespace_survives_each_region_in_turn(strategies: impl Iterator<Item = Strategy>) {
     let situations = [

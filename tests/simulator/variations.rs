@@ -2,8 +2,8 @@
 
 use crate::seed_search::{assert_valid_and_covers, options, run_seed};
 use concur_core::Strategy;
-use concur_sim::{Options, Schedule, Verdict};
 use concur_simulations::CheckMode;
+use concur_simulator::{Options, Schedule, Verdict};
 use std::collections::BTreeSet;
 use std::time::Duration;
 

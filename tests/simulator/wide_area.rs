@@ -1,8 +1,8 @@
 //! Between regions, write latency follows from the round trips, whatever the number of clients. On a LAN, one batch is in flight at a time.
 
 use concur_core::{CommitPath, Ordering, Strategy};
-use concur_sim::latency::{PUBLISHED_TOPOLOGIES, Topology, quorums};
-use concur_sim::load::{Clients, Cost, Load, LoadResult, run};
+use concur_simulator::latency::{PUBLISHED_TOPOLOGIES, Topology, quorums};
+use concur_simulator::load::{Clients, Cost, Load, LoadResult, run};
 use std::time::Duration;
 
 /// The number of closed-loop writers in each region, each with private keys.

@@ -305,7 +305,7 @@ impl VizArgs {
         };
         let figure = build_figure(&comparison).map_err(search_failure)?;
         let is_svg = output_file.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("svg"));
-        let text = if is_svg { concur_viz::svg(figure.as_ref()) } else { concur_viz::html(figure.as_ref()) };
+        let text = if is_svg { concur_charts::svg(figure.as_ref()) } else { concur_charts::html(figure.as_ref()) };
         write_report(&output_file, text).map_err(|error| io_failure("write", &output_file, &error))?;
         let value = json!({ "file": output_file.display().to_string(), "question": figure.question(), "answer": figure.answer() });
         self.output.print(&value, |_| format!("{} {}\nWrote {}.\n", figure.question(), figure.answer(), output_file.display()))
@@ -452,7 +452,7 @@ fn io_failure(action: &str, file: &Path, error: &std::io::Error) -> Failure {
 }
 
 fn format_millis(ms: f64) -> String {
-    if ms.is_finite() { concur_viz::Unit::Milliseconds.text(ms) } else { "-".into() }
+    if ms.is_finite() { concur_charts::Unit::Milliseconds.text(ms) } else { "-".into() }
 }
 
 #[cfg(test)]

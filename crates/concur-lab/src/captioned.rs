@@ -1,6 +1,6 @@
 //! `Captioned` gives a figure other texts, and its place in a page.
 
-use concur_viz::{Palette, Picture};
+use concur_charts::{Palette, Picture};
 
 pub(crate) struct Captioned {
     pub(crate) question: String,

@@ -12,6 +12,13 @@ use crate::successive_halving::{Runner, SearchError};
 use std::sync::OnceLock;
 
 /// Every run of a search. It borrows the scenario to render figures; [`Comparison::result`] gives the owned summary.
+///
+/// ```no_run
+/// # let scenario = concur::Scenario::from_toml(concur_lab::EXAMPLE)?;
+/// let comparison = concur_lab::Search::new(&scenario)?.run()?;
+/// std::fs::write("report.html", comparison.report("Orders")?.html())?;
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[derive(Debug)]
 pub struct Comparison<'s> {
     /// The simulated candidates of the default namespace: the recommended one first, then the others by their scores.

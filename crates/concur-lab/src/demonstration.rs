@@ -6,7 +6,7 @@
 use concur::{Level, Need, System, WriteMethod};
 use concur_core::Wire;
 use concur_kv::{Answer, Reply};
-use concur_sim::{OperationKind, Schedule, ScriptedRun, Violation};
+use concur_simulator::{OperationKind, Schedule, ScriptedRun, Violation};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -8,7 +8,7 @@
 
 use crate::candidate::Candidate;
 use crate::search_space::SearchSpace;
-use concur_sim::load::{Cost, Keys};
+use concur_simulator::load::{Cost, Keys};
 use std::sync::LazyLock;
 
 /// The most operations in flight, with three replicas. With more, each operation takes more messages, so fewer are in flight, down to

@@ -14,7 +14,7 @@ use crate::successive_halving::{Runner, SearchError};
 use crate::text::infeasible_error;
 use crate::trial::{Conditions, Trial, run_trial};
 use concur::{FailureScenario, Scenario, System, ValidationError};
-use concur_sim::load::LoadError;
+use concur_simulator::load::LoadError;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// A scenario's [baseline](Scenario::baseline) under its workload.

@@ -1,7 +1,7 @@
 //! A failure scenario as the simulator injects it.
 
 use crate::region_table::RegionTable;
-use concur_sim::load::LoadFault;
+use concur_simulator::load::LoadFault;
 use std::time::Duration;
 
 /// The slowdown of slow machines and disks.

@@ -12,7 +12,18 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! A [`Search`] returns a [`Comparison`] with every run and the figures; its [`SearchResult`] is owned and implements `Serialize`.
+//! # Where to start
+//!
+//! Each item in this table has an example.
+//!
+//! | to | use |
+//! | --- | --- |
+//! | search for the best system | [`Search::run`] |
+//! | draw its runs, or write the report | [`Comparison`] |
+//! | read the recommendation as owned data, which implements `Serialize` | [`SearchResult`] |
+//! | improve a running cluster, from its measurements | [`advice`] |
+//!
+//! # How a search works
 //!
 //! 1. **Closed forms** ([`rank_candidates`]) evaluate every placement, strategy, quorum and leader from network latency alone. A
 //!    search first adds the most useful other regions of the provider.
@@ -27,9 +38,7 @@
 //!
 //! A namespace keeps the execution, the volume and the quorums that the scenario states, and its candidates are ranked with them.
 //!
-//! For a cluster that already runs, [`advice`] starts from its measurements instead of a scenario.
-//!
-//! Out of scope: rendering ([`concur_viz`]), the catalog of regions and running the chosen system ([`concur`]).
+//! Out of scope: rendering (`concur-viz`), the catalog of regions and running the chosen system ([`concur`]).
 
 pub mod advice;
 mod areas;

@@ -4,7 +4,7 @@
 //! traffic or the latency of the common kind.
 
 use crate::downscale::ScaledWorkload;
-use concur_sim::load::{Answer, Clients, Load, LoadError, LoadResult, run};
+use concur_simulator::load::{Answer, Clients, Load, LoadError, LoadResult, run};
 use std::time::Duration;
 
 /// The fewest reads, and the fewest writes, that a region needs in one run.

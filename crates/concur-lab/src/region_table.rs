@@ -5,7 +5,7 @@ use crate::client_places::nearest_hosts;
 use crate::text::{error_finding, join_list, limit_error, to_ms};
 use concur::regions::{self, canonical_name};
 use concur::{Finding, Link, RoundTripSource, RoundTrips, Scenario, ValidationError, places};
-use concur_sim::latency::Topology;
+use concur_simulator::latency::Topology;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use unicode_normalization::UnicodeNormalization;

@@ -11,6 +11,15 @@ use crate::search_space::DEFAULT_NAMESPACE;
 use serde::Serialize;
 
 /// The result of a search. It borrows nothing.
+///
+/// ```no_run
+/// # let scenario = concur::Scenario::from_toml(concur_lab::EXAMPLE)?;
+/// let result = concur_lab::Search::new(&scenario)?.run()?.result();
+/// for choice in &result.recommendations {
+///     println!("{}: {} in {}", choice.namespace, choice.strategy, choice.regions.join(", "));
+/// }
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[derive(Debug, Clone, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct SearchResult {

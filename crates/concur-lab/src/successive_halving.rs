@@ -17,7 +17,7 @@ use crate::spread::{SATURATION_SEEDS_MIN, is_near_saturation};
 use crate::text::{error_finding, format_approximate};
 use crate::trial::{Conditions, Trial, run_trial};
 use concur::{Objective, ValidationError};
-use concur_sim::load::LoadError;
+use concur_simulator::load::LoadError;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Range;

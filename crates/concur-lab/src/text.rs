@@ -1,7 +1,7 @@
 //! Formats numbers and lists for sentences, and builds the findings that reject a scenario.
 
 use concur::{Finding, Severity, ValidationError};
-use concur_viz::Unit;
+use concur_charts::Unit;
 use std::time::Duration;
 
 pub(crate) fn to_ms(duration: Duration) -> f64 {

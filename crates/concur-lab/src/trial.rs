@@ -9,7 +9,7 @@ use crate::search_space::SearchSpace;
 use crate::text::to_ms;
 use concur::{Execution, Fanout, Level, Limits, Order, Quorums};
 use concur_kv::Ordering;
-use concur_sim::load::{Answer, Clients, Load, LoadError, LoadFault, LoadResult};
+use concur_simulator::load::{Answer, Clients, Load, LoadError, LoadFault, LoadResult};
 use std::time::Duration;
 
 /// The parameters in which a run may differ from the scenario.
@@ -130,7 +130,7 @@ const EVENTS_MAX: u64 = 250_000;
 /// Fails if the simulator rejects the candidate or the conditions.
 pub fn run_trial(space: &SearchSpace<'_>, candidate: &Candidate, conditions: &Conditions, seed: u64) -> Result<Trial, LoadError> {
     let (load, scale) = (build_load(space, candidate, conditions, seed), scale_workload(space, candidate, conditions));
-    let load_result = concur_sim::load::run(&load)?;
+    let load_result = concur_simulator::load::run(&load)?;
     let (probe_answers, probe_events) = sample_rare_operations(&load, &load_result, &scale)?;
     let samples = weighted_samples(space, &load, &load_result, &probe_answers);
     let region_mean_ms = |&(client_region, _): &(usize, f64)| {

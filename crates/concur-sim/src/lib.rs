@@ -1,8 +1,26 @@
-//! A deterministic simulator for consensus protocols: virtual time, network, disks, faults, clients and checkers.
+//! Tests a consensus protocol or a state machine in a deterministic simulator, with virtual time, networks, disks and faults.
 //!
-//! A seed determines one run. [`Schedule::generate`] derives from it a system of 3 to 7 replicas, clients with at least 200 operations, and at
-//! least three kinds of [`Fault`]. [`run`] executes the schedule in virtual time. It drives each [`concur_replica::Replica`] as the real
-//! node does, with the real log codec on an in-memory disk, and checks these invariants:
+//! # Where to start
+//!
+//! Each item in this table has an example.
+//!
+//! | to | use |
+//! | --- | --- |
+//! | test your state machine | [`check_state_machine`] |
+//! | test your protocol with the conformance suite | [`check_strategy!`] |
+//! | run it under the faults of one seed | [`run()`] |
+//! | run it under many seeds, on all cores | [`sweep()`] |
+//! | visit every schedule of a small group | [`search::search`] |
+//! | run it under floods, and with slow links and disks | [`overload::run`] |
+//! | measure its latency and throughput | [`load::run`] |
+//!
+//! [`check_upgrade`] compares two releases of a typed machine, and [`check()`] is the command `concur check` for your own program.
+//!
+//! # What a run checks
+//!
+//! A seed determines one run, and gives the same trace on any machine. [`Schedule::generate`] derives from it a system of 3 to 7 replicas,
+//! clients with at least 200 operations, and at least three kinds of [`Fault`]. A simulated operator changes the membership and the
+//! strategy meanwhile. The replicas and the encoding of their logs are those of a real node. The run checks these invariants:
 //!
 //! - replicas agree, and apply conflicting commands in one order
 //! - no acknowledged write is lost, and no command is applied twice
@@ -11,92 +29,34 @@
 //! - queues are bounded, and watches have no gaps, duplicates or reordering
 //! - every member and every client makes progress once all faults are healed
 //!
-//! Meanwhile a simulated operator changes the membership and the strategy ([`PlannedChange`]).
-//!
-//! Each machine hosts [`Options::groups`] groups, as a node hosts namespaces. The groups share its log, syncs, CPU, engine and links. Each
-//! group has its own members, operator, clients and checkers, and may use its own strategy and ordering. Faults affect machines, and so
-//! every group on them. A disk is lost only while all groups can tolerate it. In most runs with several groups only one changes its
-//! membership at a time; otherwise no disk loss could ever be tolerated.
-//!
-//! [`sweep`](sweep()) runs many seeds on all cores and reports their coverage. [`shrink`](shrink()) minimises a failing run. [`latency`]
-//! measures commit latencies, which must equal closed forms. [`check_strategy!`] combines these with simulations of the protocol cores
-//! alone into a conformance suite ([`examination`]) that any crate can run on its protocol. [`search`] visits every schedule of a small
-//! group.
-//!
-//! [`overload`] adds floods, slow links and slow disks to a schedule, and checks goodput, leases and recovery.
-//!
-//! These functions run the key-value store. A [`Simulator`] runs any other state machine, given its workload and checker as a [`kind`].
-//! [`check_state_machine`] needs only a generator of commands, and [`check_upgrade`] compares two releases of a typed machine.
-//!
-//! [`record`] reports a run as structured [`Observation`]s, and a [`ScriptedRun`] takes its requests and faults from the caller.
-//!
-//! Internally, `cluster` has the machines, links, faults and event loop of all these runs. `schedule` and `fault` describe a run. `world`
-//! holds the state of an ordinary run, on which `nodes`, `injection`, `operator`, `clients` and `checkers` act. `store` is the key-value
-//! store's kind. `core_cluster` runs bare protocols, `adversary` aims faults at them, and `diagnosis` explains a failure on one screen.
-//! `internal` exports the cluster to `tools/simulations`, which simulates namespaces, trees and transactions on it.
-//!
-//! A seed gives the same trace on any machine: a run never iterates a hash map, reads a real clock or shares state with another run.
-//!
-//! Sockets, real time and the real engine's internals are not simulated. The simulated engine commits atomically after a delay, and is
-//! assumed to detect corruption when it opens; the real engine's tests cover that. An incompatible version is modelled as a node whose
-//! messages cannot be read in either direction. Groups exist for the whole run.
+//! Sockets, real time and the internals of the storage engine are not simulated.
 
-mod adversary;
-mod check;
-mod checkers;
-mod clients;
-#[allow(missing_docs, reason = "its public items are for `internal`")]
-mod cluster;
-mod core_cluster;
-mod coverage;
-mod diagnosis;
-pub mod examination;
-mod fault;
-mod hash;
-mod injection;
-#[doc(hidden)]
-pub mod internal;
-pub mod kind;
-pub mod latency;
-pub mod literature;
-pub mod load;
-mod machine_check;
-mod nodes;
-mod observation;
-mod operator;
-mod outcome;
-pub mod overload;
-mod panic_guard;
-mod plan;
-mod recording;
-mod report;
-pub mod round_trips;
-mod run;
-pub mod scenario;
-mod schedule;
-mod scripted_run;
-pub mod search;
-mod shrink;
-mod simulator;
-mod store;
-mod sweep;
-mod world;
+pub use concur_simulator::kind::Ordering;
+pub use concur_simulator::{Failure, Progress, Report, ShrinkBudget, Sweep, SweepConfig, check, sweep};
+pub use concur_simulator::{Fault, Options, Outcome, Schedule, Tuning, Verdict, Violation, check_strategy, run};
+pub use concur_simulator::{MachineCheck, MachineFailure, Rng, check_state_machine, check_upgrade};
 
-pub use check::check;
-pub use checkers::ledger::Violation;
-pub use cluster::trace::Trace;
-pub use concur_core::Rng;
-pub use coverage::Coverage;
-pub use fault::{Episode, Fault};
-pub use machine_check::{MachineCheck, MachineFailure, check_state_machine, check_upgrade};
-pub use observation::{EntryView, MachineStatus, Observation, ObservationKind, RecordedOutcome, RecordedRun, ReplicaDetails, ReplicaView};
-pub use outcome::{Outcome, Verdict};
-pub use plan::{ChangeKind, ChangeRecipient, PlannedChange};
-pub use recording::record;
-pub use report::Report;
-pub use run::{run, run_traced};
-pub use schedule::{Client, Group, Network, Operation, OperationKind, Options, Schedule, Tuning};
-pub use scripted_run::ScriptedRun;
-pub use shrink::{ShrinkBudget, ShrinkResult, shrink};
-pub use simulator::Simulator;
-pub use sweep::{Failure, Progress, Sweep, SweepConfig, sweep};
+/// The conformance suite that [`check_strategy!`] runs, and its settings.
+pub mod examination {
+    pub use concur_simulator::examination::{ConformanceSuite, LoneWrite};
+}
+
+/// Round trips between sites.
+pub mod latency {
+    pub use concur_simulator::latency::{PUBLISHED_TOPOLOGIES, Topology};
+}
+
+/// The latency and throughput of a workload, with a cost model of a machine. Start at [`run`](load::run).
+pub mod load {
+    pub use concur_simulator::load::{Answer, Bench, Clients, Cost, FittedCost, Keys, Load, LoadError, LoadFault, LoadResult, run};
+}
+
+/// Runs with floods, slow links, slow disks and CPU quotas. Start at [`run`](overload::run).
+pub mod overload {
+    pub use concur_simulator::overload::{ClosedLoop, Degradation, Flood, Measurements, OverloadSchedule, Scope, run};
+}
+
+/// Exhaustive search over the schedules of a small group. Start at [`search`](search::search).
+pub mod search {
+    pub use concur_simulator::search::{Counterexample, SearchCase, SearchReport, search, write_submission};
+}

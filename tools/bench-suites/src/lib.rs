@@ -103,7 +103,7 @@ fn run_flood(args: &FloodArgs) -> Result<(), BenchError> {
         return Err(BenchError::MeasurementFailed("no put succeeded in any phase; lower --value-bytes or raise --timeout".into()));
     }
     let Some(file) = &args.svg_file else { return Ok(()) };
-    write_file(file, concur_viz::svg(&GoodputChart(&report)))
+    write_file(file, concur_charts::svg(&GoodputChart(&report)))
 }
 
 /// Writes a suite's report to stdout and, if requested, to a JSON file.

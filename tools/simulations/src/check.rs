@@ -1,8 +1,7 @@
-//! The command line of `cargo xtask check`: a mode, `--out`, and the flags of [`concur_sim::check()`].
+//! The command line of `cargo xtask check`: a mode, `--out`, and the flags of [`concur_simulator::check()`].
 
 use crate::mode::CheckMode;
-use concur_sim::Options;
-use concur_sim::internal::{CheckRequest, CheckTask, print_first_violation, print_report};
+use concur_simulator::{CheckRequest, CheckTask, Options, print_first_violation, print_report};
 use std::process::ExitCode;
 
 const USAGE: &str = "\
@@ -13,7 +12,7 @@ Without a mode, the runs are those of `concur check`. `--out` writes the run of 
 
 modes:";
 
-/// Runs a sweep or replays one seed, and prints the result. The exit codes are those of [`concur_sim::check()`].
+/// Runs a sweep or replays one seed, and prints the result. The exit codes are those of [`concur_simulator::check()`].
 pub fn check(args: impl IntoIterator<Item = String>) -> ExitCode {
     let mut args = Vec::from_iter(args);
     let usage = format!("{USAGE} {}", CheckMode::ALL.map(CheckMode::flag).join(" "));
@@ -24,7 +23,7 @@ pub fn check(args: impl IntoIterator<Item = String>) -> ExitCode {
 
     let options = Options::new(concur_decision::registry()[0]);
     let result = match take_modes(&mut args).as_slice() {
-        [] => Ok(concur_sim::check(options, args)),
+        [] => Ok(concur_simulator::check(options, args)),
         [mode] => run_mode(*mode, options, args),
         [first, second, ..] => Err(format!("{} and {} exclude each other", first.flag(), second.flag())),
     };

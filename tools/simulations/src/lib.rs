@@ -1,11 +1,11 @@
 //! Internal: the simulations that test Concur's own features, which `cargo xtask check` runs.
 //!
-//! `concur-sim` tests a protocol or a state machine in one group, and is part of the `concur` program. This crate runs the rest of the
+//! `concur-simulator` tests a protocol or a state machine in one group, and is part of the `concur` program. This crate runs the rest of the
 //! product on the same simulated machines. [`namespaces`] runs a cluster with a directory, [`tree`] a tree with ZooKeeper clients,
 //! [`transactions`] transactions across stores, and `collections` the timers, events and outbox of a typed machine. [`CheckMode`] lists
 //! all kinds of run. `script` and `suite` describe, sweep and shrink them.
 //!
-//! Each of these modules calls its `Cluster` a `World`. That type belongs to `concur-sim`, so a file adds its methods through an extension
+//! Each of these modules calls its `Cluster` a `World`. That type belongs to `concur-simulator`, so a file adds its methods through an extension
 //! trait, which `#[ext]` declares. A file that calls them imports the trait.
 
 mod check;

@@ -5,12 +5,12 @@ use crate::namespaces::{apply, disasters};
 use crate::suite::Suite;
 use crate::{collections, namespaces, overload, transactions, tree};
 use concur_replay::{Limits, Replay};
-use concur_sim::{Observation, Options, Progress, RecordedRun, Report, Sweep, SweepConfig};
+use concur_simulator::{Observation, Options, Progress, RecordedRun, Report, Sweep, SweepConfig};
 
 /// The kind of run that a seed stands for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CheckMode {
-    /// See [`concur_sim::overload`].
+    /// See [`concur_simulator::overload`].
     Overload,
     /// See [`namespaces`].
     Namespaces,

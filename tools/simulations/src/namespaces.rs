@@ -5,7 +5,7 @@
 //! changes namespaces, while nodes crash between any two operations.
 //!
 //! ```no_run
-//! use concur_sim::{Options, Verdict};
+//! use concur_simulator::{Options, Verdict};
 //! use concur_simulations::namespaces;
 //!
 //! let outcome = namespaces::run(&Options::new(concur_decision::registry()[0]), 7);

@@ -2,9 +2,11 @@
 
 use crate::suite::replay_command;
 use concur_core::Ordering;
-use concur_sim::internal::{Diagnosis, Explanation, TRACE_LINES_MAX, sweep_with, write_coverage, write_totals};
-use concur_sim::overload::{Measurements, OverloadSchedule, run, trace};
-use concur_sim::{Failure, Observation, Options, Outcome, Progress, RecordedRun, Report, Sweep, SweepConfig};
+use concur_simulator::overload::{Measurements, OverloadSchedule, run, trace};
+use concur_simulator::{
+    Diagnosis, Explanation, Failure, Observation, Options, Outcome, Progress, RecordedRun, Report, Sweep, SweepConfig, TRACE_LINES_MAX,
+    conclude_report, report_failure, report_replayed_failure, sweep_with, write_coverage, write_totals,
+};
 use std::fmt::Write;
 use std::sync::{Mutex, PoisonError};
 
@@ -19,7 +21,7 @@ pub(crate) fn report(config: &SweepConfig, progress: impl FnMut(Progress)) -> Re
     let (sweep, measurements) = sweep(config, progress);
     if let Some(failure) = sweep.failures.first() {
         let explanation = explain_failure(&config.options, failure);
-        return Report::of_failure(&config.options, sweep, &explanation);
+        return report_failure(&config.options, sweep, &explanation);
     }
 
     let traits = config.options.strategy.traits;
@@ -30,7 +32,7 @@ pub(crate) fn report(config: &SweepConfig, progress: impl FnMut(Progress)) -> Re
     let lacks_coverage = write_coverage(&mut text, &sweep, names.map(|name| (name, least)));
     write_ranges(&mut text, &measurements);
     write_totals(&mut text, config, &sweep);
-    Report::conclude(sweep, lacks_coverage, text)
+    conclude_report(sweep, lacks_coverage, text)
 }
 
 /// Runs one overload schedule, and reports it with its measurements. A failure includes the end of its trace.
@@ -41,14 +43,14 @@ pub(crate) fn report_seed(options: &Options, seed: u64) -> Report {
     let _ = writeln!(text, "covered: {}", sweep.coverage.met.keys().copied().collect::<Vec<_>>().join(", "));
     let _ = writeln!(text, "measured: {}", measurements.first().cloned().unwrap_or_default());
 
-    let Some(failure) = sweep.failures.first() else { return Report::conclude(sweep, false, text) };
+    let Some(failure) = sweep.failures.first() else { return conclude_report(sweep, false, text) };
     let explanation = explain_failure(options, failure);
-    Report::of_replayed_failure(options, sweep, &explanation, &text)
+    report_replayed_failure(options, sweep, &explanation, &text)
 }
 
 pub(crate) fn record(options: &Options, seed: u64, observe: impl FnMut(Observation)) -> RecordedRun {
     let schedule = OverloadSchedule::generate(options, seed);
-    RecordedRun::new(&schedule.base, concur_sim::overload::record(&schedule, observe))
+    RecordedRun::new(&schedule.base, concur_simulator::overload::record(&schedule, observe))
 }
 
 /// Explains a failure by the end of its trace. A smaller load would not meet the same limits, so the run is not shrunk.

@@ -5,8 +5,7 @@
 
 use concur_core::internal::CollectMap;
 use concur_core::{ReplicaId, ReplicaSet, Rng};
-use concur_sim::internal::{Shrinker, mix_u64};
-use concur_sim::{Episode, Fault, Options, Outcome, Schedule, ShrinkBudget};
+use concur_simulator::{Episode, Fault, Options, Outcome, Schedule, ShrinkBudget, Shrinker, mix_u64};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;

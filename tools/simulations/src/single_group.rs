@@ -5,8 +5,7 @@
 use concur_core::{Epoch, ReplicaId, Strategy};
 use concur_peers::{Change, Configuration, Member, Newcomer};
 use concur_replica::{Event, Output, Request, RequestId};
-use concur_sim::Fault;
-use concur_sim::internal::{Cluster, MachineEvent, Mode, Node, StateEntries, describe_epoch, node_index, node_name};
+use concur_simulator::{Cluster, Fault, MachineEvent, Mode, Node, StateEntries, describe_epoch, node_index, node_name};
 use easy_ext::ext;
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,10 +1,10 @@
 //! `Suite` sweeps, shrinks, records and reports the runs of a mode that follows a [`Script`].
 
 use crate::script::{DISK_FAULTS, Script};
-use concur_sim::internal::{Diagnosis, Explanation, Recorder, TRACE_LINES_MAX, option_flags, sweep_with, write_coverage, write_totals};
-use concur_sim::{
-    Failure, Fault, Observation, ObservationKind, Options, Outcome, Progress, RecordedOutcome, RecordedRun, Report, Sweep, SweepConfig,
-    Verdict,
+use concur_simulator::{
+    Diagnosis, Explanation, Failure, Fault, Observation, ObservationKind, Options, Outcome, Progress, RecordedOutcome, RecordedRun,
+    Recorder, Report, Sweep, SweepConfig, TRACE_LINES_MAX, Verdict, conclude_report, option_flags, report_failure, report_replayed_failure,
+    sweep_with, write_coverage, write_totals,
 };
 use std::fmt::Write;
 
@@ -45,7 +45,7 @@ impl Suite {
         let sweep = self.sweep(config, progress);
         if let Some(failure) = sweep.failures.first() {
             let explanation = self.explain_failure(config, failure);
-            return Report::of_failure(&config.options, sweep, &explanation);
+            return report_failure(&config.options, sweep, &explanation);
         }
 
         let mut text = String::new();
@@ -56,7 +56,7 @@ impl Suite {
             faults.map(|fault| fault.name()).chain(DISK_SITUATIONS).chain(self.situations.iter().copied()).map(|name| (name, least));
         let lacks_coverage = write_coverage(&mut text, &sweep, required.chain(self.rare_situations.iter().map(|&name| (name, 0))));
         write_totals(&mut text, config, &sweep);
-        Report::conclude(sweep, lacks_coverage, text)
+        conclude_report(sweep, lacks_coverage, text)
     }
 
     pub(crate) fn report_seed(&self, options: &Options, seed: u64) -> Report {
@@ -67,9 +67,9 @@ impl Suite {
         let mut text = format!("{script}{}", render_notes(&observations, usize::MAX));
         let _ = writeln!(text, "covered: {}", sweep.coverage.met.keys().copied().collect::<Vec<_>>().join(", "));
 
-        let Some(failure) = sweep.failures.first() else { return Report::conclude(sweep, false, text) };
+        let Some(failure) = sweep.failures.first() else { return conclude_report(sweep, false, text) };
         let explanation = self.explain_failure(&config, failure);
-        Report::of_replayed_failure(options, sweep, &explanation, &text)
+        report_replayed_failure(options, sweep, &explanation, &text)
     }
 
     pub(crate) fn record(&self, options: &Options, seed: u64, observe: impl FnMut(Observation)) -> RecordedRun {

@@ -3,7 +3,7 @@
 //! The clients behave like ZooKeeper's Java client, and every request and response passes through the real codec.
 //!
 //! ```no_run
-//! use concur_sim::{Options, Verdict};
+//! use concur_simulator::{Options, Verdict};
 //! use concur_simulations::tree;
 //!
 //! let outcome = tree::run(&Options::new(concur_decision::registry()[0]), 7);

@@ -120,7 +120,7 @@ pub(crate) const PARTS: &[Check] = &[
     Check::new("targets", Computes, |_| targets::check()).reads(&[RUST_CODE]),
     Check::new("search", Computes, explore_state_space)
         .needs(&["build"])
-        .reads(&[Package("concur-sim"), Files(&["crates/concur-sim/tests"])])
+        .reads(&[Package("concur-simulator"), Files(&["crates/tooling/concur-simulator/tests"])])
         .counts("states per partial search", 200_000, 10_000),
     Check::new("sweep", Computes, run_seed_sweep).needs(&["build"]).reads(SWEEP_INPUTS).resumes(ByItem).counts(
         "seeds per strategy, at 3 and at 5 replicas",
@@ -505,7 +505,7 @@ fn run_zookeeper_clients(options: &Options) -> Result<()> {
 }
 
 fn explore_state_space(options: &Options) -> Result<()> {
-    let mut tests = builds::tests("concur-sim", "integration", "--include-ignored --nocapture")?;
+    let mut tests = builds::tests("concur-simulator", "integration", "--include-ignored --nocapture")?;
     tests.env("EXPLORE_STATES_MAX", options.count.to_string()).run()
 }
 

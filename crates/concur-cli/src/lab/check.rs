@@ -10,7 +10,7 @@ use crate::terminal::exit::{CliResult, ExitStatus, Failure, MessageKind, print_m
 use crate::terminal::output::OutputArgs;
 use clap::{Args, ValueEnum};
 use concur_core::Strategy;
-use concur_sim::{Fault, Options, Progress, Report, SweepConfig};
+use concur_simulator::{Fault, Options, Progress, Report, SweepConfig};
 use serde_json::{Value, json};
 use std::io::{IsTerminal, Write};
 use std::path::PathBuf;

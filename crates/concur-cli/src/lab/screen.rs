@@ -1,8 +1,8 @@
 //! The verdict in a terminal: its table, the notes on it, the reason and the warnings. Text is wrapped, and never cut.
 
 use crate::terminal::output::Table;
+use concur_charts::SystemTable;
 use concur_lab::SearchResult;
-use concur_viz::SystemTable;
 use textwrap::core::{Word, break_words, display_width};
 use textwrap::wrap_algorithms::wrap_first_fit;
 

@@ -5,7 +5,7 @@ use super::steps::Setup;
 use super::topology::Topology;
 use crate::{Candidate, Conditions, SearchSpace, build_load};
 use concur::Order;
-use concur_sim::load::{Keys, Load};
+use concur_simulator::load::{Keys, Load};
 
 /// The number of keys over which a skew is fitted.
 const SKEWED_KEYS: usize = 1_000;
@@ -94,7 +94,7 @@ impl<'a> Model<'a> {
         if self.profile.sync_ms > 0.0 {
             load.cost.sync = (self.profile.sync_ms * 1e6) as u64;
         }
-        let answers = concur_sim::load::run(&load).ok()?.answers;
+        let answers = concur_simulator::load::run(&load).ok()?.answers;
         let latency_ms = |(demand, closed_form_ms): (&Demand, f64)| {
             let mean_ms = |is_read: bool| {
                 let own = answers.iter().filter(|answer| answer.place == self.places[demand.site] && answer.read == is_read);

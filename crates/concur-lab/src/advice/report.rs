@@ -6,8 +6,8 @@ use super::result::{ClientLatency, NamespaceAdvice};
 use super::topology::Topology;
 use crate::captioned::Captioned;
 use crate::{CandidateResult, Conditions, FIGURES, RankedCandidate, Search, SearchSpace, run_trial};
+use concur_charts::{Page, RegionLatencies, Row, Section};
 use concur_measure::ClusterMeasurements;
-use concur_viz::{Page, RegionLatencies, Row, Section};
 
 /// The lab's figures that depend only on the chosen setup.
 const LAB_FIGURES: [&str; 4] = ["map", "round-trips", "losses", "lanes"];

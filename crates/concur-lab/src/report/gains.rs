@@ -7,7 +7,7 @@ use crate::distribution::Sample;
 use crate::picks::PickLabel;
 use crate::text::format_latency;
 use concur::Objective;
-use concur_viz::{LatencyBars, Row};
+use concur_charts::{LatencyBars, Row};
 
 /// A kind of operation with a smaller share gets a footnote, because its bars would look as important as the others.
 const DRAWN_SHARE_MIN: f64 = 0.01;

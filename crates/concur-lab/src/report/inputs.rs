@@ -6,8 +6,8 @@ use crate::objective::objective_noun;
 use crate::search_space::{SearchSpace, describe_quorums};
 use crate::text::{format_latency, format_percent, join_list, to_ms};
 use concur::{Execution, Fanout, RoundTripSource, regions};
+use concur_charts::{Inputs, RoundTripTable, Row, Unit};
 use concur_core::internal::pluralise;
-use concur_viz::{Inputs, RoundTripTable, Row, Unit};
 
 impl Comparison<'_> {
     /// The resolved scenario, with its defaults.
@@ -122,7 +122,7 @@ fn describe_workload(space: &SearchSpace<'_>) -> String {
     let mut parts = vec![
         workload
             .rate
-            .map_or(format!("{} in a closed loop", concur_viz::Unit::Of("clients".into()).text(workload.clients as f64)), |rate| {
+            .map_or(format!("{} in a closed loop", concur_charts::Unit::Of("clients".into()).text(workload.clients as f64)), |rate| {
                 format!("{rate} operations a second")
             }),
         if workload.reads > 0.0 {

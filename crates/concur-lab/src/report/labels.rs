@@ -3,7 +3,7 @@
 use crate::candidate_result::CandidateResult;
 use crate::captioned::Captioned;
 use crate::comparison::Comparison;
-use concur_viz::Picture;
+use concur_charts::Picture;
 
 impl Comparison<'_> {
     /// The name of a system in the figures: the title of its protocol, such as "Raft". Today's system, and systems that share a protocol,

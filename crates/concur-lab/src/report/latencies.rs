@@ -12,7 +12,7 @@ use crate::successive_halving::{Runner, SearchError};
 use crate::text::{join_list, round_approximately, to_ms};
 use crate::trial::{Conditions, Trial, run_trial};
 use concur::DecisionMaking;
-use concur_viz::{
+use concur_charts::{
     Axis as Label, ConfirmedCrossovers, Crossing, Crossovers, Line, LoadCurve, ParetoFront, RegionLatencies, Row, TailLatency, Unit,
     ValidationCurve,
 };
@@ -33,7 +33,7 @@ type SystemRuns<'a> = (&'a CandidateResult, Vec<Vec<Trial>>);
 impl Comparison<'_> {
     /// The candidates by their mean latency when healthy and under their worst fault, and by their traffic between regions.
     pub fn pareto_front(&self) -> ParetoFront {
-        let candidate = |result: &CandidateResult| concur_viz::Candidate {
+        let candidate = |result: &CandidateResult| concur_charts::Candidate {
             name: if self.given_systems.is_empty() { result.ranked.candidate.strategy.0.traits.title.into() } else { self.label(result) },
             detail: self.space_of(result).describe_placement(&result.ranked.candidate),
             now_ms: result.mean_ms(),

@@ -4,7 +4,7 @@ use crate::captioned::Captioned;
 use crate::demonstration::{Demonstration, demonstrate};
 use crate::requirements::Requirements;
 use concur::{Need, Scenario};
-use concur_viz::{Inputs, Picture};
+use concur_charts::{Inputs, Picture};
 
 /// The simulated runs of a scenario's needs, or of two common needs if it states none.
 pub fn needs_figure(scenario: &Scenario) -> Box<dyn Picture> {

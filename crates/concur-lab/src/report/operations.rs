@@ -6,8 +6,8 @@ use crate::successive_halving::SearchError;
 use crate::text::{format_latency, to_ms};
 use crate::trial::{Conditions, build_load};
 use concur::{Level, Workload};
-use concur_sim::load::{Clients, Cost, Load, MessageRecord, run};
-use concur_viz::{Message, ReadLevels, RegionReads, SequenceDiagram};
+use concur_charts::{Message, ReadLevels, RegionReads, SequenceDiagram};
+use concur_simulator::load::{Clients, Cost, Load, MessageRecord, run};
 use std::time::Duration;
 
 /// About how many reads of each level and region are measured.

@@ -2,9 +2,9 @@
 
 use crate::properties::generate_scenario;
 use concur::Scenario;
+use concur_charts::{Palette, Picture, Unit};
 use concur_core::Rng;
 use concur_lab::{Comparison, Search};
-use concur_viz::{Palette, Picture, Unit};
 
 const UNITS: [&str; 7] = ["µs", "ms", "s", "%", "B", "kB", "MB"];
 

@@ -3,8 +3,8 @@
 use concur::{DecisionMaking, Execution, Quorums, Scenario};
 use concur_core::Rng;
 use concur_lab::{Candidate, Conditions, SearchSpace, build_load, rank_candidates};
-use concur_sim::latency::{PUBLISHED_TOPOLOGIES, Topology};
-use concur_sim::load::{Clients, Cost, Load, run};
+use concur_simulator::latency::{PUBLISHED_TOPOLOGIES, Topology};
+use concur_simulator::load::{Clients, Cost, Load, run};
 use std::time::Duration;
 
 /// The largest allowed relative deviation.

@@ -6,7 +6,7 @@
 
 use concur::{Execution, Fanout, Link, Member, Network, Prediction, Quorums, Region, Strategy, System, Transport};
 use concur_core::QuorumRule;
-use concur_sim::load::{Clients, Load, run};
+use concur_simulator::load::{Clients, Load, run};
 use std::time::Duration;
 
 const REGIONS: [&str; 4] = ["home", "near", "far", "farthest"];

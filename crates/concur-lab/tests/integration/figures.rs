@@ -2,8 +2,8 @@
 
 use crate::verdicts::{assert_verdict_contains, search};
 use concur::Scenario;
+use concur_charts::{Palette, Picture, Unit};
 use concur_lab::{Axis, Comparison, Evaluation, FIGURES, Search};
-use concur_viz::{Palette, Picture, Unit};
 
 const DISTANT_CLIENTS: &str = r#"
     clients = { virginia = 5, frankfurt = 3, mumbai = 1 }

@@ -4,8 +4,8 @@
 //! the test then too.
 
 use concur::{DecisionMaking, Scenario};
+use concur_charts::Palette;
 use concur_lab::{Comparison, FIGURES, Pick, Recommendation, Search};
-use concur_viz::Palette;
 use std::path::{Path, PathBuf};
 
 const PAGE: &str = "docs/choose/gallery.md";
@@ -134,7 +134,7 @@ fn describe_strategy(system: &Recommendation) -> String {
 
 fn draw(comparison: &Comparison<'_>, figure: &str) -> String {
     let (_, build) = FIGURES.iter().find(|(name, _)| *name == figure).unwrap();
-    concur_viz::svg(build(comparison).unwrap().as_ref())
+    concur_charts::svg(build(comparison).unwrap().as_ref())
 }
 
 /// Raft is itself the simplest system, and its runner-up has a stable leader too.

@@ -6,7 +6,7 @@ use concur_core::{
     ReplicaId, ReplicaSet, Strategy, Traits, Urgent, Value, wire_enum,
 };
 use concur_lab::{Candidate, SearchSpace, rank_candidates};
-use concur_sim::examination::ConformanceSuite;
+use concur_simulator::examination::ConformanceSuite;
 use std::time::Duration;
 
 /// Chain replication without failures: the head passes its log through the other voters, and the last announces it to all. Its formula

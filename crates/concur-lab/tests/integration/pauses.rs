@@ -1,8 +1,8 @@
 //! A pause is the longest gap between acknowledged writes, whatever the workload.
 
 use concur::Scenario;
+use concur_charts::{Outcome, Picture};
 use concur_lab::{Comparison, Evaluation};
-use concur_viz::{Outcome, Picture};
 use std::ops::Range;
 
 const RAFT: &str = "{ strategy = 'raft', leader = 'virginia', regions = ['virginia', 'ohio', 'montreal'] }";

@@ -3,7 +3,7 @@
 use crate::verdicts::{assert_verdict_contains, rejection, search};
 use concur::{Design, Scenario, System};
 use concur_lab::{Conditions, SearchSpace, build_load};
-use concur_sim::load::{Clients, Cost, Load, run};
+use concur_simulator::load::{Clients, Cost, Load, run};
 use std::time::Duration;
 
 const READERS: &str = "clients = { virginia = 4, ohio = 3, oregon = 2, sydney = 1 }\nworkload = { reads = 0.9, level = 'eventual' }\n";

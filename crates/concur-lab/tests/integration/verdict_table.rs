@@ -135,7 +135,7 @@ fn fastest_is_no_slower_than_any_other_system_that_the_result_names() {
         let fastest = result.picks.iter().find(|pick| pick.labels.contains(&PickLabel::Fastest)).unwrap();
         let others = result.rows.iter().map(|row| row.mean_ms).chain(result.within_named_regions.iter().map(|other| other.objective_value));
         for other_ms in others {
-            let [shown_fastest, shown_other] = [fastest.mean_ms, other_ms].map(|ms| concur_viz::Unit::Milliseconds.text(ms));
+            let [shown_fastest, shown_other] = [fastest.mean_ms, other_ms].map(|ms| concur_charts::Unit::Milliseconds.text(ms));
             assert!(fastest.mean_ms <= other_ms || shown_fastest == shown_other, "{text}: {shown_fastest} and {shown_other}");
         }
     }

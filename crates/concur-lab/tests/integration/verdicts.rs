@@ -1,9 +1,9 @@
 //! The verdicts for ordinary scenarios, and the scenarios that the lab rejects.
 
 use concur::{Order, Scenario, System};
+use concur_charts::Picture;
 use concur_lab::{Search, SearchError, SearchResult, add_topology};
-use concur_sim::latency::Topology;
-use concur_viz::Picture;
+use concur_simulator::latency::Topology;
 
 pub(crate) const RAFT: &str = "candidates = { strategies = [\"raft\"], replicas = [3] }\n";
 pub(crate) const THREE_REGIONS: &str = "clients = { virginia = 1, ireland = 1, oregon = 1 }\n";

@@ -1,7 +1,7 @@
 //! The replicas' uncommitted entries and election timers, which the page of a scripted run draws.
 
 use concur_core::Instance;
-use concur_sim::{EntryView, Observation, ObservationKind, ReplicaDetails};
+use concur_simulator::{EntryView, Observation, ObservationKind, ReplicaDetails};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;

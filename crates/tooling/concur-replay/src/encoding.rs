@@ -6,7 +6,7 @@
 use crate::explanations::ballot_name;
 use crate::format::message_kind;
 use concur_core::Frontier;
-use concur_sim::{MachineStatus, Observation, ObservationKind};
+use concur_simulator::{MachineStatus, Observation, ObservationKind};
 use std::collections::HashMap;
 use std::fmt::Write;
 

@@ -7,7 +7,7 @@
 //! [`Playground`] for the actions that a reader takes in a served page.
 //!
 //! ```
-//! use concur_sim::{Options, Schedule};
+//! use concur_simulator::{Options, Schedule};
 //!
 //! let options = Options { replicas: Some(3), faults: Vec::new(), ..Options::new(concur_decision::registry()[0]) };
 //! let replay = concur_replay::Replay::record(&Schedule::generate(&options, 1));

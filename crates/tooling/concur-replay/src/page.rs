@@ -4,7 +4,7 @@ use crate::details::DetailsChange;
 use crate::encoding::encode;
 use crate::format::{escape_html, escape_script, message_kind};
 use crate::window::Window;
-use concur_sim::{Observation, ObservationKind};
+use concur_simulator::{Observation, ObservationKind};
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -96,7 +96,7 @@ fn message_colors<'a>(observations: impl Iterator<Item = &'a Observation>) -> BT
     for observation in observations {
         if let ObservationKind::Sent { message, .. } = &observation.kind {
             colors.entry(message_kind(message)).or_insert_with_key(|kind| {
-                let (light, dark) = concur_viz::message_colours(kind);
+                let (light, dark) = concur_charts::message_colours(kind);
                 format!("light-dark({light}, {dark})")
             });
         }

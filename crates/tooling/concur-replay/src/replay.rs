@@ -4,7 +4,7 @@ use crate::format::{escape_html, format_millis};
 use crate::page::{Page, Panel, paragraph};
 use crate::window::Window;
 use concur_core::internal::format_thousands;
-use concur_sim::{Observation, ObservationKind, Options, Outcome, RecordedRun, Schedule, Verdict};
+use concur_simulator::{Observation, ObservationKind, Options, Outcome, RecordedRun, Schedule, Verdict};
 use std::collections::BTreeMap;
 use std::ops::Range;
 
@@ -50,14 +50,14 @@ impl Replay {
     /// Runs a schedule and renders it within `limits`.
     pub fn record_within(schedule: &Schedule, limits: Limits) -> Self {
         let title = format!("{}, seed {}", schedule.strategy.traits.title, schedule.seed);
-        Self::render(&title, &|observe| RecordedRun::new(schedule, concur_sim::record(schedule, observe)), limits)
+        Self::render(&title, &|observe| RecordedRun::new(schedule, concur_simulator::record(schedule, observe)), limits)
     }
 
     /// Runs a seed and renders it within the default [`Limits`].
     pub fn of_seed(options: &Options, seed: u64) -> Self {
         let title = format!("{}, seed {seed}", options.strategy.traits.title);
         let schedule = Schedule::generate(options, seed);
-        Self::render(&title, &|observe| RecordedRun::new(&schedule, concur_sim::record(&schedule, observe)), Limits::default())
+        Self::render(&title, &|observe| RecordedRun::new(&schedule, concur_simulator::record(&schedule, observe)), Limits::default())
     }
 
     /// Renders any run within `limits`. `runner` performs it and passes on each observation; it may be called several times.

@@ -1,6 +1,6 @@
 //! `Window` keeps the latest observations of a run, and the few earlier ones that describe the state in which the window begins.
 
-use concur_sim::{Observation, ObservationKind};
+use concur_simulator::{Observation, ObservationKind};
 use std::collections::{BTreeMap, VecDeque};
 
 /// How many earlier commits, applications and status changes are kept for each replica. The page shows fewer.

@@ -2,7 +2,7 @@
 
 use super::report::{FloodReport, PhaseResult, SystemFlood};
 use super::schedule::FloodPhase;
-use concur_viz::{FaultTimeline, Line, Palette, Picture, Span, Unit};
+use concur_charts::{FaultTimeline, Line, Palette, Picture, Span, Unit};
 
 /// The goodput of each system over time, with the flood shaded.
 pub(crate) struct GoodputChart<'a>(pub(crate) &'a FloodReport);

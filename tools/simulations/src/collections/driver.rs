@@ -9,10 +9,10 @@ use crate::single_group::SingleGroupExt;
 use crate::single_group::{GROUP, REBUILD_INTERVAL, SingleGroup, SingleGroupMode};
 use concur_core::{DEADLINE_TOLERANCE_MS, Epoch, ReplicaId, StateMachine, Strategy};
 use concur_replica::{MemberState, Output, RequestId, Settings};
-use concur_sim::internal::{
-    ActiveEpisode, ChainHistory, Cluster, InflightMessage, InstrumentedMachine, MachineRecords, Mode, ModeEvent, Node, StateEntries,
+use concur_simulator::{
+    ActiveEpisode, ChainHistory, Cluster, Fault, InflightMessage, InstrumentedMachine, MachineRecords, Mode, ModeEvent, Node, StateEntries,
+    Violation, chain_divergence,
 };
-use concur_sim::{Fault, Violation};
 use concur_typed::{Claim, Cursor, Typed};
 use easy_ext::ext;
 use std::collections::BTreeMap;
@@ -86,7 +86,7 @@ impl Mode<'_> for CollectionsRun {
         let (instrumented, machine) = machines_of(&world.nodes[node]);
         instrumented.take_records(&mut records);
         for record in &records.applied_commands {
-            if world.run.chains.record(record).map_err(Violation::divergence)? {
+            if world.run.chains.record(record).map_err(chain_divergence)? {
                 claimed.extend(claimed_effects(&record.reply));
             }
         }

@@ -2,8 +2,7 @@
 
 use super::application::{Command, Entry, FIRST_SENDING_KEY, KEY_COUNT, OUTBOX_LIMIT, PANICKING_KEY};
 use concur_core::Time;
-use concur_sim::Violation;
-use concur_sim::internal::Pending;
+use concur_simulator::{Pending, Violation};
 use concur_typed::{Claim, ClaimedEffect, EffectId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -8,9 +8,8 @@ use crate::single_group::GROUP;
 use crate::single_group::SingleGroupExt;
 use crate::suite::{ScriptOutcome, Suite};
 use concur_core::{Rng, StateMachine};
-use concur_sim::Fault::*;
-use concur_sim::internal::{Cluster, Pending, catch_panic, node_index};
-use concur_sim::{Options, Verdict, Violation};
+use concur_simulator::Fault::*;
+use concur_simulator::{Cluster, Options, Pending, Verdict, Violation, catch_panic, node_index};
 use easy_ext::ext;
 use std::time::Duration;
 

@@ -23,8 +23,7 @@ use concur_directory::{
 use concur_execution::Consistency;
 use concur_peers::{Change, Member, Outcome};
 use concur_replica::{MemberState, Replica, Request, Settings};
-use concur_sim::internal::{InstrumentedMachine, group_index, node_index, node_name};
-use concur_sim::{Fault, Violation};
+use concur_simulator::{Fault, InstrumentedMachine, Violation, group_index, node_index, node_name};
 use easy_ext::ext;
 use std::sync::Arc;
 use std::time::Duration;

@@ -10,10 +10,9 @@ use crate::namespaces::run::{LONG_TIMEOUT, new_script};
 use crate::namespaces::world::{FOUNDER_COUNT, NamespaceRun, PRIMARY_ID, World};
 use concur_core::{Rng, Strategy};
 use concur_directory::{AdminRequest, Directory, NODES_MAX};
-use concur_sim::internal::{Cluster, catch_panic, node_index};
-use concur_sim::kind::Ordering;
-use concur_sim::load::Cost;
-use concur_sim::{Options, Schedule, Violation};
+use concur_simulator::kind::Ordering;
+use concur_simulator::load::Cost;
+use concur_simulator::{Cluster, Options, Schedule, Violation, catch_panic, node_index};
 use easy_ext::ext;
 use std::time::Duration;
 

@@ -8,7 +8,7 @@ use crate::namespaces::world::{REQUEST_TIMEOUT, World};
 use concur_core::{Footprint, GroupId};
 use concur_execution::Consistency;
 use concur_replica::Request;
-use concur_sim::Violation;
+use concur_simulator::Violation;
 use easy_ext::ext;
 
 #[ext(ClientsExt)]

@@ -9,7 +9,7 @@ use concur_core::{GroupId, StateMachine};
 use concur_directory::{Availability, Directory, Holder, Lifecycle, Namespace, NodeState, next_directory_change, plan};
 use concur_peers::{Configuration, Member};
 use concur_replica::Replica;
-use concur_sim::internal::{Pending, group_index, node_index};
+use concur_simulator::{Pending, group_index, node_index};
 use easy_ext::ext;
 use std::collections::BTreeSet;
 use std::time::Duration;

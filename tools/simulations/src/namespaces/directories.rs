@@ -8,8 +8,7 @@ use concur_core::{Epoch, GroupId, StateMachine};
 use concur_directory::{Author, Directory, DirectoryReport};
 use concur_peers::Configuration;
 use concur_replica::stored_key;
-use concur_sim::internal::group_id;
-use concur_sim::{Fault, Violation};
+use concur_simulator::{Fault, Violation, group_id};
 use easy_ext::ext;
 use std::time::Duration;
 

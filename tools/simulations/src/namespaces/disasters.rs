@@ -28,9 +28,8 @@ use crate::script::{Script, TURN_DURATION, Turns};
 use crate::suite::Suite;
 use concur_core::{GroupId, Rng};
 use concur_directory::{AdminRequest, Lifecycle};
-use concur_sim::internal::Pending;
-use concur_sim::kind::Ordering;
-use concur_sim::{Fault, Options, Outcome, Violation};
+use concur_simulator::kind::Ordering;
+use concur_simulator::{Fault, Options, Outcome, Pending, Violation};
 use easy_ext::ext;
 use std::time::Duration;
 

@@ -19,9 +19,10 @@ use concur_core::{BootCount, Epoch, GroupId, Health, Ordering, ReplicaId, Strate
 use concur_directory::Directory;
 use concur_peers::{Configuration, Member, Role};
 use concur_replica::{Event as ReplicaEvent, Output, Request, RequestId, Settings};
-use concur_sim::Violation;
-use concur_sim::internal::{ActiveEpisode, InflightMessage, InstrumentedMachine, Mode, Node, describe_epoch, group_index, node_name};
-use concur_sim::kind::OpId;
+use concur_simulator::kind::OpId;
+use concur_simulator::{
+    ActiveEpisode, InflightMessage, InstrumentedMachine, Mode, Node, Violation, describe_epoch, group_index, node_name,
+};
 use easy_ext::ext;
 use std::sync::Arc;
 use std::time::Duration;

@@ -5,8 +5,7 @@ use crate::namespaces::operator::update;
 use crate::namespaces::world::{Event, PRIMARY_ID, World};
 use concur_core::GroupId;
 use concur_directory::{AdminRequest, NodeState};
-use concur_sim::internal::{ActiveEpisode, Mode, group_index, node_name};
-use concur_sim::{Episode, Fault, Violation};
+use concur_simulator::{ActiveEpisode, Episode, Fault, Mode, Violation, group_index, node_name};
 use easy_ext::ext;
 use std::time::Duration;
 

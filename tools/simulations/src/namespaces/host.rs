@@ -5,7 +5,7 @@ use concur_core::{GroupId, ReplicaId, Time};
 use concur_directory::{AdminRequest, Agent, Availability, Directory, HostingState, JobId, LeaderView, Lineage, NamespaceSpec, Operation};
 use concur_peers::{Configuration, DiskReport, Newcomer};
 use concur_replica::RequestId;
-use concur_sim::internal::{PendingInput, StateEntries, node_index, node_name};
+use concur_simulator::{PendingInput, StateEntries, node_index, node_name};
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;

@@ -10,8 +10,7 @@ use concur_directory::{Command, Directory, HostedRecord, Placement, SeedSource, 
 use concur_network::Envelope;
 use concur_peers::{Configuration, Member, Role};
 use concur_replica::{Decision, MemberState, Output, Settings};
-use concur_sim::internal::{ApplyRecord, ChainHistory, Decisions, MachineRecords, Node, group_index};
-use concur_sim::{Schedule, Violation};
+use concur_simulator::{ApplyRecord, ChainHistory, Decisions, MachineRecords, Node, Schedule, Violation, chain_divergence, group_index};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -151,14 +150,14 @@ impl Ledger {
         out.decisions.iter().try_for_each(|decision| self.record_decision(id, config.me, decision))?;
         replica.machine().take_records(&mut records);
         for record in &records.applied_commands {
-            if self.group_mut(id).chains.record(record).map_err(Violation::divergence)? {
+            if self.group_mut(id).chains.record(record).map_err(chain_divergence)? {
                 if self.is_directory(id) { self.record_directory_command(id, record)? } else { self.record_write(id, record)? }
             }
         }
         self.coverage.extend(out.installed_snapshot.is_some().then_some("snapshot installed"));
         let history = self.group_mut(id);
         if is_start || out.installed_snapshot.is_some() {
-            history.chains.find_divergence(replica.machine().chains()).map_or(Ok(()), |position| Err(Violation::divergence(position)))?;
+            history.chains.find_divergence(replica.machine().chains()).map_or(Ok(()), |position| Err(chain_divergence(position)))?;
         }
         if !local.stored_state.is_empty() {
             history.stored_epochs.insert(*incarnation, local.stored_epoch);

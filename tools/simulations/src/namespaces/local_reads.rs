@@ -11,8 +11,7 @@ use crate::namespaces::world::{REQUEST_TIMEOUT, World};
 use concur_core::{Footprint, GroupId, Phase, ReplicaSet};
 use concur_peers::LOCAL_READS_MS_MAX;
 use concur_replica::{Consistency, Request};
-use concur_sim::Violation;
-use concur_sim::internal::seed_has_local_reads;
+use concur_simulator::{Violation, seed_has_local_reads};
 use easy_ext::ext;
 use std::time::Duration;
 

@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use concur_core::Wire;
 use concur_directory::{DIRECTORY_NAME, Directory, HostedRecord};
-use concur_sim::internal::{InstrumentedMachine, new_store, put_all};
-use concur_sim::kind::{Kind, Ordering, StoreKind};
+use concur_simulator::kind::{Kind, Ordering, StoreKind};
+use concur_simulator::{InstrumentedMachine, new_store, put_all};
 use concur_store::log::SECTOR_BYTES;
 use concur_tree::{Acl, Command, NodeKind, Operation, Tree, Write};
 

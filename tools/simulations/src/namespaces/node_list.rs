@@ -5,7 +5,7 @@ use crate::namespaces::operator::OperatorExt;
 use crate::namespaces::world::WorldExt;
 use crate::namespaces::world::{World, directory_of};
 use concur_directory::{Command, NodeState, Operation};
-use concur_sim::internal::{Pending, node_name};
+use concur_simulator::{Pending, node_name};
 use easy_ext::ext;
 
 #[ext(NodeListExt)]

@@ -12,7 +12,7 @@ use concur_directory::{
     AdminRequest, Availability, Command, Environment, NamespaceSpec, NamespaceUpdate, NodeState, Operation, Placement, RegionRule, Survival,
 };
 use concur_peers::{Change, Newcomer};
-use concur_sim::internal::{group_id, node_index};
+use concur_simulator::{group_id, node_index};
 use easy_ext::ext;
 
 /// The names of the namespaces that come and go.

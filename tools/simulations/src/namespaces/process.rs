@@ -10,8 +10,7 @@ use crate::namespaces::world::{Event, FOUNDER_COUNT, PRIMARY_ID, PRIMARY_NAME, W
 use concur_core::ReplicaId;
 use concur_directory::{AdminRequest, Agent, DiskId, HostedRecord, HostingState, Lineage, LocalNode, may_join_with_empty_disk};
 use concur_peers::{Configuration, Member, Newcomer};
-use concur_sim::Violation;
-use concur_sim::internal::{LocalGroup, group_id, node_name};
+use concur_simulator::{LocalGroup, Violation, group_id, node_name};
 use easy_ext::ext;
 use std::collections::BTreeMap;
 use std::time::Duration;

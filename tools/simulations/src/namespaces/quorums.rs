@@ -4,7 +4,7 @@
 
 use concur_core::{Epoch, Phase, QuorumSystem, ReplicaId, ReplicaSet};
 use concur_replica::{MemberState, Settings};
-use concur_sim::Violation;
+use concur_simulator::Violation;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The quorums of one group. It suits groups that use the same quorums in both phases.

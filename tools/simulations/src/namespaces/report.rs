@@ -3,7 +3,7 @@
 use crate::namespaces::faults::{CONTINUOUS_FAULTS, EPISODE_FAULTS};
 use crate::namespaces::run::{QUORUM_LOST, generate, run_script};
 use crate::suite::Suite;
-use concur_sim::{Options, Outcome, Progress, Report, SweepConfig};
+use concur_simulator::{Options, Outcome, Progress, Report, SweepConfig};
 
 pub(crate) const SUITE: Suite = Suite {
     flag: "--namespaces",

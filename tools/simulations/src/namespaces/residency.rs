@@ -10,8 +10,7 @@ use concur_core::{Epoch, GroupId};
 use concur_directory::{CopyState, History};
 use concur_peers::Configuration;
 use concur_replica::Output;
-use concur_sim::Violation;
-use concur_sim::internal::group_index;
+use concur_simulator::{Violation, group_index};
 use easy_ext::ext;
 use std::collections::{BTreeMap, BTreeSet};
 

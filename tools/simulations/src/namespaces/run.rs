@@ -17,9 +17,8 @@ use crate::namespaces::world::{FOUNDER_COUNT, NamespaceRun, PRIMARY_NAME, World}
 use crate::script::{Script, TURN_DURATION, Turns};
 use crate::suite::ScriptOutcome;
 use concur_core::Rng;
-use concur_sim::internal::{Cluster, catch_panic};
-use concur_sim::kind::Ordering;
-use concur_sim::{Fault, Options, Verdict, Violation};
+use concur_simulator::kind::Ordering;
+use concur_simulator::{Cluster, Fault, Options, Verdict, Violation, catch_panic};
 use easy_ext::ext;
 use std::time::Duration;
 

@@ -8,8 +8,7 @@ use concur_core::{GroupId, Ordering};
 use concur_directory::{Command, CopyPosition, HostingState, Seed, SuccessionStep};
 use concur_peers::Configuration;
 use concur_replica::{RecoveredState, epoch_start_entries, machine_key, replay_log};
-use concur_sim::Violation;
-use concur_sim::internal::{StateEntries, group_index, is_chain_key, node_name};
+use concur_simulator::{StateEntries, Violation, group_index, is_chain_key, node_name};
 use easy_ext::ext;
 use std::collections::BTreeSet;
 

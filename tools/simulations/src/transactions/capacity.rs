@@ -15,12 +15,11 @@ use concur_kv::keyspace::shard_index;
 use concur_kv::{Account, Command, Op, Ordering, Put, Reply, Txn};
 use concur_peers::{Configuration, Newcomer};
 use concur_replica::{Consistency, Event as ReplicaEvent, Output, Request, RequestId, Settings};
-use concur_sim::internal::{
-    ActiveEpisode, Cluster, InflightMessage, InstrumentedMachine, MachineRecords, Mode, ModeEvent, PendingInput, catch_panic, group_index,
-    initial_incarnation, new_store, node_index, node_name,
+use concur_simulator::load::Cost;
+use concur_simulator::{
+    ActiveEpisode, Cluster, InflightMessage, InstrumentedMachine, MachineRecords, Mode, ModeEvent, Options, PendingInput, Schedule,
+    Violation, catch_panic, group_index, initial_incarnation, new_store, node_index, node_name,
 };
-use concur_sim::load::Cost;
-use concur_sim::{Options, Schedule, Violation};
 use easy_ext::ext;
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -11,7 +11,7 @@ use concur_core::{Footprint, SessionId, Wire};
 use concur_kv::cross_txn::{CrossCommand, CrossReply, CutStep};
 use concur_kv::{Account, Answer, KvError, Query, RangeQuery, Reply};
 use concur_replica::{Consistency, Request, SessionPosition};
-use concur_sim::{Fault, Violation};
+use concur_simulator::{Fault, Violation};
 use easy_ext::ext;
 use std::time::Duration;
 

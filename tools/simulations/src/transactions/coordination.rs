@@ -14,8 +14,7 @@ use concur_kv::cross_txn::{
     Age, Coordinator, CrossCommand, CrossReply, Decision, Guard, PartResult, SNAPSHOT_LEVEL, Step, TrackedPart, TxnId, TxnOutcome,
 };
 use concur_kv::{Answer, KvError, LeaseId, Op, ROOT, RangeAnswer, RangeQuery, Reply, Revision, Target, Txn};
-use concur_sim::Violation;
-use concur_sim::internal::group_index;
+use concur_simulator::{Violation, group_index};
 use easy_ext::ext;
 use std::collections::BTreeSet;
 use std::time::Duration;

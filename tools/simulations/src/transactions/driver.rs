@@ -11,11 +11,10 @@ use concur_kv::purge::{ErasureCommand, ErasureReply};
 use concur_kv::{Command, Ordering, Reply};
 use concur_peers::{Change, Configuration, Member, Newcomer};
 use concur_replica::{MemberState, Output, Request, Settings};
-use concur_sim::internal::{
-    ActiveEpisode, ApplyRecord, InflightMessage, InstrumentedMachine, MachineRecords, Mode, Node, describe_epoch, group_index, new_store,
-    node_index, node_name,
+use concur_simulator::{
+    ActiveEpisode, ApplyRecord, Fault, InflightMessage, InstrumentedMachine, MachineRecords, Mode, Node, Violation, describe_epoch,
+    group_index, new_store, node_index, node_name,
 };
-use concur_sim::{Fault, Violation};
 use easy_ext::ext;
 use std::sync::Arc;
 use std::time::Duration;

@@ -15,8 +15,7 @@ use concur_kv::cross_txn::CrossCommand;
 use concur_kv::keyspace::{KeyspaceMap, RangeMerge, Route, ShardAssignment, ShardRange, WatchCursor, shard_index};
 use concur_kv::{Answer, Command, DeleteRange, Op, Put, Query, RangeQuery, Reply, Revision, SortOrder, Txn};
 use concur_replica::Request;
-use concur_sim::Violation;
-use concur_sim::internal::Pending;
+use concur_simulator::{Pending, Violation};
 use easy_ext::ext;
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -6,8 +6,7 @@ use concur_core::{Footprint, StateMachine, Wire};
 use concur_kv::cross_txn::{CrossCommand, CrossError, CrossReply, Decision, PartResult, PartState, TxnId, TxnOutcome, is_large_part};
 use concur_kv::purge::{ErasureCommand, ErasureReply};
 use concur_kv::{Account, Command, DeleteRange, DueLease, Kv, KvError, LeaseId, Op, OpReply, Reply, Txn, TxnReply};
-use concur_sim::Violation;
-use concur_sim::internal::{ApplyRecord, ChainHistory};
+use concur_simulator::{ApplyRecord, ChainHistory, Violation};
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Default)]

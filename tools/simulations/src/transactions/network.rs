@@ -6,8 +6,7 @@ use concur_core::Wire;
 use concur_kv::cross_txn::{CrossCommand, CrossReply, InquiryAnswer};
 use concur_kv::{Account, AuthRevision};
 use concur_replica::{Event as ReplicaEvent, Request, RequestId};
-use concur_sim::internal::node_name;
-use concur_sim::{Fault, Violation};
+use concur_simulator::{Fault, Violation, node_name};
 use easy_ext::ext;
 use std::time::Duration;
 

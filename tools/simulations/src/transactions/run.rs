@@ -16,8 +16,9 @@ use concur_kv::cross_txn::{CrossCommand, ResolverOptions};
 use concur_kv::{Account, Ordering};
 use concur_peers::{Configuration, Member};
 use concur_replica::Request;
-use concur_sim::internal::{Cluster, Pending, catch_panic, initial_incarnation, node_index, node_name};
-use concur_sim::{Fault, Options, Outcome, Verdict, Violation};
+use concur_simulator::{
+    Cluster, Fault, Options, Outcome, Pending, Verdict, Violation, catch_panic, initial_incarnation, node_index, node_name,
+};
 use easy_ext::ext;
 use std::sync::Arc;
 use std::time::Duration;

@@ -11,7 +11,7 @@ use concur_kv::keyspace::{KeyspaceMap, RangeMerge, ShardAssignment};
 use concur_kv::{KeyValue, Kv, Ordering, RangeQuery, Txn};
 use concur_peers::Configuration;
 use concur_replica::{Replica, Request, RequestId};
-use concur_sim::internal::{Cluster, InstrumentedMachine, ModeEvent, group_id};
+use concur_simulator::{Cluster, InstrumentedMachine, ModeEvent, group_id};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;

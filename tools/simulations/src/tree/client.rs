@@ -13,8 +13,7 @@ use crate::tree::workload::WorkloadExt;
 use crate::tree::world::WorldExt;
 use crate::tree::world::{Event, Phase, World};
 use concur_core::Time;
-use concur_sim::Violation;
-use concur_sim::internal::node_name;
+use concur_simulator::{Violation, node_name};
 use concur_tree::{Outcome, TreeError, Write};
 use easy_ext::ext;
 
@@ -207,7 +206,7 @@ mod tests {
 
     #[test]
     fn session_of_a_paused_client_may_expire_while_it_reads_old_frames() {
-        let script = generate(&concur_sim::Options::new(concur_decision::registry()[0]), 0);
+        let script = generate(&concur_simulator::Options::new(concur_decision::registry()[0]), 0);
         let mut world = World::with_mode(TreeRun::new(&script), &script.schedule);
         let session = Some(Session { id: 7, password: Default::default() });
         world.run.clients[0] = Client { session, state: ClientState::Connected(0), received_at: world.now, ..Client::default() };

@@ -10,8 +10,7 @@ use crate::tree::network::NetworkExt;
 use crate::tree::world::{Event, TreeRun, World};
 use concur_core::{Epoch, ReplicaId, Strategy};
 use concur_replica::{Output, Settings};
-use concur_sim::Violation;
-use concur_sim::internal::{ActiveEpisode, InflightMessage, InstrumentedMachine, MachineRecords, Mode};
+use concur_simulator::{ActiveEpisode, InflightMessage, InstrumentedMachine, MachineRecords, Mode, Violation};
 
 impl<'a> Mode<'a> for TreeRun {
     type Event = Event;

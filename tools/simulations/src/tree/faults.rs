@@ -5,8 +5,7 @@ use crate::single_group::SingleGroupExt;
 use crate::tree::world::WorldExt;
 use crate::tree::world::{Backup, Event, GROUP, World, tree_of};
 use concur_core::ReplicaId;
-use concur_sim::internal::{ActiveEpisode, Mode};
-use concur_sim::{Episode, Fault, Violation};
+use concur_simulator::{ActiveEpisode, Episode, Fault, Mode, Violation};
 use easy_ext::ext;
 use std::time::Duration;
 

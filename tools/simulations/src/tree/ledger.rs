@@ -9,8 +9,7 @@ use crate::tree::ordering::ConnectionHistory;
 use crate::tree::request::Request;
 use bytes::Bytes;
 use concur_core::{Time, Wire};
-use concur_sim::Violation;
-use concur_sim::internal::{ApplyRecord, ChainHistory};
+use concur_simulator::{ApplyRecord, ChainHistory, Violation, chain_divergence};
 use concur_tree::{Command, JournalEntry, JournalEvent, Operation, Outcome, Reply, TreeError, Zxid};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -88,7 +87,7 @@ impl Ledger {
 
     /// All replicas apply the same commands in the same order, with the same replies, also after a restart.
     pub(super) fn record_applied(&mut self, record: &ApplyRecord) -> Result<(), Violation> {
-        if self.chains.record(record).map_err(Violation::divergence)? {
+        if self.chains.record(record).map_err(chain_divergence)? {
             self.coverage.extend(match Reply::from_bytes(&record.reply).map(|reply| reply.outcome) {
                 Ok(Outcome::Failed(TreeError::OutOfOrder)) => Some("command behind a gap rejected"),
                 Ok(Outcome::Failed(TreeError::SessionMoved)) => Some("command of an old connection rejected"),

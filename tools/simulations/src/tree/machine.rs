@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use concur_core::{ApplyContext, Change, Corrupt, Footprint, StateMachine};
-use concur_sim::internal::InstrumentedMachine;
+use concur_simulator::InstrumentedMachine;
 use concur_tree::{JournalEntry, Tree, Zxid};
 use std::cell::RefCell;
 

@@ -7,7 +7,7 @@ use crate::tree::ordering::ConnectionHistory;
 use crate::tree::request::Response;
 use crate::tree::world::{Event, World};
 use concur_core::Time;
-use concur_sim::Violation;
+use concur_simulator::Violation;
 use easy_ext::ext;
 use std::collections::VecDeque;
 use std::time::Duration;

@@ -3,7 +3,7 @@
 use crate::suite::Suite;
 use crate::tree::faults::{CONTINUOUS_FAULTS, EPISODE_FAULTS};
 use crate::tree::run::{generate, run_script};
-use concur_sim::{Options, Outcome, Progress, Report, SweepConfig};
+use concur_simulator::{Options, Outcome, Progress, Report, SweepConfig};
 
 pub(crate) const SUITE: Suite = Suite {
     flag: "--tree",

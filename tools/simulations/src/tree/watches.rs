@@ -3,7 +3,7 @@
 use crate::tree::ledger::Transaction;
 use crate::tree::model::Model;
 use crate::tree::request::{ReadKind, Request, Watch, WatchEvent, WatchKind};
-use concur_sim::Violation;
+use concur_simulator::Violation;
 use concur_tree::{Outcome, TreeError, Zxid};
 use concur_zookeeper::codec::EventKind;
 use std::collections::{BTreeSet, VecDeque};

@@ -2,7 +2,7 @@
 
 use crate::tree::request::{CREDENTIALS, ReadKind, Reply, Request, Response, Session, Watch, WatchEvent, WatchKind};
 use bytes::Bytes;
-use concur_sim::Violation;
+use concur_simulator::Violation;
 use concur_tree::{NodeKind, Outcome, Stat, TreeError, Write, Zxid};
 use concur_zookeeper::codec::{self, MultiResult, ReplyHeader, code, create_mode, opcode, watch_mode, watcher_type, xid};
 use std::time::Duration;

@@ -7,7 +7,7 @@ use crate::tree::request::{ReadKind, Request, Watch, WatchKind, private_acl};
 use crate::tree::world::WorldExt;
 use crate::tree::world::{Phase, World};
 use bytes::Bytes;
-use concur_sim::internal::START_TIME;
+use concur_simulator::START_TIME;
 use concur_tree::{Acl, NodeKind, Write};
 use easy_ext::ext;
 use std::time::Duration;

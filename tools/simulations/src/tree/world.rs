@@ -10,7 +10,7 @@ use crate::tree::machine::ObservedTree;
 use concur_core::{Rng, Time};
 use concur_peers::Configuration;
 use concur_replica::RequestId;
-use concur_sim::internal::{Cluster, ModeEvent, Node, StateEntries};
+use concur_simulator::{Cluster, ModeEvent, Node, StateEntries};
 use concur_tree::{Tree, Zxid};
 use concur_zookeeper::{ProposalId, Server, ServerConfig};
 use easy_ext::ext;

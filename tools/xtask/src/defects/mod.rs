@@ -22,7 +22,7 @@ use std::time::Instant;
 
 pub(crate) const INPUTS: &[Input] = &[
     Input::Code(&["crates", "examples", "tests/system", "tools/defects", "tools/simulations"]),
-    Input::Files(&["crates/concur-sim/tests"]),
+    Input::Files(&["crates/tooling/concur-simulator/tests"]),
 ];
 
 /// The seed that last caught each defect. It is only a hint, because any change to the simulator can change a seed's meaning.

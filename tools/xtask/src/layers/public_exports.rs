@@ -56,6 +56,7 @@ fn whole_crates_whole_modules_and_globs_are_detected() {
 fn named_items_private_imports_and_other_crates_are_accepted() {
     let cases = [
         "pub use concur_kv::{Put, lock::Leader as Holder};",
+        "pub use concur_kv::lock::lock;",
         "use concur_kv::*;",
         "pub(crate) use concur_kv as kv;",
         "pub use concur_core as core;",
@@ -98,6 +99,8 @@ impl Exports {
             let Some(modules) = internal.get(&path[0]) else { return false };
             match &path[1..] {
                 [] => true,
+                // Clippy rejects a module with its parent's name, so this is a function.
+                [.., parent, last] if parent == last => false,
                 [.., last] => last == "*" || modules.contains(last),
             }
         };

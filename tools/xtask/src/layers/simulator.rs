@@ -8,7 +8,7 @@ const STORE_FOLDERS: [&str; 2] = ["load", "store"];
 
 #[test]
 fn only_the_store_folders_of_the_simulator_reference_concur_kv() {
-    let src = repository_root().join("crates/concur-sim/src");
+    let src = repository_root().join("crates/tooling/concur-simulator/src");
     let mut folders = BTreeSet::new();
     for file in rust_files(&src).unwrap() {
         if std::fs::read_to_string(&file).unwrap().contains("concur_kv") {

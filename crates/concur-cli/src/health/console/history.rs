@@ -2,8 +2,8 @@
 
 use super::html::{element, table, text};
 use super::overview::{Overview, Requests, WINDOW};
-use concur_viz::console::LatencyHistory;
-use concur_viz::{Line, Palette, Picture, Unit};
+use concur_charts::console::LatencyHistory;
+use concur_charts::{Line, Palette, Picture, Unit};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, SystemTime};
 

@@ -1,6 +1,6 @@
 //! The building blocks of views. [`Html`] is markup; every other text is escaped on its way in.
 
-use concur_viz::console::escape;
+use concur_charts::console::escape;
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use std::fmt;
 

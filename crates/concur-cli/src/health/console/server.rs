@@ -19,7 +19,7 @@ pub(super) struct ConsoleSite {
 }
 
 pub(super) fn stylesheet() -> String {
-    concur_viz::console::drawing_css() + include_str!("page.css")
+    concur_charts::console::drawing_css() + include_str!("page.css")
 }
 
 impl Site for ConsoleSite {

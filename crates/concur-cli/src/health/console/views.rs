@@ -5,11 +5,11 @@ use super::overview::{Namespace, Node, Overview, Requests, WINDOW, per_second};
 use crate::audit::evidence::rule_text;
 use crate::keyspace::tables::{prefix_text, route_state, shard_filter};
 use concur::shard_names::keyspace_of_shard;
+use concur_charts::console::{ClusterMap, ClusterSite, NodeMarker};
+use concur_charts::{Palette, Picture, Unit};
 use concur_client::directory::RouteView;
 use concur_core::internal::pluralise;
 use concur_measure::Latencies;
-use concur_viz::console::{ClusterMap, ClusterSite, NodeMarker};
-use concur_viz::{Palette, Picture, Unit};
 use std::collections::{BTreeMap, BTreeSet};
 
 const PAGE_ROWS: usize = 25;

@@ -3,8 +3,8 @@
 use super::reply::{ApiError, ApiResult, check_count, figure, print_progress, table};
 use super::scenario::{ScenarioParams, SystemParams, system_names};
 use concur::{Objective, Scenario};
+use concur_charts::{Axis, Line, Palette, Picture, Unit, ValidationCurve};
 use concur_lab::Evaluation;
-use concur_viz::{Axis, Line, Palette, Picture, Unit, ValidationCurve};
 use serde::Deserialize;
 use serde_json::{Value, json};
 

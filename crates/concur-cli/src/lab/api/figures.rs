@@ -2,11 +2,11 @@
 
 use super::reply::{ApiError, ApiResult, check_count, figure, print_progress, table};
 use super::scenario::{ScenarioParams, SystemParams, system_names};
-use concur_lab::{Axis, Comparison, Evaluation, FIGURES};
-use concur_viz::{
+use concur_charts::{
     Candidate, Crossovers, Line, LossMatrix, Message, NamespaceMaps, ParetoFront, Picture, ReadLevels, RegionLatencies, RoundTripTable,
     Row, SequenceDiagram, TailLatency,
 };
+use concur_lab::{Axis, Comparison, Evaluation, FIGURES};
 use serde::Deserialize;
 use serde_json::{Value, json};
 

@@ -2,9 +2,9 @@
 
 use crate::terminal::exit::ExitStatus;
 use concur::{Finding, Severity, ValidationError};
+use concur_charts::Picture;
 use concur_lab::{Progress, SearchError};
-use concur_sim::load::LoadError;
-use concur_viz::Picture;
+use concur_simulator::load::LoadError;
 use serde_json::{Value, json};
 use std::io::Write;
 
@@ -63,8 +63,8 @@ pub(super) fn figure(picture: &dyn Picture, data: Value) -> Value {
     json!({
         "question": picture.question(),
         "answer": picture.answer(),
-        "svg": concur_viz::svg(picture),
-        "layouts": LAYOUT_WIDTHS_PX.map(|width| concur_viz::untitled_svg(picture, width)),
+        "svg": concur_charts::svg(picture),
+        "layouts": LAYOUT_WIDTHS_PX.map(|width| concur_charts::untitled_svg(picture, width)),
         "data": data,
     })
 }

@@ -5,8 +5,8 @@ use super::topology;
 use crate::terminal::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::terminal::output::{OutputArgs, Table};
 use concur_core::Strategy;
-use concur_sim::latency::{PUBLISHED_TOPOLOGIES, Topology, catch_violation};
-use concur_sim::literature::{PublishedLatency, SiteLatencies, compare_latencies, exceptions, published_results, tolerance_percent};
+use concur_simulator::latency::{PUBLISHED_TOPOLOGIES, Topology, catch_violation};
+use concur_simulator::literature::{PublishedLatency, SiteLatencies, compare_latencies, exceptions, published_results, tolerance_percent};
 use serde_json::{Value, json};
 use std::path::Path;
 use std::time::Duration;
@@ -115,7 +115,7 @@ fn deviation_notes(name: &str, topology: &Topology, lines: &[SiteLatencies]) -> 
     let deviation = exceptions()
         .into_iter()
         .filter(|deviation| deviation.topology == name && lines.iter().any(|line| line.strategy == deviation.strategy));
-    let format_note = |deviation: concur_sim::literature::Exception| {
+    let format_note = |deviation: concur_simulator::literature::Exception| {
         let mode = if deviation.contended { "contended" } else { "alone" };
         format!(
             "more than {} % off the published figure: {} at {}, {mode}: {}\n",

@@ -3,7 +3,7 @@
 use crate::terminal::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use concur_backup::files::write_report;
 use concur_replay::Replay;
-use concur_sim::Options;
+use concur_simulator::Options;
 use std::path::Path;
 
 pub(super) fn write_replay(options: &Options, seed: u64, file: &Path) -> CliResult {

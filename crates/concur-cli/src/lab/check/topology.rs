@@ -9,7 +9,7 @@ use crate::terminal::exit::{CliResult, ExitStatus, Failure};
 use crate::terminal::output::escape_bytes;
 use crate::terminal::text_file;
 use annotations::{is_summary, take_unit_row, title_unit_ms, unit_ms};
-use concur_sim::latency::{self, Topology};
+use concur_simulator::latency::{self, Topology};
 use std::collections::BTreeMap;
 use std::path::Path;
 

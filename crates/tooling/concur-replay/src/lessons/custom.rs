@@ -6,7 +6,7 @@ use super::script::{Draft, ELECTION_TIMEOUT, LessonError, Script, WARM_UP, clust
 use crate::format::{format_millis, format_replicas};
 use concur_core::internal::pluralise;
 use concur_core::{Level, Strategy};
-use concur_sim::{Observation, ObservationKind, Schedule};
+use concur_simulator::{Observation, ObservationKind, Schedule};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

@@ -1,6 +1,6 @@
 //! `Labels` replaces the simulator's names of operations and values by the user's.
 
-use concur_sim::{Observation, ObservationKind};
+use concur_simulator::{Observation, ObservationKind};
 use std::collections::BTreeMap;
 
 #[derive(Default)]

@@ -15,7 +15,7 @@ use super::script::{Draft, ELECTION_TIMEOUT, LessonError, Recording, Script, WAR
 use crate::format::{format_millis, join_list};
 use concur_core::internal::{format_thousands, pluralise};
 use concur_core::{Level, Ordering, Strategy};
-use concur_sim::Schedule;
+use concur_simulator::Schedule;
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::str::FromStr;

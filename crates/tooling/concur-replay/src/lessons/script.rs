@@ -9,7 +9,7 @@ use crate::format::{format_millis, join_list};
 use crate::page::{Caption, Page, Panel, paragraph};
 use crate::window::Window;
 use concur_core::{Level, Strategy};
-use concur_sim::{Observation, ObservationKind, ReplicaView, Schedule, ScriptedRun, Violation};
+use concur_simulator::{Observation, ObservationKind, ReplicaView, Schedule, ScriptedRun, Violation};
 use std::time::Duration;
 
 /// How long a cluster runs before its lesson begins, so that its first election is over.

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use concur_core::{AnyEffect, AnyInput, AnyProtocol, Frontier, Inspection, Level, Strategy, Ticket, Time, Traits};
 use concur_decision::registry;
 use concur_replay::{CustomScript, Lesson, Limits, Replay, Request, Step, course};
-use concur_sim::{Fault, ObservationKind, Operation, Options, Schedule, Verdict};
 use concur_simulations::{CheckMode, namespaces, tree};
+use concur_simulator::{Fault, ObservationKind, Operation, Options, Schedule, Verdict};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
@@ -38,7 +38,7 @@ fn failing_schedule() -> Schedule {
         },
         ..registry()[0]
     };
-    let is_failing = |schedule: &Schedule| matches!(concur_sim::run(schedule).verdict, Verdict::Violated(_));
+    let is_failing = |schedule: &Schedule| matches!(concur_simulator::run(schedule).verdict, Verdict::Violated(_));
     (0..100).map(|seed| small_schedule(loses_log_on_restart, seed)).find(is_failing).unwrap()
 }
 
@@ -85,16 +85,16 @@ fn kind_of_message_has_its_colour_in_every_run() {
         assert!(!sent_rows.is_empty());
         for row in sent_rows {
             let kind = data["strings"][row[5].as_u64().unwrap() as usize].as_str().unwrap();
-            let (light, dark) = concur_viz::message_colours(kind);
+            let (light, dark) = concur_charts::message_colours(kind);
             assert_eq!(data["settings"]["colors"][kind], format!("light-dark({light}, {dark})"), "{kind}");
         }
     }
 }
 
-/// `concur-viz` does not depend on the protocols, so it lists them itself.
+/// `concur-charts` does not depend on the protocols, so it lists them itself.
 #[test]
 fn built_in_strategies_have_their_own_colours_by_name_and_by_title() {
-    let colour_of = |name: &str| concur_viz::Palette::default().class(name);
+    let colour_of = |name: &str| concur_charts::Palette::default().class(name);
     let spare_colours = BTreeSet::from_iter(('a'..='z').map(|letter| colour_of(&format!("own{letter}"))));
     let mut colours = BTreeSet::new();
     // A new protocol may do with a spare colour.
@@ -103,7 +103,7 @@ fn built_in_strategies_have_their_own_colours_by_name_and_by_title() {
         assert_eq!(colour_of(strategy.traits.title), colour, "{}", strategy.traits.name);
         assert!(colours.insert(colour), "{}", strategy.traits.name);
     }
-    assert_eq!(colours.len(), 10, "see concur-viz/data/protocol_colours.txt");
+    assert_eq!(colours.len(), 10, "see concur-charts/data/protocol_colours.txt");
 }
 
 #[test]
@@ -121,12 +121,12 @@ fn assert_recording_changes_nothing(strategies: &[Strategy]) {
     for (seed, &strategy) in (0..).zip(strategies) {
         let schedule = Schedule::generate(&Options { groups: 1 + seed as usize % 2, ..Options::new(strategy) }, seed);
         let mut in_flight = BTreeSet::new();
-        let recorded = concur_sim::record(&schedule, |observation| match observation.kind {
+        let recorded = concur_simulator::record(&schedule, |observation| match observation.kind {
             ObservationKind::Sent { id, delay: Some(_), .. } => assert!(in_flight.insert(id)),
             ObservationKind::Arrived { id, .. } => assert!(in_flight.remove(&id), "message {id} arrives once, after it was sent"),
             _ => {}
         });
-        let (recorded, unrecorded) = (recorded.outcome, concur_sim::run(&schedule));
+        let (recorded, unrecorded) = (recorded.outcome, concur_simulator::run(&schedule));
         assert_eq!(
             (recorded.fingerprint, recorded.events, recorded.verdict),
             (unrecorded.fingerprint, unrecorded.events, unrecorded.verdict)
@@ -157,7 +157,7 @@ fn failing_run_opens_at_its_violation() {
 fn violation_in_a_history_opens_at_its_operation_inside_the_window() {
     let recover = |boot, start, effects: &mut _| Ok(Box::new(StaleReads((registry()[0].recover)(boot, start, effects)?)) as _);
     let schedules = (0..100).map(|seed| small_schedule(Strategy { recover, ..registry()[0] }, seed));
-    let is_failing = |schedule: &Schedule| matches!(concur_sim::run(schedule).verdict, Verdict::Violated(violation) if violation.kind == "linearizability");
+    let is_failing = |schedule: &Schedule| matches!(concur_simulator::run(schedule).verdict, Verdict::Violated(violation) if violation.kind == "linearizability");
     let replay = Replay::record_within(&schedules.into_iter().find(is_failing).unwrap(), Limits { steps_max: 100, ..Limits::default() });
     assert!(replay.html.contains("opens at the last event of operation c"));
     assert!(replay.shown_steps.contains(&replay.opening_step) && replay.shown_steps.end < replay.step_count, "{:?}", replay.shown_steps);

@@ -14,8 +14,7 @@ use concur_core::{Epoch, GroupId};
 use concur_directory::apply::{ClusterSpec, DesiredGroup, Instruction, Observation, Rollout, Step, Voters, plan_changes};
 use concur_directory::{Agent, JobId, Placement, QuorumChoice, Survival};
 use concur_peers::{Configuration, Role};
-use concur_sim::Violation;
-use concur_sim::internal::{Pending, node_index};
+use concur_simulator::{Pending, Violation, node_index};
 use easy_ext::ext;
 use std::collections::BTreeSet;
 

@@ -14,8 +14,7 @@ use concur_core::Epoch;
 use concur_directory::apply::{Action, ChangePlan, Consent, Instruction, Observation, PlanError, Rollout, Step, Subject, plan_changes};
 use concur_directory::{AdminReply, AdminRequest, ClusterView, Command, DirectoryError, KeyspaceStep, Operation};
 use concur_peers::Change;
-use concur_sim::Violation;
-use concur_sim::internal::group_id;
+use concur_simulator::{Violation, group_id};
 use easy_ext::ext;
 use std::time::Duration;
 

@@ -9,8 +9,7 @@ use concur_core::GroupId;
 use concur_directory::apply::{ClusterSpec, Consent};
 use concur_directory::{Command, Directory, RegionRule, keyspace_of_shard};
 use concur_peers::Configuration;
-use concur_sim::Violation;
-use concur_sim::internal::node_index;
+use concur_simulator::{Violation, node_index};
 use easy_ext::ext;
 use std::collections::BTreeSet;
 

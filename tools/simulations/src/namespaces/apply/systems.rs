@@ -8,8 +8,7 @@ use concur_core::{Family, Ordering, ReplicaId, Rng, Strategy};
 use concur_directory::apply::{ClusterSpec, DesiredGroup, DesiredKeyspace, DesiredNamespace, DesiredRoute, Voters};
 use concur_directory::{QuorumChoice, RegionRule, Survival};
 use concur_peers::{Configuration, Member};
-use concur_sim::Schedule;
-use concur_sim::internal::{accepts_custom_quorums, node_name};
+use concur_simulator::{Schedule, accepts_custom_quorums, node_name};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The regions beyond [`REGIONS`]. No node declares their jurisdictions, so only a system does.

@@ -25,8 +25,7 @@ use concur_core::internal::CollectMap;
 use concur_core::{GroupId, Phase, ReplicaSet};
 use concur_directory::{Availability, Command, Directory, Operation, keyspace_of_shard};
 use concur_peers::{Change, Configuration, Role};
-use concur_sim::Violation;
-use concur_sim::internal::node_index;
+use concur_simulator::{Violation, node_index};
 use easy_ext::ext;
 use std::collections::{BTreeMap, BTreeSet};
 

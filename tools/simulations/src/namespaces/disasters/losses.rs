@@ -7,8 +7,7 @@ use crate::namespaces::world::{World, directory_of};
 use crate::script::TURN_DURATION;
 use concur_core::GroupId;
 use concur_peers::DiskReport;
-use concur_sim::Violation;
-use concur_sim::internal::{Mode, group_index, node_index};
+use concur_simulator::{Mode, Violation, group_index, node_index};
 use easy_ext::ext;
 
 #[derive(Clone, Copy)]

@@ -14,8 +14,7 @@ use concur_directory::recovery::{NamespaceAction, RecoveryStep, RecoverySurvey, 
 use concur_directory::{
     AdminRequest, Command, DirectoryRequest, Lifecycle, NodeState, Placement, RestoreRequest, Survival, plan_directory_recovery,
 };
-use concur_sim::Violation;
-use concur_sim::internal::{group_id, group_index, node_index, node_name};
+use concur_simulator::{Violation, group_id, group_index, node_index, node_name};
 use easy_ext::ext;
 use std::rc::Rc;
 

@@ -9,7 +9,7 @@ use concur_core::MemberState;
 use concur_directory::AdminReply;
 use concur_directory::finding::Cause;
 use concur_directory::recovery::{NodeReport, RecoverySurvey, ReplicaReport};
-use concur_sim::internal::node_name;
+use concur_simulator::node_name;
 use easy_ext::ext;
 use std::collections::BTreeMap;
 

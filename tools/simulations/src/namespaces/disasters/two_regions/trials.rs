@@ -16,8 +16,7 @@ use concur_core::{Epoch, GroupId};
 use concur_directory::recovery::{RecoveryStep, plan_recovery};
 use concur_directory::{Namespace, Placement, Survival};
 use concur_replica::{MemberState, Replica};
-use concur_sim::Violation;
-use concur_sim::internal::{Pending, node_index};
+use concur_simulator::{Pending, Violation, node_index};
 use easy_ext::ext;
 use std::time::Duration;
 
