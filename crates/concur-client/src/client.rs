@@ -8,11 +8,10 @@ use crate::connection::nearest::{NearestMember, Route};
 use crate::connection::pipeline::Call;
 use crate::connection::scope::Scope;
 use crate::error::texts::{Cause, DecodeCause};
-use crate::error::{ClientError, ErrorClass, classify, rejection_reason};
+use crate::error::{ClientError, ErrorClass, classify, history_ended, rejection_reason, status_failure};
 use crate::options::Options;
 use crate::retry::RetryBudget;
 use crate::retry::attempt::{Attempt, AttemptFailure, QueryCost, RetryPlan, with_timeout};
-use crate::retry::call_failure::CallFailure;
 use crate::session::history::History;
 use crate::session::token_tracker::TokenTracker;
 use crate::session::{SequenceGuard, SessionManager};
@@ -176,7 +175,7 @@ impl Client {
     }
 
     /// A clone that stays in the history of its first response. After a restore or a recovery, members refuse its commands, and all its
-    /// calls fail with [`ClientError::history_ended`].
+    /// calls fail with [`history_ended`].
     pub(crate) fn bound(&self) -> Self {
         Self { inner: self.inner.clone(), bound_history: Some(Arc::default()) }
     }
@@ -217,7 +216,7 @@ impl Client {
     ///
     /// As for [`execute`](Self::execute). A missing confirmation is not an error.
     pub async fn execute_confirmed(&self, command: Bytes) -> Result<(Stamped<Bytes>, Option<Confirmation>), ClientError> {
-        Ok(self.execute_until(command, self.deadline()).await?)
+        self.execute_until(command, self.deadline()).await
     }
 
     /// The deadline of a request that begins now.
@@ -229,7 +228,7 @@ impl Client {
         &self,
         command: Bytes,
         deadline: Instant,
-    ) -> Result<(Stamped<Bytes>, Option<Confirmation>), CallFailure> {
+    ) -> Result<(Stamped<Bytes>, Option<Confirmation>), ClientError> {
         let permit = tokio::time::timeout_at(deadline.into(), self.inner.in_flight_permits.acquire()).await;
         let _permit = permit.map_err(|_| {
             ClientError::NotDone("the request timed out waiting for a slot: `in_flight_max` commands were already in flight".into())
@@ -243,7 +242,7 @@ impl Client {
                     return Ok((stamped_response, confirmation.map(|confirmation| Confirmation::new(confirmation.unconfirmed))));
                 }
                 SendOutcome::NoSession => {}
-                SendOutcome::HistoryMismatch if self.bound_history().is_some() => return Err(ClientError::history_ended().into()),
+                SendOutcome::HistoryMismatch if self.bound_history().is_some() => return Err(history_ended()),
                 SendOutcome::HistoryMismatch => self.inner.token_tracker.invalidate(),
             }
         }
@@ -305,7 +304,7 @@ impl Client {
     /// - [`ClientError::Refused`] if the request was rejected and a retry cannot help, for example because the read token belongs to
     ///   another history.
     pub async fn read_with(&self, options: ReadOptions, query: Bytes) -> Result<(Stamped<Bytes>, Level), ClientError> {
-        Ok(self.read_until(options, query, QueryCost::Unbounded, self.deadline()).await?)
+        self.read_until(options, query, QueryCost::Unbounded, self.deadline()).await
     }
 
     pub(crate) async fn read_until(
@@ -314,7 +313,7 @@ impl Client {
         query: Bytes,
         cost: QueryCost,
         deadline: Instant,
-    ) -> Result<(Stamped<Bytes>, Level), CallFailure> {
+    ) -> Result<(Stamped<Bytes>, Level), ClientError> {
         self.read_within(options, query, cost, None, deadline).await
     }
 
@@ -326,7 +325,7 @@ impl Client {
         cost: QueryCost,
         bytes_max: Option<usize>,
         deadline: Instant,
-    ) -> Result<(Stamped<Bytes>, Level), CallFailure> {
+    ) -> Result<(Stamped<Bytes>, Level), ClientError> {
         let level = options.level.unwrap_or(Level::Strong);
         let mut plan = RetryPlan { follows_successor: !level.uses_token(), ..RetryPlan::read(deadline) };
         let is_weak = level != Level::Strong || (options.level.is_none() && self.inner.is_default_level_weak.load(Ordering::Relaxed));
@@ -349,7 +348,7 @@ impl Client {
                 result => result.map(Some),
             }
         };
-        let reply = self.inner.run_attempts(plan, read).await?.ok_or_else(ClientError::history_ended)?;
+        let reply = self.inner.run_attempts(plan, read).await?.ok_or_else(history_ended)?;
 
         let level = if reply.level.is_empty() { level } else { reply.level.parse().unwrap_or(level) };
         if options.level.is_none() {
@@ -390,17 +389,18 @@ impl Client {
                 response.map(tonic::Response::into_inner).map_err(|status| {
                     // A rejected token is renewed. Any other failure concerns only this member.
                     let needs_token = self.inner.options.login.is_some() && Cause::of(&status).needs_login();
-                    CallFailure::of_status(&status, if needs_token { ClientError::Refused } else { ClientError::NotDone })
+                    let failure = status_failure(&status);
+                    if needs_token { ClientError::Refused(failure) } else { ClientError::NotDone(failure) }
                 })
             };
             let result = self.inner.with_login(Instant::now() + attempt_timeout, fetch_status).await;
-            statuses.push((node.address.clone(), result.map_err(ClientError::from)));
+            statuses.push((node.address.clone(), result));
         }
         statuses
     }
 
     /// Allocates a sequence number, opening a session first if none is open.
-    async fn acquire_sequence_number(&self, deadline: Instant) -> Result<SequenceGuard<'_>, CallFailure> {
+    async fn acquire_sequence_number(&self, deadline: Instant) -> Result<SequenceGuard<'_>, ClientError> {
         let sessions = &self.inner.sessions;
         loop {
             if let Ok(sequence) = sessions.next_number() {
@@ -413,7 +413,7 @@ impl Client {
         }
     }
 
-    async fn open_session(&self, deadline: Instant) -> Result<(), CallFailure> {
+    async fn open_session(&self, deadline: Instant) -> Result<(), ClientError> {
         let open = |attempt: Attempt| async move {
             // Generate a new id for each attempt. An attempt without a response may be committed much later, after a session with that id
             // has ended, and would reopen it with no record of its applied commands.
@@ -433,7 +433,7 @@ impl Client {
         self.inner.run_attempts(RetryPlan::read(deadline), open).await
     }
 
-    async fn send_command(&self, sequence: &SequenceGuard<'_>, command: &Bytes, deadline: Instant) -> Result<SendOutcome, CallFailure> {
+    async fn send_command(&self, sequence: &SequenceGuard<'_>, command: &Bytes, deadline: Instant) -> Result<SendOutcome, ClientError> {
         // Sessions survive a restore. All attempts carry one token, so that the next history refuses a resent command.
         let mut token = self.inner.token_tracker.token_of_latest_history();
         if let Some(history) = self.bound_history() {
@@ -513,7 +513,7 @@ impl Client {
                 None => bound_history.get().is_none(),
             };
             if !is_same_history {
-                return Err(ClientError::history_ended());
+                return Err(history_ended());
             }
         }
 

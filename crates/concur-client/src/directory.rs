@@ -7,6 +7,7 @@ use crate::access::auth_state::AuthState;
 use crate::connection::cluster_check::ClusterCheck;
 use crate::connection::members::NodeChannel;
 use crate::connection::scope::Scope;
+use crate::error::Failure;
 use crate::retry::attempt::{Attempt, AttemptFailure, RetryPlan, with_timeout};
 use crate::retry::random_nonzero;
 use crate::{Client, ClientError, Options};
@@ -203,8 +204,9 @@ impl Directory {
                 match with_timeout(attempt.timeout(), async { Ok(call.await) }).await {
                     Ok(Ok(reply)) => Ok(Ok(reply)),
                     Ok(Err(AttemptError::Final(error))) if may_be_applied => {
+                        let cause = if let AdminError::Client(error) = &error { error.error_cause() } else { crate::ErrorCause::Other };
                         let message = format!("one attempt had an unknown outcome, and the last one failed: {error}");
-                        Ok(Err(AdminError::Client(ClientError::Unknown(message))))
+                        Ok(Err(AdminError::Client(ClientError::Unknown(Failure::new(cause, message)))))
                     }
                     Ok(Err(AttemptError::Final(error))) => Ok(Err(error)),
                     Ok(Err(AttemptError::Status(status))) | Err(status) => Err(AttemptFailure::Failed(status)),
@@ -212,6 +214,6 @@ impl Directory {
             }
         };
         let plan = if has_effect { RetryPlan::idempotent_write(deadline) } else { RetryPlan::read(deadline) };
-        self.client.inner.run_attempts(plan, make_attempt).await.map_err(ClientError::from)?
+        self.client.inner.run_attempts(plan, make_attempt).await?
     }
 }

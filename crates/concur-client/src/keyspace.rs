@@ -12,6 +12,7 @@ pub use txn::KeyspaceTxnReply;
 pub use watcher::{KeyspaceWatcher, ShardChange};
 
 use crate::connection::cluster_check::ClusterCheck;
+use crate::error::failure_in;
 use crate::retry::outage::retry_if_lazy;
 use crate::store::removed_prefix_range;
 use crate::watch::prefix_range;
@@ -188,7 +189,7 @@ impl Keyspace {
         let has_others = stores.len() > 1;
         let calls = stores.into_iter().zip(ranges).map(|(store, range)| async move {
             match store.delete_range(DeleteRange { key: range.key, range_end: range.range_end, prev_kv }).await {
-                Err(error) if has_others => Err(ClientError::Unknown(format!("shard {}: {}", range.shard, error.reason()))),
+                Err(error) if has_others => Err(ClientError::Unknown(failure_in(format!("shard {}", range.shard), &error))),
                 result => result,
             }
         });

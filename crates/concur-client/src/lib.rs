@@ -68,14 +68,13 @@ pub mod typed;
 mod watch;
 
 pub use client::{Client, ReadOptions, Stamp, Stamped};
-pub use concur_core::{Confirmation, HistoryMismatch, Level, ReadToken};
+pub use concur_core::{Confirmation, ErrorCause, HistoryMismatch, Level, ReadToken};
 pub use concur_kv::cross_txn::{PartResult, TxnId};
 pub use concur_kv::keyspace::WatchCursor;
 pub use concur_kv::lock::{Leader, LockMode, Sequencer};
-pub use concur_proto::cause::ErrorCause;
+pub use concur_kv_api::{ClientError, Failure};
 pub use concur_proto::concur::v1::{GroupStatus, StatusReply};
 pub use erasure::Erased;
-pub use error::ClientError;
 pub use keyspace::{Keyspace, KeyspaceTxnReply, KeyspaceWatcher, Pages, ShardChange};
 pub use lease::Lease;
 pub use lease::keep_alive::KeepAlive;

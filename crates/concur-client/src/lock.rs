@@ -7,6 +7,7 @@ pub(crate) mod election;
 pub(crate) mod leader_loop;
 pub(crate) mod queue;
 
+use crate::error::{is_history_ended, log_denial};
 use crate::lease::{Lease, send_revoke};
 use crate::retry::outage::{retry_if_lazy, retry_until};
 use crate::{ClientError, KeepAlive, Level, Stamped, Store, Watch};
@@ -224,7 +225,7 @@ impl Lock {
     pub async fn proclaim(&self, value: impl Into<Bytes>) -> Result<bool, ClientError> {
         let Some(txn) = self.sequencer.proclaim(value.into()) else { return Ok(false) };
         match self.bound_store().txn(txn).await {
-            Err(error) if error.is_history_ended() => Ok(false),
+            Err(error) if is_history_ended(&error) => Ok(false),
             result => Ok(result?.value.succeeded),
         }
     }
@@ -360,7 +361,7 @@ impl Store {
                     return Ok(Lock { contender, sequencer, lock_delay: options.lock_delay });
                 }
                 Err(LockError::Client(ClientError::Store(KvError::LeaseNotFound))) => {}
-                Err(LockError::Client(error)) if error.is_history_ended() => {}
+                Err(LockError::Client(error)) if is_history_ended(&error) => {}
                 Err(LockError::Client(error)) => {
                     // A program that exits on this error would end a revocation in the background, and block the queue for a time to live.
                     if !error.is_transient() {
@@ -405,7 +406,7 @@ impl Store {
             permit = permit.or_else(|| HOLDER_PERMITS.try_acquire().ok());
             match self.held_until(&sequencer).await {
                 Ok(None) => return,
-                Err(error) if error.is_history_ended() => return,
+                Err(error) if is_history_ended(&error) => return,
                 _ if permit.is_none() => tokio::time::sleep(SLOW_POLL_INTERVAL).await,
                 Ok(Some((change, deletion))) if !is_per_key => tokio::select! {
                     () = wait_for_change(&self, change) => {}
@@ -503,13 +504,13 @@ impl LockError {
     pub(crate) fn into_client_error(self) -> ClientError {
         match self {
             Self::Client(error) => error,
-            error => ClientError::Refused(error.to_string()),
+            error => ClientError::Refused(error.to_string().into()),
         }
     }
 }
 
 fn log_denied_keys(name: &[u8], error: ClientError) -> ClientError {
-    error.log_denied_keys(|| format!("the key `{0}` and the prefix `{0}/`", String::from_utf8_lossy(name)))
+    log_denial(error, || format!("the key `{0}` and the prefix `{0}/`", String::from_utf8_lossy(name)))
 }
 
 pub(crate) fn needs_total_order() -> ClientError {

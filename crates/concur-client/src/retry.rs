@@ -1,7 +1,6 @@
 //! The pace of retries: exponential backoff with jitter, and a budget that prevents retry storms.
 
 pub(crate) mod attempt;
-pub(crate) mod call_failure;
 pub(crate) mod failures;
 pub(crate) mod outage;
 pub(crate) mod retry_loop;

@@ -5,7 +5,7 @@ pub(crate) mod undelete;
 
 use crate::client::{Client, ReadOptions, Stamped};
 use crate::connection::scope::Scope;
-use crate::error::ClientError;
+use crate::error::{ClientError, invalid_reply_error};
 use crate::lease::Lease;
 use crate::options::Options;
 use crate::retry::attempt::QueryCost;
@@ -305,7 +305,7 @@ impl Store {
             match Reply::from_bytes(&value) {
                 Ok(Reply::Refused(error)) => Err(error.into()),
                 Ok(reply) => Ok((Stamped { value: reply, stamp }, confirmation)),
-                Err(malformed) => Err(ClientError::from_invalid_reply(&value, &malformed).into()),
+                Err(malformed) => Err(invalid_reply_error(&value, &malformed)),
             }
         };
         let (reply, confirmation) = self.client.inner.with_login(deadline, execute).await?;
@@ -334,7 +334,7 @@ impl Store {
                 self.client.read_within(options, query.clone(), QueryCost::Bounded, bytes_max, deadline).await?;
             Ok((Stamped { value: decode_answer(&value)?, stamp }, level))
         };
-        Ok(self.client.inner.with_login(deadline, read).await?)
+        self.client.inner.with_login(deadline, read).await
     }
 }
 
@@ -343,7 +343,7 @@ fn decode_answer(body: &Bytes) -> Result<Answer, ClientError> {
         Ok(Reply::Read(Answer::Refused(error)) | Reply::Refused(error)) => Err(error.into()),
         Ok(Reply::Read(value)) => Ok(value),
         Ok(_) => Err(MISMATCHED_REPLY),
-        Err(malformed) => Err(ClientError::from_invalid_reply(body, &malformed)),
+        Err(malformed) => Err(invalid_reply_error(body, &malformed)),
     }
 }
 

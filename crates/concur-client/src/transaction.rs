@@ -21,7 +21,6 @@ pub(crate) use write_claims::WriteClaims;
 use crate::client::Client;
 use crate::error::ClientError;
 use crate::keyspace::router::check_history;
-use crate::retry::call_failure::CallFailure;
 use crate::store::Store;
 use calls::TICKET_REUSE_TIME;
 use concur_kv::cross_txn::{CrossError, Guard, PartResult, TxnId};
@@ -120,10 +119,6 @@ impl Transaction {
     ///
     /// Nothing was applied after any error: [`ClientError::NotDone`] if a namespace did not answer, and otherwise the rejection of a part.
     pub async fn commit(&self) -> Result<TransactionOutcome, ClientError> {
-        Ok(self.commit_parts().await?)
-    }
-
-    pub(crate) async fn commit_parts(&self) -> Result<TransactionOutcome, CallFailure> {
         let names = BTreeSet::from_iter(self.clients.iter().map(Client::namespace));
         let is_valid = names.len() == self.parts.len() && self.home.as_deref().is_none_or(|home| names.contains(home));
         let deadline = self.clients.iter().map(Client::deadline).min().filter(|_| is_valid);
@@ -133,7 +128,7 @@ impl Transaction {
         let tickets = self.tickets(deadline).await?;
         let result = self.coordinate(&tickets, deadline).await;
         // A recovery or a restore ends a store's tickets.
-        if matches!(result, Err(CallFailure { error: ClientError::Refused(_), .. }))
+        if matches!(result, Err(ClientError::Refused(_)))
             && tickets.iter().any(|ticket| ticket.requested_at < started_at)
             && let Ok(fresh) = self.tickets(deadline).await
             && fresh.iter().zip(&tickets).any(|(fresh, old)| fresh.id.home != old.id.home)
@@ -151,7 +146,7 @@ impl Transaction {
         try_join_all(Vec::from_iter(calls)).await
     }
 
-    async fn coordinate(&self, tickets: &[Ticket], deadline: Instant) -> Result<TransactionOutcome, CallFailure> {
+    async fn coordinate(&self, tickets: &[Ticket], deadline: Instant) -> Result<TransactionOutcome, ClientError> {
         let chosen_home = self.clients.iter().position(|client| Some(client.namespace()) == self.home.as_deref());
         let home = chosen_home.or_else(|| (0..tickets.len()).min_by_key(|&part| tickets[part].id.home)).unwrap_or(0);
         let is_snapshot = tickets.iter().all(|ticket| ticket.has_snapshots) && self.parts.iter().all(Txn::is_read_only);
@@ -172,7 +167,7 @@ impl Transaction {
         Ok(outcome)
     }
 
-    async fn drive(&self, tickets: &[Ticket], home: usize, is_snapshot: bool, deadline: Instant) -> Result<Completion, CallFailure> {
+    async fn drive(&self, tickets: &[Ticket], home: usize, is_snapshot: bool, deadline: Instant) -> Result<Completion, ClientError> {
         let ticket = if is_snapshot { tickets[home] } else { self.clients[home].ticket(TICKET_REUSE_TIME, false, deadline).await? };
         let (age, mut guards) = (new_age(), vec![Guard::default(); tickets.len()]);
         if is_snapshot {
@@ -182,7 +177,7 @@ impl Transaction {
         let driver = Driver::new(self.clients.clone(), age, deadline);
         let coordinator = driver.coordinator(self.parts.clone(), home, ticket)?;
         let has_snapshots = tickets.iter().all(|ticket| ticket.has_snapshots);
-        Ok(driver.run(if has_snapshots { coordinator.with_guards(age, guards) } else { coordinator }).await?)
+        driver.run(if has_snapshots { coordinator.with_guards(age, guards) } else { coordinator }).await
     }
 
     /// Makes the reads that were too large for a snapshot lock's reply.
@@ -206,7 +201,7 @@ impl TransactionOutcome {
     /// The error of a caller that needs a commit.
     pub(crate) fn into_error(self) -> ClientError {
         match self {
-            Self::Unknown { id } => ClientError::Unknown(format!("the home did not report the outcome of the transaction {id}")),
+            Self::Unknown { id } => ClientError::Unknown(format!("the home did not report the outcome of the transaction {id}").into()),
             _ => ClientError::NotDone("other transactions hold the keys; see `concur txn list`".into()),
         }
     }

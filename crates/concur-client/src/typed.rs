@@ -69,7 +69,7 @@ impl<M: Machine> TypedClient<M> {
         let deadline = self.client.deadline();
         let wait_until = deadline - self.client.inner.options.timeout / 2;
         loop {
-            let (Stamped { value, stamp }, _) = self.client.execute_until(command.clone(), deadline).await.map_err(ClientError::from)?;
+            let (Stamped { value, stamp }, _) = self.client.execute_until(command.clone(), deadline).await?;
             match decode_response(&value, ValueKind::Reply) {
                 Err(TypedError::Rejected(Rejection::InactiveVersion { outdated_members, .. }))
                     if outdated_members.is_empty() && Instant::now() < wait_until => {}
@@ -183,8 +183,7 @@ fn checked_query<M: Machine>(query: &M::Query) -> Result<Bytes, Rejection> {
 
 async fn query_collection<T: DeserializeOwned>(client: &Client, query: CollectionQuery) -> Result<T, TypedError> {
     let options = ReadOptions { level: Some(Level::Strong), degrade: false };
-    let (answer, _) =
-        client.read_until(options, query.to_query(), QueryCost::Bounded, client.deadline()).await.map_err(ClientError::from)?;
+    let (answer, _) = client.read_until(options, query.to_query(), QueryCost::Bounded, client.deadline()).await?;
     Ok(decode_answer(answer)?.value)
 }
 
@@ -204,7 +203,9 @@ fn decode_response<T: DeserializeOwned>(response: &Bytes, kind: ValueKind) -> Re
 
     Err(match Encoded(response.clone()).decode::<Result<IgnoredAny, IgnoredAny>>() {
         Some(Ok(_)) => Undecodable { kind, reason }.into(),
-        Some(Err(_)) => ClientError::Refused(format!("this program does not know the machine's reason ({reason}); upgrade it")).into(),
+        Some(Err(_)) => {
+            ClientError::Refused(format!("this program does not know the machine's reason ({reason}); upgrade it").into()).into()
+        }
         None if kind == ValueKind::Reply => ClientError::Unknown("the reply does not have the type `Machine::Reply`".into()).into(),
         None => MISMATCHED_REPLY.into(),
     })

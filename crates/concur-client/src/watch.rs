@@ -10,13 +10,14 @@
 use crate::client::Client;
 use crate::connection::members::{NodeChannel, WatchPermit};
 use crate::connection::nearest::Route;
-use crate::error::ClientError;
-use crate::error::texts::{Cause, DecodeCause, message_with_cause};
+use crate::error::texts::{Cause, DecodeCause};
+use crate::error::{ClientError, status_failure};
 use crate::retry::attempt::{Attempt, AttemptFailure, RetryPlan, with_timeout};
 use crate::retry::backoff;
 use bytes::Bytes;
 use concur_core::{Epoch, GroupId, ReadToken, Wire};
 use concur_kv::{Answer, Query, RangeQuery, Reply, Revision};
+use concur_proto::cause::CauseMetadata;
 use concur_proto::concur::v1 as pb;
 use pb::watch_request::Request as WatchRequestKind;
 use std::sync::Arc;
@@ -244,9 +245,9 @@ impl Watcher {
         if reply.compacted > 0 || !reply.ended.is_empty() {
             self.stream = None;
             return Err(if reply.compacted > 0 {
-                ClientError::Compacted { oldest: reply.compacted }
+                ClientError::Compacted { oldest: concur_kv::Revision(reply.compacted.cast_signed()) }
             } else {
-                ClientError::Refused(message_with_cause(&end_status(&reply)))
+                ClientError::Refused(status_failure(&end_status(&reply)))
             });
         }
         if self.namespace_id == 0 {

@@ -43,7 +43,7 @@ async fn move_prefix(shop: &Keyspace, source: &'static str, target: &'static str
 
 #[track_caller]
 fn assert_refused<T: std::fmt::Debug>(result: Outcome<T>, reason: &str) {
-    assert!(matches!(&result, Err(ClientError::Refused(message)) if message.contains(reason)), "{result:?}");
+    assert!(matches!(&result, Err(ClientError::Refused(message)) if message.to_string().contains(reason)), "{result:?}");
 }
 
 #[tokio::test]

@@ -127,7 +127,7 @@ impl KeepAliveArgs {
         let mut keep_alive = self.target.connect_args.admin()?.keep_alive_etcd(&connection, LeaseId(self.id))?;
         let mut result = keep_alive.next().await;
         if let Err(ClientError::NotDone(cause) | ClientError::Unknown(cause)) = result {
-            return Err(connection.diagnose(RequestKind::Write, &Status::unavailable(cause)).await.into());
+            return Err(connection.diagnose(RequestKind::Write, &Status::unavailable(cause.to_string())).await.into());
         }
         loop {
             self.print_renewal(result.map_err(|error| self.to_failure(&error))?)?;

@@ -1,7 +1,6 @@
 //! `AuthState` holds a client's auth token.
 
 use crate::ClientError;
-use crate::retry::call_failure::CallFailure;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 use tonic::metadata::AsciiMetadataValue;
@@ -11,7 +10,7 @@ use tonic::metadata::AsciiMetadataValue;
 pub(crate) struct AuthState {
     token: Mutex<AuthToken>,
     /// The last refused login. The lock is held during a login.
-    pub(crate) refusal: tokio::sync::Mutex<Option<(Instant, CallFailure)>>,
+    pub(crate) refusal: tokio::sync::Mutex<Option<(Instant, ClientError)>>,
 }
 
 #[derive(Debug, Default)]

@@ -10,7 +10,6 @@ use crate::error::ErrorClass;
 use crate::error::texts::{Cause, DecodeCause};
 use crate::etcd_fallback::{self, lacks_admin_service};
 use crate::retry::attempt::{Attempt, AttemptFailure, MemberFailover, RetryPlan, with_timeout};
-use crate::retry::call_failure::CallFailure;
 use crate::retry::retry_loop::{self, Failover, RepeatPolicy, RetryState};
 use crate::{ClientError, Login};
 use concur_proto::concur::admin::v1::LoginRequest;
@@ -86,7 +85,7 @@ async fn request_token(channel: &Channel, login: &Login, namespace: Option<&str>
 
 impl ClientInner {
     /// Runs the attempts of a request at the client's members. Logs in first, and whenever a member's status rejects the token.
-    pub(crate) async fn run_attempts<T, F>(self: &Arc<Self>, plan: RetryPlan, attempt: impl FnMut(Attempt) -> F) -> Result<T, CallFailure>
+    pub(crate) async fn run_attempts<T, F>(self: &Arc<Self>, plan: RetryPlan, attempt: impl FnMut(Attempt) -> F) -> Result<T, ClientError>
     where
         F: Future<Output = Result<T, AttemptFailure>>,
     {
@@ -102,9 +101,9 @@ impl ClientInner {
     }
 
     /// Repeats a whole request with a new token while its result rejects the token. A store does that in its reply, and not in a status.
-    pub(crate) async fn with_login<T, F>(self: &Arc<Self>, deadline: Instant, request: impl Fn() -> F) -> Result<T, CallFailure>
+    pub(crate) async fn with_login<T, F>(self: &Arc<Self>, deadline: Instant, request: impl Fn() -> F) -> Result<T, ClientError>
     where
-        F: Future<Output = Result<T, CallFailure>>,
+        F: Future<Output = Result<T, ClientError>>,
     {
         let mut renewal = TokenRenewal { client: self, deadline, token_generation: None };
         // A repeated command gets a new sequence number, so its session does not protect it.
@@ -112,12 +111,12 @@ impl ClientInner {
     }
 
     /// Performs the first login, if it is due.
-    pub(crate) async fn ensure_login(self: &Arc<Self>, deadline: Instant) -> Result<(), CallFailure> {
+    pub(crate) async fn ensure_login(self: &Arc<Self>, deadline: Instant) -> Result<(), ClientError> {
         if self.options.login.is_some() && self.auth.generation() == 0 { self.renew_token(0, deadline).await } else { Ok(()) }
     }
 
     /// Logs in, unless another request has already replaced the token of this generation.
-    async fn renew_token(self: &Arc<Self>, generation: u64, deadline: Instant) -> Result<(), CallFailure> {
+    async fn renew_token(self: &Arc<Self>, generation: u64, deadline: Instant) -> Result<(), ClientError> {
         let Some(login) = &self.options.login else { return Ok(()) };
         let refusal = tokio::time::timeout_at(deadline.into(), self.auth.refusal.lock()).await;
         let mut refusal = refusal.map_err(|_| ClientError::NotDone("the request timed out waiting for a login".into()))?;
@@ -129,11 +128,11 @@ impl ClientInner {
         }
         // Boxed, so that the future of every request stays small.
         let result = Box::pin(self.fetch_token(login, generation == 0, deadline)).await;
-        *refusal = result.as_ref().err().filter(|failure| !failure.error.is_transient()).map(|failure| (Instant::now(), failure.clone()));
-        Ok(self.auth.accept(&result?)?)
+        *refusal = result.as_ref().err().filter(|failure| !failure.is_transient()).map(|failure| (Instant::now(), failure.clone()));
+        self.auth.accept(&result?)
     }
 
-    async fn fetch_token(self: &Arc<Self>, login: &Login, is_first: bool, deadline: Instant) -> Result<Grant, CallFailure> {
+    async fn fetch_token(self: &Arc<Self>, login: &Login, is_first: bool, deadline: Instant) -> Result<Grant, ClientError> {
         // An open store asks for a login only for administrative commands.
         let purpose = if is_first { Purpose::Data } else { Purpose::Root };
         let request_grant = |attempt: Attempt| async move {
@@ -169,9 +168,9 @@ struct AuthenticatedFailover<'c> {
 impl Failover for AuthenticatedFailover<'_> {
     type Target = Attempt;
     type Failure = AttemptFailure;
-    type Error = CallFailure;
+    type Error = ClientError;
 
-    async fn choose_target(&mut self, state: RetryState) -> Result<Attempt, CallFailure> {
+    async fn choose_target(&mut self, state: RetryState) -> Result<Attempt, ClientError> {
         let client = self.members.client;
         if std::mem::take(&mut self.needs_token) {
             self.has_renewed_token = true;
@@ -191,7 +190,7 @@ impl Failover for AuthenticatedFailover<'_> {
         self.members.proves_not_applied(failure)
     }
 
-    async fn handle_failure(&mut self, failure: AttemptFailure, state: RetryState) -> Result<Option<Duration>, CallFailure> {
+    async fn handle_failure(&mut self, failure: AttemptFailure, state: RetryState) -> Result<Option<Duration>, ClientError> {
         let client = self.members.client;
         match failure {
             AttemptFailure::Failed(status) if self.was_anonymous && status.code() == Code::PermissionDenied && !state.may_be_applied => {
@@ -225,10 +224,10 @@ struct TokenRenewal<'c> {
 
 impl Failover for TokenRenewal<'_> {
     type Target = ();
-    type Failure = CallFailure;
-    type Error = CallFailure;
+    type Failure = ClientError;
+    type Error = ClientError;
 
-    async fn choose_target(&mut self, _: RetryState) -> Result<(), CallFailure> {
+    async fn choose_target(&mut self, _: RetryState) -> Result<(), ClientError> {
         match self.token_generation {
             None => self.client.ensure_login(self.deadline).await?,
             Some(rejected) => self.client.renew_token(rejected, self.deadline).await?,
@@ -237,13 +236,13 @@ impl Failover for TokenRenewal<'_> {
         Ok(())
     }
 
-    fn proves_not_applied(&self, failure: &CallFailure) -> bool {
-        failure.is_rejection()
+    fn proves_not_applied(&self, failure: &ClientError) -> bool {
+        matches!(failure, ClientError::Refused(_) | ClientError::Store(_))
     }
 
-    async fn handle_failure(&mut self, failure: CallFailure, state: RetryState) -> Result<Option<Duration>, CallFailure> {
+    async fn handle_failure(&mut self, failure: ClientError, state: RetryState) -> Result<Option<Duration>, ClientError> {
         let options = &self.client.options;
-        if options.login.is_none() || !failure.cause.needs_login() {
+        if options.login.is_none() || !failure.error_cause().needs_login() {
             return Err(failure);
         }
         let time_left = self.deadline.saturating_duration_since(Instant::now());

@@ -60,7 +60,10 @@ impl Error {
 
     /// Like [`ClientError::error_cause`].
     pub fn error_cause(&self) -> Cause {
-        Cause::quoted_in(&self.message).pop().unwrap_or(Cause::Other)
+        match self.downcast_ref::<ClientError>() {
+            Some(error) => error.error_cause(),
+            None => Cause::quoted_in(&self.message).pop().unwrap_or(self.server_cause),
+        }
     }
 
     /// Whether the operation may succeed once the cluster is reachable and has a quorum.
@@ -165,8 +168,8 @@ impl From<ClientError> for Error {
         let kind = match &error {
             ClientError::Options(_) | ClientError::Refused(_) => ErrorKind::InvalidInput,
             ClientError::Store(rejection) if matches!(rejection.grpc_code(), 3 | 11 | 12) => ErrorKind::InvalidInput,
-            ClientError::Store(_) | ClientError::Compacted { .. } | ClientError::Malformed(_) => ErrorKind::Failed,
             ClientError::NotDone(_) | ClientError::Unknown(_) => ErrorKind::Unreachable,
+            _ => ErrorKind::Failed,
         };
         Self::caused_by(kind, error)
     }

@@ -1,29 +1,13 @@
-//! Finds the [`Cause`] of an error that has only a text. No other module reads those texts.
+//! Finds the [`Cause`] of a server's error that has only a text. No other module reads those texts.
 //!
-//! etcd and the released servers send no cause, so a row must keep matching what they send. The released variants of
-//! [`ClientError`](crate::ClientError) hold only a text too, so [`message_with_cause`] keeps a server's cause readable in them.
+//! etcd and the first releases send no cause, so a row must keep matching what they send.
 
+pub(crate) use concur_core::ErrorCause as Cause;
 use concur_kv::KvError;
 use concur_kv::cross_txn::CrossError;
-pub(crate) use concur_proto::cause::ErrorCause as Cause;
+use concur_proto::cause::CauseMetadata;
 use std::sync::LazyLock;
 use tonic::Status;
-
-/// The start of the message for an applied write with an oversized reply.
-pub(crate) const APPLIED_PREFIX: &str = "the write was applied";
-/// The whole reasons of two errors of a transaction function, which arise in the client.
-pub(crate) const OWN_WRITE_CONFLICT: &str = "the function's own plain write has changed a key that it had read, in two attempts in a row, \
-    and both writes stay applied; write through the function's argument instead";
-pub(crate) const LOCK_LOST: &str = "the lock that the function requires is no longer held, so nothing was written";
-/// The whole reason of a [bound](crate::Client::bound) client's error.
-pub(crate) const HISTORY_ENDED: &str = "the namespace was restored, recovered or replaced (cause: history_mismatch)";
-/// The end of the reason for a keyspace's page or watch whose shard has another history.
-pub(crate) const POSITION_OUTDATED: &str = "was restored or recovered; read the keys again";
-
-/// Whether a refusal is that of a keyspace's page or watch whose shard has another history.
-pub(crate) fn is_position_outdated(reason: &str) -> bool {
-    reason.ends_with(POSITION_OUTDATED)
-}
 
 /// Where a text stands in a server's message.
 #[derive(Debug, Clone, Copy)]
@@ -71,8 +55,8 @@ static TEXTS: LazyLock<Vec<(Cause, Position, String)>> = LazyLock::new(|| {
         (Cause::LeaseNotFound, Whole, KvError::LeaseNotFound.text()),
         (Cause::LeaseExists, Whole, KvError::LeaseExists.text()),
         (Cause::StaleSequencer, Start, "concur: the sequencer is not that of the current leader".into()),
-        (Cause::WriteApplied, Start, APPLIED_PREFIX.into()),
-        (Cause::WriteApplied, Start, format!("concur: {APPLIED_PREFIX}")),
+        (Cause::WriteApplied, Start, "the write was applied".into()),
+        (Cause::WriteApplied, Start, "concur: the write was applied".into()),
         (Cause::OutcomeUnknown, End, "the command may still be applied".into()),
         (Cause::ReadOnlyShard, End, CrossError::ReadOnly.to_string()),
         (Cause::TooManyDeletes, End, CrossError::TooManyDeletes.to_string()),
@@ -121,15 +105,6 @@ impl DecodeCause for Cause {
     }
 }
 
-/// The message of a status. It names the status's cause if this release does not know the wording.
-pub(crate) fn message_with_cause(status: &Status) -> String {
-    let message = status.message();
-    match Cause::attached_to(status) {
-        Some(cause) if cause != Cause::quoted_in(message).pop().unwrap_or(Cause::Other) => format!("{message}{}", suffix(cause)),
-        _ => message.to_owned(),
-    }
-}
-
 /// Why a server has cancelled a watch of etcd's API, which has no field for a cause. The reason may wrap a whole status.
 #[cfg(feature = "admin")]
 pub(crate) fn cause_of_cancelled_watch(reason: &str) -> Cause {
@@ -163,7 +138,7 @@ mod tests {
 
             let expected = Cause::ALL.iter().copied().find(|cause| cause.name() == expected).unwrap_or(Cause::Other);
             assert_eq!(Cause::of(&status), expected, "{message}");
-            assert_eq!(crate::ClientError::Refused(message_with_cause(&status)).error_cause(), expected, "{message}");
+            assert_eq!(crate::error::status_failure(&status).cause(), expected, "{message}");
         }
     }
 

@@ -10,7 +10,7 @@ use crate::connection::address::is_same_address;
 use crate::connection::cluster_check::ClusterCheck;
 use crate::connection::members::LEVEL_METADATA_KEY;
 use crate::connection::scope::Scope;
-use crate::error::texts::POSITION_OUTDATED;
+use crate::error::{failure_in, is_unknown_namespace, position_outdated};
 use crate::etcd_fallback::{describe_missing_service, lacks_admin_service};
 use crate::retry::attempt::{Attempt, AttemptFailure, RetryPlan, with_timeout};
 use crate::{Client, ClientError, Options, Store};
@@ -129,7 +129,7 @@ impl Router {
         let map = self.lock().map.clone();
         if covers_ranges(&map) {
             match request(map).await {
-                Err(error) if error.is_unknown_namespace() => {}
+                Err(error) if is_unknown_namespace(&error) => {}
                 result => return result,
             }
         }
@@ -180,7 +180,7 @@ impl Router {
         let mut anonymous = clients.clone();
         anonymous.retain(|client| self.options.login.is_some() && client.inner.auth.generation() == 0);
         for chunk in anonymous.chunks(PARALLEL_LOGINS_MAX) {
-            let log_in = |client: Client| async move { client.inner.ensure_login(client.deadline()).await.map_err(ClientError::from) };
+            let log_in = |client: Client| async move { client.inner.ensure_login(client.deadline()).await };
             try_join_all(chunk.iter().cloned().map(log_in).collect()).await?;
         }
         Ok(clients.into_iter().map(Store::of).collect())
@@ -260,20 +260,20 @@ pub(crate) fn no_route() -> ClientError {
 }
 
 pub(crate) fn refused(reason: impl ToString) -> ClientError {
-    ClientError::Refused(reason.to_string())
+    ClientError::Refused(reason.to_string().into())
 }
 
 /// Fails if a shard has answered from another history than that of a cursor or an earlier page. Earlier releases may name none.
 pub(crate) fn check_history(shard: &str, expected: Option<Epoch>, actual: Option<Epoch>) -> Result<(), ClientError> {
     if expected.zip(actual).is_some_and(|(expected, actual)| expected != actual) {
-        return Err(refused(format!("the position is from another history: {shard} {POSITION_OUTDATED}")));
+        return Err(position_outdated(shard));
     }
     Ok(())
 }
 
 /// Adds the shard's name to the error of an outage.
 pub(crate) fn name_shard(shard: &str, error: ClientError) -> ClientError {
-    if let ClientError::NotDone(reason) = error { ClientError::NotDone(format!("shard {shard}: {reason}")) } else { error }
+    if let ClientError::NotDone(_) = error { ClientError::NotDone(failure_in(format!("shard {shard}"), &error)) } else { error }
 }
 
 /// Runs calls in parallel, and returns their results in order. The first error cancels the rest.
@@ -283,7 +283,7 @@ pub(crate) async fn try_join_all<T: Send + 'static>(
     let mut tasks: JoinSet<_> = calls.into_iter().enumerate().map(|(index, call)| async move { (index, call.await) }).collect();
     let mut results = BTreeMap::new();
     while let Some(joined) = tasks.join_next().await {
-        let (index, result) = joined.map_err(|error| ClientError::Unknown(error.to_string()))?;
+        let (index, result) = joined.map_err(|error| ClientError::Unknown(error.to_string().into()))?;
         results.insert(index, result?);
     }
     Ok(results.into_values().collect())

@@ -1,11 +1,10 @@
 //! Splits a keyspace's transaction into one part per shard, and merges the parts' reads.
 
 use super::router::{Router, refused, split};
-use crate::error::texts::{APPLIED_PREFIX, Cause};
-use crate::retry::call_failure::CallFailure;
+use crate::error::write_applied;
 use crate::store::MISMATCHED_REPLY;
 use crate::transaction::read_in_pages;
-use crate::{ClientError, Transaction, TransactionOutcome};
+use crate::{ClientError, ErrorCause, Failure, Transaction, TransactionOutcome};
 use bytes::Bytes;
 use concur_kv::cross_txn::{CrossError, STORES_MAX, check_part_size, is_large_part};
 use concur_kv::keyspace::{KeyspaceMap, RangeMerge, ShardRange};
@@ -28,7 +27,7 @@ pub struct KeyspaceTxnReply {
 
 impl KeyspaceTxnReply {
     pub(super) fn into_read(self) -> Result<RangeAnswer, ClientError> {
-        let lost = || ClientError::Unknown(format!("{APPLIED_PREFIX}, but its reply was lost or too large"));
+        let lost = || write_applied("the write was applied, but its reply was lost or too large");
         self.reads.ok_or_else(lost)?.pop().ok_or(MISMATCHED_REPLY)
     }
 }
@@ -48,9 +47,7 @@ pub(super) async fn run(router: &Router, txn: &Txn) -> Result<KeyspaceTxnReply, 
         match router.is_current(&map, &ranges).await {
             Ok(true) => return Ok(reply),
             _ if has_written => {
-                return Err(ClientError::Unknown(format!(
-                    "{APPLIED_PREFIX}, but may have missed the keys of a route that was added meanwhile"
-                )));
+                return Err(write_applied("the write was applied, but may have missed the keys of a route that was added meanwhile"));
             }
             Ok(false) => {}
             Err(error) => return Err(error),
@@ -82,7 +79,7 @@ async fn commit(router: &Router, map: Arc<KeyspaceMap>, txn: &Txn) -> Result<Key
             let home = txn.success.iter().find_map(|op| if let Op::Put(put) = op { map.shard_of(&put.key) } else { None });
             let home = &stores[shards.iter().position(|shard| Some(shard.as_str()) == home).unwrap_or(0)];
             let transaction = stores.iter().zip(parts).fold(Transaction::new(), |transaction, (store, part)| transaction.part(store, part));
-            match transaction.preferred_home(home).commit_parts().await.map_err(explain_limit)? {
+            match transaction.preferred_home(home).commit().await.map_err(explain_limit)? {
                 TransactionOutcome::Committed { parts, pending } => (parts.into_iter().map(|part| part.reads).collect(), pending),
                 TransactionOutcome::ConditionFailed { .. } => return Ok(KeyspaceTxnReply::default()),
                 outcome => return Err(outcome.into_error()),
@@ -150,12 +147,12 @@ fn bounds(op: &Op) -> (&Bytes, &Bytes) {
 }
 
 /// Gives the limits of a part the remedies that a keyspace has.
-fn explain_limit(failure: CallFailure) -> ClientError {
-    match failure.cause {
-        Cause::TooManyDeletes => refused(format!("{}, or delete per shard (--per-shard)", failure.error.reason())),
-        Cause::LeasedKey => refused(
-            "an atomic request across shards may touch leased keys in only one shard; below feature level 6, read without --atomic; or delete with --per-shard",
-        ),
-        _ => failure.error,
-    }
+fn explain_limit(error: ClientError) -> ClientError {
+    let ClientError::Refused(failure) = &error else { return error };
+    let message = match failure.cause() {
+        ErrorCause::TooManyDeletes => format!("{failure}, or delete per shard (--per-shard)"),
+        ErrorCause::LeasedKey => "an atomic request across shards may touch leased keys in only one shard; below feature level 6, read without --atomic; or delete with --per-shard".into(),
+        _ => return error,
+    };
+    ClientError::Refused(Failure::new(failure.cause(), message))
 }

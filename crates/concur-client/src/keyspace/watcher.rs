@@ -1,6 +1,7 @@
 //! [`KeyspaceWatcher`] merges one [`Watcher`] per shard. Each reads one reply ahead, and the cursor advances only on delivery.
 
 use super::router::{Router, check_history, name_shard, no_route, refused, try_join_all};
+use crate::error::failure_in;
 use crate::{Change, ClientError, Watch, Watcher};
 use concur_kv::Revision;
 use concur_kv::keyspace::{KeyspaceMap, ShardRange, WatchCursor};
@@ -190,7 +191,7 @@ fn new_route_error(error: ClientError, refusal_count: &mut u32) -> ClientError {
     if *refusal_count > NEW_ROUTE_REFUSALS_MAX || matches!(error, ClientError::Compacted { .. }) {
         return error;
     }
-    ClientError::NotDone(format!("a new route cannot be watched yet: {}", error.reason()))
+    ClientError::NotDone(failure_in("a new route cannot be watched yet", &error))
 }
 
 /// Opens the watches of the shards that are not `known`. A shard that the cursor lacks is newer than it, and starts at its beginning.

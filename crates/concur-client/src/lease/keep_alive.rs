@@ -4,6 +4,7 @@
 //! So a late renewal is *hedged*: another one goes to the next member, and the first reply counts.
 
 use crate::connection::nearest::{NearestMember, Route};
+use crate::error::is_history_ended;
 use crate::lease::now;
 use crate::retry::attempt::{Attempt, AttemptFailure, RetryPlan, with_timeout};
 use crate::store::MISMATCHED_REPLY;
@@ -121,7 +122,7 @@ impl KeepAlive {
             let may_hedge = requests.len() < client.members.candidates().len();
             tokio::select! {
                 biased;
-                Some(result) = requests.join_next() => return result.unwrap_or_else(|error| Err(ClientError::Unknown(error.to_string()))),
+                Some(result) = requests.join_next() => return result.unwrap_or_else(|error| Err(ClientError::Unknown(error.to_string().into()))),
                 () = tokio::time::sleep(self.interval() / HEDGES_PER_INTERVAL), if may_hedge => {}
             }
             client.fail_over(&member);
@@ -141,7 +142,7 @@ impl KeepAlive {
 
 async fn renew_natively(store: &Store, id: LeaseId) -> Result<i64, ClientError> {
     let reply = match store.execute(Command::LeaseRenew { ids: vec![id] }).await {
-        Err(error) if error.is_history_ended() => return Err(KvError::LeaseNotFound.into()),
+        Err(error) if is_history_ended(&error) => return Err(KvError::LeaseNotFound.into()),
         result => result?,
     };
     match reply.value {

@@ -1,5 +1,6 @@
 //! The leader's loop, which runs a function during each term of a leadership.
 
+use crate::error::is_restore_refusal;
 use crate::{ClientError, Lock, LockError, LockOptions, Store};
 use bytes::Bytes;
 use std::sync::Arc;
@@ -105,7 +106,7 @@ async fn ends_only_the_term(lock: &Lock, error: &ClientError) -> bool {
         return false;
     }
     // The restore of another shard or namespace leaves the lock alone.
-    if error.is_transient() || error.is_lock_lost() || error.is_restore_refusal() {
+    if error.is_transient() || error.is_lock_lost() || is_restore_refusal(error) {
         return true;
     }
 

@@ -81,7 +81,8 @@ impl Store {
     ///
     /// As for [`query`](Self::query), and [`ClientError::Refused`] if the namespace is ordered per key or has over 10,000 leases.
     pub async fn lock_names(&self) -> Result<Vec<Bytes>, ClientError> {
-        let refusal = |reason: &str| Err(ClientError::Refused(format!("cannot search for locks: this namespace {reason}; name the lock")));
+        let refusal =
+            |reason: &str| Err(ClientError::Refused(format!("cannot search for locks: this namespace {reason}; name the lock").into()));
         let Answer::Leases { ids: leases, .. } = self.query(Level::Strong, Query::Leases).await?.value else {
             return Err(MISMATCHED_REPLY);
         };

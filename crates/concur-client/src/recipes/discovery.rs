@@ -1,6 +1,7 @@
 //! Service discovery: a leased key per instance. Background tasks keep an instance registered, and a client's copy of the set current.
 
 use super::{Keys, POLL_INTERVAL, always, answers, key_stem, needs_new_lease, when};
+use crate::error::log_denial;
 use crate::lease::now;
 use crate::retry::outage::retry_if_lazy;
 use crate::{ClientError, Keyspace, Lease, Level, Store};
@@ -200,7 +201,7 @@ impl Registration {
     /// As for [`Lease::revoke`]. The instance is then removed when its lease expires.
     pub async fn deregister(self) -> Result<(), ClientError> {
         drop(self.stop);
-        self.task.await.unwrap_or_else(|error| Err(ClientError::Unknown(format!("the registration's task has ended: {error}"))))
+        self.task.await.unwrap_or_else(|error| Err(ClientError::Unknown(format!("the registration's task has ended: {error}").into())))
     }
 }
 
@@ -270,5 +271,5 @@ impl Registrar {
 }
 
 fn log_denied_key(key: &Keys, error: ClientError) -> ClientError {
-    error.log_denied_keys(|| format!("the key `{}`", String::from_utf8_lossy(&key.key)))
+    log_denial(error, || format!("the key `{}`", String::from_utf8_lossy(&key.key)))
 }

@@ -23,6 +23,7 @@ pub use discovery::{Discovery, Instances, Registration, Service};
 pub use document::{Document, DocumentVersion};
 pub use group::{Group, Membership, View};
 
+use crate::error::log_denial;
 use crate::store::MISMATCHED_REPLY;
 use crate::{ClientError, Store, Watch};
 use bytes::Bytes;
@@ -72,7 +73,7 @@ impl Keys {
 
     /// Logs this prefix after a store's denial.
     fn log_denied_prefix(&self, error: ClientError) -> ClientError {
-        error.log_denied_keys(|| format!("the prefix `{}`", String::from_utf8_lossy(&self.key)))
+        log_denial(error, || format!("the prefix `{}`", String::from_utf8_lossy(&self.key)))
     }
 
     fn query(&self) -> RangeQuery {
@@ -162,7 +163,9 @@ async fn retry<T, F: Future<Output = Result<T, ClientError>>>(request: impl Fn()
 async fn require_total_order(store: &Store, keys: &Keys, recipe: &str) -> Result<(), ClientError> {
     store.check_single_shard(keys.encoded_name()).await?;
     if store.is_ordered_per_key(&keys.key).await? {
-        return Err(ClientError::Refused(format!("this namespace is ordered per key; a {recipe} needs a namespace with a total order")));
+        return Err(ClientError::Refused(
+            format!("this namespace is ordered per key; a {recipe} needs a namespace with a total order").into(),
+        ));
     }
     Ok(())
 }

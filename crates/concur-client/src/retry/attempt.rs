@@ -8,8 +8,9 @@ use crate::connection::pool::PING_TIMEOUT;
 use crate::connection::scope::{Scope, locate};
 use crate::connection::search::Node;
 use crate::error::texts::{Cause, DecodeCause};
-use crate::error::{ClientError, ErrorClass, classify, is_grpc_response, proves_not_applied, rejection_reason, root_cause_message};
-use crate::retry::call_failure::CallFailure;
+use crate::error::{
+    ClientError, ErrorClass, Failure, classify, endpoint_name, is_grpc_response, proves_not_applied, rejection_reason, status_failure,
+};
 use crate::retry::failures::failure_of;
 use crate::retry::retry_loop::{Failover, RepeatPolicy, RetryState};
 use crate::retry::retry_pushback;
@@ -84,11 +85,11 @@ impl From<Status> for AttemptFailure {
     }
 }
 
-impl From<AttemptFailure> for CallFailure {
+impl From<AttemptFailure> for ClientError {
     fn from(failure: AttemptFailure) -> Self {
         match failure {
-            AttemptFailure::Failed(status) | AttemptFailure::StillRunning(status) => Self::of_status(&status, ClientError::Unknown),
-            AttemptFailure::Expired => ClientError::NotDone(EXPIRED_MESSAGE.into()).into(),
+            AttemptFailure::Failed(status) | AttemptFailure::StillRunning(status) => Self::Unknown(status_failure(&status)),
+            AttemptFailure::Expired => Self::NotDone(EXPIRED_MESSAGE.into()),
         }
     }
 }
@@ -160,23 +161,23 @@ pub(crate) struct MemberFailover<'c> {
     /// The namespace's id when that attempt began.
     namespace_id: Option<u64>,
     last_status: Option<Status>,
-    last_error: String,
-    /// The last error of a node that did not refer to others. It explains an outage better than a referral does.
-    member_error: Option<String>,
+    last_failure: Option<Failure>,
+    /// The last failure at a node that did not refer to others. It explains an outage better than a referral does.
+    member_failure: Option<Failure>,
 }
 
 impl Failover for MemberFailover<'_> {
     type Target = Attempt;
     type Failure = AttemptFailure;
-    type Error = CallFailure;
+    type Error = ClientError;
 
-    async fn choose_target(&mut self, state: RetryState) -> Result<Attempt, CallFailure> {
+    async fn choose_target(&mut self, state: RetryState) -> Result<Attempt, ClientError> {
         if let Some(status) = self.last_status.clone() {
             if self.is_tls_misconfigured(&status) {
                 return Err(self.final_failure(state));
             }
             if !state.may_be_applied && self.plan.unapplied_deadline.is_some_and(|deadline| Instant::now() > deadline) {
-                return Err(CallFailure::of_status(&status, ClientError::NotDone));
+                return Err(ClientError::NotDone(status_failure(&status)));
             }
         }
 
@@ -194,7 +195,7 @@ impl Failover for MemberFailover<'_> {
         }
     }
 
-    async fn handle_failure(&mut self, failure: AttemptFailure, state: RetryState) -> Result<Option<Duration>, CallFailure> {
+    async fn handle_failure(&mut self, failure: AttemptFailure, state: RetryState) -> Result<Option<Duration>, ClientError> {
         let status = match failure {
             AttemptFailure::Failed(status) => status,
             AttemptFailure::StillRunning(status) => {
@@ -233,8 +234,8 @@ impl<'c> MemberFailover<'c> {
             node: None,
             namespace_id: None,
             last_status: None,
-            last_error: String::new(),
-            member_error: None,
+            last_failure: None,
+            member_failure: None,
         }
     }
 
@@ -256,21 +257,26 @@ impl<'c> MemberFailover<'c> {
         let node = self.current_node();
         // A member also says this of an unused session or a committed query, which would contradict the final error.
         let is_harmless = !state.has_effect() && Cause::of(status) == Cause::OutcomeUnknown;
-        let cause = if is_harmless { "no reply was received".into() } else { root_cause_message(status) };
+        let reason = if is_harmless { Failure::from("no reply was received") } else { status_failure(status) };
         self.last_status = Some(status.clone());
-        self.last_error = format!("{prefix}{}: {cause}", node.address);
+
+        let name = endpoint_name(&node.address);
+        let mut message = format!("{prefix}{name}: {reason}");
         if let Some(lookup) = concur_tls::lookup_failure(&node.address).filter(|lookup| *lookup != failure_of(status)) {
-            self.last_error += &format!(" ({lookup})");
+            message += &format!(" ({lookup})");
         }
+        let mut failure = Failure::new(reason.cause(), message);
         if classify(status) != ErrorClass::WrongMember {
-            self.member_error = Some(self.last_error.clone());
-        } else if let Some(member_error) = &self.member_error {
-            self.last_error = format!("{member_error}; {}: {}", node.address, status.message());
+            self.member_failure = Some(failure.clone());
+        } else if let Some(member_failure) = &self.member_failure {
+            let cause = if reason.cause() == Cause::Other { member_failure.cause() } else { reason.cause() };
+            failure = Failure::new(cause, format!("{member_failure}; {name}: {}", status.message()));
         }
+        self.last_failure = Some(failure);
     }
 
     /// Chooses the member of the retry, and returns the pause before it, or the request's error.
-    pub(crate) async fn back_off(&mut self, status: &Status, class: ErrorClass, state: RetryState) -> Result<Duration, CallFailure> {
+    pub(crate) async fn back_off(&mut self, status: &Status, class: ErrorClass, state: RetryState) -> Result<Duration, ClientError> {
         self.record_failure(status, state);
         let node = self.current_node();
         let location = self.locate_after(status, class, &node).await;
@@ -283,11 +289,7 @@ impl<'c> MemberFailover<'c> {
         }
         if members.is_none() && !is_referral_open && self.is_final(status, class, &node).await {
             // This attempt was rejected, but an earlier one may still be applied.
-            return Err(if state.may_be_applied {
-                self.final_failure(state)
-            } else {
-                CallFailure::of_status(status, ClientError::Refused)
-            });
+            return Err(if state.may_be_applied { self.final_failure(state) } else { ClientError::Refused(status_failure(status)) });
         }
         if class != ErrorClass::Busy || node.record_overload() >= OVERLOAD_TIME_MAX {
             self.leave(&node, class, members).await;
@@ -394,11 +396,9 @@ impl<'c> MemberFailover<'c> {
     }
 
     /// The error of a request that has used up its time or its retries, or whose outcome is unknown.
-    pub(crate) fn final_failure(&self, state: RetryState) -> CallFailure {
-        let cause = self.last_status.as_ref().map_or(Cause::Other, Cause::of);
-        let message = crate::error::name_in_process_member(if self.last_error.is_empty() { EXPIRED_MESSAGE } else { &self.last_error });
-        let error = if state.may_be_applied { ClientError::Unknown(message) } else { ClientError::NotDone(message) };
-        CallFailure { cause, error }
+    pub(crate) fn final_failure(&self, state: RetryState) -> ClientError {
+        let failure = self.last_failure.clone().unwrap_or_else(|| EXPIRED_MESSAGE.into());
+        if state.may_be_applied { ClientError::Unknown(failure) } else { ClientError::NotDone(failure) }
     }
 }
 

@@ -138,7 +138,9 @@ impl Cache {
         let key = key.as_ref();
         if !key.starts_with(&self.prefix) {
             let (key, prefix) = (key.escape_ascii(), self.prefix.escape_ascii());
-            return Err(ClientError::Refused(format!("the key `{key}` is outside the cached prefix `{prefix}`: read it from the store")));
+            return Err(ClientError::Refused(
+                format!("the key `{key}` is outside the cached prefix `{prefix}`: read it from the store").into(),
+            ));
         }
         self.read_with(|state| state.entries.get(key).cloned())
     }
@@ -164,7 +166,7 @@ impl Cache {
         let has_reached = |state: &CacheState| state.revision >= revision && state.history().is_none_or(|it| it.epoch >= store_epoch);
         match timeout(self.timeout, state.wait_for(|state| state.error.is_some() || has_reached(state))).await {
             Ok(Ok(state)) => state.error.clone().map_or(Ok(()), Err),
-            _ => Err(ClientError::NotDone(format!("the cache did not reach revision {} within {:?}", revision.0, self.timeout))),
+            _ => Err(ClientError::NotDone(format!("the cache did not reach revision {} within {:?}", revision.0, self.timeout).into())),
         }
     }
 
@@ -175,7 +177,7 @@ impl Cache {
         if age > age_max && !self.options.degrade {
             let message =
                 format!("a quorum last confirmed the cache {age:.1?} ago, but `staleness_max` is {age_max:?}: retry, or set `degrade`");
-            return Err(ClientError::NotDone(message));
+            return Err(ClientError::NotDone(message.into()));
         }
         let rounded_age = Duration::from_millis(age.as_millis() as u64 + 1).min(age_max);
         let level = if age > age_max { Level::Monotonic } else { Level::Bounded(rounded_age) };

@@ -1,6 +1,6 @@
 //! Undoes a deletion from the store's history.
 
-use crate::error::ClientError;
+use crate::error::{ClientError, failure_in};
 use crate::store::Store;
 use crate::watch::Watch;
 use bytes::Bytes;
@@ -39,14 +39,18 @@ impl Store {
         let range = RangeQuery { key: key.into(), range_end: range_end.into(), revision, ..RangeQuery::default() };
         let mut counts = Undeleted::default();
         match self.restore_range(range, &mut counts).await {
-            Err(ClientError::Store(KvError::Compacted) | ClientError::Compacted { .. }) => Err(ClientError::Refused(format!(
-                "the history before revision {revision} is compacted or erased, so only a backup can have the keys; {} were restored. \
+            Err(ClientError::Store(KvError::Compacted) | ClientError::Compacted { .. }) => Err(ClientError::Refused(
+                format!(
+                    "the history before revision {revision} is compacted or erased, so only a backup can have the keys; {} were restored. \
                  If only some of them were erased, restore narrower ranges",
-                counts.restored
+                    counts.restored
+                )
+                .into(),
+            )),
+            Err(error) if counts.restored > 0 => Err(ClientError::Unknown(failure_in(
+                format!("{} keys were restored, and a repetition restores the rest", counts.restored),
+                &error,
             ))),
-            Err(error) if counts.restored > 0 => {
-                Err(ClientError::Unknown(format!("{} keys were restored, and a repetition restores the rest: {error}", counts.restored)))
-            }
             result => result.map(|()| counts),
         }
     }
@@ -58,7 +62,7 @@ impl Store {
         let mut page = self.range(Level::Strong, query.clone()).await?.value;
         let remaining = self.range(Level::Strong, RangeQuery { count_only: true, ..deletion.clone() }).await?.value;
         if page.kvs.is_empty() || remaining.count > 0 {
-            return Err(ClientError::Refused(format!("revision {} did not delete this key or range", deletion.revision)));
+            return Err(ClientError::Refused(format!("revision {} did not delete this key or range", deletion.revision).into()));
         }
 
         let deleted_again = self.keys_deleted_after(deletion, remaining.revision).await?;

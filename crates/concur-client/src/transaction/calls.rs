@@ -3,10 +3,8 @@
 use super::ticket::Ticket;
 use crate::client::Client;
 use crate::connection::pipeline::Call;
-use crate::error::texts::{Cause, DecodeCause};
-use crate::error::{ClientError, rejection_reason, root_cause_message};
+use crate::error::{ClientError, Failure, failure_in, rejection_reason, status_failure};
 use crate::retry::attempt::{Attempt, AttemptFailure, QueryCost, RetryPlan, with_timeout};
-use crate::retry::call_failure::CallFailure;
 use concur_core::{Epoch, GroupId};
 use concur_kv::cross_txn::{CrossCommand, CrossError, CrossReply, Guard, StoreId, is_large_part};
 use concur_kv::{Account, Txn};
@@ -53,7 +51,7 @@ impl Client {
             let call = async { attempt.node.transactions_client().await?.begin(request).await };
             match with_timeout(attempt.timeout(), call).await {
                 Ok(response) => Ok(Ticket::parse(response.get_ref(), requested_at)),
-                Err(status) => Ok(Err(self.refusal_or_retry(status)?.error)),
+                Err(status) => Ok(Err(self.refusal_or_retry(status)?)),
             }
         };
         let ticket = self.inner.run_attempts(RetryPlan::read(deadline), begin).await??;
@@ -71,29 +69,37 @@ impl Client {
         if ticket.has_large_parts || self.ticket(Duration::ZERO, true, deadline).await?.has_large_parts {
             return Ok(());
         }
-        Err(ClientError::Refused(format!("namespace {}: {feature} needs feature level 7; upgrade every member first", self.namespace())))
+        Err(ClientError::Refused(
+            format!("namespace {}: {feature} needs feature level 7; upgrade every member first", self.namespace()).into(),
+        ))
     }
 
     /// Returns the reply, and whether all members that must confirm it have done so. A commit fails with
     /// [`ClientError::NotDone`] only if no copy of it can be applied.
-    pub(crate) async fn execute_cross(&self, command: &CrossCommand, deadline: Instant) -> Result<(CrossReply, bool), CallFailure> {
+    pub(crate) async fn execute_cross(&self, command: &CrossCommand, deadline: Instant) -> Result<(CrossReply, bool), ClientError> {
         // A new login starts new attempts, which must not forget the earlier ones.
         let may_be_applied = AtomicBool::new(false);
         match self.inner.with_login(deadline, || self.send_cross(command, &may_be_applied, deadline)).await {
-            Err(CallFailure { cause, error: ClientError::NotDone(reason) }) if is_commit(command) && may_be_applied.load(Relaxed) => {
-                Err(CallFailure { cause, error: ClientError::Unknown(reason) })
-            }
+            Err(ClientError::NotDone(failure)) if is_commit(command) && may_be_applied.load(Relaxed) => Err(ClientError::Unknown(failure)),
             result => result,
         }
     }
 
     /// Adds the namespace's name to the error of an outage.
     pub(super) fn with_name(&self, error: ClientError) -> ClientError {
-        if error.is_transient() { ClientError::NotDone(format!("namespace {}: {}", self.namespace(), error.reason())) } else { error }
+        if error.is_transient() { ClientError::NotDone(self.named_failure(&error)) } else { error }
     }
 
-    pub(super) fn rejection(&self, error: CrossError) -> CallFailure {
-        CallFailure::of_part(self.namespace(), error)
+    /// The error for the store's rejection of its part.
+    pub(super) fn rejection(&self, rejection: CrossError) -> ClientError {
+        match rejection {
+            CrossError::Store(error) => error.into(),
+            rejection => ClientError::Refused(self.named_failure(&rejection.into())),
+        }
+    }
+
+    pub(super) fn named_failure(&self, error: &ClientError) -> Failure {
+        failure_in(format!("namespace {}", self.namespace()), error)
     }
 
     async fn send_cross(
@@ -101,7 +107,7 @@ impl Client {
         command: &CrossCommand,
         may_be_applied: &AtomicBool,
         deadline: Instant,
-    ) -> Result<(CrossReply, bool), CallFailure> {
+    ) -> Result<(CrossReply, bool), ClientError> {
         let mut plan = if is_commit(command) { RetryPlan::idempotent_write(deadline) } else { RetryPlan::read(deadline) };
         if is_commit(command) && !may_be_applied.load(Relaxed) {
             plan.unapplied_deadline = Some(Instant::now() + COMMIT_SEARCH_TIME_MAX);
@@ -140,12 +146,12 @@ impl Client {
     }
 
     /// Returns the refusal that ends a request, or else the failure for the retry loop.
-    fn refusal_or_retry(&self, status: Status) -> Result<CallFailure, AttemptFailure> {
+    fn refusal_or_retry(&self, status: Status) -> Result<ClientError, AttemptFailure> {
         match rejection_reason(&status) {
             // A wrong scope has the code of a wrong member, but every member would report it.
             Some(Reason::NotReady) => {
-                let message = format!("namespace {}: {}", self.namespace(), root_cause_message(&status));
-                Ok(CallFailure { cause: Cause::of(&status), error: ClientError::Refused(message) })
+                let refusal = ClientError::Refused(status_failure(&status));
+                Ok(ClientError::Refused(self.named_failure(&refusal)))
             }
             // `Begin` refers to the members with etcd's code, which would hide their own errors.
             Some(Reason::NotMember) => {

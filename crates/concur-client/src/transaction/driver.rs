@@ -7,7 +7,6 @@ use super::ticket::Ticket;
 use crate::client::Client;
 use crate::error::ClientError;
 use crate::error::texts::Cause;
-use crate::retry::call_failure::CallFailure;
 use crate::retry::random_nonzero;
 use crate::transaction::function_run::waits_for_function;
 use concur_kv::Txn;
@@ -25,14 +24,14 @@ pub(super) struct Driver {
     age: Age,
     deadline: Instant,
     /// Each part's first rejection, or else its first failure.
-    errors: BTreeMap<usize, CallFailure>,
+    errors: BTreeMap<usize, ClientError>,
     /// The parts with a write that some members have not confirmed under `everywhere`.
     unconfirmed: BTreeSet<usize>,
 }
 
 /// The end of a coordinator.
 pub(super) struct Completion {
-    pub(super) result: Result<TransactionOutcome, CallFailure>,
+    pub(super) result: Result<TransactionOutcome, ClientError>,
     refused_part: Option<usize>,
     /// Present if a function should run again.
     pub(super) turn: Option<Reservations>,
@@ -41,7 +40,7 @@ pub(super) struct Completion {
 impl Completion {
     /// The participant that has refused its part because of a leased key, and so must be the home.
     pub(super) fn leased_part(&self) -> Option<usize> {
-        self.refused_part.filter(|_| self.result.as_ref().is_err_and(|failure| failure.cause == Cause::LeasedKey))
+        self.refused_part.filter(|_| self.result.as_ref().is_err_and(|error| error.error_cause() == Cause::LeasedKey))
     }
 }
 
@@ -50,7 +49,7 @@ impl Driver {
         Self { clients, age, deadline, errors: BTreeMap::new(), unconfirmed: BTreeSet::new() }
     }
 
-    pub(super) fn coordinator(&self, parts: Vec<Txn>, home: usize, ticket: Ticket) -> Result<Coordinator, CallFailure> {
+    pub(super) fn coordinator(&self, parts: Vec<Txn>, home: usize, ticket: Ticket) -> Result<Coordinator, ClientError> {
         // A snapshot of one store takes no lock, and so waits for no turn.
         let takes_locks = !matches!(&parts[..], [only] if only.is_read_only());
         if takes_locks && self.clients.iter().zip(&parts).any(|(client, part)| waits_for_function(client.namespace(), part)) {
@@ -124,20 +123,20 @@ impl Driver {
         }
     }
 
-    fn record_error(&mut self, part: usize, command: &CrossCommand, failure: CallFailure) -> Option<CrossReply> {
-        let reply = match &failure.error {
+    fn record_error(&mut self, part: usize, command: &CrossCommand, failure: ClientError) -> Option<CrossReply> {
+        let reply = match &failure {
             ClientError::NotDone(_) if is_commit(command) => Some(CrossReply::NotApplied),
             error if error.is_transient() => None,
             // `finish` replaces the reason.
             _ => Some(CrossReply::Refused(CrossError::InvalidParts)),
         };
-        if self.errors.get(&part).is_none_or(|first| first.error.is_transient() && !failure.error.is_transient()) {
+        if self.errors.get(&part).is_none_or(|first| first.is_transient() && !failure.is_transient()) {
             self.errors.insert(part, failure);
         }
         reply
     }
 
-    fn finish(mut self, outcome: TxnOutcome) -> Result<TransactionOutcome, CallFailure> {
+    fn finish(mut self, outcome: TxnOutcome) -> Result<TransactionOutcome, ClientError> {
         let name = |part: usize| self.clients[part].namespace().to_owned();
         match outcome {
             TxnOutcome::Committed { parts, pending } => {
@@ -150,14 +149,12 @@ impl Driver {
             TxnOutcome::Refused { part, error } => Err(self
                 .errors
                 .remove(&part)
-                .filter(|failure| !failure.error.is_transient())
+                .filter(|failure| !failure.is_transient())
                 .unwrap_or_else(|| self.clients[part].rejection(error))),
             TxnOutcome::Unavailable { part } => {
-                let reason = self
-                    .errors
-                    .get(&part)
-                    .map_or("the transaction was aborted, because it took too long".into(), |failure| failure.error.reason());
-                Err(ClientError::NotDone(format!("namespace {}: {reason}", name(part))).into())
+                let too_slow = || ClientError::NotDone("the transaction was aborted, because it took too long".into());
+                let error = self.errors.remove(&part).unwrap_or_else(too_slow);
+                Err(ClientError::NotDone(self.clients[part].named_failure(&error)))
             }
         }
     }

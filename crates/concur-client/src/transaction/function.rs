@@ -7,11 +7,10 @@ use super::reservations::Reservations;
 use super::ticket::Ticket;
 use super::view::{RequiredLocks, RunRecord, Source, TransactionView};
 use super::write_claims::WriteClaim;
-use crate::error::texts::{LOCK_LOST, OWN_WRITE_CONFLICT};
+use crate::error::{lock_lost, own_write_conflict};
 use crate::keyspace::router::refused;
-use crate::retry::call_failure::CallFailure;
 use crate::transaction::function_run::{FunctionRun, invalidates_function, is_inside_function};
-use crate::{Client, ClientError, ErrorCause, Keyspace, Store};
+use crate::{Client, ClientError, ErrorCause, Failure, Keyspace, Store};
 use bytes::Bytes;
 use concur_kv::Txn;
 use concur_kv::cross_txn::{Age, Guard, StoreId};
@@ -128,11 +127,11 @@ where
         if let Some(RequiredLocks { store, check, .. }) = locks
             && !Box::pin(store.txn(check)).await?.value.succeeded
         {
-            return Err(refused(LOCK_LOST));
+            return Err(lock_lost());
         }
         own_write_count = if run.has_invalidated_itself() { own_write_count + 1 } else { 0 };
         if own_write_count == OWN_WRITE_ATTEMPTS_MAX {
-            return Err(ClientError::NotDone(OWN_WRITE_CONFLICT.into()));
+            return Err(own_write_conflict());
         }
         if Instant::now() >= deadline {
             return Err(TransactionOutcome::Conflict.into_error());
@@ -228,11 +227,12 @@ impl Runner {
             Ok(TransactionOutcome::ConditionFailed { .. }) => Ok(false),
             Ok(_) if self.turn.is_some() => Ok(false),
             Ok(outcome) => Err(outcome.into_error()),
-            Err(failure) if failure.cause == ErrorCause::LeasedKey => {
-                Err(refused("a function that writes may touch leased keys in only one namespace or shard"))
+            Err(error) if error.error_cause() == ErrorCause::LeasedKey => {
+                let message = "a function that writes may touch leased keys in only one namespace or shard";
+                Err(ClientError::Refused(Failure::new(ErrorCause::LeasedKey, message)))
             }
-            Err(CallFailure { error: ClientError::Refused(_), .. }) if self.has_new_history(&parts).await => Ok(false),
-            Err(failure) => Err(failure.error),
+            Err(ClientError::Refused(_)) if self.has_new_history(&parts).await => Ok(false),
+            Err(error) => Err(error),
         }
     }
 

@@ -1,7 +1,7 @@
 //! [`TransactionView`] routes and records the reads and writes of a transaction function.
 
 use super::ticket::Ticket;
-use crate::error::texts::LOCK_LOST;
+use crate::error::{is_unknown_namespace, lock_lost};
 use crate::keyspace::router::{Router, refused, split};
 use crate::transaction::function_run::FunctionRun;
 use crate::watch::prefix_range;
@@ -82,7 +82,7 @@ impl TransactionView {
         let keys = Vec::from_iter(keys.into_iter().map(Into::<Bytes>::into));
         match Box::pin(self.prefetch(&keys)).await {
             // The single reads fetch the routes again.
-            Err(error) if error.is_unknown_namespace() => {}
+            Err(error) if is_unknown_namespace(&error) => {}
             result => self.note_error(result)?,
         }
         try_join_all(Vec::from_iter(keys.into_iter().map(|key| self.get(key)))).await
@@ -159,7 +159,7 @@ impl TransactionView {
         let (client, ticket) = self.note_error(self.enlist(lock.store().client().clone()).await)?;
         // A restore brings the lock's keys back, so its guard may hold in a later history.
         if lock.bound_store().client().bound_history().is_some_and(|history| ticket.id.home.history > history.epoch) {
-            return self.note_error(Err(refused(LOCK_LOST)));
+            return self.note_error(Err(lock_lost()));
         }
 
         let guard = lock.sequencer().guard();

@@ -156,9 +156,9 @@ async fn cache_and_watch_reject_another_history() {
     let cache = reader.cache("p/", LENIENT_OPTIONS).await.unwrap();
     let mut watcher = reader.watch(Watch { key: "p/strange".into(), ..Watch::default() }).await.unwrap();
     proxy.send_replace(Some(address(&other_cluster, 0)));
-    assert!(matches!(watcher.next_retrying().await, Err(ClientError::Refused(message)) if message.contains("another history")));
+    assert!(matches!(watcher.next_retrying().await, Err(ClientError::Refused(message)) if message.to_string().contains("another history")));
     wait_until(|| cache.entries().inspect(|cached_entries| assert!(cached_entries.value.is_empty())).is_err()).await;
-    assert!(matches!(cache.entries(), Err(ClientError::Refused(message)) if message.contains("another history")));
+    assert!(matches!(cache.entries(), Err(ClientError::Refused(message)) if message.to_string().contains("another history")));
 }
 
 #[tokio::test]

@@ -72,10 +72,10 @@ async fn per_key_namespace_is_served_at_every_member() {
     let range_query = RangeQuery { key: "key".into(), range_end: "kez".into(), ..RangeQuery::default() };
     assert_eq!(store.range(Level::Strong, range_query).await.unwrap().value.count, 3);
     let error = store.watch(Watch { key: "shared".into(), ..Watch::default() }).await.unwrap_err();
-    assert!(matches!(&error, ClientError::Refused(message) if message.contains("ordered per key")), "{error}");
+    assert!(matches!(&error, ClientError::Refused(message) if message.to_string().contains("ordered per key")), "{error}");
     let unknown_namespace = Store::open(Options { namespace: "nowhere".into(), ..options_for(0) }).unwrap();
     let error = unknown_namespace.put("k", "v").await.unwrap_err();
-    assert!(matches!(&error, ClientError::Refused(message) if message.contains("nowhere")), "{error}");
+    assert!(matches!(&error, ClientError::Refused(message) if message.to_string().contains("nowhere")), "{error}");
     cluster.stop().await.unwrap();
 }
 
@@ -194,7 +194,8 @@ async fn refused_connection_reports_not_applied() {
     loop {
         let store = Store::open(Options { timeout, ..Options::new([address.clone()]) }).unwrap();
         let error = store.put("k", "v").await.unwrap_err();
-        let ClientError::NotDone(last_error) = &error else { panic!("{error}") };
+        let ClientError::NotDone(failure) = &error else { panic!("{error}") };
+        let last_error = failure.to_string();
         if last_error.contains(&address) {
             break;
         }

@@ -66,7 +66,7 @@ async fn token_of_another_history_is_rejected_until_reset() {
     let fresh_client = store_at(&cluster, 0, "default");
     fresh_client.client().merge_token(&foreign_token).unwrap();
     let error = fresh_client.get("k", Level::Causal).await.unwrap_err();
-    assert!(matches!(&error, ClientError::Refused(message) if message.contains("another history")), "{error}");
+    assert!(matches!(&error, ClientError::Refused(message) if message.to_string().contains("another history")), "{error}");
     fresh_client.put("k", "w").await.expect("a write does not depend on the token");
     assert!(fresh_client.get("k", Level::Causal).await.is_err(), "reads still depend on the token");
     fresh_client.client().reset_token();

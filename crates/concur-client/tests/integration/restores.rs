@@ -4,7 +4,7 @@ use crate::admin::start_sole_member;
 use concur_client::admin::{Admin, RestoreOptions, SavedBackup};
 use concur_client::directory::{DirectoryRequest, KeyspaceChange, NewRoute, Placement, Survival};
 use concur_client::kv::{KvError, LeaseId};
-use concur_client::{CacheOptions, ClientError, Keyspace, Level, Lock, LockError, LockOptions, Options, Store};
+use concur_client::{CacheOptions, ClientError, ErrorCause, Failure, Keyspace, Level, Lock, LockError, LockOptions, Options, Store};
 use concur_testkit::{POLL_INTERVAL, TIMEOUT};
 use std::net::SocketAddr;
 use std::path::Path;
@@ -149,7 +149,7 @@ async fn keyspace_that_was_created_again_is_refused() {
     admin.send(DirectoryRequest::change_keyspace("players", KeyspaceChange::Remove { force: true })).await.unwrap();
     let later = create().await;
 
-    let is_refused = |error| matches!(error, ClientError::Refused(reason) if reason.contains("created again"));
+    let is_refused = |error| matches!(error, ClientError::Refused(reason) if reason.to_string().contains("created again"));
     wait_until("the refusal", async || former.put("stale", "").await.is_err_and(is_refused)).await;
     assert_eq!(later.get("stale", Level::Strong).await.unwrap().value, None);
     cluster.stop().await.unwrap();
@@ -249,14 +249,13 @@ async fn refusal_during_another_shards_restore_ends_only_the_term() {
     let store = admin.store("default").await.unwrap();
 
     let wrong_scope = "another namespace of the transaction is not in the scope `bank`, or has just been recovered or restored";
-    let reasons = [
-        "the scope `bank` is partly restored, so the transaction would lose a part; `concur status` shows what remains".to_owned(),
-        "the namespace has been recovered or restored since the client began to use it; run the transaction again".to_owned(),
-        "the position is from another history: users.00000001.000 was restored or recovered; read the keys again".to_owned(),
-        format!("{wrong_scope} (cause: unavailable)"),
-        wrong_scope.to_owned(),
+    let errors = [
+        concur_kv::cross_txn::CrossError::HistoryChanged.into(),
+        concur_kv_api::error::position_outdated("users.00000001.000"),
+        ClientError::Refused(Failure::new(ErrorCause::Unavailable, wrong_scope)),
+        ClientError::Refused(wrong_scope.into()),
     ];
-    let mut errors = reasons.into_iter().map(ClientError::Refused);
+    let mut errors = errors.into_iter();
     let fail = |_| std::future::ready(Err::<(), _>(errors.next().unwrap()));
     let result = timeout(TIMEOUT, store.lead("election", "", LockOptions::new(TTL), fail)).await.unwrap();
 

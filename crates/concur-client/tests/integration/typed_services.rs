@@ -202,7 +202,7 @@ async fn client_without_a_namespace_learns_that_it_has_reached_a_store() {
         client.subscribe::<u32>("events", None).await.map(drop),
     ];
     for error in results.map(client_error) {
-        assert!(matches!(&error, ClientError::Refused(reason) if reason.contains("key-value store")), "{error}");
+        assert!(matches!(&error, ClientError::Refused(reason) if reason.to_string().contains("key-value store")), "{error}");
     }
 }
 

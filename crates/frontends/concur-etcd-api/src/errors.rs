@@ -2,11 +2,12 @@
 //!
 //! The table matches etcd 3.7.3. Conversions that only one service needs are in that service's module.
 
+use concur_core::ErrorCause;
 use concur_http::overload::{OverloadCause, overload_status};
 pub(crate) use concur_kv_grpc::{kv_error_status, oversized_status, rejection_status, token_rejection_status};
 use concur_kv_service::StoreRequestError;
 use concur_kv_service::watch::{CreateError, StreamEndReason};
-use concur_proto::cause::ErrorCause;
+use concur_proto::cause::CauseMetadata;
 use tonic::{Code, Status};
 
 /// An error that etcd's clients recognise.

@@ -38,11 +38,12 @@ use tonic::body::Body;
 use tonic::{Code, Status};
 
 use crate::LargeRange;
+use concur_core::ErrorCause;
 use concur_http::overload::{PUSHBACK_HEADER, unread_responses_status};
 use concur_http::scheduling::{mark_bulk, request_task, response_budget};
 use concur_http::{HttpRules, RequestMemoryBudget, ResponseFuture, copy_metadata, text_response};
 use concur_kv_grpc::not_applied;
-use concur_proto::cause::ErrorCause;
+use concur_proto::cause::CauseMetadata;
 use concur_proto::metadata::{MEMBERS, NOT_APPLIED, REASON, REMEDY};
 pub(crate) use machines::handle_machine_request;
 pub use machines::is_machine_path;

@@ -6,9 +6,10 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use concur_core::ErrorCause;
 use concur_kv::{Answer, Command, LeaseId, Query, Reply};
 use concur_node::random::random_id;
-use concur_proto::cause::ErrorCause;
+use concur_proto::cause::CauseMetadata;
 use concur_proto::etcdserverpb as pb;
 use concur_proto::etcdserverpb::lease_server::Lease;
 use tokio_stream::Stream;

@@ -10,6 +10,7 @@ use crate::private_metrics::with_caller_monitor;
 use crate::{Etcd, EtcdLimits, Hosting, SNAPSHOTS_MAX, admin_http, gateway, refuse_unknown_header, unary};
 use bytes::Bytes;
 use concur_access::{AccessControl, NamespaceCache};
+use concur_core::ErrorCause;
 use concur_http::{
     CallFuture, Http2Service, HttpRules, RequestBody, RequestMemoryBudget, Responder, ResponseFuture, TrafficCounters, is_grpc,
 };
@@ -17,7 +18,7 @@ use concur_kv_grpc::{not_applied, not_hosted_status, primary_redirection};
 use concur_kv_service::StoreHandle;
 use concur_node::monitor::Monitor;
 use concur_node::{GroupEntry, Identity};
-use concur_proto::cause::ErrorCause;
+use concur_proto::cause::CauseMetadata;
 use concur_proto::grpc::health::v1::health_server::HealthServer;
 use http::{HeaderMap, HeaderValue, Request, Response};
 use hyper::body::Incoming;

@@ -22,10 +22,10 @@
 
 use super::errors::token_rejection_status;
 use super::{Etcd, RequestContext, rejection_status};
-use concur_core::{Level, ReadToken};
+use concur_core::{ErrorCause, Level, ReadToken};
 use concur_kv::Revision;
 use concur_node::handle::TokenRequest;
-use concur_proto::cause::ErrorCause;
+use concur_proto::cause::CauseMetadata;
 use http::HeaderValue;
 use std::time::Instant;
 use tonic::metadata::{MetadataMap, MetadataValue};

@@ -5,7 +5,7 @@ use crate::call_meter::response_bytes;
 use crate::kv::split_request;
 use crate::metrics::Call;
 use bytes::Bytes;
-use concur_core::{Footprint, Wire};
+use concur_core::{ErrorCause, Footprint, Wire};
 use concur_http::scheduling::{admit_in_order, connection_id};
 use concur_kv::cross_txn::{
     Age, CrossCommand, CrossError, CrossReply, Decision, Guard, Inquiry, PartState, PreparedPart, StoreId, TxnId, Vote, check_part_size,
@@ -16,6 +16,7 @@ use concur_node::DirectoryHandle;
 use concur_node::handle::{ClientId, Level};
 use concur_node::log_loss::ACCESS_RECORD;
 use concur_node::requests::{RequestMeter, annotate};
+use concur_proto::cause::CauseMetadata;
 use concur_proto::concur::txn::v1 as pb;
 use concur_proto::etcdserverpb::{RangeResponse, TxnRequest};
 use pb::Outcome;
@@ -76,7 +77,7 @@ impl Etcd {
             let refusal = cross_error_status(CrossError::NotInScope);
             // A store that was restored from a backup without the scope is about to join it again.
             let is_joining = directory.local_copy().is_some_and(|copy| copy.txn_scope(store.id.group).is_some());
-            return Err(if is_joining { concur_proto::cause::ErrorCause::Unavailable.attach(refusal) } else { refusal });
+            return Err(if is_joining { ErrorCause::Unavailable.attach(refusal) } else { refusal });
         }
 
         let feature_level = self.store.serving_state().feature_level();

@@ -16,11 +16,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use concur_core::ErrorCause;
 use concur_kv::{
     Answer, Command, Compare, DeleteRange, KeyValue, LeaseId, Op, OpReply, Put, Query, RangeQuery, Relation, Reply, Revision, SortOrder,
     SortTarget, Target, Txn,
 };
-use concur_proto::cause::ErrorCause;
+use concur_proto::cause::CauseMetadata;
 use concur_proto::etcdserverpb::ResponseHeader;
 use tokio_stream::StreamExt;
 use tonic::{Code, Status};

@@ -2,9 +2,10 @@
 
 use crate::metrics::Call;
 use crate::{Etcd, RequestContext};
+use concur_core::ErrorCause;
 use concur_kv::{Account, Command, Txn};
 use concur_kv_service::auth::Credentials;
-use concur_proto::cause::ErrorCause;
+use concur_proto::cause::CauseMetadata;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use tonic::{Code, Request, Status};

@@ -3,10 +3,11 @@
 use crate::metadata::{directory_error_status, not_applied, rejection};
 use crate::routing::{absence_status, locate_response};
 use concur_access::{Absence, Location, Namespaces};
+use concur_core::ErrorCause;
 use concur_directory::{Directory, keyspace_of_shard};
 use concur_kv::keyspace::{ForeignKey, ShardAssignment};
 use concur_node::{CheckedCopy, GroupEntry};
-use concur_proto::cause::ErrorCause;
+use concur_proto::cause::CauseMetadata;
 use concur_proto::concur::admin::v1::rejection::Reason;
 use concur_proto::concur::admin::v1::{LocateKeyspaceResponse, LocateResponse, RouteLocation};
 use std::collections::BTreeMap;

@@ -1,7 +1,7 @@
 //! Passes a gRPC call's metadata, summary and status to its [`RequestMeter`], and observes the keys of sampled writes.
 
 use bytes::Bytes;
-use concur_core::Footprint;
+use concur_core::{ErrorCause, Footprint};
 use concur_http::overload::PUSHBACK_HEADER;
 use concur_http::scheduling::client_address;
 use concur_kv::{Command, Kv, LazyRange, Op, RangeQuery, SortTarget, Txn};
@@ -10,7 +10,7 @@ use concur_measure::{REGION_HEADER, Read, Write, WriteSample};
 use concur_node::handle::Level;
 use concur_node::requests::{CallInfo, Outcome, RequestLog, RequestMeter, RequestRecord};
 use concur_node::{GroupEntry, measurement_time};
-use concur_proto::cause::ErrorCause;
+use concur_proto::cause::CauseMetadata;
 use concur_proto::metadata::NOT_APPLIED;
 use http::HeaderMap;
 use std::sync::Arc;

@@ -2,10 +2,10 @@
 
 use crate::metadata::{not_applied, rejection};
 use concur_access::{Absence, Location, MemberLocation, Namespaces};
-use concur_core::GroupId;
+use concur_core::{ErrorCause, GroupId};
 use concur_directory::PRIMARY_ALIAS;
 use concur_directory::proto::url_of;
-use concur_proto::cause::ErrorCause;
+use concur_proto::cause::CauseMetadata;
 use concur_proto::concur::admin::v1 as pb;
 use concur_proto::concur::admin::v1::rejection::Reason;
 use tonic::Status;

@@ -2,13 +2,14 @@
 //!
 //! Client libraries match on the exact code and text, so both are part of every API that returns them.
 
+use concur_core::ErrorCause;
 use concur_http::overload::{OverloadCause, PUSHBACK_HEADER, TOO_MANY_REQUESTS, overload_status};
 use concur_kv::{KvError, Oversized};
 use concur_kv_service::StoreRequestError;
 use concur_kv_service::auth::AuthError;
 use concur_kv_service::erasure::ErasureError;
 use concur_node::handle::{Refused, TokenRefused};
-use concur_proto::cause::ErrorCause;
+use concur_proto::cause::CauseMetadata;
 use std::time::Instant;
 use tonic::{Code, Status};
 

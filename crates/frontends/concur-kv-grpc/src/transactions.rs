@@ -3,7 +3,7 @@
 use crate::metadata::rejection;
 use crate::status::{kv_error_status, rejection_status};
 use bytes::Bytes;
-use concur_core::{Epoch, RESERVATION_DELAY, Wire};
+use concur_core::{Epoch, ErrorCause, RESERVATION_DELAY, Wire};
 use concur_directory::{AdminRequest, Directory, StoreFate};
 use concur_kv::cross_txn::{
     CrossCommand, CrossError, CrossReply, CrossStatus, FenceState, Inquiry, InquiryAnswer, LARGE_PART_LEVEL, SNAPSHOT_LEVEL, STORES_MAX,
@@ -13,7 +13,7 @@ use concur_kv::{Account, Kv, KvError, Txn};
 use concur_kv_service::StoreHandle;
 use concur_node::handle::{ClientId, Level};
 use concur_node::{DirectoryHandle, GroupEntry};
-use concur_proto::cause::ErrorCause;
+use concur_proto::cause::CauseMetadata;
 use concur_proto::concur::admin::v1::rejection::Reason;
 use std::pin::Pin;
 use std::sync::Arc;

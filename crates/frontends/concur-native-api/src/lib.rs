@@ -63,10 +63,10 @@ use concur_kv_grpc::{
     ResponseLimit, check_namespace_id, denial_status, describe_status, measure_error, namespace_response, paced, planned_members_message,
     start_meter, token_rejection_status,
 };
-use concur_proto::cause::ErrorCause;
+use concur_proto::cause::CauseMetadata;
 
 use bytes::Bytes;
-use concur_core::{Level, ReadToken, SessionId, Wire};
+use concur_core::{ErrorCause, Level, ReadToken, SessionId, Wire};
 use concur_directory::health::{open_cluster_warning, open_namespace_warning};
 use concur_kv::cross_txn::{CrossCommand, CrossError};
 use concur_kv::{Command, Oversized};

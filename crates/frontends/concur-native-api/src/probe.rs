@@ -2,11 +2,11 @@
 //! serve the namespace, and contacts no other node. Like `Locate`, it needs no user.
 
 use crate::NativeFrontend;
-use concur_core::Wire;
+use concur_core::{ErrorCause, Wire};
 use concur_directory::alarms::{DIVERGED_METADATA_KEY, INCONSISTENT_ALARM, INCONSISTENT_METADATA_KEY};
 use concur_directory::{ClusterIdentity, PRIMARY_ALIAS};
 use concur_node::handle::MemberState;
-use concur_proto::cause::ErrorCause;
+use concur_proto::cause::CauseMetadata;
 use concur_proto::concur::v1 as pb;
 use std::time::Duration;
 use tonic::metadata::{MetadataMap, MetadataValue};

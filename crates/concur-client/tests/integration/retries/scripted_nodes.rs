@@ -4,6 +4,7 @@ use bytes::Bytes;
 use concur_client::ErrorCause;
 use concur_client::kv::{self, KvError};
 use concur_core::Wire;
+use concur_proto::cause::CauseMetadata;
 use concur_proto::concur::admin::v1::rejection::Reason;
 use concur_proto::metadata::{NAMESPACE_ID, NOT_APPLIED, REASON};
 use http_body_util::{BodyExt, Full};

@@ -5,7 +5,7 @@ use crate::access::{credentials_of, store_of};
 use crate::pinned_views::ViewId;
 use crate::{CATCH_UP_TIMEOUT, NativeFrontend, check_namespace_header, rejection_status};
 use concur_access::{AdminScope, Caller};
-use concur_core::GroupId;
+use concur_core::{ErrorCause, GroupId};
 use concur_directory::AuditEvent;
 use concur_kv::KvError;
 use concur_kv::cross_txn::{Age, CrossCommand, CrossReply, all_keys_exclusively};
@@ -13,7 +13,7 @@ use concur_kv_grpc::{TransactionStore, check_namespace_id, denial_status, kv_err
 use concur_kv_service::erasure::ErasureStore;
 use concur_node::handle::Level;
 use concur_node::{DirectoryHandle, GroupEntry};
-use concur_proto::cause::ErrorCause;
+use concur_proto::cause::CauseMetadata;
 use pb::cut_backup_request::Step;
 use std::sync::Arc;
 use std::time::Duration;

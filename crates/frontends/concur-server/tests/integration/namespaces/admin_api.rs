@@ -163,7 +163,7 @@ async fn check_recreation(cluster: &TestCluster) {
         }
     }
 
-    let is_replaced = |error| matches!(error, ClientError::Refused(reason) if reason.contains("created again"));
+    let is_replaced = |error| matches!(error, ClientError::Refused(reason) if reason.to_string().contains("created again"));
     for store in [&pinned, &unpinned] {
         assert!(store.put("k", "").await.is_err_and(is_replaced));
         assert!(store.get("k", Level::Strong).await.is_err_and(is_replaced));

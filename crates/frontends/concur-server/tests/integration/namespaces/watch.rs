@@ -22,7 +22,7 @@ async fn watch_ends_instead_of_resuming_in_a_namespace_of_the_same_name() {
     for _ in 0..2 {
         let result = watcher.next().await;
         assert!(
-            matches!(&result, Err(ClientError::Refused(reason)) if reason.contains("`orders` was removed during the watch")),
+            matches!(&result, Err(ClientError::Refused(reason)) if reason.to_string().contains("`orders` was removed during the watch")),
             "{result:?}"
         );
     }
