@@ -1,8 +1,7 @@
 //! Nodes that distribute five namespaces with different strategies across threads.
 
 use crate::cluster;
-use concur_client::kv::RangeQuery;
-use concur_client::{Level, Options, Store, Watch};
+use concur_client::{Options, Store, Watch};
 use concur_proto::etcdserverpb::{DefragmentRequest, maintenance_client::MaintenanceClient};
 use concur_testkit::grpc::channel;
 use concur_testkit::{Cluster, CommandExt, Signal, TIMEOUT, wait_until};
@@ -118,11 +117,9 @@ impl Writers {
 
     async fn assert_stored_at(&self, cluster: &Cluster, checked_member: usize) {
         for (namespace, member, count) in &self.acknowledged_counts {
-            let (count, key, range_end) = (count.load(Relaxed), format!("k/{member}/").into(), format!("k/{member}0").into());
-            let stored_entries = open_store(cluster, checked_member, namespace)
-                .range(Level::Strong, RangeQuery { key, range_end, ..Default::default() })
-                .await;
-            let stored_entries: BTreeMap<_, _> = stored_entries.unwrap().value.kvs.into_iter().map(|kv| (kv.key, kv.value)).collect();
+            let count = count.load(Relaxed);
+            let stored_entries = open_store(cluster, checked_member, namespace).get_prefix(format!("k/{member}/")).await;
+            let stored_entries: BTreeMap<_, _> = stored_entries.unwrap().into_iter().map(|kv| (kv.key, kv.value)).collect();
             for (key, value) in (0..count).map(|n| Self::entry(namespace, *member, n)) {
                 assert!(
                     stored_entries.get(key.as_bytes()).is_some_and(|stored_entries| *stored_entries == value),
@@ -150,7 +147,7 @@ async fn restarts_with_different_thread_counts_lose_no_acknowledged_writes() {
             thread_counts.map(|count| NAMESPACES.len().min(count))
         );
     }
-    let _open_watch = open_store(&cluster, 0, "raft").watch(Watch { key: "idle".into(), ..Watch::default() }).await.unwrap();
+    let _open_watch = open_store(&cluster, 0, "raft").watch(Watch::key("idle")).await.unwrap();
     cluster.process(0).signal(Signal::TERM);
     assert!(wait_for_exit_without_panic(&mut cluster, 0).await.success(), "{}", cluster.log_tails());
     cluster.start(0);
@@ -228,7 +225,7 @@ async fn full_disk_rejects_writes_on_every_thread_until_space_is_freed() {
     });
     for namespace in NAMESPACES {
         let store = open_store(&cluster, 0, namespace);
-        assert!(store.get("first", Level::Strong).await.unwrap().value.is_some());
+        assert!(store.get("first").await.unwrap().is_some());
         store.delete("first").await.unwrap();
         short_timeout_store(&cluster, namespace).put("refused", "").await.unwrap_err();
     }
@@ -241,7 +238,7 @@ async fn full_disk_rejects_writes_on_every_thread_until_space_is_freed() {
     writers.assert_stored_at(&cluster, 0).await;
     let store = open_store(&cluster, 0, "raft");
     for n in 0..acknowledged_count {
-        assert!(store.get(format!("v{n}"), Level::Strong).await.unwrap().value.is_some_and(|kv| kv.value == value), "v{n}");
+        assert!(store.get(format!("v{n}")).await.unwrap().is_some_and(|kv| kv.value == value), "v{n}");
     }
 }
 
@@ -330,7 +327,7 @@ async fn corrupt_state_on_an_extra_thread_stops_the_node() {
     file_contents.match_indices("sought").for_each(|(offset, _)| file.write_all_at(b"S", offset as u64).unwrap());
     let (reader, mut keys) = (short_timeout_store(&cluster, "raft"), keys().cycle());
     wait_until!(cluster, {
-        if let Ok(response) = reader.get(keys.next().unwrap(), Level::Strong).await {
+        if let Ok(response) = reader.get(keys.next().unwrap()).stamped().await {
             assert!(response.value.unwrap().value == value, "a corrupted value was served");
         }
         cluster.log(0).contains("read its file")

@@ -104,10 +104,9 @@ async fn median_write_latency(address: String, namespace: String, is_etcd: bool,
 async fn median_read_latency(address: &str, namespace: String, key: String, level: Level) -> Duration {
     let (store, mut latencies) =
         (Store::open(Options { namespace, prefer_nearest: false, ..Options::new([address]) }).unwrap(), Vec::new());
-    let query = concur_client::kv::RangeQuery { key: key.into(), ..Default::default() };
     for _ in 0..101 {
         let started_at = Instant::now();
-        assert_eq!(store.range(level, query.clone()).await.unwrap().value.kvs.len(), 1);
+        assert!(store.get(&key).level(level).await.unwrap().is_some());
         latencies.push(started_at.elapsed());
     }
     latencies.sort_unstable();

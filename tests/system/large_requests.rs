@@ -1,8 +1,7 @@
 //! Responses above the size limit, and bursts of small requests. `tests/released/large_requests.py` checks their memory use.
 
 use crate::{cluster, concur};
-use concur_client::kv::{DeleteRange, RangeQuery};
-use concur_client::{Level, Options, Store};
+use concur_client::{Options, Store};
 use concur_proto::etcdserverpb as pb;
 use concur_proto::etcdserverpb::lease_client::LeaseClient;
 use concur_proto::etcdserverpb::request_op::Request;
@@ -48,14 +47,13 @@ async fn oversized_responses_are_streamed_or_report_whether_the_write_was_applie
     let timeout = concur_testkit::TIMEOUT;
     let options = Options { answer_bytes_max: 128 << 20, timeout, attempt_time_max: timeout, ..Options::new(cluster.client_addresses()) };
     let store = Store::open(options).unwrap();
-    let range =
-        store.range(Level::Strong, RangeQuery { key: "f/".into(), range_end: "f0".into(), ..Default::default() }).await.unwrap().value;
+    let range = store.get_prefix("f/").await.unwrap();
     assert!(
         range.count == VALUE_COUNT as u64
             && range.kvs.len() == VALUE_COUNT
             && range.kvs.iter().all(|kv| kv.value == value && kv.version == 1)
     );
-    let error = store.delete_range(DeleteRange { key: "f/".into(), range_end: "f0".into(), prev_kv: true }).await.map(drop).unwrap_err();
+    let error = store.delete_prefix("f/").with_previous().await.map(drop).unwrap_err();
     assert!(error.was_applied() && error.to_string().starts_with("the write was applied"), "{error}");
     assert_eq!(cluster.range(0, prefix_request()).await.count, 0);
 }

@@ -8,8 +8,8 @@ mod service;
 mod terminal;
 
 use crate::{SHORT_TIMEOUTS, cluster, concur};
-use concur_client::kv::{Command as StoreCommand, Compare, Op, Put, RangeQuery, Relation, Target, Txn};
-use concur_client::{Level, LockError, LockMode, LockOptions, LockState, Options, Store};
+use concur_client::kv::{Command as StoreCommand, Compare, Op, Put, Relation, Target, Txn};
+use concur_client::{LockError, LockMode, LockOptions, LockState, Options, Store};
 use concur_proto::concur::lock::v1 as pb;
 use concur_proto::concur::lock::v1::locks_client::LocksClient;
 use concur_proto::v3lockpb::{LockRequest, UnlockRequest, lock_client::LockClient};
@@ -30,9 +30,8 @@ async fn start(size: usize) -> (Cluster, Store) {
 }
 
 async fn wait_for_queue(store: &Store, name: &str, length: u64) {
-    let query = RangeQuery { key: format!("{name}/").into(), range_end: format!("{name}0").into(), count_only: true, ..Default::default() };
     let wait = async {
-        while store.range(Level::Strong, query.clone()).await.unwrap().value.count != length {
+        while store.get_prefix(format!("{name}/")).count_only().await.unwrap().count != length {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
@@ -71,16 +70,17 @@ async fn service_library_etcd_and_single_key_clients_exclude_each_other() {
     let put = Op::Put(Put { key: "n".into(), lease: old_lease.id(), ..Put::default() });
     let take_key = Txn { compare: vec![is_free], success: vec![put], failure: vec![] };
     let reader = store.acquire("n", LockOptions::new(TTL).with_mode(LockMode::Shared)).await.unwrap();
-    assert!(!store.txn(take_key.clone()).await.unwrap().value.succeeded);
+    assert!(!store.txn(take_key.clone()).await.unwrap().succeeded);
     reader.release().await.unwrap();
-    let old_holder = store.txn(take_key).await.unwrap();
-    assert!(old_holder.value.succeeded && store.try_lock("n", TTL).await.unwrap().is_none());
+    let old_holder = store.execute(take_key).await.unwrap();
+    let concur_client::kv::Reply::Txn(old_reply) = old_holder.value else { panic!("{old_holder:?}") };
+    assert!(old_reply.succeeded && store.try_lock("n", TTL).await.unwrap().is_none());
     old_lease.revoke().await.unwrap();
 
     let held = service.acquire(request(None)).await.unwrap().into_inner();
     assert_eq!(service.acquire(request(Some(0))).await.unwrap().into_inner(), held, "a retry returns the same acquisition");
     let token = held.token.unwrap();
-    assert!((token.epoch, token.revision) > (old_holder.stamp.epoch, old_holder.value.revision.0 as u64));
+    assert!((token.epoch, token.revision) > (old_holder.stamp.epoch, old_reply.revision.0 as u64));
     service.proclaim(pb::ProclaimRequest { sequencer: held.sequencer.clone(), value: "me".into() }).await.unwrap();
     let mut leaders = service.observe(pb::LeaderRequest { name: "n".into() }).await.unwrap().into_inner();
     assert_eq!(leaders.message().await.unwrap().unwrap().value, "me");
@@ -148,7 +148,7 @@ async fn queues_survive_a_killed_member_a_compaction_and_a_new_strategy() {
     let mut observer = store.observe("election");
     assert_eq!(observer.next().await.unwrap().unwrap().value, "first");
 
-    let revision = store.put("other", "").await.unwrap().value.revision;
+    let revision = store.put("other", "").await.unwrap().revision;
     store.execute(StoreCommand::Compact { revision }).await.unwrap();
     cli(&cluster, &["strategy", "switch", "epaxos"]).assert_success();
     cluster.kill(0);

@@ -80,11 +80,11 @@ async fn run_watcher(addresses: Vec<String>, events: WatchedEvents) {
     let options = Options { timeout: TIMEOUT, retries_max: 1 << 20, ..Options::new(addresses) };
     let store = Store::open(options).unwrap();
     let (key, range_end) = unique_key_range();
-    let watch = Watch { key, range_end, revision: 1, ..Watch::default() };
+    let watch = Watch::range(key, range_end).starting_at(concur_client::kv::Revision(1)).report_outages();
     let mut watcher = store.watch(watch).await.unwrap();
     loop {
-        let changes = watcher.next().await.unwrap();
-        events.borrow_mut().extend(changes.into_iter().map(|change| (change.revision, change.key)));
+        let changes = watcher.next_batch().await.unwrap().unwrap();
+        events.borrow_mut().extend(changes.into_iter().map(|change| (change.revision.0.unsigned_abs(), change.key)));
     }
 }
 

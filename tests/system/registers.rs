@@ -146,7 +146,7 @@ impl Client {
     async fn put(&mut self, key: Bytes, value: Bytes) -> CallResult<()> {
         match self {
             Self::Etcd(kv) => with_timeout(kv.put(PutRequest { key, value, ..PutRequest::default() })).await.map(drop),
-            Self::Native(store) => with_timeout(store.put(key, value)).await.map(drop),
+            Self::Native(store) => with_timeout(store.put(key, value).into_future()).await.map(drop),
         }
     }
 
@@ -159,7 +159,7 @@ impl Client {
                 let compare = kv::Compare { key: register_key(writer), range_end: Bytes::new(), relation: kv::Relation::Less, target };
                 let put = kv::Put { key: register_key(writer), value: encode_number(n), ..kv::Put::default() };
                 let txn = kv::Txn { compare: vec![compare], success: vec![kv::Op::Put(put)], failure: Vec::new() };
-                Ok(with_timeout(store.txn(txn)).await?.value.succeeded)
+                Ok(with_timeout(store.txn(txn)).await?.succeeded)
             }
         }
     }
@@ -171,7 +171,7 @@ impl Client {
                 let range = RangeRequest { key: register_key(register), ..RangeRequest::default() };
                 with_timeout(client.range(range)).await?.into_inner().kvs.into_iter().next().map(|kv| kv.value)
             }
-            Self::Native(store) => with_timeout(store.get(register_key(register), Level::Strong)).await?.value.map(|kv| kv.value),
+            Self::Native(store) => with_timeout(store.get(register_key(register)).stamped()).await?.value.map(|kv| kv.value),
         })
     }
 
@@ -186,8 +186,7 @@ impl Client {
                 Ok(reply.kvs.into_iter().map(|kv| (kv.key, kv.value)).collect())
             }
             Self::Native(store) => {
-                let range = kv::RangeQuery { key, range_end, ..kv::RangeQuery::default() };
-                let response = store.range(Level::Eventual, range).await.map_err(|error| error.to_string())?.value;
+                let response = store.range(key, range_end).level(Level::Eventual).await.map_err(|error| error.to_string())?;
                 Ok(response.kvs.into_iter().map(|kv| (kv.key, kv.value)).collect())
             }
         }

@@ -3,8 +3,8 @@
 //! `CONCUR_SCRUB_KEYS` is the number of keys.
 
 use crate::binary;
-use concur_client::kv::{Op, Put, RangeQuery, Txn};
-use concur_client::{Level, Options, Store};
+use concur_client::kv::{Op, Put, Txn};
+use concur_client::{Options, Store};
 use concur_testkit::{Cluster, CommandExt, Server, TIMEOUT, TempDir, env_number};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -110,6 +110,5 @@ async fn scrub_under_writes_is_measured() {
     println!("`concur erase` took {:.1?}", started_at.elapsed());
     println!("{}", cluster.log(0).lines().find(|line| line.contains("scrubbed the state file")).expect("the node logs its scrub"));
     println!("data directory: {} MiB before, at most {} MiB more", initial_bytes >> 20, peak_bytes.saturating_sub(initial_bytes) >> 20);
-    let all_keys = RangeQuery { key: "key/".into(), range_end: "key0".into(), count_only: true, ..RangeQuery::default() };
-    assert_eq!(store.range(Level::Strong, all_keys).await.unwrap().value.count, key_count);
+    assert_eq!(store.get_prefix("key/").count_only().await.unwrap().count, key_count);
 }

@@ -93,9 +93,9 @@ async fn second_restore_of_a_snapshot_is_another_history() {
         stores.push(store);
     }
 
-    let error = stores[0].get("k", Level::ReadYourWrites).await.unwrap_err();
+    let error = stores[0].get("k").level(Level::ReadYourWrites).await.unwrap_err();
     assert!(error.to_string().contains("another history"), "{error}");
-    assert_eq!(stores[1].get("k", Level::ReadYourWrites).await.unwrap().value.unwrap().value, "kept");
+    assert_eq!(stores[1].get("k").level(Level::ReadYourWrites).await.unwrap().unwrap().value, "kept");
 }
 
 #[tokio::test]
@@ -107,7 +107,7 @@ async fn idle_watch_reports_progress_and_ends_when_the_other_members_hang() {
     let requests = tokio_stream::once(pb::WatchRequest { request: Some(create) });
     let mut replies = ConcurClient::new(channel(cluster.client_address(0))).watch(requests).await.unwrap().into_inner();
     replies.message().await.unwrap();
-    let revision = store.put("other", "").await.unwrap().value.revision;
+    let revision = store.put("other", "").await.unwrap().revision;
     store.execute(Command::Compact { revision }).await.unwrap();
     let check = async {
         while replies.message().await.unwrap().unwrap().revision < revision.0.unsigned_abs() {}

@@ -4,7 +4,7 @@
 //!
 //! The example starts an in-process cluster. `sdk/python/tests/client/test_manual.py` compares it with the pages.
 
-use concur_client::kv::{Compare, Op, Put, Relation, Target, Txn};
+use concur_client::kv::{Compare, Put, Txn};
 use concur_client::{ClientError, Level, LockOptions, Options, Store, Watch};
 use std::time::Duration;
 
@@ -14,12 +14,13 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     cluster.ready().await?;
     let endpoints = cluster.members().iter().map(|member| member.client_addresses()[0].to_string());
 
-    let options = Options { namespace: "default".into(), ..Options::new(endpoints) };
+    let options = Options::new(endpoints);
     let store = Store::open(options.clone())?;
 
     store.put("order/1", "book").await?;
-    let order = store.get("order/1", Level::Strong).await?.value.ok_or("no such order")?;
-    let orders = store.get_prefix("order/", Level::Strong).await?.value;
+    store.put("session/7", "ada").ttl(Duration::from_mins(30)).await?;
+    let order = store.get("order/1").await?.ok_or("no such order")?;
+    let orders = store.get_prefix("order/").level(Level::Causal).await?;
     println!("{} {}", order.value.escape_ascii(), orders.count); // book 1
 
     let register = store.run(|txn| async move {
@@ -32,31 +33,29 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     });
     println!("{}", register.await?); // true
 
-    let target = Target::Mod(order.mod_revision);
-    let unchanged = Compare { key: order.key, range_end: "".into(), relation: Relation::Equal, target };
-    let put = Op::Put(Put { key: "order/1".into(), value: "lamp".into(), ..Put::default() });
-    let result = store.txn(Txn { compare: vec![unchanged], success: vec![put], failure: vec![] }).await?;
-    println!("{}", result.value.succeeded); // true
+    let result = store.txn(Txn::when([Compare::unchanged(&order)]).then([Put::new("order/1", "lamp")])).await?;
+    println!("{}", result.succeeded); // true
 
-    let revision = u64::try_from(orders.revision.0)? + 1;
-    let mut watch = store.watch(Watch { revision, ..Watch::prefix("order/") }).await?;
-    println!("{}", watch.next_retrying().await?[0].key.escape_ascii()); // order/1
+    let mut changes = store.watch(Watch::prefix("order/").after(&orders)).await?;
+    if let Some(change) = changes.next().await {
+        println!("{}", change?.key.escape_ascii()); // order/1
+    }
 
     let lease = store.lease(Duration::from_secs(10)).await?;
-    store.put_with(Put { key: "worker/7".into(), value: "idle".into(), lease: lease.id(), ..Put::default() }).await?;
+    store.put("worker/7", "idle").lease(lease.id()).await?;
     lease.revoke().await?;
 
     store.put("colour", "green").await?;
     let token = store.client().token().to_string();
     let reader = Store::open(options)?;
     reader.client().merge_token(&token.parse()?)?;
-    let colour = reader.get("colour", Level::Causal).await?.value.ok_or("no colour")?;
+    let colour = reader.get("colour").level(Level::Causal).await?.ok_or("no colour")?;
     println!("{}", colour.value.escape_ascii()); // green
 
     let lock = store.acquire("report", LockOptions::new(Duration::from_secs(10))).await?;
-    let publish = Op::Put(Put { key: "published".into(), value: lock.token().to_string().into(), ..Put::default() });
-    let fenced = store.txn(Txn { compare: lock.sequencer().guard(), success: vec![publish], failure: vec![] }).await?;
-    println!("{}", fenced.value.succeeded); // true
+    let publish = Put::new("published", lock.token().to_string());
+    let fenced = store.txn(Txn::when(lock.sequencer().guard()).then([publish])).await?;
+    println!("{}", fenced.succeeded); // true
     lock.release().await?;
 
     Ok(cluster.stop().await?)

@@ -32,7 +32,7 @@ async fn main() -> Result {
 
     // Log in.
     let admin = Admin::open(Options { login: Some(Login::new("root", "secret")), ..options })?;
-    let revision = admin.store("default").await?.put("greeting", "hello").await?.value.revision;
+    let revision = admin.store("default").await?.put("greeting", "hello").await?.revision;
 
     // Add a learner, and start it. `AddVoter` would wait until the new member runs and has caught up.
     let newcomer = Newcomer { name: n2.name.clone(), peer: n2.peer.clone(), client: n2.client.clone(), ..Newcomer::default() };

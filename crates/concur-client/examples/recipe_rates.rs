@@ -72,7 +72,7 @@ async fn print_row(options: &Options, label: &str, measure: impl AsyncFn(&Run) -
         for _ in 0..client_count {
             // The first write connects and opens a session.
             let store = Store::open(options.clone())?;
-            revision = store.put("rates/ready", "").await?.value.revision.0;
+            revision = store.put("rates/ready", "").await?.revision.0;
             stores.push(store);
         }
         let (start, mut clients, client_count) = (Instant::now(), JoinSet::new(), client_count.try_into()?);

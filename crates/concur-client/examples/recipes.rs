@@ -4,8 +4,8 @@
 //!
 //! The example starts an in-process cluster, and checks each result.
 
-use concur_client::kv::{Op, Put, Txn};
-use concur_client::{Level, LockError, LockMode, LockOptions, Options, Store};
+use concur_client::kv::{Put, Txn};
+use concur_client::{LockError, LockMode, LockOptions, Options, Store};
 use std::num::NonZeroU32;
 use std::time::Duration;
 
@@ -34,12 +34,11 @@ async fn main() -> Result {
 
 async fn elect_leader(store: &Store) -> Result {
     let leader = store.campaign("scheduler", "10.0.0.7:8080", LockOptions::new(TTL)).await?;
-    let assign = Op::Put(Put { key: "jobs/1/worker".into(), value: "w3".into(), ..Put::default() });
-    let fenced_write = Txn { compare: leader.sequencer().guard(), success: vec![assign], failure: vec![] };
-    assert!(store.txn(fenced_write.clone()).await?.value.succeeded);
+    let fenced_write = Txn::when(leader.sequencer().guard()).then([Put::new("jobs/1/worker", "w3")]);
+    assert!(store.txn(fenced_write.clone()).await?.succeeded);
     leader.release().await?;
-    assert!(!store.txn(fenced_write).await?.value.succeeded);
-    assert!(store.get("jobs/1/worker", Level::Strong).await?.value.is_some_and(|entry| entry.version == 1));
+    assert!(!store.txn(fenced_write).await?.succeeded);
+    assert!(store.get("jobs/1/worker").await?.is_some_and(|entry| entry.version == 1));
     Ok(())
 }
 
@@ -101,7 +100,7 @@ async fn run_steps(store: &Store, id: &str) -> Result {
     for generation in steps.generation().await?..2 {
         store.put(format!("results/{generation}/{id}"), "done").await?;
         steps.wait(id, generation, TTL).await?;
-        assert!(store.get(format!("results/{generation}/c"), Level::Strong).await?.value.is_some());
+        assert!(store.get(format!("results/{generation}/c")).await?.is_some());
     }
     let mut inside = store.double_barrier("migration", THREE).enter(id, 0, TTL).await?;
     inside.leave().await?;
@@ -147,39 +146,18 @@ async fn replicate_log(store: &Store) -> Result {
 /// Short forms of the parts of a transaction.
 mod parts {
     use super::Result;
-    use bytes::Bytes;
-    use concur_client::kv::{Compare, DeleteRange, KeyValue, LeaseId, Op, OpReply, Put, RangeQuery, Relation, Revision, Target, TxnReply};
+    use concur_client::kv::{Compare, RangeQuery, Relation, Revision, Target};
     use concur_client::{ClientError, Store, Watch};
     use std::time::Duration;
 
     pub(super) fn equals(key: &str, target: Target) -> Compare {
-        Compare { key: key.to_owned().into(), range_end: Bytes::new(), relation: Relation::Equal, target }
-    }
-
-    pub(super) fn put(key: &str, value: Bytes, lease: LeaseId) -> Op {
-        Op::Put(Put { key: key.to_owned().into(), value, lease, ..Put::default() })
-    }
-
-    pub(super) fn delete(key: String, range_end: String) -> Op {
-        Op::DeleteRange(DeleteRange { key: key.into(), range_end: range_end.into(), prev_kv: false })
-    }
-
-    pub(super) fn range(key: String, range_end: String) -> RangeQuery {
-        RangeQuery { key: key.into(), range_end: range_end.into(), ..RangeQuery::default() }
-    }
-
-    /// The keys that the transaction's operation `index` has read.
-    pub(super) fn keys_read(reply: &TxnReply, index: usize) -> Result<&[KeyValue]> {
-        match reply.replies.get(index) {
-            Some(OpReply::Range(answer)) => Ok(&answer.kvs),
-            _ => Err("the reply does not match the request".into()),
-        }
+        Compare::new(key, Relation::Equal, target)
     }
 
     /// Returns after a change later than `revision`, or early. The time limit covers a member that is cut off.
     pub(super) async fn wait_for_change(store: &Store, RangeQuery { key, range_end, .. }: RangeQuery, revision: Revision) -> Result {
-        let watch = Watch { key, range_end, revision: revision.0.unsigned_abs() + 1, previous: false };
-        match tokio::time::timeout(Duration::from_secs(10), async { store.watch(watch).await?.next().await }).await {
+        let watch = Watch::range(key, range_end).starting_at(revision.next());
+        match tokio::time::timeout(Duration::from_secs(10), async { store.watch(watch).await?.next().await.transpose() }).await {
             Ok(Ok(_) | Err(ClientError::Compacted { .. })) | Err(_) => Ok(()),
             Ok(Err(error)) => Err(error.into()),
         }
@@ -189,10 +167,10 @@ mod parts {
 /// A queue that delivers each task at least once. A claim is a second key, with a lease that is never renewed.
 pub(crate) mod queue {
     use super::Result;
-    use super::parts::{delete, equals, keys_read, put, range, wait_for_change};
+    use super::parts::{equals, wait_for_change};
     use bytes::Bytes;
-    use concur_client::kv::{Command, LeaseId, Op, RangeQuery, Reply, SortTarget, Target, Txn};
-    use concur_client::{Level, Store};
+    use concur_client::Store;
+    use concur_client::kv::{Command, Compare, DeleteRange, LeaseId, Put, RangeQuery, Reply, SortTarget, Target, Txn};
     use std::time::Duration;
 
     pub(crate) struct Queue {
@@ -215,26 +193,23 @@ pub(crate) mod queue {
         /// Adds a task, unless the queue has one with this ID.
         pub(crate) async fn push(&self, id: &str, payload: impl Into<Bytes>) -> Result {
             let key = self.key("tasks", id);
-            let success = vec![put(&key, payload.into(), LeaseId::NONE)];
-            self.store.txn(Txn { compare: vec![equals(&key, Target::Version(0))], success, failure: vec![] }).await?;
+            let _ = self.store.txn(Txn::when([Compare::absent(&key)]).then([Put::new(&key, payload.into())])).await?;
             Ok(())
         }
 
         /// Waits for the oldest unclaimed task, and hides it from other workers for `time_limit`.
         pub(crate) async fn claim(&self, time_limit: Duration) -> Result<Task> {
             loop {
-                let claims = self.all("claims");
-                let claim_count = self.store.range(Level::Strong, RangeQuery { count_only: true, ..claims.clone() }).await?.value.count;
+                let claim_count = self.store.get_prefix(self.key("claims", "")).count_only().await?.count;
                 let oldest = RangeQuery { limit: i64::try_from(claim_count)? + 1, sort_target: SortTarget::Create, ..self.all("tasks") };
-                let reads = Txn { success: vec![Op::Range(oldest), Op::Range(claims)], ..Txn::default() };
-                let reply = self.store.txn(reads).await?.value;
-                let (tasks, claims) = (keys_read(&reply, 0)?, keys_read(&reply, 1)?);
+                let reply = self.store.txn(Txn::default().then([oldest, self.all("claims")])).await?;
+                let (tasks, claims) = (&reply.reads()?[0].kvs, &reply.reads()?[1].kvs);
                 let prefix_bytes = self.key("tasks", "").len();
                 let mut candidates = tasks.iter().map(|task| (String::from_utf8_lossy(&task.key[prefix_bytes..]).into_owned(), task));
                 let Some((id, task)) = candidates.find(|(id, _)| claims.iter().all(|claim| claim.key != self.key("claims", id))) else {
                     // If other workers have claimed tasks between the two reads, more tasks may follow those that were read.
                     if tasks.len() as u64 <= claim_count {
-                        wait_for_change(&self.store, range(format!("{}/", self.stem), format!("{}0", self.stem)), reply.revision).await?;
+                        wait_for_change(&self.store, RangeQuery::prefix(format!("{}/", self.stem)), reply.revision).await?;
                     }
                     continue;
                 };
@@ -242,10 +217,9 @@ pub(crate) mod queue {
                 let Reply::LeaseGranted { id: lease, .. } = self.store.execute(grant).await?.value else {
                     return Err("the reply does not match the request".into());
                 };
-                let (task_key, claim_key) = (self.key("tasks", &id), self.key("claims", &id));
-                let compare = vec![equals(&task_key, Target::Mod(task.mod_revision)), equals(&claim_key, Target::Version(0))];
-                let claim = Txn { compare, success: vec![put(&claim_key, Bytes::new(), lease)], failure: vec![] };
-                if self.store.txn(claim).await?.value.succeeded {
+                let claim_key = self.key("claims", &id);
+                let claim = Put { lease, ..Put::new(&claim_key, "") };
+                if self.store.txn(Txn::when([Compare::unchanged(task), Compare::absent(&claim_key)]).then([claim])).await?.succeeded {
                     return Ok(Task { payload: task.value.clone(), id, lease });
                 }
             }
@@ -253,9 +227,9 @@ pub(crate) mod queue {
 
         /// Removes a task. Returns false if its claim has expired, so that another worker may get it.
         pub(crate) async fn acknowledge(&self, task: &Task) -> Result<bool> {
-            let compare = vec![equals(&self.key("claims", &task.id), Target::Lease(task.lease))];
-            let success = ["tasks", "claims"].map(|kind| delete(self.key(kind, &task.id), String::new())).into();
-            Ok(self.store.txn(Txn { compare, success, failure: vec![] }).await?.value.succeeded)
+            let is_claimed = equals(&self.key("claims", &task.id), Target::Lease(task.lease));
+            let deletions = ["tasks", "claims"].map(|kind| DeleteRange::key(self.key(kind, &task.id)));
+            Ok(self.store.txn(Txn::when([is_claimed]).then(deletions)).await?.succeeded)
         }
 
         fn key(&self, kind: &str, id: &str) -> String {
@@ -263,18 +237,18 @@ pub(crate) mod queue {
         }
 
         fn all(&self, kind: &str) -> RangeQuery {
-            range(self.key(kind, ""), format!("{}/{kind}0", self.stem))
+            RangeQuery::prefix(self.key(kind, ""))
         }
     }
 }
 
 /// A log with one fenced writer and any number of readers. The version of its head key is the index of the next entry.
 pub(crate) mod log {
-    use super::parts::{delete, equals, keys_read, put, range, wait_for_change};
+    use super::parts::{equals, wait_for_change};
     use super::{Result, TTL};
     use bytes::Bytes;
-    use concur_client::kv::{LeaseId, Op, RangeQuery, Target, Txn};
-    use concur_client::{Level, Lock, Store};
+    use concur_client::kv::{DeleteRange, Op, Put, RangeQuery, Target, Txn};
+    use concur_client::{Lock, Store};
 
     const ENTRIES_PER_READ_MAX: i64 = 1000;
 
@@ -299,18 +273,18 @@ pub(crate) mod log {
         /// Waits until this client is the only writer.
         pub(crate) async fn writer(&self) -> Result<Writer> {
             let lock = self.store.lock(format!("{}#writer", self.name), TTL).await?;
-            let next_index = self.store.get(self.head_key(), Level::Strong).await?.value.map_or(0, |head| head.version);
+            let next_index = self.store.get(self.head_key()).await?.map_or(0, |head| head.version);
             Ok(Writer { log: self.clone(), lock, next_index })
         }
 
         /// Waits for the entry `start`, and returns it with those that follow. Fails if it was truncated.
         pub(crate) async fn read(&self, start: i64) -> Result<Vec<Bytes>> {
-            let head = range(self.head_key(), String::new());
-            let entries = RangeQuery { limit: ENTRIES_PER_READ_MAX, ..range(self.entry_key(start), self.entry_key(i64::MAX)) };
-            let reads = Txn { success: vec![Op::Range(head.clone()), Op::Range(entries)], ..Txn::default() };
+            let head = RangeQuery::key(self.head_key());
+            let entries = RangeQuery { limit: ENTRIES_PER_READ_MAX, ..RangeQuery::range(self.entry_key(start), self.entry_key(i64::MAX)) };
+            let reads = Txn::default().then([head.clone(), entries]);
             loop {
-                let reply = self.store.txn(reads.clone()).await?.value;
-                let (next_index, entries) = (keys_read(&reply, 0)?.first().map_or(0, |head| head.version), keys_read(&reply, 1)?);
+                let reply = self.store.txn(reads.clone()).await?;
+                let (next_index, entries) = (reply.reads()?[0].kvs.first().map_or(0, |head| head.version), &reply.reads()?[1].kvs);
                 if start >= next_index {
                     wait_for_change(&self.store, head.clone(), reply.revision).await?;
                 } else if entries.first().is_some_and(|entry| entry.key == self.entry_key(start)) {
@@ -334,21 +308,20 @@ pub(crate) mod log {
         /// Appends an entry, and returns its index. After an error or a cancellation, open a new writer and read the log's end.
         pub(crate) async fn append(&mut self, entry: impl Into<Bytes>) -> Result<i64> {
             let (index, head_key) = (self.next_index, self.log.head_key());
-            self.write(vec![put(&self.log.entry_key(index), entry.into(), LeaseId::NONE), put(&head_key, Bytes::new(), LeaseId::NONE)])
-                .await?;
+            self.write([Put::new(self.log.entry_key(index), entry.into()), Put::new(head_key, "")]).await?;
             self.next_index += 1;
             Ok(index)
         }
 
         /// Deletes the entries before `end`.
         pub(crate) async fn truncate(&self, end: i64) -> Result {
-            self.write(vec![delete(self.log.entry_key(0), self.log.entry_key(end))]).await
+            self.write([DeleteRange::range(self.log.entry_key(0), self.log.entry_key(end))]).await
         }
 
-        async fn write(&self, success: Vec<Op>) -> Result {
-            let mut compare = self.lock.sequencer().guard();
-            compare.push(equals(&self.log.head_key(), Target::Version(self.next_index)));
-            let reply = self.log.store.txn(Txn { compare, success, failure: vec![] }).await?.value;
+        async fn write(&self, operations: impl IntoIterator<Item = impl Into<Op>>) -> Result {
+            let mut conditions = self.lock.sequencer().guard();
+            conditions.push(equals(&self.log.head_key(), Target::Version(self.next_index)));
+            let reply = self.log.store.txn(Txn::when(conditions).then(operations)).await?;
             if reply.succeeded { Ok(()) } else { Err("this writer has lost its lock or its position; open a new one".into()) }
         }
     }

@@ -4,8 +4,7 @@
 //!
 //! Without endpoints, the example starts an in-process cluster.
 
-use concur_client::kv::RangeQuery;
-use concur_client::{Level, Options, Store, Watch};
+use concur_client::{Options, Store, Watch};
 use std::time::Duration;
 
 #[tokio::main(flavor = "current_thread")]
@@ -18,28 +17,21 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let store = Store::open(Options { timeout: Duration::from_secs(30), ..Options::new(endpoints) })?;
     store.put("config/colour", "green").await?;
 
-    // All keys with the prefix `config/`: the range end is the prefix with its last byte incremented.
-    let (key, range_end) = ("config/", "config0");
-    let initial_range =
-        store.range(Level::Strong, RangeQuery { key: key.into(), range_end: range_end.into(), ..RangeQuery::default() }).await?.value;
-    for kv in &initial_range.kvs {
-        println!("{} is {}", String::from_utf8_lossy(&kv.key), String::from_utf8_lossy(&kv.value));
+    let config = store.get_prefix("config/").await?;
+    for entry in &config {
+        println!("{} is {}", entry.key.escape_ascii(), entry.value.escape_ascii());
     }
-    let next_revision = u64::try_from(initial_range.revision.0)? + 1;
-    let mut watcher =
-        store.watch(Watch { key: key.into(), range_end: range_end.into(), revision: next_revision, ..Watch::default() }).await?;
+    let mut changes = store.watch(Watch::prefix("config/").after(&config)).await?;
 
     store.put("config/colour", "blue").await?;
     store.delete("config/colour").await?;
-    let mut remaining_count = 2;
-    while remaining_count > 0 {
-        for change in watcher.next().await? {
-            match change.value {
-                Some(value) => println!("{} becomes {}", String::from_utf8_lossy(&change.key), String::from_utf8_lossy(&value)),
-                None => println!("{} is deleted", String::from_utf8_lossy(&change.key)),
-            }
-            remaining_count -= 1;
-        }
+    while let Some(change) = changes.next().await {
+        let change = change?;
+        let Some(value) = change.value else {
+            println!("{} is deleted", change.key.escape_ascii());
+            break;
+        };
+        println!("{} becomes {}", change.key.escape_ascii(), value.escape_ascii());
     }
     if let Some(cluster) = cluster {
         cluster.stop().await?;

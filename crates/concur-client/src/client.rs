@@ -17,8 +17,10 @@ use crate::session::token_tracker::TokenTracker;
 use crate::session::{SequenceGuard, SessionManager};
 use crate::transaction::{Ticket, WriteClaims};
 use bytes::Bytes;
+use concur_core::ReadOptions;
 use concur_core::{Confirmation, HistoryMismatch, Level, ReadToken};
 use concur_kv::keyspace::KeyspaceMap;
+use concur_kv_api::{Stamp, Stamped};
 use concur_proto::concur::admin::v1::rejection::Reason;
 use concur_proto::concur::v1 as pb;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -27,43 +29,6 @@ use std::time::Instant;
 use tokio::sync::Semaphore;
 use tonic::Request;
 use tonic::metadata::MetadataValue;
-
-/// Options of a read.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct ReadOptions {
-    /// The read level; if `None`, the namespace's `reads` setting.
-    pub level: Option<Level>,
-    /// Whether a member may fall back to the level `eventual` if it cannot serve the requested level in time.
-    pub degrade: bool,
-}
-
-/// A *stamp*: the metadata of a response, which describes its freshness and the member that served it.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Stamp {
-    /// The level served; [`Level::Eventual`] stands for every level below strong.
-    pub level: Level,
-    /// The namespace.
-    pub namespace: String,
-    /// The epoch of the configuration in which it was served.
-    pub epoch: u64,
-    /// The number of commands that the responding member had applied.
-    pub position: u64,
-    /// The ID of the responding member.
-    pub node: u64,
-    /// The member's name.
-    pub name: String,
-    /// Its region, or empty.
-    pub region: String,
-}
-
-/// A response and its freshness.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Stamped<T> {
-    /// The response.
-    pub value: T,
-    /// Its freshness.
-    pub stamp: Stamp,
-}
 
 /// A client of one namespace. Clones share the session, the connections, the retry budget and the read token.
 ///
@@ -238,7 +203,7 @@ impl Client {
             match self.send_command(&sequence, &command, deadline).await? {
                 SendOutcome::Replied(mut reply) => {
                     let confirmation = reply.stamp.as_mut().and_then(|stamp| stamp.confirmation.take());
-                    let (stamped_response, _) = self.record_response(reply.payload, reply.stamp, reply.namespace_id)?;
+                    let stamped_response = self.record_response(reply.payload, reply.stamp, reply.namespace_id, Level::Strong)?;
                     return Ok((stamped_response, confirmation.map(|confirmation| Confirmation::new(confirmation.unconfirmed))));
                 }
                 SendOutcome::NoSession => {}
@@ -248,22 +213,13 @@ impl Client {
         }
     }
 
-    /// Reads from the namespace's state machine at a [`Level`] or a [`Level`]. The response is never staler than that level allows.
+    /// Reads from the namespace's state machine. The response is never staler than the level allows.
     ///
     /// # Errors
     ///
     /// As for [`read_with`](Self::read_with).
     pub async fn read(&self, level: Level, query: Bytes) -> Result<Stamped<Bytes>, ClientError> {
-        self.read_with(ReadOptions { level: Some(level), degrade: false }, query).await.map(|(stamped_response, _)| stamped_response)
-    }
-
-    /// Reads, and accepts a staler response if the member cannot serve the level within one attempt. Also returns the level served.
-    ///
-    /// # Errors
-    ///
-    /// As for [`read_with`](Self::read_with).
-    pub async fn read_or_degrade(&self, level: Level, query: Bytes) -> Result<(Stamped<Bytes>, Level), ClientError> {
-        self.read_with(ReadOptions { level: Some(level), degrade: true }, query).await
+        self.read_with(ReadOptions { level: Some(level), degrade: false }, query).await
     }
 
     /// The positions that this client has read and written. The token can be passed as text to another client's [`Client::merge_token`],
@@ -293,7 +249,7 @@ impl Client {
         self.inner.token_tracker.reset();
     }
 
-    /// Reads with the given options; the defaults use the namespace's level. Also returns the level served.
+    /// Reads with the given options; the defaults use the namespace's level. The stamp has the level that was served.
     ///
     /// The query is not sent to a second member while the first may still be running it. If that member stays silent, this read fails,
     /// and the next one uses another member.
@@ -303,7 +259,7 @@ impl Client {
     /// - [`ClientError::NotDone`] if the timeout or the retry budget ran out.
     /// - [`ClientError::Refused`] if the request was rejected and a retry cannot help, for example because the read token belongs to
     ///   another history.
-    pub async fn read_with(&self, options: ReadOptions, query: Bytes) -> Result<(Stamped<Bytes>, Level), ClientError> {
+    pub async fn read_with(&self, options: ReadOptions, query: Bytes) -> Result<Stamped<Bytes>, ClientError> {
         self.read_until(options, query, QueryCost::Unbounded, self.deadline()).await
     }
 
@@ -313,7 +269,7 @@ impl Client {
         query: Bytes,
         cost: QueryCost,
         deadline: Instant,
-    ) -> Result<(Stamped<Bytes>, Level), ClientError> {
+    ) -> Result<Stamped<Bytes>, ClientError> {
         self.read_within(options, query, cost, None, deadline).await
     }
 
@@ -325,7 +281,7 @@ impl Client {
         cost: QueryCost,
         bytes_max: Option<usize>,
         deadline: Instant,
-    ) -> Result<(Stamped<Bytes>, Level), ClientError> {
+    ) -> Result<Stamped<Bytes>, ClientError> {
         let level = options.level.unwrap_or(Level::Strong);
         let mut plan = RetryPlan { follows_successor: !level.uses_token(), ..RetryPlan::read(deadline) };
         let is_weak = level != Level::Strong || (options.level.is_none() && self.inner.is_default_level_weak.load(Ordering::Relaxed));
@@ -355,9 +311,7 @@ impl Client {
             self.inner.is_default_level_weak.store(level != Level::Strong, Ordering::Relaxed);
         }
         self.inner.has_local_reads.store(reply.stamp.as_ref().is_some_and(|stamp| stamp.has_local_reads), Ordering::Relaxed);
-        let (stamped_response, served_level) = self.record_response(reply.payload, reply.stamp, reply.namespace_id)?;
-        // A member of an earlier release serves an unknown level as a strong read, and reports that.
-        Ok((stamped_response, if level_to_proto(level) == served_level { level } else { level_from_proto(served_level) }))
+        self.record_response(reply.payload, reply.stamp, reply.namespace_id, level)
     }
 
     fn read_request(&self, options: ReadOptions, query: &Bytes, deadline_ms: u32) -> Request<Call> {
@@ -491,19 +445,15 @@ fn level_to_proto(level: Level) -> pb::Level {
     }
 }
 
-/// The level that a member served instead of the requested one: `eventual` after degrading, or `strong`.
-fn level_from_proto(level: pb::Level) -> Level {
-    if level == pb::Level::Strong { Level::Strong } else { Level::Eventual }
-}
-
 impl Client {
-    /// Merges a response's read token. Returns the response with its stamp, and the level served.
+    /// Merges a response's read token. Returns the response with its stamp.
     fn record_response(
         &self,
         value: Bytes,
         stamp: Option<pb::Stamp>,
         namespace_id: Option<u64>,
-    ) -> Result<(Stamped<Bytes>, pb::Level), ClientError> {
+        requested_level: Level,
+    ) -> Result<Stamped<Bytes>, ClientError> {
         let pb::Stamp { level, namespace, epoch, position, node, region, name, token, confirmation: _, has_local_reads: _ } =
             stamp.ok_or(ClientError::Malformed("the stamp is missing"))?;
         self.inner.token_tracker.merge_response(&token);
@@ -517,8 +467,12 @@ impl Client {
             }
         }
 
-        let served_level = pb::Level::try_from(level).unwrap_or(pb::Level::Eventual);
-        let level = if served_level == pb::Level::Strong { Level::Strong } else { Level::Eventual };
-        Ok((Stamped { value, stamp: Stamp { level, namespace, epoch, position, node, name, region } }, served_level))
+        // A member serves another level than the requested one only after degrading, or as a strong read.
+        let level = match pb::Level::try_from(level) {
+            Ok(served_level) if served_level == level_to_proto(requested_level) => requested_level,
+            Ok(pb::Level::Strong) => Level::Strong,
+            _ => Level::Eventual,
+        };
+        Ok(Stamped { value, stamp: Stamp { level, namespace, epoch, position, node, name, region } })
     }
 }

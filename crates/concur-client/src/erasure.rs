@@ -1,11 +1,11 @@
 //! Erasure of keys together with their history.
 
-use crate::client::Stamped;
+use crate::Stamped;
 use crate::error::ClientError;
-use crate::store::removed_prefix_range;
-use crate::store::{MISMATCHED_REPLY, Store};
+use crate::store::Store;
 use bytes::Bytes;
 use concur_kv::{Command, KvError, Reply, Revision};
+use concur_kv_api::backend::{MISMATCHED_REPLY, prefix_deletion};
 
 /// The result of an erasure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,7 +44,7 @@ impl Store {
     ///
     /// As for [`erase`](Self::erase).
     pub async fn erase_prefix(&self, prefix: impl Into<Bytes>) -> Result<Erased, ClientError> {
-        let range = removed_prefix_range(&prefix.into())?;
+        let range = prefix_deletion(&prefix.into())?;
         self.erase_range(range.key, range.range_end).await
     }
 

@@ -4,14 +4,11 @@ pub(crate) mod texts;
 
 pub(crate) use concur_kv_api::error::{
     ClientError, Failure, failure_in, history_ended, is_history_ended, is_restore_refusal, is_unknown_namespace, lock_lost,
-    own_write_conflict, position_outdated, write_applied,
+    own_write_conflict, write_applied,
 };
 
 use crate::error::texts::{Cause, DecodeCause};
-use bytes::Bytes;
-use concur_core::Malformed;
-use concur_kv::cross_txn::CrossError;
-use concur_kv::{KvError, Oversized};
+use concur_kv::KvError;
 use concur_proto::concur::admin::v1::rejection::Reason;
 use concur_proto::metadata::{NOT_APPLIED, REASON};
 use std::error::Error;
@@ -20,14 +17,6 @@ use tonic::{Code, Status};
 /// The cause and the message of a status.
 pub(crate) fn status_failure(status: &Status) -> Failure {
     Failure::new(Cause::of(status), root_cause_message(status))
-}
-
-/// The error for a body that is not one of the store's replies.
-pub(crate) fn invalid_reply_error(body: &Bytes, malformed: &Malformed) -> ClientError {
-    match Oversized::from_reply(body) {
-        Some(oversized) => oversized.into(),
-        None => CrossError::from_reply(body).map_or(ClientError::Malformed(malformed.what), ClientError::from),
-    }
 }
 
 /// Logs the keys of a store's denial, for a call whose caller has passed only a name. Programs match that variant, which has no text.

@@ -5,13 +5,12 @@
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), concur_client::ClientError> {
-//! use concur_client::{Level, Options, Store};
+//! use concur_client::{Options, Store};
 //!
 //! let store = Store::open(Options::new(["127.0.0.1:2379", "127.0.0.1:22379", "127.0.0.1:32379"]))?;
-//! let put = store.put("greeting", "hello").await?;
-//! println!("revision {}, served by {}", put.value.revision, put.stamp.name);
-//! let greeting = store.get("greeting", Level::Strong).await?.value;
-//! assert_eq!(&greeting.expect("the key was just written").value[..], b"hello");
+//! store.put("greeting", "hello").await?;
+//! let greeting = store.get("greeting").await?;
+//! assert_eq!(greeting.expect("the key was just written").value, "hello");
 //! # Ok(())
 //! # }
 //! ```
@@ -31,7 +30,7 @@
 //! [`recipes`] has service discovery, group membership, compare-and-set documents and barriers.
 //!
 //! Each read specifies its [`Level`]. The client tracks the read token that the session-based levels need, and [`Client::token`]
-//! exports it for another client. [`Store::get_with`] can use the namespace's default level, and [`Store::cache`] serves reads of a prefix
+//! exports it for another client. [`Store::cache`] serves reads of a prefix
 //! from local memory.
 //!
 //! If the cluster has a [`directory`], the endpoints may be any of its nodes. The client asks them for the namespace's members, and follows
@@ -67,15 +66,17 @@ pub mod tree;
 pub mod typed;
 mod watch;
 
-pub use client::{Client, ReadOptions, Stamp, Stamped};
+pub use client::Client;
+pub use concur_core::ReadOptions;
 pub use concur_core::{Confirmation, ErrorCause, HistoryMismatch, Level, ReadToken};
 pub use concur_kv::cross_txn::{PartResult, TxnId};
 pub use concur_kv::keyspace::WatchCursor;
 pub use concur_kv::lock::{Leader, LockMode, Sequencer};
+pub use concur_kv_api::{Change, KeyValueStore, Stamp, Stamped, Watch, Watcher};
 pub use concur_kv_api::{ClientError, Failure};
 pub use concur_proto::concur::v1::{GroupStatus, StatusReply};
 pub use erasure::Erased;
-pub use keyspace::{Keyspace, KeyspaceTxnReply, KeyspaceWatcher, Pages, ShardChange};
+pub use keyspace::{Keyspace, Pages};
 pub use lease::Lease;
 pub use lease::keep_alive::KeepAlive;
 pub use lock::election::LeaderObserver;
@@ -88,4 +89,3 @@ pub use store::Store;
 pub use store::cache::{Cache, CacheOptions, Cached};
 pub use store::undelete::Undeleted;
 pub use transaction::{Transaction, TransactionEntry, TransactionOutcome, TransactionView};
-pub use watch::{Change, Watch, Watcher};

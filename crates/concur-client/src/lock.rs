@@ -10,10 +10,12 @@ pub(crate) mod queue;
 use crate::error::{is_history_ended, log_denial};
 use crate::lease::{Lease, send_revoke};
 use crate::retry::outage::{retry_if_lazy, retry_until};
-use crate::{ClientError, KeepAlive, Level, Stamped, Store, Watch};
+use crate::watch::ResumingWatch;
+use crate::{ClientError, KeepAlive, Stamped, Store, Watch};
 use bytes::Bytes;
 use concur_kv::lock::{Acquisition, Claim, LockMode, Progress, Sequencer, Wakeup};
 use concur_kv::{Answer, KvError, LeaseId, Query, RangeQuery, Revision, Txn};
+use concur_kv_api::backend::SingleStore;
 use std::fmt;
 use std::num::NonZeroU32;
 use std::time::Duration;
@@ -224,7 +226,7 @@ impl Lock {
     /// As for [`Store::txn`].
     pub async fn proclaim(&self, value: impl Into<Bytes>) -> Result<bool, ClientError> {
         let Some(txn) = self.sequencer.proclaim(value.into()) else { return Ok(false) };
-        match self.bound_store().txn(txn).await {
+        match self.bound_store().run_txn(txn).await {
             Err(error) if is_history_ended(&error) => Ok(false),
             result => Ok(result?.value.succeeded),
         }
@@ -252,7 +254,7 @@ impl Contender {
         let Self { lease, mut cleanup } = self;
         lease.revoke().await?;
         if let Some(txn) = cleanup.txn.clone() {
-            cleanup.store.txn(txn).await?;
+            cleanup.store.run_txn(txn).await?;
         }
         cleanup.txn = None;
         Ok(())
@@ -273,7 +275,7 @@ impl Drop for Cleanup {
             let (store, lease) = (self.store.clone(), self.lease);
             runtime.spawn(async move {
                 send_revoke(&store, lease).await?;
-                store.txn(txn).await
+                store.run_txn(txn).await
             });
         }
     }
@@ -390,9 +392,9 @@ impl Store {
 
     /// As [`Sequencer::held_until`], from a new read.
     async fn held_until(&self, sequencer: &Sequencer) -> Result<Option<(Wakeup, Option<Wakeup>)>, ClientError> {
-        let reply = match self.txn(sequencer.inspect()).await {
+        let reply = match self.run_txn(sequencer.inspect()).await {
             // A resource that only checks sequencers needs no permission for the queue.
-            Err(ClientError::Store(KvError::PermissionDenied)) => self.txn(sequencer.check()).await?,
+            Err(ClientError::Store(KvError::PermissionDenied)) => self.run_txn(sequencer.check()).await?,
             result => result?,
         };
         Ok(sequencer.held_until(&reply.value))
@@ -456,8 +458,8 @@ impl Store {
         let remaining_time = || deadline.map_or(Duration::MAX, |deadline| deadline.saturating_duration_since(Instant::now()));
         let mut was_accepted = false;
         loop {
-            let follow_up = async { self.txn(acquisition.follow_up()?).await.ok().filter(|reply| reply.value.succeeded) };
-            let (result, taken) = tokio::join!(biased; self.txn(acquisition.request()), follow_up);
+            let follow_up = async { self.run_txn(acquisition.follow_up()?).await.ok().filter(|reply| reply.value.succeeded) };
+            let (result, taken) = tokio::join!(biased; self.run_txn(acquisition.request()), follow_up);
             let reply = match taken.map_or(result, Ok) {
                 // An auth token that has ended may be replaced. If it is not, the lease ends the wait.
                 Err(error) if !remaining_time().is_zero() && (error.is_transient() || (was_accepted && error.is_unauthenticated())) => {
@@ -492,7 +494,7 @@ impl Store {
     /// Every release refuses a read at an explicit revision in such a namespace, with an error of its own.
     pub(crate) async fn is_ordered_per_key(&self, name: &Bytes) -> Result<bool, ClientError> {
         let probe = RangeQuery { key: name.clone(), revision: Revision(i64::MAX), ..RangeQuery::default() };
-        match self.range(Level::Strong, probe).await {
+        match self.run_strong_range(probe).await {
             Err(ClientError::Store(KvError::OrderedPerKey)) => Ok(true),
             Ok(_) | Err(ClientError::Store(KvError::FutureRevision)) => Ok(false),
             Err(error) => Err(error),
@@ -520,7 +522,8 @@ pub(crate) fn needs_total_order() -> ClientError {
 /// Returns after a change, and also early: the caller just reads again.
 pub(crate) async fn wait_for_change(store: &Store, Wakeup { key, range_end, revision, ignores_puts, .. }: Wakeup) {
     let change = async {
-        if let Ok(mut watcher) = store.watch(Watch { key, range_end, revision: revision.0.unsigned_abs(), ..Watch::default() }).await {
+        let watch = Watch::range(key, range_end).starting_at(revision);
+        if let Ok(mut watcher) = ResumingWatch::open(store.client().clone(), watch).await {
             while let Ok(changes) = watcher.next().await {
                 if !ignores_puts || changes.iter().any(|change| change.value.is_none()) {
                     return;

@@ -3,13 +3,13 @@
 mod calls;
 mod driver;
 mod entries;
-mod function;
+pub(crate) mod function;
 pub(crate) mod function_run;
 mod history;
 mod read_batch;
 mod reservations;
 mod ticket;
-mod view;
+pub(crate) mod view;
 mod write_claims;
 
 pub use entries::TransactionEntry;
@@ -20,11 +20,11 @@ pub(crate) use write_claims::WriteClaims;
 
 use crate::client::Client;
 use crate::error::ClientError;
-use crate::keyspace::router::check_history;
 use crate::store::Store;
 use calls::TICKET_REUSE_TIME;
 use concur_kv::cross_txn::{CrossError, Guard, PartResult, TxnId};
 use concur_kv::{Op, RangeQuery, Txn};
+use concur_kv_api::backend::check_history;
 use driver::{Completion, Driver, new_age};
 use futures_util::future::try_join_all;
 use std::collections::BTreeSet;
@@ -39,14 +39,10 @@ use std::time::{Duration, Instant};
 ///
 /// ```no_run
 /// # async fn example(eu: concur_client::Store, us: concur_client::Store) -> Result<(), concur_client::ClientError> {
-/// use concur_client::kv::{Compare, Op, Put, Relation, Target, Txn};
+/// use concur_client::kv::{Compare, Put, Txn};
 /// use concur_client::{Transaction, TransactionOutcome};
 ///
-/// let change = |key: &'static str, old: &'static str, new: &'static str| Txn {
-///     compare: vec![Compare { key: key.into(), range_end: "".into(), relation: Relation::Equal, target: Target::Value(old.into()) }],
-///     success: vec![Op::Put(Put { key: key.into(), value: new.into(), ..Put::default() })],
-///     failure: Vec::new(),
-/// };
+/// let change = |key: &str, old: &str, new: &str| Txn::when([Compare::value_is(key, old)]).then([Put::new(key, new)]);
 /// let transfer = Transaction::new().part(&eu, change("ada", "100", "70")).part(&us, change("bob", "0", "30"));
 /// if let TransactionOutcome::ConditionFailed { namespace } = transfer.home(&us).commit().await? {
 ///     println!("the balance in {namespace} has changed");

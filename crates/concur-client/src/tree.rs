@@ -4,7 +4,8 @@
 //! address, its certificate, and the credential of a [`digest_token`] in [`Options::token`].
 
 use crate::retry::attempt::QueryCost;
-use crate::{Client, ClientError, Level, Options, ReadOptions, Stamped, Watcher};
+use crate::watch::ResumingWatch;
+use crate::{Client, ClientError, Level, Options, ReadOptions, Stamped};
 use bytes::Bytes;
 use concur_core::Wire;
 use concur_tree::native::{CREATED_EVENT, encode_request, inherit_acls};
@@ -144,7 +145,7 @@ impl Tree {
     /// As for [`read`](Self::read).
     pub async fn stat(&self, path: &str, level: Level) -> Result<Stamped<Option<Stat>>, Error> {
         let options = ReadOptions { level: Some(level), degrade: false };
-        match self.query(Read::Exists { path: path.into() }, options).await?.0 {
+        match self.query(Read::Exists { path: path.into() }, options).await? {
             Stamped { value: Outcome::Failed(TreeError::NoNode), stamp } => Ok(Stamped { value: None, stamp }),
             outcome => convert(outcome, |outcome| outcome.into_stat().map(Some)),
         }
@@ -165,17 +166,16 @@ impl Tree {
     ///
     /// [`Error::Rejected`] if the tree rejects it, and otherwise as for [`Client::read_with`].
     pub async fn read(&self, read: Read, level: Level) -> Result<Stamped<Outcome>, Error> {
-        Ok(self.read_with(read, ReadOptions { level: Some(level), degrade: false }).await?.0)
+        self.read_with(read, ReadOptions { level: Some(level), degrade: false }).await
     }
 
-    /// Performs any read with the given options; the defaults use the namespace's level. Also returns the level served.
+    /// Performs any read with the given options; the defaults use the namespace's level. The stamp has the level that was served.
     ///
     /// # Errors
     ///
     /// As for [`read`](Self::read).
-    pub async fn read_with(&self, read: Read, options: ReadOptions) -> Result<(Stamped<Outcome>, Level), Error> {
-        let (outcome, level) = self.query(read, options).await?;
-        Ok((convert(outcome, Some)?, level))
+    pub async fn read_with(&self, read: Read, options: ReadOptions) -> Result<Stamped<Outcome>, Error> {
+        convert(self.query(read, options).await?, Some)
     }
 
     /// Watches a node and its descendants, except for hidden descendants and theirs. The node need not exist.
@@ -184,7 +184,7 @@ impl Tree {
     ///
     /// [`Error::Client`] if the path is invalid, or no member serves the watch.
     pub async fn watch(&self, path: &str) -> Result<TreeWatcher, Error> {
-        Ok(TreeWatcher(Watcher::open_subtree(self.client.clone(), path).await?))
+        Ok(TreeWatcher(ResumingWatch::open_subtree(self.client.clone(), path).await?))
     }
 
     async fn execute(&self, mut operation: Operation) -> Result<Stamped<Outcome>, Error> {
@@ -192,16 +192,15 @@ impl Tree {
         convert(decode(self.client.execute(encode_request(&operation)).await?)?, Some)
     }
 
-    async fn query(&self, read: Read, options: ReadOptions) -> Result<(Stamped<Outcome>, Level), ClientError> {
+    async fn query(&self, read: Read, options: ReadOptions) -> Result<Stamped<Outcome>, ClientError> {
         let query = encode_request(&Operation::Read(read));
-        let (response, level) = self.client.read_until(options, query, QueryCost::Bounded, self.client.deadline()).await?;
-        Ok((decode(response)?, level))
+        decode(self.client.read_until(options, query, QueryCost::Bounded, self.client.deadline()).await?)
     }
 }
 
 /// An open watch of a subtree. If its member fails, it resumes at another without missing or repeating an event.
 #[derive(Debug)]
-pub struct TreeWatcher(Watcher);
+pub struct TreeWatcher(ResumingWatch);
 
 /// One change of a node. It carries no data.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -232,7 +231,9 @@ impl TreeWatcher {
     ///
     /// # Errors
     ///
-    /// As for [`Watcher::next`]. After [`ClientError::Compacted`], events were missed: start a new watch, and then list the nodes again.
+    /// - [`ClientError::NotDone`] if no member serves the watch within the client's timeout. Calling again retries.
+    /// - [`ClientError::Compacted`] if events were missed: start a new watch, and then list the nodes again.
+    /// - [`ClientError::Refused`] if the watch cannot continue, as after a restore or the removal of its namespace.
     pub async fn next(&mut self) -> Result<Vec<Event>, ClientError> {
         Ok(self.0.next().await?.into_iter().map(to_event).collect())
     }
@@ -241,7 +242,7 @@ impl TreeWatcher {
     ///
     /// # Errors
     ///
-    /// As for [`Watcher::next_retrying`].
+    /// [`ClientError::Compacted`] or [`ClientError::Refused`] if the watch cannot continue.
     pub async fn next_retrying(&mut self) -> Result<Vec<Event>, ClientError> {
         Ok(self.0.next_retrying().await?.into_iter().map(to_event).collect())
     }
@@ -253,7 +254,7 @@ fn to_event(change: crate::Change) -> Event {
         Some(CREATED_EVENT) => EventKind::Created,
         Some(_) => EventKind::Changed,
     };
-    Event { kind, path: String::from_utf8_lossy(&change.key).into_owned(), zxid: Zxid(change.revision) }
+    Event { kind, path: String::from_utf8_lossy(&change.key).into_owned(), zxid: Zxid(change.revision.0.cast_unsigned()) }
 }
 
 fn decode(Stamped { value, stamp }: Stamped<Bytes>) -> Result<Stamped<Outcome>, ClientError> {

@@ -6,19 +6,19 @@ mod delivery;
 mod error;
 mod subscription;
 
-use crate::client::{Client, ReadOptions, Stamped};
 use crate::error::ClientError;
 use crate::keyspace::Keyspace;
 use crate::keyspace::router::{Router, try_join_all};
 use crate::options::Options;
 use crate::retry::attempt::QueryCost;
-use crate::store::MISMATCHED_REPLY;
-use crate::watch::prefix_range;
+use crate::{Client, ReadOptions, Stamped};
 use bytes::Bytes;
 pub use concur_core::Footprint;
 use concur_core::{Level, Wire};
+use concur_kv::RangeQuery;
 use concur_kv::keyspace::{KeyspaceMap, ShardRange};
 use concur_kv::{Answer, Reply};
+use concur_kv_api::backend::MISMATCHED_REPLY;
 #[doc(hidden)]
 pub use concur_typed::StateField;
 pub use concur_typed::{ClientMachineState as MachineState, MachineState};
@@ -149,7 +149,7 @@ impl<M: Machine> TypedKeyspace<M> {
     ///
     /// As for [`query`](Self::query), in any shard.
     pub async fn query_all(&self, prefix: impl Into<Bytes>, level: Level, query: &M::Query) -> Result<Vec<Stamped<M::Answer>>, TypedError> {
-        let (range, level, query) = (&prefix_range(&prefix.into()), level, &checked_query::<M>(query)?);
+        let (range, level, query) = (&RangeQuery::prefix(prefix.into()), level, &checked_query::<M>(query)?);
         let read_all = |map: Arc<KeyspaceMap>| {
             let read = |share: ShardRange| {
                 let (client, query) = (self.router.client(&share.shard), query.clone());
@@ -183,7 +183,7 @@ fn checked_query<M: Machine>(query: &M::Query) -> Result<Bytes, Rejection> {
 
 async fn query_collection<T: DeserializeOwned>(client: &Client, query: CollectionQuery) -> Result<T, TypedError> {
     let options = ReadOptions { level: Some(Level::Strong), degrade: false };
-    let (answer, _) = client.read_until(options, query.to_query(), QueryCost::Bounded, client.deadline()).await?;
+    let answer = client.read_until(options, query.to_query(), QueryCost::Bounded, client.deadline()).await?;
     Ok(decode_answer(answer)?.value)
 }
 

@@ -7,6 +7,8 @@
 //!
 //! Revisions compare only within one history. A read therefore accompanies each new stream, and its read token identifies the history.
 
+pub(crate) mod read_ahead;
+
 use crate::client::Client;
 use crate::connection::members::{NodeChannel, WatchPermit};
 use crate::connection::nearest::Route;
@@ -17,6 +19,8 @@ use crate::retry::backoff;
 use bytes::Bytes;
 use concur_core::{Epoch, GroupId, ReadToken, Wire};
 use concur_kv::{Answer, Query, RangeQuery, Reply, Revision};
+use concur_kv_api::backend::{change, check_history, start_revision};
+use concur_kv_api::{Change, Watch};
 use concur_proto::cause::CauseMetadata;
 use concur_proto::concur::v1 as pb;
 use pb::watch_request::Request as WatchRequestKind;
@@ -27,50 +31,12 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 
-/// The keys and options of a watch.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Watch {
-    /// The key, or the first of the range.
-    pub key: Bytes,
-    /// The end of the range, exclusive. Empty for one key; one zero byte for all keys from the first on.
-    pub range_end: Bytes,
-    /// The revision to start at; 0 for the next one.
-    pub revision: u64,
-    /// Whether changes include the previous value.
-    pub previous: bool,
-}
-
-impl Watch {
-    /// Watches all keys with a prefix, from the next revision.
-    pub fn prefix(prefix: impl Into<Bytes>) -> Self {
-        let RangeQuery { key, range_end, .. } = prefix_range(&prefix.into());
-        Self { key, range_end, ..Self::default() }
-    }
-}
-
-/// The range of all keys with a prefix. A single zero byte is both the smallest key and the end of an unbounded range.
-pub(crate) fn prefix_range(prefix: &Bytes) -> RangeQuery {
-    let key = if prefix.is_empty() { Bytes::from_static(&[0]) } else { prefix.clone() };
-    RangeQuery { key, range_end: concur_core::internal::prefix_end(prefix).into(), ..RangeQuery::default() }
-}
-
-/// One change of a key.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Change {
-    /// The key.
-    pub key: Bytes,
-    /// Its value; `None` if it was deleted.
-    pub value: Option<Bytes>,
-    /// The revision of the change.
-    pub revision: u64,
-    /// The previous value, if the watch requested it and there was one.
-    pub previous: Bytes,
-}
-
-/// An open watch.
+/// The watch of one store or tree, which resumes at another member when its stream breaks.
 #[derive(Debug)]
-pub struct Watcher {
+pub(crate) struct ResumingWatch {
     client: Client,
+    namespace: Arc<str>,
+    /// Its revision is the next one to receive.
     watch: Watch,
     /// Whether the key is the path of a tree's node.
     is_subtree: bool,
@@ -113,24 +79,26 @@ struct Opening {
     history: Option<pb::ReadReply>,
 }
 
-impl Watcher {
-    pub(crate) async fn open(client: Client, watch: Watch) -> Result<Self, ClientError> {
-        Self::start(client, watch, false, None).await
-    }
+impl ResumingWatch {
+    /// Opens a watch. After a cursor, it fails if a restore has taken the store back before that position.
+    pub(crate) async fn open(client: Client, mut watch: Watch) -> Result<Self, ClientError> {
+        watch.revision = start_revision(&watch, client.namespace());
+        let Some(cursor) = watch.cursor.take() else { return Self::start(client, watch, false, None).await };
 
-    /// Opens a watch whose start follows a revision that the caller has seen. It fails if a restore has taken the store back before that.
-    pub(crate) async fn reopen(client: Client, watch: Watch) -> Result<Self, ClientError> {
-        let seen_revision = watch.revision.checked_sub(1);
-        Self::start(client, watch, false, seen_revision).await
+        let seen_revision = watch.revision.0.unsigned_abs().checked_sub(1);
+        let opened = Self::start(client, watch, false, seen_revision).await?;
+        check_history(&opened.namespace, cursor.history(&opened.namespace), opened.history())?;
+        Ok(opened)
     }
 
     pub(crate) async fn open_subtree(client: Client, path: &str) -> Result<Self, ClientError> {
-        Self::start(client, Watch { key: path.to_owned().into(), ..Watch::default() }, true, None).await
+        Self::start(client, Watch::key(path), true, None).await
     }
 
     async fn start(client: Client, watch: Watch, is_subtree: bool, seen_revision: Option<u64>) -> Result<Self, ClientError> {
         let mut watcher = Self {
             namespace_id: 0,
+            namespace: client.namespace().into(),
             client,
             watch,
             is_subtree,
@@ -146,14 +114,9 @@ impl Watcher {
         Ok(watcher)
     }
 
-    /// Waits for the next changes, and returns them in order. Dropping the future loses no change.
-    ///
-    /// # Errors
-    ///
-    /// - [`ClientError::NotDone`] if no member serves the watch within the client's timeout. Calling again retries.
-    /// - [`ClientError::Compacted`] or [`ClientError::Refused`] if the watch cannot continue, as after a restore or the removal of its
-    ///   namespace.
-    pub async fn next(&mut self) -> Result<Vec<Change>, ClientError> {
+    /// Waits for the next changes, and returns them in order. Dropping the future loses no change. After [`ClientError::NotDone`],
+    /// calling again retries.
+    pub(crate) async fn next(&mut self) -> Result<Vec<Change>, ClientError> {
         loop {
             match self.next_from_stream().await? {
                 Some(changes) => return Ok(changes),
@@ -163,19 +126,19 @@ impl Watcher {
     }
 
     /// Like [`next`](Self::next), but waits through outages of any length.
-    ///
-    /// # Errors
-    ///
-    /// [`ClientError::Compacted`] or [`ClientError::Refused`] if the watch cannot continue.
-    pub async fn next_retrying(&mut self) -> Result<Vec<Change>, ClientError> {
+    pub(crate) async fn next_retrying(&mut self) -> Result<Vec<Change>, ClientError> {
         loop {
             match self.next().await {
                 Err(error) if error.is_transient() => {}
                 result => return result,
             }
-            let delay_max = self.client.inner.options.backoff_max;
-            tokio::time::sleep(backoff(0, delay_max, delay_max)).await;
+            self.pause_after_outage().await;
         }
+    }
+
+    async fn pause_after_outage(&self) {
+        let delay_max = self.client.inner.options.backoff_max;
+        tokio::time::sleep(backoff(0, delay_max, delay_max)).await;
     }
 
     /// Like [`next`](Self::next), but returns no changes when only the revision may have advanced.
@@ -188,7 +151,8 @@ impl Watcher {
 
     /// The revision up to which all changes have been returned.
     pub(crate) fn delivered_revision(&self) -> Revision {
-        Revision(self.buffered_changes.first().map_or(self.watch.revision, |change| change.revision).saturating_sub(1).cast_signed())
+        let next_revision = self.buffered_changes.first().map_or(self.watch.revision, |change| change.revision);
+        Revision(next_revision.0.saturating_sub(1))
     }
 
     /// The history in which the watch began.
@@ -245,7 +209,7 @@ impl Watcher {
         if reply.compacted > 0 || !reply.ended.is_empty() {
             self.stream = None;
             return Err(if reply.compacted > 0 {
-                ClientError::Compacted { oldest: concur_kv::Revision(reply.compacted.cast_signed()) }
+                ClientError::Compacted { oldest: Revision(reply.compacted.cast_signed()) }
             } else {
                 ClientError::Refused(status_failure(&end_status(&reply)))
             });
@@ -257,8 +221,8 @@ impl Watcher {
         }
         self.journal_miss_count.store(0, Relaxed);
         self.seen_revision = self.seen_revision.max(Some(reply.revision));
-        self.watch.revision = self.watch.revision.max(reply.revision.saturating_add(1));
-        Ok(reply.events.into_iter().map(change_from_event).collect())
+        self.watch.revision = self.watch.revision.max(Revision(reply.revision.cast_signed().saturating_add(1)));
+        Ok(reply.events.into_iter().map(|event| change_from_event(&self.namespace, event)).collect())
     }
 
     /// Finds a member that serves the watch.
@@ -306,7 +270,8 @@ impl Watcher {
 
     /// Creates the watch at a member. The first reply confirms it.
     async fn open_stream(&self, node: Arc<NodeChannel>) -> Result<(pb::WatchReply, WatchStream), Status> {
-        let Watch { key, range_end, revision, previous } = self.watch.clone();
+        let Watch { key, range_end, revision, previous, .. } = self.watch.clone();
+        let revision = revision.0.unsigned_abs();
         let (namespace, namespace_id, subtree) = (self.client.inner.options.namespace.clone(), self.namespace_id, self.is_subtree);
         let create_request = pb::WatchCreate { id: WATCH_ID, namespace, key, range_end, revision, previous, namespace_id, subtree };
         let (requests, stream) = mpsc::channel(1);
@@ -365,8 +330,8 @@ fn end_cause(reply: &pb::WatchReply) -> Cause {
     Cause::of(&end_status(reply))
 }
 
-fn change_from_event(event: pb::WatchEvent) -> Change {
+fn change_from_event(namespace: &Arc<str>, event: pb::WatchEvent) -> Change {
     let is_deleted = event.kind == pb::watch_event::Kind::Delete as i32;
     let value = if is_deleted { None } else { Some(event.value) };
-    Change { key: event.key, value, revision: event.revision, previous: event.previous }
+    change(namespace, Revision(event.revision.cast_signed()), event.key, value, event.previous)
 }

@@ -83,6 +83,15 @@ impl FromStr for Level {
     }
 }
 
+/// The options of a read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct ReadOptions {
+    /// The read level; if `None`, the namespace's `reads` setting.
+    pub level: Option<Level>,
+    /// Whether a member may fall back to the level `eventual` if it cannot serve the requested level in time.
+    pub degrade: bool,
+}
+
 /// The consistency requirement of a read. A replica receives every read in this form, including reads at a [`Level`].
 ///
 /// Levels that depend on a client's [token](crate::ReadToken) differ only in which position they take from the token. The replica serves

@@ -50,8 +50,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
 
     store.put("after", "2").await?;
     let new_store = fourth_member.store("default").ok_or("n4 does not host the namespace `default`")?;
-    assert_eq!(new_store.get("before").await?.as_deref(), Some(&b"1"[..]));
-    assert_eq!(new_store.get("after").await?.as_deref(), Some(&b"2"[..]));
+    assert_eq!(new_store.get("before").await?.ok_or("no such key")?.value, "1");
+    assert_eq!(new_store.get("after").await?.ok_or("no such key")?.value, "2");
     fourth_member.stop().await?;
     cluster.stop().await?;
     Ok(())

@@ -14,18 +14,18 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
 
     let writer = cluster.members()[0].store("default").ok_or("the first member does not host the namespace `default`")?;
     let reader = cluster.members()[2].store("default").ok_or("the third member does not host the namespace `default`")?;
-    let mut events = reader.watch(Watch { key: "jobs/1".into(), ..Watch::default() }).await?;
+    let mut changes = reader.watch(Watch::key("jobs/1")).await?;
 
     writer.put("jobs/1", "paint the fence").await?;
-    writer.put_bytes("pixel", vec![0xff, 0x00, 0x7f]).await?;
-    let change = events.next().await?.remove(0);
+    writer.put("pixel", [0xff, 0x00, 0x7f]).await?;
+    let change = changes.next().await.ok_or("the watch has ended")??;
     println!("revision {}: {:?}, received by another member", change.revision, change.value);
-    assert_eq!(change.value.as_deref(), Some(&b"paint the fence"[..]));
-    assert_eq!(reader.get("jobs/1").await?.as_deref(), Some(&b"paint the fence"[..]));
+    assert_eq!(change.value.ok_or("the job was deleted")?, "paint the fence");
+    assert_eq!(reader.get("jobs/1").await?.ok_or("no job")?.value, "paint the fence");
 
-    assert!(writer.delete("jobs/1").await?);
+    assert_eq!(writer.delete("jobs/1").await?.deleted, 1);
     assert_eq!(reader.get("jobs/1").await?, None);
-    assert_eq!(reader.get_bytes("pixel").await?.as_deref(), Some(&[0xff, 0x00, 0x7f][..]));
+    assert_eq!(reader.get("pixel").await?.ok_or("no pixel")?.value, vec![0xff, 0x00, 0x7f]);
     cluster.stop().await?;
     Ok(())
 }

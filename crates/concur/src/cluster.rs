@@ -11,7 +11,6 @@ use crate::cluster::group_observer::GroupObserver;
 use crate::cluster::partial_readiness::QuorumLost;
 use crate::{Registry, RunError, System};
 use concur_core::{Level, MemberState, StateMachine};
-use concur_kv_service::StoreHandle;
 use concur_node::handle::Handle;
 #[cfg(feature = "serve")]
 use concur_node::start::StopSignal;
@@ -48,7 +47,7 @@ const PARTIAL_READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// // The other two members are a majority.
 /// cluster.stop_member("tokyo").await?;
 /// cluster.ready().await?;
-/// assert_eq!(cluster.store_at("ireland")?.get("hello").await?, Some("world".into()));
+/// assert_eq!(cluster.store_at("ireland")?.get("hello").await?.ok_or("no such key")?.value, "world");
 ///
 /// cluster.restart_member("tokyo").await?;
 /// cluster.stop().await?;
@@ -420,7 +419,7 @@ impl<M> RunningMember<M> {
         self.view(namespace).is_some_and(|view| view.state == MemberState::Voter)
     }
 
-    fn view(&self, namespace: &str) -> Option<GroupView> {
+    pub(crate) fn view(&self, namespace: &str) -> Option<GroupView> {
         let views = self.group(namespace)?.views()?;
         Some(views.borrow().clone())
     }
@@ -435,10 +434,6 @@ impl<M> RunningMember<M> {
     }
 
     pub(crate) fn tree_handle(&self, namespace: &str) -> Option<concur_tree_service::TreeHandle> {
-        self.group(namespace)?.service().cloned()
-    }
-
-    pub(crate) fn store_handle(&self, namespace: &str) -> Option<StoreHandle> {
         self.group(namespace)?.service().cloned()
     }
 }

@@ -95,7 +95,8 @@ pub use start::builder::{AllMembers, Builder};
 pub use start::byte_machine::{MachineContext, PrivateDirectory};
 
 pub use cluster::group_observer::GroupObserver;
-pub use cluster::store::{ReadResponse, Store, StoreError, TokenError};
+pub use cluster::store::Store;
+pub use concur_kv_api::{ClientError, KeyValueStore};
 #[cfg(feature = "serve")]
 pub use concur_tls::InProcessEndpoint;
 pub use concur_tls::{TlsError, TlsOptions, TlsPolicy, Version};
@@ -149,8 +150,8 @@ pub mod zookeeper {
 
 /// Watches on a store; see [`Store::watch`].
 pub mod watch {
-    pub use crate::cluster::store::{Watch, WatchError, WatchStream};
-    pub use concur_kv_service::watch::KeyChange;
+    pub use concur_kv::keyspace::WatchCursor;
+    pub use concur_kv_api::{Change, Watch, Watcher};
 }
 
 /// Runs the README's example as a doctest.

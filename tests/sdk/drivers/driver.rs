@@ -1,14 +1,13 @@
 //! The scenarios' driver for `concur-client`. `../README.md` defines the protocol.
 
 use bytes::Bytes;
-use concur_client::kv::{Compare, Op, Put, RangeQuery, Relation, Target, Txn};
+use concur_client::kv::{Compare, Op, Put, RangeQuery, Relation, Revision, Target, Txn};
 use concur_client::tls::{Dialer, TlsOptions, TlsPolicy};
 use concur_client::{
-    Cache, CacheOptions, Change, ClientError, Keyspace, KeyspaceWatcher, Level, Lock, LockOptions, Login, Options, Store, TransactionView,
-    Watch, Watcher,
+    Cache, CacheOptions, ClientError, Keyspace, Level, Lock, LockOptions, Login, Options, Store, TransactionView, Watch, Watcher,
 };
 use serde_json::{Value, json};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::error::Error;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -40,10 +39,9 @@ async fn main() -> Result<(), Box<dyn Error>> {
 struct Driver {
     store: Option<Store>,
     watcher: Option<Watcher>,
-    changes: VecDeque<Change>,
     lock: Option<Lock>,
     keyspace: Option<Keyspace>,
-    keyspace_watcher: Option<KeyspaceWatcher>,
+    keyspace_watcher: Option<Watcher>,
     application: Option<Application>,
 }
 
@@ -78,25 +76,23 @@ impl Driver {
                     None => self.store = Some(Store::open(options)?),
                 }
             }
-            "put" => return Ok(json!({"revision": store?.put(text("key"), text("value")).await?.value.revision.0})),
+            "put" => return Ok(json!({"revision": store?.put(text("key"), text("value")).await?.revision.0})),
             "get" => {
-                let entry = store?.get(text("key"), text("level").parse::<Level>()?).await?.value;
+                let entry = store?.get(text("key")).level(text("level").parse::<Level>()?).await?;
                 let (value, version) = entry.map_or((None, 0), |entry| (Some(decode(entry.value)), entry.version));
                 return Ok(json!({"value": value, "version": version}));
             }
-            "swap" => return Ok(json!({"succeeded": store?.txn(swap(vec![text("key")], request)).await?.value.succeeded})),
+            "swap" => return Ok(json!({"succeeded": store?.txn(swap(vec![text("key")], request)).await?.succeeded})),
             "token" => return Ok(json!({"token": store?.client().token().to_string()})),
             "merge_token" => store?.client().merge_token(&text("token").parse::<concur_client::ReadToken>()?)?,
             "watch" => {
-                self.changes.clear();
-                self.watcher = Some(store?.watch(Watch { revision: number("revision"), ..Watch::prefix(text("prefix")) }).await?);
+                let watch = Watch::prefix(text("prefix")).starting_at(Revision(number("revision").cast_signed()));
+                self.watcher = Some(store?.watch(watch).await?);
             }
-            "next" => loop {
-                if let Some(change) = self.changes.pop_front() {
-                    return Ok(json!({"key": decode(change.key), "value": change.value.map(decode), "revision": change.revision}));
-                }
-                self.changes = self.watcher.as_mut().ok_or("no watch")?.next_retrying().await?.into();
-            },
+            "next" => {
+                let change = self.watcher.as_mut().ok_or("no watch")?.next().await.ok_or("the watch has ended")??;
+                return Ok(json!({"key": decode(change.key), "value": change.value.map(decode), "revision": change.revision.0}));
+            }
             "lock" => {
                 let token = self.lock.insert(store?.lock(text("name"), Duration::from_secs(number("ttl_s"))).await?).token();
                 return Ok(json!({"token": [token.epoch, token.revision]}));
@@ -119,7 +115,7 @@ impl Driver {
         match text("op").as_str() {
             "keyspace_put" => drop(keyspace?.put(text("key"), text("value")).await?),
             "keyspace_get" => {
-                let entry = keyspace?.get(text("key"), Level::Strong).await?.value;
+                let entry = keyspace?.get(text("key")).await?;
                 return Ok(json!({"value": entry.map(|entry| decode(entry.value))}));
             }
             "keyspace_delete" => return Ok(json!({"count": keyspace?.delete_prefix(text("prefix")).await?.deleted})),
@@ -144,13 +140,13 @@ impl Driver {
             "keyspace_watch" => {
                 let watch = Watch::prefix(text("prefix"));
                 self.keyspace_watcher = Some(match request["cursor"].as_str() {
-                    Some(cursor) => keyspace?.resume_watch(watch, cursor.parse()?).await?,
+                    Some(cursor) => keyspace?.watch(watch.after(cursor.parse::<concur_client::WatchCursor>()?)).await?,
                     None => keyspace?.watch(watch).await?,
                 });
             }
             "keyspace_next" => {
                 let watcher = self.keyspace_watcher.as_mut().ok_or("no watch")?;
-                let change = watcher.next_retrying().await?.change;
+                let change = watcher.next().await.ok_or("the watch has ended")??;
                 return Ok(json!({"key": decode(change.key), "value": change.value.map(decode), "cursor": watcher.cursor().to_string()}));
             }
             other => return Err(format!("unknown operation `{other}`").into()),

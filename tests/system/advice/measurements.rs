@@ -37,7 +37,7 @@ async fn survey_counts_both_apis_by_region_and_finds_conflicts_without_keys() {
         let write = async |i: usize| {
             for _ in 0..5 {
                 drop(tokio::join!(shared[i].put("secret-key", "secret-value"), own[i].put(format!("secret-{i}"), "")));
-                drop(own[i].get("secret-setting", Level::Eventual).await);
+                drop(own[i].get("secret-setting").level(Level::Eventual).stamped().await);
             }
         };
         tokio::join!(write(0), write(1), cluster.put(2, "secret-key", "secret-value"));

@@ -2,7 +2,7 @@
 
 use super::start_cluster;
 use crate::concur;
-use concur_client::{Level, Options, Store};
+use concur_client::{Options, Store};
 use concur_testkit::{Cluster, CommandExt, Process};
 use serde_json::Value;
 use std::process::Command;
@@ -70,9 +70,8 @@ impl Clients {
     async fn assert_nothing_lost(self, cluster: &Cluster) {
         drop(self.stop);
         let acknowledgements = self.acknowledgements.lock().unwrap().clone();
-        let all_keys = concur_client::kv::RangeQuery { key: vec![0].into(), range_end: vec![0].into(), ..Default::default() };
         let store = open_store(cluster, 0);
-        let stored = cluster.retry(async || store.range(Level::Strong, all_keys.clone()).await).await.value.kvs;
+        let stored = cluster.retry(async || store.get_prefix("").await).await.kvs;
         let mut versions: std::collections::BTreeMap<_, _> = stored.iter().map(|kv| (&kv.key[..], kv.version)).collect();
         for (_, key, ..) in &acknowledgements {
             let version = versions.entry(key.as_bytes()).or_default();

@@ -3,7 +3,7 @@
 use super::Fleet;
 use crate::cluster;
 use concur_client::kv::{Compare, LeaseId, Op, Put, Txn};
-use concur_client::{ClientError, Keyspace, Level, Options, TransactionView};
+use concur_client::{ClientError, Keyspace, Options, TransactionView};
 use concur_testkit::TIMEOUT;
 use std::cell::Cell;
 use std::time::Duration;
@@ -24,7 +24,7 @@ fn start_shop(name: &str) -> (Fleet, Keyspace) {
 }
 
 async fn count(shop: &Keyspace, prefix: &'static str) -> u64 {
-    shop.get_prefix(prefix, Level::Strong).await.unwrap().count
+    shop.get_prefix(prefix).await.unwrap().count
 }
 
 async fn fill(shop: &Keyspace, prefix: &'static str, key_count: usize) -> Outcome {
@@ -66,7 +66,7 @@ async fn two_thousand_keys_move_atomically_and_an_oversized_move_fails_whole() {
         }
     };
     tokio::join!(move_bob, observe);
-    let moved = shop.get_prefix("eu/bob/", Level::Strong).await.unwrap().kvs;
+    let moved = shop.get_prefix("eu/bob/").await.unwrap().kvs;
     assert_eq!(moved.len(), 2000);
     assert!(moved.iter().all(|entry| entry.value == "book" && entry.mod_revision == moved[0].mod_revision));
     assert_eq!(count(shop, "us/").await, 0);
@@ -86,13 +86,13 @@ async fn moved_keys_keep_their_lifetimes() {
     let (_fleet, shop) = start_shop("moved-lifetimes");
     let lease = shop.shard("us/").await.unwrap().lease(HOUR).await.unwrap();
     shop.put("us/ada/name", "Ada").await.unwrap();
-    shop.put_with_ttl("us/ada/session", "", HOUR).await.unwrap();
-    shop.put_with(Put { key: "us/ada/online".into(), lease: lease.id(), ..Put::default() }).await.unwrap();
+    shop.put("us/ada/session", "").ttl(HOUR).await.unwrap();
+    shop.put("us/ada/online", "").lease(lease.id()).await.unwrap();
 
     assert_refused(move_prefix(&shop, "us/ada/", "eu/ada/").await, "ordinary lease");
     assert_refused(move_prefix(&shop, "us/ada/", "us/ada/old/").await, "overlap");
     assert_refused(move_prefix(&shop, "eu/ada/", "us/ada/").await, "not empty");
-    assert_refused(shop.put_with_ttl("us/ada/name", "", Duration::ZERO).await, "above zero");
+    assert_refused(shop.put("us/ada/name", "").ttl(Duration::ZERO).await, "above zero");
     assert_eq!(shop.run(|txn| async move { txn.move_prefix_converting_leases("us/ada/", "eu/ada/").await }).await, Ok(3));
     assert_eq!(move_prefix(&shop, "eu/ada/", "us/ada/").await, Ok(3));
 

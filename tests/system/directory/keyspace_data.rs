@@ -36,7 +36,7 @@ async fn check_strong_ranges_see_whole_transactions(keyspace: &Keyspace) {
         let write = async { assert!(keyspace.txn(puts(&keys, &value)).await.unwrap().succeeded) };
         let read_until_written = async {
             loop {
-                let kvs = keyspace.get_prefix("a/", Level::Strong).await.unwrap().kvs;
+                let kvs = keyspace.get_prefix("a/").await.unwrap().kvs;
                 let is_whole = kvs.is_empty() || (kvs.len() == keys.len() && kvs.iter().all(|entry| entry.value == kvs[0].value));
                 assert!(is_whole, "{kvs:?}");
                 if kvs.first().is_some_and(|entry| entry.value == value) {
@@ -75,11 +75,11 @@ async fn ranges_transactions_and_watches_span_shards() {
         paged_keys.extend(page.into_iter().map(|entry| entry.key));
     }
     assert_eq!(paged_keys, keys);
-    assert_eq!(keyspace.resume_watch(Watch::prefix(""), pages.cursor()).await.unwrap().next().await.unwrap().change.key, "us/09");
+    assert_eq!(keyspace.watch(Watch::prefix("").after(pages.cursor())).await.unwrap().next().await.unwrap().unwrap().key, "us/09");
     let last = RangeQuery { limit: 12, sort_order: SortOrder::Descend, ..all };
-    let answer = keyspace.range_atomic(last.clone()).await.unwrap();
+    let answer = keyspace.range_atomic(last).await.unwrap();
     assert_eq!((answer.count, answer.more, &answer.kvs[11].key[..]), (19, true, &b"eu/07"[..]));
-    assert_eq!(keyspace.range(Level::Strong, last).await.unwrap(), answer);
+    assert_eq!(keyspace.range("a", "z").limit(12).descending().await.unwrap(), answer);
 
     check_strong_ranges_see_whole_transactions(&create(&fleet, "bank", &["a/ --shards 2"])).await;
 
@@ -147,11 +147,11 @@ async fn manuals_procedure_moves_to_more_shards_without_losing_a_write() {
     assert_eq!(fleet.json("keyspace copy players players2 --finish")["writes"], 0);
     fleet.command("keyspace copy players players2 --cancel").assert_fails_with(1, &["has finished"]);
     fleet.command("del us/00 --keyspace players").assert_fails_with(3, &["read-only"]);
-    for error in [old.get("us/00", Level::Strong).await.unwrap_err(), watcher.next_retrying().await.unwrap_err()] {
+    for error in [old.get("us/00").await.unwrap_err(), watcher.next().await.unwrap().unwrap_err()] {
         assert!(error.is_read_only() && error.to_string().contains("moved to the keyspace `players2`"), "{error}");
     }
     fleet.run("erase us/00 --keyspace players --dry-run");
-    let entries = new.get_prefix("", Level::Strong).await.unwrap().kvs;
+    let entries = new.get_prefix("").await.unwrap().kvs;
     assert_eq!(
         BTreeMap::from_iter(entries.iter().map(|entry| (concur_testkit::text(&entry.key), concur_testkit::text(&entry.value)))),
         expected
@@ -168,7 +168,7 @@ async fn matrix_copy_loses_no_keys_leases_or_users_and_can_be_undone() {
     let (old, new) = (create(&fleet, "old", &["a --shards 1"]), create(&fleet, "new", &["a --shards 2"]));
     let mut watcher = old.watch(Watch::prefix("")).await.unwrap();
     create(&fleet, "old", &["b --shards 1"]).put("b1", "").await.unwrap();
-    assert_eq!(watcher.next().await.unwrap().change.key, "b1");
+    assert_eq!(watcher.next().await.unwrap().unwrap().key, "b1");
     fleet.command("keyspace copy old new").assert_fails_with(3, &["no route `b`"]);
 
     let copy = |flags: &str| fleet.command(&format!("keyspace copy old new --route a {flags}"));
@@ -176,13 +176,14 @@ async fn matrix_copy_loses_no_keys_leases_or_users_and_can_be_undone() {
     new.put("a1", "").await.unwrap();
     copy("").assert_fails_with(3, &["already has keys"]);
     assert!(new.delete_prefix("").await.unwrap_err().to_string().contains("the prefix is empty"));
-    new.delete_range(all_keys()).await.unwrap();
+    new.delete_range("\0", "\0").await.unwrap();
     let shard = old.shard("a").await.unwrap();
     let lease = shard.lease(TIMEOUT * 10).await.unwrap();
-    old.put_with(Put { key: "a1".into(), lease: lease.id(), ..Put::default() }).await.unwrap();
+    old.put("a1", "").lease(lease.id()).await.unwrap();
     copy("--finish").assert_fails_with(1, &["--skip-leased"]);
     copy("--finish --skip-leased --pause-max 0.01ms").assert_fails_with(1, &["has ended its pause"]);
-    let shard_name = old.put("a2", "").await.unwrap().stamp.namespace;
+    old.put("a2", "").await.unwrap();
+    let shard_name = old.get("a2").stamped().await.unwrap().stamp.namespace;
     let admin = Admin::open(Options { timeout: TIMEOUT, ..Options::new(fleet.endpoints()) }).unwrap();
     let options = CopyOptions { route: Some("a".into()), finish: true, pause_max: TIMEOUT, skip_leased: true, dry_run: false };
     let report = tokio::spawn(async move { admin.copy_keyspace("old", "new", &options).await }).await.unwrap().unwrap();
@@ -194,7 +195,7 @@ async fn matrix_copy_loses_no_keys_leases_or_users_and_can_be_undone() {
     copy("--cancel").assert_success();
     old.put("a3", "").await.unwrap();
     create(&fleet, "new", &["a --shards 1"]);
-    assert_eq!(new.get("a2", Level::Strong).await.unwrap().value, None);
+    assert_eq!(new.get("a2").await.unwrap(), None);
 
     enable_auth(&fleet).await;
     for command in ["user add root:other", "role add root", "user grant-role root root", "auth enable"] {
@@ -246,7 +247,7 @@ async fn matrix_copy_survives_a_rival_an_interrupted_pause_and_a_lost_source() {
     fleet.command("keyspace copy new last --finish").assert_fails_with(3, &["already has keys"]);
     fleet.run("keyspace remove new --yes");
     fleet.run("keyspace copy new last --cancel");
-    assert_eq!(last.delete_range(all_keys()).await.unwrap().deleted, key_count + 1);
+    assert_eq!(last.delete_range("\0", "\0").await.unwrap().deleted, key_count + 1);
 }
 
 #[tokio::test]
@@ -280,8 +281,4 @@ async fn matrix_copy_restarts_after_a_compaction_unless_it_was_cancelled() {
         );
         assert_eq!(old.put("a2", "").await.is_ok(), is_cancelled);
     }
-}
-
-fn all_keys() -> concur_client::kv::DeleteRange {
-    concur_client::kv::DeleteRange { key: "\0".into(), range_end: "\0".into(), prev_kv: false }
 }

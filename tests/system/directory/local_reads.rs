@@ -1,7 +1,7 @@
 //! `local_reads` on real processes. Each node has its own loopback host, so that all can open the namespace's port.
 
 use crate::cluster;
-use concur_client::{Level, Options, Store};
+use concur_client::{Options, Store};
 use concur_proto::etcdserverpb::RangeRequest;
 use concur_proto::etcdserverpb::kv_client::KvClient;
 use concur_store::snapshot::SnapshotReader;
@@ -71,14 +71,14 @@ impl Clients {
             if self.is_writing.load(SeqCst) {
                 let (clients, store) = (self.clone(), store.clone());
                 puts.spawn(async move {
-                    let revision = store.put("flag", "on").await.unwrap().value.revision;
+                    let revision = store.put("flag", "on").await.unwrap().revision;
                     clients.acknowledged.fetch_max(revision.0.unsigned_abs(), SeqCst);
                 });
             }
             sleep(Duration::from_millis(10)).await;
         }
         puts.join_all().await;
-        assert!(store.get("flag", Level::Strong).await.unwrap().value.is_some());
+        assert!(store.get("flag").await.unwrap().is_some());
     }
 
     async fn read(&self, address: String) {

@@ -1,7 +1,7 @@
 //! A namespace moves to another node while a client's pipeline is busy.
 
 use super::Fleet;
-use concur_client::{Level, Options, Store};
+use concur_client::{Options, Store};
 use concur_testkit::{CommandExt, TIMEOUT};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
@@ -12,7 +12,7 @@ async fn write_until_moved(store: Store, key: String, has_moved: Arc<AtomicBool>
     for version in 1..i64::MAX {
         let is_last = has_moved.load(SeqCst);
         store.put(key.clone(), "").await.unwrap();
-        assert_eq!(store.get(key.clone(), Level::Strong).await.unwrap().value.unwrap().version, version);
+        assert_eq!(store.get(key.clone()).await.unwrap().unwrap().version, version);
         if is_last {
             return;
         }
@@ -27,7 +27,7 @@ async fn pipelined_writes_apply_once_while_their_namespace_moves() {
     let (store, has_moved) = (Store::open(options).unwrap(), Arc::new(AtomicBool::new(false)));
     // The client opens its pipeline after 64 calls.
     for _ in 0..100 {
-        store.get("a", Level::Strong).await.unwrap();
+        store.get("a").await.unwrap();
     }
     let writers = JoinSet::from_iter((0..8).map(|index| write_until_moved(store.clone(), format!("key{index}"), has_moved.clone())));
     let mut command = fleet.command("namespace set orders --members n1 --allow tolerance:orders");

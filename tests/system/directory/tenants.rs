@@ -3,7 +3,7 @@
 use super::Fleet;
 use super::protection::{ROOT, enable_auth};
 use concur_client::admin::{Admin, Credential};
-use concur_client::{Level, Login, Options, Store, Watch};
+use concur_client::{Login, Options, Store, Watch};
 use concur_testkit::{CommandExt, TIMEOUT, Tap, assert_fails_with, free_address, text};
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -94,8 +94,8 @@ async fn credentials_of_a_tenant_reach_only_its_members() {
     fleet.command(&erase_as_clerk.replace("erase customer --yes", "where")).assert_fails_with(3, &["permission denied"]);
     fleet.command("get customer -n acme").assert_fails_with(3, &["user name is empty"]);
     let store = Store::open(options(&outside, "root", TENANT_PASSWORD)).unwrap();
-    store.get("customer", Level::Strong).await.unwrap();
-    store.watch(Watch { key: "customer".into(), ..Watch::default() }).await.unwrap();
+    store.get("customer").await.unwrap();
+    store.watch(Watch::key("customer")).await.unwrap();
     assert_eq!(store.client().status().await.iter().filter(|(_, status)| status.is_ok()).count(), 2);
 
     // A member's proxy may be the only address that a client can reach.
@@ -127,7 +127,7 @@ async fn credentials_of_a_tenant_reach_only_its_members() {
     fleet.retry(&format!("namespace describe acme --any-node {ROOT}"));
     for token in ["", "token.1"] {
         let options = Options { token: token.into(), timeout: Duration::from_millis(200), ..options(&outside, "root", TENANT_PASSWORD) };
-        assert!(Store::open(options).unwrap().get("customer", Level::Strong).await.unwrap_err().is_transient());
+        assert!(Store::open(options).unwrap().get("customer").await.unwrap_err().is_transient());
     }
     assert!(has_received(&outside_tap, b"acme"));
     assert!(!has_received(&outside_tap, TENANT_PASSWORD.as_bytes()) && !has_received(&outside_tap, TOKEN_HEADER));

@@ -2,7 +2,7 @@
 
 use super::Fleet;
 use concur_client::kv::{Op, Put, RangeQuery, SortOrder, Txn};
-use concur_client::{ClientError, Keyspace, Level, Options, Store, Transaction, TransactionView};
+use concur_client::{ClientError, Keyspace, Options, Store, Transaction, TransactionView};
 use concur_testkit::TIMEOUT;
 use serde_json::json;
 use std::cell::Cell;
@@ -44,7 +44,7 @@ async fn function_runs_again_after_a_key_of_its_range_is_replaced_or_deleted() {
             append(&txn, "log").await.map(|()| shifts.len())
         };
         assert_eq!(written.run(count_shifts).await, Ok(0));
-        assert_eq!(written.get("log", Level::Strong).await.unwrap().value.unwrap().value, "x");
+        assert_eq!(written.get("log").await.unwrap().unwrap().value, "x");
     }
 
     // The first error rests on reads that never coexisted, and neither run's write counts.
@@ -55,7 +55,7 @@ async fn function_runs_again_after_a_key_of_its_range_is_replaced_or_deleted() {
         Outcome::<()>::Err(ClientError::Options(had_log.to_string()))
     };
     assert_eq!(eu.run(fail).await, Err(ClientError::Options("false".into())));
-    assert_eq!(us.get("log", Level::Strong).await.unwrap().value.unwrap().value, "x");
+    assert_eq!(us.get("log").await.unwrap().unwrap().value, "x");
 }
 
 #[tokio::test]
@@ -83,7 +83,9 @@ async fn keyspace_has_functions_and_snapshots_with_leased_keys() {
 
     for (limit, sort_order) in [(0, SortOrder::None), (20, SortOrder::Ascend), (40, SortOrder::Descend)] {
         let query = RangeQuery { key: "a".into(), range_end: "z".into(), limit, sort_order, ..RangeQuery::default() };
-        assert_eq!(keyspace.range_atomic(query.clone()).await.unwrap(), keyspace.range(Level::Strong, query).await.unwrap());
+        let read = keyspace.range("a", "z").limit(limit as usize);
+        let read = if sort_order == SortOrder::Descend { read.descending() } else { read };
+        assert_eq!(keyspace.range_atomic(query).await.unwrap(), read.await.unwrap());
     }
     let write_after_wide_read = |txn: TransactionView| async move { txn.get_prefix("").await.and(txn.delete("eu/n").await) };
     assert!(keyspace.run(write_after_wide_read).await.unwrap_err().to_string().contains("beyond one route"));
@@ -100,7 +102,7 @@ async fn commit_that_is_never_sent_leaves_no_lock() {
 
     fleet.cluster.kill(1);
     // A commit on a connection that still seems open might have arrived.
-    us.get("k", Level::Strong).await.unwrap_err();
+    us.get("k").await.unwrap_err();
     assert!(matches!(transaction.commit().await, Err(ClientError::NotDone(_))));
     assert_eq!(fleet.json("txn list -n eu")["parts"], json!([]));
 }

@@ -1,7 +1,6 @@
 //! `Workload` writes to a namespace and watches it, through the founders' addresses only.
 
-use concur_client::kv::RangeQuery;
-use concur_client::{Level, Options, Store, Watch};
+use concur_client::{Options, Store, Watch};
 use concur_testkit::{TIMEOUT, text};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -43,19 +42,18 @@ impl Workload {
 async fn run(options: Options, stop: &AtomicBool, watches: bool) {
     let (store, mut written, mut watcher) = (Store::open(options).unwrap(), BTreeSet::new(), None);
     if watches {
-        watcher = Some(store.watch(Watch { key: PREFIX.into(), range_end: PREFIX_END.into(), ..Watch::default() }).await.unwrap());
+        watcher = Some(store.watch(Watch::range(PREFIX, PREFIX_END)).await.unwrap());
     }
     while written.is_empty() || !stop.load(Relaxed) {
         let key = format!("{PREFIX}{:06}", written.len());
         store.put(key.clone(), "value").await.unwrap();
         if let Some(watcher) = &mut watcher {
-            let changes = tokio::time::timeout(TIMEOUT, watcher.next()).await.expect("the watch reports the write").unwrap();
+            let changes = tokio::time::timeout(TIMEOUT, watcher.next_batch()).await.expect("the watch reports the write").unwrap().unwrap();
             assert_eq!(changes.iter().map(|change| text(&change.key)).collect::<Vec<_>>(), [key.as_str()]);
         }
         written.insert(key);
         tokio::time::sleep(WRITE_INTERVAL).await;
     }
-    let range = RangeQuery { key: PREFIX.into(), range_end: PREFIX_END.into(), ..RangeQuery::default() };
-    let stored = store.range(Level::Strong, range).await.unwrap().value.kvs;
+    let stored = store.range(PREFIX, PREFIX_END).await.unwrap().kvs;
     assert_eq!(stored.iter().map(|kv| text(&kv.key)).collect::<BTreeSet<_>>(), written);
 }

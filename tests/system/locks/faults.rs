@@ -2,7 +2,7 @@
 
 use super::{TTL, cli, pb, start, wait_for_queue};
 use crate::{SHORT_TIMEOUTS, cluster};
-use concur_client::{Level, LockOptions, Login, Options, Store};
+use concur_client::{LockOptions, Login, Options, Store};
 use concur_proto::concur::lock::v1::locks_client::LocksClient;
 use concur_proto::etcdserverpb::{AuthenticateRequest, auth_client::AuthClient};
 use concur_testkit::{Cluster, CommandExt, Process, Signal, TIMEOUT};
@@ -130,7 +130,7 @@ async fn commands_and_waiting_calls_outlast_expiring_tokens() {
 
     commands.outlast_leases();
     commands.outlast_leases();
-    assert!(Store::open(Options { token, ..options }).unwrap().get("m", Level::Strong).await.unwrap_err().is_unauthenticated());
+    assert!(Store::open(Options { token, ..options }).unwrap().get("m").await.unwrap_err().is_unauthenticated());
     lock.release().await.unwrap();
     assert!(timeout(TIMEOUT, call).await.unwrap().unwrap().unwrap().into_inner().acquired);
     commands.leader.signal(Signal::TERM);

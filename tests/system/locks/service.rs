@@ -1,7 +1,6 @@
 //! The lock service's sessions: repeated calls, claims in another mode, and long queues.
 
 use super::{TTL, pb, start, wait_for_queue};
-use concur_client::Level;
 use concur_proto::concur::lock::v1::locks_client::LocksClient;
 use concur_testkit::{Cluster, TIMEOUT, env_number, grpc};
 use std::time::Duration;
@@ -106,7 +105,7 @@ async fn session_neither_waits_for_itself_nor_keeps_what_it_released() {
 
     service.acquire(shared).await.unwrap();
     service.close_session(pb::SessionRequest { lease }).await.unwrap();
-    assert_eq!(store.get("n", Level::Strong).await.unwrap().value, None, "single-key clients may enter");
+    assert_eq!(store.get("n").await.unwrap(), None, "single-key clients may enter");
 }
 
 #[tokio::test]

@@ -10,7 +10,7 @@ use crate::{SHORT_TIMEOUTS, cluster};
 use bytes::Bytes;
 use concur_client::kv::Command as StoreCommand;
 use concur_client::recipes::{BarrierError, Discovery};
-use concur_client::{Level, Options, Store};
+use concur_client::{Options, Store};
 use concur_testkit::{Cluster, Process, TIMEOUT, env_number, wait_until};
 use history::{History, RECIPES};
 use std::collections::BTreeMap;
@@ -96,7 +96,7 @@ async fn invariants_hold_through_faults() {
         deployment.wait_for_progress().await;
 
         for _ in 0..20 {
-            let revision = store.put("other", "").await.unwrap().value.revision;
+            let revision = store.put("other", "").await.unwrap().revision;
             store.execute(StoreCommand::Compact { revision }).await.unwrap();
         }
         deployment.wait_for_progress().await;
@@ -152,5 +152,5 @@ async fn recipes_continue_from_a_restored_snapshot() {
     assert_eq!(barrier.wait("a", 1, LONG_TTL).await, Err(BarrierError::FutureGeneration { requested: 1, current: 0 }));
     let _registration = store.service("service").register("a", "", LONG_TTL).await.unwrap();
     wait_until!(cluster, discovery.instances().contains_key("a"));
-    assert!(store.get("ready", Level::Strong).await.unwrap().value.is_some());
+    assert!(store.get("ready").await.unwrap().is_some());
 }

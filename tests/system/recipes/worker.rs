@@ -83,7 +83,7 @@ impl Worker {
     }
 
     async fn next_revision(&self) -> Result<u128, ClientError> {
-        Ok(self.store.put("clock", "").await?.value.revision.0.try_into().unwrap())
+        Ok(self.store.put("clock", "").await?.revision.0.try_into().unwrap())
     }
 
     async fn hold(&self, name: &'static str, mode: LockMode) -> Result<(), ClientError> {

@@ -12,6 +12,8 @@ use concur_client::admin;
 use concur_client::kv::{DeleteRange, DeleteReply, KeyValue, LeaseId, Put, RangeAnswer, RangeQuery, Revision};
 use concur_core::internal::pluralise;
 use concur_core::{Level, ReadToken};
+use concur_kv_api::Listing;
+use concur_kv_api::backend::{Backend, at_level};
 use serde_json::{Value, json};
 use std::ffi::OsString;
 use std::io::{IsTerminal, Read};
@@ -85,8 +87,10 @@ impl GetArgs {
                 return Err(Failure::new(ExitStatus::UsageError, "a read token belongs to one shard, so --token needs a single key"));
             }
             let level = self.level.map_or(Level::Strong, Level::without_token);
-            let result = if self.atomic { keyspace.range_atomic(request).await } else { keyspace.range(level, request).await };
-            return Ok((result.map_err(admin::Error::from)?, None));
+            let result =
+                if self.atomic { keyspace.range_atomic(request).await } else { keyspace.send_range(at_level(level), request).await };
+            let Listing { revision, kvs, more, count, .. } = result.map_err(admin::Error::from)?;
+            return Ok((RangeAnswer { revision, kvs, more, count }, None));
         }
         let store = self.data_args.store(&self.connect_args, &request.key).await?;
         let (response, metadata) = store.range(self.level, &self.token, request).await?;
@@ -192,11 +196,11 @@ impl PutArgs {
         })
     }
 
-    /// The write is a transaction, which reports no revision.
+    /// The write is a transaction, whose revision is not exact.
     async fn put_with_ttl(&self, key: Bytes, value: Bytes, ttl_s: u64) -> CliResult {
         let ttl = Duration::from_secs(ttl_s);
         match self.data_args.keyspace(&self.connect_args)? {
-            Some(keyspace) => keyspace.put_with_ttl(key, value, ttl).await.map_err(admin::Error::from)?,
+            Some(keyspace) => _ = keyspace.put(key, value).ttl(ttl).await.map_err(admin::Error::from)?,
             None => self.data_args.namespace_args.store(&self.connect_args).await?.put_with_ttl(key, value, ttl).await?,
         }
         self.output.print(&json!({ "seconds": ttl_s }), |_| format!("expires in {}\n", pluralise(ttl_s as usize, "second")))
@@ -262,7 +266,7 @@ impl DelArgs {
         if !self.keys.is_single_key()
             && let Some(keyspace) = self.data_args.keyspace(&self.connect_args)?
         {
-            let result = if self.per_shard { keyspace.delete_range_per_shard(request).await } else { keyspace.delete_range(request).await };
+            let result = if self.per_shard { keyspace.delete_range_per_shard(request).await } else { keyspace.send_delete(request).await };
             return Ok((result.map_err(admin::Error::from)?, None));
         }
         let store = self.data_args.store(&self.connect_args, &request.key).await?;

@@ -199,7 +199,7 @@ impl CreateArgs {
             }
             result => client.check(&self.path, result).await?,
         };
-        let value = client.node_json(&created.value.path, &created.value.stat, &created, Level::Strong);
+        let value = client.node_json(&created.value.path, &created.value.stat, &created);
         self.tree_args.output.print(&value.into(), |_| format!("{}\n", created.value.path))
     }
 }
@@ -207,13 +207,13 @@ impl CreateArgs {
 impl ReadArgs {
     async fn get(self) -> CliResult {
         let client = self.tree_args.open().await?;
-        let (response, level) = client.read(&self.path, Read::GetData { path: self.path.clone() }, &self.level_args).await?;
+        let response = client.read(&self.path, Read::GetData { path: self.path.clone() }, &self.level_args).await?;
         let Outcome::Data { data, stat } = &response.value else { return Err(unexpected_reply()) };
         let bytes = data.as_deref().unwrap_or_default();
         if self.tree_args.output.format == crate::terminal::output::Format::Table && !std::io::stdout().is_terminal() {
             return write_stdout(bytes);
         }
-        let mut value = client.node_json(&self.path, stat, &response, level);
+        let mut value = client.node_json(&self.path, stat, &response);
         match data {
             Some(data) => insert_bytes(&mut value, "data", data),
             None => drop(value.insert("data".into(), Value::Null)),
@@ -224,10 +224,10 @@ impl ReadArgs {
 
     async fn stat(self) -> CliResult {
         let client = self.tree_args.open().await?;
-        let (response, level) = client.read(&self.path, Read::GetAcl { path: self.path.clone() }, &self.level_args).await?;
+        let response = client.read(&self.path, Read::GetAcl { path: self.path.clone() }, &self.level_args).await?;
         let Outcome::Acl { acl, stat } = &response.value else { return Err(unexpected_reply()) };
         let acl: Vec<String> = acl.iter().map(format_acl).collect();
-        let mut value = client.node_json(&self.path, stat, &response, level);
+        let mut value = client.node_json(&self.path, stat, &response);
         value.insert("acl".into(), json!(acl));
         let mut table = stat_table(stat);
         acl.iter().for_each(|entry| table.add_row(["acl".into(), escape_bytes(entry.as_bytes())]));
@@ -239,7 +239,7 @@ impl SetArgs {
     async fn run(self) -> CliResult {
         let (data, client) = (read_data(&self.data)?, self.tree_args.open().await?);
         let stat = client.check(&self.path, client.tree.set(&self.path, data, self.if_version).await).await?;
-        let value = client.node_json(&self.path, &stat.value, &stat, Level::Strong);
+        let value = client.node_json(&self.path, &stat.value, &stat);
         self.tree_args.output.print(&value.into(), |_| format!("version {}\n", stat.value.version))
     }
 }
@@ -343,22 +343,22 @@ async fn explain_missing_tree(admin: &Admin, namespace: &str, error: admin::Erro
 }
 
 impl TreeClient {
-    async fn read(&self, path: &str, read: Read, level_args: &LevelArgs) -> CliResult<(Stamped<Outcome>, Level)> {
+    async fn read(&self, path: &str, read: Read, level_args: &LevelArgs) -> CliResult<Stamped<Outcome>> {
         self.check(path, self.try_read(read, level_args).await).await
     }
 
-    async fn try_read(&self, read: Read, level_args: &LevelArgs) -> Result<(Stamped<Outcome>, Level), Error> {
+    async fn try_read(&self, read: Read, level_args: &LevelArgs) -> Result<Stamped<Outcome>, Error> {
         let merge_result = self.tree.client().merge_token(&level_args.token);
         merge_result.map_err(|error| concur_client::ClientError::Options(error.to_string()))?;
 
         let has_token = !level_args.token.is_empty();
         let level = if has_token { level_args.level } else { level_args.level.map(Level::without_token) };
-        let (response, served_level) = self.tree.read_with(read.clone(), ReadOptions { level, degrade: false }).await?;
+        let response = self.tree.read_with(read.clone(), ReadOptions { level, degrade: false }).await?;
         // Only the member knows the namespace's own level.
-        if !has_token && served_level.uses_token() {
+        if !has_token && response.stamp.level.uses_token() {
             return self.tree.read_with(read, ReadOptions { level: Some(Level::Strong), degrade: false }).await;
         }
-        Ok((response, served_level))
+        Ok(response)
     }
 
     /// Converts the error of an operation on `path`.
@@ -382,13 +382,13 @@ impl TreeClient {
         Err(Failure::new(status, format!("{path}: {error}{hint}")))
     }
 
-    fn node_json<T>(&self, path: &str, stat: &Stat, response: &Stamped<T>, level: Level) -> Map<String, Value> {
-        let fields = [("path", json!(path)), ("stat", stat_json(stat)), ("stamp", self.stamp_json(response, level))];
+    fn node_json<T>(&self, path: &str, stat: &Stat, response: &Stamped<T>) -> Map<String, Value> {
+        let fields = [("path", json!(path)), ("stat", stat_json(stat)), ("stamp", self.stamp_json(response))];
         fields.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
     }
 
-    fn stamp_json<T>(&self, Stamped { stamp, .. }: &Stamped<T>, level: Level) -> Value {
-        let (level, token) = (level.to_string(), self.tree.client().token().to_string());
+    fn stamp_json<T>(&self, Stamped { stamp, .. }: &Stamped<T>) -> Value {
+        let (level, token) = (stamp.level.to_string(), self.tree.client().token().to_string());
         json!({ "level": level, "node": stamp.name, "namespace": stamp.namespace, "epoch": stamp.epoch, "token": token })
     }
 }

@@ -9,7 +9,8 @@ use crate::terminal::output::{OutputArgs, escape_bytes, insert_bytes, unless_rea
 use bytes::Bytes;
 use clap::Args;
 use concur_client::admin::etcd::EtcdWatch;
-use concur_client::{Change, Keyspace, ShardChange, Watch, WatchCursor, admin};
+use concur_client::kv::Revision;
+use concur_client::{Change, ClientError, Keyspace, Watch, WatchCursor, Watcher, admin};
 use concur_proto::etcdserverpb as pb;
 use concur_proto::mvccpb;
 use concur_proto::mvccpb::event::EventType;
@@ -44,8 +45,8 @@ impl WatchArgs {
     pub(crate) fn run(self) -> CliResult {
         block_on(async {
             let (key, range_end) = self.keys.to_etcd_range();
-            let watch =
-                Watch { key: key.clone(), range_end: range_end.clone(), revision: self.revision.unsigned_abs(), previous: self.previous };
+            let mut watch = Watch::range(&key, &range_end).starting_at(Revision(self.revision)).report_outages();
+            watch.previous = self.previous;
             if let Some(keyspace) = self.data_args.keyspace(&self.connect_args)? {
                 return self.watch_keyspace(&keyspace, watch).await;
             }
@@ -53,14 +54,8 @@ impl WatchArgs {
             if let Some(namespace) = &self.data_args.namespace_args.namespace {
                 let store = admin.store(namespace).await?;
                 let mut watcher = store.client().diagnose(store.watch(watch).await).await?;
-                let next_changes = async || {
-                    let mut changes = watcher.next().await;
-                    if warn_if_interrupted(&changes) {
-                        changes = watcher.next_retrying().await;
-                    }
-                    Ok(store.client().diagnose(changes).await?)
-                };
-                return self.print_events(next_changes).await;
+                let next_event = async || Ok(vec![store.client().diagnose(next_change(&mut watcher).await).await?]);
+                return self.print_events(next_event).await;
             }
             let request =
                 pb::WatchCreateRequest { key, range_end, start_revision: self.revision, prev_kv: self.previous, ..Default::default() };
@@ -70,20 +65,17 @@ impl WatchArgs {
     }
 
     async fn watch_keyspace(&self, keyspace: &Keyspace, watch: Watch) -> CliResult {
-        let watcher = match self.cursor.clone() {
-            Some(cursor) => keyspace.resume_watch(watch, cursor).await,
-            None => keyspace.watch(watch).await,
+        let watch = match &self.cursor {
+            Some(cursor) => watch.after(cursor),
+            None => watch,
         };
-        let mut watcher = watcher.map_err(admin::Error::from)?;
-        let next_change = async || {
-            let mut change = watcher.next().await;
-            if warn_if_interrupted(&change) {
-                change = watcher.next_retrying().await;
-            }
-            let ShardChange { shard, change } = change.map_err(admin::Error::from)?;
-            Ok(vec![Event { shard_and_cursor: Some((shard, watcher.cursor().to_string())), ..change.into() }])
+        let mut watcher = keyspace.watch(watch).await.map_err(admin::Error::from)?;
+        let next_event = async || {
+            let change = next_change(&mut watcher).await.map_err(admin::Error::from)?;
+            let shard_and_cursor = Some((change.namespace.to_string(), watcher.cursor().to_string()));
+            Ok(vec![Event { shard_and_cursor, ..change.into() }])
         };
-        self.print_events(next_change).await
+        self.print_events(next_event).await
     }
 
     async fn print_events<E: Into<Event>>(&self, mut next_events: impl AsyncFnMut() -> CliResult<Vec<E>>) -> CliResult {
@@ -100,6 +92,18 @@ impl WatchArgs {
     }
 }
 
+/// Waits through an outage, and warns of it once.
+async fn next_change(watcher: &mut Watcher) -> Result<Change, ClientError> {
+    let mut has_warned = false;
+    while let Some(result) = watcher.next().await {
+        if !result.as_ref().is_err_and(ClientError::is_transient) {
+            return result;
+        }
+        has_warned = has_warned || warn_if_interrupted(&result);
+    }
+    Err(ClientError::Refused("the watch has ended".into()))
+}
+
 /// A change from either API. Only etcd's reports versions and empty previous values.
 struct Event {
     key: Bytes,
@@ -111,8 +115,9 @@ struct Event {
 }
 
 impl From<Change> for Event {
-    fn from(Change { key, value, revision, previous }: Change) -> Self {
-        Self { key, value, revision, previous: Some(previous).filter(|previous| !previous.is_empty()), version: 0, shard_and_cursor: None }
+    fn from(Change { key, value, revision, previous, .. }: Change) -> Self {
+        let previous = Some(previous).filter(|previous| !previous.is_empty());
+        Self { key, value, revision: revision.0.unsigned_abs(), previous, version: 0, shard_and_cursor: None }
     }
 }
 

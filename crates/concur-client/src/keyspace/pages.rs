@@ -1,11 +1,12 @@
 //! [`Pages`] drives a [`RangeMerge`].
 
-use super::router::{Router, check_history, name_shard, refused, split, try_join_all};
-use crate::store::MISMATCHED_REPLY;
-use crate::{ClientError, Level, Store};
+use super::router::{Router, name_shard, refused, split, try_join_all};
+use crate::{ClientError, Level, ReadOptions, Stamped, Store};
 use concur_core::Epoch;
 use concur_kv::keyspace::{KeyspaceMap, RangeMerge, ShardRange, WatchCursor};
 use concur_kv::{Answer, KeyValue, KvError, Query, RangeAnswer, RangeQuery, Revision};
+use concur_kv_api::Listing;
+use concur_kv_api::backend::{MISMATCHED_REPLY, SingleStore, at_level, check_history, listing};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -14,7 +15,9 @@ use std::sync::Arc;
 pub struct Pages {
     router: Arc<Router>,
     map: Arc<KeyspaceMap>,
-    level: Level,
+    options: ReadOptions,
+    /// The level of the first round, which has fixed the revisions.
+    served_level: Level,
     merge: RangeMerge,
     histories: BTreeMap<String, Epoch>,
 }
@@ -31,12 +34,12 @@ impl Pages {
             match self.merge.take_page() {
                 page if !page.is_empty() => return Ok(Some(page)),
                 _ if self.merge.is_done() => return Ok(None),
-                _ => self.fetch().await?,
+                _ => _ = self.fetch().await?,
             }
         }
     }
 
-    /// The cursor from which a [watch](super::Keyspace::resume_watch) delivers every change after this read.
+    /// The cursor from which a [watch](crate::Watch::after) delivers every change after this read.
     pub fn cursor(&self) -> WatchCursor {
         let mut cursor = self.merge.cursor();
         self.histories.iter().for_each(|(shard, history)| cursor.set_history(shard, *history));
@@ -46,7 +49,7 @@ impl Pages {
     pub(super) async fn open(
         router: &Arc<Router>,
         map: Arc<KeyspaceMap>,
-        level: Level,
+        options: ReadOptions,
         range: &RangeQuery,
         page_keys: u32,
     ) -> Result<Self, ClientError> {
@@ -55,9 +58,13 @@ impl Pages {
         // Three standard deviations above a shard's mean share make a second round rare.
         let shard_keys = share.saturating_add(3 * share.isqrt() + 3).min(page_keys).max(1);
         let merge = RangeMerge::new(&map, range, shard_keys).map_err(refused)?;
-        let mut pages = Self { router: router.clone(), map, level, merge, histories: BTreeMap::new() };
-        pages.fetch().await?;
+        let mut pages = Self { router: router.clone(), map, options, served_level: Level::Strong, merge, histories: BTreeMap::new() };
+        pages.served_level = pages.fetch().await?;
         Ok(pages)
+    }
+
+    pub(super) fn level(&self) -> Level {
+        self.served_level
     }
 
     /// Whether the shards' revisions show the range at one instant. `concur_kv::keyspace` has the argument.
@@ -77,33 +84,41 @@ impl Pages {
         self.router.is_current(&self.map, &[(&range.key, &range.range_end)]).await
     }
 
-    pub(super) async fn collect(mut self) -> Result<RangeAnswer, ClientError> {
+    pub(super) async fn collect(mut self) -> Result<Listing, ClientError> {
         let mut kvs = Vec::new();
         while let Some(page) = self.next().await? {
             kvs.extend(page);
         }
-        Ok(RangeAnswer { kvs, more: self.merge.has_more(), count: self.merge.count(), ..RangeAnswer::default() })
+        let answer = RangeAnswer { kvs, more: self.merge.has_more(), count: self.merge.count(), ..RangeAnswer::default() };
+        Ok(listing(answer, self.served_level, self.cursor()))
     }
 
-    async fn fetch(&mut self) -> Result<(), ClientError> {
-        let (requests, level) = (self.merge.requests(), self.level);
+    /// Returns a level that every shard has served.
+    async fn fetch(&mut self) -> Result<Level, ClientError> {
+        let (requests, options) = (self.merge.requests(), self.options);
         let stores = self.router.stores(requests.iter().map(|(shard, _)| shard.clone()).collect()).await?;
         let calls = stores.into_iter().zip(requests).map(|(store, (shard, range))| async move {
-            let result = match store.range(level, range.clone()).await {
+            let result = match store.run_range(options, range.clone()).await {
                 // This member is behind the one that served the first page.
-                Err(ClientError::Store(KvError::FutureRevision)) => store.range(Level::Strong, range).await,
+                Err(ClientError::Store(KvError::FutureRevision)) => store.run_range(at_level(Level::Strong), range).await,
                 result => result,
             };
-            let answer = result.map_err(|error| name_shard(&shard, error))?.value;
-            Ok((shard, answer, store.client().inner.token_tracker.latest_history()))
+            let answer = result.map_err(|error| name_shard(&shard, error))?;
+            Ok((shard, answer, store.latest_history()))
         });
 
-        for (shard, answer, history) in try_join_all(calls.collect()).await? {
+        let mut level = Level::Strong;
+        for (shard, Stamped { value: answer, stamp }, history) in try_join_all(calls.collect()).await? {
             check_history(&shard, self.histories.get(&shard).copied(), history)?;
             self.merge.accept(&shard, answer);
             self.histories.extend(history.map(|history| (shard, history)));
+            level = match (level, stamp.level) {
+                (Level::Strong, other) | (other, Level::Strong) => other,
+                (first, second) if first == second => first,
+                _ => Level::Eventual,
+            };
         }
-        Ok(())
+        Ok(level)
     }
 }
 
@@ -116,5 +131,5 @@ async fn revalidate(store: Store, share: ShardRange, revision: Revision, history
         result => result.map_err(|error| name_shard(&shard, error))?.value,
     };
     let Answer::Range(answer) = answer else { return Err(MISMATCHED_REPLY) };
-    Ok(answer.revision == revision && store.client().inner.token_tracker.latest_history() == history)
+    Ok(answer.revision == revision && store.latest_history() == history)
 }

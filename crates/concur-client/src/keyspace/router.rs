@@ -10,12 +10,11 @@ use crate::connection::address::is_same_address;
 use crate::connection::cluster_check::ClusterCheck;
 use crate::connection::members::LEVEL_METADATA_KEY;
 use crate::connection::scope::Scope;
-use crate::error::{failure_in, is_unknown_namespace, position_outdated};
+use crate::error::{failure_in, is_unknown_namespace};
 use crate::etcd_fallback::{describe_missing_service, lacks_admin_service};
 use crate::retry::attempt::{Attempt, AttemptFailure, RetryPlan, with_timeout};
 use crate::{Client, ClientError, Options, Store};
 use bytes::Bytes;
-use concur_core::Epoch;
 use concur_directory::PRIMARY_ALIAS;
 use concur_kv::KvError;
 use concur_kv::keyspace::{KeyspaceMap, Route, ShardRange};
@@ -261,14 +260,6 @@ pub(crate) fn no_route() -> ClientError {
 
 pub(crate) fn refused(reason: impl ToString) -> ClientError {
     ClientError::Refused(reason.to_string().into())
-}
-
-/// Fails if a shard has answered from another history than that of a cursor or an earlier page. Earlier releases may name none.
-pub(crate) fn check_history(shard: &str, expected: Option<Epoch>, actual: Option<Epoch>) -> Result<(), ClientError> {
-    if expected.zip(actual).is_some_and(|(expected, actual)| expected != actual) {
-        return Err(position_outdated(shard));
-    }
-    Ok(())
 }
 
 /// Adds the shard's name to the error of an outage.

@@ -2,37 +2,19 @@
 
 use super::router::{Router, refused, split};
 use crate::error::write_applied;
-use crate::store::MISMATCHED_REPLY;
 use crate::transaction::read_in_pages;
 use crate::{ClientError, ErrorCause, Failure, Transaction, TransactionOutcome};
 use bytes::Bytes;
 use concur_kv::cross_txn::{CrossError, STORES_MAX, check_part_size, is_large_part};
-use concur_kv::keyspace::{KeyspaceMap, RangeMerge, ShardRange};
-use concur_kv::{Compare, DeleteRange, Op, OpReply, RangeAnswer, RangeQuery, Revision, SortOrder, Txn};
+use concur_kv::keyspace::{KeyspaceMap, RangeMerge, ShardRange, WatchCursor};
+use concur_kv::{Compare, DeleteRange, Op, RangeAnswer, RangeQuery, Revision, SortOrder, Txn};
+use concur_kv_api::TxnResult;
+use concur_kv_api::backend::{SingleStore, advance_cursor, reads_of, txn_result};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The result of [`Keyspace::txn`](super::Keyspace::txn).
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-#[non_exhaustive]
-#[must_use]
-pub struct KeyspaceTxnReply {
-    /// Whether the conditions held, so that the transaction was applied.
-    pub succeeded: bool,
-    /// The result of each read. `None` after a false condition, or if the transaction wrote and its home's reply was lost or too large.
-    pub reads: Option<Vec<RangeAnswer>>,
-    /// The shards that have not confirmed their parts. Reads below `strong` may not see those yet.
-    pub pending: Vec<String>,
-}
-
-impl KeyspaceTxnReply {
-    pub(super) fn into_read(self) -> Result<RangeAnswer, ClientError> {
-        let lost = || write_applied("the write was applied, but its reply was lost or too large");
-        self.reads.ok_or_else(lost)?.pop().ok_or(MISMATCHED_REPLY)
-    }
-}
-
-pub(super) async fn run(router: &Router, txn: &Txn) -> Result<KeyspaceTxnReply, ClientError> {
+/// Also returns the position of the reads, which is exact if the transaction has no writes.
+pub(super) async fn run(router: &Router, txn: &Txn) -> Result<(TxnResult, WatchCursor), ClientError> {
     check_part_size(txn).map_err(|error| match error {
         CrossError::Store(error) => error.into(),
         CrossError::PartTooLarge => refused(error),
@@ -42,10 +24,10 @@ pub(super) async fn run(router: &Router, txn: &Txn) -> Result<KeyspaceTxnReply, 
         txn.compare.iter().map(|compare| (&compare.key, &compare.range_end)).chain(txn.success.iter().map(bounds)).collect();
     loop {
         let attempt = |map: Arc<KeyspaceMap>| async move { Ok((commit(router, map.clone(), txn).await?, map)) };
-        let (reply, map) = router.with_confirmed_map(&ranges, attempt).await?;
-        let has_written = reply.succeeded && !txn.is_read_only();
+        let ((result, cursor), map) = router.with_confirmed_map(&ranges, attempt).await?;
+        let has_written = result.succeeded && !txn.is_read_only();
         match router.is_current(&map, &ranges).await {
-            Ok(true) => return Ok(reply),
+            Ok(true) => return Ok((result, cursor)),
             _ if has_written => {
                 return Err(write_applied("the write was applied, but may have missed the keys of a route that was added meanwhile"));
             }
@@ -55,25 +37,20 @@ pub(super) async fn run(router: &Router, txn: &Txn) -> Result<KeyspaceTxnReply, 
     }
 }
 
-async fn commit(router: &Router, map: Arc<KeyspaceMap>, txn: &Txn) -> Result<KeyspaceTxnReply, ClientError> {
+async fn commit(router: &Router, map: Arc<KeyspaceMap>, txn: &Txn) -> Result<(TxnResult, WatchCursor), ClientError> {
+    let condition_failed = || (txn_result(false, Revision(0), Some(Vec::new())), WatchCursor::default());
     let (shards, parts): (Vec<_>, Vec<_>) = split_txn(&map, txn)?.into_iter().unzip();
     let stores = router.stores(shards.clone()).await?;
     let (reads, pending) = match &stores[..] {
         [] => (Some(Vec::new()), Vec::new()),
         [store] if !is_large_part(&parts[0]) => {
-            let reply = match (store.txn(parts[0].clone()).await, &parts[0].compare[..], &parts[0].success[..]) {
+            let reads = match (store.run_txn(parts[0].clone()).await, &parts[0].compare[..], &parts[0].success[..]) {
                 // The range may be too large for one response.
-                (Err(ClientError::Refused(_)), [], [Op::Range(range)]) => {
-                    let read = RangeAnswer { revision: Revision(0), ..read_in_pages(store, range.clone()).await? };
-                    return Ok(KeyspaceTxnReply { succeeded: true, reads: Some(vec![read]), pending: Vec::new() });
-                }
-                (result, ..) => result?.value,
+                (Err(ClientError::Refused(_)), [], [Op::Range(range)]) => vec![read_in_pages(store, range.clone()).await?],
+                (Ok(reply), ..) if !reply.value.succeeded => return Ok(condition_failed()),
+                (result, ..) => reads_of(result?.value.replies),
             };
-            if !reply.succeeded {
-                return Ok(KeyspaceTxnReply::default());
-            }
-            let reads = reply.replies.into_iter().filter_map(|reply| if let OpReply::Range(read) = reply { Some(read) } else { None });
-            (Some(vec![reads.collect()]), Vec::new())
+            (Some(vec![reads]), Vec::new())
         }
         _ => {
             let home = txn.success.iter().find_map(|op| if let Op::Put(put) = op { map.shard_of(&put.key) } else { None });
@@ -81,12 +58,21 @@ async fn commit(router: &Router, map: Arc<KeyspaceMap>, txn: &Txn) -> Result<Key
             let transaction = stores.iter().zip(parts).fold(Transaction::new(), |transaction, (store, part)| transaction.part(store, part));
             match transaction.preferred_home(home).commit().await.map_err(explain_limit)? {
                 TransactionOutcome::Committed { parts, pending } => (parts.into_iter().map(|part| part.reads).collect(), pending),
-                TransactionOutcome::ConditionFailed { .. } => return Ok(KeyspaceTxnReply::default()),
+                TransactionOutcome::ConditionFailed { .. } => return Ok(condition_failed()),
                 outcome => return Err(outcome.into_error()),
             }
         }
     };
-    Ok(KeyspaceTxnReply { succeeded: true, reads: reads.and_then(|reads| merge_reads(&map, txn, shards, reads)), pending })
+
+    let mut cursor = WatchCursor::default();
+    for (store, shard_reads) in stores.iter().zip(reads.iter().flatten()) {
+        if let Some(read) = shard_reads.first() {
+            advance_cursor(&mut cursor, store.namespace_name(), read.revision, store.latest_history());
+        }
+    }
+    let mut result = txn_result(true, Revision(0), reads.and_then(|reads| merge_reads(&map, txn, shards, reads)));
+    result.pending = pending;
+    Ok((result, cursor))
 }
 
 fn split_txn(map: &KeyspaceMap, txn: &Txn) -> Result<BTreeMap<String, Txn>, ClientError> {

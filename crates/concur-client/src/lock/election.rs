@@ -4,6 +4,7 @@ use crate::lock::{POLL_INTERVAL, log_denied_keys, wait_for_change};
 use crate::{ClientError, Lock, LockError, LockOptions, Store};
 use bytes::Bytes;
 use concur_kv::lock::{Leader, LeaderSearch, Wakeup};
+use concur_kv_api::backend::SingleStore;
 
 /// Follows the leader of an election.
 #[derive(Debug)]
@@ -83,7 +84,7 @@ impl Store {
         }
         let mut search = LeaderSearch::new(name.clone());
         loop {
-            let reply = self.txn(search.request()).await?.value;
+            let reply = self.run_txn(search.request()).await?.value;
             if let Some(result) = search.advance(&reply) {
                 return Ok(result);
             }

@@ -1,10 +1,10 @@
 //! Lists the holders and waiters of locks, from the keys that [`concur_kv::lock`] describes.
 
-use crate::store::MISMATCHED_REPLY;
 use crate::{ClientError, Level, Store};
 use bytes::Bytes;
 use concur_kv::lock::{Claim, LockMode};
 use concur_kv::{Answer, KeyValue, KvError, LeaseAnswer, LeaseId, Op, OpReply, Query, RangeAnswer, RangeQuery, SortOrder, SortTarget, Txn};
+use concur_kv_api::backend::{MISMATCHED_REPLY, SingleStore};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, UNIX_EPOCH};
 use tokio::task::JoinSet;
@@ -59,7 +59,7 @@ impl Store {
                     window_keys = (window_keys * 4).min(SCAN_ITEMS_MAX);
                 }
                 Err(ClientError::Store(KvError::PermissionDenied)) => {
-                    let value = self.get(name.clone(), Level::Strong).await?.value;
+                    let value = self.get(&name).await?;
                     break LockQueue { contenders: contenders(&name, value.as_ref(), &[]), more: true };
                 }
                 result => break result?,
@@ -107,7 +107,7 @@ impl Store {
         let (limit, sort_order, sort_target) = (window_keys as i64, SortOrder::Ascend, SortTarget::Create);
         let window = RangeQuery { key, range_end, limit, sort_order, sort_target, ..RangeQuery::default() };
         let success = vec![Op::Range(RangeQuery { key: name.clone(), ..RangeQuery::default() }), Op::Range(window)];
-        let value = self.txn(Txn { compare: vec![], success, failure: vec![] }).await?.value;
+        let value = self.run_txn(Txn { compare: vec![], success, failure: vec![] }).await?.value;
         let [OpReply::Range(name_key), OpReply::Range(RangeAnswer { kvs, more, .. })] = &value.replies[..] else {
             return Err(MISMATCHED_REPLY);
         };

@@ -5,9 +5,10 @@
 
 use super::{Keys, POLL_INTERVAL, always, answers, counter_value, key_stem, needs_new_lease, require_total_order, retry, when};
 use crate::lease::send_revoke;
-use crate::{ClientError, Lease, Level, Store};
+use crate::{ClientError, Lease, Store};
 use bytes::Bytes;
 use concur_kv::{Compare, LeaseId, Op, RangeAnswer, Revision, Target, Txn};
+use concur_kv_api::backend::SingleStore;
 use std::num::NonZeroU32;
 use std::time::Duration;
 
@@ -107,7 +108,7 @@ impl Barrier {
     ///
     /// As for [`Store::query`].
     pub async fn generation(&self) -> Result<u64, ClientError> {
-        Ok(counter_value(&self.store.range(Level::Strong, self.counter.query()).await?.value))
+        Ok(counter_value(&self.store.run_strong_range(self.counter.query()).await?))
     }
 
     /// Waits until participants with `size` different IDs wait for `generation`. Returns at once if that generation has been passed, so
@@ -192,7 +193,7 @@ impl Barrier {
         let (arrivals, previous_arrivals) = (self.arrivals(generation), self.arrivals(generation.wrapping_sub(1)));
         let reads = [self.counter.read(), own_key.read(), arrivals.read_first(), previous_arrivals.read_first()];
         let txn = always(write.map(Op::Txn).into_iter().chain(reads).collect());
-        let reply = retry(|| self.store.txn(txn.clone())).await?.value;
+        let reply = retry(|| self.store.run_txn(txn.clone())).await?.value;
         let (revision, [counter, own, arrivals, previous]) = (reply.revision, answers(reply)?);
         let own_lease = own.kvs.first().map(|entry| entry.lease);
         Ok(BarrierState { revision, generation: counter_value(&counter), own_lease, arrivals, is_previous_empty: previous.count == 0 })
@@ -257,7 +258,7 @@ impl BarrierGuard {
             None => send_revoke(&self.store, self.lease_id).await?,
         }
         loop {
-            let reply = retry(|| self.store.txn(always(vec![self.participants.read_first()]))).await?.value;
+            let reply = retry(|| self.store.run_txn(always(vec![self.participants.read_first()]))).await?.value;
             let (revision, [remaining]) = (reply.revision, answers(reply)?);
             let Some(participant) = remaining.kvs.into_iter().next() else { return Ok(()) };
             Keys::single(participant.key).wait_for_change(&self.store, revision).await;

@@ -4,9 +4,10 @@ use super::{Keys, POLL_INTERVAL, always, answers, key_stem, needs_new_lease, whe
 use crate::error::log_denial;
 use crate::lease::now;
 use crate::retry::outage::retry_if_lazy;
-use crate::{ClientError, Keyspace, Lease, Level, Store};
+use crate::{ClientError, Keyspace, Lease, Store};
 use bytes::Bytes;
 use concur_kv::{LeaseId, Revision, Target};
+use concur_kv_api::backend::SingleStore;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -98,15 +99,15 @@ impl Service {
     async fn add_instance(&self, key: &Keys, value: &Bytes, ttl: Duration) -> Result<(Lease, Revision), ClientError> {
         self.store.check_single_shard(self.instances.encoded_name()).await?;
         let lease = self.store.lease(ttl).await?;
-        let result = self.store.txn(always(vec![key.put(value.clone(), lease.id())])).await;
+        let result = self.store.run_txn(always(vec![key.put(value.clone(), lease.id())])).await;
         let reply = result.map_err(|error| log_denied_key(key, error))?;
         Ok((lease, reply.value.revision))
     }
 
     async fn read(&self) -> Result<Reading, ClientError> {
         let sent_at = now();
-        let result = self.store.range(Level::Strong, self.instances.query()).await;
-        let answer = result.map_err(|error| self.instances.log_denied_prefix(error))?.value;
+        let result = self.store.run_strong_range(self.instances.query()).await;
+        let answer = result.map_err(|error| self.instances.log_denied_prefix(error))?;
         Ok(Reading { instances: Arc::new(self.instances.values_by_id(&answer.kvs)), revision: answer.revision, sent_at })
     }
 
@@ -257,13 +258,13 @@ impl Registrar {
             self.previous_lease = Some(std::mem::replace(&mut self.lease, lease));
         }
         let previous_id = self.previous_lease.as_ref().map(Lease::id);
-        let reply = self.store.txn(always(vec![self.key.read()])).await?.value;
+        let reply = self.store.run_txn(always(vec![self.key.read()])).await?.value;
         let (revision, [answer]) = (reply.revision, answers(reply)?);
         let owner = answer.kvs.first().map(|entry| entry.lease);
         if owner.is_none() || owner == previous_id {
             let put = self.key.put(self.value.clone(), self.lease.id());
             let is_unchanged = self.key.equals(Target::Lease(owner.unwrap_or(LeaseId::NONE)));
-            self.store.txn(when(vec![is_unchanged], vec![put], vec![])).await?;
+            self.store.run_txn(when(vec![is_unchanged], vec![put], vec![])).await?;
         }
         self.previous_lease = None;
         Ok(revision)

@@ -2,9 +2,10 @@
 
 use super::{Keys, answers, retry, when};
 use crate::retry::backoff;
-use crate::{ClientError, Level, Store};
+use crate::{ClientError, Store};
 use bytes::Bytes;
 use concur_kv::{DeleteRange, LeaseId, Op, RangeAnswer, Revision, Target};
+use concur_kv_api::backend::SingleStore;
 use std::time::Duration;
 
 /// The bounds of the delay after a conflict, which keeps writers from colliding again.
@@ -67,7 +68,7 @@ impl Document {
     ///
     /// As for [`Store::query`].
     pub async fn read(&self) -> Result<DocumentVersion, ClientError> {
-        Ok(DocumentVersion::from_answer(self.store.range(Level::Strong, self.key.query()).await?.value))
+        Ok(DocumentVersion::from_answer(self.store.run_strong_range(self.key.query()).await?))
     }
 
     /// Writes `value`, or deletes the document for `None`, if it is still at `expected`. Returns `Ok` with the new version, or `Err` with
@@ -88,7 +89,7 @@ impl Document {
             None => Op::DeleteRange(DeleteRange { key: self.key.key.clone(), ..DeleteRange::default() }),
         };
         let txn = when(targets.map(|target| self.key.equals(target)).collect(), vec![write, self.key.read()], vec![self.key.read()]);
-        let reply = self.store.txn(txn).await?.value;
+        let reply = self.store.run_txn(txn).await?.value;
         let is_written = reply.succeeded;
         let [answer] = answers(reply)?;
         let version = DocumentVersion::from_answer(answer);
@@ -122,15 +123,15 @@ impl Document {
     ///
     /// As for [`Store::query`]. Once the cluster has answered, this waits through outages.
     pub async fn changed(&self, seen: &DocumentVersion) -> Result<DocumentVersion, ClientError> {
-        let read = || self.store.range(Level::Strong, self.key.query());
-        let mut answer = read().await?.value;
+        let read = || self.store.run_strong_range(self.key.query());
+        let mut answer = read().await?;
         loop {
             let (revision, current) = (answer.revision, DocumentVersion::from_answer(answer));
             if current != *seen {
                 return Ok(current);
             }
             self.key.wait_for_change(&self.store, revision).await;
-            answer = retry(read).await?.value;
+            answer = retry(read).await?;
         }
     }
 }

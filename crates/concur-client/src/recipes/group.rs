@@ -7,6 +7,7 @@ use super::{Keys, always, answers, counter_value, key_stem, needs_new_lease, req
 use crate::{ClientError, Lease, Store};
 use bytes::Bytes;
 use concur_kv::{LeaseId, Op, Revision};
+use concur_kv_api::backend::SingleStore;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -118,7 +119,7 @@ impl Group {
         let join = when(vec![key.is_absent()], vec![key.put(data.clone(), lease), self.join_counter.increment()], vec![]);
         let txn = always(vec![Op::Txn(join), key.read()]);
         loop {
-            let reply = retry(|| self.store.txn(txn.clone())).await?.value;
+            let reply = retry(|| self.store.run_txn(txn.clone())).await?.value;
             let (revision, [answer]) = (reply.revision, answers(reply)?);
             if answer.kvs.first().is_some_and(|entry| entry.lease == lease) {
                 return Ok(());
@@ -128,7 +129,7 @@ impl Group {
     }
 
     async fn read_view(&self) -> Result<(View, Revision), ClientError> {
-        let reply = self.store.txn(always(vec![self.join_counter.read(), self.members.read()])).await?;
+        let reply = self.store.run_txn(always(vec![self.join_counter.read(), self.members.read()])).await?;
         let (revision, [counter, members]) = (reply.value.revision, answers(reply.value)?);
         let join_count = counter_value(&counter);
         let number = join_count + join_count.saturating_sub(members.count);

@@ -24,12 +24,13 @@ pub use document::{Document, DocumentVersion};
 pub use group::{Group, Membership, View};
 
 use crate::error::log_denial;
-use crate::store::MISMATCHED_REPLY;
+use crate::watch::ResumingWatch;
 use crate::{ClientError, Store, Watch};
 use bytes::Bytes;
 use concur_kv::{
     Compare, KeyValue, KvError, LeaseId, Op, OpReply, Put, RangeAnswer, RangeQuery, Relation, Revision, Target, Txn, TxnReply,
 };
+use concur_kv_api::backend::MISMATCHED_REPLY;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -108,11 +109,10 @@ impl Keys {
 
     /// Returns after a change later than `revision`, and also early: the caller reads again in either case.
     async fn wait_for_change(&self, store: &Store, revision: Revision) {
-        let revision = revision.0.unsigned_abs() + 1;
-        let watch = Watch { key: self.key.clone(), range_end: self.range_end.clone(), revision, previous: false };
+        let watch = Watch::range(&self.key, &self.range_end).starting_at(revision.next());
         let change = async {
             // The watch fails in a namespace ordered per key, and after a compaction.
-            if async { store.watch(watch).await?.next().await }.await.is_err() {
+            if async { ResumingWatch::open(store.client().clone(), watch).await?.next().await }.await.is_err() {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         };

@@ -10,15 +10,17 @@
 //!
 //! The cache never evicts: a missing key does not exist. If the prefix outgrows the size limit, the cache fails permanently.
 
+use crate::error::{history_ended, is_history_ended};
 use crate::lease::now;
 use crate::retry::backoff;
 use crate::retry::outage::retry_if_lazy;
 use crate::session::history::History;
-use crate::watch::prefix_range;
-use crate::{Change, ClientError, Store, Watch, Watcher};
+use crate::watch::ResumingWatch;
+use crate::{Change, ClientError, Store, Watch};
 use bytes::Bytes;
 use concur_core::{Epoch, Level};
 use concur_kv::{KvError, RangeAnswer, RangeQuery, Revision, SortOrder, SortTarget};
+use concur_kv_api::backend::SingleStore;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -69,7 +71,7 @@ pub struct Cached<T> {
 /// # async fn example(store: concur_client::Store) -> Result<(), concur_client::ClientError> {
 /// let prices = store.cache("prices/", Default::default()).await?;
 /// let put = store.put("prices/tea", "3").await?;
-/// prices.wait_for(put.value.revision).await?;
+/// prices.wait_for(put.revision).await?;
 /// let tea = prices.get("prices/tea")?;
 /// println!("{:?}, {}", tea.value, tea.level);
 /// # Ok(())
@@ -105,7 +107,8 @@ impl Store {
         let (prefix, client_options) = (prefix.into(), &self.client().inner.options);
         self.check_whole_prefix(&prefix)?;
         let (sender, state) = watch::channel(CacheState::default());
-        let updater = CacheUpdater { store: self.open_sibling()?, range: prefix_range(&prefix), options: options.clone(), state: sender };
+        let updater =
+            CacheUpdater { store: self.open_sibling()?, range: RangeQuery::prefix(&prefix), options: options.clone(), state: sender };
         let watcher = retry_if_lazy(client_options, None, || updater.connect(NextStep::Reload)).await?;
 
         let store_history_epoch = self.client().inner.token_tracker.watch_history();
@@ -115,7 +118,7 @@ impl Store {
 
     fn check_whole_prefix(&self, prefix: &Bytes) -> Result<(), ClientError> {
         let Some(map) = self.client().inner.shard_map.get() else { return Ok(()) };
-        let RangeQuery { key, range_end, .. } = prefix_range(prefix);
+        let RangeQuery { key, range_end, .. } = RangeQuery::prefix(prefix);
         let is_only_shard = matches!(&map.split(&key, &range_end)[..], [only] if only.shard == self.client().namespace());
         if is_only_shard && map.covers(&key, &range_end) {
             return Ok(());
@@ -207,7 +210,7 @@ enum NextStep {
 }
 
 impl CacheUpdater {
-    async fn run(self, first_watcher: Watcher) {
+    async fn run(self, first_watcher: ResumingWatch) {
         let client_options = self.store.options();
         let mut connection = Ok(first_watcher);
         let mut step = NextStep::Resume;
@@ -235,7 +238,7 @@ impl CacheUpdater {
         self.state.send_replace(CacheState { error: Some(error), ..CacheState::default() });
     }
 
-    async fn connect(&self, step: NextStep) -> Result<Watcher, ClientError> {
+    async fn connect(&self, step: NextStep) -> Result<ResumingWatch, ClientError> {
         if step == NextStep::Reload {
             self.load_prefix().await?;
         }
@@ -247,7 +250,7 @@ impl CacheUpdater {
         let source = self.store.bound();
         let mut new_state = CacheState { confirmed_at: now(), source: Some(source.clone()), ..CacheState::default() };
         let mut query = RangeQuery { limit: PAGE_KEYS_MAX, ..self.range.clone() };
-        let mut page = source.range(Level::Strong, query.clone()).await?.value;
+        let mut page = source.run_strong_range(query.clone()).await?;
         self.check_succession(new_state.history())?;
 
         (new_state.revision, query.revision) = (page.revision, page.revision);
@@ -258,7 +261,7 @@ impl CacheUpdater {
             }
             let Some(last_entry) = page.kvs.last().filter(|_| page.more) else { break };
             query.key = [&last_entry.key[..], &[0]].concat().into();
-            page = source.range(Level::Strong, query.clone()).await?.value;
+            page = source.run_strong_range(query.clone()).await?;
         }
         self.state.send_replace(new_state);
         Ok(())
@@ -267,20 +270,20 @@ impl CacheUpdater {
     /// Fails unless a history continues that of the cache. An unrelated one need not be final: a new cluster may await its restore.
     fn check_succession(&self, history: Option<&History>) -> Result<(), ClientError> {
         let Some(cached_history) = self.state.borrow().history().cloned() else { return Ok(()) };
-        let Some(history) = history else { return Err(ClientError::history_ended()) };
+        let Some(history) = history else { return Err(history_ended()) };
         if history.continues(&cached_history) {
             return Ok(());
         }
         self.state.send_modify(|state| state.error = Some(ClientError::Refused(UNRELATED_HISTORY.into())));
-        Err(ClientError::history_ended())
+        Err(history_ended())
     }
 
-    async fn open_watch(&self) -> Result<Watcher, ClientError> {
-        let revision = self.state.borrow().revision.next().0.cast_unsigned();
-        self.store.watch(Watch { key: self.range.key.clone(), range_end: self.range.range_end.clone(), revision, previous: false }).await
+    async fn open_watch(&self) -> Result<ResumingWatch, ClientError> {
+        let watch = Watch::range(&self.range.key, &self.range.range_end).starting_at(self.state.borrow().revision.next());
+        ResumingWatch::open(self.store.client().clone(), watch).await
     }
 
-    async fn follow_watch(&self, watcher: Watcher) -> Result<NextStep, ClientError> {
+    async fn follow_watch(&self, watcher: ResumingWatch) -> Result<NextStep, ClientError> {
         // A new watch accepts any history, so a read checks the history before its first change is applied.
         let summary = self.read_summary().await?;
         tokio::select! {
@@ -289,7 +292,7 @@ impl CacheUpdater {
         }
     }
 
-    async fn apply_changes(&self, mut watcher: Watcher) -> Result<NextStep, ClientError> {
+    async fn apply_changes(&self, mut watcher: ResumingWatch) -> Result<NextStep, ClientError> {
         while let Some(changes) = watcher.next_from_stream().await? {
             self.state.send_modify(|state| state.apply(&changes));
             self.state.borrow().check_size(self.options.bytes_max)?;
@@ -326,10 +329,10 @@ impl CacheUpdater {
     async fn read_range(&self, query: RangeQuery) -> Result<RangeAnswer, ClientError> {
         let cached_revision = self.state.borrow().revision;
         let source = self.state.borrow().source.clone().expect("the cache is loaded before it is confirmed");
-        let response = source.range(Level::Strong, query).await?.value;
+        let response = source.run_strong_range(query).await?;
         // Early releases name no history.
         if response.revision < cached_revision {
-            return Err(ClientError::history_ended());
+            return Err(history_ended());
         }
         Ok(response)
     }
@@ -338,7 +341,7 @@ impl CacheUpdater {
 /// Whether the error of a reload would also end the next one.
 fn is_permanent(error: &ClientError) -> bool {
     let is_compacted = matches!(error, ClientError::Compacted { .. } | ClientError::Store(KvError::Compacted));
-    !(error.is_transient() || error.is_history_ended() || is_compacted)
+    !(error.is_transient() || is_history_ended(error) || is_compacted)
 }
 
 /// A summary of the prefix at one revision.
@@ -372,10 +375,10 @@ impl CacheState {
 
     /// Applies whole revisions. A confirmation may have skipped revisions whose keys were created and then deleted.
     fn apply(&mut self, changes: &[Change]) {
-        let cached_revision = self.revision.0.cast_unsigned();
+        let cached_revision = self.revision;
         for change in changes.iter().filter(|change| change.revision > cached_revision) {
             self.set(&change.key, change.value.as_deref());
-            self.revision = Revision(change.revision.cast_signed());
+            self.revision = change.revision;
         }
     }
 

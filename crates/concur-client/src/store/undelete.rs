@@ -1,11 +1,12 @@
 //! Undoes a deletion from the store's history.
 
+use crate::Watch;
 use crate::error::{ClientError, failure_in};
 use crate::store::Store;
-use crate::watch::Watch;
+use crate::watch::ResumingWatch;
 use bytes::Bytes;
-use concur_core::Level;
 use concur_kv::{Compare, KeyValue, KvError, LeaseId, Op, OpReply, Put, RangeQuery, Relation, Revision, Target, Txn};
+use concur_kv_api::backend::SingleStore;
 use std::collections::HashSet;
 
 /// The number of keys that are read at once. It leaves room for a transaction's nested operations.
@@ -59,8 +60,8 @@ impl Store {
         // Revision 0 would read the current state, and revision 1 is the empty store.
         let previous_revision = Revision(deletion.revision.0.max(2) - 1);
         let mut query = RangeQuery { revision: previous_revision, limit: PAGE_KEYS, ..deletion.clone() };
-        let mut page = self.range(Level::Strong, query.clone()).await?.value;
-        let remaining = self.range(Level::Strong, RangeQuery { count_only: true, ..deletion.clone() }).await?.value;
+        let mut page = self.run_strong_range(query.clone()).await?;
+        let remaining = self.run_strong_range(RangeQuery { count_only: true, ..deletion.clone() }).await?;
         if page.kvs.is_empty() || remaining.count > 0 {
             return Err(ClientError::Refused(format!("revision {} did not delete this key or range", deletion.revision).into()));
         }
@@ -80,14 +81,15 @@ impl Store {
 
             let Some(last) = page.kvs.last().filter(|_| page.more) else { return Ok(()) };
             query.key = [&last.key[..], &[0]].concat().into();
-            page = self.range(Level::Strong, query.clone()).await?.value;
+            page = self.run_strong_range(query.clone()).await?;
         }
     }
 
     /// The keys of a range that were deleted after its revision. No comparison can tell them from keys that have stayed absent.
     async fn keys_deleted_after(&self, range: RangeQuery, current_revision: Revision) -> Result<HashSet<Vec<u8>>, ClientError> {
         let RangeQuery { key, range_end, revision, .. } = range;
-        let mut watcher = self.watch(Watch { key, range_end, revision: revision.0.unsigned_abs() + 1, previous: false }).await?;
+        let watch = Watch::range(key, range_end).starting_at(revision.next());
+        let mut watcher = ResumingWatch::open(self.client().clone(), watch).await?;
 
         let mut keys = HashSet::new();
         while watcher.delivered_revision() < current_revision {
@@ -114,7 +116,7 @@ impl Store {
         });
         let success = guard.into_iter().chain(puts).collect();
 
-        let replies = self.txn(Txn { success, ..Txn::default() }).await?.value.replies;
+        let replies = self.run_txn(Txn { success, ..Txn::default() }).await?.value.replies;
         Ok(replies.iter().filter(|reply| matches!(reply, OpReply::Txn(put) if put.succeeded)).count() as u64)
     }
 }

@@ -53,7 +53,7 @@ impl Driver {
         // A snapshot of one store takes no lock, and so waits for no turn.
         let takes_locks = !matches!(&parts[..], [only] if only.is_read_only());
         if takes_locks && self.clients.iter().zip(&parts).any(|(client, part)| waits_for_function(client.namespace(), part)) {
-            return Err(nesting_error().into());
+            return Err(nesting_error());
         }
 
         let (id, timeout) = (TxnId { nonce: random_nonce(), ..ticket.id }, self.deadline.saturating_duration_since(Instant::now()));

@@ -2,13 +2,12 @@
 
 use super::view::{Found, TransactionView};
 use crate::keyspace::router::refused;
-use crate::store::MISMATCHED_REPLY;
-use crate::store::removed_prefix_range;
-use crate::watch::prefix_range;
 use crate::{Client, ClientError, Level, Store};
 use bytes::Bytes;
+use concur_kv::DeleteRange;
 use concur_kv::cross_txn::PART_ENTRIES_MAX;
 use concur_kv::{Answer, LeaseId, Query, RangeQuery};
+use concur_kv_api::backend::{MISMATCHED_REPLY, prefix_deletion};
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -33,8 +32,8 @@ impl TransactionView {
     /// # Errors
     ///
     /// As for [`get`](Self::get).
-    pub async fn entry(&self, key: impl Into<Bytes>) -> Result<Option<TransactionEntry>, ClientError> {
-        let found = self.find(RangeQuery { key: key.into(), ..RangeQuery::default() }).await?;
+    pub async fn entry(&self, key: impl AsRef<[u8]>) -> Result<Option<TransactionEntry>, ClientError> {
+        let found = self.find(RangeQuery::key(key)).await?;
         Ok(self.with_lifetimes(found).await?.into_values().next())
     }
 
@@ -43,8 +42,8 @@ impl TransactionView {
     /// # Errors
     ///
     /// As for [`get`](Self::get).
-    pub async fn entries(&self, prefix: impl Into<Bytes>) -> Result<BTreeMap<Bytes, TransactionEntry>, ClientError> {
-        let found = self.find(prefix_range(&prefix.into())).await?;
+    pub async fn entries(&self, prefix: impl AsRef<[u8]>) -> Result<BTreeMap<Bytes, TransactionEntry>, ClientError> {
+        let found = self.find(RangeQuery::prefix(prefix)).await?;
         self.with_lifetimes(found).await
     }
 
@@ -53,8 +52,8 @@ impl TransactionView {
     /// # Errors
     ///
     /// [`ClientError::Refused`] if the prefix is empty; otherwise as for [`delete_range`](Self::delete_range).
-    pub async fn delete_prefix(&self, prefix: impl Into<Bytes>) -> Result<usize, ClientError> {
-        let RangeQuery { key, range_end, .. } = removed_prefix_range(&prefix.into())?;
+    pub async fn delete_prefix(&self, prefix: impl AsRef<[u8]>) -> Result<usize, ClientError> {
+        let DeleteRange { key, range_end, .. } = prefix_deletion(prefix.as_ref())?;
         self.delete_range(key, range_end).await
     }
 
@@ -63,8 +62,8 @@ impl TransactionView {
     /// # Errors
     ///
     /// As for [`get`](Self::get). [`ClientError::Refused`] if the range has more than 4,096 keys; the function may then continue.
-    pub async fn delete_range(&self, key: impl Into<Bytes>, range_end: impl Into<Bytes>) -> Result<usize, ClientError> {
-        let range = RangeQuery { key: key.into(), range_end: range_end.into(), keys_only: true, ..RangeQuery::default() };
+    pub async fn delete_range(&self, key: impl AsRef<[u8]>, range_end: impl AsRef<[u8]>) -> Result<usize, ClientError> {
+        let range = RangeQuery { keys_only: true, ..RangeQuery::range(key, range_end) };
         let found = self.find_for_writing(range).await?;
         for key in found.keys() {
             self.delete(key.clone()).await?;
@@ -87,8 +86,8 @@ impl TransactionView {
     /// println!("moved {count} keys");
     /// # Ok(()) }
     /// ```
-    pub async fn move_prefix(&self, source: impl Into<Bytes>, target: impl Into<Bytes>) -> Result<usize, ClientError> {
-        self.move_keys(source.into(), target.into(), |lease| lease == LeaseId::NONE || lease.is_private()).await
+    pub async fn move_prefix(&self, source: impl AsRef<[u8]>, target: impl AsRef<[u8]>) -> Result<usize, ClientError> {
+        self.move_keys(source.as_ref(), target.as_ref(), |lease| lease == LeaseId::NONE || lease.is_private()).await
     }
 
     /// Like [`move_prefix`](Self::move_prefix), but a key with an ordinary lease gets that lease's remaining lifetime as its TTL. Renewing
@@ -97,19 +96,19 @@ impl TransactionView {
     /// # Errors
     ///
     /// The other errors of [`move_prefix`](Self::move_prefix).
-    pub async fn move_prefix_converting_leases(&self, source: impl Into<Bytes>, target: impl Into<Bytes>) -> Result<usize, ClientError> {
-        self.move_keys(source.into(), target.into(), |_| true).await
+    pub async fn move_prefix_converting_leases(&self, source: impl AsRef<[u8]>, target: impl AsRef<[u8]>) -> Result<usize, ClientError> {
+        self.move_keys(source.as_ref(), target.as_ref(), |_| true).await
     }
 
     /// Its refusals depend on reads that may be stale. They are therefore the function's own errors, which count only once validated.
-    async fn move_keys(&self, source: Bytes, target: Bytes, may_move: fn(LeaseId) -> bool) -> Result<usize, ClientError> {
-        if source.starts_with(&target) || target.starts_with(&source) {
+    async fn move_keys(&self, source: &[u8], target: &[u8], may_move: fn(LeaseId) -> bool) -> Result<usize, ClientError> {
+        if source.starts_with(target) || target.starts_with(source) {
             return Err(refused("the source and the target of a move overlap; neither prefix may begin with the other"));
         }
-        if !self.find(RangeQuery { limit: 1, keys_only: true, ..prefix_range(&target) }).await?.is_empty() {
+        if !self.find(RangeQuery { limit: 1, keys_only: true, ..RangeQuery::prefix(target) }).await?.is_empty() {
             return Err(refused("the target prefix is not empty; delete its keys first, or choose another"));
         }
-        let found = self.find_for_writing(prefix_range(&source)).await?;
+        let found = self.find_for_writing(RangeQuery::prefix(source)).await?;
         if !found.values().all(|(_, tracked)| may_move(tracked.lease)) {
             return Err(refused(
                 "a key of the source has an ordinary lease, which cannot move; use `move_prefix_converting_leases` to give it a TTL instead",
@@ -119,7 +118,7 @@ impl TransactionView {
         let entries = self.with_lifetimes(found).await?;
         let count = entries.len();
         for (key, TransactionEntry { value, ttl, .. }) in entries {
-            let new_key = [&target[..], &key[source.len()..]].concat();
+            let new_key = [target, &key[source.len()..]].concat();
             match ttl {
                 Some(ttl) => self.put_with_ttl(new_key, value, ttl).await?,
                 None => self.put(new_key, value).await?,

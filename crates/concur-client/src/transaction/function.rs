@@ -11,9 +11,8 @@ use crate::error::{lock_lost, own_write_conflict};
 use crate::keyspace::router::refused;
 use crate::transaction::function_run::{FunctionRun, invalidates_function, is_inside_function};
 use crate::{Client, ClientError, ErrorCause, Failure, Keyspace, Store};
-use bytes::Bytes;
-use concur_kv::Txn;
 use concur_kv::cross_txn::{Age, Guard, StoreId};
+use concur_kv::{Put, Revision, Txn};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -31,7 +30,7 @@ impl Store {
     /// # Errors
     ///
     /// The function's error, or a [`ClientError`]. Nothing was written, except possibly after [`ClientError::Unknown`], which is never
-    /// retried. [`ClientError::Refused`] if the function exceeds the [size of a part](crate::kv::cross_txn::check_part_size) in one store, or
+    /// retried. [`ClientError::Refused`] if the function exceeds the size limit of a part in one store, or
     /// runs another transaction on its own keys. See also [`ClientError::is_own_write_conflict`] and [`ClientError::is_lock_lost`].
     ///
     /// # Examples
@@ -55,16 +54,7 @@ impl Store {
         F: Future<Output = Result<T, E>>,
         E: From<ClientError>,
     {
-        run(Source::Store(self.client().clone()), self.client().deadline(), function).await?
-    }
-
-    /// Writes a key that expires after `ttl`, as a transaction with one [`put_with_ttl`](TransactionView::put_with_ttl).
-    ///
-    /// # Errors
-    ///
-    /// As for that method and [`run`](Self::run).
-    pub async fn put_with_ttl(&self, key: impl Into<Bytes>, value: impl Into<Bytes>, ttl: Duration) -> Result<(), ClientError> {
-        put_with_ttl(Source::Store(self.client().clone()), self.client().deadline(), key.into(), value.into(), ttl).await
+        run(Source::Store(self.client().clone()), self.client().deadline(), function).await?.0
     }
 }
 
@@ -79,36 +69,31 @@ impl Keyspace {
         F: Future<Output = Result<T, E>>,
         E: From<ClientError>,
     {
-        run(Source::Keyspace(self.router.clone()), self.router.deadline(), function).await?
-    }
-
-    /// Like [`Store::put_with_ttl`], in the key's shard.
-    ///
-    /// # Errors
-    ///
-    /// As for [`shard`](Self::shard) and [`Store::put_with_ttl`].
-    pub async fn put_with_ttl(&self, key: impl Into<Bytes>, value: impl Into<Bytes>, ttl: Duration) -> Result<(), ClientError> {
-        put_with_ttl(Source::Keyspace(self.router.clone()), self.router.deadline(), key.into(), value.into(), ttl).await
+        run(Source::Keyspace(self.router.clone()), self.router.deadline(), function).await?.0
     }
 }
 
-async fn put_with_ttl(source: Source, deadline: Instant, key: Bytes, value: Bytes, ttl: Duration) -> Result<(), ClientError> {
-    let put = |txn: TransactionView| {
-        let (key, value) = (key.clone(), value.clone());
-        async move { txn.put_with_ttl(key, value, ttl).await }
+/// Writes a key that expires, as a transaction. Returns a revision that includes the write.
+pub(crate) async fn put_with_ttl(source: Source, deadline: Instant, put: Put, ttl_s: i64) -> Result<Revision, ClientError> {
+    let write = |txn: TransactionView| {
+        let put = put.clone();
+        async move { txn.write(&put.key.clone(), |part| part.put_with_ttl(put, ttl_s)).await }
     };
-    run(source, deadline, put).await?
+    let (result, revision) = run(source, deadline, write).await?;
+    result.map(|()| revision)
 }
 
+/// Also returns a revision of the home that includes the function's writes.
 async fn run<T, E, F>(
     source: Source,
     deadline: Instant,
     mut function: impl FnMut(TransactionView) -> F,
-) -> Result<Result<T, E>, ClientError>
+) -> Result<(Result<T, E>, Revision), ClientError>
 where
     F: Future<Output = Result<T, E>>,
 {
-    let mut runner = Runner { age: new_age(), deadline, turn: None, leased_store: None, claim: None, has_local_turn: false };
+    let mut runner =
+        Runner { age: new_age(), deadline, turn: None, leased_store: None, claim: None, has_local_turn: false, home_revision: Revision(0) };
     let mut own_write_count = 0;
     loop {
         let run = FunctionRun::new(runner.turn.as_ref().map(Reservations::keys).unwrap_or_default());
@@ -122,10 +107,10 @@ where
         let locks = record.required_locks.take();
 
         if Box::pin(runner.confirm(record, locks.as_ref().map(|locks| locks.store_id), result.is_ok())).await? {
-            return Ok(result);
+            return Ok((result, runner.home_revision));
         }
         if let Some(RequiredLocks { store, check, .. }) = locks
-            && !Box::pin(store.txn(check)).await?.value.succeeded
+            && !store.txn(check).await?.succeeded
         {
             return Err(lock_lost());
         }
@@ -149,6 +134,8 @@ struct Runner {
     claim: Option<WriteClaim>,
     /// Whether the function has waited for the earlier claims.
     has_local_turn: bool,
+    /// A revision of the first part's store that includes the commit.
+    home_revision: Revision,
 }
 
 struct Part {
@@ -222,7 +209,10 @@ impl Runner {
             claim.note_rival();
         }
         match completion.result {
-            Ok(TransactionOutcome::Committed { .. }) => Ok(true),
+            Ok(TransactionOutcome::Committed { parts, .. }) => {
+                self.home_revision = parts.first().and_then(|part| part.revision).unwrap_or_default();
+                Ok(true)
+            }
             // The time is up, but the caller may have a better explanation.
             Ok(TransactionOutcome::ConditionFailed { .. }) => Ok(false),
             Ok(_) if self.turn.is_some() => Ok(false),

@@ -1,8 +1,8 @@
 //! Reads a range of any size at one revision.
 
-use crate::keyspace::router::check_history;
-use crate::{ClientError, Level, Store};
+use crate::{ClientError, Store};
 use concur_kv::{RangeAnswer, RangeQuery, Revision, SortOrder, SortTarget};
+use concur_kv_api::backend::{SingleStore, check_history};
 
 const FIRST_PAGE_KEYS: usize = 16;
 const PAGE_KEYS_MAX: usize = 10_000;
@@ -15,19 +15,19 @@ pub(crate) async fn read_in_pages(store: &Store, mut query: RangeQuery) -> Resul
     let (client, mut history, mut page_keys, mut whole) = (store.client(), None, FIRST_PAGE_KEYS, RangeAnswer::default());
     loop {
         let limit = if is_paged { page_keys.min(keys_max - whole.kvs.len()) as i64 } else { query.limit };
-        let page = match store.range(Level::Strong, RangeQuery { limit, ..query.clone() }).await {
+        let page = match store.run_strong_range(RangeQuery { limit, ..query.clone() }).await {
             // Large values may follow small ones.
             Err(ClientError::Refused(_)) if page_keys > FIRST_PAGE_KEYS => {
                 page_keys = FIRST_PAGE_KEYS;
                 continue;
             }
-            result => result.map_err(|error| client.with_name(error))?.value,
+            result => result.map_err(|error| client.with_name(error))?,
         };
         if whole.kvs.is_empty() {
             query.revision = if query.revision > Revision::CURRENT { query.revision } else { page.revision };
-            (whole.revision, whole.count, history) = (query.revision, page.count, client.inner.token_tracker.latest_history());
+            (whole.revision, whole.count, history) = (query.revision, page.count, store.latest_history());
         }
-        check_history(client.namespace(), history, client.inner.token_tracker.latest_history())?;
+        check_history(client.namespace(), history, store.latest_history())?;
 
         let page_bytes: usize = page.kvs.iter().map(|entry| entry.key.len() + entry.value.len()).sum();
         page_keys = (page_keys * PAGE_BYTES_TARGET / page_bytes.max(1)).clamp(1, PAGE_KEYS_MAX.min(4 * page_keys));

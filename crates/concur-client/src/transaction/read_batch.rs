@@ -2,10 +2,10 @@
 
 use super::ticket::Ticket;
 use super::view::{Source, TransactionView};
-use crate::store::MISMATCHED_REPLY;
 use crate::{Client, ClientError, Level, ReadOptions, Store};
 use bytes::Bytes;
 use concur_kv::{Answer, Op, OpReply, Ordering, Query, RangeQuery, TXN_OPS_MAX, Txn};
+use concur_kv_api::backend::MISMATCHED_REPLY;
 use futures_util::future::try_join_all;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -59,8 +59,8 @@ impl TransactionView {
 
         let txn = Txn { success: queries.iter().cloned().map(Op::Range).collect(), ..Txn::default() };
         let strong = ReadOptions { level: Some(Level::Strong), degrade: false };
-        let result = Store::of(client.clone()).query_with(strong, Query::Txn(txn), Some(ANSWER_BYTES_MAX)).await;
-        let replies = match result.map(|(answer, _)| answer.value) {
+        let result = Store::of(client.clone()).query_within(strong, Query::Txn(txn), Some(ANSWER_BYTES_MAX)).await;
+        let replies = match result.map(|answer| answer.value) {
             Ok(Answer::Txn(reply)) => reply.replies,
             Ok(_) => return Err(MISMATCHED_REPLY),
             Err(error) if error.is_transient() => return Err(client.with_name(error)),

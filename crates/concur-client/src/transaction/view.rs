@@ -4,12 +4,12 @@ use super::ticket::Ticket;
 use crate::error::{is_unknown_namespace, lock_lost};
 use crate::keyspace::router::{Router, refused, split};
 use crate::transaction::function_run::FunctionRun;
-use crate::watch::prefix_range;
-use crate::{Client, ClientError, Level, Lock, Store};
+use crate::{Client, ClientError, Lock, Store};
 use bytes::Bytes;
 use concur_kv::cross_txn::{StoreId, TrackedPart, TrackedValue};
 use concur_kv::keyspace::KeyspaceMap;
-use concur_kv::{LEASE_TTL_MAX_S, LeaseId, Put, RangeAnswer, RangeQuery, Txn};
+use concur_kv::{LeaseId, Put, RangeAnswer, RangeQuery, Txn};
+use concur_kv_api::backend::{SingleStore, ttl_seconds};
 use futures_util::future::try_join_all;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -28,7 +28,7 @@ pub struct TransactionView {
 }
 
 #[derive(Debug, Clone)]
-pub(super) enum Source {
+pub(crate) enum Source {
     Store(Client),
     Keyspace(Arc<Router>),
 }
@@ -68,8 +68,8 @@ impl TransactionView {
     ///
     /// # Errors
     ///
-    /// As for [`Store::get`]. [`ClientError::Refused`] below feature level 6, and after the run.
-    pub async fn get(&self, key: impl Into<Bytes>) -> Result<Option<Bytes>, ClientError> {
+    /// As for [`Store::query`]. [`ClientError::Refused`] below feature level 6, and after the run.
+    pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Bytes>, ClientError> {
         Ok(self.range(key, Bytes::new(), 0).await?.into_values().next())
     }
 
@@ -78,8 +78,8 @@ impl TransactionView {
     /// # Errors
     ///
     /// As for [`get`](Self::get).
-    pub async fn get_many(&self, keys: impl IntoIterator<Item = impl Into<Bytes>>) -> Result<Vec<Option<Bytes>>, ClientError> {
-        let keys = Vec::from_iter(keys.into_iter().map(Into::<Bytes>::into));
+    pub async fn get_many(&self, keys: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Result<Vec<Option<Bytes>>, ClientError> {
+        let keys = Vec::from_iter(keys.into_iter().map(|key| Bytes::copy_from_slice(key.as_ref())));
         match Box::pin(self.prefetch(&keys)).await {
             // The single reads fetch the routes again.
             Err(error) if is_unknown_namespace(&error) => {}
@@ -93,8 +93,8 @@ impl TransactionView {
     /// # Errors
     ///
     /// As for [`get`](Self::get).
-    pub async fn get_prefix(&self, prefix: impl Into<Bytes>) -> Result<BTreeMap<Bytes, Bytes>, ClientError> {
-        let RangeQuery { key, range_end, .. } = prefix_range(&prefix.into());
+    pub async fn get_prefix(&self, prefix: impl AsRef<[u8]>) -> Result<BTreeMap<Bytes, Bytes>, ClientError> {
+        let RangeQuery { key, range_end, .. } = RangeQuery::prefix(prefix);
         self.range(key, range_end, 0).await
     }
 
@@ -105,11 +105,11 @@ impl TransactionView {
     /// As for [`get`](Self::get).
     pub async fn range(
         &self,
-        key: impl Into<Bytes>,
-        range_end: impl Into<Bytes>,
+        key: impl AsRef<[u8]>,
+        range_end: impl AsRef<[u8]>,
         limit: u32,
     ) -> Result<BTreeMap<Bytes, Bytes>, ClientError> {
-        let range = RangeQuery { key: key.into(), range_end: range_end.into(), limit: limit.into(), ..RangeQuery::default() };
+        let range = RangeQuery { limit: limit.into(), ..RangeQuery::range(key, range_end) };
         Ok(self.find(range).await?.into_iter().map(|(key, (_, tracked))| (key, tracked.value)).collect())
     }
 
@@ -118,7 +118,7 @@ impl TransactionView {
     /// # Errors
     ///
     /// As for [`get`](Self::get), because the first use of a store needs an answer from it.
-    pub async fn put(&self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Result<(), ClientError> {
+    pub async fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<(), ClientError> {
         self.put_leased(key, value, LeaseId::NONE).await
     }
 
@@ -129,8 +129,8 @@ impl TransactionView {
     /// # Errors
     ///
     /// As for [`put`](Self::put).
-    pub async fn put_leased(&self, key: impl Into<Bytes>, value: impl Into<Bytes>, lease: LeaseId) -> Result<(), ClientError> {
-        let put = Put { key: key.into(), value: value.into(), lease, ..Put::default() };
+    pub async fn put_leased(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, lease: LeaseId) -> Result<(), ClientError> {
+        let put = Put { lease, ..Put::new(key, value) };
         self.write(&put.key.clone(), |part| part.put(put)).await
     }
 
@@ -139,12 +139,9 @@ impl TransactionView {
     /// # Errors
     ///
     /// As for [`put`](Self::put). [`ClientError::Refused`] if `ttl` is zero or above 9,000,000,000 s. The commit needs feature level 7.
-    pub async fn put_with_ttl(&self, key: impl Into<Bytes>, value: impl Into<Bytes>, ttl: Duration) -> Result<(), ClientError> {
-        let ttl_s = i64::try_from(ttl.as_nanos().div_ceil(1_000_000_000)).ok().filter(|ttl_s| (1..=LEASE_TTL_MAX_S).contains(ttl_s));
-        let invalid = || refused(format!("the TTL is {ttl:?}, but must be above zero and at most {LEASE_TTL_MAX_S} s"));
-        let ttl_s = self.note_error(ttl_s.ok_or_else(invalid))?;
-
-        let put = Put { key: key.into(), value: value.into(), ..Put::default() };
+    pub async fn put_with_ttl(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, ttl: Duration) -> Result<(), ClientError> {
+        let ttl_s = self.note_error(ttl_seconds(ttl))?;
+        let put = Put::new(key, value);
         self.write(&put.key.clone(), |part| part.put_with_ttl(put, ttl_s)).await
     }
 
@@ -182,8 +179,8 @@ impl TransactionView {
     /// # Errors
     ///
     /// As for [`put`](Self::put).
-    pub async fn delete(&self, key: impl Into<Bytes>) -> Result<(), ClientError> {
-        let key = key.into();
+    pub async fn delete(&self, key: impl AsRef<[u8]>) -> Result<(), ClientError> {
+        let key = Bytes::copy_from_slice(key.as_ref());
         self.write(&key.clone(), |part| part.delete(key)).await
     }
 
@@ -203,7 +200,7 @@ impl TransactionView {
         Ok(if range.limit == 0 { found } else { found.into_iter().take(range.limit as usize).collect() })
     }
 
-    async fn write(&self, key: &Bytes, write: impl FnOnce(&mut TrackedPart)) -> Result<(), ClientError> {
+    pub(super) async fn write(&self, key: &Bytes, write: impl FnOnce(&mut TrackedPart)) -> Result<(), ClientError> {
         let enlisted = match &self.source {
             Source::Store(client) => self.enlist(client.clone()).await,
             Source::Keyspace(router) => Box::pin(router.with_shard(key, |client| self.enlist(client))).await,
@@ -241,9 +238,9 @@ impl TransactionView {
         // The part remembers the value of a single key for later reads.
         let keys_only = keys_only && !range_end.is_empty();
         let query = RangeQuery { keys_only, ..self.with_part(&client, ticket, |part| part.query(key, range_end, limit as u32))? };
-        let answer = Store::of(client.clone()).range(Level::Strong, query.clone()).await.map_err(|error| client.with_name(error))?;
+        let answer = Store::of(client.clone()).run_strong_range(query.clone()).await.map_err(|error| client.with_name(error))?;
         self.with_record(|record| record.read_count += 1)?;
-        self.record_answer(&client, ticket, &query, answer.value)
+        self.record_answer(&client, ticket, &query, answer)
     }
 
     pub(super) fn record_answer(

@@ -3,9 +3,10 @@
 use crate::started::wait_until_started;
 use concur::Kv;
 use concur::{Cluster, Leadership, Optimistic, System, Timeouts};
-use concur_client::kv::{Account, Command, KvError, Put, Query};
-use concur_client::{ClientError, ErrorCause, Level, Login, Options, Store, Watch};
+use concur_client::kv::{Command, KvError, Put, Query};
+use concur_client::{ClientError, ErrorCause, Login, Options, Store, Watch};
 use concur_core::Wire;
+use concur_kv::Account;
 use concur_proto::concur::v1 as native;
 use concur_proto::concur::v1::concur_client::ConcurClient;
 use concur_proto::etcdserverpb as pb;
@@ -164,12 +165,12 @@ async fn login_renews_the_token_of_calls_and_watches() {
     // The store itself rejects a request without a token, and the frontend one with an invalid token.
     for (token, version) in [("", 2), ("expired.1", 3)] {
         store.client().set_auth_token(token).unwrap();
-        let mut watcher = store.watch(Watch { key: "a".into(), ..Watch::default() }).await.unwrap();
+        let mut watcher = store.watch(Watch::key("a")).await.unwrap();
         store.client().set_auth_token(token).unwrap();
         store.put("a", token).await.unwrap();
         store.client().set_auth_token(token).unwrap();
-        assert_eq!(store.get("a", Level::Strong).await.unwrap().value.unwrap().version, version);
-        assert_eq!(watcher.next().await.unwrap()[0].value, Some(token.into()));
+        assert_eq!(store.get("a").await.unwrap().unwrap().version, version);
+        assert_eq!(watcher.next().await.unwrap().unwrap().value, Some(token.into()));
     }
     let denial = store.put("b", "").await.unwrap_err();
     assert!(denial.is_permission_denied() && !denial.is_unauthenticated(), "{denial}");

@@ -5,7 +5,7 @@ use concur::Kv;
 use concur::{Cluster, Namespace, System, Timeouts};
 use concur_client::admin::etcd::{Connection, RequestKind, Target};
 use concur_client::admin::{self, Admin, ErrorKind, Notice};
-use concur_client::{Level, Options, Store};
+use concur_client::{Options, Store};
 use concur_proto::concur::v1::concur_client::ConcurClient;
 use concur_proto::concur::v1::{SnapshotPart, SnapshotRequest};
 use concur_proto::etcdserverpb::{MemberListRequest, PutRequest, RangeRequest, cluster_client::ClusterClient, kv_client::KvClient};
@@ -141,7 +141,7 @@ async fn check_calls(fault: &str, options: Options) {
     let native_calls = async |namespace: &str| {
         let (key, options) = (format!("native {fault}"), Options { namespace: namespace.into(), ..options.clone() });
         Store::open(options.clone()).unwrap().put(key.clone(), "").await.expect(fault);
-        let entry = Store::open(options).unwrap().get(key, Level::Strong).await.expect(fault).value;
+        let entry = Store::open(options).unwrap().get(key).stamped().await.expect(fault).value;
         assert_eq!(entry.map(|entry| entry.version), Some(1), "{fault}");
     };
     let etcd_calls = async {

@@ -71,13 +71,13 @@ fn put_txn(keys: std::ops::Range<usize>, value: usize) -> Txn {
 async fn cache_loads_all_pages_and_follows_its_prefix() {
     let (cluster, store) = start_cluster(System::default()).await;
     for txn_index in 0..11 {
-        store.txn(put_txn(txn_index * 100..(txn_index + 1) * 100, 0)).await.unwrap();
+        assert!(store.txn(put_txn(txn_index * 100..(txn_index + 1) * 100, 0)).await.unwrap().succeeded);
     }
     let cache = store.cache("p/", LENIENT_OPTIONS).await.unwrap();
     assert_eq!(cached_keys(&cache).len(), 1100);
     store.delete("p/7").await.unwrap();
     store.put("p/8", "changed").await.unwrap();
-    cache.wait_for(store.put("p0", "outside").await.unwrap().value.revision).await.unwrap();
+    cache.wait_for(store.put("p0", "outside").await.unwrap().revision).await.unwrap();
     assert_eq!((cache.get("p/7").unwrap().value, cache.get("p/8").unwrap().value), (None, Some("changed".into())));
     assert_eq!(cached_keys(&cache).len(), 1099);
     assert!(matches!(cache.get("p0"), Err(ClientError::Refused(_))));
@@ -92,7 +92,7 @@ async fn cache_is_bounded_and_monotonic_across_members() {
     let cache = reader.cache("p/", LENIENT_OPTIONS).await.unwrap();
     let (mut acknowledged_writes, mut last_revision) = (Vec::new(), cache.entries().unwrap().revision);
     for round in 0..90 {
-        let write_revision = writer.txn(put_txn(0..2, round)).await.unwrap().value.revision;
+        let write_revision = writer.txn(put_txn(0..2, round)).await.unwrap().revision;
         acknowledged_writes.push((write_revision, Instant::now()));
         if round % 10 == 9 {
             cache.wait_for(write_revision).await.unwrap();
@@ -123,7 +123,7 @@ async fn cache_reloads_after_a_compaction() {
     proxy.send_replace(None);
     wait_until(|| cache.entries().unwrap().level == Level::Monotonic).await;
     writer.delete("p/old").await.unwrap();
-    let revision = writer.put("p/new", "2").await.unwrap().value.revision;
+    let revision = writer.put("p/new", "2").await.unwrap().revision;
     writer.execute(Command::Compact { revision }).await.unwrap();
     assert_eq!(cached_keys(&cache), ["p/old"]);
     proxy.send_replace(Some(address(&cluster, 0)));
@@ -154,9 +154,9 @@ async fn cache_and_watch_reject_another_history() {
     other_store.put("p/strange", "v").await.unwrap();
     let (reader, proxy) = client_via_proxy(address(&cluster, 0)).await;
     let cache = reader.cache("p/", LENIENT_OPTIONS).await.unwrap();
-    let mut watcher = reader.watch(Watch { key: "p/strange".into(), ..Watch::default() }).await.unwrap();
+    let mut watcher = reader.watch(Watch::key("p/strange")).await.unwrap();
     proxy.send_replace(Some(address(&other_cluster, 0)));
-    assert!(matches!(watcher.next_retrying().await, Err(ClientError::Refused(message)) if message.to_string().contains("another history")));
+    assert!(matches!(watcher.next().await.unwrap(), Err(ClientError::Refused(message)) if message.to_string().contains("another history")));
     wait_until(|| cache.entries().inspect(|cached_entries| assert!(cached_entries.value.is_empty())).is_err()).await;
     assert!(matches!(cache.entries(), Err(ClientError::Refused(message)) if message.to_string().contains("another history")));
 }
@@ -168,7 +168,7 @@ async fn cache_rejects_oversized_prefixes_and_per_key_namespaces() {
     let small_options = CacheOptions { bytes_max: 200, ..LENIENT_OPTIONS };
     let cache = store.cache("p/", small_options.clone()).await.unwrap();
     for _ in 0..3 {
-        cache.wait_for(store.put("p/1", "v").await.unwrap().value.revision).await.unwrap();
+        cache.wait_for(store.put("p/1", "v").await.unwrap().revision).await.unwrap();
     }
     store.put("p/2", "v").await.unwrap();
     wait_until(|| matches!(cache.get("p/1"), Err(ClientError::Options(_)))).await;

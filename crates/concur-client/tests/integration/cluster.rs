@@ -3,7 +3,7 @@
 use crate::started::wait_until_started;
 use concur::Kv;
 use concur::{Cluster, Leadership, Namespace, Optimistic, Order, System, Timeouts};
-use concur_client::kv::{Command, Compare, DeleteRange, KvError, LeaseId, Op, Put, RangeQuery, Relation, Reply, Revision, Target, Txn};
+use concur_client::kv::{Command, Compare, KvError, LeaseId, Put, Relation, Reply, Revision, Target, Txn};
 use concur_client::{ClientError, Level, Options, Store, Watch};
 use concur_core::Wire;
 use concur_proto::concur::v1::concur_client::ConcurClient;
@@ -38,22 +38,19 @@ fn options(endpoints: Vec<String>) -> Options {
 async fn writes_are_readable_and_stamped_with_the_member() {
     let cluster = start_cluster().await;
     let store = Store::open(options(endpoints(&cluster))).unwrap();
-    let put = store.put("a", "1").await.unwrap();
-    assert_eq!((put.value.revision, put.stamp.level, put.stamp.namespace.as_str()), (Revision(2), Level::Strong, "default"));
+    let put = store.execute(Put::new("a", "1")).await.unwrap();
+    assert!(matches!(put.value, Reply::Put(reply) if reply.revision == Revision(2)));
+    assert_eq!((put.stamp.level, put.stamp.namespace.as_str()), (Level::Strong, "default"));
     assert!(["n1", "n2", "n3"].contains(&put.stamp.name.as_str()));
     store.put("b", "2").await.unwrap();
-    let entry = store.get("a", Level::Strong).await.unwrap().value.unwrap();
+    let entry = store.get("a").await.unwrap().unwrap();
     assert_eq!((&entry.value[..], entry.version), (&b"1"[..], 1));
-    let range_query = RangeQuery { key: "a".into(), range_end: "z".into(), ..RangeQuery::default() };
-    assert_eq!(store.range(Level::Strong, range_query.clone()).await.unwrap().value.count, 2);
-    let compare = Compare { key: "a".into(), range_end: Default::default(), relation: Relation::Equal, target: Target::Version(1) };
-    let put = Op::Put(Put { key: "c".into(), value: "3".into(), ..Put::default() });
-    let txn = Txn { compare: vec![compare], success: vec![put], failure: Vec::new() };
-    assert!(store.txn(txn).await.unwrap().value.succeeded);
-    let delete_response = store.delete_range(DeleteRange { key: "a".into(), range_end: "z".into(), prev_kv: true }).await.unwrap();
-    assert_eq!(delete_response.value.prev_kvs.len(), 3);
-    let eventual_response = store.range(Level::Eventual, range_query).await.unwrap();
-    assert_eq!((eventual_response.stamp.level, eventual_response.value.kvs.len() <= 3), (Level::Eventual, true));
+    assert_eq!(store.range("a", "z").await.unwrap().count, 2);
+    let txn = Txn::when([Compare::new("a", Relation::Equal, Target::Version(1))]).then([Put::new("c", "3")]);
+    assert!(store.txn(txn).await.unwrap().succeeded);
+    assert_eq!(store.delete_range("a", "z").with_previous().await.unwrap().prev_kvs.len(), 3);
+    let eventual_listing = store.range("a", "z").level(Level::Eventual).await.unwrap();
+    assert_eq!((eventual_listing.level, eventual_listing.kvs.len() <= 3), (Level::Eventual, true));
     assert_eq!(store.put("", "x").await.unwrap_err(), ClientError::Store(KvError::EmptyKey));
     cluster.stop().await.unwrap();
 }
@@ -68,10 +65,9 @@ async fn per_key_namespace_is_served_at_every_member() {
         store.put("shared", format!("{i}")).await.unwrap();
     }
     let store = Store::open(options_for(0)).unwrap();
-    assert_eq!(&store.get("shared", Level::Strong).await.unwrap().value.unwrap().value[..], b"2");
-    let range_query = RangeQuery { key: "key".into(), range_end: "kez".into(), ..RangeQuery::default() };
-    assert_eq!(store.range(Level::Strong, range_query).await.unwrap().value.count, 3);
-    let error = store.watch(Watch { key: "shared".into(), ..Watch::default() }).await.unwrap_err();
+    assert_eq!(&store.get("shared").await.unwrap().unwrap().value[..], b"2");
+    assert_eq!(store.get_prefix("key").await.unwrap().count, 3);
+    let error = store.watch(Watch::key("shared")).await.unwrap_err();
     assert!(matches!(&error, ClientError::Refused(message) if message.to_string().contains("ordered per key")), "{error}");
     let unknown_namespace = Store::open(Options { namespace: "nowhere".into(), ..options_for(0) }).unwrap();
     let error = unknown_namespace.put("k", "v").await.unwrap_err();
@@ -84,19 +80,19 @@ async fn lease_is_kept_alive_until_the_cluster_stops() {
     let cluster = start_cluster().await;
     let store = Store::open(options(endpoints(&cluster))).unwrap();
     let kept_alive_lease = store.lease(Duration::from_secs(6)).await.unwrap();
-    store.put_with(Put { key: "held".into(), lease: kept_alive_lease.id(), ..Put::default() }).await.unwrap();
+    store.put("held", "").lease(kept_alive_lease.id()).await.unwrap();
     // A lease without keep-alive, which outlasts the first lease's initial TTL.
     let Reply::LeaseGranted { id, .. } = store.execute(Command::LeaseGrant { id: LeaseId(0), ttl_s: 8 }).await.unwrap().value else {
         panic!("the reply to a lease grant must be `LeaseGranted`")
     };
     assert_ne!(id, LeaseId(0));
-    store.put_with(Put { key: "left".into(), lease: id, ..Put::default() }).await.unwrap();
-    while store.get("left", Level::Strong).await.unwrap().value.is_some() {
+    store.put("left", "").lease(id).await.unwrap();
+    while store.get("left").await.unwrap().is_some() {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    assert!(kept_alive_lease.is_held() && store.get("held", Level::Strong).await.unwrap().value.is_some());
+    assert!(kept_alive_lease.is_held() && store.get("held").await.unwrap().is_some());
     kept_alive_lease.revoke().await.unwrap();
-    assert!(store.get("held", Level::Strong).await.unwrap().value.is_none());
+    assert!(store.get("held").await.unwrap().is_none());
 
     let lock = store.lock("lock", Duration::from_secs(6)).await.unwrap();
     assert!(lock.is_held());
@@ -122,7 +118,7 @@ async fn lock_is_exclusive_and_fencing_tokens_increase() {
                     recorded_tokens.1.push(lock.token());
                 }
                 // Give the other clients time to contend for the lock.
-                store.get("lock", Level::Strong).await.unwrap();
+                store.get("lock").await.unwrap();
                 lock_state.lock().unwrap().0 = false;
                 lock.release().await.unwrap();
             });
@@ -154,7 +150,7 @@ async fn duplicate_command_is_applied_once() {
         replies.push(member.execute(request).await.unwrap().into_inner().reply);
     }
     assert!(replies.iter().all(|reply| *reply == replies[0]), "{replies:?}");
-    assert_eq!(store.get("k", Level::Strong).await.unwrap().value.unwrap().version, 1);
+    assert_eq!(store.get("k").await.unwrap().unwrap().version, 1);
     let unknown_session_request = ExecuteRequest { session: 78, number: 1, command, ..Default::default() };
     assert_eq!(members[0].execute(unknown_session_request).await.unwrap_err().code(), tonic::Code::Aborted);
     cluster.stop().await.unwrap();
@@ -165,20 +161,20 @@ async fn clients_and_watches_fail_over_when_their_member_stops() {
     let cluster = start_cluster().await;
     let store = Store::open(options(endpoints(&cluster))).unwrap();
     store.put("k", "0").await.unwrap();
-    let mut watcher = store.watch(Watch { key: "k".into(), revision: 1, previous: true, ..Watch::default() }).await.unwrap();
-    let (mut changes, mut write_count) = (watcher.next().await.unwrap(), 1);
+    let mut watcher = store.watch(Watch::key("k").starting_at(Revision(1)).with_previous()).await.unwrap();
+    let (mut changes, mut write_count) = (watcher.next_batch().await.unwrap().unwrap(), 1);
     cluster.node("n1").unwrap().request_stop();
     while write_count < 30 {
         store.put("k", write_count.to_string()).await.unwrap();
         write_count += 1;
     }
     while changes.len() < write_count {
-        changes.extend(watcher.next().await.unwrap());
+        changes.extend(watcher.next_batch().await.unwrap().unwrap());
     }
     let values: Vec<String> = changes.iter().map(|change| String::from_utf8(change.value.clone().unwrap().to_vec()).unwrap()).collect();
     assert_eq!(values, (0..write_count).map(|i| i.to_string()).collect::<Vec<_>>());
     assert_eq!(&changes[3].previous[..], b"2");
-    assert_eq!(store.get("k", Level::Strong).await.unwrap().value.unwrap().version, 30);
+    assert_eq!(store.get("k").await.unwrap().unwrap().version, 30);
     cluster.stop().await.unwrap();
 }
 

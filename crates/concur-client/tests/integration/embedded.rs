@@ -215,9 +215,9 @@ async fn store_works_in_a_member_without_listeners() {
     first.put("jobs0", "").await.unwrap();
     let mut watcher = second.watch(Watch::prefix("jobs/")).await.unwrap();
     first.put("jobs/1", "").await.unwrap();
-    assert_eq!(watcher.next().await.unwrap()[0].key, "jobs/1");
-    assert_eq!(second.get_prefix("", Level::Strong).await.unwrap().value.kvs.len(), 2);
-    assert_eq!(second.delete_prefix("jobs/").await.unwrap().value.deleted, 1);
+    assert_eq!(watcher.next().await.unwrap().unwrap().key, "jobs/1");
+    assert_eq!(second.get_prefix("").await.unwrap().kvs.len(), 2);
+    assert_eq!(second.delete_prefix("jobs/").await.unwrap().deleted, 1);
 
     let lock = first.lock("lock", TIMEOUT).await.unwrap();
     assert_eq!(lock.token().to_string().parse(), Ok(lock.token()));
@@ -291,7 +291,7 @@ async fn member_with_a_new_disk_never_denies_its_namespace() {
     cluster.stop_member("n3").await.unwrap();
     std::fs::remove_dir_all(system.data_dir_of("n3")).unwrap();
     cluster.restart_member("n3").await.unwrap();
-    let entry = open_orders(&cluster.members()[2]).unwrap().get("key", Level::Strong).await.unwrap().value;
+    let entry = open_orders(&cluster.members()[2]).unwrap().get("key").await.unwrap();
     assert_eq!(entry.unwrap().value, "value");
 }
 

@@ -2,7 +2,7 @@
 
 use crate::admin::start_sole_member;
 use concur_client::kv::KvError;
-use concur_client::{ClientError, Level, Options, Store, TransactionView};
+use concur_client::{ClientError, Options, Store, TransactionView};
 use concur_testkit::{TIMEOUT, http};
 use futures_util::future::try_join_all;
 use tokio::sync::Barrier;
@@ -76,7 +76,7 @@ async fn functions_of_one_client_take_turns_without_wasted_commands() {
         store.delete("tally").await.unwrap();
         let earlier_count = count_commands(&endpoint).await;
         try_join_all((0..FUNCTION_COUNT).map(|_| store.run(append))).await.unwrap();
-        assert_eq!(store.get("tally", Level::Strong).await.unwrap().value.unwrap().value, "|||");
+        assert_eq!(store.get("tally").await.unwrap().unwrap().value, "|||");
         count_commands(&endpoint).await - earlier_count
     };
     let best_round = async { while count_rounds_commands().await != FUNCTION_COUNT as u64 {} };

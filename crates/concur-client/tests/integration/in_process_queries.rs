@@ -5,7 +5,7 @@ use concur::{Network, PeerManagement, System};
 use concur_client::admin::etcd::Target;
 use concur_client::admin::{Admin, Goal};
 use concur_client::directory::{DirectoryRequest, NewNamespace};
-use concur_client::{Level, Options, Store};
+use concur_client::{Options, Store};
 use concur_proto::concur::admin::v1::NodeHealth;
 use concur_proto::concur::txn::v1::transactions_client::TransactionsClient;
 use concur_proto::concur::txn::v1::{Age, BeginRequest, Outcome, PrepareRequest};
@@ -38,7 +38,7 @@ async fn abandoned_part_is_resolved_by_a_home_on_another_member() {
 
     // A strong read waits for the part's lock.
     let store = Store::open(Options { namespace: "eu".into(), ..options(1) }).unwrap();
-    assert!(store.get("k", Level::Strong).await.unwrap().value.is_none());
+    assert!(store.get("k").await.unwrap().is_none());
 
     let nodes = Admin::open(options(0)).unwrap().health().await.unwrap().nodes;
     assert!(nodes.len() == 3 && nodes.iter().all(|node| node.health() != NodeHealth::Unknown), "{nodes:?}");

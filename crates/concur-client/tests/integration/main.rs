@@ -22,6 +22,7 @@ mod receipts;
 mod recipes;
 mod restores;
 mod retries;
+mod same_calls;
 mod started;
 mod store_client;
 mod tree;

@@ -12,7 +12,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{JoinHandle, JoinSet};
 
 /// Starts a proxy for each member, with this delay. Returns the proxies' addresses, and the tasks whose abortion closes their connections.
-async fn start_proxies(cluster: &concur::Cluster<concur::kv::Kv>, delays_ms: [u64; 3]) -> (Vec<String>, Vec<JoinHandle<()>>) {
+async fn start_proxies(cluster: &concur::Cluster<concur::Kv>, delays_ms: [u64; 3]) -> (Vec<String>, Vec<JoinHandle<()>>) {
     let members: Vec<SocketAddr> = cluster.members().iter().map(|member| member.client_addresses()[0]).collect();
     let mut listeners = Vec::new();
     for _ in &members {
@@ -67,7 +67,7 @@ fn start_proxy(listener: TcpListener, member: SocketAddr, delay: Duration, alias
 }
 
 async fn reader_of(store: &Store) -> String {
-    store.get("key", Level::Eventual).await.unwrap().stamp.name
+    store.get("key").level(Level::Eventual).stamped().await.unwrap().stamp.name
 }
 
 #[tokio::test]
@@ -93,7 +93,11 @@ async fn weak_reads_move_to_the_nearest_member_and_fall_back_when_it_fails() {
         assert!(Instant::now() < deadline, "the client stays at a far member");
         assert_eq!(reader_of(&ordered).await, "n1");
     }
-    assert_eq!(store.put("key", "value").await.unwrap().stamp.name, "n1", "the nearest member is not local");
+    assert_eq!(
+        store.execute(concur_client::kv::Put::new("key", "value")).await.unwrap().stamp.name,
+        "n1",
+        "the nearest member is not local"
+    );
 
     let nearest_proxy = proxies.remove(2);
     nearest_proxy.abort();
@@ -115,7 +119,7 @@ async fn strong_reads_use_the_nearest_member_only_while_the_namespace_has_local_
     let (endpoints, mut proxies) = start_proxies(&cluster, [120, 120, 15]).await;
     let store = Store::open(Options { namespace: "flags".into(), timeout: TIMEOUT, attempt_time_max: TIMEOUT, ..Options::new(endpoints) });
     let store = store.unwrap();
-    let strong_reader = async || store.get("key", Level::Strong).await.unwrap().stamp.name;
+    let strong_reader = async || store.get("key").stamped().await.unwrap().stamp.name;
     let await_strong_reader = async |name: &str| {
         let deadline = Instant::now() + TIMEOUT;
         while strong_reader().await != name {

@@ -2,8 +2,7 @@
 
 use crate::started::wait_until_started;
 use concur::System;
-use concur_client::kv::Put;
-use concur_client::{ClientError, Level, Options, Store};
+use concur_client::{ClientError, Options, Store};
 use concur_testkit::TIMEOUT;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -58,9 +57,9 @@ async fn lost_response_has_an_unknown_outcome_with_any_code() {
         next_code.store(code, Ordering::SeqCst);
         let result = store.put("k", "").await;
         assert!(matches!(result, Err(ClientError::Unknown(_))), "code {code}: {result:?}");
-        assert_eq!(store.get("k", Level::Strong).await.unwrap().value.unwrap().version, i64::from(code));
+        assert_eq!(store.get("k").await.unwrap().unwrap().version, i64::from(code));
     }
-    let oversized_reply = store.put_with(Put { key: "large".into(), prev_kv: true, ..Put::default() }).await;
+    let oversized_reply = store.put("large", "").with_previous().await;
     assert!(matches!(oversized_reply, Err(ClientError::Unknown(_))), "{oversized_reply:?}");
     let oversized_request = store.put("k", vec![0; 1_700_000]).await;
     assert!(matches!(oversized_request, Err(ClientError::Refused(_))), "{oversized_request:?}");

@@ -7,7 +7,7 @@ use concur::Kv;
 use concur::{Cluster, Namespace, System, Timeouts};
 use concur_client::admin::Admin;
 use concur_client::kv::{Put, Query, RangeQuery};
-use concur_client::{ClientError, Level, Login, Options, ReadOptions, Store, Watch};
+use concur_client::{ClientError, Level, Login, Options, Store, Watch};
 use concur_core::{Frontier, GroupId, Position, ReadToken, Wire};
 use concur_proto::concur::v1 as pb;
 use concur_proto::concur::v1::pipeline_client::PipelineClient;
@@ -95,7 +95,7 @@ impl Proxy {
     async fn wait_for_pipeline(&self, store: &Store) {
         for _ in 0..2000 {
             let requests = self.requests.load(SeqCst);
-            store.get("a", Level::Eventual).await.unwrap();
+            store.get("a").level(Level::Eventual).await.unwrap();
             if self.requests.load(SeqCst) == requests {
                 return;
             }
@@ -122,7 +122,7 @@ async fn write_concurrently(store: &Store, rounds: i64) {
         async move {
             for version in 1..=rounds {
                 store.put(key.clone(), vec![task; 2000]).await.unwrap();
-                let entry = store.get(key.clone(), Level::Causal).await.unwrap().value.unwrap();
+                let entry = store.get(key.clone()).level(Level::Causal).await.unwrap().unwrap();
                 assert_eq!((entry.version, entry.value), (version, vec![task; 2000].into()));
             }
         }
@@ -137,7 +137,7 @@ async fn calls_share_successive_streams() {
     write_concurrently(&store, 20).await;
     assert!(proxy.pipelines.load(SeqCst) >= 2 && proxy.requests.load(SeqCst) < 640, "{:?} requests for 1280 calls", proxy.requests);
     store.client().reset_token();
-    assert_eq!(store.get_with("a", ReadOptions::default()).await.unwrap().1, Level::Strong);
+    assert_eq!(store.get("a").namespace_level().stamped().await.unwrap().stamp.level, Level::Strong);
     assert!(store.client().namespace_id().is_some());
     cluster.stop().await.unwrap();
 }
@@ -168,7 +168,7 @@ async fn stream_does_not_depend_on_the_runtime_of_a_caller() {
         runtime
     };
     let idle_runtime = tokio::task::spawn_blocking(open_stream).await.unwrap();
-    let result = store.get("a", Level::Strong).await;
+    let result = store.get("a").stamped().await;
     idle_runtime.shutdown_background();
     result.unwrap();
     cluster.stop().await.unwrap();
@@ -178,7 +178,7 @@ async fn stream_does_not_depend_on_the_runtime_of_a_caller() {
 async fn commands_keep_their_order_between_streams_and_unary_calls() {
     let cluster = start_member().await;
     let (proxy, store) = Proxy::default().start(&cluster, Options { retries_max: 0, ..Options::default() }).await;
-    let (mut revision, mut puts) = (store.put("a", "").await.unwrap().value.revision, VecDeque::new());
+    let (mut revision, mut puts) = (store.put("a", "").await.unwrap().revision, VecDeque::new());
     for index in 0..632 {
         if index < 600 {
             // This runtime starts its tasks in order.
@@ -186,7 +186,7 @@ async fn commands_keep_their_order_between_streams_and_unary_calls() {
             puts.push_back(tokio::spawn(async move { store.put("a", value).await.unwrap() }));
         }
         if index >= 32 {
-            let next = puts.pop_front().unwrap().await.unwrap().value.revision;
+            let next = puts.pop_front().unwrap().await.unwrap().revision;
             assert!(std::mem::replace(&mut revision, next) < next, "put {} overtook another", index - 32);
         }
     }
@@ -198,16 +198,16 @@ async fn commands_keep_their_order_between_streams_and_unary_calls() {
 async fn unpolled_and_dropped_commands_behind_a_barrier_delay_no_other() {
     let cluster = start_member().await;
     let (proxy, store) = Proxy::default().start(&cluster, Options { retries_max: 0, ..Options::default() }).await;
-    let revision = store.put("a", "").await.unwrap().value.revision;
+    let revision = store.put("a", "").await.unwrap().revision;
     proxy.wait_for_pipeline(&store).await;
-    let mut puts = Vec::from([1, 17_000, 1, 1].map(|size| Box::pin(store.put("a", vec![0; size]))));
+    let mut puts = Vec::from([1, 17_000, 1, 1].map(|size| store.put("a", vec![0; size]).into_future()));
     for put in &mut puts {
         assert!(put.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
     }
     drop(puts.remove(2));
-    assert_eq!(store.put("a", "").await.unwrap().value.revision.0, revision.0 + 4);
+    assert_eq!(store.put("a", "").await.unwrap().revision.0, revision.0 + 4);
     for (offset, put) in (1..).zip(puts) {
-        assert_eq!(put.await.unwrap().value.revision.0, revision.0 + offset);
+        assert_eq!(put.await.unwrap().revision.0, revision.0 + offset);
     }
     cluster.stop().await.unwrap();
 }
@@ -249,9 +249,9 @@ async fn size_limits_apply_to_each_call() {
     proxy.wait_for_pipeline(&store).await;
     store.put("fits", value.slice(..400_000)).await.unwrap();
     store.put("exceeds", value.clone()).await.unwrap();
-    let (exceeds, fits) = tokio::join!(store.get("exceeds", Level::Strong), store.get("fits", Level::Strong));
+    let (exceeds, fits) = tokio::join!(store.get("exceeds").stamped(), store.get("fits").stamped());
     assert!(matches!(exceeds, Err(ClientError::Refused(_))) && fits.unwrap().value.unwrap().value == value[..400_000]);
-    let write = store.put_with(Put { key: "exceeds".into(), prev_kv: true, ..Put::default() }).await;
+    let write = store.put("exceeds", "").with_previous().await;
     assert!(matches!(write, Err(ClientError::Unknown(_))));
     cluster.stop().await.unwrap();
 }
@@ -276,9 +276,9 @@ async fn auth_changes_apply_to_an_open_stream() {
         Proxy::default().start(&cluster, Options { login: Some(Login::new("alice", "secret")), ..Options::default() }).await;
     proxy.wait_for_pipeline(&store).await;
     store.client().set_auth_token("expired.1").unwrap();
-    store.get("a", Level::Strong).await.unwrap();
+    store.get("a").await.unwrap();
     AuthClient::new(channels[0].clone()).role_delete(with_token(AuthRoleDeleteRequest { role: "r".into() }, &root_token)).await.unwrap();
-    assert!(store.get("a", Level::Strong).await.unwrap_err().is_permission_denied());
+    assert!(store.get("a").await.unwrap_err().is_permission_denied());
     cluster.stop().await.unwrap();
 }
 
@@ -287,7 +287,7 @@ async fn busy_pipeline_ends_when_its_member_stops() {
     let cluster = start_member_with(Timeouts { stop: 5 * TIMEOUT, ..Timeouts::default() }).await;
     let (proxy, store) = Proxy::default().start(&cluster, Options { retries_max: 0, ..Options::default() }).await;
     proxy.wait_for_pipeline(&store).await;
-    tokio::spawn(async move { while store.get("a", Level::Eventual).await.is_ok() {} });
+    tokio::spawn(async move { while store.get("a").level(Level::Eventual).await.is_ok() {} });
     timeout(TIMEOUT, cluster.stop()).await.unwrap().unwrap();
 }
 
@@ -302,7 +302,7 @@ async fn many_watches_get_a_further_connection() {
     // The unread events exceed the default window of a connection.
     store.put("a", vec![0; 100_000]).await.unwrap();
     for watcher in watchers.iter_mut().rev() {
-        assert_eq!(watcher.next().await.unwrap().len(), 1);
+        assert_eq!(watcher.next_batch().await.unwrap().unwrap().len(), 1);
     }
     drop(watchers);
     cluster.stop().await.unwrap();
@@ -330,7 +330,7 @@ async fn exchange(cluster: &Cluster<Kv>, requests: Vec<pb::PipelineRequest>) -> 
 async fn slow_and_large_calls_are_overtaken_cancelled_and_bounded() {
     let cluster = start_member().await;
     let (_, store) = Proxy::default().start(&cluster, Options::default()).await;
-    let epoch = concur_core::Epoch(store.put("large", vec![0; 1 << 20]).await.unwrap().stamp.epoch);
+    let epoch = concur_core::Epoch(store.execute(Put::new("large", vec![0; 1 << 20])).await.unwrap().stamp.epoch);
     // This read waits for a position that the member never reaches.
     let (_, cluster_id) = <(u8, u64)>::get(&mut concur_core::Reader::new(store.client().token().to_bytes())).unwrap();
     let (mut token, group) = (ReadToken::default(), GroupId(store.client().namespace_id().unwrap()));

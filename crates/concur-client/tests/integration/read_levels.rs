@@ -2,8 +2,7 @@
 
 use crate::started::wait_until_started;
 use bytes::Bytes;
-use concur::kv::{Command, Put};
-use concur::{Cluster, Kv, Leadership, Namespace, Optimistic, Order, ReadOptions, ReadResponse, System};
+use concur::{Cluster, Kv, Leadership, Namespace, Optimistic, Order, ReadOptions, System};
 use concur_client::{Client, ClientError, Level, Options, ReadToken, Store};
 use concur_core::{Epoch, Frontier, GroupId, Position};
 use concur_proto::etcdserverpb::kv_client::KvClient;
@@ -38,17 +37,17 @@ async fn shared_token_makes_writes_visible_at_another_member() {
             writer.put("k", value.clone()).await.unwrap();
             let token: ReadToken = writer.client().token().to_string().parse().unwrap();
             reader.client().merge_token(&token).unwrap();
-            let response = reader.get("k", Level::Causal).await.unwrap();
-            assert_eq!((&response.value.unwrap().value[..], response.stamp.level), (value.as_bytes(), Level::Eventual), "{namespace}");
+            let response = reader.get("k").level(Level::Causal).stamped().await.unwrap();
+            assert_eq!((&response.value.unwrap().value[..], response.stamp.level), (value.as_bytes(), Level::Causal), "{namespace}");
         }
         // With the writer's token, its writes are visible at every member.
         let other_client = store_at(&cluster, 1, namespace);
         other_client.client().merge_token(&writer.client().token()).unwrap();
-        assert!(other_client.get("k", Level::Monotonic).await.unwrap().value.is_some(), "{namespace}");
+        assert!(other_client.get("k").level(Level::Monotonic).await.unwrap().is_some(), "{namespace}");
         writer.put("k", "last").await.unwrap();
-        let own_write = writer.get("k", Level::ReadYourWrites).await.unwrap().value.unwrap();
+        let own_write = writer.get("k").level(Level::ReadYourWrites).await.unwrap().unwrap();
         assert_eq!(&own_write.value[..], b"last", "{namespace}");
-        let bounded_response = reader.get("k", Level::Bounded(Duration::from_secs(3600))).await.unwrap();
+        let bounded_response = reader.get("k").level(Level::Bounded(Duration::from_secs(3600))).stamped().await.unwrap();
         assert!(bounded_response.value.is_some(), "{namespace}");
     }
     cluster.stop().await.unwrap();
@@ -65,12 +64,12 @@ async fn token_of_another_history_is_rejected_until_reset() {
     assert!(store.client().merge_token(&foreign_token).is_err(), "tokens of two clusters must not merge");
     let fresh_client = store_at(&cluster, 0, "default");
     fresh_client.client().merge_token(&foreign_token).unwrap();
-    let error = fresh_client.get("k", Level::Causal).await.unwrap_err();
+    let error = fresh_client.get("k").level(Level::Causal).await.unwrap_err();
     assert!(matches!(&error, ClientError::Refused(message) if message.to_string().contains("another history")), "{error}");
     fresh_client.put("k", "w").await.expect("a write does not depend on the token");
-    assert!(fresh_client.get("k", Level::Causal).await.is_err(), "reads still depend on the token");
+    assert!(fresh_client.get("k").level(Level::Causal).await.is_err(), "reads still depend on the token");
     fresh_client.client().reset_token();
-    assert!(fresh_client.get("k", Level::Causal).await.is_ok());
+    assert!(fresh_client.get("k").level(Level::Causal).await.is_ok());
     cluster.stop().await.unwrap();
 }
 
@@ -98,9 +97,9 @@ async fn degraded_reads_are_opt_in_and_reported() {
     let served_level = loop {
         let patient_client = Client::open(Options { timeout, attempt_time_max: timeout, ..Options::new([&endpoint]) }).unwrap();
         patient_client.merge_token(&unreachable_token).unwrap();
-        match patient_client.read_or_degrade(Level::Causal, query()).await {
+        match patient_client.read_with(ReadOptions { level: Some(Level::Causal), degrade: true }, query()).await {
             Err(ClientError::NotDone(_)) if timeout < TIMEOUT / 2 => timeout *= 2,
-            result => break result.unwrap().1,
+            result => break result.unwrap().stamp.level,
         }
     };
     assert_eq!(served_level, Level::Eventual);
@@ -160,11 +159,11 @@ async fn namespace_level_applies_only_to_reads_without_a_level() {
     for level in Level::ALL {
         let store = store_at(&cluster, 0, level.name());
         store.put("k", "v").await.unwrap();
-        assert_eq!(store.get_with("k", Default::default()).await.unwrap().1, level);
-        assert_eq!(store.get("k", Level::Strong).await.unwrap().stamp.level, Level::Strong);
+        assert_eq!(store.get("k").namespace_level().stamped().await.unwrap().stamp.level, level);
+        assert_eq!(store.get("k").stamped().await.unwrap().stamp.level, Level::Strong);
         let embedded_store = cluster.members()[0].store(level.name()).unwrap();
-        let response = embedded_store.read("k", Default::default(), &mut ReadToken::default()).await;
-        assert_eq!(response, Ok(ReadResponse { value: Some("v".into()), level }));
+        let response = embedded_store.get("k").namespace_level().stamped().await.unwrap();
+        assert_eq!((response.value.unwrap().value, response.stamp.level), ("v".into(), level));
     }
 
     cluster.members()[1..].iter().for_each(concur::RunningMember::request_stop);
@@ -173,13 +172,13 @@ async fn namespace_level_applies_only_to_reads_without_a_level() {
     while embedded_store.get("k").await.is_ok() {
         assert!(started_at.elapsed() < TIMEOUT, "`get` needs a quorum");
     }
-    assert!(store_at(&cluster, 0, "eventual").get_with("k", Default::default()).await.unwrap().0.value.is_some());
+    assert!(store_at(&cluster, 0, "eventual").get("k").namespace_level().await.unwrap().is_some());
     let mut etcd = KvClient::connect(format!("http://{}", cluster.members()[0].client_addresses()[0])).await.unwrap();
-    let (options, mut token) = (ReadOptions { level: Some(Level::Strong), degrade: true }, ReadToken::default());
     let range = RangeRequest { key: "k".into(), ..Default::default() };
-    let (linearizable_result, degraded_result) = tokio::join!(etcd.range(range), embedded_store.read("k", options, &mut token));
+    let (linearizable_result, degraded_result) = tokio::join!(etcd.range(range), embedded_store.get_prefix("k").degrade());
     assert!(linearizable_result.is_err());
-    assert_eq!(degraded_result, Ok(ReadResponse { value: Some("v".into()), level: Level::Eventual }));
+    let listing = degraded_result.unwrap();
+    assert_eq!((&listing.kvs[0].value[..], listing.level), (&b"v"[..], Level::Eventual));
     cluster.stop().await.unwrap();
 }
 
@@ -188,21 +187,25 @@ async fn library_reads_at_every_level_with_a_token_from_another_member() {
     let cluster = start_cluster().await;
     for namespace in ["default", "orders"] {
         let [writer, reader] = [0, 2].map(|member| cluster.members()[member].store(namespace).unwrap());
-        let mut token = ReadToken::default();
         for level in Level::ALL {
-            let put = Command::Put(Put { key: "k".into(), value: level.name().into(), ..Put::default() });
-            writer.execute_after(&put, &mut token).await.unwrap();
-            let options = ReadOptions { level: Some(level), degrade: false };
+            writer.put("k", level.name()).await.unwrap();
             if level == Level::Monotonic {
-                writer.read("k", options, &mut token).await.unwrap();
+                writer.get("k").level(level).await.unwrap();
             }
-            let response = reader.read("k", options, &mut token).await.unwrap();
-            assert_eq!(response.level, level);
-            assert!(!level.uses_token() || response.value == Some(level.name().into()), "{namespace}: {response:?}");
+            reader.merge_token(&writer.token()).unwrap();
+            let response = reader.get("k").level(level).stamped().await.unwrap();
+            assert_eq!(response.stamp.level, level);
+            assert!(!level.uses_token() || response.value.as_ref().unwrap().value == level.name(), "{namespace}: {response:?}");
         }
-        token.record(Position { cluster: 1, group: GroupId(1), history: Epoch(0), applied: Frontier::slots(Epoch(1), 1) }, false);
-        let error = reader.read("k", ReadOptions { level: Some(Level::Causal), degrade: true }, &mut token).await;
-        assert!(error.unwrap_err().to_string().contains("another history"));
+
+        let mut foreign_token = ReadToken::default();
+        foreign_token.record(Position { cluster: 1, group: GroupId(1), history: Epoch(0), applied: Frontier::slots(Epoch(1), 1) }, false);
+        assert!(reader.merge_token(&foreign_token).is_err());
+        let new_reader = cluster.members()[2].store(namespace).unwrap();
+        new_reader.merge_token(&foreign_token).unwrap();
+        let error = new_reader.get("k").level(Level::Causal).degrade().await.unwrap_err();
+        assert_eq!(error.error_cause(), concur_client::ErrorCause::HistoryMismatch, "{error}");
+        new_reader.put("k", "writes continue").await.unwrap();
     }
     cluster.stop().await.unwrap();
 }

@@ -13,8 +13,9 @@ use concur_client::admin::{
 use concur_client::directory::{
     CopyKind, DirectoryRequest, History, KeyspaceChange, NewRoute, Placement, Survival, UNLISTED_BACKUPS_ID, parse_backup_id,
 };
-use concur_client::kv::{Account, DeleteRange, Revision};
+use concur_client::kv::{DeleteRange, Revision};
 use concur_client::{Keyspace, Level, Options, Store};
+use concur_kv::Account;
 use concur_kv::cross_txn::{CrossCommand, FenceState, StoreId};
 use concur_testkit::{TIMEOUT, TempDir, free_address};
 use std::collections::BTreeSet;
@@ -105,7 +106,7 @@ async fn start_with_keys(keys: &[&'static str]) -> (concur::Cluster<Kv>, Admin, 
 }
 
 async fn keys_of(endpoint: &str, namespace: &str) -> Vec<String> {
-    let answer = store_at(endpoint, namespace).get_prefix("", Level::Strong).await.unwrap().value;
+    let answer = store_at(endpoint, namespace).get_prefix("").await.unwrap();
     answer.kvs.iter().map(|entry| String::from_utf8_lossy(&entry.key).into()).collect()
 }
 
@@ -558,7 +559,7 @@ async fn copy_keeps_what_is_left_of_a_ttl_even_if_only_that_has_changed() {
     create_shards(&admin, "old", 1).await;
     create_shards(&admin, "new", 2).await;
     let (old, new) = (keyspace_at(&endpoint, "old"), keyspace_at(&endpoint, "new"));
-    let put_session = async |ttl| old.put_with_ttl("session", "ada", ttl).await.unwrap();
+    let put_session = async |ttl| old.put("session", "ada").ttl(ttl).await.unwrap();
 
     put_session(HOUR).await;
     old.put("plain", "value").await.unwrap();

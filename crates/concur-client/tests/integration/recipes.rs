@@ -4,9 +4,9 @@ use crate::started::wait_until_started;
 use concur::Kv;
 use concur::membership::Change;
 use concur::{Cluster, Namespace, Optimistic, Order, System};
-use concur_client::kv::{Command, LeaseId, RangeQuery};
+use concur_client::kv::{Command, LeaseId};
 use concur_client::recipes::{BarrierError, DocumentVersion, View};
-use concur_client::{ClientError, Level, LockMode, LockOptions, Options, Store};
+use concur_client::{ClientError, LockMode, LockOptions, Options, Store};
 use concur_testkit::{POLL_INTERVAL, TIMEOUT};
 use std::num::NonZeroU32;
 use std::task::Poll;
@@ -30,8 +30,7 @@ async fn run(test: impl AsyncFnOnce(&Cluster<Kv>, Store, Store)) {
 
 /// The leases of the keys with a prefix.
 async fn leases(store: &Store, prefix: &str) -> Vec<LeaseId> {
-    let query = RangeQuery { key: prefix.to_owned().into(), range_end: format!("{prefix}\x7f").into(), ..RangeQuery::default() };
-    store.range(Level::Strong, query).await.unwrap().value.kvs.iter().map(|entry| entry.lease).filter(|&id| id != LeaseId::NONE).collect()
+    store.get_prefix(prefix).await.unwrap().into_iter().map(|entry| entry.lease).filter(|&id| id != LeaseId::NONE).collect()
 }
 
 async fn wait_for_leases(store: &Store, prefix: &str, count: usize) -> Vec<LeaseId> {
@@ -49,7 +48,7 @@ async fn expire(store: &Store, prefix: &str) {
 }
 
 async fn compact(store: &Store) {
-    let revision = store.put("other", "").await.unwrap().value.revision;
+    let revision = store.put("other", "").await.unwrap().revision;
     store.execute(Command::Compact { revision }).await.unwrap();
 }
 

@@ -4,7 +4,7 @@ use crate::admin::start_sole_member;
 use concur_client::admin::{Admin, RestoreOptions, SavedBackup};
 use concur_client::directory::{DirectoryRequest, KeyspaceChange, NewRoute, Placement, Survival};
 use concur_client::kv::{KvError, LeaseId};
-use concur_client::{CacheOptions, ClientError, ErrorCause, Failure, Keyspace, Level, Lock, LockError, LockOptions, Options, Store};
+use concur_client::{CacheOptions, ClientError, ErrorCause, Failure, Keyspace, Lock, LockError, LockOptions, Options, Store};
 use concur_testkit::{POLL_INTERVAL, TIMEOUT};
 use std::net::SocketAddr;
 use std::path::Path;
@@ -41,7 +41,7 @@ async fn write_as(store: &Store, leader: &Lock) -> Result<(), ClientError> {
 }
 
 async fn lease_of(store: &Store, key: &'static str) -> Option<LeaseId> {
-    store.get(key, Level::Strong).await.unwrap().value.map(|entry| entry.lease)
+    store.get(key).await.unwrap().map(|entry| entry.lease)
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -108,10 +108,10 @@ async fn application_continues_in_the_restored_history() {
 
     let backup = tempfile::tempdir().unwrap();
     admin.save_backup(&backup, &Default::default()).await.unwrap();
-    cache.wait_for(store.put("config/marker", "lost").await.unwrap().value.revision).await.unwrap();
+    cache.wait_for(store.put("config/marker", "lost").await.unwrap().revision).await.unwrap();
     restore_default(&admin, backup.path()).await;
 
-    cache.wait_for(store.put("config/other", "new").await.unwrap().value.revision).await.unwrap();
+    cache.wait_for(store.put("config/other", "new").await.unwrap().revision).await.unwrap();
     assert_eq!(cache.get("config/marker").unwrap().value.unwrap(), "saved");
     timeout(TIMEOUT, lease.lost()).await.expect("the lease is lost");
     timeout(TIMEOUT, lock.lost()).await.expect("the lock is lost");
@@ -151,7 +151,7 @@ async fn keyspace_that_was_created_again_is_refused() {
 
     let is_refused = |error| matches!(error, ClientError::Refused(reason) if reason.to_string().contains("created again"));
     wait_until("the refusal", async || former.put("stale", "").await.is_err_and(is_refused)).await;
-    assert_eq!(later.get("stale", Level::Strong).await.unwrap().value, None);
+    assert_eq!(later.get("stale").await.unwrap(), None);
     cluster.stop().await.unwrap();
 }
 

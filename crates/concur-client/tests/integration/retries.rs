@@ -6,7 +6,7 @@ use concur_client::admin::etcd::{Connection, RequestKind, Target};
 use concur_client::admin::{Admin, ErrorKind};
 use concur_client::directory::{AdminError, Directory, DirectoryRequest};
 use concur_client::kv::{Command, Put};
-use concur_client::{ClientError, Level, Options, Store};
+use concur_client::{ClientError, Options, Store};
 use concur_proto::etcdserverpb::PutRequest;
 use concur_proto::etcdserverpb::kv_client::KvClient;
 use scripted_nodes::Method::*;
@@ -53,7 +53,7 @@ async fn check_store(script: Script, retries_max: u32, expected: Outcome) {
     let outcome = if script.iter().any(|(method, _)| *method == OpenSession) {
         outcome_of(store.execute(Command::Put(Put { key: "k".into(), ..Put::default() })).await)
     } else {
-        outcome_of(store.get("k", Level::Strong).await)
+        outcome_of(store.get("k").stamped().await)
     };
     assert_eq!(outcome, expected, "{script:?}");
     nodes.assert_finished();

@@ -99,7 +99,7 @@ async fn watch_of_the_wrong_kind_is_refused() {
     let cluster = start_cluster(1).await;
     let endpoint = cluster.members()[0].client_addresses()[0].to_string();
     let options = |namespace: &str| Options { namespace: namespace.into(), timeout: TIMEOUT, ..Options::new([&endpoint]) };
-    let watch = concur_client::Watch { key: "/app".into(), ..Default::default() };
+    let watch = concur_client::Watch::key("/app");
     let error = concur_client::Store::open(options("t")).unwrap().watch(watch).await.unwrap_err();
     assert!(error.to_string().contains("`t` is a tree"), "{error}");
     let error = Tree::open(options("default")).unwrap().watch("/app").await.unwrap_err();

@@ -91,7 +91,7 @@ fn build_load(system: &System) -> Load {
     let load = Load {
         replicas: PLACES.into(),
         leader: Some(0),
-        ordering: concur::kv::Ordering::Total,
+        ordering: concur_kv::Ordering::Total,
         thrifty: group.volume == Fanout::Thrifty,
         executes_everywhere: group.executes_everywhere,
         heartbeat: options.heartbeat_interval,

@@ -38,7 +38,7 @@ impl<M: StateMachine> Cluster<M> {
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// let cluster = concur::System::in_regions(["ireland", "tokyo", "virginia"]).concur().await?;
     /// cluster.store_at("tokyo")?.put("hello", "world").await?;
-    /// assert_eq!(cluster.store_at("ireland")?.get("hello").await?, Some("world".into()));
+    /// assert_eq!(cluster.store_at("ireland")?.get("hello").await?.ok_or("no such key")?.value, "world");
     /// # Ok(())
     /// # }
     /// ```

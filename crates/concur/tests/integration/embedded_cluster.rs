@@ -2,10 +2,11 @@
 
 use crate::started::wait_until_started;
 use bytes::Bytes;
-use concur::watch::{Watch, WatchError};
+use concur::kv::{Command, Revision};
+use concur::watch::Watch;
 use concur::{
-    ApplyContext, Change, Consistency, Corrupt, Fanout, Footprint, Level, Limits, Member, Namespace, Network, Order, RunningMember,
-    StateMachine, StoreError, System, Transport,
+    ApplyContext, Change, ClientError, Consistency, Corrupt, Fanout, Footprint, Level, Limits, Member, Namespace, Network, Order,
+    RunningMember, StateMachine, System, Transport,
 };
 use concur_testkit::TIMEOUT;
 use std::collections::BTreeSet;
@@ -16,7 +17,7 @@ fn runtime() -> tokio::runtime::Runtime {
 }
 
 /// Retries until `attempt` succeeds. A cluster rejects requests for a while after it starts or loses its leader.
-async fn retry_until_ok<T, E: std::fmt::Debug, F: Future<Output = Result<T, E>>>(mut attempt: impl FnMut() -> F) -> T {
+async fn retry_until_ok<T, E: std::fmt::Debug, F: IntoFuture<Output = Result<T, E>>>(mut attempt: impl FnMut() -> F) -> T {
     let deadline = Instant::now() + TIMEOUT;
     loop {
         match attempt().await {
@@ -48,7 +49,7 @@ fn writes_are_visible_on_all_members_with_every_strategy() {
                         other.name()
                     );
                     let stored_value = retry_until_ok(|| store.get(&key)).await;
-                    assert_eq!(stored_value.as_deref(), Some(value.as_bytes()), "{} at {}", strategy.traits.name, other.name());
+                    assert_eq!(stored_value.unwrap().value, value, "{} at {}", strategy.traits.name, other.name());
                 }
             }
             cluster.stop().await.unwrap();
@@ -72,9 +73,9 @@ fn writes_survive_full_restart_over_streams() {
 
         let cluster = system.concur().await.unwrap();
         let store = cluster.members()[2].store("default").unwrap();
-        assert_eq!(retry_until_ok(|| store.get("a")).await.as_deref(), Some(&b"1"[..]));
+        assert_eq!(retry_until_ok(|| store.get("a")).await.unwrap().value, "1");
         let orders = cluster.members()[0].store("orders").unwrap();
-        assert_eq!(retry_until_ok(|| orders.get("b")).await.as_deref(), Some(&b"2"[..]));
+        assert_eq!(retry_until_ok(|| orders.get("b")).await.unwrap().value, "2");
         cluster.stop().await.unwrap();
     });
 }
@@ -167,27 +168,26 @@ fn watch_delivers_each_change_once_and_reports_compaction() {
         let cluster = system.concur().await.unwrap();
         wait_until_started(&cluster).await;
         let stores: Vec<_> = cluster.members().iter().map(|member| member.store("default").unwrap()).collect();
-        let first = retry_until_ok(|| stores[0].put("k0", "0")).await;
-        let full_range = Watch { key: Bytes::from_static(b"k"), range_end: Bytes::from_static(b"l"), ..Watch::default() };
-        let start = u64::try_from(first).unwrap();
-        let mut stream = stores[2].watch(Watch { revision: start, previous: true, ..full_range.clone() }).await.unwrap();
+        let start = retry_until_ok(|| stores[0].put("k0", "0")).await.revision;
+        let from_start = Watch::prefix("k").starting_at(start);
+        let mut watcher = stores[2].watch(from_start.clone().with_previous()).await.unwrap();
         for i in 1..5 {
-            stores[i % 3].put_bytes(format!("k{i}"), vec![0xff]).await.unwrap();
+            stores[i % 3].put(format!("k{i}"), [0xff]).await.unwrap();
         }
-        assert!(stores[1].delete("k4").await.unwrap());
+        assert_eq!(stores[1].delete("k4").await.unwrap().deleted, 1);
         let mut changes = Vec::new();
         while changes.len() < 6 {
-            changes.extend(stream.next().await.unwrap());
+            changes.push(watcher.next().await.unwrap().unwrap());
         }
-        let revisions: Vec<u64> = changes.iter().map(|change| change.revision).collect();
-        assert_eq!(revisions, (start..start + 6).collect::<Vec<_>>());
-        assert_eq!((&changes[5].value, &changes[5].previous[..], stream.revision()), (&None, &[0xff][..], start + 5));
+        assert_eq!(Vec::from_iter(changes.iter().map(|change| change.revision.0)), Vec::from_iter(start.0..start.0 + 6));
+        assert_eq!((&changes[5].value, &changes[5].previous[..]), (&None, &[0xff][..]));
+        assert_eq!(watcher.cursor().start_revision("default"), Some(Revision(start.0 + 6)));
 
-        let revision = concur::kv::Revision(first + 3);
-        stores[0].execute(&concur::kv::Command::Compact { revision }).await.unwrap();
-        let mut compacted_watch = stores[0].watch(Watch { revision: start, ..full_range }).await.unwrap();
-        let error = compacted_watch.next().await.unwrap_err();
-        assert_eq!(error, WatchError::Compacted { oldest: start + 3 });
+        let revision = Revision(start.0 + 3);
+        stores[0].execute(Command::Compact { revision }).await.unwrap();
+        let mut compacted_watcher = stores[0].watch(from_start).await.unwrap();
+        assert_eq!(compacted_watcher.next().await, Some(Err(ClientError::Compacted { oldest: revision })));
+        assert_eq!(compacted_watcher.next().await, None);
         cluster.stop().await.unwrap();
     });
 }
@@ -231,7 +231,7 @@ async fn emptied_members_found_no_cluster_beside_a_survivor_whose_links_are_late
 
     concur_testkit::wait_for(|| "the dropped start to free its port".into(), || std::net::TcpListener::bind(&emptied.members[1].peer).ok());
     let store = survivor.store("default").unwrap();
-    assert_eq!(retry_until_ok(|| store.get_eventual("key")).await.as_deref(), Some(&b"kept"[..]));
+    assert_eq!(retry_until_ok(|| store.get("key").level(Level::Eventual)).await.unwrap().value, "kept");
 }
 
 #[test]
@@ -267,11 +267,11 @@ async fn catch_up_from_snapshot(strategy: &concur::Strategy) {
         restarted_members.push(system.node(member).await.unwrap());
     }
     let third = restarted_members[2].store("default").unwrap();
-    retry_until_ok(|| async { third.get("k119").await?.ok_or(StoreError::Refused(concur::Refused::Unknown)) }).await;
+    retry_until_ok(|| async { third.get("k119").await?.ok_or(ClientError::NotDone("the key is missing".into())) }).await;
     for i in 0..120 {
         let key = format!("k{i}");
-        let stored_value = third.get_eventual(&key).await.unwrap();
-        assert_eq!(stored_value.as_deref(), Some(value.as_bytes()), "{name}: {key}");
+        let stored_value = third.get(&key).level(Level::Eventual).await.unwrap();
+        assert_eq!(stored_value.unwrap().value, value, "{name}: {key}");
     }
     for member in restarted_members {
         member.stop().await.unwrap();

@@ -22,7 +22,7 @@ pub(crate) async fn get(store: &concur::Store) -> Option<bytes::Bytes> {
     let deadline = Instant::now() + TIMEOUT;
     loop {
         match store.get("hello").await {
-            Ok(value) => return value,
+            Ok(entry) => return entry.map(|entry| entry.value),
             Err(error) => assert!(Instant::now() < deadline, "{error}"),
         }
         tokio::time::sleep(POLL_INTERVAL).await;

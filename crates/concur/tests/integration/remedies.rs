@@ -2,7 +2,7 @@
 
 use concur::directory::DirectoryRequest;
 use concur::membership::Change;
-use concur::{DecisionMaking, Member, Network, NodeList, Refused, ServeOptions, StoreError, System};
+use concur::{DecisionMaking, Member, Network, NodeList, ServeOptions, System};
 use concur_core::internal::rust_remedies::{mentions, with_rust_remedies};
 use concur_testkit::{TIMEOUT, TempDir};
 use std::path::{Path, PathBuf};
@@ -102,11 +102,4 @@ async fn errors_of_validation_starts_and_changes_name_rust_items() {
 
     let edited = System { decision_making: DecisionMaking::ZAB, ..system };
     assert_names(edited.concur().await.unwrap_err(), "`Cluster::switch`");
-}
-
-#[test]
-fn write_without_a_reply_has_one_cause_and_a_next_step() {
-    let expected =
-        "no reply was received; the command may still be applied. `RunningMember::observe` shows whether the namespace has a quorum";
-    assert_eq!(StoreError::Refused(Refused::Unknown).to_string(), expected);
 }

@@ -37,6 +37,7 @@ mod budget;
 mod command;
 mod compaction;
 mod config;
+mod constructors;
 mod cost;
 mod count_cursors;
 pub mod cross_txn;

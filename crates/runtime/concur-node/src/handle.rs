@@ -12,10 +12,11 @@ pub(crate) mod token;
 
 pub use any::AnyHandle;
 pub use budget::{IN_FLIGHT_BYTES_MAX, InFlightBudget};
+pub use concur_core::ReadOptions;
 pub use reply_budget::ReplyBudget;
 pub use session::Session;
 pub use status::{GroupStatus, MemberStatus};
-pub use token::{ConfirmedTokenResult, ReadOptions, TokenRefused, TokenRequest, TokenResult};
+pub use token::{ConfirmedTokenResult, TokenRefused, TokenRequest, TokenResult};
 
 use bytes::Bytes;
 use concur_core::{Confirmation, Epoch, Footprint, GroupId, ReadToken, SessionId, StateLost, StateMachine, Wire};

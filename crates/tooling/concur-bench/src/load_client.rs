@@ -158,7 +158,7 @@ impl Connector<'_> {
         let connection = self.profile_options.cloned().unwrap_or_else(|| Options::new(self.endpoints.iter().map(Endpoint::to_string)));
         let options = Options { timeout: self.timeout, region, ..connection };
         let store = Store::open(options).map_err(|error| BenchError::InvalidArgument(error.to_string()))?;
-        match store.get(READY_KEY, Level::Strong).await {
+        match store.get(READY_KEY).await {
             Ok(_) => Ok(store),
             Err(error) => {
                 Err(BenchError::MeasurementFailed(format!("--native needs a store of Concur, but the first read failed: {error}")))
@@ -196,10 +196,10 @@ pub async fn check_ready(endpoint: &Endpoint, timeout: Duration) -> Result<(), C
 
 async fn execute_natively(store: &Store, operation: &Operation) -> Result<KeyLookup, ClientError> {
     if operation.kind.is_write() {
-        return store.put(operation.key.clone(), operation.value.clone()).await.map(|_| KeyLookup::Hit);
+        return store.put(&operation.key, &operation.value).await.map(|_| KeyLookup::Hit);
     }
     let level = if operation.kind == OperationKind::GetSerializable { Level::Eventual } else { Level::Strong };
-    Ok(if store.get(operation.key.clone(), level).await?.value.is_some() { KeyLookup::Hit } else { KeyLookup::Miss })
+    Ok(if store.get(&operation.key).level(level).await?.is_some() { KeyLookup::Hit } else { KeyLookup::Miss })
 }
 
 /// Reports count the native client's errors under the nearest gRPC status.

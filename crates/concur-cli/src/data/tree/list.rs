@@ -153,8 +153,8 @@ impl<'c> Walk<'c> {
                     self.has_skipped_nodes = true;
                 }
                 result => {
-                    let (response, level) = self.client.check(&listing.path, result).await?;
-                    self.last_stamp = self.client.stamp_json(&response, level);
+                    let response = self.client.check(&listing.path, result).await?;
+                    self.last_stamp = self.client.stamp_json(&response);
                     let page = Outcome::into_page(response.value).ok_or_else(unexpected_reply)?;
                     (listing.entries, listing.next_after) = (page.entries.into_iter(), page.next_after);
                 }

@@ -5,7 +5,6 @@ use crate::terminal::exit::{CliResult, ExitStatus, Failure};
 use crate::terminal::text_file;
 use clap::Args;
 use concur_client::tree::{Error, NewNode, Outcome, Rejection, Write};
-use concur_core::Level;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::path::PathBuf;
@@ -75,7 +74,7 @@ impl MultiArgs {
         };
         let (results, lines): (Vec<Value>, String) =
             specs.iter().zip(&outcomes.value).map(|(spec, outcome)| spec.describe(outcome)).unzip();
-        self.tree_args.output.print(&json!({ "results": results, "stamp": client.stamp_json(&outcomes, Level::Strong) }), |_| lines)
+        self.tree_args.output.print(&json!({ "results": results, "stamp": client.stamp_json(&outcomes) }), |_| lines)
     }
 }
 

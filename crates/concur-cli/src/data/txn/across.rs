@@ -55,7 +55,7 @@ impl AcrossArgs {
 pub(super) async fn run_in_keyspace(name: &str, txn: Txn, connect_args: &ConnectArgs, output: &OutputArgs) -> CliResult {
     let reply = connect_args.admin()?.keyspace(name)?.txn(txn).await.map_err(admin::Error::from)?;
     warn_of_pending(&reply.pending);
-    let reads = reply.reads.as_deref();
+    let reads = reply.reads().ok().filter(|_| reply.succeeded);
     let text = if reply.succeeded { format!("committed\n{}", reads_text("", reads)) } else { "the conditions do not hold\n".into() };
     output.print(&json!({ "succeeded": reply.succeeded, "reads": reads_json(reads), "pending": reply.pending }), |_| text)?;
     require_success(reply.succeeded)

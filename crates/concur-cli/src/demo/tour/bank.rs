@@ -71,7 +71,7 @@ impl Tour<'_> {
             let command = format!("namespace create {name} --jurisdiction {name} --strategy {strategy} --txn-scope bank");
             self.run_concur(&command).await?;
             let success = (0..ACCOUNTS_PER_NAMESPACE).map(|account| put_balance(account, OPENING_BALANCE)).collect();
-            store.txn(Txn { success, ..Txn::default() }).await.map_err(admin::Error::from)?;
+            _ = store.txn(Txn { success, ..Txn::default() }).await.map_err(admin::Error::from)?;
             self.report_check(
                 true,
                 &command_line(&command, &format!("{ACCOUNTS_PER_NAMESPACE} accounts of {OPENING_BALANCE} in {region}")),

@@ -32,9 +32,9 @@ pub struct ResponseMetadata {
 }
 
 impl ResponseMetadata {
-    pub(in crate::admin) fn from_native(store: &Store, level: Level, revision: Revision, stamp: Stamp) -> Self {
+    pub(in crate::admin) fn from_native(store: &Store, revision: Revision, stamp: Stamp) -> Self {
         let token = store.client().token().to_string();
-        Self { level, revision, member_id: stamp.node, term: None, stamp: Some(stamp), token, unconfirmed: None }
+        Self { level: stamp.level, revision, member_id: stamp.node, term: None, stamp: Some(stamp), token, unconfirmed: None }
     }
 
     pub(in crate::admin) fn from_etcd(level: Level, header: Option<&ResponseHeader>, metadata: &MetadataMap) -> Self {

@@ -1,9 +1,9 @@
 //! Erasure in two calls, for a member that cannot order the scrubs itself or cannot verify the operator.
 
-use crate::Level;
 use crate::admin::{Admin, Erasure, Error, Result};
 use crate::directory::DirectoryRequest;
 use concur_kv::RangeQuery;
+use concur_kv_api::backend::SingleStore;
 use concur_proto::concur::admin::v1::EraseRequest;
 
 impl Admin {
@@ -23,7 +23,7 @@ impl Admin {
         let store = store.map_err(|error| error.with_context(&format!("cannot log in to the namespace {namespace} (--user)")))?;
         if dry_run {
             let range = RangeQuery { key, range_end, count_only: true, ..RangeQuery::default() };
-            let key_count = store.client().diagnose(store.range(Level::Strong, range).await).await?.value.count;
+            let key_count = store.client().diagnose(store.run_strong_range(range).await).await?.count;
             return Ok(Erasure { id, namespace, key_count, view: preview, admin: self.clone(), found_nothing: false });
         }
         if !preview.has_directory {

@@ -9,6 +9,7 @@ use crate::{ClientError, ReadOptions, Store, Undeleted};
 use bytes::Bytes;
 use concur_core::{Level, ReadToken};
 use concur_kv::{Command, DeleteRange, DeleteReply, KvError, Put, PutReply, RangeAnswer, RangeQuery, Reply, Revision};
+use concur_kv_api::backend::{SingleStore, at_level};
 use std::time::Duration;
 
 /// A client of one store, for tools that must also work against etcd. Applications use a [`Store`], which can repeat writes safely.
@@ -65,14 +66,14 @@ impl StoreClient {
             Transport::Etcd(connection) => connection.range(level.unwrap_or(Level::Strong), token, query).await,
             Transport::Native(store) => {
                 store.client().merge_token(token).map_err(|error| Error::invalid(error.to_string()))?;
-                let mut result = store.range_with(ReadOptions { level, degrade: false }, query.clone()).await;
+                let mut result = store.run_range(ReadOptions { level, degrade: false }, query.clone()).await;
                 // Only the member knows the namespace's own level.
-                if token.is_empty() && result.as_ref().is_ok_and(|(_, served_level)| served_level.uses_token()) {
-                    result = store.range_with(ReadOptions { level: Some(Level::Strong), degrade: false }, query).await;
+                if token.is_empty() && result.as_ref().is_ok_and(|range| range.stamp.level.uses_token()) {
+                    result = store.run_range(at_level(Level::Strong), query).await;
                 }
-                let (range, level) = store.client().diagnose(result).await?;
+                let range = store.client().diagnose(result).await?;
 
-                let metadata = ResponseMetadata::from_native(store, level, range.value.revision, range.stamp);
+                let metadata = ResponseMetadata::from_native(store, range.value.revision, range.stamp);
                 Ok((range.value, metadata))
             }
         }
@@ -93,14 +94,14 @@ impl StoreClient {
         }
     }
 
-    /// Writes a key that expires after `ttl`, as [`Store::put_with_ttl`] does.
+    /// Writes a key that expires after `ttl`, as [`PutCall::ttl`](crate::kv::PutCall::ttl) does.
     ///
     /// # Errors
     ///
-    /// As for [`Store::put_with_ttl`]. It needs the native API, so it fails against etcd.
+    /// As for [`Store::run`]. It needs the native API, so it fails against etcd.
     pub async fn put_with_ttl(&self, key: Bytes, value: Bytes, ttl: Duration) -> Result {
         let store = self.native_store().await?;
-        store.client().diagnose(store.put_with_ttl(key, value, ttl).await).await
+        store.client().diagnose(store.put(key, value).ttl(ttl).await).await.map(drop)
     }
 
     /// Deletes a key or a range.
@@ -167,7 +168,7 @@ async fn write(store: &Store, command: Command) -> Result<(Reply, ResponseMetada
         _ => return Err(UNEXPECTED_RESPONSE.into()),
     };
 
-    let mut metadata = ResponseMetadata::from_native(store, Level::Strong, revision, reply.stamp);
+    let mut metadata = ResponseMetadata::from_native(store, revision, reply.stamp);
     metadata.unconfirmed = confirmation.map(|confirmation| confirmation.unconfirmed);
     Ok((reply.value, metadata))
 }

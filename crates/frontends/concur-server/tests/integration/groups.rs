@@ -5,7 +5,7 @@ mod scrub;
 use bytes::Bytes;
 use concur::{DecisionMaking, Member, Namespace, System};
 use concur_client::{Client, Options, Store};
-use concur_core::{ApplyContext, Corrupt, Footprint, Level, ReplicaId, ReplicaSet, StateMachine};
+use concur_core::{ApplyContext, Corrupt, Footprint, ReplicaId, ReplicaSet, StateMachine};
 use concur_http::Listeners;
 use concur_kv_service::{StoreOptions, store_kinds};
 use concur_node::handle::Refused;
@@ -155,7 +155,7 @@ impl TestCluster {
     }
 
     async fn get_value(&self, namespace: &str, key: &'static str) -> Bytes {
-        self.store(namespace).get(key, Level::Strong).await.unwrap().value.unwrap().value
+        self.store(namespace).get(key).await.unwrap().unwrap().value
     }
 
     fn wait_for_http_text(&self, node: usize, path: &str, text: &str) {
@@ -185,7 +185,7 @@ async fn third_group_starts_and_stops_beside_a_store_and_a_custom_machine(thread
             write_progress.changed().await.unwrap();
             cluster.start_group(&third_group).await;
             let put = cluster.store("third").put(round, "written").await.unwrap();
-            assert_eq!(put.value.revision.0, if round == "first" { 2 } else { 3 });
+            assert_eq!(put.revision.0, if round == "first" { 2 } else { 3 });
             let entry = cluster.nodes[0].groups.get("third").unwrap();
             cluster.stop_group("third").await;
             assert!(cluster.nodes[0].groups.get("third").is_none());

@@ -32,7 +32,7 @@ async fn follower_with_a_lower_quota_applies_the_first_write() {
     let n3 = with_small_quota(system).node("n3").await.unwrap();
     n3.ready().await.unwrap();
     let value = n3.store("default").unwrap().get("k").await.unwrap();
-    assert_eq!(value.map(|value| value.len()), Some(large_value().len()));
+    assert_eq!(value.map(|entry| entry.value.len()), Some(large_value().len()));
     for result in futures_util::future::join_all([n1, n2, n3].map(|member| member.stop())).await {
         result.unwrap();
     }

@@ -60,6 +60,12 @@ impl WatchCursor {
     }
 }
 
+impl AsRef<Self> for WatchCursor {
+    fn as_ref(&self) -> &Self {
+        self
+    }
+}
+
 impl fmt::Display for WatchCursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (index, (shard, (Revision(revision), delivered))) in self.positions.iter().enumerate() {

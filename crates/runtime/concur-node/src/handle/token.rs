@@ -2,7 +2,7 @@
 
 use super::{Answer, GroupRequest, Handle, Refused, Reply, ReplyBudget, SessionPosition};
 use bytes::Bytes;
-use concur_core::{Confirmation, HistoryMismatch, Level, ReadToken, StateMachine};
+use concur_core::{Confirmation, HistoryMismatch, Level, ReadOptions, ReadToken, StateMachine};
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
@@ -11,15 +11,6 @@ pub(crate) const TOKEN_FEATURE_LEVEL: u32 = 2;
 
 /// The share of a read's timeout after which it falls back to a weaker level, if the client allows that.
 const FIRST_ATTEMPT_SHARE: f64 = 0.75;
-
-/// The options of a read.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct ReadOptions {
-    /// The read level, or `None` for the namespace's default.
-    pub level: Option<Level>,
-    /// Whether the member may fall back to `eventual` if it cannot serve the requested level in time.
-    pub degrade: bool,
-}
 
 /// A request that is made with a read token.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -4,8 +4,10 @@ use super::{Change, CreateError, Response, ResponseKind, ResponseReceiver, Strea
 use crate::handle::{StoreHandle, StoreRequestError};
 use bytes::Bytes;
 use concur_kv::KvError;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
-use tokio_stream::StreamExt;
+use tokio_stream::{Stream, StreamExt};
 
 /// The maximum number and total size of the responses queued for a reader.
 const RESPONSES_MAX: usize = 16;
@@ -62,14 +64,7 @@ impl Subscription {
 
     /// The next response; `None` after the end. The first confirms that the watch was created.
     pub async fn next(&mut self) -> Option<WatchUpdate> {
-        let update = match self.receiver.next().await? {
-            Ok(response) => to_update(self.start_revision, &response),
-            Err(reason) => WatchUpdate::Unavailable(reason.to_string()),
-        };
-        if let WatchUpdate::Changes(_, revision) = update {
-            self.sent_revision = Some(revision);
-        }
-        Some(update)
+        StreamExt::next(self).await
     }
 
     /// Like [`next`](Self::next), but reports the progress of an idle watch after one `interval`, or at most two.
@@ -81,6 +76,21 @@ impl Subscription {
         self.receiver.request_progress();
         // The hub reports no progress while the watch lags, or starts in the future.
         tokio::time::timeout(interval, self.next()).await.unwrap_or(Some(WatchUpdate::Changes(Vec::new(), sent_revision)))
+    }
+}
+
+impl Stream for Subscription {
+    type Item = WatchUpdate;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<WatchUpdate>> {
+        let update = ready!(Pin::new(&mut self.receiver).poll_next(context)).map(|result| match result {
+            Ok(response) => to_update(self.start_revision, &response),
+            Err(reason) => WatchUpdate::Unavailable(reason.to_string()),
+        });
+        if let Some(WatchUpdate::Changes(_, revision)) = update {
+            self.sent_revision = Some(revision);
+        }
+        Poll::Ready(update)
     }
 }
 

@@ -5,11 +5,12 @@
 
 use super::shard::{BATCH_KEYS_MIN, OUTAGE_TIME_MAX, Shard, Writes, has_same_value, is_copied, retry, update_all};
 use crate::keyspace::router::{refused, try_join_all};
-use crate::watch::prefix_range;
-use crate::{ClientError, Keyspace, KeyspaceWatcher, Level, ShardChange, Watch};
+use crate::{ClientError, Keyspace, Level, Watch, Watcher};
 use bytes::Bytes;
 use concur_kv::keyspace::KeyspaceMap;
-use concur_kv::{KeyValue, RangeAnswer, RangeQuery};
+use concur_kv::{KeyValue, RangeQuery};
+use concur_kv_api::Listing;
+use concur_kv_api::backend::{Backend, at_level, next_batch_or_progress};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -38,7 +39,7 @@ pub(super) struct Mirror {
     source_map: Arc<KeyspaceMap>,
     target_map: Arc<KeyspaceMap>,
     sources: Vec<Shard>,
-    watcher: KeyspaceWatcher,
+    watcher: Watcher,
     /// The differences in the current window that no change has explained so far.
     differences: Entries,
     leased_keys: BTreeSet<Vec<u8>>,
@@ -47,7 +48,7 @@ pub(super) struct Mirror {
 impl Mirror {
     pub(super) async fn open(source: Keyspace, target: Keyspace, prefix: Bytes, sources: Vec<Shard>) -> Result<Self, ClientError> {
         let (watcher, target_map) =
-            (retry(|| source.watch(Watch::prefix(prefix.clone()))).await?, retry(|| target.router.refresh()).await?);
+            (retry(|| source.watch(Watch::prefix(&prefix).report_outages())).await?, retry(|| target.router.refresh()).await?);
         let source_map = retry(|| source.router.refresh()).await?;
         Ok(Self { source, target, source_map, target_map, sources, watcher, differences: Entries::new(), leased_keys: BTreeSet::new() })
     }
@@ -64,7 +65,7 @@ impl Mirror {
         targets: &mut Vec<Shard>,
         report: impl Fn(usize),
     ) -> Result<usize, ClientError> {
-        let mut window = RangeQuery { limit: BATCH_KEYS_MIN as i64, ..prefix_range(prefix) };
+        let mut window = RangeQuery { limit: BATCH_KEYS_MIN as i64, ..RangeQuery::prefix(prefix) };
         let (mut key_count, mut correction_count, mut reported_at) = (0, 0, Instant::now());
         loop {
             let (mut source, mut target) = match read_both(&self.source, &self.target, &window).await {
@@ -109,19 +110,21 @@ impl Mirror {
         let (mut changed, mut size_bytes, mut outage_began_at) = (BTreeMap::new(), 0, None);
         for (index, head) in heads.iter().enumerate() {
             while self.watcher.cursor().start_revision(&self.sources[index].name) <= Some(head.revision) {
-                match self.watcher.next_or_progress().await {
-                    Ok(Some(ShardChange { shard, change })) => {
-                        size_bytes += change.key.len() + change.value.map_or(0, |value| value.len());
-                        changed.insert(change.key, shard);
+                match next_batch_or_progress(&mut self.watcher).await.ok_or_else(|| refused("the watch of the source has ended"))? {
+                    Ok(changes) => {
+                        for change in changes {
+                            size_bytes += change.key.len() + change.value.map_or(0, |value| value.len());
+                            changed.insert(change.key, change.namespace.to_string());
+                            if changed.len() >= BATCH_KEYS_MAX || size_bytes >= BATCH_BYTES_MAX {
+                                self.copy_keys(std::mem::take(&mut changed), targets).await?;
+                                size_bytes = 0;
+                            }
+                        }
                     }
                     Err(error) if !error.is_transient() || outage_began_at.get_or_insert_with(Instant::now).elapsed() > OUTAGE_TIME_MAX => {
                         return Err(error);
                     }
-                    _ => {}
-                }
-                if changed.len() >= BATCH_KEYS_MAX || size_bytes >= BATCH_BYTES_MAX {
-                    self.copy_keys(std::mem::take(&mut changed), targets).await?;
-                    size_bytes = 0;
+                    Err(_) => {}
                 }
             }
         }
@@ -171,8 +174,9 @@ impl Mirror {
     }
 }
 
-async fn read_both(source: &Keyspace, target: &Keyspace, window: &RangeQuery) -> Result<(RangeAnswer, RangeAnswer), ClientError> {
-    tokio::try_join!(source.range(Level::Strong, window.clone()), target.range(Level::Strong, window.clone()))
+async fn read_both(source: &Keyspace, target: &Keyspace, window: &RangeQuery) -> Result<(Listing, Listing), ClientError> {
+    let strong = at_level(Level::Strong);
+    tokio::try_join!(source.send_range(strong, window.clone()), target.send_range(strong, window.clone()))
 }
 
 /// The window that follows one with this last key and size.

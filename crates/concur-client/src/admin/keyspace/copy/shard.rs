@@ -3,8 +3,6 @@
 use crate::admin::keyspace::copy_fences::origin_of;
 use crate::directory::RouteView;
 use crate::keyspace::router::{name_shard, refused, try_join_all};
-use crate::store::MISMATCHED_REPLY;
-use crate::watch::prefix_range;
 use crate::{ClientError, Keyspace, Level, Store};
 use bytes::Bytes;
 use concur_core::Epoch;
@@ -14,6 +12,7 @@ use concur_kv::{
     Answer, Compare, DeleteRange, KeyValue, KvError, LeaseId, Op, OpReply, Put, Query, RangeAnswer, RangeQuery, Relation, Revision,
     TXN_OPS_MAX, Target, Txn,
 };
+use concur_kv_api::backend::MISMATCHED_REPLY;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant, UNIX_EPOCH};
@@ -99,7 +98,7 @@ impl Shard {
 
     /// The number of keys and the revision. The read waits until no prepared part has a write.
     pub(super) async fn count(self) -> Result<RangeAnswer, ClientError> {
-        let query = Query::Range(RangeQuery { count_only: true, ..prefix_range(&self.prefix) });
+        let query = Query::Range(RangeQuery { count_only: true, ..RangeQuery::prefix(&self.prefix) });
         if let Answer::Range(answer) = self.query(query).await? { Ok(answer) } else { Err(MISMATCHED_REPLY) }
     }
 
@@ -258,7 +257,7 @@ impl Shard {
     }
 
     fn if_empty(&self) -> Txn {
-        let RangeQuery { key, range_end, .. } = prefix_range(&self.prefix);
+        let RangeQuery { key, range_end, .. } = RangeQuery::prefix(&self.prefix);
         Txn { compare: vec![Compare { key, range_end, relation: Relation::Equal, target: Target::Version(0) }], ..Txn::default() }
     }
 

@@ -14,7 +14,6 @@ use crate::admin::keyspace::shard_messages::join_namespaces;
 use crate::directory::ClusterView;
 use crate::keyspace::router::try_join_all;
 use crate::retry::random_nonzero;
-use crate::watch::prefix_range;
 use concur_kv::cross_txn::FenceState;
 use concur_kv::keyspace::KeyspaceMap;
 use concur_kv::{KeyValue, RangeQuery};
@@ -113,7 +112,7 @@ impl Run {
     /// Deletes the keys that were deleted or given a lease in the source since an earlier run copied them.
     async fn delete_surplus_keys(&self, mut target: Shard) -> Result<Shard, ClientError> {
         let source_map = retry(|| self.source.router.refresh()).await?;
-        let mut window = RangeQuery { limit: LOOKUPS_MAX, keys_only: true, ..prefix_range(&target.prefix) };
+        let mut window = RangeQuery { limit: LOOKUPS_MAX, keys_only: true, ..RangeQuery::prefix(&target.prefix) };
         loop {
             let (entries, mut lookups) = (target.clone().read_page(window.clone()).await?.kvs, Vec::new());
             let Some(last) = entries.last() else { return Ok(target) };
@@ -135,7 +134,7 @@ impl Run {
 
 /// Writes those of a source's keys that belong to one of `targets` and differ there. Returns how many belong to them.
 async fn copy_keys(source: &Shard, target_map: &KeyspaceMap, targets: &mut Vec<Shard>) -> Result<u64, ClientError> {
-    let (mut window, mut key_count) = (RangeQuery { limit: BATCH_KEYS_MIN as i64, ..prefix_range(&source.prefix) }, 0);
+    let (mut window, mut key_count) = (RangeQuery { limit: BATCH_KEYS_MIN as i64, ..RangeQuery::prefix(&source.prefix) }, 0);
     loop {
         let entries = source.clone().read_page(window.clone()).await?.kvs;
         let Some(last) = entries.last() else { return Ok(key_count) };

@@ -122,22 +122,22 @@ async fn scrub_needs_no_absent_voter_and_a_retry_is_not_applied_again() {
     assert_eq!(directories.map(|directory| find_marks(&directory)), [[""; 0]; 2]);
 
     assert!(Oversized::from_reply(&cluster.put_in_session("third").await).is_some_and(|reply| reply.is_applied));
-    assert_eq!(cluster.store("third").get("customer/3/MARKED-KEY", Level::Strong).await.unwrap().value, None);
+    assert_eq!(cluster.store("third").get("customer/3/MARKED-KEY").await.unwrap(), None);
 }
 
 #[tokio::test]
 async fn current_watchers_get_the_deletes_and_continue_but_history_is_compacted() {
     let cluster = TestCluster::start(1, 1);
     let store = cluster.store("default");
-    let mut watcher = store.watch(Watch { key: "a".into(), range_end: "c".into(), previous: true, ..Watch::default() }).await.unwrap();
+    let mut watcher = store.watch(Watch::range("a", "c").with_previous()).await.unwrap();
     store.put("a", "1").await.unwrap();
-    watcher.next().await.unwrap();
+    watcher.next_batch().await.unwrap().unwrap();
     let erased = store.erase("a").await.unwrap();
-    let delete = watcher.next().await.unwrap().remove(0);
-    assert_eq!((&delete.key[..], delete.value, delete.previous.len(), delete.revision + 1), (&b"a"[..], None, 0, erased.revision.0 as u64));
+    let delete = watcher.next_batch().await.unwrap().unwrap().remove(0);
+    assert_eq!((&delete.key[..], delete.value, delete.previous.len(), delete.revision.next()), (&b"a"[..], None, 0, erased.revision));
     assert_eq!(store.erase("a").await.unwrap().deleted, 0);
     store.put("b", "2").await.unwrap();
-    assert_eq!(watcher.next().await.unwrap()[0].key, "b");
-    let old_changes = async { store.watch(Watch { key: "a".into(), revision: delete.revision, ..Watch::default() }).await?.next().await };
+    assert_eq!(watcher.next().await.unwrap().unwrap().key, "b");
+    let old_changes = async { store.watch(Watch::key("a").starting_at(delete.revision)).await?.next().await.unwrap() };
     assert!(matches!(old_changes.await, Err(ClientError::Compacted { .. })));
 }

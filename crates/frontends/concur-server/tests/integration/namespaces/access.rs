@@ -97,7 +97,7 @@ async fn root_of_a_protected_namespace_stands_in_for_the_operator_of_an_open_clu
     cluster.add_root(0, anonymous("")).await;
     cluster.add_root(1, anonymous("tenant")).await;
     // An embedding program bypasses the frontends.
-    cluster.cluster.members()[1].store("tenant").unwrap().execute(&Command::Auth(AuthCommand::Enable)).await.unwrap();
+    cluster.cluster.members()[1].store("tenant").unwrap().execute(Command::Auth(AuthCommand::Enable)).await.unwrap();
     let token = cluster.login(1, "tenant").await;
 
     // n1 does not host the tenant, and n3 hosts nothing.
@@ -131,7 +131,7 @@ async fn protected_namespace_of_an_open_cluster_stays_protected_while_its_member
     cluster.create("tenant", &["n3"]).await;
     cluster.add_root(2, anonymous("tenant")).await;
     let members = cluster.cluster.members();
-    members[2].store("tenant").unwrap().execute(&Command::Auth(AuthCommand::Enable)).await.unwrap();
+    members[2].store("tenant").unwrap().execute(Command::Auth(AuthCommand::Enable)).await.unwrap();
     retry(async || {
         let view = members[0].directory().send(DirectoryRequest::list()).await.map_err(|error| error.to_string())?;
         view.namespace("tenant").unwrap().is_protected.then_some(()).ok_or(String::from("not reported yet"))

@@ -166,11 +166,11 @@ async fn check_recreation(cluster: &TestCluster) {
     let is_replaced = |error| matches!(error, ClientError::Refused(reason) if reason.to_string().contains("created again"));
     for store in [&pinned, &unpinned] {
         assert!(store.put("k", "").await.is_err_and(is_replaced));
-        assert!(store.get("k", Level::Strong).await.is_err_and(is_replaced));
-        assert!(store.watch(concur_client::Watch { key: "k".into(), ..Default::default() }).await.is_err_and(is_replaced));
-        assert!(store.get("k", Level::ReadYourWrites).await.is_err_and(is_replaced));
+        assert!(store.get("k").await.is_err_and(is_replaced));
+        assert!(store.watch(concur_client::Watch::key("k")).await.is_err_and(is_replaced));
+        assert!(store.get("k").level(Level::ReadYourWrites).await.is_err_and(is_replaced));
         store.client().reset_token();
-        assert_eq!(store.get("k", Level::ReadYourWrites).await.unwrap().value.unwrap().version, 2);
+        assert_eq!(store.get("k").level(Level::ReadYourWrites).await.unwrap().unwrap().version, 2);
         assert_eq!(store.client().namespace_id(), Some(2));
     }
 

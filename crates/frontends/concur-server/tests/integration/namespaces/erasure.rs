@@ -118,10 +118,10 @@ async fn only_an_admin_or_the_namespaces_root_may_erase() {
         let add =
             |name: &str| AuthCommand::UserAdd { name: name.into(), password: bcrypt::hash("pw", 4).unwrap().into(), no_password: false };
         for command in [add("ann"), add("boss"), AuthCommand::UserGrantRole { name: "boss".into(), role: "root".into() }] {
-            store.execute(&Command::Auth(command).by_node()).await.unwrap();
+            store.execute(Command::Auth(command).by_node()).await.unwrap();
         }
         let put = concur_kv::Put { key: "SECRET".into(), ..Default::default() };
-        store.execute(&Command::Put(put).by_node()).await.unwrap();
+        store.execute(Command::Put(put).by_node()).await.unwrap();
 
         let (ann, options) = (cluster.admin_as(Some("ann")), within(namespace, Duration::ZERO));
         let plain_options = EraseOptions { namespace: Some(namespace.into()), ..EraseOptions::default() };

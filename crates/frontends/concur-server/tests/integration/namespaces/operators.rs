@@ -120,12 +120,12 @@ async fn former_password_opens_no_tenant_once_its_copies_are_converted() {
     let hash = bcrypt::hash("former", 4).unwrap();
     let copy = Command::Auth(AuthCommand::UserChangePassword { name: "root".into(), password: hash.into() }).by_node();
     let by_reference = cluster.login(1, "tenant").await;
-    cluster.cluster.members()[0].store("default").unwrap().execute(&copy).await.unwrap();
+    cluster.cluster.members()[0].store("default").unwrap().execute(copy.clone()).await.unwrap();
     for token in [&old_token, &by_reference] {
         await_error("invalid auth token", async || cluster.get(1, tenant(token), "k").await).await;
     }
     assert_refused(cluster.log_in(1, "tenant", "root:secret").await, "authentication failed");
-    cluster.cluster.members()[1].store("tenant").unwrap().execute(&copy).await.unwrap();
+    cluster.cluster.members()[1].store("tenant").unwrap().execute(copy).await.unwrap();
 
     cluster.change_password(0, bearer(&cluster.log_in(0, "", "root:former").await.unwrap()), "present").await;
     let root = retry(async || cluster.log_in(1, "tenant", "root:present").await).await;
@@ -201,7 +201,7 @@ async fn neither_a_tenant_nor_an_outage_locks_operators_out() {
     cluster.change_password(1, tenant(&root), "own").await;
     let password = bcrypt::hash("other", 4).unwrap().replace("$04$", "$15$").into();
     let namesake = Command::Auth(AuthCommand::UserAdd { name: "bob".into(), password, no_password: false }).by_node();
-    cluster.cluster.members()[0].store("tenant").unwrap().execute(&namesake).await.unwrap();
+    cluster.cluster.members()[0].store("tenant").unwrap().execute(namesake).await.unwrap();
 
     // The tenant and the directory lose their quorums.
     tokio::join!(cluster.stop_node(1), cluster.stop_node(2));

@@ -8,9 +8,9 @@ async fn watch_ends_instead_of_resuming_in_a_namespace_of_the_same_name() {
     let cluster = TestCluster::start(3, Vec::new(), "").await;
     cluster.create("orders", &["n1"]).await;
     let store = Store::open(Options { namespace: "orders".into(), timeout: TIMEOUT, ..Options::new([cluster.address(0)]) }).unwrap();
-    let mut watcher = store.watch(Watch { key: "k".into(), ..Watch::default() }).await.unwrap();
+    let mut watcher = store.watch(Watch::key("k")).await.unwrap();
     cluster.put(0, anonymous("orders"), "k", "old").await.unwrap();
-    assert_eq!(watcher.next().await.unwrap()[0].value.as_deref(), Some(&b"old"[..]));
+    assert_eq!(watcher.next().await.unwrap().unwrap().value.as_deref(), Some(&b"old"[..]));
 
     let directory = cluster.cluster.members()[0].directory();
     directory.send(DirectoryRequest::remove_namespace("orders", true)).await.unwrap();
@@ -19,18 +19,17 @@ async fn watch_ends_instead_of_resuming_in_a_namespace_of_the_same_name() {
     for _ in 0..2 {
         retry(async || cluster.put(0, anonymous("orders"), "k", "new").await).await;
     }
-    for _ in 0..2 {
-        let result = watcher.next().await;
-        assert!(
-            matches!(&result, Err(ClientError::Refused(reason)) if reason.to_string().contains("`orders` was removed during the watch")),
-            "{result:?}"
-        );
-    }
+    let result = watcher.next().await.unwrap();
+    assert!(
+        matches!(&result, Err(ClientError::Refused(reason)) if reason.to_string().contains("`orders` was removed during the watch")),
+        "{result:?}"
+    );
+    assert_eq!(watcher.next().await, None);
 
-    let from_the_start = Watch { key: "k".into(), revision: 1, ..Watch::default() };
+    let from_the_start = Watch::key("k").starting_at(concur_client::kv::Revision(1));
     assert!(matches!(store.watch(from_the_start.clone()).await, Err(ClientError::Refused(_))));
     store.client().reset_token();
     let mut watcher = store.watch(from_the_start).await.unwrap();
-    assert_eq!(watcher.next().await.unwrap()[0].value.as_deref(), Some(&b"new"[..]));
+    assert_eq!(watcher.next().await.unwrap().unwrap().value.as_deref(), Some(&b"new"[..]));
     cluster.cluster.stop().await.unwrap();
 }

@@ -115,7 +115,7 @@ impl Fixture {
         let store = self.members["n1"].store(namespace).unwrap();
         for command in commands {
             let command = Command::Auth(command).by_node();
-            retry(async || store.execute(&command).await).await;
+            retry(async || store.execute(command.clone()).await).await;
         }
     }
 
