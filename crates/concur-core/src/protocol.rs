@@ -30,6 +30,65 @@ use std::time::Duration;
 ///
 /// `step` cannot fail. It drops a malformed or stale message with a trace note (a short fixed text in the trace), and panics if an internal
 /// invariant is violated. Links lose, duplicate, delay and reorder messages; a protocol retransmits on timers.
+///
+/// A message that is sent with [`Context::send`] waits until every earlier record is durable, even if a voter sends it to itself. This
+/// skeleton uses that to decide each value once it is on disk. It suits only a single voter, serves no reads and never truncates its log.
+/// `examples/textbook` is a complete protocol.
+///
+/// ```
+/// use concur_core::{Boot, Context, Corrupt, Input, Inspection, Instance, Protocol, Traits, Urgent, Value, wire_struct};
+///
+/// #[derive(Debug, Clone, Hash)]
+/// struct Solo {
+///     log: Vec<Value>,
+/// }
+///
+/// #[derive(Debug, Clone, Hash)]
+/// struct Stored {
+///     slot: u64,
+/// }
+/// wire_struct!(Stored { slot });
+/// impl Urgent for Stored {}
+///
+/// impl Protocol for Solo {
+///     type Message = Stored;
+///     type Record = Value;
+///     type Timer = ();
+///     type Order = ();
+///     const TRAITS: Traits = Traits::new("solo", "Solo");
+///
+///     fn recover(boot: Boot<Self>, cx: &mut Context<Self>) -> Result<Self, Corrupt> {
+///         for (slot, value) in (0..).zip(&boot.records) {
+///             cx.decide(Instance::slot(slot), value.clone(), ());
+///         }
+///         Ok(Self { log: boot.records })
+///     }
+///
+///     fn step(&mut self, input: Input<Self>, cx: &mut Context<Self>) {
+///         match input {
+///             Input::Submit(value) => {
+///                 cx.persist(value.clone());
+///                 cx.send(cx.config.voters(), Stored { slot: self.log.len() as u64 });
+///                 self.log.push(value);
+///             }
+///             Input::Receive { message: Stored { slot }, .. } => {
+///                 if let Some(value) = self.log.get(slot as usize) {
+///                     cx.decide(Instance::slot(slot), value.clone(), ());
+///                 }
+///             }
+///             _ => {}
+///         }
+///     }
+///
+///     fn checkpoint(&self) -> Vec<Value> {
+///         self.log.clone()
+///     }
+///
+///     fn inspect(&self) -> Inspection {
+///         Inspection::default()
+///     }
+/// }
+/// ```
 pub trait Protocol: Sized + Clone + Hash + fmt::Debug + 'static {
     /// The messages that replicas send each other.
     type Message: Wire + Clone + Hash + fmt::Debug + Urgent;

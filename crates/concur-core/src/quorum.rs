@@ -17,6 +17,14 @@ pub enum Phase {
 }
 
 /// The voters, and which sets of them form a quorum.
+///
+/// ```
+/// use concur_core::{Phase, QuorumSystem, ReplicaSet};
+///
+/// let quorums = QuorumSystem::majority(ReplicaSet::first(5));
+/// assert!(quorums.is_quorum(Phase::Accept, ReplicaSet::first(3)));
+/// assert!(!quorums.is_quorum(Phase::Accept, ReplicaSet::first(2)));
+/// ```
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct QuorumSystem {
     /// The voters.

@@ -104,8 +104,7 @@ impl ReadToken {
         self.merge(response, true)
     }
 
-    /// The history in which it has a position of this group.
-    #[doc(hidden)]
+    /// The history in which the token has a position of this group.
     pub fn history_of(&self, group: GroupId) -> Option<Epoch> {
         self.positions.get(&group).map(|entry| entry.history)
     }
@@ -128,22 +127,6 @@ impl ReadToken {
             }
         }
         Ok(())
-    }
-
-    /// The consistency requirement of a read at this level in this namespace.
-    ///
-    /// # Errors
-    ///
-    /// [`HistoryMismatch`] if the level uses the token, and the token belongs to a different cluster or history.
-    pub fn consistency(&self, level: Level, cluster: u64, group: GroupId, history: Epoch) -> Result<Consistency, HistoryMismatch> {
-        Ok(match level {
-            Level::Strong => Consistency::Strong,
-            Level::Bounded(age) => Consistency::Bounded(age),
-            Level::Eventual => Consistency::Eventual,
-            Level::Causal | Level::Monotonic | Level::ReadYourWrites => {
-                self.required_frontier(level, cluster, group, history)?.map_or(Consistency::Eventual, Consistency::After)
-            }
-        })
     }
 
     /// The frontier that a read or write in this namespace must follow at this level; `None` if there is none.
@@ -171,6 +154,24 @@ impl ReadToken {
             frontier.join(write_frontier);
         }
         Ok((frontier != Frontier::default()).then_some(frontier))
+    }
+}
+
+impl Consistency {
+    /// The requirement of a read at this level in this namespace, for a client with this token.
+    ///
+    /// # Errors
+    ///
+    /// [`HistoryMismatch`] if the level uses the token, and the token belongs to a different cluster or history.
+    pub fn of_read(token: &ReadToken, level: Level, cluster: u64, group: GroupId, history: Epoch) -> Result<Self, HistoryMismatch> {
+        Ok(match level {
+            Level::Strong => Self::Strong,
+            Level::Bounded(age) => Self::Bounded(age),
+            Level::Eventual => Self::Eventual,
+            Level::Causal | Level::Monotonic | Level::ReadYourWrites => {
+                token.required_frontier(level, cluster, group, history)?.map_or(Self::Eventual, Self::After)
+            }
+        })
     }
 }
 

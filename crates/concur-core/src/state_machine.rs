@@ -188,14 +188,12 @@ pub trait StateMachine: 'static {
     /// [`image`](Self::image) and [`load`](Self::load). It blocks the replica, so a machine with a large state should maintain it in `apply`.
     fn digest_version(&self) -> Option<u32>;
 
-    /// For the machine check: the size of the fields that a typed machine does not store. Other machines return `None`.
-    #[doc(hidden)]
+    /// The size of the fields that a typed machine does not store, of which the machine check warns. Other machines keep the default.
     fn unlisted_field_bytes(&self) -> Option<usize> {
         None
     }
 
-    /// For the machine check: encoded queries that a typed machine has made up from their type.
-    #[doc(hidden)]
+    /// Encoded queries that a typed machine makes up from their type, for the machine check. Other machines keep the default.
     fn made_up_queries(&self) -> Vec<Bytes> {
         Vec::new()
     }
@@ -267,8 +265,7 @@ pub trait Loader<M> {
     /// Like [`StateMachine::stored_in`], for the state that is being loaded. The machine gets the same call after [`finish`](Self::finish).
     fn stored_in(&mut self, _state: Arc<dyn StoredState>) {}
 
-    /// Whether this is the default loader, which only collects the entries for [`StateMachine::load`].
-    #[doc(hidden)]
+    /// Whether this is the default loader, which only collects the entries for [`StateMachine::load`]. Do not override it.
     fn buffers_all_entries(&self) -> bool {
         false
     }

@@ -32,7 +32,22 @@ impl fmt::Display for Malformed {
 
 impl std::error::Error for Malformed {}
 
-/// A type that can be persisted and sent.
+/// A type that can be persisted and sent. The macros [`wire_struct!`](crate::wire_struct), [`wire_enum!`](crate::wire_enum) and
+/// [`wire_newtype!`](crate::wire_newtype) implement it.
+///
+/// ```
+/// use concur_core::{Wire, wire_enum};
+///
+/// #[derive(Debug, PartialEq)]
+/// enum Message {
+///     Vote { term: u64 },
+///     Ping {},
+/// }
+/// wire_enum!(Message { 0 => Vote { term }, 1 => Ping {} });
+///
+/// let bytes = Message::Vote { term: 7 }.to_bytes();
+/// assert_eq!(Message::from_bytes(&bytes), Ok(Message::Vote { term: 7 }));
+/// ```
 pub trait Wire: Sized {
     /// Appends the encoding.
     fn put(&self, out: &mut Vec<u8>);

@@ -13,7 +13,7 @@ use crate::world::events::Event;
 use crate::world::group::Group;
 use bytes::Bytes;
 use concur_core::{Epoch, Footprint, Frontier, GroupId, Level, Position, ReadToken, ReplicaId, SessionId, Span};
-use concur_replica::{Refused, Reply, Request, SessionPosition};
+use concur_replica::{Consistency, Refused, Reply, Request, SessionPosition};
 use std::time::Duration;
 
 /// The cluster id in read tokens.
@@ -169,9 +169,7 @@ impl World<'_> {
             }
             (None, _) => {
                 let level = client.history.last().expect("a pending operation has a history entry").level;
-                let consistency = client
-                    .read_token
-                    .consistency(level, CLUSTER_ID, GroupId(group as u64), Epoch(0))
+                let consistency = Consistency::of_read(&client.read_token, level, CLUSTER_ID, GroupId(group as u64), Epoch(0))
                     .expect("a run has only one cluster history");
                 let mut rng = self.schedule.operation_rng(client.index, pending.operation.number);
                 let ReadQuery { query, footprint } = client.workload.query(pending.id, attempt, &pending.operation, &mut rng);

@@ -643,7 +643,7 @@ impl<M: StateMachine> LocalReplica<M> {
 
         let consistency = |level: Level| match configuration.level {
             0..TOKEN_FEATURE_LEVEL if level.uses_token() => Err(TokenRefused::TooEarly),
-            _ => Ok(token.consistency(level, cluster, self.id, history)?),
+            _ => Ok(Consistency::of_read(token, level, cluster, self.id, history)?),
         };
         Ok(match request {
             TokenRequest::Read { level, body } => {
