@@ -247,7 +247,7 @@ fn preview_summary(step_count: usize) -> String {
 }
 
 fn invalid_file(headline: &str, error: &ValidationError) -> Failure {
-    Failure::new(ExitStatus::InvalidInput, format!("{headline}\n{error}"))
+    Failure::new(ExitStatus::InvalidInput, format!("{headline}\n{}", error.message()))
 }
 
 fn fail_if_different(plan: &Plan, is_strict: bool) -> CliResult {

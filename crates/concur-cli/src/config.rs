@@ -225,7 +225,7 @@ fn settings_text(settings: &[SourcedSetting]) -> String {
 fn settings_from_file(file: &Path) -> CliResult<Vec<SourcedSetting>> {
     let document = Document::read(&read(file)?);
     let to_failure = |error: concur::ValidationError| {
-        Failure::new(ExitStatus::InvalidInput, format!("{} is not a valid system\n{error}", file.display()))
+        Failure::new(ExitStatus::InvalidInput, format!("{} is not a valid system\n{}", file.display(), error.message()))
     };
     let system = document.clone().into_system().map_err(to_failure)?;
     Ok(settings_from_system(&system, |field| document.place(field), &file.display().to_string()))

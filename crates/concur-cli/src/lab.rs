@@ -319,7 +319,8 @@ impl SearchArgs {
             None if self.clients.is_empty() => ("the example".into(), EXAMPLE.into()),
             None => ("the scenario of --clients".into(), self.scenario_text()?),
         };
-        let mut parsed = ScenarioFile::parse(&text).map_err(|error| Failure::new(ExitStatus::InvalidInput, format!("{name}\n{error}")))?;
+        let mut parsed =
+            ScenarioFile::parse(&text).map_err(|error| Failure::new(ExitStatus::InvalidInput, format!("{name}\n{}", error.message())))?;
         let scenario = &mut parsed.scenario;
         if let Some(file) = &self.topology {
             concur_lab::add_topology(scenario, &crate::lab::check::topology::read_topology(file, REGIONS_MAX)?);
@@ -443,8 +444,10 @@ fn details_text(comparison: &Comparison<'_>, result: &SearchResult) -> String {
 }
 
 fn search_failure(error: SearchError) -> Failure {
-    let exit_status = if matches!(error, SearchError::Invalid(_)) { ExitStatus::InvalidInput } else { ExitStatus::Failure };
-    Failure::new(exit_status, error.to_string())
+    match error {
+        SearchError::Invalid(error) => Failure::new(ExitStatus::InvalidInput, error.message()),
+        error => Failure::new(ExitStatus::Failure, error.to_string()),
+    }
 }
 
 fn io_failure(action: &str, file: &Path, error: &std::io::Error) -> Failure {

@@ -211,7 +211,6 @@ impl Command {
 
 /// Runs `concur` with the arguments of this process.
 pub fn concur() -> ExitCode {
-    concur_core::internal::rust_remedies::omit_rust_remedies();
     let matches = terminal::syntax::parse(std::env::args_os());
     let exit_code = match matches.and_then(|mut matches| Cli::from_arg_matches_mut(&mut matches)) {
         Ok(cli) => cli.command.run().map_or_else(|failure| failure.print_and_exit_code(), |()| ExitStatus::Ok.to_exit_code()),
@@ -237,7 +236,6 @@ pub fn main_with(registry: concur::Registry) -> ExitCode {
 
 /// Runs `etcd` with the arguments of this process.
 pub fn etcd() -> ExitCode {
-    concur_core::internal::rust_remedies::omit_rust_remedies();
     let exit_code = start::etcd::main();
     start::log_writer::flush();
     exit_code

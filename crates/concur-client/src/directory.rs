@@ -11,6 +11,8 @@ use crate::error::Failure;
 use crate::retry::attempt::{Attempt, AttemptFailure, RetryPlan, with_timeout};
 use crate::retry::random_nonzero;
 use crate::{Client, ClientError, Options};
+use concur_core::Remedy;
+use concur_core::internal::with_remedy;
 use concur_directory::{AdminRequest, NamespaceChange, PRIMARY_ALIAS};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -63,14 +65,30 @@ pub struct Directory {
 #[non_exhaustive]
 pub enum AdminError {
     /// The directory rejected the request, which had no effect.
-    #[error(transparent)]
-    Rejected(#[from] DirectoryError),
+    #[error("{}", with_remedy(.0, self.remedy()))]
+    Rejected(DirectoryError),
     /// No node served the request.
     #[error(transparent)]
     Client(#[from] ClientError),
 }
 
 concur_core::debug_as_display!(AdminError);
+
+impl AdminError {
+    /// The remedy that its message suggests.
+    pub fn remedy(&self) -> Option<Remedy> {
+        match self {
+            Self::Rejected(error) => error.remedy(),
+            Self::Client(error) => error.remedy(),
+        }
+    }
+}
+
+impl From<DirectoryError> for AdminError {
+    fn from(error: DirectoryError) -> Self {
+        Self::Rejected(error)
+    }
+}
 
 impl Directory {
     /// Creates a client, which connects on its first request. The endpoints may be any nodes, and [`Options::namespace`] is ignored. Must

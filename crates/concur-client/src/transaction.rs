@@ -22,6 +22,7 @@ use crate::client::Client;
 use crate::error::ClientError;
 use crate::store::Store;
 use calls::TICKET_REUSE_TIME;
+use concur_core::Remedy;
 use concur_kv::cross_txn::{CrossError, Guard, PartResult, TxnId};
 use concur_kv::{Op, RangeQuery, Txn};
 use concur_kv_api::backend::check_history;
@@ -198,7 +199,7 @@ impl TransactionOutcome {
     pub(crate) fn into_error(self) -> ClientError {
         match self {
             Self::Unknown { id } => ClientError::Unknown(format!("the home did not report the outcome of the transaction {id}").into()),
-            _ => ClientError::NotDone("other transactions hold the keys; see `concur txn list`".into()),
+            _ => ClientError::NotDone(Remedy::ListTransactions.with("other transactions hold the keys; see `concur txn list`").into()),
         }
     }
 }

@@ -1,5 +1,7 @@
 //! [`ErrorCause`] says why a call failed, so that no program has to read an error's text.
 
+use crate::Remedy;
+
 macro_rules! causes {
     ($($variant:ident $name:literal $meaning:literal;)*) => {
         /// Why a server rejected a request, or gave no result. It does not tell whether a write had an effect.
@@ -53,4 +55,24 @@ causes! {
     TooManyDeletes "too_many_deletes" "A part of a transaction deletes too many keys.";
     LeasedKey "leased_key" "A part of a transaction, other than the home's, touches a leased key.";
     Other "other" "The error has no cause that this release knows.";
+}
+
+impl ErrorCause {
+    /// What a program or its author can do about it, besides a retry. One node's view never justifies a destructive remedy.
+    pub fn remedy(self) -> Option<Remedy> {
+        Some(match self {
+            Self::MissingUser | Self::WrongPassword | Self::TreeNeedsLogin => Remedy::LogIn,
+            Self::PasswordlessUser => Remedy::UseCertificate,
+            Self::NoLeader | Self::NoQuorum => Remedy::FindUnreachableNodes,
+            Self::NoSpace => Remedy::FreeSpace,
+            Self::UnknownNamespace => Remedy::ListNamespaces,
+            Self::UnknownPath => Remedy::CheckPath,
+            Self::HistoryMismatch => Remedy::ResetToken,
+            Self::Compacted => Remedy::ReadAgain,
+            Self::ReadOnlyShard => Remedy::FindCopy,
+            Self::TooManyDeletes => Remedy::DeleteSmallerRange,
+            Self::LeasedKey => Remedy::MakeHome,
+            _ => return None,
+        })
+    }
 }

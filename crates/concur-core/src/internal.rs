@@ -1,7 +1,6 @@
 //! Small functions that Concur's crates share. They are not part of the public API.
 
 pub mod address;
-pub mod rust_remedies;
 
 use std::borrow::Borrow;
 use std::collections::{BTreeMap, VecDeque};
@@ -33,6 +32,14 @@ macro_rules! debug_as_display {
             }
         }
     };
+}
+
+/// The text of an error of the Rust API: its message, and a line with its remedy.
+pub fn with_remedy(message: impl Display, remedy: Option<crate::Remedy>) -> String {
+    match remedy {
+        Some(remedy) => format!("{message}\n  in Rust: {remedy}"),
+        None => message.to_string(),
+    }
 }
 
 /// The FNV-1a hash of no bytes.

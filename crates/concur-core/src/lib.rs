@@ -31,6 +31,7 @@ mod quorum;
 mod range_set;
 mod read_level;
 mod read_token;
+mod remedy;
 #[cfg(feature = "serde")]
 mod serialize;
 mod state_machine;
@@ -61,6 +62,7 @@ pub use quorum::*;
 pub use range_set::*;
 pub use read_level::*;
 pub use read_token::*;
+pub use remedy::{ErrorMessage, Remedy};
 pub use state_machine::*;
 pub use stored_state::{StateLost, StoredState};
 pub use time::*;

@@ -11,10 +11,10 @@ use toml_edit::{ArrayOfTables, Decor, DocumentMut, Item, RawString, Table, Table
 #[non_exhaustive]
 pub enum EditError {
     /// The file has errors.
-    #[error("the file is invalid\n{0}")]
+    #[error("the file is invalid\n{}", .0.message())]
     InvalidFile(ValidationError),
     /// The edited file would have errors. Their lines are those of the edited file.
-    #[error("the edited file would be invalid\n{0}")]
+    #[error("the edited file would be invalid\n{}", .0.message())]
     InvalidResult(ValidationError),
     /// The file lists members, and the cluster has none of them.
     #[error("the file describes another cluster, because none of its members is a node of this one; start from `concur config export`")]

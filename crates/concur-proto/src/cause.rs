@@ -2,9 +2,8 @@
 //!
 //! The cause travels as metadata, because etcd's clients compare exact texts and the released `Rejection.Reason` cannot grow.
 
-use crate::concur::admin::v1::Remedy;
 use crate::metadata::{ERROR_CAUSE, REMEDY};
-use concur_core::ErrorCause;
+use concur_core::{ErrorCause, Remedy};
 use tonic::Status;
 use tonic::metadata::MetadataValue;
 
@@ -16,9 +15,6 @@ pub trait CauseMetadata: Sized {
     /// Adds this cause and its remedy to a status. [`ErrorCause::Other`] adds nothing.
     #[must_use]
     fn attach(self, status: Status) -> Status;
-
-    /// What a person can do about it, besides a retry. One node's view never justifies a destructive remedy.
-    fn remedy(self) -> Option<Remedy>;
 }
 
 impl CauseMetadata for ErrorCause {
@@ -31,33 +27,43 @@ impl CauseMetadata for ErrorCause {
         if self != Self::Other {
             status.metadata_mut().insert(ERROR_CAUSE, MetadataValue::from_static(self.name()));
         }
-        if let Some(json) = self.remedy().and_then(|remedy| to_json(&remedy).parse().ok()) {
+        if let Some(json) = self.remedy().and_then(to_json).and_then(|json| json.parse().ok()) {
             status.metadata_mut().insert(REMEDY, json);
         }
         status
     }
-
-    fn remedy(self) -> Option<Remedy> {
-        let (description, command) = match self {
-            Self::MissingUser | Self::WrongPassword | Self::TreeNeedsLogin => ("log in with a valid user name and password", ""),
-            Self::PasswordlessUser => ("use the certificate of this user, without a password", ""),
-            Self::NoLeader | Self::NoQuorum => ("use another member, or find out which nodes are unreachable", "concur status"),
-            Self::NoSpace => ("find the full quota or disk, then enlarge it or free space", "concur status"),
-            Self::UnknownNamespace => ("check the name of the namespace", "concur namespace list"),
-            Self::UnknownPath => ("check the path, or upgrade the node", ""),
-            Self::HistoryMismatch => ("discard the read token, and read the keys again", ""),
-            Self::Compacted => ("read the keys again, and continue from that revision", ""),
-            Self::ReadOnlyShard => ("find the other keyspace of the copy, and its next step", "concur status"),
-            Self::TooManyDeletes => ("delete a smaller range", ""),
-            Self::LeasedKey => ("make this namespace the home of the transaction", ""),
-            _ => return None,
-        };
-        let command = command.split_whitespace().map(String::from).collect();
-        Some(Remedy { description: description.into(), command, ..Remedy::default() })
-    }
 }
 
-/// The remedies are printable ASCII, which Rust and JSON quote alike.
-fn to_json(Remedy { description, command, condition, is_destructive }: &Remedy) -> String {
-    format!(r#"{{"description":{description:?},"command":{command:?},"condition":{condition:?},"is_destructive":{is_destructive}}}"#)
+/// The remedy of a cause in the words of the command line, as the JSON form of the admin API's `Remedy`.
+fn to_json(remedy: Remedy) -> Option<String> {
+    let (description, command) = match remedy {
+        Remedy::LogIn => ("log in with a valid user name and password", ""),
+        Remedy::UseCertificate => ("use the certificate of this user, without a password", ""),
+        Remedy::FindUnreachableNodes => ("use another member, or find out which nodes are unreachable", "concur status"),
+        Remedy::FreeSpace => ("find the full quota or disk, then enlarge it or free space", "concur status"),
+        Remedy::ListNamespaces => ("check the name of the namespace", "concur namespace list"),
+        Remedy::CheckPath => ("check the path, or upgrade the node", ""),
+        Remedy::ResetToken => ("discard the read token, and read the keys again", ""),
+        Remedy::ReadAgain => ("read the keys again, and continue from that revision", ""),
+        Remedy::FindCopy => ("find the other keyspace of the copy, and its next step", "concur status"),
+        Remedy::DeleteSmallerRange => ("delete a smaller range", ""),
+        Remedy::MakeHome => ("make this namespace the home of the transaction", ""),
+        _ => return None,
+    };
+    let command = Vec::from_iter(command.split_whitespace());
+    // The words are printable ASCII, which Rust and JSON quote alike.
+    Some(format!(r#"{{"description":{description:?},"command":{command:?},"condition":"","is_destructive":false}}"#))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_remedy_of_a_cause_is_sent() {
+        for cause in ErrorCause::ALL {
+            let status = cause.attach(Status::unknown(""));
+            assert_eq!(status.metadata().contains_key(REMEDY), cause.remedy().is_some(), "{cause:?}");
+        }
+    }
 }

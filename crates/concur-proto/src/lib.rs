@@ -31,6 +31,8 @@ pub mod metadata {
     pub const ERROR_CAUSE: &str = "concur-error-cause";
     /// In an error: a [`Remedy`](crate::concur::admin::v1::Remedy), as JSON.
     pub const REMEDY: &str = "concur-remedy";
+    /// In a rejection by the directory: the name of the remedy that its message suggests, which the Rust client puts into words.
+    pub const REMEDY_NAME: &str = "concur-remedy-name";
     /// In an error of a node that is not a member of the namespace: the members' client URLs, separated by commas.
     pub const MEMBERS: &str = "concur-members";
     /// In a request for a snapshot: the cut whose pinned state it saves.

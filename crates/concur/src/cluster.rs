@@ -348,7 +348,7 @@ impl<M> RunningMember<M> {
 
         let Ok(node) = node.await else {
             join_thread(thread).await?;
-            return Err(RunError::Node { name, error: NodeError::Join { why: StopReason::Removed.to_string() } });
+            return Err(RunError::Node { name, error: NodeError::Join { why: StopReason::Removed.to_string().into() } });
         };
         #[cfg(feature = "serve")]
         let client_addresses = node.borrow().client_addresses.clone();

@@ -1,7 +1,8 @@
 //! The cluster's directory, which lists and changes regions, nodes and namespaces while the cluster runs.
 
 use crate::RunningMember;
-use concur_core::internal::rust_remedies::with_rust_remedies;
+use concur_core::Remedy;
+use concur_core::internal::with_remedy;
 use concur_kv_service::{StoreHandle, reference_commands};
 use concur_node::handle::Refused;
 use concur_node::{ConsentCheck, DirectoryHandle};
@@ -13,7 +14,38 @@ pub use concur_directory::{
     NamespaceSpec, NamespaceState, NamespaceUpdate, NamespaceView, NewNamespace, NewNode, NewRoute, NodeState, NodeView, Outage, Placement,
     PlannedMove, QuorumChoice, RegionRule, RegionView, RouteView, SuccessionView, Survival, TieBreakView,
 };
-pub use concur_node::AdminError;
+
+/// Why a request to the [`Directory`] has failed.
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum AdminError {
+    /// The directory rejected the request, which had no effect.
+    #[error("{}", with_remedy(.0, self.remedy()))]
+    Rejected(DirectoryError),
+    /// The directory has no quorum, or this node is stopping. The request may be repeated.
+    #[error("the directory is unavailable: {0}")]
+    Unavailable(#[from] Refused),
+}
+
+concur_core::debug_as_display!(AdminError);
+
+impl AdminError {
+    /// The remedy that its message suggests.
+    pub fn remedy(&self) -> Option<Remedy> {
+        match self {
+            Self::Rejected(error) => error.remedy(),
+            Self::Unavailable(_) => None,
+        }
+    }
+
+    /// A node's own error has no line for Rust, because the node logs it and sends it to other programs.
+    pub(crate) fn of_node(error: concur_node::AdminError) -> Self {
+        match error {
+            concur_node::AdminError::Rejected(error) => Self::Rejected(error),
+            concur_node::AdminError::Unavailable(refusal) => Self::Unavailable(refusal),
+        }
+    }
+}
 
 /// The cluster's directory, as one member reaches it. Like a [`Handle`](crate::Handle), it needs no user.
 ///
@@ -50,15 +82,15 @@ impl Directory {
     /// that may not have learned of a name yet rejects it as [`DirectoryError::NotReady`], which invites a retry.
     pub async fn send(&self, request: DirectoryRequest) -> Result<ClusterView, AdminError> {
         let had_copy = self.0.local_copy().is_some();
-        let result = self.carry_out(request).await;
+        let result = self.carry_out(request).await.map_err(AdminError::of_node);
 
         if let Err(AdminError::Rejected(DirectoryError::NotFound(_))) = &result
             && let Some(doubt) = self.doubt_about_absence(had_copy).await
         {
             let reason = format!("this member cannot tell whether a name in the request exists, because {doubt}; retry");
-            return Err(DirectoryError::NotReady(reason).into());
+            return Err(AdminError::Rejected(DirectoryError::NotReady(reason.into())));
         }
-        result.map_err(add_rust_remedies)
+        result
     }
 
     /// Why this member may have rejected a name only because it had not learned of it.
@@ -68,7 +100,7 @@ impl Directory {
         copy.doubt.or(has_just_arrived.then_some("its copy of the cluster directory has only just arrived"))
     }
 
-    async fn carry_out(&self, request: DirectoryRequest) -> Result<ClusterView, AdminError> {
+    async fn carry_out(&self, request: DirectoryRequest) -> Result<ClusterView, concur_node::AdminError> {
         let approval = request.approval().clone();
         let (request, is_dry_run) = request.into_parts(concur_node::random::random_id());
         let used_bytes = if request.changes_quota() { self.0.local_used_bytes().await } else { BTreeMap::new() };
@@ -87,14 +119,4 @@ impl Directory {
         }
         Ok(self.0.request_with_consent(request, &consent, is_dry_run, initial_commands, "embedding program").await?.into_view())
     }
-}
-
-/// The frontends send the same error to other programs, so its `Display` cannot add them.
-fn add_rust_remedies(mut error: AdminError) -> AdminError {
-    use DirectoryError::{AlreadyExists, Impossible, Invalid, NotFound, NotReady};
-
-    if let AdminError::Rejected(Invalid(text) | NotFound(text) | AlreadyExists(text) | Impossible(text) | NotReady(text)) = &mut error {
-        *text = with_rust_remedies(&*text);
-    }
-    error
 }

@@ -74,6 +74,7 @@ pub use cluster::{Cluster, RunningMember, StopReason};
 pub use concur_core::{ApplyContext, Change, Consistency, Corrupt, Footprint, Frontier, ReplicaId, Span, StateMachine, Strategy};
 pub use concur_core::{ApplyStep, EpochContext, Loader, ReplyNeeds, StateLost, StoredState};
 pub use concur_core::{Confirmation, HistoryMismatch, Level, ReadToken};
+pub use concur_core::{ErrorMessage, Remedy};
 pub use concur_core::{parse_duration, parse_size};
 pub use concur_decision::{Ballots, Classic, DecisionMaking, Leadership, Optimistic};
 #[cfg(feature = "serve")]

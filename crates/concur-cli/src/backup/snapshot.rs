@@ -359,11 +359,9 @@ pub(crate) fn offline_failure(error: RunError) -> Failure {
     let exit_status = match &error {
         RunError::Offline(OfflineError::Node(error)) if error.is_etcd_directory() => ExitStatus::InvalidInput,
         RunError::Offline(OfflineError::Node(_)) | RunError::Node { .. } | RunError::Io { .. } => ExitStatus::Failure,
-        RunError::Offline(_) | RunError::Invalid(_) | RunError::NoSuchMember { .. } | RunError::NoAddress { .. } => {
-            ExitStatus::InvalidInput
-        }
+        _ => ExitStatus::InvalidInput,
     };
-    Failure::new(exit_status, error.to_string())
+    Failure::new(exit_status, error.message())
 }
 
 fn read_failure(path: &Path, error: &std::io::Error) -> Failure {

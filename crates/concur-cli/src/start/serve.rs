@@ -455,7 +455,7 @@ fn system_with_overrides(file: &Path, overrides: impl FnOnce(&mut System) -> Cli
     let mut override_result = Ok(());
     let document = Document::read_with_overrides(&text_file::read(file)?, |system| override_result = overrides(system));
     override_result?;
-    document.into_system().map_err(|error| Failure::new(ExitStatus::InvalidInput, format!("{}\n{error}", file.display())))
+    document.into_system().map_err(|error| Failure::new(ExitStatus::InvalidInput, format!("{}\n{}", file.display(), error.message())))
 }
 
 /// Parses `--initial-cluster` into members.

@@ -104,6 +104,7 @@ impl Admin {
 impl From<apply::Error> for Error {
     fn from(error: apply::Error) -> Self {
         let kind = if matches!(error, apply::Error::Invalid(_)) { ErrorKind::InvalidInput } else { ErrorKind::Failed };
-        Self::caused_by(kind, error)
+        let message = error.message();
+        Self::caused_by(kind, error).with_message(message)
     }
 }

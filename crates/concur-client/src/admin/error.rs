@@ -7,6 +7,7 @@ use crate::error::name_in_process_member;
 use crate::error::texts::{Cause, DecodeCause};
 use crate::{Client, ClientError};
 use concur::membership::ChangeError;
+use concur_core::Remedy;
 use concur_proto::concur::admin::v1::rejection::Reason;
 use concur_proto::concur::v1::StatusRequest;
 use concur_tls::{ConnectCause, ConnectFailure};
@@ -32,7 +33,12 @@ pub struct Error {
     server_cause: Cause,
 }
 
-concur_core::debug_as_display!(Error);
+/// A `main` that returns the error prints this form, which adds the remedy in Rust.
+impl std::fmt::Debug for Error {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&concur_core::internal::with_remedy(self, self.remedy()))
+    }
+}
 
 /// The kind of an [`Error`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -64,6 +70,15 @@ impl Error {
             Some(error) => error.error_cause(),
             None => Cause::quoted_in(&self.message).pop().unwrap_or(self.server_cause),
         }
+    }
+
+    /// The remedy of the error that caused it.
+    pub fn remedy(&self) -> Option<Remedy> {
+        let of_directory = || self.downcast_ref().and_then(DirectoryError::remedy);
+        let of_change = || self.downcast_ref().and_then(ChangeError::remedy);
+        let of_plan = || self.downcast_ref().and_then(concur::apply::Error::remedy);
+        let of_client = || self.downcast_ref().and_then(ClientError::remedy);
+        of_directory().or_else(of_change).or_else(of_plan).or_else(of_client)
     }
 
     /// Whether the operation may succeed once the cluster is reachable and has a quorum.
@@ -101,6 +116,11 @@ impl Error {
     pub(crate) fn caused_by(kind: ErrorKind, cause: impl std::error::Error + Send + Sync + 'static) -> Self {
         let message = name_in_process_member(&cause.to_string());
         Self { kind, message, cause: Some(Arc::new(cause)), server_cause: Cause::Other }
+    }
+
+    pub(crate) fn of_client(kind: ErrorKind, error: ClientError) -> Self {
+        let message = error.message();
+        Self::caused_by(kind, error).with_message(message)
     }
 
     pub(crate) fn of_connection(failure: ConnectFailure) -> Self {
@@ -171,7 +191,7 @@ impl From<ClientError> for Error {
             ClientError::NotDone(_) | ClientError::Unknown(_) => ErrorKind::Unreachable,
             _ => ErrorKind::Failed,
         };
-        Self::caused_by(kind, error)
+        Self::of_client(kind, error)
     }
 }
 
@@ -182,7 +202,7 @@ impl From<AdminError> for Error {
             AdminError::Rejected(error @ (Invalid(_) | NotFound(_) | Impossible(_))) => Self::caused_by(ErrorKind::InvalidInput, error),
             AdminError::Rejected(error) => Self::caused_by(ErrorKind::Failed, error),
             AdminError::Client(error) if error.is_transient() => error.into(),
-            AdminError::Client(error) => Self::caused_by(ErrorKind::Failed, error),
+            AdminError::Client(error) => Self::of_client(ErrorKind::Failed, error),
         }
     }
 }
@@ -202,7 +222,7 @@ impl Client {
     pub async fn diagnose<T>(&self, result: Result<T, ClientError>) -> Result<T> {
         match result {
             Err(error) if error.is_transient() && self.is_leaderless().await => {
-                let message = format!("{error}; no member that responds has a leader or a quorum");
+                let message = format!("{}; no member that responds has a leader or a quorum", error.message());
                 Err(Error { message, ..Error::caused_by(ErrorKind::NoQuorum, error) })
             }
             result => Ok(result?),

@@ -5,11 +5,12 @@ use crate::ClientError;
 use crate::connection::members::{AdminServiceClient, NodeChannel};
 use crate::error::rejection_reason;
 use crate::etcd_fallback::{describe_missing_service, lacks_admin_service};
-use concur_core::{Malformed, Wire};
+use concur_core::{ErrorMessage, Malformed, Remedy, Wire};
 use concur_directory::proto::{creation_to_proto, error_from_reason, route_to_proto, update_to_proto, url_of};
 use concur_directory::{AdminReply, AdminRequest, DirectoryError, KeyspaceChange, STORE_KIND};
 use concur_proto::concur::admin::v1 as pb;
 use concur_proto::concur::v1::AdministerRequest;
+use concur_proto::metadata::REMEDY_NAME;
 use tonic::Status;
 
 /// The cluster's state after a request, and the page of the audit log that it asked for.
@@ -226,7 +227,10 @@ impl AttemptError {
 
 impl From<Status> for AttemptError {
     fn from(status: Status) -> Self {
-        match rejection_reason(&status).and_then(|reason| error_from_reason(reason, status.message().into())) {
+        let remedy_name = status.metadata().get(REMEDY_NAME);
+        let remedy = remedy_name.and_then(|name| Remedy::ALL.iter().copied().find(|remedy| name == remedy.name()));
+        let message = ErrorMessage { text: status.message().into(), remedy };
+        match rejection_reason(&status).and_then(|reason| error_from_reason(reason, message)) {
             Some(error) => Self::Final(error.into()),
             None => Self::Status(status),
         }

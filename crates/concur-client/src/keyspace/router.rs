@@ -15,6 +15,7 @@ use crate::etcd_fallback::{describe_missing_service, lacks_admin_service};
 use crate::retry::attempt::{Attempt, AttemptFailure, RetryPlan, with_timeout};
 use crate::{Client, ClientError, Options, Store};
 use bytes::Bytes;
+use concur_core::Remedy;
 use concur_directory::PRIMARY_ALIAS;
 use concur_kv::KvError;
 use concur_kv::keyspace::{KeyspaceMap, Route, ShardRange};
@@ -255,7 +256,8 @@ pub(crate) fn split(map: &KeyspaceMap, key: &[u8], range_end: &[u8]) -> Result<V
 }
 
 pub(crate) fn no_route() -> ClientError {
-    refused("the keyspace has no route for this key; `concur keyspace show` lists its prefixes")
+    let reason = "the keyspace has no route for this key; `concur keyspace show` lists its prefixes";
+    ClientError::Refused(Remedy::ListKeyspaces.with(reason).into())
 }
 
 pub(crate) fn refused(reason: impl ToString) -> ClientError {

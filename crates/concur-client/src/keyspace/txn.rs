@@ -5,6 +5,7 @@ use crate::error::write_applied;
 use crate::transaction::read_in_pages;
 use crate::{ClientError, ErrorCause, Failure, Transaction, TransactionOutcome};
 use bytes::Bytes;
+use concur_core::Remedy;
 use concur_kv::cross_txn::{CrossError, STORES_MAX, check_part_size, is_large_part};
 use concur_kv::keyspace::{KeyspaceMap, RangeMerge, ShardRange, WatchCursor};
 use concur_kv::{Compare, DeleteRange, Op, RangeAnswer, RangeQuery, Revision, SortOrder, Txn};
@@ -140,5 +141,5 @@ fn explain_limit(error: ClientError) -> ClientError {
         ErrorCause::LeasedKey => "an atomic request across shards may touch leased keys in only one shard; below feature level 6, read without --atomic; or delete with --per-shard".into(),
         _ => return error,
     };
-    ClientError::Refused(Failure::new(failure.cause(), message))
+    ClientError::Refused(Failure::new(failure.cause(), Remedy::DeletePerShard.with(message)))
 }

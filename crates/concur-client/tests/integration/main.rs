@@ -20,6 +20,7 @@ mod pipeline;
 mod read_levels;
 mod receipts;
 mod recipes;
+mod remedies;
 mod restores;
 mod retries;
 mod same_calls;

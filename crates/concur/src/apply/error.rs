@@ -3,7 +3,8 @@
 use super::desired::DEFAULT_NAMESPACE;
 use super::{Risk, Subject};
 use crate::{Finding, Member, System, ValidationError};
-use concur_core::internal::rust_remedies::with_rust_remedies;
+use concur_core::Remedy;
+use concur_core::internal::with_remedy;
 use concur_directory::NodeView;
 use concur_directory::apply::PlanError;
 
@@ -18,19 +19,38 @@ pub enum Error {
     #[error(transparent)]
     Invalid(#[from] ValidationError),
     /// The cluster cannot change now, for this reason.
-    #[error("{}", with_rust_remedies(.0))]
+    #[error("{0}")]
     NotReady(String),
     /// These risks have no consent.
-    #[error("{}", with_rust_remedies(PlanError::MissingConsent(.0.clone())))]
+    #[error("{}", with_remedy(self.message(), self.remedy()))]
     MissingConsent(Vec<Risk>),
     /// Another operator has changed the cluster since the plan was made.
-    #[error("{}", with_rust_remedies(.0))]
+    #[error("{}", with_remedy(.0, self.remedy()))]
     Conflict(String),
 }
 
 concur_core::debug_as_display!(Error);
 
 impl Error {
+    /// The remedy that its message suggests.
+    pub fn remedy(&self) -> Option<Remedy> {
+        match self {
+            Self::Invalid(error) => error.remedy(),
+            Self::NotReady(_) => None,
+            Self::MissingConsent(_) => Some(Remedy::ConsentToPlan),
+            Self::Conflict(_) => Some(Remedy::ReviewPlan),
+        }
+    }
+
+    /// Its text without the remedy in Rust, as the command line prints it.
+    pub fn message(&self) -> String {
+        match self {
+            Self::Invalid(error) => error.message(),
+            Self::NotReady(reason) | Self::Conflict(reason) => reason.clone(),
+            Self::MissingConsent(risks) => PlanError::MissingConsent(risks.clone()).to_string(),
+        }
+    }
+
     pub(super) fn mismatch(field: impl Into<String>, what: String, fix: impl Into<String>) -> Self {
         let why = "no sequence of steps leads from the running cluster to this file";
         Self::Invalid(ValidationError { findings: vec![Finding::error(MISMATCH_CODE, field, what, why, fix)] })

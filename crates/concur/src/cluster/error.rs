@@ -1,9 +1,9 @@
 //! [`ClusterError`] says why a call to a running [`Cluster`](crate::Cluster) has failed.
 
 use crate::apply::{self, Risk};
-use concur_core::internal::rust_remedies::with_rust_remedies;
+use crate::directory::AdminError;
+use concur_core::Remedy;
 use concur_directory::DirectoryError;
-use concur_node::AdminError;
 use concur_node::handle::ReconfigureError;
 use concur_peers::ChangeError;
 
@@ -32,10 +32,10 @@ pub enum ClusterError {
     #[error("nothing was changed, because `apply` cannot start new members: {}. Start a new cluster from this system", .0.join(", "))]
     NewMembers(Vec<String>),
     /// All other changes were made, but a running cluster cannot make these.
-    #[error("a running cluster cannot make these changes, but has made all others:\n  {}", with_rust_remedies(.0.join("\n  ")))]
+    #[error("a running cluster cannot make these changes, but has made all others:\n  {}", .0.join("\n  "))]
     Unapplied(Vec<String>),
     /// A step has made no progress for a minute. The finished steps remain.
-    #[error("the step `{step}` has made no progress for a minute: {}", with_rust_remedies(format!("{reason}. Repeat the call to continue")))]
+    #[error("the step `{step}` has made no progress for a minute: {reason}. Repeat the call to continue")]
     Stalled {
         /// The step.
         step: String,
@@ -56,6 +56,17 @@ pub enum ClusterError {
 concur_core::debug_as_display!(ClusterError);
 
 impl ClusterError {
+    /// The remedy that its message suggests.
+    pub fn remedy(&self) -> Option<Remedy> {
+        match self {
+            Self::MissingConsent(_) => Some(Remedy::ConsentToPlan),
+            Self::Plan(error) => error.remedy(),
+            Self::Directory(error) => error.remedy(),
+            Self::Reconfigure(error) => error.remedy(),
+            _ => None,
+        }
+    }
+
     /// Whether the cause may pass by itself.
     pub(crate) fn is_transient(&self) -> bool {
         match self {

@@ -5,6 +5,7 @@ mod listed_node;
 mod own_node;
 
 use crate::{Member, PeerManagement, Quorums, ServeOptions, System};
+use concur_core::{ErrorMessage, Remedy};
 use concur_node::start::{EnrolmentRecord, EnrolmentSecurity};
 use concur_node::{NodeConfig, NodeError, io};
 use concur_server::EnrolmentPlan;
@@ -64,7 +65,7 @@ impl NodeList {
     /// Fails if the list is invalid, if the system fixes its voters, or if anybody on the network could join.
     pub fn check(&self, system: &System, options: &ServeOptions) -> Result<(), NodeError> {
         let grace_s = self.strict_access.map(concur_directory::checked_grace_s).transpose();
-        grace_s.map_err(|error| refusal("cannot use --strict-access", error.to_string()))?;
+        grace_s.map_err(|error| refusal("cannot use --strict-access", error.to_string().into()))?;
 
         let is_fixed = |namespace: &crate::Namespace| {
             !namespace.members.is_empty()
@@ -76,29 +77,30 @@ impl NodeList {
         let regions = system.members.iter().map(|member| &member.region).chain(&options.region).filter(|region| !region.is_empty());
         let names = self.nodes.keys().map(|name| ("node", name)).chain(regions.map(|region| ("region", region)));
         let name_error = names.map(|(kind, name)| concur_directory::check_listed_name(kind, name)).find_map(Result::err);
-        let reason = if !(1..=Self::NODES_MAX).contains(&self.nodes.len()) {
-            format!("it has {} entries, and must have 1 to {}", self.nodes.len(), Self::NODES_MAX)
+        let reason: ErrorMessage = if !(1..=Self::NODES_MAX).contains(&self.nodes.len()) {
+            format!("it has {} entries, and must have 1 to {}", self.nodes.len(), Self::NODES_MAX).into()
         } else if let Some(error) = name_error {
-            error.to_string()
+            error.to_string().into()
         } else if BTreeSet::from_iter(self.nodes.values().map(|address| concur_tls::host_port(address).to_ascii_lowercase())).len()
             < self.nodes.len()
         {
             "two nodes have the same address".into()
         } else if system.members.len() != 1 || system.quorums != Quorums::Majority || system.peer_management != PeerManagement::Dynamic {
-            "the cluster chooses its voters, so the configuration must not have members, quorums or a static membership. \
-             With `node_list = true` under `[system]`, a file's members are the list, and it may have quorums"
-                .into()
+            Remedy::UseNodeList.with(
+                "the cluster chooses its voters, so the configuration must not have members, quorums or a static membership. \
+             With `node_list = true` under `[system]`, a file's members are the list, and it may have quorums",
+            )
         } else if let Some(namespace) = system.namespaces.iter().find(|namespace| is_fixed(namespace)) {
-            format!(
+            Remedy::UseNodeList.with(format!(
                 "the namespace {} has members, a jurisdiction or quorums: create it with `concur namespace create`, or set \
                  `node_list = true` under `[system]` and run `concur apply`",
                 namespace.name
-            )
+            ))
         } else if let Some(address) = peer_addresses.find(is_open).filter(|_| !system.insecure) {
-            format!(
+            Remedy::SecureListeners.with(format!(
                 "anybody who reaches {address} could join the cluster. Use TLS with --peer-cert-file, --peer-key-file and \
                  --peer-trusted-ca-file, or pass --insecure if the network is trusted"
-            )
+            ))
         } else {
             return Ok(());
         };
@@ -127,6 +129,6 @@ fn verifies_peers(system: &System, address: &str) -> bool {
     concur_tls::is_tls(address) && !system.security.peer.trusted_ca_file.as_os_str().is_empty()
 }
 
-fn refusal(what: &str, reason: String) -> NodeError {
+fn refusal(what: &str, reason: ErrorMessage) -> NodeError {
     io(what)(Error::new(ErrorKind::InvalidInput, reason))
 }

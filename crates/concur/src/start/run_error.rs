@@ -2,11 +2,13 @@
 
 #[cfg(feature = "serve")]
 use concur_backup::OfflineError;
-use concur_core::internal::rust_remedies::with_rust_remedies;
+use concur_core::Remedy;
+use concur_core::internal::with_remedy;
 use concur_node::NodeError;
 
 /// The error for a system that cannot start, or a member that failed.
 #[derive(thiserror::Error)]
+#[non_exhaustive]
 pub enum RunError {
     /// The system failed validation.
     #[error(transparent)]
@@ -26,7 +28,7 @@ pub enum RunError {
         name: String,
     },
     /// A node failed to start, or failed while running.
-    #[error("{name}: {}", with_rust_remedies(.error))]
+    #[error("{}", with_remedy(self.message(), self.remedy()))]
     Node {
         /// The member's name.
         name: String,
@@ -38,7 +40,7 @@ pub enum RunError {
     #[error(transparent)]
     Offline(#[from] OfflineError),
     /// An I/O operation failed.
-    #[error("{what}: {}", with_rust_remedies(.source))]
+    #[error("{}", with_remedy(self.message(), self.remedy()))]
     Io {
         /// The operation that failed.
         what: String,
@@ -48,3 +50,29 @@ pub enum RunError {
 }
 
 concur_core::debug_as_display!(RunError);
+
+impl RunError {
+    /// The remedy that its message suggests.
+    pub fn remedy(&self) -> Option<Remedy> {
+        match self {
+            Self::Invalid(error) => error.remedy(),
+            Self::Node { error, .. } => error.remedy(),
+            #[cfg(feature = "serve")]
+            Self::Offline(error) => error.remedy(),
+            Self::Io { source, .. } => Remedy::of_io_error(source),
+            Self::NoSuchMember { .. } | Self::NoAddress { .. } => None,
+        }
+    }
+
+    /// Its text without the remedy in Rust, as the command line prints it.
+    pub fn message(&self) -> String {
+        match self {
+            Self::Invalid(error) => error.message(),
+            Self::Node { name, error } => format!("{name}: {error}"),
+            #[cfg(feature = "serve")]
+            Self::Offline(error) => error.message(),
+            Self::Io { what, source } => format!("{what}: {source}"),
+            Self::NoSuchMember { .. } | Self::NoAddress { .. } => self.to_string(),
+        }
+    }
+}

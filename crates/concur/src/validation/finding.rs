@@ -1,7 +1,8 @@
 //! Diagnostics for a system's configuration. A *finding* is one error or warning: a code, a location, the problem, its consequence and a
 //! fix.
 
-use concur_core::internal::rust_remedies::with_rust_remedies;
+use concur_core::Remedy;
+use concur_core::internal::with_remedy;
 use serde::Serialize;
 use std::fmt;
 
@@ -80,6 +81,35 @@ impl Finding {
     pub fn is_error(&self) -> bool {
         self.severity == Severity::Error
     }
+
+    /// How a program follows the [`fix`](Self::fix), if that names a table of a file or a command. A finding with a place in a file has
+    /// no remedy, because it is fixed there.
+    pub fn remedy(&self) -> Option<Remedy> {
+        if self.place.is_some() {
+            return None;
+        }
+        match (self.code, self.field.as_str()) {
+            ("C014", _) => Some(Remedy::DescribeRegion),
+            ("C034", _) => Some(Remedy::AddLinks),
+            ("C060", _) => Some(Remedy::SecureListeners),
+            ("C091", "system.node_list") => Some(Remedy::RestoreNodeList),
+            ("C096", _) => Some(Remedy::UseNodeList),
+            ("C097", _) => Some(Remedy::ExportSystem),
+            _ => None,
+        }
+    }
+}
+
+impl ValidationError {
+    /// The first remedy of a finding that is an error.
+    pub fn remedy(&self) -> Option<Remedy> {
+        self.findings.iter().filter(|finding| finding.is_error()).find_map(Finding::remedy)
+    }
+
+    /// Its text without the remedies in Rust, as the command line prints it.
+    pub fn message(&self) -> String {
+        Vec::from_iter(self.findings.iter().map(Finding::to_string)).join("\n")
+    }
 }
 
 impl fmt::Display for Severity {
@@ -108,7 +138,7 @@ impl fmt::Display for ValidationError {
             if i > 0 {
                 f.write_str("\n")?;
             }
-            f.write_str(&with_rust_remedies(finding))?;
+            f.write_str(&with_remedy(finding, finding.remedy()))?;
         }
         Ok(())
     }

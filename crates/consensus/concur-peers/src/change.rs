@@ -7,7 +7,7 @@ use crate::configuration::{
 use crate::first_strategies::{FIRST_STRATEGIES, LATER_STRATEGY_LEVEL};
 use crate::residency::EXCLUSION_PREFIX;
 use crate::{Configuration, Member, Role};
-use concur_core::{Epoch, Phase, REPLICAS_MAX, ReplicaId, ReplicaSet, Strategy, wire_enum, wire_struct};
+use concur_core::{Epoch, Phase, REPLICAS_MAX, Remedy, ReplicaId, ReplicaSet, Strategy, wire_enum, wire_struct};
 
 /// A change from one configuration to the next.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -260,6 +260,19 @@ pub enum ChangeError {
 }
 
 concur_core::debug_as_display!(ChangeError);
+
+impl ChangeError {
+    /// The remedy that its message suggests.
+    pub fn remedy(&self) -> Option<Remedy> {
+        match self {
+            Self::NoMember { .. } => Some(Remedy::ListMembers),
+            Self::NameTaken { .. } => Some(Remedy::ReplaceMember),
+            Self::NoStrategy { .. } => Some(Remedy::ListStrategies),
+            Self::Sizes { .. } => Some(Remedy::Reconfigure),
+            _ => None,
+        }
+    }
+}
 
 /// The result of a change.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]

@@ -4,7 +4,7 @@ use concur_core::GroupId;
 use concur_directory::DirectoryError;
 use concur_node::GroupEntry;
 use concur_proto::concur::admin::v1::rejection::Reason;
-use concur_proto::metadata::{NAMESPACE_ID, NOT_APPLIED, REASON};
+use concur_proto::metadata::{NAMESPACE_ID, NOT_APPLIED, REASON, REMEDY_NAME};
 use http::HeaderMap;
 use std::time::Duration;
 use tonic::metadata::MetadataValue;
@@ -35,7 +35,11 @@ pub fn rejection(reason: Reason, message: impl ToString) -> Status {
 
 /// The status of a request that the directory has rejected.
 pub fn directory_error_status(error: DirectoryError) -> Status {
-    rejection(concur_directory::proto::error_reason(&error), error)
+    let mut status = rejection(concur_directory::proto::error_reason(&error), &error);
+    if let Some(remedy) = error.remedy() {
+        status.metadata_mut().insert(REMEDY_NAME, MetadataValue::from_static(remedy.name()));
+    }
+    status
 }
 
 /// Marks the status of a request that certainly had no effect. A code alone proves nothing, because proxies send the same codes.

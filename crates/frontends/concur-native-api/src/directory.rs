@@ -199,20 +199,20 @@ impl NativeFrontend {
         let AdminRequest::Erase { id, epoch, .. } = request else { return Ok(()) };
         tenant.any_handle().probe_quorum(self.shared.request_timeout).await.map_err(|_| Refused::Expired)?;
         if *epoch > tenant.any_handle().status().await?.epoch {
-            return Err(DirectoryError::Invalid(format!("the namespace `{}` has not reached epoch {epoch}", tenant.name)).into());
+            return Err(DirectoryError::Invalid(format!("the namespace `{}` has not reached epoch {epoch}", tenant.name).into()).into());
         }
         let directory = self.shared.directory.local_copy().unwrap_or_default();
         if directory.plain_erasures().filter(|(other, erasure)| erasure.group == tenant.id && other != id).count() >= TENANT_ERASURES_MAX {
             let reason =
                 format!("{TENANT_ERASURES_MAX} erasures of `{}` are waiting for nodes, which is the limit; retry later", tenant.name);
-            return Err(DirectoryError::NotReady(reason).into());
+            return Err(DirectoryError::NotReady(reason.into()).into());
         }
         let hour_ago = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().saturating_sub(Duration::from_secs(3600));
         if directory.audit.is_long()
             && directory.audit.recent_erasure_count(tenant.id.0, hour_ago.as_millis() as u64) >= HOURLY_ERASURES_MAX
         {
             let reason = format!("the audit log is long, so a tenant can order {HOURLY_ERASURES_MAX} erasures an hour; retry later");
-            return Err(DirectoryError::NotReady(reason).into());
+            return Err(DirectoryError::NotReady(reason.into()).into());
         }
         Ok(())
     }

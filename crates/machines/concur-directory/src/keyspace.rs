@@ -20,7 +20,7 @@ use crate::DirectoryError::{self, Conflict};
 use crate::keyspace::route::{PREFIX_BYTES_MAX, SHARDS_PER_ROUTE_MAX, ShardName};
 use crate::{Author, Command, Directory, KeyspaceStep, KeyspaceView, Lifecycle, Namespace, Route, RouteView};
 use bytes::Bytes;
-use concur_core::GroupId;
+use concur_core::{GroupId, Remedy};
 use std::collections::BTreeMap;
 
 /// The live shards of one route, by name.
@@ -33,7 +33,11 @@ impl Directory {
     ///
     /// [`DirectoryError::NotFound`] if there is no such keyspace.
     pub fn routes(&self, keyspace: &str) -> Result<&[Route], DirectoryError> {
-        let unknown = || DirectoryError::NotFound(format!("there is no keyspace `{keyspace}`; `concur keyspace list` lists them"));
+        let unknown = || {
+            DirectoryError::NotFound(
+                Remedy::ListKeyspaces.with(format!("there is no keyspace `{keyspace}`; `concur keyspace list` lists them")),
+            )
+        };
         self.keyspaces.get(keyspace).map(Vec::as_slice).ok_or_else(unknown)
     }
 
@@ -65,9 +69,9 @@ impl Directory {
                 && self.scope_order(*id).is_none()
         };
         self.live_namespaces().find(is_awaited).map_or(Ok(()), |(_, Namespace { name, .. })| {
-            Err(DirectoryError::NotReady(format!(
-                "the restored shard `{name}` has not reported its route yet; start its members, or remove it"
-            )))
+            Err(DirectoryError::NotReady(
+                format!("the restored shard `{name}` has not reported its route yet; start its members, or remove it").into(),
+            ))
         })
     }
 

@@ -12,6 +12,7 @@ pub use requests::{check_blind_survive, creation_to_proto, has_blind_survive, up
 
 use crate::STORE_KIND;
 use crate::{AccessExemptions, DirectoryError, NamespaceSettings, RegionRule, Survival};
+use concur_core::ErrorMessage;
 use concur_core::internal::address;
 use concur_proto::concur::admin::v1 as pb;
 use pb::rejection::Reason;
@@ -43,7 +44,7 @@ pub fn error_reason(error: &DirectoryError) -> Reason {
 }
 
 /// The error with this reason; `None` if another node may serve the request.
-pub fn error_from_reason(reason: Reason, message: String) -> Option<DirectoryError> {
+pub fn error_from_reason(reason: Reason, message: ErrorMessage) -> Option<DirectoryError> {
     Some(match reason {
         Reason::Invalid => DirectoryError::Invalid(message),
         Reason::NotFound | Reason::NamespaceReplaced => DirectoryError::NotFound(message),
@@ -128,7 +129,8 @@ fn settings_to_proto(settings: NamespaceSettings) -> Option<pb::Settings> {
 fn settings_from_proto(settings: Option<pb::Settings>) -> Result<NamespaceSettings, DirectoryError> {
     let pb::Settings { quota_bytes, share, lead, reads, etcd_port, zookeeper_port, move_interval_ms, local_reads_ms, open } =
         settings.unwrap_or_default();
-    let port = |port: u32| u16::try_from(port).map_err(|_| DirectoryError::Invalid(format!("the port {port} is above {}", u16::MAX)));
+    let port =
+        |port: u32| u16::try_from(port).map_err(|_| DirectoryError::Invalid(format!("the port {port} is above {}", u16::MAX).into()));
     let (etcd_port, zookeeper_port) = (etcd_port.map(port).transpose()?, zookeeper_port.map(port).transpose()?);
     Ok(NamespaceSettings {
         quota_bytes,

@@ -2,8 +2,8 @@
 //!
 //! The public crates export only these two types. The functions build and recognise the errors that our own code treats specially.
 
-use concur_core::ErrorCause;
-use concur_core::internal::rust_remedies::with_rust_remedies;
+use concur_core::internal::with_remedy;
+use concur_core::{ErrorCause, ErrorMessage, Remedy};
 use concur_kv::cross_txn::CrossError;
 use concur_kv::{KvError, Oversized, Revision};
 use std::fmt::Display;
@@ -16,14 +16,14 @@ pub enum ClientError {
     #[error("{0}")]
     Options(String),
     /// The timeout or the retry budget was used up before anything was applied.
-    #[error("the request failed, and nothing was applied: {}", with_rust_remedies(&.0.message))]
+    #[error("{}", with_remedy(self.message(), .0.remedy))]
     NotDone(Failure),
     /// The timeout or the retry budget was used up. The command may have been applied, or may still be applied, once. A write whose reply
     /// is too large also returns this error; see [`ClientError::was_applied`].
-    #[error("{}{}", if self.was_applied() { "" } else { "it is not known whether the command was applied: " }, with_rust_remedies(&.0.message))]
+    #[error("{}", with_remedy(self.message(), .0.remedy))]
     Unknown(Failure),
     /// The request was rejected, and no member would serve it.
-    #[error("rejected: {}", with_rust_remedies(&.0.message))]
+    #[error("{}", with_remedy(self.message(), .0.remedy))]
     Refused(Failure),
     /// The store rejected the request.
     #[error(transparent)]
@@ -47,6 +47,8 @@ concur_core::debug_as_display!(ClientError);
 pub struct Failure {
     cause: ErrorCause,
     message: String,
+    /// The remedy for which the message names a command or a flag.
+    remedy: Option<Remedy>,
     special_case: Option<SpecialCase>,
 }
 
@@ -99,13 +101,32 @@ impl ClientError {
         matches!(self, Self::Refused(failure) if failure.is(SpecialCase::LockLost))
     }
 
-    /// Why the last member that gave a cause failed the request. The cause's `remedy` says what a person can do.
+    /// Why the last member that gave a cause failed the request.
     pub fn error_cause(&self) -> ErrorCause {
         match self {
             Self::NotDone(failure) | Self::Unknown(failure) | Self::Refused(failure) => failure.cause,
             Self::Store(error) => cause_of_store_error(*error),
             Self::Compacted { .. } => ErrorCause::Compacted,
             Self::Options(_) | Self::Malformed(_) => ErrorCause::Other,
+        }
+    }
+
+    /// The remedy that its message suggests, or else that of its cause.
+    pub fn remedy(&self) -> Option<Remedy> {
+        match self {
+            Self::NotDone(failure) | Self::Unknown(failure) | Self::Refused(failure) if failure.remedy.is_some() => failure.remedy,
+            _ => self.error_cause().remedy(),
+        }
+    }
+
+    /// Its text without the remedy in Rust, as the command line prints it.
+    pub fn message(&self) -> String {
+        match self {
+            Self::NotDone(failure) => format!("the request failed, and nothing was applied: {failure}"),
+            Self::Unknown(failure) if self.was_applied() => failure.to_string(),
+            Self::Unknown(failure) => format!("it is not known whether the command was applied: {failure}"),
+            Self::Refused(failure) => format!("rejected: {failure}"),
+            _ => self.to_string(),
         }
     }
 }
@@ -120,7 +141,12 @@ impl From<CrossError> for ClientError {
             CrossError::HistoryChanged => ErrorCause::Unavailable,
             _ => ErrorCause::Other,
         };
-        Self::Refused(Failure::new(cause, error.to_string()))
+        let remedy = match error {
+            CrossError::NotInScope => Some(Remedy::SetTxnScope),
+            CrossError::ReadOnly | CrossError::Moved(_) => Some(Remedy::FindCopy),
+            _ => None,
+        };
+        Self::Refused(Failure::new(cause, ErrorMessage { text: error.to_string(), remedy }))
     }
 }
 
@@ -133,8 +159,9 @@ impl From<Oversized> for ClientError {
 
 impl Failure {
     /// Creates a failure with this cause and message.
-    pub fn new(cause: ErrorCause, message: impl Into<String>) -> Self {
-        Self { cause, message: message.into(), special_case: None }
+    pub fn new(cause: ErrorCause, message: impl Into<ErrorMessage>) -> Self {
+        let ErrorMessage { text, remedy } = message.into();
+        Self { cause, message: text, remedy, special_case: None }
     }
 
     /// Why the request failed.
@@ -143,7 +170,7 @@ impl Failure {
     }
 
     fn special(special_case: SpecialCase, cause: ErrorCause, message: impl Into<String>) -> Self {
-        Self { special_case: Some(special_case), ..Self::new(cause, message) }
+        Self { special_case: Some(special_case), ..Self::new(cause, message.into()) }
     }
 
     fn is(&self, special_case: SpecialCase) -> bool {
@@ -161,6 +188,13 @@ impl From<String> for Failure {
 /// The cause is [`ErrorCause::Other`].
 impl From<&str> for Failure {
     fn from(message: &str) -> Self {
+        Self::new(ErrorCause::Other, message)
+    }
+}
+
+/// The cause is [`ErrorCause::Other`].
+impl From<ErrorMessage> for Failure {
+    fn from(message: ErrorMessage) -> Self {
         Self::new(ErrorCause::Other, message)
     }
 }
@@ -267,6 +301,15 @@ mod tests {
         let outage = ClientError::Unknown(Failure::new(ErrorCause::NoLeader, "n1: no leader"));
         assert_eq!(failure_in("shard a", &outage), Failure::new(ErrorCause::NoLeader, "shard a: n1: no leader"));
         assert!(ClientError::Unknown(failure_in("shard a", &KvError::PermissionDenied.into())).is_permission_denied());
+    }
+
+    #[test]
+    fn remedy_survives_a_context_and_is_displayed_last() {
+        let error = ClientError::Refused(failure_in("shard a", &CrossError::NotInScope.into()));
+        assert_eq!(error.remedy(), Some(Remedy::SetTxnScope));
+        assert_eq!(error.message(), format!("rejected: shard a: {}", CrossError::NotInScope));
+        assert_eq!(error.to_string(), format!("{}\n  in Rust: {}", error.message(), Remedy::SetTxnScope));
+        assert_eq!(ClientError::from(KvError::UserEmpty).remedy(), Some(Remedy::LogIn));
     }
 
     #[test]

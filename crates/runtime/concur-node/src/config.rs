@@ -274,7 +274,7 @@ impl NodeConfig {
                     "the data in {path} belongs to {requested_name}, but this node was started as {}. Use the original name, or another directory",
                     own_member.name
                 );
-                return Err(NodeError::Join { why: reason });
+                return Err(NodeError::Join { why: reason.into() });
             }
             return Ok(ClusterIdentity {
                 link_cluster_id: join_record.link_cluster_id,
@@ -368,7 +368,7 @@ impl NodeConfig {
         for joined_group in joined_groups {
             let configuration = joined_group.configuration.clone();
             let unknown_strategy_error = || NodeError::Join {
-                why: format!("the cluster uses the strategy `{}`, which this binary does not support", configuration.strategy),
+                why: format!("the cluster uses the strategy `{}`, which this binary does not support", configuration.strategy).into(),
             };
             let strategy = (self.find_strategy)(&configuration.strategy).ok_or_else(unknown_strategy_error)?;
             let Some(me) = configuration.member_by_name(&cluster_identity.name).map(|member| member.id) else { continue };

@@ -80,7 +80,6 @@ use tokio::sync::watch;
 
 /// Why a request to the directory failed.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum AdminError {
     /// The directory rejected the request, which had no effect.
     #[error(transparent)]

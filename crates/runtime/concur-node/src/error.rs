@@ -1,6 +1,6 @@
 //! The errors that prevent a node from starting, or stop it.
 
-use concur_core::Corrupt;
+use concur_core::{Corrupt, ErrorMessage, Remedy};
 use concur_store::dir::DirError;
 use concur_store::engine::EngineError;
 use concur_store::log::LogError;
@@ -11,6 +11,7 @@ pub(crate) const PERMISSION_ADVICE: &str = "Run Concur as the owner of the data 
 
 /// An error that prevents a node from starting, or stops it. Each message says what to do.
 #[derive(thiserror::Error)]
+#[non_exhaustive]
 pub enum NodeError {
     /// The node has no data and no peer to get it from, and was not asked to found a cluster.
     #[error(
@@ -80,7 +81,7 @@ pub enum NodeError {
     #[error("error[C063]: this node cannot join: {why}")]
     Join {
         /// The reason.
-        why: String,
+        why: ErrorMessage,
     },
     /// Another operating system call failed.
     #[error("{what}: {source}")]
@@ -93,6 +94,20 @@ pub enum NodeError {
 }
 
 concur_core::debug_as_display!(NodeError);
+
+impl NodeError {
+    /// The remedy that its message suggests.
+    pub fn remedy(&self) -> Option<Remedy> {
+        match self {
+            Self::NoData { .. } => Some(Remedy::CreateCluster),
+            Self::OtherSystem { .. } => Some(Remedy::ChangeRunningCluster),
+            Self::Io { .. } if self.is_etcd_directory() => Some(Remedy::ImportEtcd),
+            Self::Io { source, .. } => Remedy::of_io_error(source),
+            Self::Join { why } => why.remedy,
+            _ => None,
+        }
+    }
+}
 
 /// A frontend's reason for rejecting its authentication options.
 #[cfg(feature = "serve")]

@@ -19,7 +19,7 @@ pub use status::{GroupStatus, MemberStatus};
 pub use token::{ConfirmedTokenResult, TokenRefused, TokenRequest, TokenResult};
 
 use bytes::Bytes;
-use concur_core::{Confirmation, Epoch, Footprint, GroupId, ReadToken, SessionId, StateLost, StateMachine, Wire};
+use concur_core::{Confirmation, Epoch, Footprint, GroupId, ReadToken, Remedy, SessionId, StateLost, StateMachine, Wire};
 use concur_peers::{Change, ChangeError, Configuration, Outcome};
 pub use concur_replica::{
     BATCHES_IN_FLIGHT_MAX, ClientId, Consistency, Level, MemberState, PENDING_COMMANDS_MAX, Refused, Reply, SessionPosition, Stamp,
@@ -41,9 +41,10 @@ pub type ConfirmedResult = Result<(Reply, Option<Confirmation>), Refused>;
 
 /// Why a change of membership or strategy did not succeed.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum ReconfigureError {
     /// The group rejected the change; it had no effect.
-    #[error("{}", concur_core::internal::rust_remedies::with_rust_remedies(.0))]
+    #[error("{}", concur_core::internal::with_remedy(.0, self.remedy()))]
     Change(#[from] ChangeError),
     /// This member could not process the request, or timed out.
     #[error(transparent)]
@@ -51,6 +52,16 @@ pub enum ReconfigureError {
 }
 
 concur_core::debug_as_display!(ReconfigureError);
+
+impl ReconfigureError {
+    /// The remedy that its message suggests.
+    pub fn remedy(&self) -> Option<Remedy> {
+        match self {
+            Self::Change(error) => error.remedy(),
+            Self::Refused(_) => None,
+        }
+    }
+}
 
 /// A callback that is called once with the state for a read, on the node's thread.
 pub type ReadCallback<M> = Box<dyn FnOnce(Result<(&M, Stamp), Refused>) + Send>;

@@ -39,8 +39,8 @@ pub use root_password::{RootPassword, read_password_line};
 pub use tree::{read_tree_snapshot, write_tree_snapshot};
 
 use bytes::Bytes;
-use concur_core::internal::rust_remedies::with_rust_remedies;
-use concur_core::{Corrupt, Epoch, GroupId};
+use concur_core::internal::with_remedy;
+use concur_core::{Corrupt, Epoch, GroupId, Remedy};
 use concur_node::join::{JoinRecord, added_namespaces};
 use concur_node::metadata_files::stored_namespaces;
 use concur_node::{HostedGroups, NodeError};
@@ -60,12 +60,13 @@ pub(crate) const CACHE_BYTES: usize = 16 << 20;
 
 /// Why an offline operation failed. Each message says what to do.
 #[derive(thiserror::Error)]
+#[non_exhaustive]
 pub enum OfflineError {
     /// The node's files cannot be used.
-    #[error("{}", with_rust_remedies(.0))]
+    #[error("{}", with_remedy(.0, self.remedy()))]
     Node(#[from] NodeError),
     /// The backup has keys that were erased later, and [`RuleOverrides::revive_erased`] does not name their namespace.
-    #[error("{}", with_rust_remedies(.0))]
+    #[error("{}", with_remedy(.0, self.remedy()))]
     Revival(#[from] UnconfirmedRevival),
     /// The snapshot cannot be used.
     #[error("{}: {error}", path.display())]
@@ -100,12 +101,7 @@ pub enum OfflineError {
         path: PathBuf,
     },
     /// A snapshot belongs to a namespace that is not configured.
-    #[error(
-        "{} belongs to the namespace with id {group:016x}, which is not the id of a configured namespace ({namespaces}). The file \
-        does not name it: {}",
-        path.display(),
-        with_rust_remedies("pass --namespace NAME")
-    )]
+    #[error("{}", with_remedy(self.message(), self.remedy()))]
     NoNamespace {
         /// The file.
         path: PathBuf,
@@ -147,6 +143,32 @@ pub enum OfflineError {
 }
 
 concur_core::debug_as_display!(OfflineError);
+
+impl OfflineError {
+    /// The remedy that its message suggests.
+    pub fn remedy(&self) -> Option<Remedy> {
+        match self {
+            Self::Node(error) => error.remedy(),
+            Self::Revival(_) => Some(Remedy::ReviveErased),
+            Self::NoNamespace { .. } => Some(Remedy::NameNamespace),
+            _ => None,
+        }
+    }
+
+    /// Its text without the remedy in Rust, as the command line prints it.
+    pub fn message(&self) -> String {
+        match self {
+            Self::Node(error) => error.to_string(),
+            Self::Revival(revival) => revival.to_string(),
+            Self::NoNamespace { path, group, namespaces } => format!(
+                "{} belongs to the namespace with id {group:016x}, which is not the id of a configured namespace ({namespaces}). The file \
+                 does not name it: pass --namespace NAME",
+                path.display()
+            ),
+            _ => self.to_string(),
+        }
+    }
+}
 
 impl From<DirError> for OfflineError {
     fn from(error: DirError) -> Self {

@@ -58,7 +58,11 @@ impl ReconfigJob {
         let previous_ensemble = self.ensemble.clone();
         self.request.joining.iter().for_each(|spec| self.ensemble.learn_addresses(spec));
         let result = change_servers(&hosting.group, &self.configuration, change.as_ref(), self.timeout).await;
-        let configuration = result.map_err(|error| refuse(error_of(&error, conflict), &error))?;
+        let configuration = result.map_err(|error| match &error {
+            // The log is for an operator, who has no use for the remedy in Rust.
+            ReconfigureError::Change(reason) => refuse(error_of(&error, conflict), reason),
+            _ => refuse(error_of(&error, conflict), &error),
+        })?;
         if change.is_none() && self.ensemble == previous_ensemble {
             return Ok(());
         }
@@ -189,7 +193,7 @@ fn error_of(error: &ReconfigureError, conflict: ReconfigError) -> ReconfigError 
         ReconfigureError::Change(ChangeError::UnderWay { .. }) => ReconfigError::InProgress,
         ReconfigureError::Change(ChangeError::Superseded { .. }) => conflict,
         ReconfigureError::Change(_) => ReconfigError::BadArguments,
-        ReconfigureError::Refused(_) => ReconfigError::Unknown,
+        _ => ReconfigError::Unknown,
     }
 }
 

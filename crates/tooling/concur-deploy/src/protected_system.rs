@@ -27,7 +27,7 @@ pub(crate) const TLS_KEYS: [(&str, &str, &str); 5] = [
 
 /// Parses a system file, and checks that bundles can carry it. `label` names the file in errors.
 pub(crate) fn parse(text: &str, label: &str) -> Result<System, Error> {
-    let system = System::from_toml(text).map_err(|error| Error::invalid(format!("{label} is not a valid system\n{error}")))?;
+    let system = System::from_toml(text).map_err(|error| Error::invalid(format!("{label} is not a valid system\n{}", error.message())))?;
     check(&system).map_err(|reason| Error::invalid(format!("cannot deploy {label}: {reason}")))?;
     Ok(system)
 }
@@ -107,7 +107,7 @@ fn check(system: &System) -> Result<(), String> {
         return Err(format!("{address} would have no TLS. Remove `http://` from that address"));
     }
 
-    check_start(system, &members[0]).map_err(|error| error.to_string())
+    check_start(system, &members[0]).map_err(|error| error.message())
 }
 
 fn check_certificate_names(names: &[String]) -> Result<(), String> {

@@ -115,7 +115,7 @@ pub fn keyspace_capacity(load: &KeyspaceLoad) -> Result<KeyspaceCapacity, Violat
 /// The first configuration that a directory gives each shard, with its preferred leader in office.
 fn place_shards(load: &KeyspaceLoad, options: &Options) -> Result<Vec<Arc<Configuration>>, DirectoryError> {
     if load.node_count > NODES_MAX {
-        return Err(DirectoryError::Impossible(format!("a cluster has at most {NODES_MAX} nodes")));
+        return Err(DirectoryError::Impossible(format!("a cluster has at most {NODES_MAX} nodes").into()));
     }
     let mut directory = Directory::default();
     for index in 0..load.node_count {

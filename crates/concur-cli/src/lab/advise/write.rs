@@ -27,7 +27,7 @@ pub(super) fn check_file(file: &Path) -> CliResult {
     }
 
     let result = System::from_toml(&text_file::read(file)?);
-    result.map(drop).map_err(|error| Failure::new(ExitStatus::InvalidInput, format!("{}\n{error}", file.display())))
+    result.map(drop).map_err(|error| Failure::new(ExitStatus::InvalidInput, format!("{}\n{}", file.display(), error.message())))
 }
 
 pub(super) async fn write_advice(admin: &Admin, advice: &Advice, file: &Path) -> CliResult<WriteOutcome> {

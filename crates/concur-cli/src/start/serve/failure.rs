@@ -16,7 +16,7 @@ pub(crate) fn run_failure(error: RunError) -> Failure {
             ..
         } => ExitStatus::InvalidInput,
         RunError::Node { error, .. } if error.is_etcd_directory() => ExitStatus::InvalidInput,
-        RunError::Node { .. } | RunError::Offline(_) | RunError::Io { .. } => ExitStatus::Failure,
+        _ => ExitStatus::Failure,
     };
-    Failure::new(exit_status, error.to_string())
+    Failure::new(exit_status, error.message())
 }

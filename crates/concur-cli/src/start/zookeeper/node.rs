@@ -98,7 +98,7 @@ impl ServerSpec {
         let advertised_native = native.filter(|(address, _)| is_one_machine || !address.is_loopback());
         let directories = [settings.path("dataLogDir").unwrap_or_else(|| data_dir.clone()), data_dir];
         let spec = Self { id, ensemble, directories, peer_listener, uses_peer_tls, advertised_native, system, options, tree };
-        spec.to_node().system.validate().map_err(|error| invalid(error.to_string()))?;
+        spec.to_node().system.validate().map_err(|error| invalid(error.message()))?;
         Ok(spec)
     }
 

@@ -6,7 +6,7 @@ use super::refusal;
 use crate::system::group_spec::GroupSpec;
 use crate::validation::placement::spelling_of;
 use crate::{Execution, Goals, Member, Namespace, Quorums, RunError, ServeOptions, System};
-use concur_core::Ordering;
+use concur_core::{Ordering, Remedy};
 use concur_directory::QuorumChoice;
 use concur_node::{DeclaredCluster, DeclaredNamespace};
 
@@ -40,14 +40,16 @@ impl System {
     pub(crate) fn listed_node(&self, name: Option<&str>, options: &ServeOptions) -> Result<ListedNode, RunError> {
         self.validate()?;
         let node_error = |error| RunError::Node { name: name.unwrap_or("this node").into(), error };
-        let unusable_list = |reason: &str| node_error(refusal("cannot use the list of nodes", reason.into()));
+        let unusable_list = |reason| node_error(refusal("cannot use the list of nodes", reason));
 
         let mut list = options.node_list.clone().unwrap_or_default();
         if list.nodes.is_empty() && self.members.is_empty() {
-            return Err(unusable_list("the file has `node_list = true`, but no nodes. List them under `[[members]]`, or in --nodes"));
+            let reason = "the file has `node_list = true`, but no nodes. List them under `[[members]]`, or in --nodes";
+            return Err(unusable_list(Remedy::EditNodeList.with(reason)));
         }
         if !list.nodes.is_empty() && !self.members.is_empty() {
-            return Err(unusable_list("the file's `[[members]]` are the list already. Remove either them or --nodes"));
+            let reason = "the file's `[[members]]` are the list already. Remove either them or --nodes";
+            return Err(unusable_list(Remedy::EditNodeList.with(reason)));
         }
         list.nodes.extend(self.addressed_members().into_iter().map(|member| (member.name, member.peer)));
 
@@ -60,10 +62,10 @@ impl System {
         // Validation sees only the advertised address, which may use TLS while the listener does not.
         let is_open = |address: &&String| !concur_tls::is_tls(address) && !concur_tls::is_loopback(address);
         if let Some(address) = options.listen_client.iter().find(is_open).filter(|_| !self.insecure) {
-            return Err(unusable_list(&format!(
+            return Err(unusable_list(Remedy::SecureListeners.with(format!(
                 "anybody who reaches {address} could read and write all data (C060). Use TLS with --cert-file and --key-file, or pass \
                  --insecure if the network is trusted"
-            )));
+            ))));
         }
 
         options.node_list = Some(list);

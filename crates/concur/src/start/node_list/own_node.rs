@@ -17,7 +17,7 @@ impl NodeList {
     ///
     /// Fails if other nodes could not dial an entry, or if two entries have the same name.
     pub fn parse_nodes(entries: &[String], peer_tls: &TlsOptions) -> Result<BTreeMap<String, String>, NodeError> {
-        let invalid = |reason: String| refusal("--nodes", reason);
+        let invalid = |reason: String| refusal("--nodes", reason.into());
         let mut nodes = BTreeMap::new();
         for entry in entries {
             let (name, url) = entry.trim().split_once('=').map_or((None, entry.trim()), |(name, url)| (Some(name), url));

@@ -52,7 +52,7 @@ pub enum OperatorChange {
 pub fn checked_grace_s(grace: Duration) -> Result<u32, DirectoryError> {
     match grace.as_secs() {
         grace_s @ 5..=86_400 => Ok(grace_s as u32),
-        _ => Err(Invalid(format!("the grace period is {grace:?}, and must be from 5 seconds to 24 hours"))),
+        _ => Err(Invalid(format!("the grace period is {grace:?}, and must be from 5 seconds to 24 hours").into())),
     }
 }
 
@@ -188,27 +188,30 @@ impl Directory {
 
     fn check_new_operator(&self, name: &str) -> Result<(), DirectoryError> {
         if self.find_added_operator(name)?.is_some() {
-            return Err(AlreadyExists(format!("the operator `{name}` already exists")));
+            return Err(AlreadyExists(format!("the operator `{name}` already exists").into()));
         }
         if RESERVED_NAMES.contains(&name) {
-            return Err(Invalid(format!("the audit log uses the name `{name}` for other callers; choose another")));
+            return Err(Invalid(format!("the audit log uses the name `{name}` for other callers; choose another").into()));
         }
         if self.operators.by_name.values().filter(|operator| !operator.is_mirrored).count() >= OPERATORS_MAX {
-            return Err(Impossible(format!("the cluster has reached its limit of {OPERATORS_MAX} operators")));
+            return Err(Impossible(format!("the cluster has reached its limit of {OPERATORS_MAX} operators").into()));
         }
         Ok(())
     }
 
     fn require_added_operator(&self, name: &str) -> Result<&Operator, DirectoryError> {
-        self.find_added_operator(name)?.ok_or_else(|| NotFound(format!("there is no operator `{name}`; `concur operator list` lists them")))
+        self.find_added_operator(name)?
+            .ok_or_else(|| NotFound(format!("there is no operator `{name}`; `concur operator list` lists them").into()))
     }
 
     fn find_added_operator(&self, name: &str) -> Result<Option<&Operator>, DirectoryError> {
         if !(1..=OPERATOR_NAME_BYTES_MAX).contains(&name.len()) || name.contains(char::is_control) {
-            return Err(Invalid(format!("an operator's name must have 1 to {OPERATOR_NAME_BYTES_MAX} bytes, and no control characters")));
+            return Err(Invalid(
+                format!("an operator's name must have 1 to {OPERATOR_NAME_BYTES_MAX} bytes, and no control characters").into(),
+            ));
         }
         if name == ROOT || self.operators.active(name).is_some_and(|operator| operator.is_mirrored) {
-            return Err(Invalid(format!("`{name}` is a user of the primary namespace; manage it with `concur user`")));
+            return Err(Invalid(format!("`{name}` is a user of the primary namespace; manage it with `concur user`").into()));
         }
         Ok(self.operators.by_name.get(name).filter(|operator| !operator.is_mirrored))
     }

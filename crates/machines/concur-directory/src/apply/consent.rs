@@ -2,7 +2,7 @@
 
 use super::spec::read_level;
 use crate::{DirectoryError, NamespaceSettings, local_reads_wait};
-use concur_core::Level;
+use concur_core::{Level, Remedy};
 use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
@@ -100,7 +100,7 @@ impl Approval {
             return Ok(Self::Reviewed);
         }
         let consents: Result<Vec<Consent>, InvalidConsent> = allow.iter().map(|text| text.parse()).collect();
-        consents.map(Self::Consents).map_err(|error| DirectoryError::Invalid(error.to_string()))
+        consents.map(Self::Consents).map_err(|error| DirectoryError::Invalid(error.to_string().into()))
     }
 
     /// The value of that field.
@@ -129,11 +129,11 @@ impl Approval {
         }
         let consents: BTreeSet<&Consent> = missing.iter().map(|risk| &risk.consent).collect();
         let flags: Vec<String> = consents.iter().map(|consent| format!("--allow {consent}")).collect();
-        Err(DirectoryError::MissingConsent(format!(
+        Err(DirectoryError::MissingConsent(Remedy::AllowRequest.with(format!(
             "the change needs consent: {}. Nothing was changed; to accept that, add {} (`allow` in the API)",
             reasons.join("; "),
             flags.join(" ")
-        )))
+        ))))
     }
 }
 

@@ -202,7 +202,7 @@ impl Model {
     pub(super) fn reconfigure(&mut self, id: GroupId, change: &Change) -> Result<(), DirectoryError> {
         let namespace = self.namespace(id);
         let configuration = namespace.configuration.next(change, self.environment.find_strategy);
-        let configuration = configuration.map_err(|error| DirectoryError::Impossible(error.to_string()))?;
+        let configuration = configuration.map_err(|error| DirectoryError::Impossible(error.to_string().into()))?;
         let report = GroupReport { id, name: namespace.name.clone(), is_per_key: namespace.is_per_key, configuration };
         self.execute(Command::Report(report))?;
 

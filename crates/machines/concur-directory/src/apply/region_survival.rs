@@ -36,7 +36,7 @@ impl Directory {
                      together. Allow nodes in three regions, or set `survive` to zone; with two regions and a third site, set it to \
                      either-region",
                     regions.join(" and ")
-                )));
+                ).into()));
             }
         }
         Ok(())

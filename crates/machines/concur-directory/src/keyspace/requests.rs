@@ -12,7 +12,7 @@ use crate::{
 };
 use bytes::Bytes;
 use concur_core::internal::fnv1a;
-use concur_core::{GroupId, Wire};
+use concur_core::{GroupId, Remedy, Wire};
 use concur_peers::{FIRST_STRATEGIES, TRANSACTION_LEVEL};
 
 type Prepared = Result<Option<KeyspaceStep>, DirectoryError>;
@@ -21,12 +21,12 @@ impl Directory {
     pub(crate) fn prepare_keyspace(&self, name: &str, change: KeyspaceChange, seed: u64, environment: &Environment) -> Prepared {
         check_name("keyspace", name, KEYSPACE_NAME_CHARS_MAX)?;
         if environment.feature_level < TRANSACTION_LEVEL {
-            return Err(NotReady(format!("keyspaces need feature level {TRANSACTION_LEVEL}; upgrade and start every node")));
+            return Err(NotReady(format!("keyspaces need feature level {TRANSACTION_LEVEL}; upgrade and start every node").into()));
         }
         match change {
             KeyspaceChange::Create if self.keyspaces.contains_key(name) => Ok(None),
             KeyspaceChange::Create if self.keyspaces.len() >= KEYSPACES_MAX => {
-                Err(Impossible(format!("the cluster has reached its limit of {KEYSPACES_MAX} keyspaces")))
+                Err(Impossible(format!("the cluster has reached its limit of {KEYSPACES_MAX} keyspaces").into()))
             }
             KeyspaceChange::Create => Ok(Some(KeyspaceStep::Create)),
             KeyspaceChange::AddRoute(NewRoute { restored_shard: Some(_), .. }) if environment.has_stores => {
@@ -70,16 +70,18 @@ impl Directory {
             _ => return Ok(()),
         };
         self.keyspace_of(name)
-            .map_or(Ok(()), |keyspace| Err(Invalid(format!("`{name}` is a shard of the keyspace `{keyspace}`: {advice}"))))
+            .map_or(Ok(()), |keyspace| Err(Invalid(format!("`{name}` is a shard of the keyspace `{keyspace}`: {advice}").into())))
     }
 
     /// Checks that a missing shard is restored to the regions of the rest of its route.
     pub(crate) fn check_restored_shard(&self, name: &str, rule: &RegionRule) -> Result<(), DirectoryError> {
         match self.route_key(name).and_then(|(keyspace, route_id)| self.shards_of(keyspace, Some(route_id)).next()) {
-            Some((_, other)) if self.allowed_regions(&other.spec.regions) != self.allowed_regions(rule) => Err(NotReady(format!(
-                "the shard `{name}` would have other regions ({rule}) than its route ({}); first run `concur keyspace set`",
-                other.spec.regions
-            ))),
+            Some((_, other)) if self.allowed_regions(&other.spec.regions) != self.allowed_regions(rule) => {
+                Err(NotReady(Remedy::ChangeKeyspace.with(format!(
+                    "the shard `{name}` would have other regions ({rule}) than its route ({}); first run `concur keyspace set`",
+                    other.spec.regions
+                ))))
+            }
             _ => Ok(()),
         }
     }
@@ -88,8 +90,12 @@ impl Directory {
     fn find_route(&self, name: &str, prefix: Option<Bytes>) -> Result<Option<u32>, DirectoryError> {
         let routes = self.routes(name)?;
         let Some(prefix) = prefix else { return Ok(None) };
-        let unknown =
-            || NotFound(format!("the keyspace `{name}` has no route `{}`; `concur keyspace show {name}` lists them", show(&prefix)));
+        let unknown = || {
+            NotFound(
+                Remedy::ListKeyspaces
+                    .with(format!("the keyspace `{name}` has no route `{}`; `concur keyspace show {name}` lists them", show(&prefix))),
+            )
+        };
         routes.iter().find(|route| route.prefix == prefix).map(|route| Some(route.id)).ok_or_else(unknown)
     }
 
@@ -103,17 +109,23 @@ impl Directory {
         let has_strategy =
             new.strategy == FIRST_STRATEGIES[0] || shards.iter().any(|(_, shard)| shard.configuration.strategy == new.strategy);
         Err(if route.is_removing {
-            NotReady(format!("{subject} is being removed; retry when it is gone"))
+            NotReady(format!("{subject} is being removed; retry when it is gone").into())
         } else if route.prefix != new.prefix {
-            AlreadyExists(format!("the prefix `{}` overlaps {subject}; a key's route never changes", show(&new.prefix)))
+            AlreadyExists(format!("the prefix `{}` overlaps {subject}; a key's route never changes", show(&new.prefix)).into())
         } else if route.shard_count != new.shard_count {
-            AlreadyExists(format!("{subject} exists, and its number of shards is fixed at {}", route.shard_count))
+            AlreadyExists(format!("{subject} exists, and its number of shards is fixed at {}", route.shard_count).into())
         } else if shards.len() < route.shard_count as usize {
-            NotReady(format!("{subject} is only partly restored; restore its other shards, or remove it"))
+            NotReady(format!("{subject} is only partly restored; restore its other shards, or remove it").into())
         } else if !shards.iter().any(|(_, shard)| is_as_requested(&shard.spec)) {
-            AlreadyExists(format!("{subject} exists with another placement or other settings; change them with `concur keyspace set`"))
+            AlreadyExists(
+                Remedy::ChangeKeyspace
+                    .with(format!("{subject} exists with another placement or other settings; change them with `concur keyspace set`")),
+            )
         } else if !has_strategy {
-            AlreadyExists(format!("{subject} exists with another strategy; change each shard's with `concur strategy switch`"))
+            AlreadyExists(
+                Remedy::Reconfigure
+                    .with(format!("{subject} exists with another strategy; change each shard's with `concur strategy switch`")),
+            )
         } else {
             return Ok(());
         })
@@ -122,17 +134,23 @@ impl Directory {
     fn prepare_route(&self, name: &str, new: NewRoute, seed: u64, environment: &Environment) -> Prepared {
         let NewRoute { prefix, shard_count, strategy, placement, regions, settings, .. } = new;
         if !(1..=SHARDS_PER_ROUTE_MAX).contains(&shard_count) {
-            return Err(Invalid(format!("a route must have 1 to {SHARDS_PER_ROUTE_MAX} shards")));
+            return Err(Invalid(format!("a route must have 1 to {SHARDS_PER_ROUTE_MAX} shards").into()));
         }
         if prefix.len() > PREFIX_BYTES_MAX || prefix.contains(&b'{') {
-            return Err(Invalid(format!("a route's prefix has at most {PREFIX_BYTES_MAX} bytes, and no `{{`, which begins a hash tag")));
+            return Err(Invalid(
+                format!("a route's prefix has at most {PREFIX_BYTES_MAX} bytes, and no `{{`, which begins a hash tag").into(),
+            ));
         }
         if self.routes(name)?.len() >= ROUTES_MAX || self.namespaces.len() + shard_count as usize > NAMESPACES_MAX {
-            return Err(Impossible(format!("a keyspace has at most {ROUTES_MAX} routes, and a cluster {NAMESPACES_MAX} namespaces")));
+            return Err(Impossible(
+                format!("a keyspace has at most {ROUTES_MAX} routes, and a cluster {NAMESPACES_MAX} namespaces").into(),
+            ));
         }
         // A shard that the recovered copy lacks may still report an overlapping route.
         if self.is_paused() {
-            return Err(NotReady("the recovered directory is paused; run `concur namespace recover @directory --resume` first".into()));
+            return Err(NotReady(
+                Remedy::ResumeDirectory.with("the recovered directory is paused; run `concur namespace recover @directory --resume` first"),
+            ));
         }
         self.check_routes_known(name)?;
         check_shared_spec(placement == Placement::Pinned, &settings, environment)?;
@@ -161,19 +179,21 @@ impl Directory {
         let (id, _) = self.require_namespace(shard)?;
         let is_within_limits = shard_count <= SHARDS_PER_ROUTE_MAX && prefix.len() <= PREFIX_BYTES_MAX && !prefix.contains(&b'{');
         let parsed = ShardName::parse(shard).filter(|parsed| is_within_limits && parsed.keyspace == name && parsed.index < shard_count);
-        let parsed = parsed.ok_or_else(|| Invalid(format!("`{shard}` cannot be a shard of this route of `{name}`")))?;
+        let parsed = parsed.ok_or_else(|| Invalid(format!("`{shard}` cannot be a shard of this route of `{name}`").into()))?;
         let route = Route { id: parsed.route_id, prefix, shard_count, has_stores: false, is_removing: false };
         match self.keyspaces.get(name).into_iter().flatten().find(|other| other.id == route.id || other.overlaps(&route.prefix)) {
             None => Ok(Some(KeyspaceStep::Adopt { id, route })),
             Some(other) if *other == route => Ok(None),
-            Some(other) => Err(AlreadyExists(format!("the saved route conflicts with the route `{}` of `{name}`", show(&other.prefix)))),
+            Some(other) => {
+                Err(AlreadyExists(format!("the saved route conflicts with the route `{}` of `{name}`", show(&other.prefix)).into()))
+            }
         }
     }
 
     fn prepare_shard_updates(&self, name: &str, route_id: Option<u32>, update: &NamespaceUpdate, environment: &Environment) -> Prepared {
         check_shared_spec(update.members.is_some(), &update.settings, environment)?;
         if update.regions.is_some() && self.select_routes(name, route_id).len() > 1 {
-            return Err(Invalid(format!("each route of `{name}` has its own regions; name the route to change")));
+            return Err(Invalid(format!("each route of `{name}` has its own regions; name the route to change").into()));
         }
         let mut updates = Vec::new();
         let mut needs_replanning = false;
@@ -200,9 +220,9 @@ impl Directory {
         }
         let mut holders = self.shards_of(name, route_id).flat_map(|(_, shard)| shard.holders.keys());
         if let Some(node) = holders.find(|node| !force && environment.availability.unreachable.contains(*node)) {
-            return Err(NotReady(format!(
+            return Err(NotReady(Remedy::ForceRemoval.with(format!(
                 "{node} cannot be reached, and would keep shards of `{name}`; add --force to have them erased when the node returns"
-            )));
+            ))));
         }
         // The other routes may need the outcomes of this one's transactions.
         Ok(Some(match route_id.filter(|_| !force) {
@@ -214,7 +234,9 @@ impl Directory {
 
 fn check_shared_spec(names_members: bool, settings: &NamespaceSettings, environment: &Environment) -> Result<(), DirectoryError> {
     if names_members || settings.own_port().is_some() {
-        return Err(Invalid("shards cannot share members or a port; set those for a single shard with `concur namespace set`".into()));
+        return Err(Invalid(
+            Remedy::UpdateNamespace.with("shards cannot share members or a port; set those for a single shard with `concur namespace set`"),
+        ));
     }
     if settings.local_reads_ms.is_some() {
         return Err(Invalid("a keyspace cannot have `local_reads`; use a namespace of its own".into()));

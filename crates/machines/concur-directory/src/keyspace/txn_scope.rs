@@ -8,7 +8,7 @@ use crate::DirectoryError::{self, Conflict, Impossible, Invalid, NotReady};
 use crate::keyspace::route::SCOPE_PREFIX;
 use crate::request::admin::{NAME_CHARS_MAX, check_name};
 use crate::{Command, Directory, Environment, NodeState, ScopeOrder};
-use concur_core::{Epoch, GroupId};
+use concur_core::{Epoch, GroupId, Remedy};
 use concur_peers::TRANSACTION_LEVEL;
 
 /// What has become of a store that took part in a transaction.
@@ -29,7 +29,7 @@ pub enum StoreFate {
 /// [`DirectoryError::Invalid`] if the name is malformed, or reserved for a keyspace.
 pub fn check_txn_scope_name(scope: &str) -> Result<(), DirectoryError> {
     if scope.starts_with(SCOPE_PREFIX) {
-        return Err(Invalid(format!("scopes that begin with `{SCOPE_PREFIX}` are reserved for shards; choose another name")));
+        return Err(Invalid(format!("scopes that begin with `{SCOPE_PREFIX}` are reserved for shards; choose another name").into()));
     }
     check_name("scope", scope, NAME_CHARS_MAX)
 }
@@ -82,31 +82,32 @@ impl Directory {
             return Ok(None);
         }
         if !namespace.is_live() {
-            return Err(NotReady(format!("the namespace `{name}` is being removed")));
+            return Err(NotReady(format!("the namespace `{name}` is being removed").into()));
         }
         let Some(new_scope) = &scope else { return Ok(Some(Command::SetTxnScope { id, scope })) };
         check_txn_scope_name(new_scope)?;
         let kind = &namespace.configuration.kind;
         let is_store = if kind.is_empty() { environment.has_stores } else { kind == crate::STORE_KIND };
         if !is_store {
-            return Err(Invalid(format!("the namespace `{name}` is not a key-value store, so it cannot join a transaction scope")));
+            return Err(Invalid(format!("the namespace `{name}` is not a key-value store, so it cannot join a transaction scope").into()));
         }
         if namespace.spec.settings.local_reads().is_some() {
             return Err(Invalid(format!(
                 "`{name}` has `local_reads`, so its transactions would hold their locks for several slow writes; turn local reads off first"
-            )));
+            ).into()));
         }
         if environment.feature_level.min(namespace.configuration.level) < TRANSACTION_LEVEL {
-            return Err(NotReady(format!("transaction scopes need feature level {TRANSACTION_LEVEL}; upgrade and start every node")));
+            return Err(NotReady(
+                format!("transaction scopes need feature level {TRANSACTION_LEVEL}; upgrade and start every node").into(),
+            ));
         }
         if let Some((_, other)) = self.live_namespaces().find(|(other, _)| *other != id && other.is_related_to(id)) {
-            return Err(Impossible(format!(
-                "the ids of `{name}` and `{}` have the same low bits; create one with a random id",
-                other.name
-            )));
+            return Err(Impossible(
+                format!("the ids of `{name}` and `{}` have the same low bits; create one with a random id", other.name).into(),
+            ));
         }
         match self.txn_scope(id) {
-            Some(old) => Err(NotReady(format!("`{name}` is in the transaction scope `{old}`; {}", departure_advice(name)))),
+            Some(old) => Err(NotReady(format!("`{name}` is in the transaction scope `{old}`; {}", departure_advice(name)).into())),
             None => Ok(Some(Command::SetTxnScope { id, scope })),
         }
     }
@@ -117,7 +118,10 @@ impl Directory {
             return Ok(());
         }
         let advice = departure_advice(name);
-        Err(NotReady(format!("`{name}` has not left its transaction scope; {advice}. --force may leave transactions in doubt")))
+        Err(NotReady(
+            Remedy::SetTxnScope
+                .with(format!("`{name}` has not left its transaction scope; {advice}. --force may leave transactions in doubt")),
+        ))
     }
 
     pub(crate) fn order_txn_scope(&mut self, id: GroupId, scope: Option<String>) -> Result<(), DirectoryError> {

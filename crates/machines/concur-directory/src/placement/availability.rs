@@ -2,7 +2,7 @@
 
 use crate::placement::extensions::NamespaceNeeds;
 use crate::{DirectoryError, MissingExtensions};
-use concur_core::{GroupId, Malformed, Reader, Wire};
+use concur_core::{ErrorMessage, GroupId, Malformed, Reader, Wire};
 use std::collections::BTreeSet;
 
 /// The nodes that the planner cannot use, and the moves that it does not wait for. The encoding has only the first two fields.
@@ -44,7 +44,7 @@ impl Availability {
         }
 
         choose(&narrowed).map_err(|error| match error {
-            DirectoryError::Impossible(reason) => DirectoryError::Impossible(reason + &notes),
+            DirectoryError::Impossible(reason) => DirectoryError::Impossible(ErrorMessage { text: reason.text + &notes, ..reason }),
             error => error,
         })
     }

@@ -86,9 +86,9 @@ impl MissingExtensions {
     pub(crate) fn check<'a>(&self, needs: &NamespaceNeeds<'_>, mut nodes: impl Iterator<Item = &'a String>) -> Result<(), DirectoryError> {
         let unfit_nodes = self.unfit_nodes(needs);
         let Some((node, extension)) = nodes.find_map(|node| unfit_nodes.get_key_value(node)) else { return Ok(()) };
-        Err(DirectoryError::Impossible(format!(
-            "{node} cannot be a member: it has not announced the {extension}; start it with a program that has it"
-        )))
+        Err(DirectoryError::Impossible(
+            format!("{node} cannot be a member: it has not announced the {extension}; start it with a program that has it").into(),
+        ))
     }
 }
 

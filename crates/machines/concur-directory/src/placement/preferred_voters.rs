@@ -5,7 +5,7 @@
 
 use crate::{Command, Directory, DirectoryError, Environment, Namespace, NamespaceUpdate, NodeState, REPLICAS_PER_NAMESPACE_MAX};
 use DirectoryError::{Impossible, Invalid, NotFound, NotReady};
-use concur_core::ReplicaId;
+use concur_core::{Remedy, ReplicaId};
 use concur_peers::{APPLY_LEVEL, Member, Role};
 use std::collections::BTreeSet;
 
@@ -24,10 +24,12 @@ impl Directory {
             return Ok(None);
         }
         if environment.feature_level < APPLY_LEVEL {
-            return Err(NotReady(format!("preferred voters need feature level {APPLY_LEVEL}; upgrade and start every node")));
+            return Err(NotReady(format!("preferred voters need feature level {APPLY_LEVEL}; upgrade and start every node").into()));
         }
         if voters.len() > REPLICAS_PER_NAMESPACE_MAX {
-            return Err(Invalid(format!("a namespace has at most {REPLICAS_PER_NAMESPACE_MAX} voters, but the list has {}", voters.len())));
+            return Err(Invalid(
+                format!("a namespace has at most {REPLICAS_PER_NAMESPACE_MAX} voters, but the list has {}", voters.len()).into(),
+            ));
         }
         self.check_no_succession(name)?;
 
@@ -46,9 +48,10 @@ impl Directory {
     ) -> Result<Command, DirectoryError> {
         let name = &namespace.name;
         if entries.is_empty() {
-            return Err(Invalid(format!(
-                "`{name}` is not on every node of a node list; to let the cluster choose its voters, use --replicas"
-            )));
+            return Err(Invalid(
+                Remedy::PlanPlacement
+                    .with(format!("`{name}` is not on every node of a node list; to let the cluster choose its voters, use --replicas")),
+            ));
         }
         let members = self.example_voters(namespace, entries)?.into_iter().cloned().collect();
         self.prepare_update(name, NamespaceUpdate { members: Some(members), ..NamespaceUpdate::default() }, environment)
@@ -60,21 +63,26 @@ impl Directory {
         let mut chosen = BTreeSet::new();
         for name in named_nodes {
             if !chosen.insert(name) {
-                return Err(Invalid(format!("the node {name} is listed twice among the voters; only a region may repeat")));
+                return Err(Invalid(format!("the node {name} is listed twice among the voters; only a region may repeat").into()));
             }
         }
 
         for region in regions {
             if !self.regions.contains_key(region) {
-                return Err(NotFound(format!("the voter `{region}` is neither a node nor a region; {}", self.suggest_node(region))));
+                return Err(NotFound(
+                    Remedy::ListNodes.with(format!("the voter `{region}` is neither a node nor a region; {}", self.suggest_node(region))),
+                ));
             }
             let nodes = self.nodes.iter().filter(|(_, node)| node.region == *region && node.state != NodeState::Leaving);
             let unused_nodes = nodes.filter(|(name, _)| !chosen.contains(name));
             let best_node = unused_nodes.min_by_key(|(name, node)| (!namespace.has_vote(name), node.state != NodeState::Active));
             let Some((name, _)) = best_node else {
-                return Err(Impossible(format!(
-                    "the region {region} has too few nodes for these voters; each mention of a region stands for one further node in it"
-                )));
+                return Err(Impossible(
+                    format!(
+                        "the region {region} has too few nodes for these voters; each mention of a region stands for one further node in it"
+                    )
+                    .into(),
+                ));
             };
             chosen.insert(name);
         }
@@ -87,7 +95,9 @@ impl Directory {
         configuration.members.clear();
         for (id, name) in (0..).zip(nodes) {
             if !self.allows_node(&namespace.spec.regions, name) {
-                return Err(Impossible(format!("{name} cannot vote: it is outside the allowed regions ({})", namespace.spec.regions)));
+                return Err(Impossible(
+                    format!("{name} cannot vote: it is outside the allowed regions ({})", namespace.spec.regions).into(),
+                ));
             }
             let newcomer = || Member { name: name.clone(), region: self.nodes[name].region.clone(), weight: 1, ..Member::default() };
             let member = namespace.configuration.member_by_name(name).cloned().unwrap_or_else(newcomer);
@@ -95,6 +105,6 @@ impl Directory {
         }
 
         let Some(strategy) = (environment.find_strategy)(&configuration.strategy) else { return Ok(()) };
-        configuration.check_strategy(&strategy).map_err(|error| Impossible(error.to_string()))
+        configuration.check_strategy(&strategy).map_err(|error| Impossible(error.to_string().into()))
     }
 }

@@ -17,7 +17,7 @@ impl Directory {
     ) -> Result<Option<Command>, DirectoryError> {
         if environment.feature_level < APPLY_LEVEL {
             let reason = format!("an order of quorums needs feature level {APPLY_LEVEL}; upgrade and start every node");
-            return Err(DirectoryError::NotReady(reason));
+            return Err(DirectoryError::NotReady(reason.into()));
         }
         let (id, namespace) = self.require_namespace(name)?;
         self.check_no_succession(name)?;
@@ -30,11 +30,11 @@ impl Directory {
         }
         if crate::tie_break::wants_tie_break(namespace) && order.quorums != QuorumChoice::Majority {
             let reason = format!("{name} has `survive = \"either-region\"`, whose tie-break needs majorities; change `survive` first");
-            return Err(DirectoryError::Impossible(reason));
+            return Err(DirectoryError::Impossible(reason.into()));
         }
 
         let next = namespace.configuration.next(&order.quorums.change(), environment.find_strategy);
-        next.map_err(|error| DirectoryError::Impossible(error.to_string()))?;
+        next.map_err(|error| DirectoryError::Impossible(error.to_string().into()))?;
         Ok(Some(Command::OrderQuorums { id, order }))
     }
 
@@ -54,7 +54,9 @@ impl Directory {
 
     fn check_no_quorum_order(&self, name: &str) -> Result<(), DirectoryError> {
         match self.namespace(name).and_then(|(id, _)| self.quorum_orders.get(&id)) {
-            Some(order) => Err(DirectoryError::NotReady(format!("{name} is changing its quorums ({}); retry in a moment", order.quorums))),
+            Some(order) => {
+                Err(DirectoryError::NotReady(format!("{name} is changing its quorums ({}); retry in a moment", order.quorums).into()))
+            }
             None => Ok(()),
         }
     }

@@ -36,9 +36,9 @@ impl Directory {
             return Ok(None);
         }
         if environment.feature_level < GEOGRAPHY_LEVEL {
-            return Err(NotReady(format!(
-                "stating the region of {name} needs feature level {GEOGRAPHY_LEVEL}; upgrade and start every node"
-            )));
+            return Err(NotReady(
+                format!("stating the region of {name} needs feature level {GEOGRAPHY_LEVEL}; upgrade and start every node").into(),
+            ));
         }
         Ok(Some(Command::SetZone { name, region: region.unwrap_or_default() }))
     }
@@ -60,20 +60,24 @@ impl Directory {
         check_name("region", name, NAME_CHARS_MAX)?;
         check_name("region", region, NAME_CHARS_MAX)?;
         if self.regions.len() >= REGIONS_MAX && !self.regions.contains_key(name) {
-            return Err(Impossible(format!("a cluster has at most {REGIONS_MAX} regions and zones")));
+            return Err(Impossible(format!("a cluster has at most {REGIONS_MAX} regions and zones").into()));
         }
         if name.eq_ignore_ascii_case(region) {
-            return Err(Invalid(format!("{name} cannot be a zone of itself; name the region that contains it")));
+            return Err(Invalid(format!("{name} cannot be a zone of itself; name the region that contains it").into()));
         }
 
         // Zones do not nest.
         let domains = self.failure_domains();
         if domains.is_zone(region) {
             let parent = domains.region_of(region);
-            return Err(Invalid(format!("{name} cannot be a zone of {region}, which is a zone of {parent}; name the region {parent}")));
+            return Err(Invalid(
+                format!("{name} cannot be a zone of {region}, which is a zone of {parent}; name the region {parent}").into(),
+            ));
         }
         match self.zones.iter().find(|(_, parent)| parent.eq_ignore_ascii_case(name)) {
-            Some((zone, _)) => Err(Invalid(format!("{name} cannot be a zone, because it is the region of {zone}; change {zone} first"))),
+            Some((zone, _)) => {
+                Err(Invalid(format!("{name} cannot be a zone, because it is the region of {zone}; change {zone} first").into()))
+            }
             None => Ok(()),
         }
     }

@@ -4,7 +4,7 @@
 
 use crate::DirectoryError::{self, Invalid, NotReady};
 use crate::{Directory, Environment, Namespace, NamespaceSpec, Node, NodeState, Placement, QuorumChoice, RegionRule, Survival};
-use concur_core::GroupId;
+use concur_core::{GroupId, Remedy};
 use concur_peers::{FIRST_STRATEGIES, GEOGRAPHY_LEVEL};
 use std::collections::BTreeSet;
 
@@ -45,7 +45,7 @@ pub(crate) fn check_survival(spec: &NamespaceSpec, strategy: &str, environment: 
     };
     if environment.feature_level < GEOGRAPHY_LEVEL {
         let name = survive.name();
-        return Err(NotReady(format!("survive = \"{name}\" needs feature level {GEOGRAPHY_LEVEL}; upgrade and start every node")));
+        return Err(NotReady(format!("survive = \"{name}\" needs feature level {GEOGRAPHY_LEVEL}; upgrade and start every node").into()));
     }
     if survive == Survival::Zone {
         return Ok(());
@@ -54,13 +54,16 @@ pub(crate) fn check_survival(spec: &NamespaceSpec, strategy: &str, environment: 
     if replicas != EITHER_REGION_REPLICAS {
         return Err(Invalid(format!(
             "surviving either region takes exactly {EITHER_REGION_REPLICAS} replicas, two in each region, not {replicas}; omit their number"
-        )));
+        ).into()));
     }
     if let Some(strategy) = (environment.find_strategy)(strategy).filter(|strategy| !strategy.traits.has_leader) {
-        return Err(Invalid(format!(
-            "surviving either region needs a strategy with a leader, and {} has none; use one such as {}",
-            strategy.traits.title, FIRST_STRATEGIES[0]
-        )));
+        return Err(Invalid(
+            format!(
+                "surviving either region needs a strategy with a leader, and {} has none; use one such as {}",
+                strategy.traits.title, FIRST_STRATEGIES[0]
+            )
+            .into(),
+        ));
     }
     Ok(())
 }
@@ -102,24 +105,27 @@ impl Directory {
     pub(crate) fn check_tie_break_is_possible(&self, id: GroupId, namespace: &Namespace) -> Result<(), DirectoryError> {
         let Namespace { name, configuration, .. } = namespace;
         if !configuration.directory_founders.is_empty() {
-            return Err(Invalid(format!(
-                "`{name}` is the cluster's primary namespace, which cannot use either-region; create another namespace for this data"
-            )));
+            return Err(Invalid(
+                format!(
+                    "`{name}` is the cluster's primary namespace, which cannot use either-region; create another namespace for this data"
+                )
+                .into(),
+            ));
         }
 
         let ordered_quorums = self.quorum_orders.get(&id).map(|order| order.quorums);
         let mut all_quorums = [QuorumChoice::of(configuration)].into_iter().chain(ordered_quorums);
         if let Some(quorums) = all_quorums.find(|quorums| *quorums != QuorumChoice::Majority) {
-            return Err(Invalid(format!(
+            return Err(Invalid(Remedy::Reconfigure.with(format!(
                 "surviving either region needs plain majorities, and `{name}` has other quorums ({quorums}); first change them with \
                  `concur quorums set`"
-            )));
+            ))));
         }
         if let Some(member) = configuration.members.iter().find(|member| member.weight != 1) {
-            return Err(Invalid(format!(
+            return Err(Invalid(Remedy::Reconfigure.with(format!(
                 "surviving either region needs equal votes, and {} has the weight {} in `{name}`; first set it to 1 with `concur member weigh`",
                 member.name, member.weight
-            )));
+            ))));
         }
         Ok(())
     }

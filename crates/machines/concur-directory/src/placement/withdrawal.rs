@@ -5,7 +5,7 @@
 
 use crate::{Command, Directory, DirectoryError, Environment, Lifecycle, Namespace, NamespaceSpec, NodeState, Placement, Survival};
 use DirectoryError::NotReady;
-use concur_core::GroupId;
+use concur_core::{GroupId, Remedy};
 use concur_peers::Role;
 use std::collections::BTreeSet;
 
@@ -46,23 +46,23 @@ impl Directory {
         let node = self.require_node(&name)?;
         match (node.state, self.node_withdrawal(&name)) {
             (NodeState::Active, Some(command)) => {
-                Err(NotReady(format!("{name} has not joined; to withdraw its addition, run `{command}`")))
+                Err(NotReady(format!("{name} has not joined; to withdraw its addition, run `{command}`").into()))
             }
             (NodeState::Active, None) if node.lost_incarnation == Some(node.incarnation) => {
-                Err(NotReady(format!("the disk of {name} is declared lost; to withdraw that, start it with its old data directory")))
+                Err(NotReady(format!("the disk of {name} is declared lost; to withdraw that, start it with its old data directory").into()))
             }
             (NodeState::Active, None) => Ok(None),
             (NodeState::Draining, _) if self.is_retiring(&name) => {
-                Err(NotReady(format!("{name} is retiring; to end that, restart it with itself in --nodes")))
+                Err(NotReady(format!("{name} is retiring; to end that, restart it with itself in --nodes").into()))
             }
             (NodeState::Draining, _) => Ok(Some(Command::SetNodeState { name, state: NodeState::Active })),
-            (NodeState::Leaving, None) => Err(NotReady(format!(
+            (NodeState::Leaving, None) => Err(NotReady(Remedy::ListNodes.with(format!(
                 "{name} has left all its namespaces, and may already have been told to stop; add it again once `concur node list` no \
                  longer shows it"
-            ))),
+            )))),
             (NodeState::Leaving, Some(_)) if environment.feature_level < WITHDRAWAL_LEVEL => Err(NotReady(format!(
                 "{name} is leaving the cluster, and withdrawing that needs feature level {WITHDRAWAL_LEVEL}; upgrade and start every node"
-            ))),
+            ).into())),
             (NodeState::Leaving, Some(_)) => Ok(Some(Command::CancelRemoval { name })),
         }
     }
@@ -81,7 +81,7 @@ impl Directory {
             return Ok(Some(Command::Succession(successor, crate::SuccessionStep::Withdraw)));
         }
         let (id, namespace) = self.require_namespace(name)?;
-        let (mut spec, voters) = self.previous_placement(id).ok_or_else(|| NotReady(describe_missing_order(namespace)))?;
+        let (mut spec, voters) = self.previous_placement(id).ok_or_else(|| NotReady(describe_missing_order(namespace).into()))?;
         if namespace.is_ordered_to(&spec, &voters) {
             return Ok(None);
         }
@@ -91,15 +91,18 @@ impl Directory {
             is_active && self.allows_node(&spec.regions, name)
         };
         spec.observers.iter_mut().for_each(|observers| observers.retain(is_usable));
-        let target = match spec.placement {
-            Placement::Pinned => self.check_members(&Vec::from_iter(voters), &spec, &namespace.voters()).map_err(|error| {
-                NotReady(format!("`{name}` cannot return to its members: {error}. Choose others with `concur namespace set --members`"))
-            })?,
-            // This ends the transfer in progress. The planner reverses the completed ones as far as the placement requires.
-            Placement::Planned { .. } => {
-                namespace.voters().into_iter().filter(|name| namespace.has_vote(name) || voters.contains(name)).collect()
-            }
-        };
+        let target =
+            match spec.placement {
+                Placement::Pinned => self.check_members(&Vec::from_iter(voters), &spec, &namespace.voters()).map_err(|error| {
+                    NotReady(Remedy::UpdateNamespace.with(format!(
+                        "`{name}` cannot return to its members: {error}. Choose others with `concur namespace set --members`"
+                    )))
+                })?,
+                // This ends the transfer in progress. The planner reverses the completed ones as far as the placement requires.
+                Placement::Planned { .. } => {
+                    namespace.voters().into_iter().filter(|name| namespace.has_vote(name) || voters.contains(name)).collect()
+                }
+            };
         Ok(Some(placement_command(id, spec, Some(target), environment)))
     }
 

@@ -146,12 +146,15 @@ pub fn check_blind_survive(namespace: &NamespaceView) -> Result<(), DirectoryErr
     let Placement::Planned { survive: survive @ (Survival::Zone | Survival::EitherRegion), .. } = namespace.spec.placement else {
         return Ok(());
     };
-    Err(Invalid(format!(
-        "`{}` has `survive = \"{}\"`, which this request would erase, and which a client below feature level {GEOGRAPHY_LEVEL} cannot \
+    Err(Invalid(
+        format!(
+            "`{}` has `survive = \"{}\"`, which this request would erase, and which a client below feature level {GEOGRAPHY_LEVEL} cannot \
          see; upgrade the client. In a call of your own, set `replace_newer_survive` to confirm the change",
-        namespace.keyspace.as_ref().unwrap_or(&namespace.name),
-        survive.name()
-    )))
+            namespace.keyspace.as_ref().unwrap_or(&namespace.name),
+            survive.name()
+        )
+        .into(),
+    ))
 }
 
 impl From<QuorumOrder> for pb::QuorumOrder {

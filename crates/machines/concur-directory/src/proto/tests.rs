@@ -212,6 +212,6 @@ fn configuration_round_trips() {
 fn errors_round_trip() {
     use DirectoryError::{AlreadyExists, Conflict, Impossible, Invalid, NotFound, NotReady};
     for error in [Invalid, NotFound, AlreadyExists, Impossible, NotReady].map(|error| error("a".into())).into_iter().chain([Conflict]) {
-        assert_eq!(error_from_reason(error_reason(&error), error.to_string()), Some(error));
+        assert_eq!(error_from_reason(error_reason(&error), error.to_string().into()), Some(error));
     }
 }

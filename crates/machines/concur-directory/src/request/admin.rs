@@ -391,7 +391,7 @@ impl Directory {
             AdminRequest::Erase { id, .. } if self.erasures.contains_key(&id) => Ok(None),
             AdminRequest::Erase { .. } if self.plain_erasures().count() >= ERASURES_MAX => Err(NotReady(format!(
                 "{ERASURES_MAX} erasures are waiting for nodes, which is the limit; `concur where` names the nodes. Start or remove them"
-            ))),
+            ).into())),
             AdminRequest::Erase { id, name, epoch, key_count, revision } => {
                 Ok(Some(Command::Erase { erasure: id, id: self.require_namespace(&name)?.0, epoch: Epoch(epoch), key_count, revision }))
             }
@@ -410,10 +410,9 @@ impl Directory {
             check_name("region", region, NAME_CHARS_MAX)?;
             self.require_region(region)?;
             if !spec.regions.allows(region, &self.regions[region].jurisdictions) {
-                return Err(Impossible(format!(
-                    "the region {region} may not hold the namespace `{name}`, which must stay in {}",
-                    spec.regions
-                )));
+                return Err(Impossible(
+                    format!("the region {region} may not hold the namespace `{name}`, which must stay in {}", spec.regions).into(),
+                ));
             }
         }
         let (event, command) = match is_saved {
@@ -438,7 +437,9 @@ pub(crate) fn check_name(kind: &str, name: &str, chars_max: usize) -> Result<(),
         return Ok(());
     }
     let shown: String = name.chars().take(chars_max).flat_map(char::escape_debug).collect();
-    Err(Invalid(format!("invalid {kind} name `{shown}`: use 1 to {chars_max} letters, digits, `-`, `_` or `.`, and do not begin with `.`")))
+    Err(Invalid(
+        format!("invalid {kind} name `{shown}`: use 1 to {chars_max} letters, digits, `-`, `_` or `.`, and do not begin with `.`").into(),
+    ))
 }
 
 wire_enum!(AdminRequest {

@@ -103,7 +103,7 @@ impl Directory {
 }
 
 fn level_error() -> DirectoryError {
-    DirectoryError::NotReady(format!("a conditional request needs feature level {APPLY_LEVEL}; upgrade and start every node"))
+    DirectoryError::NotReady(format!("a conditional request needs feature level {APPLY_LEVEL}; upgrade and start every node").into())
 }
 
 /// Only the administration service carries conditions. The decoder refuses them, so that no input can nest requests without a bound.

@@ -38,9 +38,9 @@ impl Directory {
         let Some(lease_ms) = settings.local_reads_ms.filter(|lease_ms| *lease_ms != 0) else { return Ok(()) };
 
         if lease_ms > LOCAL_READS_MS_MAX {
-            return Err(Invalid(format!("`local_reads` of `{name}` is {lease_ms} ms, but the limit is {LOCAL_READS_MS_MAX} ms")));
+            return Err(Invalid(format!("`local_reads` of `{name}` is {lease_ms} ms, but the limit is {LOCAL_READS_MS_MAX} ms").into()));
         }
-        let refusal = |reason: &str| Err(Invalid(format!("`{name}` cannot have `local_reads`: {reason}")));
+        let refusal = |reason: &str| Err(Invalid(format!("`{name}` cannot have `local_reads`: {reason}").into()));
         if id == self.primary_namespace().map_or(environment.primary_group, |(id, _)| id) {
             return refusal("it is the cluster's primary namespace; keep the data in another namespace");
         }
@@ -58,7 +58,7 @@ impl Directory {
         }
 
         if environment.feature_level < LOCAL_READS_LEVEL {
-            return Err(NotReady(format!("`local_reads` needs feature level {LOCAL_READS_LEVEL}; upgrade and start every node")));
+            return Err(NotReady(format!("`local_reads` needs feature level {LOCAL_READS_LEVEL}; upgrade and start every node").into()));
         }
         Ok(())
     }

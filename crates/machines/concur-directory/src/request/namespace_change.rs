@@ -33,7 +33,7 @@ impl NamespaceChange {
 /// The error of a request that names another id than its namespace has. Nodes of every release compare its text, so that must stay.
 pub fn replaced_error(name: &str, requested_id: GroupId) -> DirectoryError {
     let id = requested_id.0;
-    DirectoryError::NotFound(format!("the namespace `{name}` does not have the id {id}: it may have been removed and created again"))
+    DirectoryError::NotFound(format!("the namespace `{name}` does not have the id {id}: it may have been removed and created again").into())
 }
 
 wire_enum!(NamespaceChange { 0 => Update(update), 1 => Remove { force }, 2 => Cancel });

@@ -41,7 +41,7 @@ pub fn parse_backup_id(text: &str) -> Option<u64> {
 impl Directory {
     pub(crate) fn prepare_backup_record(&self, record: BackupRecord, environment: &Environment) -> Result<Option<Command>, DirectoryError> {
         if environment.feature_level < RECEIPT_LEVEL {
-            return Err(NotReady(format!("recording that needs feature level {RECEIPT_LEVEL}; upgrade and start every node")));
+            return Err(NotReady(format!("recording that needs feature level {RECEIPT_LEVEL}; upgrade and start every node").into()));
         }
 
         let record = match record {
@@ -89,7 +89,7 @@ impl Directory {
     /// Checks that the audit log has each of these backups, and leaves out those that it already shows as removed.
     fn existing_backups(&self, mut ids: BTreeSet<u64>) -> Result<BTreeSet<u64>, DirectoryError> {
         if !(1..=REMOVED_BACKUPS_MAX).contains(&ids.len()) {
-            return Err(Invalid(format!("name 1 to {REMOVED_BACKUPS_MAX} backups")));
+            return Err(Invalid(format!("name 1 to {REMOVED_BACKUPS_MAX} backups").into()));
         }
 
         let mut unknown = ids.clone();
@@ -104,10 +104,9 @@ impl Directory {
             }
         }
         match unknown.first() {
-            Some(&id) => Err(NotFound(format!(
-                "the audit log has no backup {}; see `concur backup list` or `concur audit receipt`",
-                format_backup_id(id)
-            ))),
+            Some(&id) => Err(NotFound(
+                format!("the audit log has no backup {}; see `concur backup list` or `concur audit receipt`", format_backup_id(id)).into(),
+            )),
             None => Ok(ids),
         }
     }

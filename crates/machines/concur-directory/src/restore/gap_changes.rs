@@ -29,7 +29,7 @@ impl Directory {
         environment: &Environment,
     ) -> Result<Option<Command>, DirectoryError> {
         if environment.feature_level < RESTORE_LEVEL {
-            return Err(NotReady(format!("recording a restore needs feature level {RESTORE_LEVEL}; upgrade and start every node")));
+            return Err(NotReady(format!("recording a restore needs feature level {RESTORE_LEVEL}; upgrade and start every node").into()));
         }
 
         let is_oversized = |gap: &RestoreGap| gap.namespace.len().max(gap.message.chars().count()) > GAP_TEXT_CHARS_MAX;
@@ -42,15 +42,15 @@ impl Directory {
             {
                 Err(Invalid(format!(
                     "the directory records at most {GAPS_MAX} gaps of {GAP_TEXT_CHARS_MAX} characters; accept those that `concur status` shows"
-                )))
+                ).into()))
             }
             RestoreGapChange::Record(_, gaps)
                 if environment.feature_level < RECEIPT_LEVEL && gaps.iter().any(|gap| gap.erasures().is_some()) =>
             {
-                Err(NotReady(format!("recording undone erasures needs feature level {RECEIPT_LEVEL}; upgrade and start every node")))
+                Err(NotReady(format!("recording undone erasures needs feature level {RECEIPT_LEVEL}; upgrade and start every node").into()))
             }
             RestoreGapChange::Record(_, gaps) if count_receipts(gaps) + count_receipts(self.restore_gaps()) > OPEN_RECEIPTS_MAX => {
-                Err(Invalid(format!("the directory records at most {OPEN_RECEIPTS_MAX} undone erasures; repeat the open ones")))
+                Err(Invalid(format!("the directory records at most {OPEN_RECEIPTS_MAX} undone erasures; repeat the open ones").into()))
             }
             // Below feature level 7, no namespace has such a gap.
             RestoreGapChange::DeclareAbsent(namespace, _) if self.undone_erasures(namespace).is_none() => Ok(None),

@@ -11,7 +11,7 @@ use crate::{
     NodeState, Placement, RegionRule,
 };
 use DirectoryError::{AlreadyExists, Conflict, Invalid, NotReady};
-use concur_core::GroupId;
+use concur_core::{GroupId, Remedy};
 use concur_peers::{Change, Configuration, Member, Newcomer};
 use std::collections::BTreeSet;
 
@@ -68,10 +68,13 @@ impl Directory {
             return Ok(Admission { command: Some(Command::AddNode(newcomer.clone())), last_incarnation: 0 });
         };
         if node.state == NodeState::Leaving && self.namespaces_on(name).next().is_none() {
-            return Err(NotReady(format!("the previous {name} is still leaving the cluster; `concur node list` shows what it waits for")));
+            return Err(NotReady(
+                Remedy::ListNodes
+                    .with(format!("the previous {name} is still leaving the cluster; `concur node list` shows what it waits for")),
+            ));
         }
         if !environment.availability.unreachable.contains(name) {
-            return Err(AlreadyExists(format!("another node named {name} is running")));
+            return Err(AlreadyExists(format!("another node named {name} is running").into()));
         }
         if !region.is_empty() && !node.region.is_empty() && *region != node.region {
             self.check_new_region(name, region)?;
@@ -99,19 +102,19 @@ impl Directory {
     ///
     /// [`DirectoryError::NotReady`] if the directory cannot record it yet, and other errors if the address is taken or invalid.
     pub fn prepare_move(&self, name: &str, peer: &str, boot: Boot, members: &Configuration) -> Result<Option<Command>, DirectoryError> {
-        let node = self.nodes.get(name).ok_or_else(|| NotReady(format!("the directory does not list {name}")))?;
+        let node = self.nodes.get(name).ok_or_else(|| NotReady(format!("the directory does not list {name}").into()))?;
         if node.peer.eq_ignore_ascii_case(peer) {
             return Ok(None);
         }
         if (1..node.incarnation).contains(&boot.incarnation) || self.is_fenced(name, boot) {
-            return Err(AlreadyExists(format!("{name} has since started with newer data, at {}", node.peer)));
+            return Err(AlreadyExists(format!("{name} has since started with newer data, at {}", node.peer).into()));
         }
         self.check_addresses(&Newcomer { name: name.into(), peer: peer.into(), ..Newcomer::default() })?;
         if members.level < NODE_MOVE_LEVEL {
-            return Err(NotReady(format!(
+            return Err(NotReady(Remedy::Reconfigure.with(format!(
                 "{name} had the address {}: start it with that, upgrade every node, or run `concur member move {name} {peer}`",
                 node.peer
-            )));
+            ))));
         }
         Ok(Some(Command::MoveNode { name: name.into(), peer: peer.into(), boot }))
     }
@@ -211,10 +214,10 @@ impl Directory {
         let restricts_regions = update.regions.as_ref().is_some_and(|rule| *rule != RegionRule::Anywhere);
         let chooses_members = update.placement.is_some() || update.members.is_some() || update.observers.iter().flatten().next().is_some();
         if self.is_on_every_node(id) && (restricts_regions || chooses_members) {
-            return Err(Invalid(format!(
+            return Err(Invalid(Remedy::SetVoters.with(format!(
                 "in a cluster started with --nodes, every node holds `{name}`; choose its voters with --voters, or create another \
                  namespace for data that needs a placement"
-            )));
+            ))));
         }
         Ok(())
     }
@@ -280,11 +283,11 @@ impl Directory {
                 continue;
             };
             // The applicant shows this reason to anybody, so it names no tenant.
-            return Err(AlreadyExists(format!(
+            return Err(AlreadyExists(Remedy::AddRegion.with(format!(
                 "{name} had the region {}, and a namespace on it {obstacle}. Start it there, describe {region} with `concur region add`, or \
                  run `concur node remove {name} --force`",
                 self.nodes[name].region
-            )));
+            ))));
         }
         Ok(())
     }

@@ -41,7 +41,7 @@ fn route_is_not_moved_while_the_quorums_of_a_shard_change() {
     update.placement = Some(Placement::Pinned);
     let request = DirectoryRequest::change_keyspace("players", KeyspaceChange::Update { prefix: None, update });
     let error = model.send(request.if_unchanged(&model.view())).unwrap_err();
-    assert_eq!(error, DirectoryError::NotReady(format!("{} is changing its quorums (by region); retry in a moment", shards[1])));
+    assert_eq!(error, DirectoryError::NotReady(format!("{} is changing its quorums (by region); retry in a moment", shards[1]).into()));
 }
 
 #[test]

@@ -6,7 +6,7 @@ use crate::config::{GroupOptions, NodeConfig};
 use crate::error::{NodeError, PERMISSION_ADVICE, io};
 use crate::records::contents::FirstStart;
 use crate::records::files::{ENROLMENT_FILE, GROUPS, JOINED};
-use concur_core::{Ordering, ReplicaSet};
+use concur_core::{ErrorMessage, Ordering, Remedy, ReplicaSet};
 use concur_store::dir::{DataDir, write_atomic};
 use std::fmt::Write;
 use std::path::Path;
@@ -91,10 +91,8 @@ pub fn finish_recovery(dir: &DataDir) -> Result<(), NodeError> {
 /// Rejects a directory with an unfinished recovery, because some of its groups may still belong to the old cluster.
 pub(crate) fn check_recovery_finished(data_dir: &Path) -> Result<(), NodeError> {
     if is_recovery_unfinished(data_dir) {
-        return Err(invalid_data_error(
-            data_dir,
-            "a forced recovery of it was interrupted or is still running. Run `concur recover` again",
-        ));
+        let reason = "a forced recovery of it was interrupted or is still running. Run `concur recover` again";
+        return Err(invalid_data_error(data_dir, Remedy::RepeatRecovery.with(reason)));
     }
     Ok(())
 }
@@ -112,8 +110,8 @@ pub(crate) fn check_join_record(dir: &mut DataDir, has_join_record: bool) -> Res
     Err(invalid_data_error(&JOINED.path(dir.root()), reason))
 }
 
-pub(crate) fn invalid_data_error(path: &Path, reason: &str) -> NodeError {
-    io(path.display().to_string())(std::io::Error::new(std::io::ErrorKind::InvalidData, reason))
+pub(crate) fn invalid_data_error(path: &Path, reason: impl Into<ErrorMessage>) -> NodeError {
+    io(path.display().to_string())(std::io::Error::new(std::io::ErrorKind::InvalidData, reason.into()))
 }
 
 /// Compares the configured cluster description with the one recorded in the directory, or records it at the first start. After a

@@ -21,12 +21,12 @@ pub(crate) fn fix_region(dir: &mut DataDir, config: &mut NodeConfig) -> Result<(
                 "this node is in the region {recorded}, but its file or flags say {region}. A node's region cannot change: start it with \
                  {recorded}. To relocate it, first remove it from the running cluster, and only then add it again with an empty data directory"
             );
-            return Err(invalid_data_error(dir.root(), &reason));
+            return Err(invalid_data_error(dir.root(), reason));
         }
         None if region.is_empty() => {}
         None if !is_valid_region(region) => {
             let reason = format!("cannot record the region: its name has control characters or more than {REGION_BYTES_MAX} bytes");
-            return Err(invalid_data_error(dir.root(), &reason));
+            return Err(invalid_data_error(dir.root(), reason));
         }
         None => dir.set_marker(REGION_MARKER, region)?,
     }

@@ -265,9 +265,9 @@ impl DirectoryHandle {
         if let AdminRequest::CreateNamespace { id, name, kind, .. } = &request {
             if !kind.is_empty() && !self.0.other_kinds.contains(&kind.as_str()) {
                 let kinds = self.0.other_kinds.join(", ");
-                return Err(DirectoryError::Invalid(format!(
-                    "this node does not know that kind of namespace; it knows stores and: {kinds}"
-                )));
+                return Err(DirectoryError::Invalid(
+                    format!("this node does not know that kind of namespace; it knows stores and: {kinds}").into(),
+                ));
             }
             // Nodes that share no namespace with the others are not in the directory, but this node's configuration may list them.
             let is_unlisted = |id| !directory.removed_ids.contains(id) && !directory.namespaces.contains_key(id);
@@ -275,7 +275,9 @@ impl DirectoryHandle {
                 && directory.namespace(name).is_none()
                 && self.0.node.config.declared_cluster.is_none()
             {
-                return Err(DirectoryError::AlreadyExists(format!("the namespace `{name}` already exists in the configuration file")));
+                return Err(DirectoryError::AlreadyExists(
+                    format!("the namespace `{name}` already exists in the configuration file").into(),
+                ));
             }
             if !super::is_created_by_directory(*id, name) || is_directory_id(*id) {
                 return Err(DirectoryError::Invalid("the id of a new namespace must be random".into()));
@@ -290,7 +292,7 @@ impl DirectoryHandle {
         }
         // A static cluster has a directory only if it was dynamic before. Its namespaces could not even end the order's epoch.
         if matches!(request.without_condition(), AdminRequest::OrderQuorums { .. }) && !self.0.node.config.dynamic_membership {
-            return Err(DirectoryError::Impossible(concur_peers::ChangeError::Static.to_string()));
+            return Err(DirectoryError::Impossible(concur_peers::ChangeError::Static.to_string().into()));
         }
         if self.0.custom_default_kind.is_some() {
             check_custom_settings(directory, &request)?;
@@ -359,7 +361,7 @@ impl DirectoryHandle {
     async fn found_directory(&self, snapshot: &NodeSnapshot, deadline: Instant) -> Result<(), AdminError> {
         let context = &self.0;
         let not_ready =
-            |reason: &dyn std::fmt::Display| DirectoryError::NotReady(format!("cannot found the cluster's directory: {reason}"));
+            |reason: &dyn std::fmt::Display| DirectoryError::NotReady(format!("cannot found the cluster's directory: {reason}").into());
         let primary = snapshot.groups.get(&context.configured_primary());
         let primary = primary.ok_or_else(|| not_ready(&"this node is not a member of the primary namespace; send the request to one"))?;
         loop {
@@ -428,7 +430,7 @@ fn check_custom_settings(directory: &Directory, request: &AdminRequest) -> Resul
     };
     if kind.is_some_and(String::is_empty) && (settings.quota_bytes.is_some() || settings.own_port().is_some()) {
         let reason = format!("the namespace `{name}` is a custom state machine, which has no quota and no port of its own");
-        return Err(DirectoryError::Invalid(reason));
+        return Err(DirectoryError::Invalid(reason.into()));
     }
     Ok(())
 }

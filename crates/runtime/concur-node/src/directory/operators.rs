@@ -39,7 +39,7 @@ impl DirectoryHandle {
     /// Names the remedy if the level is too low.
     pub async fn require_operators(&self) -> Result<(), DirectoryError> {
         let reason = || format!("operators need feature level {OPERATOR_LEVEL} in the directory; upgrade and start every node first");
-        if self.supports_operators().await { Ok(()) } else { Err(DirectoryError::NotReady(reason())) }
+        if self.supports_operators().await { Ok(()) } else { Err(DirectoryError::NotReady(reason().into())) }
     }
 
     /// Bootstraps the directory ahead of a request, and returns whether it [supports operators](Self::supports_operators).
@@ -112,7 +112,7 @@ impl DirectoryHandle {
             self.0.read().await?;
             if self.directory_level().await < STRICT_ACCESS_LEVEL {
                 let reason = format!("strict access needs feature level {STRICT_ACCESS_LEVEL}; upgrade and start every node first");
-                return Err(DirectoryError::NotReady(reason).into());
+                return Err(DirectoryError::NotReady(reason.into()).into());
             }
         }
 

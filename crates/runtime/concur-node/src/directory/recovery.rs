@@ -96,7 +96,7 @@ impl DirectoryHandle {
     async fn order_peer(&self, node: &str, address: &str, order: &RecoveryOrder) -> Result<(), DirectoryError> {
         match timeout(ORDER_TIMEOUT, self.0.peer_client.query(address, order)).await {
             Ok(Some(failure)) => failure.map_or(Ok(()), Err),
-            _ => Err(NotReady(format!("{node} has stopped responding; repeat the command"))),
+            _ => Err(NotReady(format!("{node} has stopped responding; repeat the command").into())),
         }
     }
 
@@ -180,7 +180,9 @@ impl DirectoryHandle {
         let connected = self.0.control.snapshot().await.map_err(|error| self.failure(error))?.connected_nodes;
         let is_connected = |name: &str| connected.contains(&member_id(self.0.node.local_identity.link_cluster_id, name));
         match tried.iter().find(|(name, _)| !addresses.contains_key(name) && is_connected(name)) {
-            Some((name, _)) => Err(NotReady(format!("{name} is running, but does not report its directory; upgrade or stop it, or retry"))),
+            Some((name, _)) => {
+                Err(NotReady(format!("{name} is running, but does not report its directory; upgrade or stop it, or retry").into()))
+            }
             None => Ok(Survey { reports, addresses }),
         }
     }
@@ -230,6 +232,6 @@ impl DirectoryHandle {
     }
 
     fn failure(&self, reason: impl std::fmt::Display) -> DirectoryError {
-        NotReady(format!("the recovery is incomplete at {}: {reason}; repeat the command", self.0.name()))
+        NotReady(format!("the recovery is incomplete at {}: {reason}; repeat the command", self.0.name()).into())
     }
 }

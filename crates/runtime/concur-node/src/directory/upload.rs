@@ -39,10 +39,12 @@ impl DirectoryHandle {
     pub async fn begin_upload(&self, request: RestoreRequest, size_bytes: u64) -> Result<Upload, AdminError> {
         let node = self.node_name();
         if !self.restore_nodes(&request).await?.contains(node) {
-            return Err(Invalid(format!("{node} will not be a voter of `{}`, so it may not receive its snapshot", request.name)).into());
+            return Err(
+                Invalid(format!("{node} will not be a voter of `{}`, so it may not receive its snapshot", request.name).into()).into()
+            );
         }
         let lock = tokio::time::timeout(self.0.timeout(), self.0.upload_lock.clone().lock_owned()).await;
-        let lock = lock.map_err(|_| NotReady(format!("{node} is receiving another snapshot; retry later")))?;
+        let lock = lock.map_err(|_| NotReady(format!("{node} is receiving another snapshot; retry later").into()))?;
         let is_planned_id =
             request.replaces.map_or(super::is_created_by_directory(request.id, &request.name), |id| id.is_related_to(request.id));
         if !is_planned_id || self.seed_path(request.id).exists() {
@@ -50,9 +52,9 @@ impl DirectoryHandle {
         }
         let free_bytes = concur_store::free_bytes_in(&self.0.node.config.data_dir).unwrap_or(u64::MAX);
         if free_bytes / SPACE_FACTOR < size_bytes {
-            return Err(Impossible(format!(
-                "{node} has {free_bytes} bytes free, but needs {SPACE_FACTOR} times the snapshot's {size_bytes}"
-            ))
+            return Err(Impossible(
+                format!("{node} has {free_bytes} bytes free, but needs {SPACE_FACTOR} times the snapshot's {size_bytes}").into(),
+            )
             .into());
         }
         Ok(Upload { directory: self.clone(), request, is_proposed: false, _lock: lock })

@@ -6,7 +6,7 @@ use crate::directory::is_created_by_directory;
 use crate::error::{NodeError, io};
 use crate::ids::{directory_history_of, group_id, is_directory_id};
 use crate::peers::{GrpcChannel, MembershipReport};
-use concur_core::{GroupId, Wire};
+use concur_core::{ErrorMessage, GroupId, Remedy, Wire};
 use concur_directory::{HistoryRelation, Lineage};
 use concur_peers::{Configuration, FEATURE_LEVEL};
 use concur_proto::concur::peer::v1::peer_client::PeerClient;
@@ -72,15 +72,15 @@ impl JoinRecord {
             is_created_by_directory(group.id, &group.namespace) || (has_directory && !is_directory_id(group.id) && !is_primary)
         };
         if !concur_directory::may_join_with_empty_disk(groups.iter().filter_map(|group| Some((role_in(group)?, can_start_later(group))))) {
-            return Err(QueryError::Retryable(format!(
+            return Err(QueryError::Retryable(Remedy::ReplaceMember.with(format!(
                 "{name} is a voter in this cluster, but this data directory is empty, so its earlier votes would be lost. Restore its data \
                 directory, or run `concur member replace {name}` to rebuild it from its peers"
-            )));
+            ))));
         }
         // The directory tells the node to host its own namespaces.
         groups.retain(|group| !is_created_by_directory(group.id, &group.namespace) && !needs_old_disk(group));
         if groups.is_empty() {
-            return Err(QueryError::Retryable(format!("the cluster's directory does not list {name} yet")));
+            return Err(QueryError::Retryable(format!("the cluster's directory does not list {name} yet").into()));
         }
         Ok(Self { link_cluster_id, requested_name: query.name.to_owned(), name, groups })
     }
@@ -100,7 +100,7 @@ impl JoinRecord {
 impl MembershipQuery<'_> {
     async fn run(&self) -> Result<(JoinRecord, Option<Lineage>), NodeError> {
         let deadline = Instant::now() + JOIN_TIMEOUT;
-        let mut reason = "no other members are configured: list them with --initial-cluster".to_owned();
+        let mut reason = ErrorMessage::from("no other members are configured: list them with --initial-cluster");
         let mut logged_reasons = BTreeSet::new();
         let (mut namespaces, mut stable_since) = (Vec::new(), Instant::now());
         loop {
@@ -127,7 +127,7 @@ impl MembershipQuery<'_> {
                     QueryError::Permanent(reason) => return Err(NodeError::Join { why: reason }),
                     QueryError::Retryable(reason) => reason,
                 };
-                if logged_reasons.insert(reason.clone()) {
+                if logged_reasons.insert(reason.text.clone()) {
                     tracing::warn!("not joined yet: {reason}");
                 }
             }
@@ -145,7 +145,7 @@ impl MembershipQuery<'_> {
             Some(cluster) => self.evaluate(cluster, &mut replies),
             None => Err(errors.pop().ok_or("no other members are listed")?),
         };
-        result.map_err(|(QueryError::Permanent(reason) | QueryError::Retryable(reason))| reason)
+        result.map_err(|(QueryError::Permanent(reason) | QueryError::Retryable(reason))| reason.text)
     }
 
     /// Keeps the replies of one cluster and history, and builds the join record from them.
@@ -166,7 +166,7 @@ impl MembershipQuery<'_> {
                 query_peer(self.dialer, address, self.name, self.token, own_addresses(self.own_address)),
             )
             .await;
-            response.unwrap_or_else(|_| Err(QueryError::Retryable(format!("{address} did not respond"))))
+            response.unwrap_or_else(|_| Err(QueryError::Retryable(format!("{address} did not respond").into())))
         });
         let (mut replies, mut errors) = (Vec::new(), Vec::new());
         for response in join_all(responses).await {
@@ -200,7 +200,7 @@ impl MembershipQuery<'_> {
 /// Keeps the replies of the history that a new disk should join, and returns its lineage unless no member has sent one.
 fn select_history(replies: &mut Vec<ClusterReply>) -> Result<Option<Lineage>, QueryError> {
     let lineages: Result<Vec<_>, _> = replies.iter().map(|reply| decode_lineage(&reply.lineage)).collect();
-    let lineages = lineages.map_err(QueryError::Permanent)?;
+    let lineages = lineages.map_err(|reason| QueryError::Permanent(reason.into()))?;
     let rank = |lineage: &&Lineage| (!lineage.is_blank, lineage.recoveries.len(), lineage.founders.len());
     let Some(mut newest) = lineages.iter().flatten().max_by_key(rank).cloned() else { return Ok(None) };
     for other in lineages.iter().flatten().filter(|other| !other.is_blank) {
@@ -274,7 +274,7 @@ pub(crate) async fn query_configurations(
                 configurations: reply.groups.iter().filter_map(decode_configuration).collect(),
             })
         }
-        Ok(Err(QueryError::Permanent(reason) | QueryError::Retryable(reason))) => Err(reason),
+        Ok(Err(QueryError::Permanent(reason) | QueryError::Retryable(reason))) => Err(reason.text),
         Err(_) => Err("no response".into()),
     }
 }
@@ -300,7 +300,8 @@ pub(super) async fn query_peer(
     token: &str,
     peer_addresses: Vec<String>,
 ) -> Result<ClusterReply, QueryError> {
-    let channel = GrpcChannel::connect(dialer, address).await.map_err(|error| QueryError::Retryable(format!("{address}: {error}")))?;
+    let channel =
+        GrpcChannel::connect(dialer, address).await.map_err(|error| QueryError::Retryable(format!("{address}: {error}").into()))?;
     let request = ClusterRequest { name: name.into(), token: token.into(), peers: peer_addresses, level: FEATURE_LEVEL };
     match PeerClient::new(channel).cluster(request).await {
         Ok(reply) => Ok(reply.into_inner()),
@@ -320,8 +321,8 @@ fn own_addresses(own_address: &str) -> Vec<String> {
 }
 
 pub(super) enum QueryError {
-    Permanent(String),
-    Retryable(String),
+    Permanent(ErrorMessage),
+    Retryable(ErrorMessage),
 }
 
 #[cfg(test)]

@@ -17,7 +17,7 @@ use crate::error::NodeError;
 use crate::join::{JoinRecord, MembershipQuery};
 use crate::queries::enrolment::{AnnounceQuery, AuthenticationQuery, NodeStateQuery, query_member};
 use concur_core::internal::fnv1a;
-use concur_core::{ReplicaId, ReplicaSet, Wire};
+use concur_core::{Remedy, ReplicaId, ReplicaSet, Wire};
 use concur_directory::{
     BootstrapRecord, Census, DIRECTORY_NAME, DiskState, EmptyNode, HistoryRelation, Lineage, NodeState, Presence, StartIntent, StartPolicy,
     StartStep, StartingNode,
@@ -246,7 +246,7 @@ impl<'a> Enrolment<'a> {
                          stop it before you copy its data",
                         disk.name
                     );
-                    return Err(invalid_data_error(&self.config.data_dir, &reason));
+                    return Err(invalid_data_error(&self.config.data_dir, reason));
                 }
                 (step, _) => unreachable!("a node with a list and data has the step {step:?}"),
             }
@@ -318,9 +318,8 @@ impl<'a> Enrolment<'a> {
             sleep(POLL_INTERVAL_MAX).await;
         }
         if !self.is_listed() {
-            return Err(NodeError::Join {
-                why: "it has retired, and the cluster has removed it. To add it again, list it in --nodes".into(),
-            });
+            let reason = "it has retired, and the cluster has removed it. To add it again, list it in --nodes";
+            return Err(NodeError::Join { why: Remedy::EditNodeList.with(reason) });
         }
         tracing::warn!("this node had retired, and the cluster has removed it: erasing its data to join as a new node");
         self.record.erase_data(dir.root())

@@ -72,6 +72,6 @@ impl StoredCluster {
             Some(_) if self.has_unnamed_group => "it was restored with further namespaces: list them in --config, without members".into(),
             Some(_) => return Ok(()),
         };
-        Err(invalid_data_error(&config.data_dir, &format!("--nodes cannot adopt this data: {reason}")))
+        Err(invalid_data_error(&config.data_dir, format!("--nodes cannot adopt this data: {reason}")))
     }
 }

@@ -1,7 +1,8 @@
 //! The checks that the snapshots of several namespaces fit together.
 
 use super::merge::MergedBackup;
-use super::{Manifest, ManifestEntry, SavedBackup, invalid};
+use super::{Manifest, ManifestEntry, SavedBackup};
+use concur_core::Remedy;
 use concur_directory::{RestoreGap, RestoreGapKind, RouteOrigin, keyspace_of_shard};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,11 +20,12 @@ impl MergedBackup<'_> {
         let copy_gaps = self.writable_copy_sources(|(source_backup, source), (target_backup, target)| {
             !std::ptr::eq(source_backup, target_backup) || source.effective_origin() == target.origin
         });
+        let refusal = |text| std::io::Error::new(std::io::ErrorKind::InvalidData, Remedy::AllowMixedCuts.with(text));
         if let Some(gap) = self.mixed_cuts().first() {
-            let remedy = "name backups of one cut, such as those of an earlier run, or accept that with --allow-mixed-cuts";
-            return Err(invalid(format!("{}; {remedy}", gap.message)));
+            let advice = "name backups of one cut, such as those of an earlier run, or accept that with --allow-mixed-cuts";
+            return Err(refusal(format!("{}; {advice}", gap.message)));
         }
-        copy_gaps.first().map_or(Ok(()), |gap| Err(invalid(format!("{}; restoring both needs --allow-mixed-cuts", gap.message))))
+        copy_gaps.first().map_or(Ok(()), |gap| Err(refusal(format!("{}; restoring both needs --allow-mixed-cuts", gap.message))))
     }
 
     /// One gap for each scope whose snapshots are from different cuts.

@@ -17,7 +17,7 @@ use crate::restore::ownership::OwnerGuard;
 use crate::restore::root_password::{RootPassword, check_no_references, refusal};
 use crate::restore::{CACHE_BYTES, OfflineError, begin_history, group_id, namespace_name, state_summary};
 use bytes::Bytes;
-use concur_core::{BootCount, Config, Corrupt, Epoch, GroupId, Ordering, ReplicaId, StateMachine, Strategy};
+use concur_core::{BootCount, Config, Corrupt, Epoch, GroupId, Ordering, Remedy, ReplicaId, StateMachine, Strategy};
 use concur_directory::{AuditEntry, History, UndoneErasures, UnknownErasures};
 use concur_kv::{Kv, Revision, write_offline_successor_state};
 use concur_kv_service::{RootState, replace_root_reference};
@@ -233,9 +233,9 @@ fn recover_groups(
     if opens_cluster {
         let effect = "this node lacks the protected primary namespace, so the new cluster is open: trees and machines need no login";
         if !options.accept_open {
-            let remedy =
+            let advice =
                 "Recover an up-to-date member of the primary namespace, restore a backup, or run `concur recover` with --accept-open";
-            return Err(refusal(format!("{effect}. {remedy}")));
+            return Err(refusal(Remedy::AcceptOpen.with(format!("{effect}. {advice}"))));
         }
         warnings.push(effect.into());
     }
@@ -310,7 +310,7 @@ fn check_quorum_loss(
          --ignore-quorum",
         quorums.join(", ")
     );
-    Err(NodeError::Io { what: "nothing was recovered".into(), source: std::io::Error::other(reason) })
+    Err(NodeError::Io { what: "nothing was recovered".into(), source: std::io::Error::other(Remedy::IgnoreQuorum.with(reason)) })
 }
 
 fn divergence_error(namespace: &str) -> NodeError {
@@ -318,7 +318,7 @@ fn divergence_error(namespace: &str) -> NodeError {
         "this node's state of {namespace} has diverged from the other members'. Recover another node, or restore a backup. To keep this \
          state, run `concur recover` with --accept-divergence"
     );
-    NodeError::Io { what: "nothing was recovered".into(), source: std::io::Error::other(reason) }
+    NodeError::Io { what: "nothing was recovered".into(), source: std::io::Error::other(Remedy::AcceptDivergence.with(reason)) }
 }
 
 fn panic_error(payload: &(dyn std::any::Any + Send)) -> NodeError {

@@ -1,7 +1,7 @@
 //! The residency rule of a restored namespace: the regions that its snapshot allows, unless the operator overrides them.
 
 use super::{OfflineError, RootPassword};
-use concur_core::ReplicaSet;
+use concur_core::{Remedy, ReplicaSet};
 use concur_node::{GroupOptions, NodeConfig, RegionRule};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -108,7 +108,7 @@ pub(super) fn check_voters(
         member.name,
         override_hint(name)
     );
-    let error = std::io::Error::new(std::io::ErrorKind::PermissionDenied, message);
+    let error = std::io::Error::new(std::io::ErrorKind::PermissionDenied, Remedy::OverrideResidency.with(message));
     Err(concur_node::io(format!("cannot restore {}", path.display()))(error).into())
 }
 

@@ -3,6 +3,7 @@
 
 use super::OfflineError;
 use bytes::Bytes;
+use concur_core::{ErrorMessage, Remedy};
 use concur_kv_service::auth::reproducible_hash;
 use std::fmt;
 use std::io::{self, BufRead};
@@ -45,23 +46,23 @@ pub fn read_password_line(input: impl BufRead) -> io::Result<String> {
 }
 
 /// Fails unless no namespace needs a new password.
-pub(crate) fn check_no_references(namespaces: &[String], remedy: &str) -> Result<(), OfflineError> {
+pub(crate) fn check_no_references(namespaces: &[String], advice: &str) -> Result<(), OfflineError> {
     if namespaces.is_empty() {
         return Ok(());
     }
-    Err(refusal(format!(
+    Err(refusal(Remedy::SetRootPassword.with(format!(
         "`root` of {} has the operator's password by reference, but the new cluster would have no protected primary namespace with that \
-         password. {remedy}",
+         password. {advice}",
         namespaces.join(", ")
-    )))
+    ))))
 }
 
 pub(super) fn open_cluster_error() -> OfflineError {
     let reason = "the cluster was protected, but its primary namespace has no snapshot, so anybody could administer the new one. Restore \
                   every member with the same new password for the operator `root`, in --root-password or --root-password-stdin";
-    refusal(reason.into())
+    refusal(Remedy::SetRootPassword.with(reason))
 }
 
-pub(crate) fn refusal(reason: String) -> OfflineError {
+pub(crate) fn refusal(reason: ErrorMessage) -> OfflineError {
     concur_node::io("nothing was changed")(std::io::Error::new(std::io::ErrorKind::InvalidInput, reason)).into()
 }

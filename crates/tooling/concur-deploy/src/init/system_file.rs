@@ -41,7 +41,7 @@ fn read_original(text: &str) -> Result<System, Error> {
         system.security.client.auto |= !system.security.client.has_certificate();
         system.insecure = true;
     });
-    let system = document.into_system().map_err(|error| Error::invalid(format!("the file is not a valid system\n{error}")))?;
+    let system = document.into_system().map_err(|error| Error::invalid(format!("the file is not a valid system\n{}", error.message())))?;
 
     // In a node list, these would be placed differently.
     let has_placements = !system.observers.is_empty() || !system.namespaces.is_empty();

@@ -5,6 +5,7 @@ use super::geography::Intent;
 use super::node_set::{NodeSet, minority_max};
 use crate::{Availability, Directory, DirectoryError, NAMESPACES_PER_NODE_MAX, NamespaceSpec, Placement, Survival};
 use DirectoryError::Impossible;
+use concur_core::{ErrorMessage, Remedy};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
@@ -38,7 +39,7 @@ pub(crate) fn choose_voters(
     let voters = match planner.choose(&choice) {
         Err(Impossible(reason)) if can_spare_voter => planner.choose_with_standby(&choice, availability).ok_or_else(|| {
             let names = Vec::from_iter(availability.standby.iter().cloned()).join(", ");
-            Impossible(format!("{reason}. It may help to start the unreachable nodes: {names}"))
+            Impossible(ErrorMessage { text: format!("{reason}. It may help to start the unreachable nodes: {names}"), ..reason })
         })?,
         result => result?,
     };
@@ -234,11 +235,11 @@ impl Planner<'_> {
         let labelled = choice.allowed.minus(self.geography.unlabelled);
         let region_count = self.geography.regions.domains.iter().filter(|region| region.intersects(labelled)).count();
         if choice.intent.survive != Survival::Region || region_count != 2 {
-            return Impossible(reason);
+            return Impossible(reason.into());
         }
-        Impossible(format!(
+        Impossible(Remedy::PlanPlacement.with(format!(
             "{reason}. With two regions, use --survive either-region, which needs two nodes in each, and one node at a third site that \
              gets none of the namespace's data"
-        ))
+        )))
     }
 }

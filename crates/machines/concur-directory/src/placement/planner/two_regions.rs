@@ -19,21 +19,27 @@ const VOTERS_PER_HOME: u32 = 2;
 impl Planner<'_> {
     pub(super) fn choose_two_pairs(&self, choice: &Choice<'_>) -> Result<NodeSet, DirectoryError> {
         let Some(homes) = self.best_homes(choice, true) else {
-            return Err(Impossible(format!(
-                "surviving either region takes two regions that each have two nodes which are active, reachable and allowed, and such \
+            return Err(Impossible(
+                format!(
+                    "surviving either region takes two regions that each have two nodes which are active, reachable and allowed, and such \
                  nodes are: {}; add nodes",
-                self.list(choice.usable.minus(self.geography.unlabelled))
-            )));
+                    self.list(choice.usable.minus(self.geography.unlabelled))
+                )
+                .into(),
+            ));
         };
 
         let cannot_vote = NodeSet::union_of([self.departing_nodes(), self.without_disk, self.learners]);
         let third_sites = self.all_nodes().minus(NodeSet::union_of(homes)).minus(self.geography.unlabelled).minus(cannot_vote);
         if third_sites.is_empty() || self.takes_third_site(choice, homes) {
             let [first, second] = homes.map(|home| self.geography.domains.region_of(self.labels[home.lowest()]));
-            return Err(Impossible(format!(
-                "surviving either region needs an active node at a third site, outside {first} and {second}, so that the directory \
+            return Err(Impossible(
+                format!(
+                    "surviving either region needs an active node at a third site, outside {first} and {second}, so that the directory \
                  survives and can break the tie; add one with its own region. It gets none of the namespace's data"
-            )));
+                )
+                .into(),
+            ));
         }
 
         let pair_in = |home: NodeSet| {

@@ -8,7 +8,7 @@ use crate::{
     Placement, Survival,
 };
 use DirectoryError::{AlreadyExists, Conflict, Impossible, Invalid, NotReady};
-use concur_core::GroupId;
+use concur_core::{GroupId, Remedy};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The directory's feature level from which it has successions.
@@ -25,7 +25,7 @@ impl Directory {
     pub fn restore_nodes(&self, request: &RestoreRequest, environment: &Environment) -> Result<BTreeSet<String>, DirectoryError> {
         let voters = self.plan_restore(request, environment)?.voters;
         let nodes: BTreeSet<String> = voters.into_iter().filter(|node| self.is_running(node, &environment.availability)).collect();
-        let error = || Impossible(format!("no node that may hold `{}` is reachable; add one in an allowed region", request.name));
+        let error = || Impossible(format!("no node that may hold `{}` is reachable; add one in an allowed region", request.name).into());
         Some(nodes).filter(|nodes| !nodes.is_empty()).ok_or_else(error)
     }
 
@@ -78,9 +78,9 @@ impl Directory {
         let ((predecessor, namespace), availability) = (self.require_namespace(name)?, &environment.availability);
         self.check_succession(id, name, environment)?;
         if !ignores_quorum && self.quorum_loss(namespace, availability, environment.find_strategy).is_none() {
-            return Err(NotReady(format!(
+            return Err(NotReady(Remedy::IgnoreQuorum.with(format!(
                 "a quorum of the voters of `{name}` is reachable, so it needs no recovery. If it still cannot serve, pass --ignore-quorum"
-            )));
+            ))));
         }
         // A successor may be lost before it has a second member.
         let mut groups = Vec::from_iter(self.former_groups(name).chain([(predecessor, namespace)]));
@@ -89,10 +89,11 @@ impl Directory {
         let unlisted = node.clone().filter(|node| groups.is_empty() && self.recovery.history.0 > 0 && self.is_running(node, availability));
         groups.extend(unlisted.is_some().then_some((predecessor, namespace)));
         let Some((group, copied)) = groups.into_iter().max_by_key(|(_, group)| group.configuration.history) else {
-            return Err(Impossible(match node {
+            let reason = match node {
                 Some(node) => format!("`{}` is not a reachable node with a copy of `{name}`", node.escape_debug()),
                 None => format!("no reachable node has a copy of `{name}`; start one of its members, or run `concur restore`"),
-            }));
+            };
+            return Err(Impossible(reason.into()));
         };
         let mut succession = self.plan_replacement(predecessor, SeedSource::Copy { group, node, accepts_open }, wall_ms, environment)?;
         succession.awaited.extend(self.survivors(copied, availability).cloned().chain(unlisted));
@@ -103,18 +104,23 @@ impl Directory {
         let (_, namespace) = self.require_namespace(&name)?;
         self.check_no_succession(&name)?;
         if matches!(namespace.lifecycle, Lifecycle::Creating(_)) {
-            return Err(NotReady(format!("`{name}` has not started yet, and may need its former copies")));
+            return Err(NotReady(format!("`{name}` has not started yet, and may need its former copies").into()));
         }
         let has_copies = self.former_groups(&name).any(|(id, _)| self.successions.unreleased_ids.contains(&id));
         if has_copies && self.lacks_quorum(namespace, &environment.availability) {
-            return Err(NotReady(format!("`{name}` has no quorum, and may need its former copies; start its voters, or recover it first")));
+            return Err(NotReady(
+                format!("`{name}` has no quorum, and may need its former copies; start its voters, or recover it first").into(),
+            ));
         }
         Ok(has_copies.then_some(Command::ReleaseFormerCopies { name }))
     }
 
     pub(crate) fn check_no_succession(&self, name: &str) -> Result<(), DirectoryError> {
         self.succession(name).map_or(Ok(()), |(_, succession)| {
-            Err(NotReady(format!("`{name}` is being {}; wait, or run `concur namespace cancel {name}`", succession.participle())))
+            Err(NotReady(
+                Remedy::CancelChange
+                    .with(format!("`{name}` is being {}; wait, or run `concur namespace cancel {name}`", succession.participle())),
+            ))
         })
     }
 
@@ -126,13 +132,15 @@ impl Directory {
         if environment.feature_level < SUCCESSION_LEVEL {
             return Err(NotReady(format!(
                 "recovering or restoring a namespace needs feature level {SUCCESSION_LEVEL} in the directory; upgrade and start every node"
-            )));
+            ).into()));
         }
         if self.is_paused() {
-            return Err(NotReady("the recovered directory is paused; run `concur namespace recover @directory --resume` first".into()));
+            return Err(NotReady(
+                Remedy::ResumeDirectory.with("the recovered directory is paused; run `concur namespace recover @directory --resume` first"),
+            ));
         }
         if self.is_id_used(id) {
-            return Err(AlreadyExists(format!("the new id of `{name}` has been used before; the order may have been withdrawn")));
+            return Err(AlreadyExists(format!("the new id of `{name}` has been used before; the order may have been withdrawn").into()));
         }
         self.check_no_succession(name)
     }
@@ -151,7 +159,7 @@ impl Directory {
                 return Err(crate::replaced_error(&name, replaced_id));
             }
             if (&namespace.configuration.kind, namespace.is_per_key) != (&saved.kind, is_per_key) {
-                return Err(Invalid(format!("the snapshot has another kind or order than `{name}`; restore it under a new name")));
+                return Err(Invalid(format!("the snapshot has another kind or order than `{name}`; restore it under a new name").into()));
             }
             self.plan_replacement(predecessor, source, wall_ms, environment)?
         } else {
@@ -178,7 +186,7 @@ impl Directory {
         match &namespace.lifecycle {
             Lifecycle::Creating(commands) => succession.initial_commands.clone_from(commands),
             Lifecycle::Ready => {}
-            Lifecycle::Erasing | Lifecycle::Abandoned => return Err(NotReady(format!("`{}` is being erased", namespace.name))),
+            Lifecycle::Erasing | Lifecycle::Abandoned => return Err(NotReady(format!("`{}` is being erased", namespace.name).into())),
         }
         let may_stay = |node: &String| {
             let stays = self.nodes.get(node).is_some_and(|node| node.state != NodeState::Leaving);

@@ -11,7 +11,7 @@ use crate::{
     AuditEvent, Command, Directory, Lifecycle, NAMESPACES_MAX, NAMESPACES_PER_NODE_MAX, NODES_MAX, Namespace, NamespaceSettings,
     NamespaceSpec, Node, NodeState, Placement, REPLICAS_PER_NAMESPACE_MAX, RegionRule, keyspace_of_shard,
 };
-use concur_core::{GroupId, Level, Ordering, ReplicaId};
+use concur_core::{GroupId, Level, Ordering, Remedy, ReplicaId};
 use concur_peers::{Configuration, GEOGRAPHY_LEVEL, Member, Role, SAFE_DEFAULTS_LEVEL, SHORTCUT_LEVEL};
 use std::collections::BTreeSet;
 
@@ -20,18 +20,22 @@ const SHARE_MAX: u32 = 100;
 
 impl Directory {
     pub(crate) fn require_namespace(&self, name: &str) -> Result<(GroupId, &Namespace), DirectoryError> {
-        self.namespace(name).ok_or_else(|| NotFound(format!("there is no namespace `{name}`; `concur namespace list` lists them")))
+        self.namespace(name).ok_or_else(|| {
+            NotFound(Remedy::ListNamespaces.with(format!("there is no namespace `{name}`; `concur namespace list` lists them")))
+        })
     }
 
     pub(crate) fn check_new_namespace(&self, id: GroupId, name: &str) -> Result<(), DirectoryError> {
         check_name("namespace", name, NAME_CHARS_MAX)?;
         match self.namespace(name) {
-            Some((_, namespace)) if namespace.is_live() => return Err(AlreadyExists(format!("the namespace `{name}` already exists"))),
+            Some((_, namespace)) if namespace.is_live() => {
+                return Err(AlreadyExists(format!("the namespace `{name}` already exists").into()));
+            }
             Some((_, namespace)) => {
                 let holders = Vec::from_iter(namespace.holders.keys().cloned()).join(", ");
-                return Err(NotReady(format!(
+                return Err(NotReady(Remedy::ForceRemoval.with(format!(
                     "the namespace `{name}` is still being erased on {holders}; wait, or run `concur namespace remove {name} --force`"
-                )));
+                ))));
             }
             None => {}
         }
@@ -40,13 +44,13 @@ impl Directory {
             return Err(AlreadyExists("the id of the new namespace has been used before".into()));
         }
         if self.namespaces.len() >= NAMESPACES_MAX {
-            return Err(Impossible(format!("the cluster has reached its limit of {NAMESPACES_MAX} namespaces")));
+            return Err(Impossible(format!("the cluster has reached its limit of {NAMESPACES_MAX} namespaces").into()));
         }
         // A node that came with the cluster may hold a namespace of that name.
         let is_silent = |node: &Node| node.incarnation == 0 && !node.is_explicit && node.state != NodeState::Leaving;
         match self.nodes.iter().find(|(_, node)| is_silent(node)) {
             Some((node, _)) => {
-                Err(NotReady(format!("{node} has not reported its namespaces yet; start it, or remove it from the cluster")))
+                Err(NotReady(format!("{node} has not reported its namespaces yet; start it, or remove it from the cluster").into()))
             }
             None => Ok(()),
         }
@@ -56,42 +60,48 @@ impl Directory {
         let settings = &spec.settings;
         match &spec.regions {
             RegionRule::Regions(regions) if regions.is_empty() || regions.len() > REGIONS_MAX => {
-                return Err(Invalid(format!("a namespace's list of regions must have 1 to {REGIONS_MAX} entries")));
+                return Err(Invalid(format!("a namespace's list of regions must have 1 to {REGIONS_MAX} entries").into()));
             }
             RegionRule::Regions(regions) => regions.iter().try_for_each(|region| self.require_region(region))?,
             RegionRule::Jurisdiction(name) if self.allowed_regions(&spec.regions).is_some_and(|regions| regions.is_empty()) => {
-                return Err(NotFound(format!(
-                    "no region is in the jurisdiction `{name}`; add one with `concur region add NAME --jurisdiction`"
-                )));
+                return Err(NotFound(
+                    Remedy::AddRegion
+                        .with(format!("no region is in the jurisdiction `{name}`; add one with `concur region add NAME --jurisdiction`")),
+                ));
             }
             RegionRule::Anywhere | RegionRule::Jurisdiction(_) => {}
         }
         if matches!(spec.placement, Placement::Planned { replicas, .. } if !(1..=REPLICAS_PER_NAMESPACE_MAX).contains(&(replicas as usize)))
         {
-            return Err(Invalid(format!("a namespace must have 1 to {REPLICAS_PER_NAMESPACE_MAX} replicas")));
+            return Err(Invalid(format!("a namespace must have 1 to {REPLICAS_PER_NAMESPACE_MAX} replicas").into()));
         }
         if settings.share.is_some_and(|share| !(1..=SHARE_MAX).contains(&share)) {
-            return Err(Invalid(format!("a share must be between 1 and {SHARE_MAX}")));
+            return Err(Invalid(format!("a share must be between 1 and {SHARE_MAX}").into()));
         }
         if settings.open.is_some() && environment.feature_level < SAFE_DEFAULTS_LEVEL {
-            return Err(NotReady(format!("`open` needs feature level {SAFE_DEFAULTS_LEVEL}; upgrade and start every node")));
+            return Err(NotReady(format!("`open` needs feature level {SAFE_DEFAULTS_LEVEL}; upgrade and start every node").into()));
         }
         if settings.quota_bytes == Some(0) {
             return Err(Invalid("a quota must be above zero".into()));
         }
         if let Some(level) = settings.reads.as_ref().filter(|level| level.len() > NAME_CHARS_MAX || level.parse::<Level>().is_err()) {
-            return Err(Invalid(format!("`{level}` is not a read level")));
+            return Err(Invalid(format!("`{level}` is not a read level").into()));
         }
         let leaders = settings.lead.as_deref().unwrap_or_default();
         if let Some(name) = leaders.iter().take(NODES_MAX + 1).find(|name| !self.is_known_leader(name, environment)) {
-            return Err(NotFound(format!("the preferred leader `{name}` is neither a node nor a region; {}", self.suggest_node(name))));
+            return Err(NotFound(
+                Remedy::ListNodes
+                    .with(format!("the preferred leader `{name}` is neither a node nor a region; {}", self.suggest_node(name))),
+            ));
         }
         if leaders.len() > NODES_MAX {
-            return Err(Invalid(format!("at most {NODES_MAX} leaders can be preferred")));
+            return Err(Invalid(format!("at most {NODES_MAX} leaders can be preferred").into()));
         }
         let has_port = |(other_id, other): &(GroupId, &Namespace)| *other_id != id && other.spec.settings.own_port() == settings.own_port();
         match settings.own_port().zip(self.live_namespaces().find(has_port)) {
-            Some((port, (_, other))) => Err(AlreadyExists(format!("the port {port} is already used by the namespace `{}`", other.name))),
+            Some((port, (_, other))) => {
+                Err(AlreadyExists(format!("the port {port} is already used by the namespace `{}`", other.name).into()))
+            }
             None => Ok(()),
         }
     }
@@ -117,7 +127,7 @@ impl Directory {
     ) -> Result<BTreeSet<String>, DirectoryError> {
         let voters: BTreeSet<String> = members.iter().cloned().collect();
         if voters.len() != members.len() || !(1..=REPLICAS_PER_NAMESPACE_MAX).contains(&voters.len()) {
-            return Err(Invalid(format!("a namespace must have 1 to {REPLICAS_PER_NAMESPACE_MAX} different members")));
+            return Err(Invalid(format!("a namespace must have 1 to {REPLICAS_PER_NAMESPACE_MAX} different members").into()));
         }
         self.check_nodes(&voters, spec, current)?;
         Ok(voters)
@@ -127,7 +137,7 @@ impl Directory {
     pub(super) fn check_observers(&self, spec: &NamespaceSpec, current: &BTreeSet<String>) -> Result<(), DirectoryError> {
         match &spec.observers {
             Some(observers) if observers.len() > OBSERVERS_MAX => {
-                Err(Invalid(format!("a namespace has at most {OBSERVERS_MAX} observers")))
+                Err(Invalid(format!("a namespace has at most {OBSERVERS_MAX} observers").into()))
             }
             Some(observers) => self.check_nodes(observers, spec, current),
             None => Ok(()),
@@ -147,7 +157,7 @@ impl Directory {
                 }
                 () => continue,
             };
-            return Err(Impossible(format!("{name} cannot be a member: it {obstacle}")));
+            return Err(Impossible(format!("{name} cannot be a member: it {obstacle}").into()));
         }
         Ok(())
     }
@@ -161,18 +171,18 @@ impl Directory {
         members: &[String],
         environment: &Environment,
     ) -> Result<Configuration, DirectoryError> {
-        let unknown_strategy = || NotFound(format!("there is no strategy `{strategy_name}`; `concur strategy list` lists them"));
+        let unknown_strategy =
+            || NotFound(Remedy::ListStrategies.with(format!("there is no strategy `{strategy_name}`; `concur strategy list` lists them")));
         let strategy = (environment.find_strategy)(strategy_name).ok_or_else(unknown_strategy)?;
         if strategy.has_direct_votes() && environment.feature_level < SHORTCUT_LEVEL {
-            return Err(NotReady(format!(
-                "the strategy {strategy_name} needs feature level {SHORTCUT_LEVEL}; upgrade and start every node"
-            )));
+            return Err(NotReady(
+                format!("the strategy {strategy_name} needs feature level {SHORTCUT_LEVEL}; upgrade and start every node").into(),
+            ));
         }
         if is_per_key && strategy.traits.order == Ordering::Total {
-            return Err(Invalid(format!(
-                "{} orders all commands totally; per-key order needs a strategy such as EPaxos",
-                strategy.traits.title
-            )));
+            return Err(Invalid(
+                format!("{} orders all commands totally; per-key order needs a strategy such as EPaxos", strategy.traits.title).into(),
+            ));
         }
         self.check_spec(GroupId(0), &NamespaceSpec { settings: NamespaceSettings::default(), ..spec.clone() }, environment)?;
         check_survival(spec, strategy_name, environment)?;
@@ -195,7 +205,7 @@ impl Directory {
         configuration.cluster_id = environment.cluster_id;
         configuration.level = environment.feature_level;
         configuration.allowed_regions = self.allowed_regions(&spec.regions).map(Vec::from_iter);
-        configuration.check_strategy(&strategy).map_err(|error| Impossible(error.to_string()))?;
+        configuration.check_strategy(&strategy).map_err(|error| Impossible(error.to_string().into()))?;
         Ok(configuration)
     }
 
@@ -225,12 +235,14 @@ impl Directory {
     ) -> Result<Command, DirectoryError> {
         let (id, namespace) = self.require_namespace(name)?;
         if !namespace.is_live() {
-            return Err(NotReady(format!("the namespace `{name}` is being erased")));
+            return Err(NotReady(format!("the namespace `{name}` is being erased").into()));
         }
         self.check_primary_update(id, name, &update)?;
         let is_primary = id == self.primary_namespace().map_or(environment.primary_group, |(id, _)| id);
         if is_primary && update.settings.open.is_some() {
-            return Err(Invalid(format!("`{name}` is the primary namespace, so it is open only while its authentication is disabled")));
+            return Err(Invalid(
+                format!("`{name}` is the primary namespace, so it is open only while its authentication is disabled").into(),
+            ));
         }
         let reader = LocalReadsTarget { id, name, is_per_key: namespace.is_per_key, configuration: &namespace.configuration };
         self.check_local_reads(&reader, &mut update.settings, environment)?;
@@ -264,7 +276,7 @@ impl Directory {
         // A pinned namespace forgets its list of observers once all are members, so it would lose such a voter.
         let loses_vote = |node: &&String| voters.contains(*node) && update.members.as_ref().is_some_and(|members| !members.contains(node));
         if let Some(node) = spec.observers.iter().flatten().find(loses_vote) {
-            return Err(Invalid(format!("{node} is a voter of `{name}`; first change the members, and then make it an observer")));
+            return Err(Invalid(format!("{node} is a voter of `{name}`; first change the members, and then make it an observer").into()));
         }
         if spec.observers.is_none() {
             spec.observers.clone_from(&namespace.spec.observers);
@@ -296,7 +308,7 @@ impl Directory {
                 let chosen = environment.availability.among_fit_nodes(&needs, |nodes| choose_voters(self, &spec, &voters, nodes))?;
                 configuration.members = (0..).zip(chosen).map(voter).collect();
                 if let Some(strategy) = (environment.find_strategy)(&configuration.strategy) {
-                    configuration.check_strategy(&strategy).map_err(|error| Impossible(error.to_string()))?;
+                    configuration.check_strategy(&strategy).map_err(|error| Impossible(error.to_string().into()))?;
                 }
                 None
             }
@@ -311,15 +323,15 @@ impl Directory {
     pub(super) fn prepare_removal(&self, name: &str, force: bool, environment: &Environment) -> Result<Command, DirectoryError> {
         let (id, namespace) = self.require_namespace(name)?;
         if id == self.primary_namespace().map_or(environment.primary_group, |(id, _)| id) {
-            return Err(Invalid(format!("`{name}` is the cluster's primary namespace, and cannot be removed")));
+            return Err(Invalid(format!("`{name}` is the cluster's primary namespace, and cannot be removed").into()));
         }
         let unreachable: Vec<String> =
             namespace.holders.keys().filter(|node| environment.availability.unreachable.contains(*node)).cloned().collect();
         if !force && !unreachable.is_empty() && namespace.lifecycle != Lifecycle::Erasing {
-            return Err(NotReady(format!(
+            return Err(NotReady(Remedy::ForceRemoval.with(format!(
                 "{} cannot be reached, and would keep a copy of `{name}`; add --force to have it erased when the node returns",
                 unreachable.join(", ")
-            )));
+            ))));
         }
         if !force && namespace.is_live() {
             self.check_drained(id, name)?;
@@ -337,12 +349,12 @@ pub(super) fn check_kind(kind: &str, is_per_key: bool, settings: &NamespaceSetti
     check_name("kind", kind, NAME_CHARS_MAX)?;
     if kind != "tree" {
         let has_unused_setting = settings.quota_bytes.is_some() || settings.own_port().is_some();
-        let error = || Invalid(format!("the kind `{kind}` is a custom state machine, which has no quota and no port of its own"));
+        let error = || Invalid(format!("the kind `{kind}` is a custom state machine, which has no quota and no port of its own").into());
         return if has_unused_setting { Err(error()) } else { Ok(()) };
     }
     if is_per_key {
-        return Err(Invalid(format!("a {kind} is ordered totally, under every strategy; omit --order")));
+        return Err(Invalid(format!("a {kind} is ordered totally, under every strategy; omit --order").into()));
     }
-    let error = || Invalid(format!("etcd's clients need a store, but the namespace is a {kind}; use --zookeeper-port"));
+    let error = || Invalid(format!("etcd's clients need a store, but the namespace is a {kind}; use --zookeeper-port").into());
     settings.etcd_port().map_or(Ok(()), |_| Err(error()))
 }

@@ -3,6 +3,7 @@
 use super::{Environment, NAME_CHARS_MAX, REGIONS_MAX, check_name};
 use crate::DirectoryError::{self, AlreadyExists, Impossible, Invalid, NotFound, NotReady};
 use crate::{Command, Directory, NODES_MAX, Namespace, Node, NodeState, Placement};
+use concur_core::Remedy;
 use concur_peers::Newcomer;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -11,7 +12,9 @@ const NODE_NAME_CHARS_MAX: usize = 253;
 
 impl Directory {
     pub(crate) fn require_node(&self, name: &str) -> Result<&Node, DirectoryError> {
-        self.nodes.get(name).ok_or_else(|| NotFound(format!("there is no node `{name}`; {}", self.suggest_node(name))))
+        self.nodes
+            .get(name)
+            .ok_or_else(|| NotFound(Remedy::ListNodes.with(format!("there is no node `{name}`; {}", self.suggest_node(name)))))
     }
 
     /// A node keeps the spelling of its first start, which may differ from the one in other nodes' lists.
@@ -23,7 +26,8 @@ impl Directory {
     }
 
     pub(super) fn require_region(&self, name: &str) -> Result<(), DirectoryError> {
-        let unknown_region = || NotFound(format!("there is no region `{name}`; add it with `concur region add {name}`"));
+        let unknown_region =
+            || NotFound(Remedy::AddRegion.with(format!("there is no region `{name}`; add it with `concur region add {name}`")));
         self.regions.get(name).map(drop).ok_or_else(unknown_region)
     }
 
@@ -32,7 +36,7 @@ impl Directory {
         jurisdictions.iter().try_for_each(|jurisdiction| check_name("jurisdiction", jurisdiction, NAME_CHARS_MAX))?;
         let jurisdictions: BTreeSet<String> = jurisdictions.iter().map(|jurisdiction| jurisdiction.to_lowercase()).collect();
         if jurisdictions.len() > REGIONS_MAX || (self.regions.len() >= REGIONS_MAX && !self.regions.contains_key(&name)) {
-            return Err(Impossible(format!("a cluster has at most {REGIONS_MAX} regions, and a region as many jurisdictions")));
+            return Err(Impossible(format!("a cluster has at most {REGIONS_MAX} regions, and a region as many jurisdictions").into()));
         }
         let current = self.regions.get(&name).map(|region| &region.jurisdictions);
         if current.is_some_and(|current| jurisdictions.is_empty() || *current == jurisdictions) {
@@ -51,10 +55,10 @@ impl Directory {
             })
         };
         if let Some(namespace) = self.live_namespaces().map(|(_, namespace)| namespace).find(is_affected) {
-            return Err(NotReady(format!(
+            return Err(NotReady(Remedy::UpdateNamespace.with(format!(
                 "the namespace `{}` relies on the present jurisdictions of {name}; move it first, or give it a rule with --regions",
                 namespace.name
-            )));
+            ))));
         }
         Ok(Some(Command::SetRegion { name, jurisdictions }))
     }
@@ -75,20 +79,23 @@ impl Directory {
             self.check_addresses(&newcomer)?;
         }
         match self.nodes.get(name) {
-            Some(node) if node.state == NodeState::Leaving && self.namespaces_on(name).next().is_none() => {
-                Err(NotReady(format!("{name} is still leaving the cluster; add it again once `concur node list` no longer shows it")))
-            }
+            Some(node) if node.state == NodeState::Leaving && self.namespaces_on(name).next().is_none() => Err(NotReady(
+                Remedy::ListNodes
+                    .with(format!("{name} is still leaving the cluster; add it again once `concur node list` no longer shows it")),
+            )),
             Some(node) if !node.peer.eq_ignore_ascii_case(peer) => {
-                Err(AlreadyExists(format!("a node named {name} already exists, with another address; choose another name")))
+                Err(AlreadyExists(format!("a node named {name} already exists, with another address; choose another name").into()))
             }
-            Some(node) if !region.is_empty() && node.region.is_empty() => {
-                Err(AlreadyExists(format!("a node named {name} already exists, without a region; restart it with --region {region}")))
-            }
-            Some(node) if !region.is_empty() && node.region != *region => Err(AlreadyExists(format!(
+            Some(node) if !region.is_empty() && node.region.is_empty() => Err(AlreadyExists(
+                format!("a node named {name} already exists, without a region; restart it with --region {region}").into(),
+            )),
+            Some(node) if !region.is_empty() && node.region != *region => Err(AlreadyExists(Remedy::DrainNode.with(format!(
                 "a node named {name} already exists, and its region cannot change. Run `concur node drain {name}` and `concur node remove \
                  {name}`, move its data directory away, and add it again with --region {region}"
-            ))),
-            None if self.nodes.len() >= NODES_MAX => Err(Impossible(format!("the cluster has reached its limit of {NODES_MAX} nodes"))),
+            )))),
+            None if self.nodes.len() >= NODES_MAX => {
+                Err(Impossible(format!("the cluster has reached its limit of {NODES_MAX} nodes").into()))
+            }
             Some(node) if node.state == NodeState::Leaving => self.prepare_node_withdrawal(newcomer.name, environment),
             _ => Ok(Some(Command::AddNode(newcomer))),
         }
@@ -96,19 +103,21 @@ impl Directory {
 
     pub(crate) fn check_addresses(&self, Newcomer { name, peer, client, .. }: &Newcomer) -> Result<(), DirectoryError> {
         if without_scheme(peer) == without_scheme(client) {
-            return Err(Invalid(format!("{peer} cannot be both the peer address and the client address")));
+            return Err(Invalid(format!("{peer} cannot be both the peer address and the client address").into()));
         }
         for (kind, address) in [("peer", peer), ("client", client)].into_iter().filter(|(_, address)| !address.is_empty()) {
             let host_port = without_scheme(address);
             if host_port.parse::<SocketAddr>().is_ok_and(|socket| socket.ip().is_unspecified() || socket.port() == 0) {
-                return Err(Invalid(format!("other machines cannot dial the {kind} address {address}; name the node's own host and port")));
+                return Err(Invalid(
+                    format!("other machines cannot dial the {kind} address {address}; name the node's own host and port").into(),
+                ));
             }
             let uses_address =
                 |node: &Node| [&node.peer, &node.client].into_iter().any(|used| without_scheme(used).eq_ignore_ascii_case(host_port));
             if let Some((other, _)) = self.nodes.iter().find(|(other, node)| *other != name && uses_address(node)) {
-                return Err(AlreadyExists(format!(
-                    "the {kind} address {address} is already used by {other}; each node needs its own address"
-                )));
+                return Err(AlreadyExists(
+                    format!("the {kind} address {address} is already used by {other}; each node needs its own address").into(),
+                ));
             }
         }
         Ok(())
@@ -117,27 +126,30 @@ impl Directory {
     pub(super) fn prepare_node_removal(&self, name: String, force: bool) -> Result<Command, DirectoryError> {
         self.require_node(&name)?;
         if self.nodes.iter().all(|(other, node)| *other == name || node.state == NodeState::Leaving) {
-            return Err(NotReady(format!("{name} is the last node of the cluster")));
+            return Err(NotReady(format!("{name} is the last node of the cluster").into()));
         }
         if let Some(namespace) = self.dependent_on_third_site(&name) {
             return Err(NotReady(format!(
                 "{name} is the only third site of `{}`, which survives either region only with one; first add another node outside its two \
                  regions, or change its `survive`",
                 namespace.name
-            )));
+            ).into()));
         }
         // A removal that has begun may be repeated without --force.
         let force = force || self.nodes[&name].state == NodeState::Leaving;
         let is_on_every_node = |namespace: &Namespace| self.namespace(&namespace.name).is_some_and(|(id, _)| self.is_on_every_node(id));
         let blocks = |namespace: &&Namespace| !force || (namespace.spec.placement == Placement::Pinned && !is_on_every_node(namespace));
         let names: Vec<&str> = self.namespaces_naming(&name).filter(blocks).map(|namespace| namespace.name.as_str()).collect();
-        let remedy = match force {
-            true => "their members are pinned: change them with `concur namespace set --members` or `concur member`".to_owned(),
-            false => format!("run `concur node drain {name}` first, or add --force if the node is lost"),
+        let (remedy, advice) = match force {
+            true => (
+                Remedy::UpdateNamespace,
+                "their members are pinned: change them with `concur namespace set --members` or `concur member`".to_owned(),
+            ),
+            false => (Remedy::DrainNode, format!("run `concur node drain {name}` first, or add --force if the node is lost")),
         };
         match names.is_empty() {
             true => Ok(Command::SetNodeState { name, state: NodeState::Leaving }),
-            false => Err(NotReady(format!("{name} is a member of {}; {remedy}", names.join(", ")))),
+            false => Err(NotReady(remedy.with(format!("{name} is a member of {}; {advice}", names.join(", "))))),
         }
     }
 }
