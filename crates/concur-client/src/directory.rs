@@ -11,8 +11,8 @@ use crate::error::Failure;
 use crate::retry::attempt::{Attempt, AttemptFailure, RetryPlan, with_timeout};
 use crate::retry::random_nonzero;
 use crate::{Client, ClientError, Options};
-use concur_core::Remedy;
 use concur_core::internal::with_remedy;
+use concur_core::{ErrorCause, Remedy};
 use concur_directory::{AdminRequest, NamespaceChange, PRIMARY_ALIAS};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -81,6 +81,24 @@ impl AdminError {
             Self::Rejected(error) => error.remedy(),
             Self::Client(error) => error.remedy(),
         }
+    }
+
+    pub(crate) fn error_cause(&self) -> ErrorCause {
+        match self {
+            Self::Rejected(DirectoryError::NotFound(_)) if self.remedy() == Some(Remedy::ListNamespaces) => ErrorCause::UnknownNamespace,
+            Self::Rejected(_) => ErrorCause::Other,
+            Self::Client(error) => error.error_cause(),
+        }
+    }
+
+    /// The error of a request that ends with this one, after an attempt that may have been applied.
+    fn after_unknown_outcome(&self) -> ClientError {
+        let last_error = match self {
+            Self::Rejected(error) => error.to_string(),
+            Self::Client(error) => error.message(),
+        };
+        let message = format!("one attempt had an unknown outcome, and the last one failed: {last_error}");
+        ClientError::Unknown(Failure::new(self.error_cause(), message))
     }
 }
 
@@ -221,11 +239,7 @@ impl Directory {
             async move {
                 match with_timeout(attempt.timeout(), async { Ok(call.await) }).await {
                     Ok(Ok(reply)) => Ok(Ok(reply)),
-                    Ok(Err(AttemptError::Final(error))) if may_be_applied => {
-                        let cause = if let AdminError::Client(error) = &error { error.error_cause() } else { crate::ErrorCause::Other };
-                        let message = format!("one attempt had an unknown outcome, and the last one failed: {error}");
-                        Ok(Err(AdminError::Client(ClientError::Unknown(Failure::new(cause, message)))))
-                    }
+                    Ok(Err(AttemptError::Final(error))) if may_be_applied => Ok(Err(error.after_unknown_outcome().into())),
                     Ok(Err(AttemptError::Final(error))) => Ok(Err(error)),
                     Ok(Err(AttemptError::Status(status))) | Err(status) => Err(AttemptFailure::Failed(status)),
                 }

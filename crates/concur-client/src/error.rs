@@ -16,7 +16,7 @@ use tonic::{Code, Status};
 
 /// The cause and the message of a status.
 pub(crate) fn status_failure(status: &Status) -> Failure {
-    Failure::new(Cause::of(status), root_cause_message(status))
+    Failure::new(Cause::reported_by(status), root_cause_message(status))
 }
 
 /// Logs the keys of a store's denial, for a call whose caller has passed only a name. Programs match that variant, which has no text.
@@ -102,12 +102,6 @@ pub(crate) fn root_cause_message(status: &Status) -> String {
 /// How a message names an endpoint. The placeholder address of a member in this process would mean nothing to the reader.
 pub(crate) fn endpoint_name(address: &str) -> &str {
     if address == concur_tls::InProcessEndpoint::ADDRESS { "the member in this process" } else { address }
-}
-
-/// Replaces the placeholder address of a member in this process, which would mean nothing to the reader of an error.
-#[cfg(feature = "admin")]
-pub(crate) fn name_in_process_member(message: &str) -> String {
-    message.replace(concur_tls::InProcessEndpoint::ADDRESS, "the member in this process")
 }
 
 #[cfg(test)]

@@ -15,6 +15,7 @@ pub(crate) fn lacks_admin_service(status: &Status) -> bool {
 
 /// The error message for a server that [lacks the service](lacks_admin_service).
 pub(crate) fn describe_missing_service(address: &str) -> String {
+    let address = crate::error::endpoint_name(address);
     format!("{address} does not serve this call of the administration API; use the client port of a node that runs Concur 0.1.2 or later")
 }
 

@@ -254,7 +254,7 @@ impl ResumingWatch {
                 ))
             }
             (Err(status), _) => status,
-            (Ok((reply, _)), _) if self.should_try_elsewhere(&reply) => Status::unavailable(reply.ended),
+            (Ok((reply, _)), _) if self.should_try_elsewhere(&reply) => end_cause(&reply).attach(Status::unavailable(&reply.ended)),
             (Ok((reply, _)), _) if end_cause(&reply) == Cause::UnknownNamespace => {
                 end_cause(&reply).attach(Status::not_found(&reply.ended))
             }

@@ -9,6 +9,7 @@ use clap::{Args, Subcommand};
 use concur_client::ClientError;
 use concur_client::admin::etcd::{Connection, RequestKind};
 use concur_client::kv::{KvError, LeaseId};
+use concur_proto::cause::CauseMetadata;
 use serde_json::{Value, json};
 use std::time::Duration;
 use tonic::Status;
@@ -126,8 +127,9 @@ impl KeepAliveArgs {
         }
         let mut keep_alive = self.target.connect_args.admin()?.keep_alive_etcd(&connection, LeaseId(self.id))?;
         let mut result = keep_alive.next().await;
-        if let Err(ClientError::NotDone(cause) | ClientError::Unknown(cause)) = result {
-            return Err(connection.diagnose(RequestKind::Write, &Status::unavailable(cause.to_string())).await.into());
+        if let Err(ClientError::NotDone(failure) | ClientError::Unknown(failure)) = result {
+            let status = failure.cause().attach(Status::unavailable(failure.to_string()));
+            return Err(connection.diagnose(RequestKind::Write, &status).await.into());
         }
         loop {
             self.print_renewal(result.map_err(|error| self.to_failure(&error))?)?;

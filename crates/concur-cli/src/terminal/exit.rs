@@ -90,15 +90,12 @@ impl From<admin::Error> for Failure {
             ErrorKind::Unhealthy => ExitStatus::Unhealthy,
             _ => ExitStatus::Failure,
         };
-        let message = error.to_string();
         let next_step = match error.error_cause() {
-            // Some operations have more specific advice.
-            _ if message.contains("--user") => "",
             ErrorCause::MissingUser => "; this needs a login, so pass --user NAME, or set CONCUR_USER=NAME:PASSWORD",
             ErrorCause::PermissionDenied => "; pass another --user, or ask an administrator for the permission",
             _ => "",
         };
-        Self::new(status, message + next_step)
+        Self::new(status, format!("{error}{next_step}"))
     }
 }
 

@@ -12,6 +12,7 @@ use crate::etcd_fallback::{self, lacks_admin_service};
 use crate::retry::attempt::{Attempt, AttemptFailure, MemberFailover, RetryPlan, with_timeout};
 use crate::retry::retry_loop::{self, Failover, RepeatPolicy, RetryState};
 use crate::{ClientError, Login};
+use concur_proto::cause::CauseMetadata;
 use concur_proto::concur::admin::v1::LoginRequest;
 use concur_proto::concur::admin::v1::admin_client::AdminClient;
 use concur_proto::etcdserverpb::MemberListRequest;
@@ -80,7 +81,10 @@ async fn request_token(channel: &Channel, login: &Login, namespace: Option<&str>
         result => result.map(|response| response.into_inner().token),
     };
     // etcd's code for this error would suggest an outage.
-    result.map_err(|status| if Cause::of(&status) == Cause::PasswordlessUser { Status::invalid_argument(status.message()) } else { status })
+    result.map_err(|status| match Cause::of(&status) {
+        cause @ Cause::PasswordlessUser => cause.attach(Status::invalid_argument(status.message())),
+        _ => status,
+    })
 }
 
 impl ClientInner {

@@ -24,6 +24,8 @@ use crate::admin::backup::snapshot::files::{io_failure, write_durably};
 use crate::admin::backup::snapshot::source::save_from_any_member;
 use crate::admin::backup::snapshot::transfer::{SnapshotFormat, Transfer};
 use crate::directory::{AuditChain, ClusterView, NamespaceView, NodeView, RegionRule};
+use crate::error::endpoint_name;
+use crate::error::texts::Cause;
 use concur::offline::{BackupSeries, BackupUpload, SharedCuts};
 use concur_backup::files::{Access, PendingDirectory, StagingArea};
 use concur_backup::{Manifest, ManifestEntry, PrunedBackups, SavedBackup, SnapshotInfo};
@@ -252,8 +254,8 @@ pub(super) async fn run_blocking<T: Send + 'static>(
 struct WrittenBackup {
     manifest: Manifest,
     confirmations: Vec<Confirmation>,
-    /// The kind of the first namespace's failure.
-    failure_kind: Option<ErrorKind>,
+    /// The kind and the cause of the first namespace's failure.
+    first_failure: Option<(ErrorKind, Cause)>,
     /// The skipped namespaces that none of [`BackupOptions::other_regions`] may hold.
     uncovered: Vec<String>,
     /// Whether a saved namespace is still leaving its transaction scope, so that it is in no cut, and may have prepared parts.
@@ -264,10 +266,11 @@ struct WrittenBackup {
 impl WrittenBackup {
     /// `shares_cuts` says that other jurisdictions' jobs save the same cuts.
     fn judge(self, options: &BackupOptions, shares_cuts: bool) -> BackupVerdict {
-        let Self { manifest, failure_kind, uncovered, has_leaving_store, .. } = self;
+        let Self { manifest, first_failure, uncovered, has_leaving_store, .. } = self;
         let mut problems = Vec::new();
-        if let Some(kind) = failure_kind {
-            problems.push(BackupProblem::Incomplete(Error::caused_by(kind, IncompleteBackup { manifest: manifest.clone() })));
+        if let Some((kind, cause)) = first_failure {
+            problems
+                .push(BackupProblem::Incomplete(Error::caused_by(kind, IncompleteBackup { manifest: manifest.clone() }).with_cause(cause)));
         }
         if !options.allow_stale {
             problems.extend(find_snapshot_problems(&manifest, has_leaving_store));
@@ -563,7 +566,7 @@ impl BackupWriter<'_> {
         manifest.unreachable_nodes = if cluster.has_directory { Vec::new() } else { unreachable_nodes.clone() };
         // This stays if the operators cannot be listed.
         manifest.protected = self.connector.options.login.is_some();
-        let (mut failure_kind, mut silent_nodes, mut confirmations) = (None, BTreeSet::new(), Vec::new());
+        let (mut first_failure, mut silent_nodes, mut confirmations) = (None, BTreeSet::new(), Vec::new());
         for (index, (name, source)) in sources.iter().enumerate() {
             let bytes_max = self.bytes_max - manifest.namespaces.iter().map(|entry| entry.bytes).sum::<u64>();
             match self.save_namespace(cluster, source, &file_name(index, name), &silent_nodes, cuts.get(name), bytes_max).await {
@@ -578,7 +581,7 @@ impl BackupWriter<'_> {
                     let is_silent = |node: &&String| cluster.node(node).is_some_and(|node| !node.is_reachable);
                     silent_nodes.extend(source.0.voters.iter().filter(is_silent).filter(|_| error.is(ErrorKind::Unreachable)));
                     drop(std::fs::remove_file(self.directory.join(file_name(index, name))));
-                    failure_kind.get_or_insert(error.kind());
+                    first_failure.get_or_insert((error.kind(), error.error_cause()));
                     manifest.failed.insert(name.clone(), error.to_string());
                 }
             }
@@ -589,13 +592,13 @@ impl BackupWriter<'_> {
             if let Some(rule) = rule.filter(|rule| !self.may_hold(cluster, rule)) {
                 manifest.skipped.insert(name.clone(), format!("it must stay in {rule}"));
             } else {
-                failure_kind.get_or_insert(ErrorKind::Unreachable);
+                first_failure.get_or_insert((ErrorKind::Unreachable, Cause::Other));
                 manifest.failed.insert(name.clone(), "its members are unreachable or still starting; see `concur status`".into());
             }
         }
 
-        if let Some(kind) = failure_kind.filter(|_| manifest.namespaces.is_empty()) {
-            return Err(Error::new(kind, format!("no backup was made, because {}", describe_failures(&manifest))));
+        if let Some((kind, cause)) = first_failure.filter(|_| manifest.namespaces.is_empty()) {
+            return Err(Error::new(kind, format!("no backup was made, because {}", describe_failures(&manifest))).with_cause(cause));
         }
         if let Some(reason) = manifest.skipped.values().next().filter(|_| manifest.namespaces.is_empty()) {
             return Err(Error::failed(format!("no backup was made, because every namespace was skipped: {reason}")));
@@ -622,7 +625,7 @@ impl BackupWriter<'_> {
         };
         let uncovered = manifest.skipped.keys().filter(|name| !view_of(name).is_some_and(is_covered)).cloned().collect();
         let has_leaving_store = manifest.namespaces.iter().any(|entry| view_of(&entry.name).is_some_and(is_leaving_scope));
-        Ok(WrittenBackup { manifest, confirmations, failure_kind, uncovered, has_leaving_store, clock_skew: *clock_skew })
+        Ok(WrittenBackup { manifest, confirmations, first_failure, uncovered, has_leaving_store, clock_skew: *clock_skew })
     }
 
     /// Records the protection, and the operators that do not return with the primary namespace's users.
@@ -681,7 +684,10 @@ impl BackupWriter<'_> {
                 entry.cut = cut.map(CutId::to_string);
                 Ok((entry, Confirmation::new(&transfer, &saved)))
             }
-            _ => Err(Error::failed(format!("{} serves another namespace of that name; repeat the command", saved.endpoint)).into()),
+            _ => {
+                Err(Error::failed(format!("{} serves another namespace of that name; repeat the command", endpoint_name(&saved.endpoint)))
+                    .into())
+            }
         }
     }
 }

@@ -14,7 +14,7 @@ use crate::admin::connection::connector::Connector;
 use crate::connection::headers::RequestHeaders;
 use crate::connection::scope::probe_namespace;
 use crate::error::texts::{Cause, DecodeCause};
-use crate::error::{classify, is_grpc_response, root_cause_message};
+use crate::error::{classify, endpoint_name, is_grpc_response, root_cause_message};
 use concur_directory::PRIMARY_ALIAS;
 use concur_proto::concur::admin::v1::LocateRequest;
 use concur_proto::concur::admin::v1::admin_client::AdminClient;
@@ -114,18 +114,23 @@ impl Connection {
             _ if matches!(cause, Cause::MissingUser | Cause::WrongPassword) => Error::invalid(status.message()),
             error_kind => Error::new(error_kind, describe_rejection(status)),
         };
-        error.with_server_cause(cause)
+        error.with_cause(Cause::reported_by(status))
     }
 
     /// Like [`diagnose`](Self::diagnose), but missing credentials are a refusal, as in the requests to the directory.
     pub(crate) async fn diagnose_operation(&self, kind: RequestKind, status: &Status) -> Error {
         let cause = Cause::of(status);
-        if cause.needs_login() { Error::failed(status.message()).with_server_cause(cause) } else { self.diagnose(kind, status).await }
+        if cause.needs_login() { Error::failed(status.message()).with_cause(cause) } else { self.diagnose(kind, status).await }
     }
 
     /// Makes this server the last choice of later connections.
     pub(crate) fn record_failure(&self) {
         self.connector.check.failures.record(&self.endpoint);
+    }
+
+    /// How a message names this server.
+    pub(crate) fn label(&self) -> &str {
+        endpoint_name(&self.endpoint)
     }
 
     pub(crate) fn has_token(&self) -> bool {
@@ -134,7 +139,7 @@ impl Connection {
 
     async fn diagnose_no_response(&self, kind: RequestKind, status: &Status) -> Error {
         let cause = root_cause_message(status);
-        let endpoint = &self.endpoint;
+        let endpoint = self.label();
         let outcome_note = match kind {
             RequestKind::Read => "",
             RequestKind::Write if crate::error::proves_not_applied(status, true) => "",

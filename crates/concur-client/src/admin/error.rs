@@ -3,9 +3,8 @@
 use crate::connection::members::NodeChannel;
 use crate::connection::scope::probe_namespace;
 use crate::directory::{AdminError, DirectoryError};
-use crate::error::name_in_process_member;
-use crate::error::texts::{Cause, DecodeCause};
-use crate::{Client, ClientError};
+use crate::error::texts::Cause;
+use crate::{Client, ClientError, Failure};
 use concur::membership::ChangeError;
 use concur_core::Remedy;
 use concur_proto::concur::admin::v1::rejection::Reason;
@@ -25,12 +24,14 @@ pub type Result<T = (), E = Error> = std::result::Result<T, E>;
 
 /// Why an operation failed. The message says what has been changed, and what to do next.
 #[derive(Clone, thiserror::Error)]
-#[error("{message}")]
+#[error("{message}{advice}")]
 pub struct Error {
     kind: ErrorKind,
     message: String,
-    cause: Option<Arc<dyn Any + Send + Sync>>,
-    server_cause: Cause,
+    /// The end of the message, which a caller that waits by itself may omit.
+    advice: String,
+    cause: Cause,
+    source_error: Option<Arc<dyn Any + Send + Sync>>,
 }
 
 /// A `main` that returns the error prints this form, which adds the remedy in Rust.
@@ -66,10 +67,7 @@ impl Error {
 
     /// Like [`ClientError::error_cause`].
     pub fn error_cause(&self) -> Cause {
-        match self.downcast_ref::<ClientError>() {
-            Some(error) => error.error_cause(),
-            None => Cause::quoted_in(&self.message).pop().unwrap_or(self.server_cause),
-        }
+        self.cause
     }
 
     /// The remedy of the error that caused it.
@@ -94,28 +92,31 @@ impl Error {
     /// The [`DirectoryError`], [`ClientError`] or [`IncompleteBackup`](super::IncompleteBackup) that caused it, or the [`ChangeError`] of a
     /// change that was rejected before it was sent, or the [`concur::apply::Error`] of a plan.
     pub fn downcast_ref<E: std::error::Error + 'static>(&self) -> Option<&E> {
-        self.cause.as_ref()?.downcast_ref()
+        self.source_error.as_ref()?.downcast_ref()
     }
 
-    pub(crate) fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
-        Self { kind, message: name_in_process_member(&message.into()), cause: None, server_cause: Cause::Other }
+    pub(crate) fn new(kind: ErrorKind, failure: impl Into<Failure>) -> Self {
+        let failure = failure.into();
+        Self { kind, message: failure.to_string(), advice: String::new(), cause: failure.cause(), source_error: None }
     }
 
-    pub(crate) fn failed(message: impl Into<String>) -> Self {
-        Self::new(ErrorKind::Failed, message)
+    pub(crate) fn failed(failure: impl Into<Failure>) -> Self {
+        Self::new(ErrorKind::Failed, failure)
     }
 
-    pub(crate) fn invalid(message: impl Into<String>) -> Self {
-        Self::new(ErrorKind::InvalidInput, message)
+    pub(crate) fn invalid(failure: impl Into<Failure>) -> Self {
+        Self::new(ErrorKind::InvalidInput, failure)
     }
 
-    pub(crate) fn unreachable(message: impl Into<String>) -> Self {
-        Self::new(ErrorKind::Unreachable, message)
+    pub(crate) fn unreachable(failure: impl Into<Failure>) -> Self {
+        Self::new(ErrorKind::Unreachable, failure)
     }
 
-    pub(crate) fn caused_by(kind: ErrorKind, cause: impl std::error::Error + Send + Sync + 'static) -> Self {
-        let message = name_in_process_member(&cause.to_string());
-        Self { kind, message, cause: Some(Arc::new(cause)), server_cause: Cause::Other }
+    pub(crate) fn caused_by(kind: ErrorKind, source: impl std::error::Error + Send + Sync + 'static) -> Self {
+        let message = source.to_string();
+        let error = Self { source_error: Some(Arc::new(source)), ..Self::new(kind, message) };
+        let cause = error.downcast_ref().map_or(Cause::Other, ClientError::error_cause);
+        error.with_cause(cause)
     }
 
     pub(crate) fn of_client(kind: ErrorKind, error: ClientError) -> Self {
@@ -124,24 +125,39 @@ impl Error {
     }
 
     pub(crate) fn of_connection(failure: ConnectFailure) -> Self {
-        Self::caused_by(ErrorKind::Unreachable, failure)
+        let cause = failure.server_cause;
+        Self::caused_by(ErrorKind::Unreachable, failure).with_cause(cause)
     }
 
     pub(crate) fn connect_cause(&self) -> Option<ConnectCause> {
         self.downcast_ref::<ConnectFailure>().map(|failure| failure.cause)
     }
 
-    /// The cause that a server gave for the failure of a [`Connection`](super::etcd::Connection)'s call. No context changes it.
-    pub(crate) fn server_cause(&self) -> Cause {
-        self.server_cause
+    pub(crate) fn with_cause(self, cause: Cause) -> Self {
+        Self { cause, ..self }
     }
 
-    pub(crate) fn with_server_cause(self, server_cause: Cause) -> Self {
-        Self { server_cause, ..self }
-    }
-
+    /// Replaces the whole text, and keeps the kind and the cause.
     pub(crate) fn with_message(self, message: String) -> Self {
-        Self { message: name_in_process_member(&message), ..self }
+        Self { message, advice: String::new(), ..self }
+    }
+
+    /// Ends the message with `advice`, which must begin with its separator.
+    pub(crate) fn with_advice(self, advice: String) -> Self {
+        Self { advice, ..self }
+    }
+
+    pub(crate) fn message_without_advice(&self) -> &str {
+        &self.message
+    }
+
+    /// This error as one of another kind. It loses its source, by which a caller could still find the old kind.
+    pub(crate) fn reclassified(self, kind: ErrorKind) -> Self {
+        Self { kind, source_error: None, ..self }
+    }
+
+    pub(crate) fn into_failure(self) -> Failure {
+        Failure::new(self.cause, self.to_string())
     }
 
     pub(crate) fn is(&self, kind: ErrorKind) -> bool {
@@ -159,8 +175,7 @@ impl Error {
     }
 
     pub(crate) fn with_context(self, context: &str) -> Self {
-        let message = format!("{context}: {}", self.message);
-        self.with_message(message)
+        Self { message: format!("{context}: {}", self.message), ..self }
     }
 }
 
@@ -198,12 +213,14 @@ impl From<ClientError> for Error {
 impl From<AdminError> for Error {
     fn from(error: AdminError) -> Self {
         use DirectoryError::{Impossible, Invalid, NotFound};
-        match error {
+        let cause = error.error_cause();
+        let converted = match error {
             AdminError::Rejected(error @ (Invalid(_) | NotFound(_) | Impossible(_))) => Self::caused_by(ErrorKind::InvalidInput, error),
             AdminError::Rejected(error) => Self::caused_by(ErrorKind::Failed, error),
             AdminError::Client(error) if error.is_transient() => error.into(),
             AdminError::Client(error) => Self::of_client(ErrorKind::Failed, error),
-        }
+        };
+        converted.with_cause(cause)
     }
 }
 
@@ -223,7 +240,7 @@ impl Client {
         match result {
             Err(error) if error.is_transient() && self.is_leaderless().await => {
                 let message = format!("{}; no member that responds has a leader or a quorum", error.message());
-                Err(Error { message, ..Error::caused_by(ErrorKind::NoQuorum, error) })
+                Err(Error::caused_by(ErrorKind::NoQuorum, error).with_message(message))
             }
             result => Ok(result?),
         }
@@ -244,4 +261,28 @@ async fn has_quorum(node: Arc<NodeChannel>) -> Option<bool> {
     }
     let groups = node.node_client().await.ok()?.status(StatusRequest {}).await.ok()?.into_inner().groups;
     groups.iter().find(|group| group.namespace == name).map(|group| group.leader != 0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cause_survives_contexts_new_messages_and_new_kinds() {
+        let denial = ClientError::Refused(Failure::new(Cause::PermissionDenied, "not for this user"));
+        let error = Error::from(denial).with_context("no backup was made").with_message("reworded".into());
+        assert_eq!(error.reclassified(ErrorKind::Unreachable).error_cause(), Cause::PermissionDenied);
+    }
+
+    #[test]
+    fn directory_reports_an_unknown_namespace_by_its_remedy() {
+        let not_found = |remedy: Remedy| Error::from(AdminError::Rejected(DirectoryError::NotFound(remedy.with("it is missing"))));
+        assert_eq!(not_found(Remedy::ListNamespaces).error_cause(), Cause::UnknownNamespace);
+        assert_eq!(not_found(Remedy::ListNodes).error_cause(), Cause::Other);
+    }
+
+    #[test]
+    fn message_has_no_influence_on_the_cause() {
+        assert_eq!(Error::invalid("the name `etcdserver: no leader` is invalid").error_cause(), Cause::Other);
+    }
 }

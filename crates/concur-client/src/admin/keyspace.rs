@@ -149,15 +149,16 @@ impl<T> ShardResults<T> {
     ///
     /// # Errors
     ///
-    /// Names the failures, and has the kind of the first.
+    /// Names the failures, and has the kind and the cause of the first.
     pub fn check(&self) -> Result {
         let Some(first) = self.failed.values().next() else { return Ok(()) };
         let lines = fold_shard_messages(self.failed.iter().map(|(shard, error)| (shard.as_str(), format!("{shard}: {error}")))).join("\n");
         if self.succeeded.is_empty() {
-            return Err(Error::new(first.kind(), lines));
+            return Err(Error::new(first.kind(), lines).with_cause(first.error_cause()));
         }
         let (failed_count, total) = (self.failed.len(), pluralise(self.failed.len() + self.succeeded.len(), "shard"));
-        Err(Error::new(first.kind(), format!("{failed_count} of {total} failed; fix the cause, and repeat the command\n{lines}")))
+        Err(Error::new(first.kind(), format!("{failed_count} of {total} failed; fix the cause, and repeat the command\n{lines}"))
+            .with_cause(first.error_cause()))
     }
 }
 

@@ -4,6 +4,7 @@ use super::{AdminError, AuditEntry, AuditEvent, ClusterView};
 use crate::ClientError;
 use crate::connection::members::{AdminServiceClient, NodeChannel};
 use crate::error::rejection_reason;
+use crate::error::texts::{Cause, DecodeCause};
 use crate::etcd_fallback::{describe_missing_service, lacks_admin_service};
 use concur_core::{ErrorMessage, Malformed, Remedy, Wire};
 use concur_directory::proto::{creation_to_proto, error_from_reason, route_to_proto, update_to_proto, url_of};
@@ -229,6 +230,8 @@ impl From<Status> for AttemptError {
     fn from(status: Status) -> Self {
         let remedy_name = status.metadata().get(REMEDY_NAME);
         let remedy = remedy_name.and_then(|name| Remedy::ALL.iter().copied().find(|remedy| name == remedy.name()));
+        // An earlier release names no remedy.
+        let remedy = remedy.or((Cause::of(&status) == Cause::UnknownNamespace).then_some(Remedy::ListNamespaces));
         let message = ErrorMessage { text: status.message().into(), remedy };
         match rejection_reason(&status).and_then(|reason| error_from_reason(reason, message)) {
             Some(error) => Self::Final(error.into()),

@@ -19,8 +19,7 @@ enum Position {
 
 static TEXTS: LazyLock<Vec<(Cause, Position, String)>> = LazyLock::new(|| {
     use Position::{End, Start, Whole};
-    let mut rows: Vec<_> = Cause::ALL.iter().map(|&cause| (cause, End, suffix(cause))).collect();
-    rows.extend([
+    vec![
         (Cause::InvalidToken, Whole, "etcdserver: invalid auth token".into()),
         (Cause::InvalidToken, Whole, KvError::AuthOldRevision.text()),
         (Cause::MissingUser, Whole, KvError::UserEmpty.text()),
@@ -61,8 +60,7 @@ static TEXTS: LazyLock<Vec<(Cause, Position, String)>> = LazyLock::new(|| {
         (Cause::ReadOnlyShard, End, CrossError::ReadOnly.to_string()),
         (Cause::TooManyDeletes, End, CrossError::TooManyDeletes.to_string()),
         (Cause::LeasedKey, End, CrossError::LeasedKey.to_string()),
-    ]);
-    rows
+    ]
 });
 
 /// Reads causes from the errors of any release.
@@ -70,11 +68,8 @@ pub(crate) trait DecodeCause: Sized {
     /// The cause of a failed call. The text counts only if the server has sent no cause.
     fn of(status: &Status) -> Self;
 
-    /// The cause of a message as the server sent it.
-    fn of_message(message: &str) -> Self;
-
-    /// The causes that a longer text quotes, in its order. It may describe several attempts, so this says nothing about a write's outcome.
-    fn quoted_in(description: &str) -> Vec<Self>;
+    /// The cause that an error reports. Unlike [`of`](Self::of), it also finds the cause of a step that the message only quotes.
+    fn reported_by(status: &Status) -> Self;
 
     /// Whether the server asks for a new auth token.
     fn needs_login(self) -> bool;
@@ -82,22 +77,12 @@ pub(crate) trait DecodeCause: Sized {
 
 impl DecodeCause for Cause {
     fn of(status: &Status) -> Self {
-        Self::attached_to(status).unwrap_or_else(|| Self::of_message(status.message()))
+        Self::attached_to(status).or_else(|| of_message(status.message())).unwrap_or(Self::Other)
     }
 
-    fn of_message(message: &str) -> Self {
-        let row = TEXTS.iter().find(|(_, position, text)| match position {
-            Position::Whole => message == text,
-            Position::Start => message.starts_with(text),
-            Position::End => message.ends_with(text),
-        });
-        row.map_or(Self::Other, |(cause, ..)| *cause)
-    }
-
-    fn quoted_in(description: &str) -> Vec<Self> {
-        let mut quotes: Vec<_> = TEXTS.iter().filter_map(|(cause, _, text)| Some((description.rfind(text)?, *cause))).collect();
-        quotes.sort_unstable_by_key(|(offset, _)| *offset);
-        quotes.into_iter().map(|(_, cause)| cause).collect()
+    fn reported_by(status: &Status) -> Self {
+        let message = status.message();
+        Self::attached_to(status).or_else(|| of_message(message)).or_else(|| quoted_in(message).pop()).unwrap_or(Self::Other)
     }
 
     fn needs_login(self) -> bool {
@@ -108,12 +93,25 @@ impl DecodeCause for Cause {
 /// Why a server has cancelled a watch of etcd's API, which has no field for a cause. The reason may wrap a whole status.
 #[cfg(feature = "admin")]
 pub(crate) fn cause_of_cancelled_watch(reason: &str) -> Cause {
-    let causes = Cause::quoted_in(reason);
+    let causes = quoted_in(reason);
     if causes.contains(&Cause::NoLeader) { Cause::NoLeader } else { causes.first().copied().unwrap_or(Cause::Other) }
 }
 
-fn suffix(cause: Cause) -> String {
-    format!(" (cause: {})", cause.name())
+/// The cause of a message as the server sent it.
+fn of_message(message: &str) -> Option<Cause> {
+    let row = TEXTS.iter().find(|(_, position, text)| match position {
+        Position::Whole => message == text,
+        Position::Start => message.starts_with(text),
+        Position::End => message.ends_with(text),
+    });
+    row.map(|(cause, ..)| *cause)
+}
+
+/// The causes that a server's longer message quotes, in its order.
+fn quoted_in(message: &str) -> Vec<Cause> {
+    let mut quotes: Vec<_> = TEXTS.iter().filter_map(|(cause, _, text)| Some((message.rfind(text)?, *cause))).collect();
+    quotes.sort_unstable_by_key(|(offset, _)| *offset);
+    quotes.into_iter().map(|(_, cause)| cause).collect()
 }
 
 #[cfg(test)]
@@ -123,7 +121,7 @@ mod tests {
     #[test]
     fn no_text_hides_another() {
         for (cause, _, text) in TEXTS.iter() {
-            assert_eq!(Cause::of_message(text), *cause, "{text}");
+            assert_eq!(of_message(text), Some(*cause), "{text}");
         }
     }
 
@@ -138,7 +136,7 @@ mod tests {
 
             let expected = Cause::ALL.iter().copied().find(|cause| cause.name() == expected).unwrap_or(Cause::Other);
             assert_eq!(Cause::of(&status), expected, "{message}");
-            assert_eq!(crate::error::status_failure(&status).cause(), expected, "{message}");
+            assert_eq!(Cause::reported_by(&status), expected, "{message}");
         }
     }
 
@@ -156,9 +154,10 @@ mod tests {
     }
 
     #[test]
-    fn quoted_rejection_is_not_the_cause_of_the_whole_request() {
-        let description = "one attempt had an unknown outcome, and the last one failed: n1: etcdserver: invalid auth token";
-        assert_eq!(Cause::of_message(description), Cause::Other);
-        assert_eq!(Cause::quoted_in(description), [Cause::InvalidToken]);
+    fn quoted_rejection_is_reported_but_is_not_the_cause_of_the_call() {
+        let status = Status::unknown("the keys are deleted, but may still be in the files: etcdserver: invalid auth token");
+        assert_eq!(Cause::of(&status), Cause::Other);
+        assert_eq!(Cause::reported_by(&status), Cause::InvalidToken);
+        assert_eq!(Cause::reported_by(&Cause::NoQuorum.attach(status)), Cause::NoQuorum);
     }
 }

@@ -7,7 +7,7 @@ use crate::admin::{Connector, MEMBER_STATUS_TIMEOUT, Result};
 use crate::connection::address::is_same_address;
 use crate::connection::cluster_check::ClusterCheck;
 use crate::connection::scope::Scope;
-use crate::error::texts::{Cause, DecodeCause};
+use crate::error::texts::Cause;
 use concur_proto::concur::admin::v1::{NamespaceStatus, NodeHealth};
 use concur_proto::concur::v1::MemberStatus;
 use concur_proto::etcdserverpb as pb;
@@ -103,20 +103,20 @@ async fn fetch_report(connector: Connector, member: pb::Member, member_ids: Vec<
     let (etcd_status, native) = match connector.connect_to(&endpoint).await {
         _ if endpoint.is_empty() => (Err("its client address is not known yet: pass it in --endpoints".into()), None),
         Ok(connection) => (fetch_etcd_status(&connection).await, connection.native_status().await.ok()),
-        Err(failure) => (Err(failure.to_string()), None),
+        Err(error) => (Err(error.into_failure()), None),
     };
     // Several members may advertise one load balancer.
     let (etcd_status, native) = match native {
         Some(other) if other.node != member.id && member_ids.contains(&other.node) => {
-            (Err(format!("{} responds at its address", other.name)), None)
+            (Err(format!("{} responds at its address", other.name).into()), None)
         }
         _ => (etcd_status, native),
     };
-    let is_store = !etcd_status.as_ref().is_err_and(|error| Cause::of_message(error) == Cause::PrimaryNotHosted);
+    let is_store = !etcd_status.as_ref().is_err_and(|failure| failure.cause() == Cause::PrimaryNotHosted);
     let derived = native.as_ref().filter(|_| !is_store).and_then(|native| {
         Some(derive_etcd_status(native, native.groups.iter().find(|group| group.namespace == "default").or(native.groups.first())?))
     });
-    let etcd_status = etcd_status.or_else(|error| derived.ok_or(error));
+    let etcd_status = etcd_status.or_else(|failure| derived.ok_or(failure));
     let mut status = NodeStatus::new(&member.name, endpoint, etcd_status, native, &member_ids);
     status.id = member.id;
     status

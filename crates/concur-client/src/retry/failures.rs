@@ -1,6 +1,7 @@
 //! The failures of nodes. `RecentFailures` lets related clients avoid a node that has failed one of them.
 
 use crate::error::root_cause_message;
+use crate::error::texts::{Cause, DecodeCause};
 use concur_directory::recovery::STARTING_KEY;
 use concur_tls::{ConnectCause, ConnectFailure};
 use std::collections::BTreeMap;
@@ -44,5 +45,7 @@ pub(crate) fn failure_of(status: &Status) -> ConnectFailure {
         return ConnectFailure::of(source);
     }
     let cause = if status.metadata().contains_key(STARTING_KEY) { ConnectCause::Starting } else { ConnectCause::Other };
-    ConnectFailure::new(cause, root_cause_message(status))
+    let mut failure = ConnectFailure::new(cause, root_cause_message(status));
+    failure.server_cause = Cause::reported_by(status);
+    failure
 }

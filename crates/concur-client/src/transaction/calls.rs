@@ -69,9 +69,8 @@ impl Client {
         if ticket.has_large_parts || self.ticket(Duration::ZERO, true, deadline).await?.has_large_parts {
             return Ok(());
         }
-        Err(ClientError::Refused(
-            format!("namespace {}: {feature} needs feature level 7; upgrade every member first", self.namespace()).into(),
-        ))
+        let message = format!("namespace {}: {feature} needs feature level 7; upgrade every member first", self.namespace());
+        Err(ClientError::Refused(message.into()))
     }
 
     /// Returns the reply, and whether all members that must confirm it have done so. A commit fails with

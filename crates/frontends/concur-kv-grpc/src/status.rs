@@ -57,20 +57,7 @@ pub async fn paced(status: Status, deadline: Instant) -> Status {
 
 /// The status for a request that the store rejected.
 pub fn kv_error_status(error: KvError) -> Status {
-    let cause = match error {
-        KvError::AuthOldRevision => ErrorCause::InvalidToken,
-        KvError::UserEmpty => ErrorCause::MissingUser,
-        KvError::AuthFailed => ErrorCause::WrongPassword,
-        KvError::NoPasswordUser => ErrorCause::PasswordlessUser,
-        KvError::UserNotFound => ErrorCause::UnknownUser,
-        KvError::AuthNotEnabled => ErrorCause::AuthDisabled,
-        KvError::PermissionDenied => ErrorCause::PermissionDenied,
-        KvError::NoSpace => ErrorCause::NoSpace,
-        KvError::Compacted => ErrorCause::Compacted,
-        KvError::LeaseNotFound => ErrorCause::LeaseNotFound,
-        KvError::LeaseExists => ErrorCause::LeaseExists,
-        _ => ErrorCause::Other,
-    };
+    let cause = concur_kv_api::error::cause_of_store_error(error);
     cause.attach(Status::new(Code::from(error.grpc_code()), error.text()))
 }
 

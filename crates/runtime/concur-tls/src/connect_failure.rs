@@ -1,6 +1,7 @@
 //! A [`ConnectFailure`] says why a server gave no usable connection. That often shows whether the server is running.
 
 use crate::path_validation::format_date;
+use concur_core::ErrorCause;
 use rustls::{AlertDescription, CertificateError};
 use std::error::Error;
 use std::io::{self, ErrorKind};
@@ -11,6 +12,8 @@ use std::io::{self, ErrorKind};
 pub struct ConnectFailure {
     /// What programs decide by.
     pub cause: ConnectCause,
+    /// The cause that a server has given, if one has responded.
+    pub server_cause: ErrorCause,
     message: String,
 }
 
@@ -65,7 +68,7 @@ impl ConnectCause {
 impl ConnectFailure {
     /// A failure with this description.
     pub fn new(cause: ConnectCause, message: impl Into<String>) -> Self {
-        Self { cause, message: message.into() }
+        Self { cause, server_cause: ErrorCause::Other, message: message.into() }
     }
 
     /// Classifies an error by its innermost cause.

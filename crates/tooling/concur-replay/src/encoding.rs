@@ -63,7 +63,7 @@ impl Encoder {
             ObservationKind::Request { node, operation, action } => {
                 (6, format!("{node},{},{}", self.intern(operation), self.intern(action)))
             }
-            ObservationKind::Reply { node, operation, result } => {
+            ObservationKind::Reply { node, operation, result, .. } => {
                 let (value, error) = (result.as_ref().ok().and_then(Option::as_deref), result.as_ref().err().map(String::as_str));
                 (7, format!("{node},{},{},{}", self.intern(operation), self.intern_optional(value), self.intern_optional(error)))
             }

@@ -90,6 +90,8 @@ pub enum ObservationKind {
         operation: String,
         /// The value if the request read one key and found it, or why the request failed.
         result: Result<Option<String>, String>,
+        /// Whether the request has failed, but may still be applied.
+        is_outcome_unknown: bool,
     },
     /// A machine's process started, stopped, paused or resumed.
     Machine {

@@ -36,7 +36,7 @@ impl Admin {
         match open_at_member(&tenant).await {
             Err(failure) if failure.is_not_found() || failure.is(ErrorKind::Unreachable) => Err(failure),
             Err(_) if is_for_primary(&tenant).await => Ok(self.clone()),
-            Err(failure) if failure.is(ErrorKind::Failed) && options.login.is_some() => Err(Error::invalid(failure.to_string())),
+            Err(failure) if failure.is(ErrorKind::Failed) && options.login.is_some() => Err(failure.reclassified(ErrorKind::InvalidInput)),
             result => result,
         }
     }

@@ -5,6 +5,7 @@ use crate::admin::connection::connect_errors::{describe_outage, is_new_reason};
 use crate::admin::error::{Error, Result};
 use crate::admin::handle::Admin;
 use crate::directory::{ClusterView, NodeState};
+use crate::error::Failure;
 use concur::System;
 use concur::apply::Observed;
 use concur_peers::APPLY_LEVEL;
@@ -25,30 +26,33 @@ impl Admin {
     pub async fn observe_when_ready(&self, desired: &System, wait_time: Option<Duration>) -> Result<Observed> {
         let wait_time = wait_time.unwrap_or(START_TIMEOUT);
         let patient_until = Instant::now() + wait_time.min(START_TIMEOUT) / 2;
-        let mut reason = String::from("it has not responded");
+        let mut reason = Failure::from("it has not responded");
 
         let wait = Box::pin(self.await_readiness(desired, patient_until, &mut reason));
         match tokio::time::timeout(wait_time, wait).await {
             Ok(result) => result,
             Err(_) => {
-                Err(Error::unreachable(format!("nothing was changed, because the cluster is not ready after {wait_time:?}: {reason}")))
+                Err(Error::unreachable(format!("nothing was changed, because the cluster is not ready after {wait_time:?}: {reason}"))
+                    .with_cause(reason.cause()))
             }
         }
     }
 
     /// Keeps the latest reason for waiting in `last_reason`.
-    async fn await_readiness(&self, desired: &System, patient_until: Instant, last_reason: &mut String) -> Result<Observed> {
+    async fn await_readiness(&self, desired: &System, patient_until: Instant, last_reason: &mut Failure) -> Result<Observed> {
         let mut timer = PollTimer::default();
         loop {
             let is_patient = Instant::now() < patient_until;
             let reason = match self.check_readiness(desired, is_patient).await {
                 Ok(Readiness::Ready(observed)) => return Ok(*observed),
-                Ok(Readiness::Waiting(reason)) => reason,
-                Err(error) if error.is_transient() && !error.has_found_tls_fault() => describe_outage(&error),
+                Ok(Readiness::Waiting(reason)) => reason.into(),
+                Err(error) if error.is_transient() && !error.has_found_tls_fault() => {
+                    Failure::new(error.error_cause(), describe_outage(&error))
+                }
                 Err(error) => return Err(error),
             };
 
-            if is_new_reason(&reason, last_reason) {
+            if is_new_reason(&reason.to_string(), &last_reason.to_string()) {
                 self.connector.note(&format!("waiting for the cluster: {reason}"));
             }
             *last_reason = reason;

@@ -347,7 +347,7 @@ mod tests {
         let manifest = json!({ "version": 1, "region": region, "namespaces": namespaces, "skipped": skipped });
         let manifest: Manifest = serde_json::from_value(manifest).unwrap();
         let uncovered = manifest.skipped.keys().cloned().collect();
-        WrittenBackup { manifest, confirmations: Vec::new(), failure_kind: None, uncovered, has_leaving_store: false, clock_skew: None }
+        WrittenBackup { manifest, confirmations: Vec::new(), first_failure: None, uncovered, has_leaving_store: false, clock_skew: None }
     }
 
     #[test]

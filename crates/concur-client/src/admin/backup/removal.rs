@@ -4,6 +4,7 @@ use super::run_blocking;
 use crate::admin::error::{Error, Result};
 use crate::admin::handle::Admin;
 use crate::directory::{DirectoryRequest, History};
+use crate::error::texts::Cause;
 use concur::offline::BackupSeries;
 use concur_backup::{Manifest, RemovableBackup};
 use concur_core::GroupId;
@@ -106,7 +107,8 @@ impl Admin {
         let (entries, view) = self.audit_entries().await?;
         let history = History::replay(entries);
 
-        let not_found = || Error::invalid(format!("there is no namespace `{}`", namespace.escape_debug()));
+        let not_found =
+            || Error::invalid(format!("there is no namespace `{}`", namespace.escape_debug())).with_cause(Cause::UnknownNamespace);
         let id = view.namespace(namespace).ok_or_else(not_found)?.id;
         let Some(restored_ms) = history.unrecorded_source_ms(id) else {
             return Err(Error::invalid(format!("the source of {namespace} is not in doubt, so nothing was recorded")));

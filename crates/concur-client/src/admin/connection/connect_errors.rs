@@ -1,6 +1,7 @@
 //! Explains why no endpoint gives a connection: each address's reason, and one next step.
 
 use crate::admin::error::Error;
+use crate::error::endpoint_name;
 use crate::retry::failures::timeout_failure;
 use concur_tls::{ConnectCause, ConnectFailure};
 use std::collections::BTreeMap;
@@ -11,18 +12,22 @@ pub(in crate::admin) fn no_connection_error(endpoints: &[String], failures: &BTr
     let clearest = failures.values().max_by_key(|failure| failure.cause).cloned().unwrap_or_else(timeout_failure);
     let next_step = next_step(clearest.cause).unwrap_or("Check that the cluster is running, or set --endpoints");
 
-    let message = if failures.values().all(|failure| *failure == clearest) {
-        format!("cannot connect to {}: {clearest}. {next_step}", endpoints.join(", "))
+    let (message, separator) = if failures.values().all(|failure| *failure == clearest) {
+        (format!("cannot connect to {}: {clearest}", name_endpoints(endpoints)), ". ")
     } else {
-        let lines = Vec::from_iter(failures.iter().map(|(address, failure)| format!("  {address}: {failure}")));
-        format!("cannot connect to any endpoint:\n{}\n{next_step}", lines.join("\n"))
+        let lines = Vec::from_iter(failures.iter().map(|(address, failure)| format!("  {}: {failure}", endpoint_name(address))));
+        (format!("cannot connect to any endpoint:\n{}", lines.join("\n")), "\n")
     };
-    Error::of_connection(clearest).with_message(message)
+    Error::of_connection(clearest).with_message(message).with_advice(format!("{separator}{next_step}"))
+}
+
+pub(in crate::admin) fn name_endpoints(endpoints: &[String]) -> String {
+    Vec::from_iter(endpoints.iter().map(|endpoint| endpoint_name(endpoint))).join(", ")
 }
 
 /// An error's text for a wait, without the advice to repeat the command.
 pub(in crate::admin) fn describe_outage(error: &Error) -> String {
-    error.to_string().replace(&format!(". {STARTING_REMEDY}"), "").replace(&format!("\n{STARTING_REMEDY}"), "")
+    if error.connect_cause() == Some(ConnectCause::Starting) { error.message_without_advice().into() } else { error.to_string() }
 }
 
 /// Whether a wait has a new reason to report. It compares only the first lines.

@@ -1,6 +1,6 @@
 //! `Connector` opens connections to the nodes of one scope, and logs in there.
 
-use super::connect_errors::{next_step, no_connection_error};
+use super::connect_errors::{name_endpoints, next_step, no_connection_error};
 use super::{Connection, RequestKind};
 use crate::access::auth_state::AuthState;
 use crate::access::login::log_in;
@@ -10,6 +10,8 @@ use crate::connection::headers::RequestHeaders;
 use crate::connection::scope::Scope;
 use crate::connection::search::Search;
 use crate::directory::DirectoryError;
+use crate::error::status_failure;
+use crate::error::texts::{Cause, DecodeCause};
 use crate::{Client, Options};
 use concur_directory::{ClusterIdentity, PRIMARY_ALIAS};
 use futures_util::StreamExt;
@@ -188,7 +190,7 @@ impl Connector {
         let connection = self.connection(endpoint.into(), channel)?;
         if self.scope != Scope::Cluster && (self.needs_login() || connection.has_token()) {
             let probe = self.scope.probe(&connection.anonymous_channel, endpoint);
-            connection.attempt(probe).await.map_err(|status| Error::unreachable(status.message()))?;
+            connection.attempt(probe).await.map_err(|status| Error::unreachable(status_failure(&status)))?;
         }
         if self.needs_login() {
             connection.log_in().await?;
@@ -206,24 +208,26 @@ impl Connector {
 
     /// Why a search has found no node.
     pub(in crate::admin) fn search_error(&self, search: &Search<'_>) -> Error {
-        let (endpoints, name) = (self.endpoints().join(", "), self.namespace_label());
+        let (endpoints, name) = (name_endpoints(&self.endpoints()), self.namespace_label());
         match (&search.rejection, search.clearest_failure()) {
             (None, _) => no_connection_error(&self.options.endpoints, &search.failures),
             (Some(status), _) if search.is_unknown_namespace() => {
                 Error::caused_by(ErrorKind::InvalidInput, DirectoryError::NotFound(status.message().into()))
+                    .with_cause(Cause::UnknownNamespace)
             }
             (Some(status), None) => {
                 let is_wrong_input = search.voters.is_empty() && !self.purpose.uses_store();
                 let kind = if is_wrong_input { ErrorKind::InvalidInput } else { ErrorKind::Unreachable };
                 Error::new(kind, format!("no member of {name} was found through --endpoints: {}", status.message()))
+                    .with_cause(Cause::reported_by(status))
             }
             (Some(_), Some(failure)) => {
                 let addresses = if search.voters.is_empty() { endpoints } else { search.voters.join(", ") };
                 let balancers = self.check.balancers().join(" or ");
                 let route = if balancers.is_empty() { String::new() } else { format!(", and that {balancers} leads to one of them") };
                 let advice = next_step(failure.cause).map_or_else(|| format!("Check that its nodes are running{route}"), String::from);
-                let message = format!("no member of {name} responds at {addresses}: {failure}. {advice}");
-                Error::of_connection(failure.clone()).with_message(message)
+                let message = format!("no member of {name} responds at {addresses}: {failure}");
+                Error::of_connection(failure.clone()).with_message(message).with_advice(format!(". {advice}"))
             }
         }
     }
@@ -269,14 +273,11 @@ impl Connection {
         }
 
         let (user, namespace) = (&login.user, self.connector.namespace_label());
-        let cause = format!("{} is running, but {namespace} has no quorum, which this login needs", self.endpoint);
-        Err(Error::new(
-            ErrorKind::NoQuorum,
-            format!(
-                "cannot log in as {user}: {cause}. Check the name and the password first, because an operator's usually need no quorum. \
+        let cause = format!("{} is running, but {namespace} has no quorum, which this login needs", self.label());
+        Err(failure.with_message(format!(
+            "cannot log in as {user}: {cause}. Check the name and the password first, because an operator's usually need no quorum. \
                  Then start its other voters; if they are lost, see `concur recover`"
-            ),
-        ))
+        )))
     }
 }
 

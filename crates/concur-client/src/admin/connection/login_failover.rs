@@ -68,7 +68,7 @@ impl Candidate {
 impl From<LoginFailure> for Error {
     fn from(failure: LoginFailure) -> Self {
         match failure {
-            LoginFailure::Unverified(connection) => Self::failed(format!("{} cannot verify the user", connection.endpoint)),
+            LoginFailure::Unverified(connection) => Self::failed(format!("{} cannot verify the user", connection.label())),
             LoginFailure::Failed { error, .. } => error,
         }
     }

@@ -7,6 +7,7 @@ use super::within::EraseWithinOptions;
 use crate::admin::error::{Error, ErrorKind, Result};
 use crate::admin::handle::Admin;
 use crate::directory::{ClusterView, DirectoryRequest, History, Origin};
+use crate::error::texts::Cause;
 use bytes::Bytes;
 use concur_directory::keyspace_of_shard;
 use concur_kv::keyspace::KeyspaceMap;
@@ -295,7 +296,9 @@ fn check_scope(history: &History, view: &ClusterView, options: &RepetitionOption
     };
 
     if view.namespace(scope).is_none() && view.keyspace(scope).is_none() {
-        return Err(Error::invalid(format!("there is no namespace or keyspace `{}`", scope.escape_debug())));
+        return Err(
+            Error::invalid(format!("there is no namespace or keyspace `{}`", scope.escape_debug())).with_cause(Cause::UnknownNamespace)
+        );
     }
     if options.includes_unlisted && restored_namespaces(history, view, options).is_empty() {
         return Err(Error::invalid(format!("{scope} was neither restored nor recovered; use `concur erase` for each erasure")));

@@ -9,7 +9,8 @@ use crate::admin::error::{Error, ErrorKind, Result};
 use crate::admin::handle::Admin;
 use crate::connection::scope::Scope;
 use crate::directory::{ClusterView, DirectoryRequest, NamespaceState, NamespaceView, NodeState, Placement, RegionRule, Survival};
-use crate::error::{ErrorClass, classify};
+use crate::error::texts::{Cause, DecodeCause};
+use crate::error::{ErrorClass, classify, status_failure};
 use crate::etcd_fallback::describe_missing_service;
 use concur_core::Wire;
 use concur_measure::{ClusterMeasurements, NamespaceRules, SURVEY_FORMAT, Survey};
@@ -62,15 +63,16 @@ impl Admin {
 }
 
 async fn fetch_survey(connection: &Connection, request: MeasureRequest) -> Result<ClusterMeasurements> {
-    let endpoint = &connection.endpoint;
+    let endpoint = connection.label();
     let reply = tokio::time::timeout(connection.timeout, client!(MeasurementsClient, connection).measure(request)).await;
     let reply = reply.map_err(|_| Error::unreachable(format!("{endpoint} did not respond within --timeout")))?;
     let reply = reply.map_err(|status| match status.code() {
         Code::Unimplemented => Error::unreachable(describe_missing_service(endpoint)),
         _ if classify(&status) == ErrorClass::Permanent => {
-            Error::failed(format!("{}; measurements need an operator or `root` of the primary namespace, through --user", status.message()))
+            Error::failed(format!("{}; measurements need an operator or `root` of the primary namespace", status.message()))
+                .with_cause(Cause::reported_by(&status))
         }
-        _ => Error::unreachable(format!("no measurements from {endpoint}: {}", status.message())),
+        _ => Error::unreachable(status_failure(&status)).with_context(&format!("no measurements from {endpoint}")),
     })?;
     let level = reply.metadata().get("concur-feature-level").and_then(|level| level.to_str().ok()?.parse::<u32>().ok());
     let lacks_direct_votes = level.unwrap_or(0) < concur_peers::SHORTCUT_LEVEL;

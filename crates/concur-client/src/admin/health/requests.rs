@@ -102,7 +102,7 @@ impl RequestStream {
                 Ok(members) => self.follow(members),
                 Err(error) if error.is_transient() => {}
                 // The primary namespace cannot be removed, so a restore is replacing it.
-                Err(error) if self.connector.scope == Scope::Primary && error.server_cause() == crate::ErrorCause::UnknownNamespace => {}
+                Err(error) if self.connector.scope == Scope::Primary && error.error_cause() == crate::ErrorCause::UnknownNamespace => {}
                 Err(error) => return Err(error),
             }
         }

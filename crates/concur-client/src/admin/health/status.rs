@@ -14,6 +14,7 @@ use crate::admin::keyspace::shard_messages::fold_shard_messages;
 use crate::admin::placement::member_list::ListedMember;
 use crate::connection::scope::{Scope, locate};
 use crate::directory::{ClusterView, NodeView};
+use crate::error::{Failure, status_failure};
 use crate::etcd_fallback::status::{list_members, poll_members};
 use concur_core::MemberState;
 use concur_directory::health::{self, ReportedFinding, assess_health};
@@ -59,7 +60,7 @@ pub struct NodeStatus {
     /// Its name in configurations. That differs from `name` if it was added by address only.
     pub(crate) member_name: String,
     /// The etcd API's status response, or the error.
-    etcd_status: Result<pb::StatusResponse, String>,
+    pub(crate) etcd_status: Result<pb::StatusResponse, Failure>,
     /// The status of the member's groups, if it serves the native API.
     pub(crate) native_status: Option<StatusReply>,
     /// The problems in the member's namespaces.
@@ -388,7 +389,7 @@ impl NodeStatus {
     pub(crate) fn new(
         name: &str,
         endpoint: String,
-        etcd_status: Result<pb::StatusResponse, String>,
+        etcd_status: Result<pb::StatusResponse, Failure>,
         native: Option<StatusReply>,
         listed_ids: &[u64],
     ) -> Self {
@@ -554,18 +555,18 @@ async fn fetch_node_report(connector: Connector, node: NodeView, primary_namespa
     let connector = connector.with_status_timeout();
     let fetch = async || {
         if node.client.is_empty() {
-            return Err("it has no client address".to_owned());
+            return Err(Failure::from("it has no client address"));
         }
         let address = connector.check.address_of(&node.name, &node.client);
-        let connection = connector.connect_to(&address).await.map_err(|error| error.to_string())?;
+        let connection = connector.connect_to(&address).await.map_err(Error::into_failure)?;
         let native = match connection.native_status().await {
-            Ok(reply) if reply.name != node.name => return Err(format!("{} responds at its address", reply.name)),
+            Ok(reply) if reply.name != node.name => return Err(format!("{} responds at its address", reply.name).into()),
             Ok(reply) => reply,
             // In an earlier release, a node outside the primary namespace cannot verify the token.
             Err(status) if matches!(status.code(), Code::Unauthenticated | Code::FailedPrecondition) && node.is_reachable => {
                 return Ok((pb::StatusResponse::default(), None));
             }
-            Err(status) => return Err(status.message().to_owned()),
+            Err(status) => return Err(status_failure(&status)),
         };
         let Some(group) = native.groups.iter().find(|group| Some(&group.namespace) == primary_namespace.as_ref()) else {
             return Ok((pb::StatusResponse::default(), Some(native)));
@@ -591,12 +592,12 @@ async fn fetch_member_report(connector: Connector, member: ListedMember, namespa
     let endpoint = member.client.split(',').next().unwrap_or_default();
     let fetch = async {
         let address = connector.check.address_of(&member.name, endpoint);
-        let connection = connector.with_status_timeout().connect_to(&address).await.map_err(|error| error.to_string())?;
-        let mut native = connection.native_status().await.map_err(|status| status.message().to_owned())?;
+        let connection = connector.with_status_timeout().connect_to(&address).await.map_err(Error::into_failure)?;
+        let mut native = connection.native_status().await.map_err(|status| status_failure(&status))?;
         native.groups.retain(|group| group.namespace == namespace);
         let derived = derive_etcd_status(&native, native.groups.first().ok_or("it does not run this namespace")?);
         let pb::StatusResponse { db_size, db_size_quota, .. } = fetch_etcd_status(&connection).await.unwrap_or_default();
-        Ok::<_, String>((pb::StatusResponse { db_size, db_size_quota, ..derived }, native))
+        Ok::<_, Failure>((pb::StatusResponse { db_size, db_size_quota, ..derived }, native))
     };
     let (etcd_status, native) = fetch.await.map_or_else(|error| (Err(error), None), |(status, native)| (Ok(status), Some(native)));
     let member_ids = Vec::from_iter(native.iter().flat_map(|native| &native.groups).flat_map(|group| group.voters.clone()));
@@ -605,7 +606,7 @@ async fn fetch_member_report(connector: Connector, member: ListedMember, namespa
 }
 
 /// Returns the problems of a node's storage and namespaces, except those that the etcd API has already reported.
-fn node_errors(etcd_status: &Result<pb::StatusResponse, String>, native: Option<&StatusReply>, listed_member_ids: &[u64]) -> Vec<String> {
+fn node_errors(etcd_status: &Result<pb::StatusResponse, Failure>, native: Option<&StatusReply>, listed_member_ids: &[u64]) -> Vec<String> {
     let groups = native.iter().flat_map(|native| &native.groups);
     let is_new = |error: &&String| !etcd_status.as_ref().is_ok_and(|status| status.errors.contains(error));
     let mut errors: Vec<_> = native.iter().flat_map(|native| &native.errors).filter(is_new).cloned().collect();
@@ -629,7 +630,7 @@ fn namespace_errors(group: &GroupStatus, listed_member_ids: &[u64]) -> Vec<Strin
     group.alarms.iter().map(|alarm| format!("{alarm} in namespace {namespace}")).chain(unreachable_voters).collect()
 }
 
-pub(crate) async fn fetch_etcd_status(connection: &Connection) -> Result<pb::StatusResponse, String> {
+pub(crate) async fn fetch_etcd_status(connection: &Connection) -> Result<pb::StatusResponse, Failure> {
     let response = connection.attempt(client!(MaintenanceClient, connection).status(pb::StatusRequest {})).await;
-    Ok(response.map_err(|status| status.message().to_owned())?.into_inner())
+    Ok(response.map_err(|status| status_failure(&status))?.into_inner())
 }

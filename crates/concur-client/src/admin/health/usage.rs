@@ -5,6 +5,7 @@ use crate::admin::connection::{RequestKind, client};
 use crate::admin::error::{Error, Result};
 use crate::admin::handle::Admin;
 use crate::admin::keyspace::{KeyspaceAdmin, run_all};
+use crate::error::texts::{Cause, DecodeCause};
 use crate::etcd_fallback::{describe_missing_service, lacks_admin_service};
 use concur_core::internal::prefix_end;
 use concur_proto::concur::admin::v1::admin_client::AdminClient;
@@ -37,6 +38,7 @@ impl Admin {
                 Err(status) if lacks_admin_service(&status) => Error::unreachable(describe_missing_service(&connection.endpoint)),
                 Err(status) if status.code() == tonic::Code::PermissionDenied => {
                     Error::failed(format!("{}; use an admin, or in a store name a prefix that this user may read", status.message()))
+                        .with_cause(Cause::reported_by(&status))
                 }
                 Err(status) => connection.diagnose(RequestKind::Read, &status).await,
             };

@@ -9,6 +9,7 @@ use crate::admin::handle::Admin;
 use crate::connection::address::is_same_address;
 use crate::connection::cluster_check::ClusterCheck;
 use crate::connection::scope::locate;
+use crate::error::{endpoint_name, status_failure};
 use crate::retry::failures::failure_of;
 use concur_core::{GroupId, Wire};
 use concur_directory::alarms::DIVERGED_ALARM;
@@ -176,7 +177,7 @@ async fn ask_node(connector: &Connector, address: &str, anonymous_channel: Chann
     if let Ok(Err(status)) = probe {
         let failure = failure_of(&status);
         if status.metadata().contains_key(OPENING_DATA_KEY) {
-            return Err(Error::failed(format!("{address}: {}", status.message())));
+            return Err(Error::failed(status_failure(&status)).with_context(endpoint_name(address)));
         } else if failure.cause == ConnectCause::Starting {
             return Err(Error::of_connection(failure));
         }
@@ -193,7 +194,7 @@ async fn ask_node(connector: &Connector, address: &str, anonymous_channel: Chann
     let (status, view) = tokio::join!(connection.call(RequestKind::Read, admin.status(pb::StatusRequest {})), list_at(&connection));
 
     // The node has shown that it runs, so no error may count as silence.
-    let failure = |error: Error| Error::failed(error.to_string());
+    let failure = |error: Error| error.reclassified(ErrorKind::Failed);
     let (status, mut view) = (status.map_err(failure)?, view.map_err(failure)?);
 
     // Without a directory, only the status names the primary namespace.

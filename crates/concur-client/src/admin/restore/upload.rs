@@ -7,6 +7,7 @@ use crate::admin::connection::{Connection, RequestKind, client};
 use crate::admin::error::{Error, Result};
 use crate::admin::handle::Admin;
 use crate::directory::{DirectoryRequest, NamespaceView, NodeState};
+use crate::error::texts::Cause;
 use concur_directory::keyspace_of_shard;
 use concur_proto::concur::admin::v1::admin_client::AdminClient;
 use concur_proto::concur::admin::v1::{GetRestoreRequest, PlanRestoreResponse, RestoreNamespaceRequest, RestoreTarget};
@@ -43,12 +44,12 @@ impl Admin {
         while let Ok(connection) = connector.connect_to_next(&mut search).await {
             match connection.call(RequestKind::Read, client!(AdminClient, connection).plan_restore(target.clone())).await {
                 Ok(response) if response.is_receiver && must_keep_users && response.can_keep_users.is_none() => {
-                    let cause = format!("{} runs a release that cannot keep the present users", connection.endpoint);
+                    let cause = format!("{} runs a release that cannot keep the present users", connection.label());
                     first_failure = Some(Error::failed(format!("{cause}; upgrade it, or bring back the saved users with --revive-users")));
                 }
                 Ok(response) if response.is_receiver => {
                     target.creation.get_or_insert_default().id = response.id;
-                    self.connector.note(&format!("{}: sending {} bytes to {}", plan.name, target.size_bytes, connection.endpoint));
+                    self.connector.note(&format!("{}: sending {} bytes to {}", plan.name, target.size_bytes, connection.label()));
                     return self.send_file(&connection, target, &plan.saved.file).await.map(|()| response.id);
                 }
                 result => first_failure = first_failure.or(result.err()),
@@ -92,6 +93,7 @@ impl Admin {
         let (started_at, mut reported_at, mut last_message) = (Instant::now(), Instant::now(), String::new());
         loop {
             let result = self.restore_progress(plan, id).await.inspect(|_| reported_at = Instant::now());
+            let cause = result.as_ref().err().map_or(Cause::Other, Error::error_cause);
             let message = match result {
                 Ok(ControlFlow::Break(namespace)) => return Ok(namespace),
                 Ok(ControlFlow::Continue(message)) => message,
@@ -101,7 +103,9 @@ impl Admin {
             };
             if wait_time.is_some_and(|wait_time| started_at.elapsed() >= wait_time) {
                 let withdrawal = format!("until its data is installed, `concur namespace cancel {name}` withdraws it");
-                return Err(Error::unreachable(format!("--wait-time has passed: {message}. The restore continues; {withdrawal}")));
+                return Err(
+                    Error::unreachable(format!("--wait-time has passed: {message}. The restore continues; {withdrawal}")).with_cause(cause)
+                );
             }
             if message != last_message && (keyspace_of_shard(name).is_none() || started_at.elapsed() >= SHARD_QUIET_TIME) {
                 self.connector.note(&format!("{name}: {message}"));

@@ -44,8 +44,8 @@ impl Admin {
     }
 
     async fn defragment_node(&self, status: &ClusterStatus, node: &NodeStatus, wait_time: Duration) -> Result<Defragmentation> {
-        if !node.is_reachable() {
-            return Err(Error::unreachable(node.errors().join("; ")));
+        if let Err(failure) = &node.etcd_status {
+            return Err(Error::unreachable(failure.clone()).with_context("unreachable"));
         }
         let scope = store_on(status, node).ok_or_else(|| Error::failed("it hosts no key-value namespace, which this call needs"))?;
         let address = self.connector.check.address_of(&node.name, &node.endpoint);

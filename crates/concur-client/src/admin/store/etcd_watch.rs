@@ -203,7 +203,7 @@ impl Failover for WatchFailover<'_> {
 
         let failure_count = state.backoff_count as usize + 1;
         let has_tried_all = failure_count == self.connector.endpoints().len();
-        let awaits_leader = error.is(ErrorKind::NoQuorum) || error.server_cause() == Cause::NoLeader;
+        let awaits_leader = error.is(ErrorKind::NoQuorum) || error.error_cause() == Cause::NoLeader;
         if !is_transient(&error) || (has_tried_all && !self.has_begun && !awaits_leader) {
             return Err(error);
         }
@@ -249,7 +249,7 @@ async fn read_revision(connection: &Connection, key: &Bytes, has_begun: bool) ->
 }
 
 fn is_transient(failure: &Error) -> bool {
-    failure.is_transient() || TRANSIENT_CAUSES.contains(&failure.server_cause())
+    failure.is_transient() || TRANSIENT_CAUSES.contains(&failure.error_cause())
 }
 
 fn check_not_cancelled(response: &pb::WatchResponse) -> Result {
@@ -258,7 +258,7 @@ fn check_not_cancelled(response: &pb::WatchResponse) -> Result {
         oldest @ 1.. => format!("the requested revision was compacted: start at --revision {oldest} or later"),
         _ => format!("the server ended the watch: {}", response.cancel_reason),
     };
-    Err(Error::failed(message).with_server_cause(cause_of_cancelled_watch(&response.cancel_reason)))
+    Err(Error::failed(message).with_cause(cause_of_cancelled_watch(&response.cancel_reason)))
 }
 
 #[cfg(test)]

@@ -245,12 +245,12 @@ impl Interpreter {
         let is_busy = matches!(&sent, Err(LessonError::Violation { violation, .. }) if violation.kind == "script");
         require(!is_busy, || "the client still waits for its previous request; let time pass, or use another client".into())?;
         let name = sent?;
-        // A client retries every failure except a write with an unknown outcome.
-        let is_final =
-            |result: &Result<_, String>| result.as_ref().err().is_none_or(|reason| level.is_none() && reason.contains("unknown"));
         let is_awaited = |observation: &Observation| match &observation.kind {
             ObservationKind::Request { operation, .. } => *operation == name && !request.waits,
-            ObservationKind::Reply { operation, result, .. } => *operation == name && is_final(result),
+            // A client retries every failure except a write with an unknown outcome.
+            ObservationKind::Reply { operation, result, is_outcome_unknown, .. } => {
+                *operation == name && (result.is_ok() || (level.is_none() && *is_outcome_unknown))
+            }
             _ => false,
         };
         script.perform(|run| run.run_until(WAIT_MAX, is_awaited))?;
@@ -268,7 +268,7 @@ fn list_attempts(observations: &[Observation], labels_by_operation: &BTreeMap<St
                 let (operation, request) = (name(operation), action.clone());
                 attempts.push(Attempt { operation, request, replica: *node, at, latency: None, result: Err("no reply".into()) });
             }
-            ObservationKind::Reply { node, operation, result } => {
+            ObservationKind::Reply { node, operation, result, .. } => {
                 let operation = name(operation);
                 if let Some(attempt) = attempts.iter_mut().rfind(|attempt| attempt.operation == operation && attempt.replica == *node) {
                     (attempt.latency, attempt.result) = (Some(at - attempt.at), result.clone());

@@ -182,7 +182,7 @@ impl<'a> Narrator<'a> {
                 let new_writes = join_list(writes.filter(|write| self.applied_values.insert((*node, *write))).map(quote));
                 (!new_writes.is_empty()).then(|| format!("r{node} applies {new_writes}."))
             }
-            ObservationKind::Reply { node, operation, result } => {
+            ObservationKind::Reply { node, operation, result, .. } => {
                 let elapsed = format_millis(at - *self.request_times.get(operation.as_str())?);
                 let operation = quote(operation);
                 Some(match result {

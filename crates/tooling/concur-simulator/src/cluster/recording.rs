@@ -160,8 +160,9 @@ impl<'a, M: Mode<'a>> Cluster<'a, M> {
     pub fn record_reply(&mut self, node: usize, key: RequestKey, result: Result<Option<String>, &Refused>) {
         self.record(Some(key.0), |_, recorder, events| {
             let Some(operation) = recorder.requests.remove(&key) else { return };
+            let is_outcome_unknown = matches!(result, Err(Refused::Unknown));
             let result = result.map_err(|&rejection| describe_rejection(rejection).to_owned());
-            events.push(ObservationKind::Reply { node, operation: operation.to_string(), result });
+            events.push(ObservationKind::Reply { node, operation: operation.to_string(), result, is_outcome_unknown });
         });
     }
 

@@ -2,6 +2,7 @@
 
 use crate::admin::connection::{Connection, RequestKind};
 use crate::admin::error::{Error, ErrorKind};
+use crate::error::status_failure;
 use concur_core::Wire;
 use std::collections::BTreeSet;
 use tonic::metadata::MetadataValue;
@@ -89,11 +90,11 @@ impl Destination<'_> {
                 return Err(SaveError::Refused(format!("{}{remedy}", status.message())));
             }
             // A member that sends another snapshot is healthy, so this is not diagnosed as its failure.
-            Err(status) if status.code() == Code::ResourceExhausted => return Err(SaveError::Busy(Error::failed(status.message()))),
+            Err(status) if status.code() == Code::ResourceExhausted => return Err(SaveError::Busy(Error::failed(status_failure(&status)))),
             Err(status) => return Err(connection.diagnose(RequestKind::Read, &status).await.into()),
         };
         if matches!(self, Self::Region(_)) && response.metadata().get_bin(REGION_HEADER).is_none() {
-            let message = format!("{} runs a release that cannot check --region: upgrade it, or use another member", connection.endpoint);
+            let message = format!("{} runs a release that cannot check --region: upgrade it, or use another member", connection.label());
             return Err(Error::failed(message).into());
         }
         let origin = response.metadata().get_bin(ORIGIN_HEADER).and_then(|value| Wire::from_bytes(&value.to_bytes().ok()?).ok());

@@ -132,7 +132,7 @@ async fn save(
     staleness: Staleness,
 ) -> Result<SavedSnapshot, SaveError> {
     match transfer.save(connection, staleness).await {
-        Err(SaveError::Failed(failure)) if connector.options.login.is_some() && failure.server_cause().needs_login() => {
+        Err(SaveError::Failed(failure)) if connector.options.login.is_some() && failure.error_cause().needs_login() => {
             connection.log_in().await?;
             transfer.save(connection, staleness).await
         }

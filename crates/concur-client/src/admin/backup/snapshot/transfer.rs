@@ -167,7 +167,7 @@ impl Transfer<'_> {
         }
         drop(sender);
         let summary = verifier.await.map_err(|error| Error::failed(error.to_string()))?;
-        let summary = summary.map_err(|error| Error::failed(format!("cannot save the snapshot from {}: {error}", connection.endpoint)))?;
+        let summary = summary.map_err(|error| Error::failed(format!("cannot save the snapshot from {}: {error}", connection.label())))?;
         Ok((SnapshotInfo::Concur(summary), progress.received_bytes))
     }
 
@@ -185,8 +185,8 @@ impl Transfer<'_> {
         }
         match concur_backup::inspect_file(&pending.temporary_path(), FileOptions::default()) {
             Ok(info @ SnapshotInfo::Etcd(_)) => Ok((info, progress.received_bytes)),
-            Ok(SnapshotInfo::Concur(_)) => Err(Error::failed(format!("{} did not send an etcd snapshot", connection.endpoint)).into()),
-            Err(error) => Err(Error::failed(format!("cannot save the snapshot from {}: {error}", connection.endpoint)).into()),
+            Ok(SnapshotInfo::Concur(_)) => Err(Error::failed(format!("{} did not send an etcd snapshot", connection.label())).into()),
+            Err(error) => Err(Error::failed(format!("cannot save the snapshot from {}: {error}", connection.label())).into()),
         }
     }
 }

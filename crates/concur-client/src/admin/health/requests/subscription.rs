@@ -4,6 +4,7 @@ use crate::admin::connection::connector::{Connector, Purpose};
 use crate::admin::connection::{RequestKind, client};
 use crate::admin::error::{Error, ErrorKind, Result};
 use crate::connection::scope::Scope;
+use crate::error::status_failure;
 use crate::etcd_fallback::{describe_missing_service, lacks_admin_service};
 use concur_core::internal::pluralise;
 use concur_proto::concur::admin::v1::admin_client::AdminClient;
@@ -162,7 +163,7 @@ impl Subscription {
             }
             Ok(Ok(None)) => "the member ended the stream".into(),
             Ok(Err(status)) if std::error::Error::source(&status).is_some() => "the connection closed".into(),
-            Ok(Err(status)) => status.message().to_owned(),
+            Ok(Err(status)) => return Err(Error::unreachable(status_failure(&status))),
             Err(_) => "no response within --timeout".into(),
         };
         Err(Error::unreachable(reason))
@@ -175,7 +176,7 @@ impl Subscription {
         }
         let connection = match self.connector.connect_to(address).await {
             // A busy member may accept the login later. A wrong password is invalid input.
-            Err(error) if error.is(ErrorKind::Failed) => return Err(Error::unreachable(error.to_string())),
+            Err(error) if error.is(ErrorKind::Failed) => return Err(error.reclassified(ErrorKind::Unreachable)),
             result => result?,
         };
 
@@ -184,11 +185,11 @@ impl Subscription {
             Ok(response) => Ok(response.into_inner()),
             Err(status) if lacks_admin_service(&status) => Err(Error::unreachable(describe_missing_service(name))),
             Err(status) if status.code() == Code::PermissionDenied => {
-                Err(Error::failed(status.message()).with_context("requests need an operator or the namespace's root"))
+                Err(Error::failed(status_failure(&status)).with_context("requests need an operator or the namespace's root"))
             }
             Err(status) => {
                 let error = connection.diagnose(RequestKind::Read, &status).await;
-                Err(if error.is(ErrorKind::InvalidInput) { error } else { Error::unreachable(error.to_string()) })
+                Err(if error.is(ErrorKind::InvalidInput) { error } else { error.reclassified(ErrorKind::Unreachable) })
             }
         }
     }

@@ -7,6 +7,7 @@ use crate::admin::connection::connector::Connector;
 use crate::admin::connection::{Connection, RequestKind};
 use crate::admin::error::{Error, ErrorKind, Result};
 use crate::connection::search::Search;
+use crate::error::status_failure;
 use crate::retry::retry_loop::{self, Failover, RepeatPolicy, RetryState};
 use concur::membership::{Change, Configuration};
 use concur_proto::concur::admin::v1::rejection::Reason;
@@ -58,12 +59,12 @@ pub(super) async fn propose_at_member(
 ) -> Result<AcceptedChange> {
     let attempt = |view_before: GroupView| async move {
         let change = request.to_change(&view_before).map_err(ProposalFailure::Final)?;
-        let (reason, message) = match transport::send(connection, &view_before, &change, None).await {
+        let (reason, failure) = match transport::send(connection, &view_before, &change, None).await {
             Ok(Ok(configuration)) => return Ok(AcceptedChange { view_before, change, configuration }),
             Ok(Err(rejection)) => rejection,
             Err(status) => return Err(ProposalFailure::Final(connection.diagnose(RequestKind::Write, &status).await)),
         };
-        let error = Error::new(ErrorKind::of_change(reason), message);
+        let error = Error::new(ErrorKind::of_change(reason), failure);
         Err(if reason == Reason::NotReady { ProposalFailure::NotReady(error) } else { ProposalFailure::Final(error) })
     };
     let mut failover = SameMember { connection, namespace, first_view: Some(view), deadline };
@@ -108,12 +109,14 @@ pub(super) async fn propose_in_epoch(connector: &Connector, namespace: &str, req
         let failure = match transport::send(&connection, &view, &change, Some(epoch)).await {
             Ok(Ok(configuration)) => return Ok(configuration.epoch.0),
             // The members of a new epoch have not exchanged their first reports yet.
-            Ok(Err((Reason::NoQuorum | Reason::NotReady, message))) => ProposalFailure::NotReady(Error::new(ErrorKind::NoQuorum, message)),
-            Ok(Err((Reason::NotMember, message))) => ProposalFailure::WrongMember(Error::unreachable(message)),
-            Ok(Err((Reason::Conflict, message))) => ProposalFailure::Final(Error::caused_by(ErrorKind::Failed, SupersededChange(message))),
-            Ok(Err((_, message))) => ProposalFailure::Final(Error::failed(message)),
+            Ok(Err((Reason::NoQuorum | Reason::NotReady, failure))) => ProposalFailure::NotReady(Error::new(ErrorKind::NoQuorum, failure)),
+            Ok(Err((Reason::NotMember, failure))) => ProposalFailure::WrongMember(Error::unreachable(failure)),
+            Ok(Err((Reason::Conflict, failure))) => {
+                ProposalFailure::Final(Error::caused_by(ErrorKind::Failed, SupersededChange(failure.to_string())))
+            }
+            Ok(Err((_, failure))) => ProposalFailure::Final(Error::failed(failure)),
             Err(status) if matches!(status.code(), Code::FailedPrecondition | Code::NotFound) => {
-                ProposalFailure::WrongMember(Error::unreachable(status.message()))
+                ProposalFailure::WrongMember(Error::unreachable(status_failure(&status)))
             }
             Err(status) => ProposalFailure::Final(connection.diagnose(RequestKind::Write, &status).await),
         };

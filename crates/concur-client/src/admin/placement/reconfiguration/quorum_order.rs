@@ -13,7 +13,7 @@ use crate::admin::access::tenant::list_at;
 use crate::admin::connection::{Connection, RequestKind, client};
 use crate::admin::error::{Error, ErrorKind, Result};
 use crate::directory::{ClusterView, QuorumChoice};
-use crate::error::{proves_not_applied, rejection_reason};
+use crate::error::{proves_not_applied, rejection_reason, status_failure};
 use concur::membership::{Change, ChangeError, Configuration};
 use concur_core::ReplicaSet;
 use concur_directory::apply::Approval;
@@ -103,7 +103,7 @@ async fn attempt_order(connection: &Connection, namespace: &str, request: &Recon
     };
     if let Err(status) = connection.attempt(client!(AdminClient, connection).update_namespace(message)).await {
         let is_forbidden = matches!(status.code(), Code::PermissionDenied | Code::Unauthenticated | Code::InvalidArgument);
-        let postponed = Attempt::Postponed(Some(Error::failed(status.message())));
+        let postponed = Attempt::Postponed(Some(Error::failed(status_failure(&status))));
         return match rejection_reason(&status) {
             Some(Reason::Conflict) => Ok(postponed),
             Some(Reason::NotReady) if listed.ordered_quorums.is_some() => Ok(postponed),

@@ -2,7 +2,7 @@
 
 use super::group_view::GroupView;
 use crate::admin::connection::{Connection, client};
-use crate::error::rejection_reason;
+use crate::error::{Failure, rejection_reason, status_failure};
 use concur::membership::{Change, ChangeError, Configuration, Newcomer};
 use concur_directory::apply::Approval;
 use concur_directory::proto::{change_reason, configuration_from_proto, url_of};
@@ -12,14 +12,14 @@ use pb::quorums::Rule;
 use pb::rejection::Reason;
 use tonic::{Request, Response, Status};
 
-/// The next configuration, or the reason and the message of a rejection.
-type ChangeOutcome = Result<Configuration, (Reason, String)>;
+/// The next configuration, or the reason and the failure of a rejection.
+type ChangeOutcome = Result<Configuration, (Reason, Failure)>;
 
 /// Sends a change of the configuration in `view`. With `epoch`, it is rejected in any other.
 pub(super) async fn send(connection: &Connection, view: &GroupView, change: &Change, epoch: Option<u64>) -> Result<ChangeOutcome, Status> {
     let response = match connection.attempt(Box::pin(send_typed(connection, view, change, epoch))).await {
         Ok(response) => response.into_inner(),
-        Err(status) => return rejection_reason(&status).map(|reason| Err((reason, status.message().into()))).ok_or(status),
+        Err(status) => return rejection_reason(&status).map(|reason| Err((reason, status_failure(&status)))).ok_or(status),
     };
     Ok(match (response.unchanged, change) {
         (None, _) => Ok(response.configuration.and_then(|message| configuration_from_proto(&message).ok()).ok_or_else(undecodable)?),
@@ -107,7 +107,7 @@ fn with_timeout<T>(connection: &Connection, message: T) -> Request<T> {
 }
 
 fn rejected(error: &ChangeError) -> ChangeOutcome {
-    Err((change_reason(error), error.to_string()))
+    Err((change_reason(error), error.to_string().into()))
 }
 
 fn undecodable() -> Status {
