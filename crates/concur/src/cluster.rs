@@ -339,7 +339,7 @@ impl<M> RunningMember<M> {
             reason_sender.send_replace(Some(match &result {
                 Ok(()) if *stop_receiver.borrow() => StopReason::Requested,
                 Ok(()) => StopReason::Removed,
-                Err(error) => StopReason::Failed(error.to_string()),
+                Err(error) => StopReason::Failed(error.message()),
             }));
             result
         };

@@ -96,7 +96,7 @@ fn start_node(settings: &Settings) -> Result<(), String> {
         tracing::warn!("{warning}");
     }
     let spec = node::node_spec(settings)?;
-    serve::run_node(&spec).map_err(|error| error.to_string())
+    serve::run_node(&spec).map_err(|error| error.message())
 }
 
 #[cfg(test)]

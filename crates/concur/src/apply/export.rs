@@ -40,7 +40,7 @@ impl Observed {
                     warnings.push(format!("the file needs a correction in {}: {}", finding.field, finding.what));
                 }
             }
-            Err(error) => warnings.push(format!("the file may be out of date: {error}")),
+            Err(error) => warnings.push(format!("the file may be out of date: {}", error.message())),
         }
         warnings
     }
