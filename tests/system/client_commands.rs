@@ -4,7 +4,7 @@ use concur::{Cluster, Leadership, Namespace, Optimistic, Order, System, Timeouts
 use concur_testkit::{TIMEOUT, text};
 use std::time::{Duration, Instant};
 
-async fn start_cluster() -> Cluster<impl concur_core::StateMachine> {
+async fn start_cluster() -> Cluster {
     let heartbeat = Duration::from_millis(50);
     let orders = Namespace { order: Order::PerKey, decision_making: Some(Optimistic::EPaxos.into()), ..Namespace::new("orders") };
     let system = System {
@@ -29,7 +29,7 @@ struct Cli {
 }
 
 impl Cli {
-    fn for_cluster<M: concur_core::StateMachine>(cluster: &Cluster<M>) -> Self {
+    fn for_cluster(cluster: &Cluster) -> Self {
         let endpoints = cluster.members().iter().map(|member| member.client_addresses()[0].to_string());
         Self { endpoints: endpoints.collect::<Vec<_>>().join(",") }
     }

@@ -92,7 +92,7 @@ pub(crate) fn alter_values(data_dir: &Path) {
     }
 }
 
-pub(crate) async fn start_counters(label: &str, extras: [u64; 3]) -> (Cluster, Vec<RunningMember<concur::Kv>>) {
+pub(crate) async fn start_counters(label: &str, extras: [u64; 3]) -> (Cluster, Vec<RunningMember>) {
     let cluster = cluster(label, 3).with_config("[timeouts]\nheartbeat = \"50 ms\"\nelection = \"500 ms\"\n");
     let system = System::from_toml(&std::fs::read_to_string(cluster.dir().join("system.toml")).unwrap()).unwrap();
     let (system, mut members) = (System { data_dir: cluster.dir().join("data"), ..system }, Vec::new());

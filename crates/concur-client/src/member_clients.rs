@@ -33,7 +33,7 @@ pub trait MemberClients: AsRef<InProcessEndpoint> {
     /// # Examples
     ///
     /// ```no_run
-    /// # fn example(member: concur::RunningMember<concur::Kv>) -> Result<(), concur_client::ClientError> {
+    /// # fn example(member: concur::RunningMember) -> Result<(), concur_client::ClientError> {
     /// use concur_client::{Login, MemberClients, Options, Store};
     ///
     /// let login = Some(Login::new("alice", "secret"));

@@ -11,6 +11,7 @@ use crate::cluster::group_observer::GroupObserver;
 use crate::cluster::partial_readiness::QuorumLost;
 use crate::{Registry, RunError, System};
 use concur_core::{Level, MemberState, StateMachine};
+use concur_kv::Kv;
 use concur_node::handle::Handle;
 #[cfg(feature = "serve")]
 use concur_node::start::StopSignal;
@@ -20,7 +21,6 @@ use concur_server::{NodeHandles, Owner};
 use concur_tls::InProcessEndpoint;
 use std::collections::BTreeMap;
 use std::fs::Permissions;
-use std::marker::PhantomData;
 #[cfg(feature = "serve")]
 use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
@@ -55,8 +55,8 @@ const PARTIAL_READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// # }
 /// ```
 #[derive(Debug)]
-pub struct Cluster<M> {
-    pub(crate) members: Vec<RunningMember<M>>,
+pub struct Cluster {
+    pub(crate) members: Vec<RunningMember>,
     /// The system, with the bound addresses and the data directory.
     pub(crate) system: System,
     pub(crate) registry: Registry,
@@ -89,7 +89,7 @@ pub struct Cluster<M> {
 /// # }
 /// ```
 #[derive(Debug)]
-pub struct RunningMember<M> {
+pub struct RunningMember {
     name: String,
     /// Changes when the member assembles its node again, as after it has set its data aside.
     node: watch::Receiver<NodeHandles>,
@@ -97,7 +97,6 @@ pub struct RunningMember<M> {
     client_addresses: Vec<SocketAddr>,
     #[cfg(feature = "serve")]
     endpoint: InProcessEndpoint,
-    machine: PhantomData<fn() -> M>,
     /// The default read level of each namespace.
     pub(crate) default_read_levels: BTreeMap<String, Level>,
     /// The namespaces that the system declares, if the member is a node of a list.
@@ -143,14 +142,14 @@ impl std::fmt::Display for StopReason {
     }
 }
 
-impl<M: StateMachine> Cluster<M> {
+impl Cluster {
     /// Returns the members, in replica ID order.
-    pub fn members(&self) -> &[RunningMember<M>] {
+    pub fn members(&self) -> &[RunningMember] {
         &self.members
     }
 
     /// Returns the member with this name. Prefer [`member_at`](Self::member_at), which also takes a region, and explains a failure.
-    pub fn node(&self, name: &str) -> Option<&RunningMember<M>> {
+    pub fn node(&self, name: &str) -> Option<&RunningMember> {
         self.members.iter().find(|member| member.name == name)
     }
 
@@ -209,14 +208,14 @@ impl<M: StateMachine> Cluster<M> {
     }
 }
 
-impl<M> RunningMember<M> {
+impl RunningMember {
     /// Signals the member to stop, like [`RunningMember::stop`], but does not wait.
     pub fn request_stop(&self) {
         let _ = self.stop.send(true);
     }
 
     /// Waits until the member has stopped and released its data directory. The future does not borrow the member.
-    pub fn stopped(&self) -> impl Future<Output = StopReason> + use<M> {
+    pub fn stopped(&self) -> impl Future<Output = StopReason> + use<> {
         let mut receiver = self.stop_reason.clone();
         async move {
             let reason = receiver.wait_for(Option::is_some).await.ok().and_then(|reason| reason.clone());
@@ -244,14 +243,14 @@ impl<M> RunningMember<M> {
     }
 }
 
-impl<M: StateMachine> RunningMember<M> {
+impl RunningMember {
     /// Returns the member's name.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// Returns a handle to a namespace, if this member votes in it. The namespace `default` always exists.
-    pub fn handle(&self, namespace: &str) -> Option<Handle<M>> {
+    /// Returns a handle to a key-value namespace, if this member has it. For another machine, use [`machine_handle`](Self::machine_handle).
+    pub fn handle(&self, namespace: &str) -> Option<Handle<Kv>> {
         self.machine_handle(namespace)
     }
 
@@ -294,13 +293,13 @@ impl<M: StateMachine> RunningMember<M> {
 }
 
 #[cfg(feature = "serve")]
-impl<M> AsRef<InProcessEndpoint> for RunningMember<M> {
+impl AsRef<InProcessEndpoint> for RunningMember {
     fn as_ref(&self) -> &InProcessEndpoint {
         &self.endpoint
     }
 }
 
-impl<M> RunningMember<M> {
+impl RunningMember {
     /// Calls `run` on a new thread, and waits until it has opened a node. The member takes over the in-process clients of `previous`.
     #[cfg_attr(not(feature = "serve"), expect(unused_variables))]
     pub(crate) async fn spawn(
@@ -361,7 +360,6 @@ impl<M> RunningMember<M> {
             client_addresses,
             #[cfg(feature = "serve")]
             endpoint,
-            machine: PhantomData,
             default_read_levels,
             listed_namespaces,
             joins: entry == ClusterEntry::Join,
@@ -438,7 +436,7 @@ impl<M> RunningMember<M> {
     }
 }
 
-impl<M> Drop for RunningMember<M> {
+impl Drop for RunningMember {
     fn drop(&mut self) {
         self.request_stop();
         if let Some(thread) = self.thread.take() {
@@ -447,7 +445,7 @@ impl<M> Drop for RunningMember<M> {
     }
 }
 
-impl<M> Drop for Cluster<M> {
+impl Drop for Cluster {
     fn drop(&mut self) {
         // Signal all members first, so that they stop in parallel.
         self.members.iter().for_each(RunningMember::request_stop);

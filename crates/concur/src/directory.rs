@@ -52,7 +52,7 @@ impl AdminError {
 /// # Examples
 ///
 /// ```no_run
-/// # async fn example(member: &concur::RunningMember<concur::Kv>) -> Result<(), Box<dyn std::error::Error>> {
+/// # async fn example(member: &concur::RunningMember) -> Result<(), Box<dyn std::error::Error>> {
 /// use concur::directory::{DirectoryRequest, NewNamespace};
 ///
 /// let view = member.directory().send(DirectoryRequest::create_namespace(NewNamespace::new("orders"))).await?;
@@ -64,7 +64,7 @@ impl AdminError {
 #[derive(Debug, Clone)]
 pub struct Directory(DirectoryHandle);
 
-impl<M> RunningMember<M> {
+impl RunningMember {
     /// Returns the cluster's directory. The first request that changes something bootstraps it, which needs
     /// [`PeerManagement::Dynamic`](crate::PeerManagement::Dynamic).
     pub fn directory(&self) -> Directory {

@@ -65,7 +65,7 @@ impl Error {
 
 const MALFORMED_REPLY: Rejection = Rejection::Failed(TreeError::Marshalling);
 
-impl<M> RunningMember<M> {
+impl RunningMember {
     /// Returns the tree of a namespace, if it is one and this member has it.
     pub fn tree(&self, namespace: &str) -> Option<Tree> {
         Some(Tree { handle: self.tree_handle(namespace)?, identities: vec![Identity::superuser()], token: Arc::default() })

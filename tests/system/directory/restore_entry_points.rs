@@ -9,7 +9,7 @@ use concur_client::admin::{Admin, RestoreOptions, SnapshotOptions};
 use concur_client::directory::{DirectoryRequest, Placement, Survival};
 use concur_client::{Login, Options};
 use concur_core::internal::{FNV_OFFSET_BASIS, hash_field};
-use concur_kv::{Kv, PortableEntry};
+use concur_kv::PortableEntry;
 use concur_replica::{configuration_of, epoch_start_entries, machine_key};
 use concur_store::dir::DataDir;
 use concur_store::engine::{Engine, RedbEngine};
@@ -150,7 +150,7 @@ fn with_new_password(path: &Path) -> Backup {
     backup
 }
 
-async fn restore_and_start(entry_point: EntryPoint, cluster: &Cluster, backup: &Path) -> RunningMember<Kv> {
+async fn restore_and_start(entry_point: EntryPoint, cluster: &Cluster, backup: &Path) -> RunningMember {
     let system = System::from_toml(&std::fs::read_to_string(cluster.config_path()).unwrap()).unwrap();
     let mut options = ServeOptions { data_dir: Some(cluster.data_dir(0)), ..ServeOptions::default() };
     let data_dir = options.data_dir.clone();

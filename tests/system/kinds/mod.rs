@@ -2,7 +2,7 @@
 
 use crate::divergence::Counter;
 use crate::{binary, cluster, concur, registry, repository_path};
-use concur::{Kv, RunningMember, System};
+use concur::{RunningMember, System};
 use concur_testkit::{Cluster, CommandExt, POLL_INTERVAL, Process, clean_command};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -122,7 +122,7 @@ fn check_cell(cluster: &Cluster, env: &Variables, table: &Table, column: usize, 
 }
 
 /// Runs the script against three members in this process, because only an embedding program has a custom state machine.
-async fn check_column(column: usize, start: impl AsyncFn(&System, &str) -> RunningMember<Kv>) {
+async fn check_column(column: usize, start: impl AsyncFn(&System, &str) -> RunningMember) {
     let (cluster, table) = (cluster("kinds", 3).with_config(""), Table::read());
     // The script edits the file.
     let read_system = || {

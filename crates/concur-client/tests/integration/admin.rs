@@ -1,7 +1,6 @@
 //! The parts of the operator's client that the tests of the command line cannot see.
 
 use crate::started::wait_until_started;
-use concur::Kv;
 use concur::{Cluster, PeerManagement, System};
 use concur_client::Options;
 use concur_client::admin::{Admin, ChangeError, ErrorKind, Goal, Manifest, Newcomer, Reconfiguration, Result};
@@ -10,7 +9,7 @@ use concur_testkit::TIMEOUT;
 use std::time::Duration;
 
 /// Starts a cluster of one member, and returns it with an operator's client.
-pub(crate) async fn start_sole_member() -> (Cluster<Kv>, Admin) {
+pub(crate) async fn start_sole_member() -> (Cluster, Admin) {
     let mut system = System { quorum_size: 1, peer_management: PeerManagement::Dynamic, ..System::default() };
     system.timeouts.request = TIMEOUT;
     let cluster = system.concur().await.unwrap();

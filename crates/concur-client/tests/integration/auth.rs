@@ -1,7 +1,6 @@
 //! Authentication in an in-process cluster: users and tokens are valid on every member under any strategy, and every frontend checks them.
 
 use crate::started::wait_until_started;
-use concur::Kv;
 use concur::{Cluster, Leadership, Optimistic, System, Timeouts};
 use concur_client::kv::{Command, KvError, Put, Query};
 use concur_client::{ClientError, ErrorCause, Login, Options, Store, Watch};
@@ -17,7 +16,7 @@ use std::time::Duration;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 
-pub(crate) async fn start_cluster(system: System) -> (Cluster<Kv>, Vec<Channel>) {
+pub(crate) async fn start_cluster(system: System) -> (Cluster, Vec<Channel>) {
     let heartbeat = Duration::from_millis(50);
     let timeouts = Timeouts { heartbeat, election: 20 * heartbeat, request: TIMEOUT, ..Timeouts::default() };
     let cluster = System { quorum_size: 3, timeouts, ..system }.concur().await.unwrap();

@@ -1,7 +1,6 @@
 //! A bad first endpoint only delays a client that also has a good one.
 
 use crate::started::wait_until_started;
-use concur::Kv;
 use concur::{Cluster, Namespace, System, Timeouts};
 use concur_client::admin::etcd::{Connection, RequestKind, Target};
 use concur_client::admin::{self, Admin, ErrorKind, Notice};
@@ -83,7 +82,7 @@ async fn start_balancer(backends: Vec<String>) -> String {
     address
 }
 
-async fn start_cluster(quorum_size: usize, namespaces: Vec<Namespace>) -> Cluster<Kv> {
+async fn start_cluster(quorum_size: usize, namespaces: Vec<Namespace>) -> Cluster {
     let heartbeat = Duration::from_millis(50);
     let timeouts = Timeouts { heartbeat, election: 10 * heartbeat, ..Timeouts::default() };
     let cluster = System { quorum_size, namespaces, timeouts, ..System::default() }.concur().await.unwrap();
@@ -91,7 +90,7 @@ async fn start_cluster(quorum_size: usize, namespaces: Vec<Namespace>) -> Cluste
     cluster
 }
 
-fn endpoint(cluster: &Cluster<Kv>, index: usize) -> String {
+fn endpoint(cluster: &Cluster, index: usize) -> String {
     cluster.members()[index].client_addresses()[0].to_string()
 }
 
@@ -100,7 +99,7 @@ fn options(endpoints: &[&str]) -> Options {
 }
 
 /// The only survivor of three members, once it has noticed that it has no quorum.
-async fn start_cut_off_node() -> Cluster<Kv> {
+async fn start_cut_off_node() -> Cluster {
     let cluster = start_cluster(3, Vec::new()).await;
     for member in &cluster.members()[1..] {
         member.request_stop();

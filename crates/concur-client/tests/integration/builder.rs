@@ -73,7 +73,7 @@ fn sole_member(directory: &Path) -> System {
     System { quorum_size: 1, members: vec![Member::new("n1", free_address(), "")], data_dir: directory.into(), ..System::default() }
 }
 
-fn options<M>(member: &RunningMember<M>, namespace: &str) -> Options {
+fn options(member: &RunningMember, namespace: &str) -> Options {
     Options { timeout: TIMEOUT, namespace: namespace.into(), ..Options::in_process(member.endpoint()) }
 }
 

@@ -1,7 +1,7 @@
 //! Prefix caches against an in-process cluster, through a proxy that the tests cut and redirect.
 
 use crate::started::wait_until_started;
-use concur::{Cluster, Kv, Namespace, Optimistic, Order, System};
+use concur::{Cluster, Namespace, Optimistic, Order, System};
 use concur_client::kv::{Command, Op, Put, Txn};
 use concur_client::{Cache, CacheOptions, ClientError, Level, Options, Store, Watch};
 use concur_testkit::TIMEOUT;
@@ -13,14 +13,14 @@ use tokio::sync::watch;
 const STRICT_OPTIONS: CacheOptions = CacheOptions { staleness_max: Duration::from_millis(400), degrade: false, bytes_max: 1 << 20 };
 const LENIENT_OPTIONS: CacheOptions = CacheOptions { degrade: true, ..STRICT_OPTIONS };
 
-async fn start_cluster(system: System) -> (Cluster<Kv>, Store) {
+async fn start_cluster(system: System) -> (Cluster, Store) {
     let cluster = System { quorum_size: 3, ..system }.concur().await.unwrap();
     wait_until_started(&cluster).await;
     let store = Store::open(options(address(&cluster, 0))).unwrap();
     (cluster, store)
 }
 
-fn address(cluster: &Cluster<Kv>, member: usize) -> SocketAddr {
+fn address(cluster: &Cluster, member: usize) -> SocketAddr {
     cluster.members()[member].client_addresses()[0]
 }
 

@@ -1,7 +1,6 @@
 //! The client against an in-process cluster, over real sockets.
 
 use crate::started::wait_until_started;
-use concur::Kv;
 use concur::{Cluster, Leadership, Namespace, Optimistic, Order, System, Timeouts};
 use concur_client::kv::{Command, Compare, KvError, LeaseId, Put, Relation, Reply, Revision, Target, Txn};
 use concur_client::{ClientError, Level, Options, Store, Watch};
@@ -11,7 +10,7 @@ use concur_proto::concur::v1::{ExecuteRequest, OpenSessionRequest};
 use concur_testkit::TIMEOUT;
 use std::time::Duration;
 
-async fn start_cluster() -> Cluster<Kv> {
+async fn start_cluster() -> Cluster {
     let heartbeat = Duration::from_millis(50);
     let orders = Namespace { order: Order::PerKey, decision_making: Some(Optimistic::EPaxos.into()), ..Namespace::new("orders") };
     let system = System {
@@ -26,7 +25,7 @@ async fn start_cluster() -> Cluster<Kv> {
     cluster
 }
 
-fn endpoints(cluster: &Cluster<Kv>) -> Vec<String> {
+fn endpoints(cluster: &Cluster) -> Vec<String> {
     cluster.members().iter().map(|member| member.client_addresses()[0].to_string()).collect()
 }
 

@@ -56,7 +56,7 @@ impl<const VERSION: u32> Machine for Counter<VERSION> {
     }
 }
 
-fn in_process<M>(member: &RunningMember<M>) -> Options {
+fn in_process(member: &RunningMember) -> Options {
     Options { timeout: TIMEOUT, ..Options::in_process(member.endpoint()) }
 }
 
@@ -285,7 +285,7 @@ async fn member_with_a_new_disk_never_denies_its_namespace() {
     let admin = Admin::open(in_process(&cluster.members()[0])).unwrap();
     admin.send(DirectoryRequest::create_namespace(NewNamespace::new("orders"))).await.unwrap();
     admin.wait_until_settled(Some(TIMEOUT)).await.unwrap();
-    let open_orders = |member: &RunningMember<concur::Kv>| Store::open(Options { timeout: TIMEOUT, ..member.client_options("orders") });
+    let open_orders = |member: &RunningMember| Store::open(Options { timeout: TIMEOUT, ..member.client_options("orders") });
     open_orders(&cluster.members()[0]).unwrap().put("key", "value").await.unwrap();
 
     cluster.stop_member("n3").await.unwrap();

@@ -3,7 +3,7 @@
 use crate::started::wait_until_started;
 use crate::typed_services::enable_auth;
 use concur::typed::{Context, Events, JsonRoutes, Machine, Map, Maps, encode_command};
-use concur::{Cluster, Kv, Member, Namespace, System};
+use concur::{Cluster, Member, Namespace, System};
 use concur_testkit::{TempDir, free_address};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -69,7 +69,7 @@ fn routes() -> JsonRoutes<Till> {
 /// One member, with the routes in `till` and without them in `closed`.
 struct Service {
     system: System,
-    _cluster: Cluster<Kv>,
+    _cluster: Cluster,
     _directory: TempDir,
 }
 

@@ -2,7 +2,7 @@
 
 use crate::started::wait_for_member;
 use concur::directory::{DirectoryRequest, NamespaceUpdate, NewNamespace, Placement, RegionRule};
-use concur::{Kv, Member, Namespace, NodeList, RunningMember, Security, ServeOptions, System, TlsOptions};
+use concur::{Member, Namespace, NodeList, RunningMember, Security, ServeOptions, System, TlsOptions};
 use concur_client::typed::{Context, Effect, Machine, Maps, Outbox, TypedClient, TypedError};
 use concur_client::{Login, MemberClients, Options, Store};
 use concur_testkit::{POLL_INTERVAL, TIMEOUT, TempDir, free_address};
@@ -36,7 +36,7 @@ impl Machine for Mailer {
 }
 
 /// Starts n1 and n2 in Paris, and n3 in Ohio. They require client certificates and a login.
-async fn start_protected_nodes(directory: &TempDir) -> [RunningMember<Kv>; 3] {
+async fn start_protected_nodes(directory: &TempDir) -> [RunningMember; 3] {
     let certificates = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/system/certificates");
     let tls = TlsOptions {
         cert_file: certificates.join("server.crt"),
@@ -78,19 +78,19 @@ pub(crate) async fn wait_until(what: &str, mut is_done: impl AsyncFnMut() -> boo
 }
 
 /// Repeats a request while the directory is not ready for it.
-async fn change_directory(member: &RunningMember<Kv>, request: DirectoryRequest) {
+async fn change_directory(member: &RunningMember, request: DirectoryRequest) {
     let send = async || member.directory().send(request.clone()).await.inspect_err(|error| eprintln!("{error}")).is_ok();
     wait_until("the directory accepts the request", send).await;
 }
 
-async fn move_namespace(from: &RunningMember<Kv>, to: &RunningMember<Kv>) {
+async fn move_namespace(from: &RunningMember, to: &RunningMember) {
     let mut update = NamespaceUpdate::default();
     update.members = Some(vec![to.name().into()]);
     change_directory(from, DirectoryRequest::update_namespace("mail", update)).await;
     wait_until("the namespace moves", async || from.observe("mail").is_none() && to.observe("mail").is_some()).await;
 }
 
-fn open_as_root(member: &RunningMember<Kv>) -> TypedClient<Mailer> {
+fn open_as_root(member: &RunningMember) -> TypedClient<Mailer> {
     TypedClient::open(Options { login: Some(Login::new("root", "secret")), timeout: TIMEOUT, ..member.client_options("mail") }).unwrap()
 }
 

@@ -12,7 +12,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{JoinHandle, JoinSet};
 
 /// Starts a proxy for each member, with this delay. Returns the proxies' addresses, and the tasks whose abortion closes their connections.
-async fn start_proxies(cluster: &concur::Cluster<concur::Kv>, delays_ms: [u64; 3]) -> (Vec<String>, Vec<JoinHandle<()>>) {
+async fn start_proxies(cluster: &concur::Cluster, delays_ms: [u64; 3]) -> (Vec<String>, Vec<JoinHandle<()>>) {
     let members: Vec<SocketAddr> = cluster.members().iter().map(|member| member.client_addresses()[0]).collect();
     let mut listeners = Vec::new();
     for _ in &members {

@@ -3,7 +3,6 @@
 use crate::auth::{authenticate, enable_auth, start_cluster, with_token};
 use crate::started::wait_until_started;
 use bytes::Bytes;
-use concur::Kv;
 use concur::{Cluster, Namespace, System, Timeouts};
 use concur_client::admin::Admin;
 use concur_client::kv::{Put, Query, RangeQuery};
@@ -43,7 +42,7 @@ struct Proxy {
 }
 
 impl Proxy {
-    async fn start(self, cluster: &Cluster<Kv>, options: Options) -> (Arc<Self>, Store) {
+    async fn start(self, cluster: &Cluster, options: Options) -> (Arc<Self>, Store) {
         let (proxy, listener) = (Arc::new(self), TcpListener::bind("127.0.0.1:0").await.unwrap());
         let (endpoints, member) = (vec![listener.local_addr().unwrap().to_string()], cluster.members()[0].client_addresses()[0]);
         let store = Store::open(Options { endpoints, timeout: TIMEOUT, attempt_time_max: TIMEOUT, prefer_nearest: false, ..options });
@@ -104,11 +103,11 @@ impl Proxy {
     }
 }
 
-async fn start_member() -> Cluster<Kv> {
+async fn start_member() -> Cluster {
     start_member_with(Timeouts { request: 2 * TIMEOUT, stop: Duration::from_secs(2), ..Timeouts::default() }).await
 }
 
-async fn start_member_with(timeouts: Timeouts) -> Cluster<Kv> {
+async fn start_member_with(timeouts: Timeouts) -> Cluster {
     let cluster =
         System { quorum_size: 1, timeouts, namespaces: vec![Namespace::new("orders")], ..System::default() }.concur().await.unwrap();
     wait_until_started(&cluster).await;
@@ -317,7 +316,7 @@ fn request(id: u64, action: Action) -> pb::PipelineRequest {
 }
 
 /// Sends a whole stream, and returns the last event of each call, in the order of their arrival.
-async fn exchange(cluster: &Cluster<Kv>, requests: Vec<pb::PipelineRequest>) -> Result<Vec<(u64, Event)>, Status> {
+async fn exchange(cluster: &Cluster, requests: Vec<pb::PipelineRequest>) -> Result<Vec<(u64, Event)>, Status> {
     let mut client = PipelineClient::new(concur_testkit::grpc::channel(&cluster.members()[0].client_addresses()[0].to_string()));
     let (mut replies, mut events) = (client.run(tokio_stream::iter(requests)).await?.into_inner(), Vec::new());
     while let Some(reply) = timeout(TIMEOUT, replies.message()).await.unwrap()? {

@@ -2,7 +2,7 @@
 
 use crate::started::wait_until_started;
 use bytes::Bytes;
-use concur::{Cluster, Kv, Leadership, Namespace, Optimistic, Order, ReadOptions, System};
+use concur::{Cluster, Leadership, Namespace, Optimistic, Order, ReadOptions, System};
 use concur_client::{Client, ClientError, Level, Options, ReadToken, Store};
 use concur_core::{Epoch, Frontier, GroupId, Position};
 use concur_proto::etcdserverpb::kv_client::KvClient;
@@ -11,7 +11,7 @@ use concur_testkit::TIMEOUT;
 use std::time::Duration;
 use tonic::{Code, Request, Response};
 
-async fn start_cluster() -> Cluster<Kv> {
+async fn start_cluster() -> Cluster {
     let orders = Namespace { order: Order::PerKey, decision_making: Some(Optimistic::EPaxos.into()), ..Namespace::new("orders") };
     let mut system = System { quorum_size: 3, decision_making: Leadership::Raft.into(), namespaces: vec![orders], ..System::default() };
     system.timeouts.request = TIMEOUT;
@@ -21,7 +21,7 @@ async fn start_cluster() -> Cluster<Kv> {
 }
 
 /// A client that uses only one member.
-fn store_at(cluster: &Cluster<Kv>, member: usize, namespace: &str) -> Store {
+fn store_at(cluster: &Cluster, member: usize, namespace: &str) -> Store {
     let endpoint = cluster.members()[member].client_addresses()[0].to_string();
     let options = Options { namespace: namespace.into(), timeout: TIMEOUT, ..Options::new([endpoint]) };
     Store::open(options).unwrap()

@@ -59,7 +59,7 @@ impl DurableNode {
     }
 }
 
-async fn start_member(builder: Builder<OneMember>) -> RunningMember<Kv> {
+async fn start_member(builder: Builder<OneMember>) -> RunningMember {
     let member = builder.start().await.unwrap();
     wait_for_member(&member, Options::in_process(member.endpoint())).await;
     member
@@ -95,7 +95,7 @@ fn empty_receipt(error: &concur_client::admin::Error) -> u64 {
 }
 
 /// Starts a cluster with a directory and these keys, and also returns its endpoint.
-async fn start_with_keys(keys: &[&'static str]) -> (concur::Cluster<Kv>, Admin, String) {
+async fn start_with_keys(keys: &[&'static str]) -> (concur::Cluster, Admin, String) {
     let (cluster, admin) = start_sole_member().await;
     let endpoint = cluster.members()[0].client_addresses()[0].to_string();
     found_directory(&admin).await;

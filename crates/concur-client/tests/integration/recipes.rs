@@ -1,7 +1,6 @@
 //! The rules of each recipe, and its cancellation at each await. `cargo xtask full recipes` adds faults, on real processes.
 
 use crate::started::wait_until_started;
-use concur::Kv;
 use concur::membership::Change;
 use concur::{Cluster, Namespace, Optimistic, Order, System};
 use concur_client::kv::{Command, LeaseId};
@@ -18,7 +17,7 @@ const ONE: NonZeroU32 = NonZeroU32::MIN;
 const TWO: NonZeroU32 = NonZeroU32::new(2).unwrap();
 
 /// Runs a test on one member, with clients of a totally ordered namespace and of one that is ordered per key.
-async fn run(test: impl AsyncFnOnce(&Cluster<Kv>, Store, Store)) {
+async fn run(test: impl AsyncFnOnce(&Cluster, Store, Store)) {
     let per_key = Namespace { order: Order::PerKey, decision_making: Some(Optimistic::EPaxos.into()), ..Namespace::new("per-key") };
     let cluster = System { quorum_size: 1, namespaces: vec![per_key], ..System::default() }.concur().await.unwrap();
     wait_until_started(&cluster).await;

@@ -1,7 +1,7 @@
 //! A tree through the native client and through the library, in an in-process cluster.
 
 use crate::started::wait_until_started;
-use concur::{Cluster, Kv, Namespace, System, Timeouts};
+use concur::{Cluster, Namespace, System, Timeouts};
 use concur_client::tree::{
     Acl, Error, EventKind, Identity, ListOptions, NewNode, NodeKind, Permissions, Rejection, Tree, TreeError, TreeWatcher, Write,
     digest_token,
@@ -13,7 +13,7 @@ use concur_tree::native::encode_request;
 use concur_tree::{Command, Operation, Query, Read};
 use std::time::Duration;
 
-async fn start_cluster(size: usize) -> Cluster<Kv> {
+async fn start_cluster(size: usize) -> Cluster {
     let timeouts = Timeouts { heartbeat: Duration::from_millis(50), election: Duration::from_millis(500), ..Timeouts::default() };
     let cluster =
         System { quorum_size: size, namespaces: vec![Namespace::tree("t")], timeouts, ..System::default() }.concur().await.unwrap();
@@ -21,7 +21,7 @@ async fn start_cluster(size: usize) -> Cluster<Kv> {
     cluster
 }
 
-fn open_tree(cluster: &Cluster<Kv>, token: &str) -> Tree {
+fn open_tree(cluster: &Cluster, token: &str) -> Tree {
     let endpoints = cluster.members().iter().map(|member| member.client_addresses()[0].to_string());
     Tree::open(Options { namespace: "t".into(), token: token.into(), timeout: TIMEOUT, ..Options::new(endpoints) }).unwrap()
 }

@@ -1,7 +1,7 @@
 //! Subscriptions, deliveries, callers and faults of typed machines.
 
 use crate::started::wait_until_started;
-use concur::{Cluster, Kv, Member, Namespace, Network, Region, RunningMember, System};
+use concur::{Cluster, Member, Namespace, Network, Region, RunningMember, System};
 use concur_client::admin::{Admin, BackupOptions, Credential, OperatorRole, RestoreOptions, SavedBackup};
 use concur_client::typed::{Context, Cursor, Effect, Events, Machine, Maps, Outbox, Rejection, Timers, TypedClient, TypedError};
 use concur_client::{ClientError, Level, Login, Options};
@@ -84,17 +84,17 @@ fn system(directory: &TempDir, member_count: usize) -> System {
 }
 
 /// Starts the members without waiting for them.
-async fn spawn(system: &System) -> Cluster<Kv> {
+async fn spawn(system: &System) -> Cluster {
     system.cluster().machine::<Office>("office").start().await.unwrap()
 }
 
-async fn start(system: &System) -> Cluster<Kv> {
+async fn start(system: &System) -> Cluster {
     let cluster = spawn(system).await;
     wait_until_started(&cluster).await;
     cluster
 }
 
-fn options(member: &RunningMember<Kv>) -> Options {
+fn options(member: &RunningMember) -> Options {
     Options { timeout: TIMEOUT, namespace: "office".into(), ..Options::in_process(member.endpoint()) }
 }
 

@@ -1,7 +1,7 @@
 //! An older client meets the replies, answers, events and effects of a newer machine.
 
 use crate::started::wait_until_started;
-use concur::{Cluster, Kv, Namespace, Network, System};
+use concur::{Cluster, Namespace, Network, System};
 use concur_client::typed::{Context, Effect, Events, Machine, Maps, Outbox, TypedClient, TypedError, ValueKind};
 use concur_client::{Level, MemberClients, Options};
 use concur_testkit::TIMEOUT;
@@ -65,7 +65,7 @@ impl<N: From<Notice> + Serialize + DeserializeOwned + 'static> Machine for Shop<
     }
 }
 
-async fn start() -> (Cluster<Kv>, TypedClient<Shop<OldNotice>>) {
+async fn start() -> (Cluster, TypedClient<Shop<OldNotice>>) {
     let namespaces = vec![Namespace::machine("shop", "shop")];
     let system = System { quorum_size: 1, network: Network::InProcess, namespaces, ..System::default() };
     let cluster = system.cluster().machine::<Shop<Notice>>("shop").start().await.unwrap();

@@ -6,7 +6,7 @@ use crate::apply::{self, Consent, Instruction, Observed, Plan, Rollout, Step, me
 use crate::cluster::member_lookup::first_running;
 use crate::directory::{ClusterView, DirectoryRequest, NamespaceSettings};
 use crate::{Cluster, ClusterError, DecisionMaking, ReconfigureError, Refused, RunningMember, System};
-use concur_core::{Epoch, StateMachine, Wire};
+use concur_core::{Epoch, Wire};
 use concur_peers::{APPLY_LEVEL, Change, ChangeError, Configuration, Outcome};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -16,7 +16,7 @@ use tokio::time::sleep;
 const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-impl<M: StateMachine> Cluster<M> {
+impl Cluster {
     /// Changes the strategy of the namespace `default` while clients run. It does nothing if the namespace has that strategy already.
     /// [`apply`](Self::apply) changes the other namespaces.
     ///
@@ -51,7 +51,7 @@ impl<M: StateMachine> Cluster<M> {
             }
         };
 
-        let is_current = |member: &RunningMember<M>| member.epoch("default").is_none_or(|epoch| epoch >= configuration.epoch.0);
+        let is_current = |member: &RunningMember| member.epoch("default").is_none_or(|epoch| epoch >= configuration.epoch.0);
         self.await_members(is_current).await;
         Ok(())
     }
@@ -286,7 +286,7 @@ impl<M: StateMachine> Cluster<M> {
     }
 
     /// Gives the running members the time of one request to follow a committed change. A slower member follows later.
-    async fn await_members(&self, has_followed: impl Fn(&RunningMember<M>) -> bool) {
+    async fn await_members(&self, has_followed: impl Fn(&RunningMember) -> bool) {
         let deadline = Instant::now() + self.system.timeouts.request;
         while Instant::now() < deadline && !self.running_members().all(&has_followed) {
             sleep(POLL_INTERVAL).await;
@@ -294,7 +294,7 @@ impl<M: StateMachine> Cluster<M> {
     }
 
     /// A running member, if possible one that has the directory and the primary namespace. Only such a member can create a namespace.
-    fn directory_member(&self) -> Result<&RunningMember<M>, ClusterError> {
+    fn directory_member(&self) -> Result<&RunningMember, ClusterError> {
         let mut members = Vec::from_iter(&self.members);
         members.sort_by_cached_key(|member| {
             let directory = member.directory_handle();
@@ -303,7 +303,7 @@ impl<M: StateMachine> Cluster<M> {
         first_running(&members)
     }
 
-    fn running_members(&self) -> impl Iterator<Item = &RunningMember<M>> {
+    fn running_members(&self) -> impl Iterator<Item = &RunningMember> {
         self.members.iter().filter(|member| member.is_running())
     }
 }
@@ -317,7 +317,7 @@ enum Progress {
 }
 
 /// Whether a member runs every namespace in which it votes, in the listed epoch and with the listed settings.
-fn has_applied<M: StateMachine>(member: &RunningMember<M>, view: &ClusterView) -> bool {
+fn has_applied(member: &RunningMember, view: &ClusterView) -> bool {
     let mut own_namespaces = view.namespaces.iter().filter(|namespace| namespace.voters.iter().any(|voter| voter == member.name()));
     own_namespaces.all(|namespace| {
         let Some(group) = member.group(&namespace.name) else { return false };

@@ -2,15 +2,14 @@
 
 use crate::regions::canonical_name;
 use crate::{Cluster, ClusterError, RunningMember, Store};
-use concur_core::StateMachine;
 
-impl<M: StateMachine> Cluster<M> {
+impl Cluster {
     /// Returns the member with this name, or else a running member in this region.
     ///
     /// # Errors
     ///
     /// [`ClusterError::NoMember`] if there is none, and [`ClusterError::Stopped`] if it has stopped.
-    pub fn member_at(&self, place: &str) -> Result<&RunningMember<M>, ClusterError> {
+    pub fn member_at(&self, place: &str) -> Result<&RunningMember, ClusterError> {
         let mut candidates = Vec::from_iter(self.node(place));
         for (description, member) in self.system.members.iter().zip(&self.members) {
             if !place.is_empty() && description.name != place && canonical_name(&description.region) == canonical_name(place) {
@@ -48,7 +47,7 @@ impl<M: StateMachine> Cluster<M> {
     }
 }
 
-pub(crate) fn first_running<'a, M: StateMachine>(members: &[&'a RunningMember<M>]) -> Result<&'a RunningMember<M>, ClusterError> {
+pub(crate) fn first_running<'a>(members: &[&'a RunningMember]) -> Result<&'a RunningMember, ClusterError> {
     match members.iter().find(|member| member.is_running()) {
         Some(&member) => Ok(member),
         None => Err(ClusterError::Stopped(members.iter().map(|member| member.name().to_owned()).collect())),

@@ -2,13 +2,13 @@
 //! set once it has been reached.
 
 use crate::RunningMember;
-use concur_core::{MemberState, StateMachine};
+use concur_core::MemberState;
 use concur_node::GroupView;
 
 /// The running voters of this namespace are not a quorum.
 pub(crate) struct QuorumLost(pub(crate) String);
 
-impl<M: StateMachine> RunningMember<M> {
+impl RunningMember {
     /// Waits until each namespace in which this member votes has a leader that is not among `stopped`.
     pub(crate) async fn wait_for_running_leaders(&self, stopped: &[&str]) -> Result<(), QuorumLost> {
         for group in self.groups() {

@@ -77,7 +77,7 @@ struct Position {
     history: Option<Epoch>,
 }
 
-impl<M> RunningMember<M> {
+impl RunningMember {
     /// Returns the store of a namespace, if this member votes in it.
     pub fn store(&self, namespace: &str) -> Option<Store> {
         let group = self.group(namespace)?;

@@ -6,7 +6,6 @@ use crate::start::launch::LaunchOptions;
 use crate::system::registry::Registry;
 use crate::{RunError, System};
 use concur_core::{Protocol, StateMachine};
-use concur_kv::Kv;
 use concur_typed::{JsonRoutes, Machine};
 #[cfg(feature = "serve")]
 use {
@@ -155,7 +154,7 @@ impl Builder<AllMembers> {
     /// # Errors
     ///
     /// Returns [`RunError::Invalid`] if the system fails validation, and [`RunError::Node`] or [`RunError::Io`] if a member cannot start.
-    pub async fn start(self) -> Result<Cluster<Kv>, RunError> {
+    pub async fn start(self) -> Result<Cluster, RunError> {
         let has_address = self.system.members.iter().any(|member| !member.peer.is_empty() || !member.client.is_empty());
         let is_temporary = self.target.is_temporary || (self.system.data_dir.as_os_str().is_empty() && !has_address);
         let may_found = self.new_cluster || self.system.is_on_loopback();
@@ -190,7 +189,7 @@ impl Builder<OneMember> {
     /// # Errors
     ///
     /// Fails if the system is invalid, the name is not a member's or lacks a peer address, or the node cannot start.
-    pub async fn start(self) -> Result<RunningMember<Kv>, RunError> {
+    pub async fn start(self) -> Result<RunningMember, RunError> {
         let OneMember { name, options, joins } = self.target;
         let new_cluster = self.new_cluster || options.new_cluster;
         let options = ServeOptions { registry: self.registry, joins: joins || options.joins, new_cluster, ..options };

@@ -6,7 +6,6 @@ use crate::cluster::{Cluster, ClusterEntry, RunningMember, create_temp_dir};
 #[cfg(feature = "serve")]
 use crate::start::free_ports::BoundMembers;
 use crate::{Registry, RunError, System};
-use concur_kv::Kv;
 #[cfg(not(feature = "serve"))]
 use concur_node::PeerTransport;
 use concur_node::metadata_files::stored_members;
@@ -41,7 +40,7 @@ impl System {
     /// # Ok(())
     /// # }
     /// ```
-    pub async fn concur(&self) -> Result<Cluster<Kv>, RunError> {
+    pub async fn concur(&self) -> Result<Cluster, RunError> {
         self.cluster().start().await
     }
 
@@ -51,7 +50,7 @@ impl System {
     }
 
     /// Starts every member.
-    pub(crate) async fn start_all<M>(mut self, registry: Registry, options: LaunchOptions) -> Result<Cluster<M>, RunError> {
+    pub(crate) async fn start_all(mut self, registry: Registry, options: LaunchOptions) -> Result<Cluster, RunError> {
         registry.install()?;
         self.validate()?;
 
@@ -133,7 +132,7 @@ impl System {
 
     /// Starts the nodes of a list together, because an empty node waits for the others.
     #[cfg(feature = "serve")]
-    async fn start_listed_nodes<M>(mut self, registry: Registry, temp_dir: Option<tempfile::TempDir>) -> Result<Cluster<M>, RunError> {
+    async fn start_listed_nodes(mut self, registry: Registry, temp_dir: Option<tempfile::TempDir>) -> Result<Cluster, RunError> {
         if self.members.is_empty() {
             return Err(RunError::NoAddress { name: "n1".into() });
         }
@@ -168,7 +167,7 @@ impl System {
     }
 }
 
-impl<M> Cluster<M> {
+impl Cluster {
     /// Stops one member gracefully, and keeps its data. It stays among the [members](Self::members).
     ///
     /// # Errors
@@ -207,7 +206,7 @@ impl<M> Cluster<M> {
     }
 
     #[cfg(feature = "serve")]
-    async fn spawn_listed_node(&self, index: usize, previous: Option<&RunningMember<M>>) -> Result<RunningMember<M>, RunError> {
+    async fn spawn_listed_node(&self, index: usize, previous: Option<&RunningMember>) -> Result<RunningMember, RunError> {
         let name = self.system.members[index].name.clone();
         let segment_bytes = Some(crate::start::server_plan::IN_PROCESS_SEGMENT_BYTES);
         // The first start has checked that the members have data or may found a cluster.
@@ -223,8 +222,8 @@ impl<M> Cluster<M> {
         &self,
         index: usize,
         listeners: NodeListeners,
-        previous: Option<&RunningMember<M>>,
-    ) -> Result<RunningMember<M>, RunError> {
+        previous: Option<&RunningMember>,
+    ) -> Result<RunningMember, RunError> {
         let name = self.system.members[index].name.clone();
         let registry = self.registry.clone();
         #[cfg(feature = "serve")]

@@ -4,7 +4,6 @@ use crate::cluster::RunningMember;
 use crate::system::node_address::is_loopback_host;
 use crate::system::node_settings::{MEMBERS_KEY, OVERRIDES_KEY, format_node_list, format_overrides};
 use crate::{Member, Network, NodeList, RunError, Security, ServeOptions, System, Transport};
-use concur_kv::Kv;
 use concur_node::start::StopSignal;
 use concur_node::{InProcessTransport, Kinds, NodeConfig, NodeMember, StreamProtocol};
 use concur_server::{ListenAddresses, ListenerSecurity, LocalTransport, NodeListeners, Owner, ServerError, ServerPlan, StartPolicy};
@@ -175,7 +174,7 @@ impl System {
     /// # Ok(())
     /// # }
     /// ```
-    pub async fn node(&self, name: &str) -> Result<RunningMember<Kv>, RunError> {
+    pub async fn node(&self, name: &str) -> Result<RunningMember, RunError> {
         self.member(name).start().await
     }
 
@@ -204,7 +203,7 @@ impl System {
     /// # Ok(())
     /// # }
     /// ```
-    pub async fn join(&self, name: &str) -> Result<RunningMember<Kv>, RunError> {
+    pub async fn join(&self, name: &str) -> Result<RunningMember, RunError> {
         self.member(name).join().start().await
     }
 

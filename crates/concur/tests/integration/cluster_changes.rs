@@ -88,7 +88,7 @@ async fn seven_members_get_a_namespace_and_shrink_to_three() {
 }
 
 /// The lease that the namespace `flags` has in its present epoch.
-async fn lease_of_flags(cluster: &concur::Cluster<concur::Kv>) -> Option<u64> {
+async fn lease_of_flags(cluster: &concur::Cluster) -> Option<u64> {
     let handle = cluster.member_at("tokyo").unwrap().handle("flags").unwrap();
     handle.status().await.unwrap().configuration.local_reads_ms
 }

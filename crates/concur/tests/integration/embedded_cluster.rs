@@ -316,13 +316,13 @@ impl StateMachine for NameSet {
     }
 }
 
-async fn execute(member: &RunningMember<concur::Kv>, command: &'static str) {
+async fn execute(member: &RunningMember, command: &'static str) {
     let handle = member.machine_handle::<NameSet>("default").unwrap();
     retry_until_ok(|| handle.execute(None, Bytes::from_static(command.as_bytes()), Duration::from_secs(5))).await;
 }
 
 /// Reads a member's state once it has applied all acknowledged commands.
-async fn read_names(member: &RunningMember<concur::Kv>) -> String {
+async fn read_names(member: &RunningMember) -> String {
     let handle = member.machine_handle::<NameSet>("default").unwrap();
     let reader =
         || handle.read_with(concur::Level::Strong, Footprint::Everything, Duration::from_secs(5), |names: &NameSet| names.query(b""));

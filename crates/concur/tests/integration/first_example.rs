@@ -1,7 +1,7 @@
 //! The README's example, under the edits that a reader tries next.
 
 use crate::started::wait_until_started;
-use concur::{Cluster, ClusterError, DecisionMaking, Kv, System};
+use concur::{Cluster, ClusterError, DecisionMaking, System};
 use concur_testkit::{POLL_INTERVAL, TIMEOUT, TempDir};
 use std::error::Error;
 use std::time::Instant;
@@ -30,13 +30,13 @@ pub(crate) async fn get(store: &concur::Store) -> Option<bytes::Bytes> {
 }
 
 /// The strategy of a namespace, after a read that has brought the member in Tokyo up to date.
-pub(crate) async fn strategy_of(cluster: &Cluster<Kv>, namespace: &str) -> &'static str {
+pub(crate) async fn strategy_of(cluster: &Cluster, namespace: &str) -> &'static str {
     let member = cluster.member_at("tokyo").unwrap();
     get(&member.store(namespace).unwrap()).await;
     member.handle(namespace).unwrap().status().await.unwrap().strategy
 }
 
-async fn run_example(system: &System) -> Result<Cluster<Kv>, Box<dyn Error>> {
+async fn run_example(system: &System) -> Result<Cluster, Box<dyn Error>> {
     system.compare(STRATEGIES)?;
     let cluster = system.concur().await?;
     put(&cluster.store_at("tokyo")?, "world").await;

@@ -2,7 +2,7 @@
 
 use crate::first_example::{get, put};
 use crate::started::wait_until_started;
-use concur::{Cluster, DecisionMaking, Kv, Member, Namespace, System};
+use concur::{Cluster, DecisionMaking, Member, Namespace, System};
 use concur_testkit::{TIMEOUT, TempDir};
 use std::net::TcpListener;
 use std::time::Duration;
@@ -15,7 +15,7 @@ fn system_with_data_in(dir: &TempDir) -> System {
 }
 
 /// The peer addresses that the namespace `default` lists.
-async fn peer_addresses(cluster: &Cluster<Kv>) -> Vec<String> {
+async fn peer_addresses(cluster: &Cluster) -> Vec<String> {
     let status = cluster.members()[0].handle("default").unwrap().status().await.unwrap();
     status.configuration.members.iter().map(|member| member.peer.clone()).collect()
 }
@@ -26,7 +26,7 @@ fn occupy(addresses: &[String]) -> Vec<TcpListener> {
 }
 
 /// Starts a system, and checks that every member has the value.
-async fn start_again(system: &System, value: &'static str) -> Cluster<Kv> {
+async fn start_again(system: &System, value: &'static str) -> Cluster {
     let cluster = system.concur().await.unwrap();
     tokio::time::timeout(TIMEOUT, cluster.ready()).await.expect("the members become ready").unwrap();
     for member in cluster.members() {

@@ -1,13 +1,13 @@
 //! Waits until a cluster in this process has started. Only tests of starting use a cluster before that.
 
+use concur::Cluster;
 use concur::directory::DirectoryRequest;
-use concur::{Cluster, StateMachine};
 use concur_directory::{Goal, Progress};
 use concur_testkit::{POLL_INTERVAL, TIMEOUT};
 use std::time::Instant;
 
 /// Waits until every member is ready, and then until each finds the cluster settled.
-pub(crate) async fn wait_until_started<M: StateMachine>(cluster: &Cluster<M>) {
+pub(crate) async fn wait_until_started(cluster: &Cluster) {
     tokio::time::timeout(TIMEOUT, cluster.ready()).await.expect("the members become ready").unwrap();
 
     let deadline = Instant::now() + TIMEOUT;

@@ -18,7 +18,6 @@ use concur::directory::{DirectoryRequest, NamespaceUpdate, NewNamespace};
 use concur::{Cluster, Member, Namespace, System};
 use concur_client::Options;
 use concur_client::admin::Admin;
-use concur_kv::Kv;
 use concur_proto::concur::v1::concur_client::ConcurClient;
 use concur_proto::concur::v1::{StatusReply, StatusRequest};
 use concur_proto::etcdserverpb as pb;
@@ -34,7 +33,7 @@ use crate::test_server::{put, range};
 
 /// The members `n1`, `n2` and so on. Each has its own loopback address, so that all can bind a namespace's port.
 struct TestCluster {
-    cluster: Cluster<Kv>,
+    cluster: Cluster,
     system: System,
     _dir: TempDir,
 }

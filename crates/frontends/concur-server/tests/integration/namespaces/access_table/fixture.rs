@@ -5,7 +5,7 @@ use bytes::Bytes;
 use concur::directory::{DirectoryRequest, NamespaceUpdate};
 use concur::typed::{Context, Machine, Maps};
 use concur::{ApplyContext, Corrupt, Footprint, Member, Namespace, RunningMember, ServeOptions, StateMachine, System};
-use concur_kv::{Access, AuthCommand, Command, Kv, Permission};
+use concur_kv::{Access, AuthCommand, Command, Permission};
 use concur_kv_service::auth::SignedToken;
 use concur_proto::concur::admin::v1 as admin;
 use concur_proto::concur::admin::v1::admin_client::AdminClient;
@@ -31,7 +31,7 @@ pub(super) struct Fixture {
     pub(super) system: System,
     /// The token of each caller that has one.
     pub(super) tokens: BTreeMap<&'static str, String>,
-    members: BTreeMap<&'static str, RunningMember<Kv>>,
+    members: BTreeMap<&'static str, RunningMember>,
     /// The connections with a certificate, by node and caller.
     tls_channels: BTreeMap<(&'static str, &'static str), Channel>,
     plain_channels: BTreeMap<&'static str, Channel>,
